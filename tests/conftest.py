@@ -58,7 +58,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.path.parent.name in ("chaos", "packaging"):
             item.add_marker(pytest.mark.full)
-    items.sort(key=lambda item: item.path.parent.name == "unit")
+    items.sort(key=lambda item: "unit" in item.path.parts[-3:-1])
 
 
 @pytest.fixture(scope="module", autouse=True)

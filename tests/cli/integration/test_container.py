@@ -49,7 +49,7 @@ def port_open(port: int) -> str:
 SERVICES = {
     "gateway": Service(GATEWAY, "127.0.0.1:8080", http_ok(8081)),
     "realtime": Service(
-        "api_key: a-key-for-the-tests\ncollab: {{folder: {volume}}}\n", "127.0.0.1:8000", http_ok(8001)
+        "api_key: a-key-for-the-tests\ncollab: {{directory: {volume}}}\n", "127.0.0.1:8000", http_ok(8001)
     ),
     "tasks": Service(
         "data: {volume}\ngrpc: 127.0.0.1:7421\n",

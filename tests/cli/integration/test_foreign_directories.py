@@ -170,7 +170,7 @@ def test_mount_point_is_empty_and_stray_files_do_not_hide_a_store(tmp_path: Path
     ("service", "settings"),
     [
         pytest.param("tasks", "data: {data}", id="tasks"),
-        pytest.param("realtime", "workers: 1\ncollab: {{folder: {data}}}", id="realtime", marks=pytest.mark.full),
+        pytest.param("realtime", "workers: 1\ncollab: {{directory: {data}}}", id="realtime", marks=pytest.mark.full),
         pytest.param("kv", "data: {data}", id="kv", marks=pytest.mark.full),
         pytest.param(
             "kv",

@@ -35,7 +35,7 @@ import os, sys, gevent
 from fastcore_services.realtime.collab.document_cache import DocumentCache
 from fastcore_services.realtime.config.collab import Collab
 
-cache, fdatasync = DocumentCache(Collab(folder=sys.argv[1]), lambda room, update: None), os.fdatasync
+cache, fdatasync = DocumentCache(Collab(directory=sys.argv[1]), lambda room, update: None), os.fdatasync
 os.fdatasync = lambda fd: (fdatasync(fd), print("synced", flush=True))
 cache.write("room", bytes.fromhex(sys.argv[2]))
 gevent.sleep(60)
@@ -272,7 +272,7 @@ def test_gateway_history_revocations_and_rotated_audit_log_survive(
 
 
 def start_realtime(disk: PowerDisk, cleanup: contextlib.ExitStack, directory: Path) -> RealtimeProcess:
-    server = RealtimeProcess(directory, f"collab: {{folder: {disk.path}/new/documents}}", workers=1)
+    server = RealtimeProcess(directory, f"collab: {{directory: {disk.path}/new/documents}}", workers=1)
     cleanup.callback(server.kill)
     return server
 

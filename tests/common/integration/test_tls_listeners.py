@@ -147,7 +147,7 @@ def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
             assert_certificate_is_reloaded(pki, server.port)
             sent = [f"{number:060000}" for number in range(200)]
             for data in sent:
-                assert "error" not in writer.ask("publish", channel="news", data=data)
+                assert "error" not in writer.command("publish", channel="news", data=data)
             publications = reader.publications("news")
             assert all(next(publications)["data"] == data for data in sent)
         with connect(url, ssl=context) as client:

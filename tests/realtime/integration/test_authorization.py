@@ -15,7 +15,7 @@ from websockets.sync.client import connect
 
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.process import ALLOWED, Client, RealtimeProcess
-from tests.support.realtime.webhook_backend import Operator
+from tests.support.realtime.webhook_backend import WebhookBackend
 from tests.support.waiting import SECONDS
 
 HANDSHAKE = {
@@ -27,19 +27,19 @@ HANDSHAKE = {
 
 
 @pytest.fixture(scope="module")
-def webhooks() -> Iterator[Operator]:
-    with contextlib.closing(Operator()) as running:
+def webhooks() -> Iterator[WebhookBackend]:
+    with contextlib.closing(WebhookBackend()) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory, webhooks: Operator) -> Iterator[RealtimeProcess]:
+def server(tmp_path_factory: pytest.TempPathFactory, webhooks: WebhookBackend) -> Iterator[RealtimeProcess]:
     directory = tmp_path_factory.mktemp("realtime")
     hooks = ", ".join(f"{kind}: {{url: '{webhooks.url}/{kind}', timeout: 4s}}" for kind in ("connect", "subscribe"))
     settings = f"""{TOKENS}\
 user_channels: personal
 webhooks: {{{hooks}, collab: {{url: '{webhooks.url}/collab', timeout: 4s}}}}
-collab: {{folder: {directory}/documents}}
+collab: {{directory: {directory}/documents}}
 channels: {{{ALLOWED}, allow_user_limited_channels: true}}
 namespaces:
   hooked: {{subscribe_webhook: true}}
@@ -51,8 +51,8 @@ namespaces:
 
 
 @pytest.fixture(autouse=True)
-def _allow_everything(webhooks: Operator) -> None:
-    webhooks.says = {
+def _allow_everything(webhooks: WebhookBackend) -> None:
+    webhooks.responses = {
         "/connect": {"result": {"user": "ann"}},
         "/subscribe": {"result": {}},
         "/collab": {"result": {"access": "write"}},
@@ -67,7 +67,7 @@ def close_code(closed: ConnectionClosed) -> int:
 def outcome(client: Client, kind: str, **request: Any) -> int:
     """Return the command's error code, the close code that it causes, or 0 for success."""
     try:
-        return int(client.ask(kind, **request).get("error", {"code": 0})["code"])
+        return int(client.command(kind, **request).get("error", {"code": 0})["code"])
     except ConnectionClosed as closed:
         return close_code(closed)
 
@@ -118,7 +118,9 @@ SUBSCRIPTION_COMMANDS = ("subscribe", "sub_refresh")
 
 class TestTokens:
     @pytest.mark.parametrize("command", [*CONNECTION_COMMANDS, *SUBSCRIPTION_COMMANDS])
-    def test_token_of_the_other_kind_is_rejected(self, server: RealtimeProcess, command: str) -> None:
+    def test_connection_and_subscription_tokens_are_not_interchangeable(
+        self, server: RealtimeProcess, command: str
+    ) -> None:
         right, wrong = signed(sub="ann"), signed(sub="ann", channel="$news")
         if command in SUBSCRIPTION_COMMANDS:
             right, wrong = wrong, right
@@ -140,19 +142,21 @@ class TestTokens:
         assert token_outcome(server, "refresh", signed(sub=user)) == 3500
         assert token_outcome(server, "sub_refresh", signed(sub=user, channel="$news")) == 3500
 
-    def test_webhook_receives_the_refreshed_meta(self, server: RealtimeProcess, webhooks: Operator) -> None:
+    def test_webhook_receives_the_refreshed_meta(self, server: RealtimeProcess, webhooks: WebhookBackend) -> None:
         with server.connect(token=signed(sub="ann", meta={"role": "admin"})) as client:
-            client.ask("refresh", token=signed(sub="ann", meta={"role": "guest"}))
+            client.command("refresh", token=signed(sub="ann", meta={"role": "guest"}))
             client.subscribe("hooked:x")
-        assert webhooks.asked[-1][1]["meta"] == {"role": "guest"}
+        assert webhooks.requests[-1][1]["meta"] == {"role": "guest"}
 
 
 class TestWebhooks:
     @pytest.mark.parametrize(
         "reply", [{"detail": "not authenticated"}, {"allowed": False}, {"result": None}, {}, {"result": False}], ids=str
     )
-    def test_reply_without_result_grants_nothing(self, server: RealtimeProcess, webhooks: Operator, reply: Any) -> None:
-        webhooks.says = dict.fromkeys(webhooks.says, reply)
+    def test_reply_without_result_grants_nothing(
+        self, server: RealtimeProcess, webhooks: WebhookBackend, reply: Any
+    ) -> None:
+        webhooks.responses = dict.fromkeys(webhooks.responses, reply)
         assert connect_outcome(server) == 100
         with server.connect(token=signed(sub="ann")) as client:
             assert outcome(client, "subscribe", channel="hooked:x") == 100
@@ -161,16 +165,16 @@ class TestWebhooks:
 
     @pytest.mark.parametrize(("result", "code"), [({}, 100), ({"user": None}, 100), ({"user": ""}, 3501)], ids=str)
     def test_connect_result_without_user_is_rejected(
-        self, server: RealtimeProcess, webhooks: Operator, result: Any, code: int
+        self, server: RealtimeProcess, webhooks: WebhookBackend, result: Any, code: int
     ) -> None:
-        webhooks.says["/connect"] = {"result": result}
+        webhooks.responses["/connect"] = {"result": result}
         assert connect_outcome(server) == code
 
     @pytest.mark.parametrize("expire_at", [1, 0.5, -1])
     def test_past_expire_at_is_rejected_at_once(
-        self, server: RealtimeProcess, webhooks: Operator, expire_at: float
+        self, server: RealtimeProcess, webhooks: WebhookBackend, expire_at: float
     ) -> None:
-        for reply in webhooks.says.values():
+        for reply in webhooks.responses.values():
             reply["result"]["expire_at"] = expire_at
         assert connect_outcome(server) == 110
         with server.connect(token=signed(sub="ann")) as client:
@@ -230,7 +234,7 @@ class TestServerApi:
 
     def test_client_id_alone_selects_an_authenticated_client(self, server: RealtimeProcess) -> None:
         with server.connect(token=signed(sub="ann")) as client, pytest.raises(ConnectionClosed) as closed:
-            server.api("disconnect", client=client.hello["client"])
+            server.api("disconnect", client=client.connect_result["client"])
             client.push()
         assert close_code(closed.value) == 3503
 

@@ -1,6 +1,6 @@
-"""Every client gets every message of his channels exactly once and in order: through cuts, and through workers' deaths.
+"""Every client receives each publication exactly once and in order, despite disconnects and worker crashes.
 
-FASTCORE_SOAK_SECONDS=300 makes it 200 clients, each cut every 10 s for 2 s, and a worker killed each minute.
+With FASTCORE_SOAK_SECONDS=300, each of 200 clients disconnects for 2 s every 10 s, and a worker is killed each minute.
 """
 
 import asyncio
@@ -15,31 +15,31 @@ from tests.support.realtime.delivery_checker import CHANNELS, Listener, Plan, ch
 from tests.support.realtime.process import OPEN, RealtimeProcess
 
 
-def kill_workers(backend: RealtimeProcess, until: float) -> None:
-    while (left := until - time.monotonic() - Plan.kills_every) > 0:
-        threading.Event().wait(min(Plan.kills_every, left + Plan.kills_every))
-        os.kill(min(backend.workers()), signal.SIGKILL)
+def kill_workers(server: RealtimeProcess, until: float) -> None:
+    while (left := until - time.monotonic() - Plan.kill_interval) > 0:
+        threading.Event().wait(min(Plan.kill_interval, left + Plan.kill_interval))
+        os.kill(min(server.workers()), signal.SIGKILL)
 
 
 @SOAK_TIMEOUT
-def test_exactly_once_and_in_order(tmp_path: Path) -> None:
+def test_delivery_is_exactly_once_and_ordered_despite_worker_crashes(tmp_path: Path) -> None:
     settings = OPEN.replace("history_size: 1000", "history_size: 100000").replace("history_ttl: 5m", "history_ttl: 1h")
-    backend = RealtimeProcess(tmp_path, settings + "limits: {history: 100000}\n")
+    server = RealtimeProcess(tmp_path, settings + "limits: {history: 100000}\n")
     sent: dict[str, list[int]] = {channel: [] for channel in CHANNELS}
     listeners = [Listener(number) for number in range(Plan.clients)]
 
     async def run() -> None:
-        over = asyncio.Event()
-        lives = [asyncio.create_task(listener.life(backend.url, over)) for listener in listeners]
+        finished = asyncio.Event()
+        tasks = [asyncio.create_task(listener.run(server.url, finished)) for listener in listeners]
         until = time.monotonic() + Plan.seconds
         await asyncio.gather(
-            asyncio.to_thread(publish, backend, sent, until), asyncio.to_thread(kill_workers, backend, until)
+            asyncio.to_thread(publish, server, sent, until), asyncio.to_thread(kill_workers, server, until)
         )
-        over.set()
-        await asyncio.gather(*lives)
+        finished.set()
+        await asyncio.gather(*tasks)
 
     try:
         asyncio.run(run())
     finally:
-        backend.kill()
+        server.kill()
     check(listeners, sent)

@@ -1,4 +1,4 @@
-"""One contract for all that carries channels: memory of one machine, several Redis, a Redis Cluster."""
+"""Runs the engine contract against the embedded engine, sharded Redis and Redis Cluster."""
 
 import contextlib
 import itertools
@@ -9,21 +9,30 @@ from pathlib import Path
 import pytest
 
 from fastcore.hashing import crc16_slot
-from tests.support.contracts.realtime_engine import ENVIRONMENT, SETTINGS, EngineContract, Machines, say, texts
+from tests.support.contracts.realtime_engine import (
+    ENVIRONMENT,
+    SETTINGS,
+    EngineContract,
+    Machines,
+    publish_with_retry,
+    texts,
+)
 from tests.support.realtime.process import RealtimeProcess
 from tests.support.redis_cluster import RedisCluster
 from tests.support.redis_server import RedisServer
 
 
 @contextlib.contextmanager
-def running(folders: pytest.TempPathFactory, count: int, settings: str = "", workers: int = 1) -> Iterator[Machines]:
-    def start(folder: Path) -> RealtimeProcess:
-        return RealtimeProcess(folder, SETTINGS + settings, workers=workers, environment=ENVIRONMENT)
+def running(
+    tmp_path_factory: pytest.TempPathFactory, count: int, settings: str = "", workers: int = 1
+) -> Iterator[Machines]:
+    def start(directory: Path) -> RealtimeProcess:
+        return RealtimeProcess(directory, SETTINGS + settings, workers=workers, environment=ENVIRONMENT)
 
-    with ThreadPoolExecutor(count) as pool, contextlib.ExitStack() as held:
-        starting = [pool.submit(start, folders.mktemp("realtime")) for _ in range(count)]
+    with ThreadPoolExecutor(count) as pool, contextlib.ExitStack() as stack:
+        starting = [pool.submit(start, tmp_path_factory.mktemp("realtime")) for _ in range(count)]
         for machine in starting:
-            held.callback(lambda machine=machine: machine.result().stop())
+            stack.callback(lambda machine=machine: machine.result().stop())
         yield [machine.result() for machine in starting]
 
 
@@ -36,7 +45,7 @@ class TestMemory(EngineContract):
 
 
 class TestRedis(EngineContract):
-    """Two of them, which share the channels out."""
+    """Channels are sharded across two Redis servers."""
 
     @pytest.fixture(scope="class")
     @classmethod
@@ -53,9 +62,9 @@ class TestRedis(EngineContract):
         with running(tmp_path_factory, 2, f"redis: '{urls}'\n") as machines:
             yield machines
 
-    def test_each_has_its_share(self, servers: list[RedisServer], machines: Machines) -> None:
+    def test_channels_are_distributed_across_redis_shards(self, servers: list[RedisServer], machines: Machines) -> None:
         for number in range(50):
-            say(machines[0], f"share-{number}", 1)
+            publish_with_retry(machines[0], f"share-{number}", 1)
         shares = [len(server.client().keys("fastcore{:share-*}:history")) for server in servers]
         assert sum(shares) == 50 and min(shares) > 10
 
@@ -76,12 +85,12 @@ class TestCluster(EngineContract):
     def test_slot_migration_begins_a_new_epoch(self, cluster: RedisCluster, machines: Machines) -> None:
         with machines[0].connect() as client:
             client.subscribe("migrated", recoverable=True)
-            before = say(machines[1], "migrated", 1)
+            before = publish_with_retry(machines[1], "migrated", 1)
             assert client.push()["pub"]["data"] == 1
             cluster.move(crc16_slot("fastcore{:migrated}"), 0)
             assert client.push()["unsubscribe"]["code"] == 2500
             assert not client.subscribe("migrated", recoverable=True, recover=True, **before).get("recovered")
-            say(machines[1], "migrated", 2)
+            publish_with_retry(machines[1], "migrated", 2)
             assert client.push()["pub"] == {"data": 2, "offset": 1}
 
     @pytest.mark.full
@@ -95,7 +104,7 @@ class TestCluster(EngineContract):
             ThreadPoolExecutor(1) as pool,
         ):
             client.subscribe("moved", recoverable=True)
-            say(machines[1], "moved", -1)
+            publish_with_retry(machines[1], "moved", -1)
             moving = pool.submit(cluster.move, crc16_slot("fastcore{:moved}"), 0.1)
             sent = [-1]
             while not moving.done() or len(sent) < 10:

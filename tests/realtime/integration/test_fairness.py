@@ -21,7 +21,7 @@ COMMANDS = 1000
 @pytest.fixture(scope="module")
 def embedded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
     directory = tmp_path_factory.mktemp("embedded")
-    collab = f"collab: {{folder: {directory}/documents, anonymous: read}}\n"
+    collab = f"collab: {{directory: {directory}/documents, anonymous: read}}\n"
     running = RealtimeProcess(directory, SETTINGS + collab, workers=1)
     yield running
     running.stop()
@@ -75,7 +75,7 @@ def test_pipelined_commands_do_not_delay_a_revocation(server: RealtimeProcess) -
         assert replies < COMMANDS / 2
 
 
-def test_invented_channels_do_not_evict_history_or_presence(server: RealtimeProcess) -> None:
+def test_subscription_flood_does_not_evict_history_or_presence(server: RealtimeProcess) -> None:
     channels = [f"real-{n}" for n in range(20)]
     published = [server.api("publish", channel=channel, data=channel) for channel in channels]
     with server.connect() as member, server.connect() as greedy:
@@ -95,15 +95,15 @@ def test_invented_channels_do_not_evict_history_or_presence(server: RealtimeProc
         member.subscribe("new")
 
 
-def test_invented_channels_leave_only_short_lived_keys_in_redis(
+def test_channels_without_publications_leave_only_short_lived_redis_keys(
     with_redis: RealtimeProcess, redis: RedisServer
 ) -> None:
     with with_redis.connect() as client:
         client.subscribe("unused")
-        client.ask("unsubscribe", channel="unused")
+        client.command("unsubscribe", channel="unused")
         keys = redis.client().keys("fastcore{:unused}*")
         assert keys and all(0 < redis.client().ttl(key) <= 60 for key in keys)
-        client.ask("publish", channel="unused", data=1)
+        client.command("publish", channel="unused", data=1)
         assert redis.client().ttl("fastcore{:unused}:meta") > 24 * 3600
 
 

@@ -1,7 +1,7 @@
-"""What no client library sends: each gets the close code or error that the protocols ask for, and others are served on.
+"""Malformed input gets the close code or error that the protocols require, and does not affect other clients.
 
-Cases with "RFC" are bytes of RFC 6455, 5.7, and RFC 7692, 7.2.3, as a client sends them, which is masked. Their "Hello"
-is understood, and no command.
+Cases named "RFC" are the examples of RFC 6455, section 5.7, and RFC 7692, section 7.2.3. Where the frame is valid, its
+payload "Hello" is rejected as an invalid command.
 """
 
 import itertools
@@ -46,7 +46,7 @@ def frame(
     length: bytes | None = None,
     masked: bool = True,
 ) -> bytes:
-    """rsv: 4 is RSV1. length: as it stands in the frame, with the seven bits before it."""
+    """Encode a frame. In `rsv`, 4 is RSV1. `length` overrides the raw length bytes, starting with the 7-bit field."""
     if length is None:
         n = len(payload)
         length = (
@@ -68,12 +68,12 @@ def close(code: int, reason: bytes = b"") -> bytes:
 
 
 def deflated(data: bytes) -> bytes:
-    packer = zlib.compressobj(9, zlib.DEFLATED, -15)
-    return (packer.compress(data) + packer.flush(zlib.Z_SYNC_FLUSH))[:-4]
+    compressor = zlib.compressobj(9, zlib.DEFLATED, -15)
+    return (compressor.compress(data) + compressor.flush(zlib.Z_SYNC_FLUSH))[:-4]
 
 
-class Talk:
-    """What a server says: frames of his are not masked."""
+class RawConnection:
+    """A WebSocket connection that sends raw bytes and parses the server's unmasked frames."""
 
     def __init__(self, port: int, head: bytes):
         self._wire = Wire(socket.create_connection(("127.0.0.1", port), SECONDS))
@@ -85,11 +85,11 @@ class Talk:
         first, n = self._wire.read(2)
         if n > 125:
             n = int.from_bytes(self._wire.read(2 if n == 126 else 8), "big")
-        assert not first & 0x40, "short answers are not compressed"
+        assert not first & 0x40, "short replies must not be compressed"
         return first & 15, self._wire.read(n)
 
     def close_code(self) -> int:
-        """1005: there is none."""
+        """Read until a Close frame and return its code, or 1005 if it has none."""
         while True:
             opcode, payload = self.next()
             if opcode == CLOSE:
@@ -100,30 +100,30 @@ class Talk:
 
 
 @pytest.fixture(scope="module")
-def backend(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
     running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), SETTINGS, workers=1)
     yield running
     running.stop()
 
 
 @pytest.fixture(scope="module")
-def _bystander(backend: RealtimeProcess) -> Iterator[Client]:
-    with backend.connect() as client:
+def _healthy_client(server: RealtimeProcess) -> Iterator[Client]:
+    with server.connect() as client:
         client.subscribe("bystander")
         yield client
 
 
 @pytest.fixture
-def bystander(_bystander: Client) -> Iterator[Client]:
-    """In the same worker. He is served before and after."""
-    yield _bystander
-    assert "publish" in _bystander.ask("publish", channel="bystander", data="still here")
-    assert next(_bystander.publications("bystander"))["data"] == "still here"
+def healthy_client(_healthy_client: Client) -> Iterator[Client]:
+    """A well-behaved client on the same worker, which must still be served after the test."""
+    yield _healthy_client
+    assert "publish" in _healthy_client.command("publish", channel="bystander", data="still here")
+    assert next(_healthy_client.publications("bystander"))["data"] == "still here"
 
 
 HELLO = bytes.fromhex("f248cdc9c90700")  # RFC 7692, 7.2.3.1
 FRAMES: dict[str, tuple[bytes, int]] = {
-    # --- the bytes of the RFCs
+    # --- examples from the RFCs
     "RFC a masked text": (bytes.fromhex("818537fa213d7f9f4d5158"), 3501),
     "RFC a text that is not masked": (bytes.fromhex("810548656c6c6f"), 1002),
     "RFC fragments that are not masked": (bytes.fromhex("010348656c80026c6f"), 1002),
@@ -136,7 +136,7 @@ FRAMES: dict[str, tuple[bytes, int]] = {
     "RFC 64 KB, masked": (frame(BINARY, length=b"\x7f\x00\x00\x00\x00\x00\x01\x00\x00"), 1009),
     "RFC compressed": (frame(TEXT, HELLO, rsv=4), 3501),
     "RFC compressed, in fragments": (frame(TEXT, HELLO[:3], fin=False, rsv=4) + frame(CONTINUATION, HELLO[3:]), 3501),
-    "RFC leaning on the message before": (frame(TEXT, bytes.fromhex("f200110000"), rsv=4), 1007),
+    "RFC back-reference to the previous message": (frame(TEXT, bytes.fromhex("f200110000"), rsv=4), 1007),
     "RFC a block without compression": (frame(TEXT, bytes.fromhex("000500faff48656c6c6f00"), rsv=4), 3501),
     "RFC a last block": (frame(TEXT, bytes.fromhex("f348cdc9c9070000"), rsv=4), 3501),
     "RFC two blocks": (frame(TEXT, bytes.fromhex("f248050000 00ffffcac9c90700"), rsv=4), 3501),
@@ -147,8 +147,8 @@ FRAMES: dict[str, tuple[bytes, int]] = {
     **{f"reserved opcode {opcode}": (frame(opcode, b"{}"), 1002) for opcode in (3, 4, 5, 6, 7, 11, 12, 13, 14, 15)},
     # --- masks and lengths
     "a close that is not masked": (frame(CLOSE, b"\x03\xe8", masked=False), 1002),
-    "126 in two bytes too many": (frame(TEXT, b"{}", length=b"\x7e\x00\x02"), 1002),
-    "127 in eight bytes too many": (frame(TEXT, b"{}", length=b"\x7f" + bytes(7) + b"\x02"), 1002),
+    "non-minimal 16-bit length": (frame(TEXT, b"{}", length=b"\x7e\x00\x02"), 1002),
+    "non-minimal 64-bit length": (frame(TEXT, b"{}", length=b"\x7f" + bytes(7) + b"\x02"), 1002),
     "a negative length": (frame(TEXT, length=b"\x7f\x80" + bytes(7)), 1002),
     "the longest length": (frame(TEXT, length=b"\x7f\x7f" + b"\xff" * 7), 1009),
     "a frame that is too long": (frame(TEXT, length=b"\x7e\x40\x01"), 1009),
@@ -156,21 +156,24 @@ FRAMES: dict[str, tuple[bytes, int]] = {
         frame(TEXT, bytes(16000), fin=False) + frame(CONTINUATION, bytes(400)),
         1009,
     ),
-    "a bomb": (frame(TEXT, deflated(b" " * 10_000_000), rsv=4), 1009),
-    "a bomb in pieces": (
+    "decompression bomb": (frame(TEXT, deflated(b" " * 10_000_000), rsv=4), 1009),
+    "fragmented decompression bomb": (
         frame(TEXT, deflated(b" " * 10_000_000)[:5000], fin=False, rsv=4) + frame(CONTINUATION, b"", fin=False),
         1009,
     ),
-    "compressed nonsense": (frame(TEXT, b"\xff\xff\xff", rsv=4), 1007),
-    "a compressed text that is none": (frame(TEXT, deflated(b'"\xff"'), rsv=4), 1007),
+    "invalid deflate data": (frame(TEXT, b"\xff\xff\xff", rsv=4), 1007),
+    "compressed invalid UTF-8": (frame(TEXT, deflated(b'"\xff"'), rsv=4), 1007),
     # --- control frames
     **{f"a control frame {opcode} in fragments": (frame(opcode, fin=False), 1002) for opcode in (CLOSE, PING, PONG)},
     **{f"a control frame {opcode} of 126 bytes": (frame(opcode, bytes(126)), 1002) for opcode in (CLOSE, PING, PONG)},
     # --- fragments
-    "a continuation of nothing": (frame(CONTINUATION, b"{}"), 1002),
-    "a continuation of what has ended": (frame(PONG) + frame(TEXT, b" ", fin=False) + frame(CONTINUATION) * 2, 3501),
-    "a text inside another": (frame(TEXT, b"{", fin=False) + frame(TEXT, b"}"), 1002),
-    "bytes inside a text": (frame(TEXT, b"{", fin=False) + frame(BINARY, b"}"), 1002),
+    "continuation without a first fragment": (frame(CONTINUATION, b"{}"), 1002),
+    "continuation after the final fragment": (
+        frame(PONG) + frame(TEXT, b" ", fin=False) + frame(CONTINUATION) * 2,
+        3501,
+    ),
+    "text frame inside a fragmented message": (frame(TEXT, b"{", fin=False) + frame(TEXT, b"}"), 1002),
+    "binary frame inside a fragmented message": (frame(TEXT, b"{", fin=False) + frame(BINARY, b"}"), 1002),
     "a ping inside a text": (frame(TEXT, b"Hel", fin=False) + frame(PING) + frame(CONTINUATION, b"lo"), 3501),
     "a thousand empty fragments": (
         frame(TEXT, fin=False) + frame(CONTINUATION, fin=False) * 1000 + frame(CONTINUATION),
@@ -178,7 +181,7 @@ FRAMES: dict[str, tuple[bytes, int]] = {
     ),
     # --- text
     **{
-        f"no text: {data.hex(' ')}": (text(b'{"id":1,"x":"' + data + b'"}'), 1007)
+        f"invalid UTF-8: {data.hex(' ')}": (text(b'{"id":1,"x":"' + data + b'"}'), 1007)
         for data in (
             *(b"\xff", b"\x80", b"\xc3", b"\xc0\x80", b"\xc1\xbf", b"\xe0\x80\xaf", b"\xe2\x82", b"\xf0\x80\x80\xaf"),
             *(
@@ -191,77 +194,81 @@ FRAMES: dict[str, tuple[bytes, int]] = {
             ),
         )
     },
-    "half a character": (text(b"\xce"), 1007),
-    "half a character in each fragment": (frame(TEXT, b"\xce", fin=False) + frame(CONTINUATION, b"\xba"), 3501),
-    "half a character and another": (frame(TEXT, b"\xce", fin=False) + frame(CONTINUATION, b"\xce"), 1007),
-    "bytes instead of text": (frame(BINARY, b'{"id":1,"connect":{}}'), 3506),
-    "no bytes": (frame(BINARY), 3506),
+    "truncated UTF-8 sequence": (text(b"\xce"), 1007),
+    "UTF-8 sequence split across fragments": (frame(TEXT, b"\xce", fin=False) + frame(CONTINUATION, b"\xba"), 3501),
+    "invalid UTF-8 sequence across fragments": (frame(TEXT, b"\xce", fin=False) + frame(CONTINUATION, b"\xce"), 1007),
+    "command in a binary frame": (frame(BINARY, b'{"id":1,"connect":{}}'), 3506),
+    "empty binary frame": (frame(BINARY), 3506),
     # --- close
     "a close without a code": (frame(CLOSE), 1005),
     "a close of one byte": (frame(CLOSE, b"\x03"), 1002),
     **{f"a close with {code}": (close(code), code) for code in (1000, 1001, 1011, 3000, 4999)},
     **{
-        f"a close with {code}, which is none": (close(code), 1002)
+        f"a close with invalid code {code}": (close(code), 1002)
         for code in (0, 999, 1004, 1005, 1006, 1015, 1016, 2000, 2999, 5000, 65535)
     },
-    "a close whose reason is no text": (close(1000, b"\xff"), 1007),
-    "commands behind a close": (close(1000) + text('{"id":1,"connect":{}}'), 1000),
+    "a close reason with invalid UTF-8": (close(1000, b"\xff"), 1007),
+    "commands after a close": (close(1000) + text('{"id":1,"connect":{}}'), 1000),
 }
 
 
 @pytest.mark.parametrize("name", FRAMES)
-def test_frames(backend: RealtimeProcess, bystander: Client, name: str) -> None:
+def test_invalid_or_unusual_frame_gets_expected_close_code(
+    server: RealtimeProcess, healthy_client: Client, name: str
+) -> None:
     sent, code = FRAMES[name]
-    talk = Talk(backend.port, DEFLATE)
-    talk.send(sent)
-    assert talk.close_code() == code
-    talk.close()
+    connection = RawConnection(server.port, DEFLATE)
+    connection.send(sent)
+    assert connection.close_code() == code
+    connection.close()
 
 
-def test_compression_that_nobody_agreed_to(backend: RealtimeProcess, bystander: Client) -> None:
-    talk = Talk(backend.port, b"")
-    talk.send(frame(TEXT, HELLO, rsv=4))
-    assert talk.close_code() == 1002
-    talk.close()
+def test_compressed_frame_without_negotiation_is_a_protocol_error(
+    server: RealtimeProcess, healthy_client: Client
+) -> None:
+    connection = RawConnection(server.port, b"")
+    connection.send(frame(TEXT, HELLO, rsv=4))
+    assert connection.close_code() == 1002
+    connection.close()
 
 
-def test_a_command_in_the_same_packet_as_the_handshake(backend: RealtimeProcess, bystander: Client) -> None:
-    talk = Talk(backend.port, b"\r\n" + text('{"id":1,"connect":{}}'))
-    _, payload = talk.next()
+def test_command_sent_together_with_handshake_is_executed(server: RealtimeProcess, healthy_client: Client) -> None:
+    connection = RawConnection(server.port, b"\r\n" + text('{"id":1,"connect":{}}'))
+    _, payload = connection.next()
     assert json.loads(payload)["connect"]["client"]
-    talk.close()
+    connection.close()
 
 
-def test_who_goes_while_he_comes(backend: RealtimeProcess, bystander: Client) -> None:
-    """Nothing is logged of it: the service looks for tracebacks when it stops."""
+def test_connection_reset_during_handshake_logs_no_traceback(server: RealtimeProcess, healthy_client: Client) -> None:
+    """The server fixture checks the log for tracebacks when it stops."""
     for n in range(60):
-        sock = socket.create_connection(("127.0.0.1", backend.port), SECONDS)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # a reset
+        sock = socket.create_connection(("127.0.0.1", server.port), SECONDS)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # Make close() send a TCP reset.
         sock.send(UPGRADE + b"\r\n" + text('{"id":1,"connect":{}}\n{"id":2,"subscribe":{"channel":"a"}}') * (n % 2))
         sock.close()
 
 
 def resident(pid: int) -> int:
-    """Megabytes."""
+    """Return the process's resident memory in megabytes."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4 // 1024
 
 
-def test_who_asks_for_more_than_there_is_memory(backend: RealtimeProcess, bystander: Client) -> None:
-    """90 MB in one message. He gets it as fast as he reads."""
-    backend.call("batch", {"commands": [{"publish": {"channel": "much", "data": "x" * 1000}}] * 300})
-    (worker,) = backend.workers()
+def test_pipelined_large_replies_use_bounded_memory(server: RealtimeProcess, healthy_client: Client) -> None:
+    """One message requests 90 MB of replies. The server must produce them only as fast as the client reads."""
+    server.call("batch", {"commands": [{"publish": {"channel": "much", "data": "x" * 1000}}] * 300})
+    (worker,) = server.workers()
     before = resident(worker)
-    talk = connected(backend)
-    talk.send(text("".join(f'{{"id":{n},"history":{{"channel":"much","limit":-1}}}}' for n in range(2, 302))))
-    for _ in range(50):  # the others are served, and he does not read
-        bystander.ask("presence_stats", channel="much")
+    connection = connected(server)
+    connection.send(text("".join(f'{{"id":{n},"history":{{"channel":"much","limit":-1}}}}' for n in range(2, 302))))
+    for _ in range(50):  # Other clients are served while this one does not read.
+        healthy_client.command("presence_stats", channel="much")
     assert resident(worker) - before < 30
-    got = 1
-    while got < 301:
-        for line in talk.next()[1].split(b"\n"):
-            got += 1
-            assert line.startswith(b'{"id":%d,"history":{"publications":[{"data":"xxx' % got)
-    talk.close()
+    received = 1
+    while received < 301:
+        for line in connection.next()[1].split(b"\n"):
+            received += 1
+            assert line.startswith(b'{"id":%d,"history":{"publications":[{"data":"xxx' % received)
+    connection.close()
 
 
 KINDS = [
@@ -275,19 +282,25 @@ KINDS = [
     "refresh",
     "sub_refresh",
 ]
-STRANGERS = [*(f'{{"id":1,"{kind}":{{}}}}' for kind in KINDS), '{"send":{}}', "{}", '{"id":1,"ping":{}}', '{"id":1}']
+COMMANDS_BEFORE_CONNECT = [
+    *(f'{{"id":1,"{kind}":{{}}}}' for kind in KINDS),
+    '{"send":{}}',
+    "{}",
+    '{"id":1,"ping":{}}',
+    '{"id":1}',
+]
 
 
-@pytest.mark.parametrize("line", STRANGERS)
-def test_before_connect(backend: RealtimeProcess, bystander: Client, line: str) -> None:
-    talk = Talk(backend.port, b"")
-    talk.send(text(line))
-    assert talk.close_code() == 3501
-    talk.close()
+@pytest.mark.parametrize("line", COMMANDS_BEFORE_CONNECT)
+def test_command_before_connect_closes_connection(server: RealtimeProcess, healthy_client: Client, line: str) -> None:
+    connection = RawConnection(server.port, b"")
+    connection.send(text(line))
+    assert connection.close_code() == 3501
+    connection.close()
 
 
 DEEP = 5000
-NO_COMMANDS: list[str] = [
+MALFORMED_COMMANDS: list[str] = [
     *(
         "",
         " ",
@@ -341,23 +354,23 @@ NO_COMMANDS: list[str] = [
 ]
 
 
-def connected(backend: RealtimeProcess) -> Talk:
-    talk = Talk(backend.port, b"")
-    talk.send(text('{"id":1,"connect":{}}'))
-    assert talk.next()[0] == TEXT
-    return talk
+def connected(server: RealtimeProcess) -> RawConnection:
+    connection = RawConnection(server.port, b"")
+    connection.send(text('{"id":1,"connect":{}}'))
+    assert connection.next()[0] == TEXT
+    return connection
 
 
-@pytest.mark.parametrize("line", NO_COMMANDS, ids=lambda line: repr(line[:60]))
-def test_no_commands(backend: RealtimeProcess, bystander: Client, line: str) -> None:
-    talk = connected(backend)
-    talk.send(text(line))
-    assert talk.close_code() == 3501
-    talk.close()
+@pytest.mark.parametrize("line", MALFORMED_COMMANDS, ids=lambda line: repr(line[:60]))
+def test_malformed_command_closes_connection(server: RealtimeProcess, healthy_client: Client, line: str) -> None:
+    connection = connected(server)
+    connection.send(text(line))
+    assert connection.close_code() == 3501
+    connection.close()
 
 
 LONG = "x" * 256
-REFUSED: list[tuple[str, dict[str, Any], int]] = [
+INVALID_REQUESTS: list[tuple[str, dict[str, Any], int]] = [
     *(
         ("subscribe", {"channel": channel}, 107)
         for channel in ("", "a\x00b", "\x00workers", "\x00joins a", "a\nb", "é", "\ud83d", "\x7f")
@@ -380,34 +393,37 @@ REFUSED: list[tuple[str, dict[str, Any], int]] = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "request_", "code"), REFUSED, ids=lambda part: repr(part)[:60])
-def test_refused(backend: RealtimeProcess, bystander: Client, kind: str, request_: dict[str, Any], code: int) -> None:
-    """He stays connected."""
-    with backend.connect() as client:
-        assert client.ask(kind, **request_)["error"]["code"] == code
-        assert client.ask("unsubscribe", channel="never seen") == {"id": 3, "unsubscribe": {}}
+@pytest.mark.parametrize(("kind", "request_", "code"), INVALID_REQUESTS, ids=lambda part: repr(part)[:60])
+def test_invalid_request_returns_error_and_keeps_connection_open(
+    server: RealtimeProcess, healthy_client: Client, kind: str, request_: dict[str, Any], code: int
+) -> None:
+    with server.connect() as client:
+        assert client.command(kind, **request_)["error"]["code"] == code
+        assert client.command("unsubscribe", channel="never seen") == {"id": 3, "unsubscribe": {}}
 
 
-ODD: dict[str, tuple[str, str]] = {
-    "half a character, as scripts cut texts": (r'"\ud83d"', '"\ufffd"'),
-    "another half": (r'"a\\\ude00b\ud83d\ude00"', '"a\\\\\ufffdb😀"'),
-    "a backslash and letters": (r'"\\ud83d\ud83d"', '"\\\\ud83d\ufffd"'),
+UNUSUAL_PAYLOADS: dict[str, tuple[str, str]] = {
+    "lone high surrogate": (r'"\ud83d"', '"\ufffd"'),
+    "lone low surrogate": (r'"a\\\ude00b\ud83d\ude00"', '"a\\\\\ufffdb😀"'),
+    "escaped backslash before a surrogate": (r'"\\ud83d\ud83d"', '"\\\\ud83d\ufffd"'),
     "line breaks between values": ('{"a":\n1,\r\n"b":2}', '{"a":1,"b":2}'),
-    "one name twice": ('{"a":1,"a":2}', '{"a":2}'),
+    "duplicate key": ('{"a":1,"a":2}', '{"a":2}'),
     "numbers": ("[1e400,-0,123456789012345678901234567890]", "[Infinity,0,123456789012345678901234567890]"),
     "nothing": ("null", "null"),
 }
 
 
-@pytest.mark.parametrize("name", ODD)
-def test_odd_data_that_others_can_read(backend: RealtimeProcess, bystander: Client, name: str) -> None:
-    sent, read = ODD[name]
-    with backend.connect() as client:
+@pytest.mark.parametrize("name", UNUSUAL_PAYLOADS)
+def test_unusual_json_payload_reaches_subscribers_as_parsable_json(
+    server: RealtimeProcess, healthy_client: Client, name: str
+) -> None:
+    sent, read = UNUSUAL_PAYLOADS[name]
+    with server.connect() as client:
         client.subscribe("odd")
-        talk = connected(backend)
-        talk.send(text(f'{{"id":2,"publish":{{"channel":"odd","data":{sent}}}}}'))
+        connection = connected(server)
+        connection.send(text(f'{{"id":2,"publish":{{"channel":"odd","data":{sent}}}}}'))
         assert client.push()["pub"]["data"] == json.loads(read)
-        talk.close()
+        connection.close()
 
 
 CHANNELS = ["a", "b", "closed:a", "quiet:a", "no:such", "$a", ""]
@@ -419,51 +435,54 @@ FIELDS = {
     **dict.fromkeys(["offset", "limit", "flag"], st.integers(0, 3) | st.just(10**9)),
     **dict.fromkeys(["recover", "positioned", "recoverable", "join_leave", "reverse"], st.booleans()),
 }
-said = st.tuples(st.sampled_from([*KINDS, "send", "ping"]), st.fixed_dictionaries({}, optional=FIELDS))
+commands = st.tuples(st.sampled_from([*KINDS, "send", "ping"]), st.fixed_dictionaries({}, optional=FIELDS))
 
 
-@given(st.lists(st.lists(said, min_size=1, max_size=4), max_size=6))
-def test_whatever_is_said(backend: RealtimeProcess, messages: list[list[tuple[str, dict[str, Any]]]]) -> None:
-    """Who has said it and gone has left nothing behind."""
-    talk, number = connected(backend), itertools.count(2)
+@given(st.lists(st.lists(commands, min_size=1, max_size=4), max_size=6))
+def test_random_commands_leave_no_presence_after_disconnect(
+    server: RealtimeProcess, messages: list[list[tuple[str, dict[str, Any]]]]
+) -> None:
+    connection, number = connected(server), itertools.count(2)
     for message in messages:
-        talk.send(text("\n".join(json.dumps({"id": next(number), kind: fields}) for kind, fields in message)))
-    talk.close()
+        connection.send(text("\n".join(json.dumps({"id": next(number), kind: fields}) for kind, fields in message)))
+    connection.close()
     for channel in ("a", "b"):
-        eventually(lambda channel=channel: not backend.api("presence_stats", channel=channel)["num_clients"], "left")
+        eventually(lambda channel=channel: not server.api("presence_stats", channel=channel)["num_clients"], "left")
 
 
 BODIES: dict[str, tuple[str, bytes, int]] = {
     "nothing": ("publish", b"", 107),
-    "no JSON": ("publish", b"{", 107),
-    "no object": ("publish", b"[]", 107),
+    "invalid JSON": ("publish", b"{", 107),
+    "not an object": ("publish", b"[]", 107),
     "no channel": ("publish", b'{"data":1}', 107),
     "no data": ("publish", b'{"channel":"a"}', 107),
-    "no text": ("publish", b'{"channel":"a","data":"\xff"}', 107),
-    "no text in base64": ("publish", b'{"channel":"a","b64data":"Iv8i"}', 107),
-    "no JSON in base64": ("publish", b'{"channel":"a","b64data":"aGVsbG8="}', 107),
-    "no base64": ("publish", b'{"channel":"a","b64data":"!"}', 107),
-    "half a character": ("publish", b'{"channel":"a","data":"\\ud800"}', 107),
+    "invalid UTF-8": ("publish", b'{"channel":"a","data":"\xff"}', 107),
+    "invalid UTF-8 in base64": ("publish", b'{"channel":"a","b64data":"Iv8i"}', 107),
+    "invalid JSON in base64": ("publish", b'{"channel":"a","b64data":"aGVsbG8="}', 107),
+    "invalid base64": ("publish", b'{"channel":"a","b64data":"!"}', 107),
+    "lone surrogate": ("publish", b'{"channel":"a","data":"\\ud800"}', 107),
     "too deep": ("publish", b'{"channel":"a","data":' + b"[" * 100_000 + b"]" * 100_000 + b"}", 107),
     "a control character": ("publish", b'{"channel":"a","data":"\t"}', 107),
-    "a channel of ours": ("publish", b'{"channel":"\\u0000workers","data":1}', 107),
+    "internal channel": ("publish", b'{"channel":"\\u0000workers","data":1}', 107),
     "a version below zero": ("publish", b'{"channel":"a","data":1,"version":-1}', 107),
-    "tags that are no texts": ("publish", b'{"channel":"a","data":1,"tags":{"a":1}}', 107),
-    "a namespace that is not there": ("publish", b'{"channel":"no:such","data":1}', 102),
-    "channels that are no list": ("broadcast", b'{"channels":"a","data":1}', 107),
-    "nobody": ("disconnect", b"{}", 107),
-    "a close code that cannot be sent": ("disconnect", b'{"user":"a","disconnect":{"code":1000}}', 107),
-    "a close code that is none": ("disconnect", b'{"user":"a","disconnect":{"code":70000}}', 107),
-    "info that is no base64": ("subscribe", b'{"user":"a","channel":"a","b64info":"!"}', 107),
-    "an override that is none": ("subscribe", b'{"user":"a","channel":"a","override":{"presence":true}}', 107),
-    "presence where there is none": ("presence", b'{"channel":"closed:a"}', 108),
-    "commands that are no list": ("batch", b'{"commands":{"batch":{}}}', 107),
-    "commands that are no objects": ("batch", b'{"commands":[1]}', 107),
+    "non-string tags": ("publish", b'{"channel":"a","data":1,"tags":{"a":1}}', 107),
+    "unknown namespace": ("publish", b'{"channel":"no:such","data":1}', 102),
+    "channels is not a list": ("broadcast", b'{"channels":"a","data":1}', 107),
+    "no user or client": ("disconnect", b"{}", 107),
+    "close code below 3000": ("disconnect", b'{"user":"a","disconnect":{"code":1000}}', 107),
+    "close code above 4999": ("disconnect", b'{"user":"a","disconnect":{"code":70000}}', 107),
+    "info is not base64": ("subscribe", b'{"user":"a","channel":"a","b64info":"!"}', 107),
+    "malformed override": ("subscribe", b'{"user":"a","channel":"a","override":{"presence":true}}', 107),
+    "presence disabled": ("presence", b'{"channel":"closed:a"}', 108),
+    "commands is not a list": ("batch", b'{"commands":{"batch":{}}}', 107),
+    "commands are not objects": ("batch", b'{"commands":[1]}', 107),
 }
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_bodies(backend: RealtimeProcess, bystander: Client, name: str) -> None:
+def test_invalid_api_request_returns_expected_error_code(
+    server: RealtimeProcess, healthy_client: Client, name: str
+) -> None:
     method, body, code = BODIES[name]
-    answer = backend.call(method, body, KEY)
-    assert answer["error"]["code"] == code, answer
+    reply = server.call(method, body, KEY)
+    assert reply["error"]["code"] == code, reply

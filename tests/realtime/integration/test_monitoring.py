@@ -1,4 +1,4 @@
-"""Alert rules and dashboard of the real-time backend, and what its figures count."""
+"""Metrics, alert rules and dashboard of the real-time server."""
 
 import json
 import re
@@ -13,22 +13,22 @@ from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")
-def backend(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    """With one client who has gone, and one who came back for what he missed."""
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
+    """A server on which one client has disconnected and another has recovered a missed publication."""
     running = RealtimeProcess(tmp_path_factory.mktemp("realtime"))
     with running.connect() as client:
         client.subscribe("news")
         running.api("publish", channel="news", data="x" * 100)
         next(client.publications("news"))
-        assert client.ask("rpc", method="none")["error"]["code"] == 104
+        assert client.command("rpc", method="none")["error"]["code"] == 104
     with running.connect() as client:
         assert client.subscribe("news", recover=True, recoverable=True)["recovered"]
     yield running
     running.stop()
 
 
-def figures(backend: RealtimeProcess) -> dict[str, float]:
-    found = re.findall(r"^fastcore_realtime_(\S+) (\S+)$", backend.get("/metrics"), re.MULTILINE)
+def scrape(server: RealtimeProcess) -> dict[str, float]:
+    found = re.findall(r"^fastcore_realtime_(\S+) (\S+)$", server.get("/metrics"), re.MULTILINE)
     return {name: float(value) for name, value in found}
 
 
@@ -36,12 +36,12 @@ class TestMonitoring(MonitoringContract):
     service = "realtime"
 
     @pytest.fixture
-    def exposition(self, backend: RealtimeProcess) -> str:
-        text: str = backend.get("/metrics")
+    def exposition(self, server: RealtimeProcess) -> str:
+        text: str = server.get("/metrics")
         return text
 
 
-def test_what_happened_is_counted_whichever_worker_it_happened_in(backend: RealtimeProcess) -> None:
+def test_metrics_aggregate_events_from_all_workers(server: RealtimeProcess) -> None:
     expected = {
         "connects_total": 2,
         'disconnects_total{code="1000"}': 2,
@@ -55,22 +55,22 @@ def test_what_happened_is_counted_whichever_worker_it_happened_in(backend: Realt
         "subscriptions": 0,
         "history_entries": 1,
     }
-    eventually(lambda: figures(backend).items() >= expected.items(), f"{expected} in {figures(backend)}")
+    eventually(lambda: scrape(server).items() >= expected.items(), f"{expected} in {scrape(server)}")
 
 
-def test_close_codes_of_clients_own_making_get_no_series(backend: RealtimeProcess) -> None:
+def test_custom_close_codes_share_one_metric_series(server: RealtimeProcess) -> None:
     for code in (4001, 4002, 4999):
-        with connect(backend.url) as client:
+        with connect(server.url) as client:
             client.send(json.dumps({"id": 1, "connect": {}}))
             client.recv()
             client.close(code)
-    eventually(lambda: figures(backend).get('disconnects_total{code="4xxx"}') == 3)
-    assert not any("4001" in name for name in figures(backend))
+    eventually(lambda: scrape(server).get('disconnects_total{code="4xxx"}') == 3)
+    assert not any("4001" in name for name in scrape(server))
 
 
-def test_counts_outlive_a_reload(backend: RealtimeProcess) -> None:
-    before, workers = figures(backend), backend.workers()
-    backend.process.send_signal(1)
-    eventually(lambda: not backend.workers() & workers, "new workers")
-    eventually(lambda: figures(backend)["connects_total"] == before["connects_total"])
-    assert figures(backend)["clients"] == 0
+def test_counters_survive_a_reload(server: RealtimeProcess) -> None:
+    before, workers = scrape(server), server.workers()
+    server.process.send_signal(1)
+    eventually(lambda: not server.workers() & workers, "new workers")
+    eventually(lambda: scrape(server)["connects_total"] == before["connects_total"])
+    assert scrape(server)["clients"] == 0

@@ -1,4 +1,4 @@
-"""The client protocol frame by frame, where client libraries would hide what comes: PROTOCOL.md."""
+"""Frame-level tests of the client protocol (PROTOCOL.md), for behaviour that client libraries hide."""
 
 import asyncio
 import contextlib
@@ -35,27 +35,27 @@ namespaces:
 
 
 @pytest.fixture(scope="module", params=["plain", OVER_TLS])
-def backend(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    folder = tmp_path_factory.mktemp("realtime")
-    pki = Pki(folder) if request.param == "tls" else None
+def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
+    directory = tmp_path_factory.mktemp("realtime")
+    pki = Pki(directory) if request.param == "tls" else None
     settings = f"{SETTINGS}tls: {pki.block()}\n" if pki else SETTINGS
-    running = RealtimeProcess(folder, settings, workers=1, environment=ENVIRONMENT)
+    running = RealtimeProcess(directory, settings, workers=1, environment=ENVIRONMENT)
     with fragmented(running, pki):
         yield running
     running.stop()
 
 
 @pytest.fixture(scope="module")
-def hasty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    """Does not wait long for anybody."""
+def short_timeout_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
+    """A server with short connect, ping and pong timeouts."""
     settings = f"{SETTINGS}timeouts: {{connect: 1s, ping: 1s, pong: 2s}}\n"
-    running = RealtimeProcess(tmp_path_factory.mktemp("hasty"), settings, workers=1, environment=ENVIRONMENT)
+    running = RealtimeProcess(tmp_path_factory.mktemp("short-timeouts"), settings, workers=1, environment=ENVIRONMENT)
     yield running
     running.stop()
 
 
 def close_code(ws: ClientConnection) -> int:
-    """With which he is closed; what comes before is passed over."""
+    """Discard messages until the connection closes, and return the close code."""
     with pytest.raises(ConnectionClosed) as closed:
         while True:
             ws.recv(SECONDS)
@@ -64,63 +64,62 @@ def close_code(ws: ClientConnection) -> int:
 
 
 class TestConnect:
-    def test_the_answer(self, backend: RealtimeProcess) -> None:
-        with backend.connect(token=signed(60, sub="ann"), name="test", flag=3, unknown={"new": True}) as client:
-            hello = client.hello
+    def test_connect_reply_has_expected_fields(self, server: RealtimeProcess) -> None:
+        with server.connect(token=signed(60, sub="ann"), name="test", flag=3, unknown={"new": True}) as client:
+            hello = client.connect_result
             assert 60 - SECONDS / 2 <= hello.pop("ttl") <= 60
             assert abs(hello.pop("time") / 1000 - time.time()) < 5
             assert hello.pop("session") == hello.pop("client")
             assert hello.pop("version") and hello.pop("node")
             assert hello == {"expires": True, "ping": 25, "pong": True}
 
-    def test_all_in_one_frame(self, backend: RealtimeProcess) -> None:
-        """As npm's centrifuge does: it does not wait for the answer to `connect`."""
-        with connect(backend.url) as ws:
+    def test_commands_pipelined_with_connect_get_replies_in_order(self, server: RealtimeProcess) -> None:
+        """npm's centrifuge subscribes without waiting for the reply to `connect`."""
+        with connect(server.url) as ws:
             commands = [{"id": 1, "connect": {}}, *({"id": n, "subscribe": {"channel": f"c{n}"}} for n in (2, 3))]
             ws.send("\n".join(map(json.dumps, commands)) + "\n")
-            answers = [json.loads(line) for line in ws.recv(SECONDS).split("\n")]
-            assert [next(kind for kind in answer if kind != "id") for answer in answers] == [
+            replies = [json.loads(line) for line in ws.recv(SECONDS).split("\n")]
+            assert [next(kind for kind in reply if kind != "id") for reply in replies] == [
                 "connect",
                 "subscribe",
                 "subscribe",
             ]
-            assert [answer["id"] for answer in answers] == [1, 2, 3]
+            assert [reply["id"] for reply in replies] == [1, 2, 3]
 
-    def test_who_says_nothing_goes(self, hasty: RealtimeProcess) -> None:
-        with connect(hasty.url) as ws:
+    def test_client_that_never_sends_connect_is_closed(self, short_timeout_server: RealtimeProcess) -> None:
+        with connect(short_timeout_server.url) as ws:
             assert close_code(ws) == 3502
 
-    def test_an_error_is_no_connection(self, hasty: RealtimeProcess) -> None:
-        """He may not go on, nor stay, and nobody sees him."""
-        with connect(hasty.url) as ws:
+    def test_failed_connect_leaves_no_presence_and_is_closed(self, short_timeout_server: RealtimeProcess) -> None:
+        with connect(short_timeout_server.url) as ws:
             ws.send(json.dumps({"id": 1, "connect": {"token": signed(sub="ann", channels=["fine", "no:such"])}}))
             assert json.loads(ws.recv(SECONDS)) == {"id": 1, "error": {"code": 102, "message": "unknown channel"}}
-            assert hasty.api("presence_stats", channel="fine") == {"num_clients": 0, "num_users": 0}
+            assert short_timeout_server.api("presence_stats", channel="fine") == {"num_clients": 0, "num_users": 0}
             assert close_code(ws) == 3502
 
-    def test_the_connections_of_a_user(self, backend: RealtimeProcess) -> None:
+    def test_connections_per_user_are_limited(self, server: RealtimeProcess) -> None:
         token = signed(sub="often")
-        with backend.connect(token=token), backend.connect(token=token) as second:
-            with connect(backend.url) as third:
+        with server.connect(token=token), server.connect(token=token) as second:
+            with connect(server.url) as third:
                 third.send(json.dumps({"id": 1, "connect": {"token": token}}))
                 assert close_code(third) == 3504
             second.close()
-            eventually(lambda: backend.api("info")["nodes"][0]["num_clients"] == 1, "gone")
-            with backend.connect(token=token) as fourth:
-                assert fourth.hello["client"]
+            eventually(lambda: server.api("info")["nodes"][0]["num_clients"] == 1, "one client is left")
+            with server.connect(token=token) as fourth:
+                assert fourth.connect_result["client"]
 
-    def test_too_many_channels_from_the_server(self, backend: RealtimeProcess) -> None:
-        with connect(backend.url) as ws:
-            given = [f"given{n}" for n in range(5)]
-            ws.send(json.dumps({"id": 1, "connect": {"token": signed(sub="ann", channels=given)}}))
+    def test_too_many_server_side_subscriptions_close_connection(self, server: RealtimeProcess) -> None:
+        with connect(server.url) as ws:
+            channels = [f"given{n}" for n in range(5)]
+            ws.send(json.dumps({"id": 1, "connect": {"token": signed(sub="ann", channels=channels)}}))
             assert close_code(ws) == 3505
 
 
-class TestDoor:
-    """Whom it lets in, before he says a word."""
+class TestUpgrade:
+    """Checks that apply to the WebSocket handshake."""
 
-    def status(self, backend: RealtimeProcess, path: str = "", **headers: str) -> int:
-        """Of the answer to a handshake with these fields changed."""
+    def status(self, server: RealtimeProcess, path: str = "", **headers: str) -> int:
+        """Send a handshake with these header overrides, and return the response status."""
         fields = {
             "Connection": "Upgrade",
             "Upgrade": "websocket",
@@ -128,37 +127,37 @@ class TestDoor:
             "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==",
             **{name.replace("_", "-"): value for name, value in headers.items()},
         }
-        connection = http.client.HTTPConnection("127.0.0.1", backend.port, timeout=SECONDS)
+        connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=SECONDS)
         with contextlib.closing(connection):
             connection.request("GET", f"/connection/websocket{path}", headers=fields)
             return connection.getresponse().status
 
-    def test_handshakes(self, backend: RealtimeProcess) -> None:
-        assert self.status(backend) == 101
-        assert self.status(backend, Connection="close") == 426
-        assert self.status(backend, Sec_WebSocket_Version="12") == 426
-        assert self.status(backend, Sec_WebSocket_Key="short") == 400
-        assert self.status(backend, "?cf_protocol=protobuf") == 400
-        assert self.status(backend, Content_Length="5") == 400
-        assert self.status(backend, Transfer_Encoding="chunked") == 400
+    def test_invalid_handshake_is_rejected(self, server: RealtimeProcess) -> None:
+        assert self.status(server) == 101
+        assert self.status(server, Connection="close") == 426
+        assert self.status(server, Sec_WebSocket_Version="12") == 426
+        assert self.status(server, Sec_WebSocket_Key="short") == 400
+        assert self.status(server, "?cf_protocol=protobuf") == 400
+        assert self.status(server, Content_Length="5") == 400
+        assert self.status(server, Transfer_Encoding="chunked") == 400
 
-    def test_pages_of_others(self, backend: RealtimeProcess) -> None:
-        assert self.status(backend, Origin=f"http://127.0.0.1:{backend.port}") == 101
-        assert self.status(backend, Origin="https://chat.example") == 101
-        for origin in ("https://evil.example", "http://chat.example", "null", f"http://127.0.0.1:{backend.port + 1}"):
-            assert self.status(backend, Origin=origin) == 403
+    def test_only_same_host_and_listed_origins_are_allowed(self, server: RealtimeProcess) -> None:
+        assert self.status(server, Origin=f"http://127.0.0.1:{server.port}") == 101
+        assert self.status(server, Origin="https://chat.example") == 101
+        for origin in ("https://evil.example", "http://chat.example", "null", f"http://127.0.0.1:{server.port + 1}"):
+            assert self.status(server, Origin=origin) == 403
 
-    def test_as_many_as_there_is_room_for(self, backend: RealtimeProcess) -> None:
-        with contextlib.ExitStack() as held:
-            while self.status(backend) == 101:
-                held.enter_context(connect(backend.url))
-            assert self.status(backend) == 503
-        eventually(lambda: self.status(backend) == 101, "there is room again")
+    def test_handshake_returns_503_at_connection_limit(self, server: RealtimeProcess) -> None:
+        with contextlib.ExitStack() as stack:
+            while self.status(server) == 101:
+                stack.enter_context(connect(server.url))
+            assert self.status(server) == 503
+        eventually(lambda: self.status(server) == 101, "connections are accepted again")
 
 
 class TestPings:
-    def test_who_does_not_answer_goes(self, hasty: RealtimeProcess) -> None:
-        with connect(hasty.url) as ws:
+    def test_missing_pong_closes_connection(self, short_timeout_server: RealtimeProcess) -> None:
+        with connect(short_timeout_server.url) as ws:
             ws.send('{"id":1,"connect":{}}')
             ws.recv(SECONDS)
             assert ws.recv(SECONDS) == "{}"
@@ -166,16 +165,16 @@ class TestPings:
             assert ws.recv(SECONDS) == "{}"
             assert close_code(ws) == 3012
 
-    def test_an_answer_to_nothing(self, backend: RealtimeProcess) -> None:
-        with backend.connect() as client:
+    def test_unsolicited_pong_closes_connection(self, server: RealtimeProcess) -> None:
+        with server.connect() as client:
             client.socket.send("{}")
             assert close_code(client.socket) == 3501
 
-    def test_ping_frames_for_who_asks_for_them(self, hasty: RealtimeProcess) -> None:
-        """picows answers them by itself, as browsers do."""
+    def test_client_can_request_ping_frames_instead_of_json_pings(self, short_timeout_server: RealtimeProcess) -> None:
+        """The test client replies to Ping frames as a browser would."""
 
         async def live() -> None:
-            pings, texts, over = itertools.count(), [], asyncio.Event()
+            pings, texts, finished = itertools.count(), [], asyncio.Event()
 
             class Listener(picows.WSListener):  # type: ignore[misc]
                 def on_ws_connected(self, transport: picows.WSTransport) -> None:
@@ -185,13 +184,13 @@ class TestPings:
                     if frame.msg_type == picows.WSMsgType.PING:
                         transport.send_pong(frame.get_payload_as_bytes())
                         if next(pings) == 1:
-                            over.set()
+                            finished.set()
                     else:
                         texts.append(frame.get_payload_as_utf8_text())
 
-            url = f"{hasty.url}?cf_ws_frame_ping_pong=true"
+            url = f"{short_timeout_server.url}?cf_ws_frame_ping_pong=true"
             transport, _ = await picows.ws_connect(Listener, url, enable_auto_pong=False)
-            await asyncio.wait_for(over.wait(), SECONDS)
+            await asyncio.wait_for(finished.wait(), SECONDS)
             transport.disconnect()
             (hello,) = texts
             assert "ping" not in json.loads(hello)["connect"]
@@ -200,148 +199,147 @@ class TestPings:
 
 
 class TestLimits:
-    def test_commands_a_second(self, backend: RealtimeProcess) -> None:
-        with backend.connect() as client:
-            answers = client.pipeline(300, "presence_stats", channel="x")
-            refused = [answer["error"] for answer in answers if "error" in answer]
+    def test_commands_except_unsubscribe_are_rate_limited(self, server: RealtimeProcess) -> None:
+        with server.connect() as client:
+            replies = client.pipeline(300, "presence_stats", channel="x")
+            refused = [reply["error"] for reply in replies if "error" in reply]
             assert refused[0] == {"code": 111, "message": "too many requests", "temporary": True}
-            assert client.ask("unsubscribe", channel="x") == {"id": 302, "unsubscribe": {}}
+            assert client.command("unsubscribe", channel="x") == {"id": 302, "unsubscribe": {}}
 
-    def test_channels_and_publications(self, backend: RealtimeProcess) -> None:
-        with backend.connect() as client:
+    def test_subscription_count_and_history_reply_size_are_limited(self, server: RealtimeProcess) -> None:
+        with server.connect() as client:
             for n in range(4):
                 client.subscribe(f"open:{n}")
-            assert client.ask("subscribe", channel="open:5")["error"]["code"] == 106
-            assert client.ask("subscribe", channel="open:0")["error"]["code"] == 105
+            assert client.command("subscribe", channel="open:5")["error"]["code"] == 106
+            assert client.command("subscribe", channel="open:0")["error"]["code"] == 105
             for n in range(8):
-                backend.api("publish", channel="open:0", data=n)
-            some = client.ask("history", channel="open:0", limit=-1)["history"]
-            assert [one["data"] for one in some["publications"]] == [0, 1, 2, 3, 4]
+                server.api("publish", channel="open:0", data=n)
+            some = client.command("history", channel="open:0", limit=-1)["history"]
+            assert [item["data"] for item in some["publications"]] == [0, 1, 2, 3, 4]
             assert some["offset"] == 8
 
 
 class TestRecovery:
-    def ask(self, backend: RealtimeProcess, channel: str, **position: Any) -> dict[str, Any]:
-        with backend.connect() as client:
+    def recover(self, server: RealtimeProcess, channel: str, **position: Any) -> dict[str, Any]:
+        with server.connect() as client:
             return client.subscribe(channel, recover=True, **position)
 
-    def test_all_or_nothing(self, backend: RealtimeProcess) -> None:
+    def test_recovery_returns_all_missed_publications_or_none(self, server: RealtimeProcess) -> None:
         for n in range(1, 8):
-            backend.api("publish", channel="open:r", data=n)
-        epoch = backend.api("history", channel="open:r")["epoch"]
-        told = {"recoverable": True, "positioned": True, "epoch": epoch, "was_recovering": True}
+            server.api("publish", channel="open:r", data=n)
+        epoch = server.api("history", channel="open:r")["epoch"]
+        expected = {"recoverable": True, "positioned": True, "epoch": epoch, "was_recovering": True}
         for offset in (7, 5, 2):
-            answer = self.ask(backend, "open:r", offset=offset, epoch=epoch)
-            assert [one["data"] for one in answer.pop("publications", [])] == list(range(offset + 1, 8))
-            assert answer == {**told, "offset": offset, "recovered": True}
-        for offset, theirs in ((1, epoch), (8, epoch), (7, "another"), (7, "_")):
-            assert self.ask(backend, "open:r", offset=offset, epoch=theirs) == {**told, "offset": 7}
+            reply = self.recover(server, "open:r", offset=offset, epoch=epoch)
+            assert [item["data"] for item in reply.pop("publications", [])] == list(range(offset + 1, 8))
+            assert reply == {**expected, "offset": offset, "recovered": True}
+        for offset, client_epoch in ((1, epoch), (8, epoch), (7, "another"), (7, "_")):
+            assert self.recover(server, "open:r", offset=offset, epoch=client_epoch) == {**expected, "offset": 7}
 
-    def test_or_an_error_for_who_has_another_way(self, backend: RealtimeProcess) -> None:
-        backend.api("publish", channel="open:e", data=1)
-        with backend.connect() as client:
+    def test_failed_recovery_is_an_error_with_reject_unrecovered_flag(self, server: RealtimeProcess) -> None:
+        server.api("publish", channel="open:e", data=1)
+        with server.connect() as client:
             lost = {"recover": True, "epoch": "x", "offset": 9, "flag": 2}
-            assert client.ask("subscribe", channel="open:e", **lost)["error"]["code"] == 112
-            client.subscribe("open:e")  # he is not in it yet
+            assert client.command("subscribe", channel="open:e", **lost)["error"]["code"] == 112
+            client.subscribe("open:e")  # The failed attempt left no subscription.
 
-    def test_nothing_comes_behind_a_gap(self, backend: RealtimeProcess) -> None:
-        """He is told that something is missing before he gets what follows."""
-        with backend.connect() as careful, backend.connect() as careless:
-            assert careful.subscribe("strict:gap", positioned=True)["positioned"]
-            assert "positioned" not in careless.subscribe("strict:gap")
-            backend.api("publish", channel="strict:gap", data=1)
-            backend.api("history_remove", channel="strict:gap")
-            backend.api("publish", channel="strict:gap", data=2)
-            assert careful.push()["pub"]["data"] == 1
-            assert careful.push()["unsubscribe"]["code"] == 2500
-            assert [careless.push()["pub"]["data"] for _ in range(2)] == [1, 2]
+    def test_gap_unsubscribes_only_positioned_subscribers(self, server: RealtimeProcess) -> None:
+        """A positioned subscriber must not receive the publications that follow the gap."""
+        with server.connect() as positioned, server.connect() as unpositioned:
+            assert positioned.subscribe("strict:gap", positioned=True)["positioned"]
+            assert "positioned" not in unpositioned.subscribe("strict:gap")
+            server.api("publish", channel="strict:gap", data=1)
+            server.api("history_remove", channel="strict:gap")
+            server.api("publish", channel="strict:gap", data=2)
+            assert positioned.push()["pub"]["data"] == 1
+            assert positioned.push()["unsubscribe"]["code"] == 2500
+            assert [unpositioned.push()["pub"]["data"] for _ in range(2)] == [1, 2]
 
-    def test_positions_in_the_history(self, backend: RealtimeProcess) -> None:
+    def test_history_honours_limit_since_and_reverse(self, server: RealtimeProcess) -> None:
         for n in range(1, 5):
-            backend.api("publish", channel="open:h", data=n)
-        with backend.connect() as client:
+            server.api("publish", channel="open:h", data=n)
+        with server.connect() as client:
 
             def history(**request: Any) -> list[Any]:
                 return [
-                    one["offset"]
-                    for one in client.ask("history", channel="open:h", **request)["history"]["publications"]
+                    item["offset"]
+                    for item in client.command("history", channel="open:h", **request)["history"]["publications"]
                 ]
 
-            top = client.ask("history", channel="open:h")["history"]
+            top = client.command("history", channel="open:h")["history"]
             assert top == {"publications": [], "offset": 4, "epoch": top["epoch"]}
             assert history(limit=2) == [1, 2]
             assert history(limit=2, reverse=True) == [4, 3]
             assert history(limit=9, since={"offset": 2, "epoch": top["epoch"]}) == [3, 4]
             assert history(limit=9, since={"offset": 3, "epoch": top["epoch"]}, reverse=True) == [2, 1]
-            assert client.ask("history", channel="open:h", since={"epoch": "x"}, limit=1)["error"]["code"] == 112
+            assert client.command("history", channel="open:h", since={"epoch": "x"}, limit=1)["error"]["code"] == 112
 
 
-def test_compressed_or_not(backend: RealtimeProcess) -> None:
-    """One text, once with permessage-deflate and once without."""
+def test_publication_reaches_clients_with_and_without_compression(server: RealtimeProcess) -> None:
     text = "the same again and again " * 40
-    with connect(backend.url, compression=None) as plain, connect(backend.url) as packed:
-        assert packed.response is not None
-        assert "server_no_context_takeover" in packed.response.headers["Sec-WebSocket-Extensions"]
-        for ws in (plain, packed):
+    with connect(server.url, compression=None) as plain, connect(server.url) as compressed:
+        assert compressed.response is not None
+        assert "server_no_context_takeover" in compressed.response.headers["Sec-WebSocket-Extensions"]
+        for ws in (plain, compressed):
             ws.send('{"id":1,"connect":{}}\n{"id":2,"subscribe":{"channel":"open:z"}}')
             ws.recv(SECONDS)
         for _ in range(3):
-            backend.api("publish", channel="open:z", data=text)
-            for ws in (plain, packed):
+            server.api("publish", channel="open:z", data=text)
+            for ws in (plain, compressed):
                 while (message := ws.recv(SECONDS)) == "{}":
                     ws.send("{}")
                 assert json.loads(message)["push"]["pub"]["data"] == text
 
 
-class Sleeper:
-    """A client who does not read, with next to no room for what he is sent."""
+class StalledClient:
+    """A client with a tiny receive buffer that does not read."""
 
-    def __init__(self, backend: RealtimeProcess, channel: str, **request: Any):
-        place = urllib.parse.urlsplit(backend.url)
+    def __init__(self, server: RealtimeProcess, channel: str, **request: Any):
+        address = urllib.parse.urlsplit(server.url)
         sock = socket.socket()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        sock.connect((place.hostname, place.port))
-        self.client = Client(backend.url, {}, sock=sock, max_queue=1)
+        sock.connect((address.hostname, address.port))
+        self.client = Client(server.url, {}, sock=sock, max_queue=1)
         self.client.subscribe(channel, **request)
 
-    def sleep_through(self, backend: RealtimeProcess, channel: str) -> None:
-        """More than kernel and ring can hold of it."""
-        one = {"publish": {"channel": channel, "data": "x" * 7000}}
+    def overrun(self, server: RealtimeProcess, channel: str) -> None:
+        """Publish more than the socket buffers and the ring buffer can hold."""
+        item = {"publish": {"channel": channel, "data": "x" * 7000}}
         for _ in range(3):
-            backend.call("batch", {"commands": [one] * 1000})
+            server.call("batch", {"commands": [item] * 1000})
 
 
-class TestWhoReadsTooSlowly:
-    """The ring has 64 KB here. What he has missed is gone when he looks again; each channel has its own way."""
+class TestSlowClients:
+    """The `slow` policies, which apply when the 64 KB ring buffer overwrites a client's undelivered messages."""
 
-    def test_is_closed(self, backend: RealtimeProcess) -> None:
-        sleeper = Sleeper(backend, "strict:s")
-        sleeper.sleep_through(backend, "strict:s")
-        assert close_code(sleeper.client.socket) == 3008
+    def test_disconnect_policy_closes_slow_client(self, server: RealtimeProcess) -> None:
+        stalled = StalledClient(server, "strict:s")
+        stalled.overrun(server, "strict:s")
+        assert close_code(stalled.client.socket) == 3008
 
-    def test_goes_on_with_the_latest(self, backend: RealtimeProcess) -> None:
-        sleeper = Sleeper(backend, "latest:s", recoverable=True)
-        sleeper.sleep_through(backend, "latest:s")
-        backend.api("publish", channel="latest:s", data="last")
+    def test_latest_policy_skips_slow_client_to_latest_publication(self, server: RealtimeProcess) -> None:
+        stalled = StalledClient(server, "latest:s", recoverable=True)
+        stalled.overrun(server, "latest:s")
+        server.api("publish", channel="latest:s", data="last")
         offsets = []
-        for publication in sleeper.client.publications("latest:s"):
+        for publication in stalled.client.publications("latest:s"):
             offsets.append(publication["offset"])
             if publication["data"] == "last":
                 break
         assert offsets[-1] == 3001
         assert len(offsets) < 3001
         assert offsets == sorted(set(offsets))
-        backend.api("publish", channel="latest:s", data="more")
-        assert next(sleeper.client.publications("latest:s"))["offset"] == 3002
-        sleeper.client.close()
+        server.api("publish", channel="latest:s", data="more")
+        assert next(stalled.client.publications("latest:s"))["offset"] == 3002
+        stalled.client.close()
 
-    def test_subscribes_again(self, backend: RealtimeProcess) -> None:
-        sleeper = Sleeper(backend, "again:s", recoverable=True)
-        sleeper.sleep_through(backend, "again:s")
+    def test_recover_policy_makes_slow_client_resubscribe(self, server: RealtimeProcess) -> None:
+        stalled = StalledClient(server, "again:s", recoverable=True)
+        stalled.overrun(server, "again:s")
         offsets = []
-        while "unsubscribe" not in (push := sleeper.client.push()):
+        while "unsubscribe" not in (push := stalled.client.push()):
             offsets.append(push["pub"]["offset"])
         assert push["unsubscribe"]["code"] == 2500
         assert offsets == list(range(1, len(offsets) + 1))
-        sleeper.client.subscribe("again:s", recoverable=True)
-        sleeper.client.close()
+        stalled.client.subscribe("again:s", recoverable=True)
+        stalled.client.close()

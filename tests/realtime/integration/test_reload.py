@@ -1,5 +1,4 @@
-"""Deploys and stops of the real-time backend: clients leave little by little, come back to the new workers, and miss
-nothing."""
+"""Reloads, upgrades and shutdown: clients are disconnected gradually, reconnect, and miss no publications."""
 
 import asyncio
 import json
@@ -21,153 +20,153 @@ CLIENTS = 120
 
 
 class Member:
-    """Stays in one channel; who closes him says when, and with which code."""
+    """A client that stays subscribed to one channel and records the time and code of each disconnect."""
 
     def __init__(self) -> None:
         self.epoch, self.offset = "", 0
-        self.got: list[int] = []
-        self.farewells: list[tuple[float, int]] = []
-        self.is_in = asyncio.Event()
+        self.received: list[int] = []
+        self.disconnects: list[tuple[float, int]] = []
+        self.is_subscribed = asyncio.Event()
 
-    async def stay(self, url: str, until: Callable[[], bool]) -> None:
+    async def run(self, url: str, until: Callable[[], bool]) -> None:
         while not until():
-            async with connect(url, compression=None, open_timeout=SECONDS) as wire:
-                back = {"recover": True, "epoch": self.epoch, "offset": self.offset} if self.epoch else {}
-                subscribe = {"channel": "news", "recoverable": True, **back}
-                await wire.send(f'{{"id":1,"connect":{{}}}}\n{json.dumps({"id": 2, "subscribe": subscribe})}')
+            async with connect(url, compression=None, open_timeout=SECONDS) as ws:
+                recovery = {"recover": True, "epoch": self.epoch, "offset": self.offset} if self.epoch else {}
+                subscribe = {"channel": "news", "recoverable": True, **recovery}
+                await ws.send(f'{{"id":1,"connect":{{}}}}\n{json.dumps({"id": 2, "subscribe": subscribe})}')
                 try:
                     while not until():
                         try:
-                            message = await asyncio.wait_for(wire.recv(), 0.1)
+                            message = await asyncio.wait_for(ws.recv(), 0.1)
                         except TimeoutError:
                             continue
                         for line in message.split("\n"):
-                            self.hear(json.loads(line))
+                            self.handle_message(json.loads(line))
                 except ConnectionClosed as closed:
                     assert closed.rcvd is not None
-                    self.farewells.append((time.monotonic(), closed.rcvd.code))
+                    self.disconnects.append((time.monotonic(), closed.rcvd.code))
 
-    def hear(self, told: dict[str, Any]) -> None:
-        if answer := told.get("subscribe"):
-            assert not self.epoch or answer["recovered"]
+    def handle_message(self, decoded: dict[str, Any]) -> None:
+        if reply := decoded.get("subscribe"):
+            assert not self.epoch or reply["recovered"]
             if not self.epoch:
-                self.epoch, self.offset = answer["epoch"], answer.get("offset", 0)
-                self.is_in.set()
-            for publication in answer.get("publications", ()):
-                self.take(publication)
-        elif push := told.get("push"):
-            self.take(push["pub"])
+                self.epoch, self.offset = reply["epoch"], reply.get("offset", 0)
+                self.is_subscribed.set()
+            for publication in reply.get("publications", ()):
+                self.on_publication(publication)
+        elif push := decoded.get("push"):
+            self.on_publication(push["pub"])
 
-    def take(self, publication: dict[str, Any]) -> None:
+    def on_publication(self, publication: dict[str, Any]) -> None:
         assert publication["offset"] == self.offset + 1
         self.offset += 1
-        self.got.append(publication["data"])
+        self.received.append(publication["data"])
 
 
-def through(backend: RealtimeProcess, happens: Callable[[], None]) -> list[Member]:
-    """Members of a channel that is published to all the time, while something happens to the backend."""
+def run_under_load(server: RealtimeProcess, action: Callable[[], None]) -> list[Member]:
+    """Run `action` while publishing continuously, check that no subscriber missed anything, and return them."""
     members = [Member() for _ in range(CLIENTS)]
-    over = threading.Event()
+    finished = threading.Event()
     sent = 0
 
     def publish() -> None:
         nonlocal sent
-        while not over.wait(0.01):
-            backend.api("publish", channel="news", data=sent)
+        while not finished.wait(0.01):
+            server.api("publish", channel="news", data=sent)
             sent += 1
 
     def have_all() -> bool:
-        return over.is_set() and all(member.got[-1:] == [sent - 1] for member in members)
+        return finished.is_set() and all(member.received[-1:] == [sent - 1] for member in members)
 
     async def run() -> None:
-        lives = [asyncio.create_task(member.stay(backend.url, have_all)) for member in members]
+        tasks = [asyncio.create_task(member.run(server.url, have_all)) for member in members]
         async with asyncio.timeout(SECONDS):
-            await asyncio.gather(*(member.is_in.wait() for member in members))
+            await asyncio.gather(*(member.is_subscribed.wait() for member in members))
         publishing = threading.Thread(target=publish)
         publishing.start()
         try:
-            await asyncio.to_thread(happens)
+            await asyncio.to_thread(action)
         finally:
-            over.set()
+            finished.set()
             await asyncio.to_thread(publishing.join)
         async with asyncio.timeout(SECONDS):
-            await asyncio.gather(*lives)
+            await asyncio.gather(*tasks)
 
     asyncio.run(run())
     for member in members:
-        assert member.got == list(range(sent))
+        assert member.received == list(range(sent))
     return members
 
 
 @pytest.fixture(scope="module")
-def backend(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
     running = RealtimeProcess(tmp_path_factory.mktemp("reload"))
     yield running
     running.kill()
 
 
 def spread(members: list[Member]) -> float:
-    """Seconds from the first who was sent away to the last."""
-    times = [at for member in members for at, _ in member.farewells]
+    """Return the seconds between the first and the last disconnect."""
+    times = [at for member in members for at, _ in member.disconnects]
     return max(times) - min(times)
 
 
-def test_wrong_settings_disturb_nobody(backend: RealtimeProcess) -> None:
-    with backend.connect() as client:
+def test_reload_with_invalid_settings_keeps_clients_connected(server: RealtimeProcess) -> None:
+    with server.connect() as client:
         client.subscribe("news")
-        right = backend.file.read_text()
-        backend.file.write_text("worker: 3\n")
-        backend.process.send_signal(signal.SIGHUP)
-        eventually(lambda: any("did you mean workers?" in line for line in backend.log), "the reason in the log")
-        backend.api("publish", channel="news", data=1)
+        original = server.file.read_text()
+        server.file.write_text("worker: 3\n")
+        server.process.send_signal(signal.SIGHUP)
+        eventually(lambda: any("did you mean workers?" in line for line in server.log), "the reason in the log")
+        server.api("publish", channel="news", data=1)
         assert next(client.publications("news"))["data"] == 1
-    backend.file.write_text(right)
+    server.file.write_text(original)
 
 
-def test_new_settings_reach_all_and_no_message_is_lost(backend: RealtimeProcess) -> None:
-    old = backend.workers()
+def test_reload_applies_new_settings_without_losing_messages(server: RealtimeProcess) -> None:
+    old = server.workers()
 
     def reload() -> None:
-        settings = backend.file.read_text()
-        backend.file.write_text(f"{settings}namespaces: {{added: {{}}}}\n")
-        backend.process.send_signal(signal.SIGHUP)
-        eventually(lambda: len(backend.workers() - old) == 2 and not backend.workers() & old, "new workers alone")
+        settings = server.file.read_text()
+        server.file.write_text(f"{settings}namespaces: {{added: {{}}}}\n")
+        server.process.send_signal(signal.SIGHUP)
+        eventually(
+            lambda: len(server.workers() - old) == 2 and not server.workers() & old, "only new workers are running"
+        )
 
-    members = through(backend, reload)
-    assert {code for member in members for _, code in member.farewells} == {3001}
-    moves = sum(len(member.farewells) for member in members)
-    assert CLIENTS <= moves < 1.2 * CLIENTS, (
-        "hardly anybody goes to a worker that is leaving and has not heard of it yet"
-    )
+    members = run_under_load(server, reload)
+    assert {code for member in members for _, code in member.disconnects} == {3001}
+    moves = sum(len(member.disconnects) for member in members)
+    assert CLIENTS <= moves < 1.2 * CLIENTS, "too many clients reconnected to a worker that was about to shut down"
     assert spread(members) > 0.1
-    backend.api("publish", channel="added:x", data=1)
+    server.api("publish", channel="added:x", data=1)
 
 
-def test_few_clients_do_not_keep_it_from_stopping(backend: RealtimeProcess) -> None:
-    """The last test of this backend."""
-    with backend.connect() as client:
+def test_shutdown_with_few_clients_does_not_wait_for_drain_timeout(server: RealtimeProcess) -> None:
+    """This test stops the shared server, so it must be the last one to use it."""
+    with server.connect() as client:
         begin = time.monotonic()
-        backend.process.send_signal(signal.SIGTERM)
+        server.process.send_signal(signal.SIGTERM)
         with pytest.raises(ConnectionClosed) as closed:
             client.push()
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 3001
-        assert backend.process.wait(SECONDS) == 0
-        assert time.monotonic() - begin < 5, "of the 30 s there are for many"
+        assert server.process.wait(SECONDS) == 0
+        assert time.monotonic() - begin < 5, "shutdown must not use the whole 30 s drain timeout"
 
 
-def test_a_new_version_takes_over(tmp_path: Path) -> None:
-    """USR2: a second master with workers of its own, which share channels and histories with the first."""
-    backend = RealtimeProcess(tmp_path)
+def test_binary_upgrade_loses_no_messages(tmp_path: Path) -> None:
+    """SIGUSR2 starts a second master, whose workers share channels and history with those of the first."""
+    server = RealtimeProcess(tmp_path)
 
     def upgrade() -> None:
-        backend.process.send_signal(signal.SIGUSR2)
-        eventually(lambda: len(backend.api("info")["nodes"]) == 4, "both generations")
-        backend.process.send_signal(signal.SIGTERM)
-        backend.process.wait(SECONDS)
+        server.process.send_signal(signal.SIGUSR2)
+        eventually(lambda: len(server.api("info")["nodes"]) == 4, "both generations")
+        server.process.send_signal(signal.SIGTERM)
+        server.process.wait(SECONDS)
 
     try:
-        members = through(backend, upgrade)
-        assert {code for member in members for _, code in member.farewells} == {3001}
-        assert len(backend.api("info")["nodes"]) == 2
+        members = run_under_load(server, upgrade)
+        assert {code for member in members for _, code in member.disconnects} == {3001}
+        assert len(server.api("info")["nodes"]) == 2
     finally:
-        backend.kill()
+        server.kill()

@@ -1,4 +1,4 @@
-"""Tokens of every kind of key, and a JWK Set whose keys change."""
+"""Connection and subscription tokens: all signature algorithms, invalid claims, and JWKS key rotation."""
 
 import json
 import time
@@ -28,19 +28,19 @@ def issuer() -> Iterator[Issuer]:
 
 
 @pytest.fixture(scope="module")
-def backend(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterator[RealtimeProcess]:
-    """Connections by keys of the settings, channels by the issuer's set."""
-    folder: Path = tmp_path_factory.mktemp("realtime")
+def server(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterator[RealtimeProcess]:
+    """A server that verifies connection tokens with static keys, and subscription tokens with the issuer's JWK Set."""
+    directory: Path = tmp_path_factory.mktemp("realtime")
     keys = []
     for alg, key in KEYS.items():
-        (folder / alg).write_bytes(key if alg.startswith("HS") else pem(key))
-        keys.append(f"{{alg: {alg}, file: {folder / alg}}}")
+        (directory / alg).write_bytes(key if alg.startswith("HS") else pem(key))
+        keys.append(f"{{alg: {alg}, file: {directory / alg}}}")
     settings = f"""\
 tokens: {{issuer: '{ISSUER}', audience: [other, {AUDIENCE}], leeway: 5s, keys: [{", ".join(keys)}]}}
 subscription_tokens: {{jwks_url: '{issuer.url}', jwks_interval: 100ms, leeway: 2m}}
 channels: {{{ALLOWED}}}
 """
-    running = RealtimeProcess(folder, settings, workers=1)
+    running = RealtimeProcess(directory, settings, workers=1)
     yield running
     running.stop()
 
@@ -50,14 +50,14 @@ def claims(**more: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("alg", ALGORITHMS)
-def test_tokens_that_pyjwt_writes(backend: RealtimeProcess, alg: str) -> None:
-    with backend.connect(token=jwt.encode(claims(), KEYS[alg], alg)) as client:
-        assert client.hello["expires"]
+def test_pyjwt_token_is_accepted_for_each_algorithm(server: RealtimeProcess, alg: str) -> None:
+    with server.connect(token=jwt.encode(claims(), KEYS[alg], alg)) as client:
+        assert client.connect_result["expires"]
 
 
-def answer(backend: RealtimeProcess, given: str) -> Any:
-    """To `connect` with this token: the error's code, or that of the close frame."""
-    with connect(backend.url) as ws:
+def rejection_code(server: RealtimeProcess, given: str) -> Any:
+    """Connect with a token that must fail, and return the error code or close code."""
+    with connect(server.url) as ws:
         ws.send(json.dumps({"id": 1, "connect": {"token": given}}))
         try:
             return json.loads(ws.recv(SECONDS))["error"]["code"]
@@ -73,106 +73,110 @@ def from_now(seconds: int) -> Callable[[], int]:
 BAD: dict[str, tuple[dict[str, Any], int]] = {
     "expired": ({"exp": from_now(-10)}, 109),
     "expired long ago": ({"exp": 0}, 109),
-    "of later": ({"nbf": from_now(60)}, 3500),
-    "from the future": ({"iat": from_now(60)}, 3500),
-    "another issuer's": ({"iss": "https://elsewhere"}, 3500),
-    "for others": ({"aud": ["others"]}, 3500),
-    "whose user is a number": ({"sub": 42}, 3500),
-    "whose end is no time": ({"exp": "soon"}, 3500),
-    "whose channels are no list": ({"channels": "news"}, 3500),
-    "whose channels are no names": ({"channels": [1]}, 3500),
-    "whose subs are a list": ({"subs": ["news"]}, 3500),
-    "whose info is no base64": ({"b64info": "!"}, 3500),
-    "whose info is no JSON": ({"b64info": "aGVsbG8="}, 3500),
+    "not valid yet": ({"nbf": from_now(60)}, 3500),
+    "issued in the future": ({"iat": from_now(60)}, 3500),
+    "wrong issuer": ({"iss": "https://elsewhere"}, 3500),
+    "wrong audience": ({"aud": ["others"]}, 3500),
+    "sub is a number": ({"sub": 42}, 3500),
+    "exp is not a number": ({"exp": "soon"}, 3500),
+    "channels is not a list": ({"channels": "news"}, 3500),
+    "channels are not strings": ({"channels": [1]}, 3500),
+    "subs is a list": ({"subs": ["news"]}, 3500),
+    "info is not base64": ({"b64info": "!"}, 3500),
+    "info is not JSON": ({"b64info": "aGVsbG8="}, 3500),
 }
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_bad_tokens(backend: RealtimeProcess, name: str) -> None:
+def test_token_with_invalid_claims_or_signature_is_rejected(server: RealtimeProcess, name: str) -> None:
     given, code = BAD[name]
     changes = {claim: value() if callable(value) else value for claim, value in given.items()}
     good = jwt.encode(claims(), SECRET, "HS256")
     changed = token("HS256", **{**claims(), **changes}).decode()
-    assert answer(backend, changed) == code
-    assert answer(backend, good[:-2]) == 3500
-    with backend.connect(token=good):
+    assert rejection_code(server, changed) == code
+    assert rejection_code(server, good[:-2]) == 3500
+    with server.connect(token=good):
         pass
 
 
 @pytest.mark.parametrize("given", ["x", "a.b.c", "é", "..", "x" * 10_000, "eyJhbGciOiJub25lIn0.e30."])
-def test_no_tokens(backend: RealtimeProcess, given: str) -> None:
-    assert answer(backend, given) == 3500
+def test_malformed_token_is_rejected(server: RealtimeProcess, given: str) -> None:
+    assert rejection_code(server, given) == 3500
 
 
-def test_without_a_token(backend: RealtimeProcess) -> None:
-    assert answer(backend, "") == 3501
+def test_missing_token_is_rejected(server: RealtimeProcess) -> None:
+    assert rejection_code(server, "") == 3501
 
 
-def test_clocks_may_differ(backend: RealtimeProcess) -> None:
+def test_clock_skew_within_leeway_is_tolerated(server: RealtimeProcess) -> None:
     early = {"iat": int(time.time()) + 2, "nbf": int(time.time()) + 2}
-    with backend.connect(token=jwt.encode(claims(exp=int(time.time()) - 1), SECRET, "HS256")) as client:
-        assert client.hello["ttl"] == 1
-        refreshed = client.ask("refresh", token=token("HS256", **claims(**early)).decode())["refresh"]
+    with server.connect(token=jwt.encode(claims(exp=int(time.time()) - 1), SECRET, "HS256")) as client:
+        assert client.connect_result["ttl"] == 1
+        refreshed = client.command("refresh", token=token("HS256", **claims(**early)).decode())["refresh"]
         assert 60 - SECONDS / 2 <= refreshed["ttl"] <= 60
 
 
-def test_a_connection_stays_the_same_user(backend: RealtimeProcess) -> None:
+def test_refresh_with_another_users_token_closes_connection(server: RealtimeProcess) -> None:
     with (
-        backend.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client,
+        server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client,
         pytest.raises(ConnectionClosed) as closed,
     ):
-        client.ask("refresh", token=jwt.encode(claims(sub="bob"), SECRET, "HS256"))
+        client.command("refresh", token=jwt.encode(claims(sub="bob"), SECRET, "HS256"))
     assert closed.value.rcvd is not None
     assert closed.value.rcvd.code == 3500
 
 
 class TestChannels:
     def subscribe(self, client: Client, channel: str, key: int, kid: str, **more: Any) -> Any:
-        """The answer, or the error's code."""
+        """Subscribe with a token, and return the result or the error code."""
         given = {"sub": "ann", "channel": channel, "exp": int(time.time()) + 60, **more}
-        made = client.ask("subscribe", channel=channel, token=jwt.encode(given, rsa_key(key), "RS256", {"kid": kid}))
-        return made["subscribe"] if "subscribe" in made else made["error"]["code"]
+        reply = client.command(
+            "subscribe", channel=channel, token=jwt.encode(given, rsa_key(key), "RS256", {"kid": kid})
+        )
+        return reply["subscribe"] if "subscribe" in reply else reply["error"]["code"]
 
-    def surely(self, client: Client, channel: str, issuer: Issuer, **more: Any) -> Any:
-        """By the key that is the only one from now on: the set is fetched again after `jwks_interval`."""
+    def subscribe_with_new_key(self, client: Client, channel: str, issuer: Issuer, **more: Any) -> Any:
+        """Rotate the issuer's key, and retry subscribing until the server has fetched the new JWK Set."""
         issuer.keys = [jwk(rsa_key(1), kid="b")]
-        return eventually(lambda: isinstance(got := self.subscribe(client, channel, 1, "b", **more), dict) and got)
+        return eventually(
+            lambda: isinstance(received := self.subscribe(client, channel, 1, "b", **more), dict) and received
+        )
 
-    def test_by_keys_that_change(self, backend: RealtimeProcess, issuer: Issuer) -> None:
+    def test_subscription_tokens_follow_jwks_key_rotation(self, server: RealtimeProcess, issuer: Issuer) -> None:
         issuer.keys = [jwk(rsa_key(0), kid="a")]
-        with backend.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
             first = self.subscribe(client, "$a", 0, "a", info={"role": "guest"})
             assert first["expires"] and 60 - SECONDS / 2 <= first["ttl"] <= 60
             assert self.subscribe(client, "$b", 1, "b") == 103
-            assert self.surely(client, "$b", issuer)["expires"]
+            assert self.subscribe_with_new_key(client, "$b", issuer)["expires"]
             assert self.subscribe(client, "$c", 0, "a") == 103
             assert self.subscribe(client, "$c", 1, "b", exp=int(time.time()) - 121) == 109
             assert "expires" not in self.subscribe(client, "$c", 1, "b", expire_at=0)
 
-    def test_another_way_than_the_namespace(self, backend: RealtimeProcess, issuer: Issuer) -> None:
-        with backend.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+    def test_subscription_token_overrides_namespace_options(self, server: RealtimeProcess, issuer: Issuer) -> None:
+        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
             hidden = {"presence": {"value": False}, "force_recovery": {"value": True}}
-            answer = self.surely(client, "$hidden", issuer, override=hidden)
-            assert answer["recoverable"]
-            assert client.ask("presence_stats", channel="$hidden")["presence_stats"]["num_clients"] == 0
+            reply = self.subscribe_with_new_key(client, "$hidden", issuer, override=hidden)
+            assert reply["recoverable"]
+            assert client.command("presence_stats", channel="$hidden")["presence_stats"]["num_clients"] == 0
 
-    def test_what_others_see_is_refreshed(self, backend: RealtimeProcess, issuer: Issuer) -> None:
-        with backend.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
-            self.surely(client, "$seen", issuer, info="before")
+    def test_sub_refresh_updates_ttl_and_channel_info(self, server: RealtimeProcess, issuer: Issuer) -> None:
+        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+            self.subscribe_with_new_key(client, "$seen", issuer, info="before")
             again = {"sub": "ann", "channel": "$seen", "exp": int(time.time()) + 90, "info": "after"}
-            made = client.ask(
+            reply = client.command(
                 "sub_refresh", channel="$seen", token=jwt.encode(again, rsa_key(1), "RS256", {"kid": "b"})
             )
-            assert 90 - SECONDS / 2 <= made["sub_refresh"]["ttl"] <= 90
-            (present,) = client.ask("presence", channel="$seen")["presence"]["presence"].values()
+            assert 90 - SECONDS / 2 <= reply["sub_refresh"]["ttl"] <= 90
+            (present,) = client.command("presence", channel="$seen")["presence"]["presence"].values()
             assert present["chan_info"] == "after"
 
-    def test_they_end(self, backend: RealtimeProcess, issuer: Issuer) -> None:
+    def test_subscription_ends_when_its_token_expires(self, server: RealtimeProcess, issuer: Issuer) -> None:
         """The token is accepted because of `leeway`, and its 25 s grace period is already over."""
-        with backend.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
-            self.surely(client, "$ends", issuer, exp=int(time.time()) - 26)
+        with server.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
+            self.subscribe_with_new_key(client, "$ends", issuer, exp=int(time.time()) - 26)
             assert client.push() == {
                 "channel": "$ends",
                 "unsubscribe": {"code": 2501, "reason": "subscription expired"},
             }
-            assert backend.api("presence_stats", channel="$ends")["num_clients"] == 0
+            assert server.api("presence_stats", channel="$ends")["num_clients"] == 0

@@ -1,4 +1,4 @@
-"""The tour of docs/realtime/index.md."""
+"""Runs the commands of the tutorial in docs/realtime/index.md."""
 
 import json
 import urllib.request
@@ -10,7 +10,7 @@ from tests.support.tour import Tour
 from tests.support.waiting import SECONDS
 
 
-def test_the_tour(tmp_path: Path) -> None:
+def test_tutorial_commands_work_as_documented(tmp_path: Path) -> None:
     port, control = (f"127.0.0.1:{port}" for port in free_ports(2))
     settings = {"FASTCORE_REALTIME_LISTEN": port, "FASTCORE_REALTIME_CONTROL": control}
     tour = Tour("docs/realtime/index.md", tmp_path, {"127.0.0.1:8000": port, "127.0.0.1:8001": control}, settings)
@@ -19,8 +19,8 @@ def test_the_tour(tmp_path: Path) -> None:
         headers = {"Authorization": "Bearer the-key-of-your-backend"}
         request = urllib.request.Request(f"http://{control}{path}", headers=headers)
         try:
-            with urllib.request.urlopen(request, timeout=SECONDS) as answer:  # noqa: S310
-                return json.load(answer)
+            with urllib.request.urlopen(request, timeout=SECONDS) as reply:  # noqa: S310
+                return json.load(reply)
         except OSError:
             return None
 

@@ -1,4 +1,4 @@
-"""Who may do what in which channel."""
+"""Channel name validation and channel permissions."""
 
 import itertools
 
@@ -6,7 +6,7 @@ import pytest
 
 from fastcore_services.realtime.config.settings import ChannelOptions, load_settings
 from fastcore_services.realtime.core.channel_rules import Action, Rules
-from fastcore_services.realtime.core.codes import Refused
+from fastcore_services.realtime.core.codes import CommandError
 
 SETTINGS = """
 user_channels: personal
@@ -26,10 +26,10 @@ def rules() -> Rules:
 
 
 def code(call: object, *arguments: object) -> int:
-    """Of the refusal; 0: there is none."""
+    """Return the error code that the call raises, or 0 if it succeeds."""
     try:
         call(*arguments)  # type: ignore[operator]
-    except Refused as refused:
+    except CommandError as refused:
         return refused.error.code
     return 0
 
@@ -43,11 +43,11 @@ def code(call: object, *arguments: object) -> int:
         *(("personal#google:42", 0), ("teams:x#google:42", 0), ("no#such:x", 0)),
     ],
 )
-def test_names(rules: Rules, channel: str, expected: int) -> None:
+def test_channel_name_is_accepted_or_gets_expected_error(rules: Rules, channel: str, expected: int) -> None:
     assert code(rules.options, channel) == expected
 
 
-def test_namespaces(rules: Rules) -> None:
+def test_channel_gets_options_of_its_namespace(rules: Rules) -> None:
     assert rules.options("news").history_size
     assert rules.options("$chat:room") is rules.options("chat:room")
     assert not rules.options("chat:room").history_size
@@ -69,11 +69,13 @@ def test_namespaces(rules: Rules) -> None:
         ("personal#google:42", "google:42", 0),
     ],
 )
-def test_who_may_subscribe_without_a_token(rules: Rules, channel: str, user: str, expected: int) -> None:
+def test_subscribing_without_token_follows_namespace_and_user_rules(
+    rules: Rules, channel: str, user: str, expected: int
+) -> None:
     assert rules.allows("subscribe", channel, rules.options(channel), user, False) == (expected == 0)
 
 
-def test_a_webhook_decides_about_what_nobody_reserved(rules: Rules) -> None:
+def test_subscribe_webhook_cannot_open_private_or_other_users_channels(rules: Rules) -> None:
     options = ChannelOptions(subscribe_webhook=True, allow_user_limited_channels=True)
     for channel, expected in (("news", True), ("$news", False), ("teams:x#ann", False), ("personal#ann", False)):
         assert rules.allows("subscribe", channel, options, "bob", False) == expected
@@ -85,13 +87,13 @@ FLAGS = (False, True)
 
 
 @pytest.mark.parametrize("action", ["publish", "history", "presence", "join_leave"])
-def test_permission_matrix(rules: Rules, action: Action) -> None:
+def test_permissions_match_every_combination_of_allow_settings(rules: Rules, action: Action) -> None:
     setting = "presence" if action == "join_leave" else action
     others = {name: True for name in ChannelOptions.model_fields if name.startswith("allow_")}
     for for_client, for_subscriber, for_anonymous in itertools.product(FLAGS, repeat=3):
         own = {"client": for_client, "subscriber": for_subscriber, "anonymous": for_anonymous}
         options = ChannelOptions.model_validate(
-            {**others, "join_leave": True, **{f"allow_{setting}_for_{whom}": value for whom, value in own.items()}}
+            {**others, "join_leave": True, **{f"allow_{setting}_for_{role}": value for role, value in own.items()}}
         )
         for channel, user, is_subscribed in itertools.product(OPEN_TO, ("", "ann", "bob"), FLAGS):
             granted = (for_client or for_subscriber) if is_subscribed else (for_client and user in OPEN_TO[channel])

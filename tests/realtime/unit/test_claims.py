@@ -1,4 +1,4 @@
-"""What tokens, webhooks and the API say of a client."""
+"""Parsing of identities and channel grants from tokens, webhook results and API requests."""
 
 import base64
 import json
@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fastcore_services.realtime.config.settings import ChannelOptions
-from fastcore_services.realtime.core.claims import Grant, Identity, channel_token, grant, identity, introduction
+from fastcore_services.realtime.core.claims import Grant, Identity, channel_token, grant, identity, webhook_identity
 
 ANYTHING = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=5),
@@ -32,7 +32,7 @@ NAMES = [
 ]
 
 
-def test_a_connection() -> None:
+def test_connection_token_claims_are_parsed_into_identity() -> None:
     claims = {
         "sub": "ann",
         "exp": 100.9,
@@ -56,20 +56,20 @@ def test_a_connection() -> None:
         ({"expire_at": 5}, 5),
     ],
 )
-def test_the_end(claims: dict[str, Any], expires: int) -> None:
-    """expire_at is about the connection, exp about the token."""
+def test_expire_at_takes_precedence_over_exp(claims: dict[str, Any], expires: int) -> None:
+    """`expire_at` is the expiry of the connection, and `exp` that of the token."""
     assert identity(claims).expires == expires
     given = channel_token({**claims, "channel": "a"}, "a", "", "c")
     assert given is not None
     assert given.expires == expires
 
 
-def test_a_webhook() -> None:
-    answer = {"user": "ann", "b64info": base64.b64encode(b'{"a":\n1}').decode(), "data": [1], "expire_at": 7, "exp": 5}
-    assert introduction(answer) == Identity("ann", b'{"a": 1}', 7, b"[1]", {})
+def test_connect_webhook_result_is_parsed_into_identity() -> None:
+    reply = {"user": "ann", "b64info": base64.b64encode(b'{"a":\n1}').decode(), "data": [1], "expire_at": 7, "exp": 5}
+    assert webhook_identity(reply) == Identity("ann", b'{"a": 1}', 7, b"[1]", {})
 
 
-def test_whose_channel() -> None:
+def test_subscription_token_must_match_channel_user_and_client() -> None:
     token = {"sub": "ann", "channel": "$a", "info": 1}
     assert channel_token(token, "$a", "ann", "c") == Grant(b"1")
     assert channel_token({**token, "client": "c"}, "$a", "ann", "c") == Grant(b"1")
@@ -77,7 +77,7 @@ def test_whose_channel() -> None:
         assert channel_token({**token, "client": "c"}, channel, user, client) is None
 
 
-def test_another_way_than_the_namespace() -> None:
+def test_grant_overrides_namespace_options() -> None:
     options = ChannelOptions(presence=True)
     assert grant({}).applied_to(options) is options
     changed = grant({"override": {"presence": {"value": False}, "join_leave": None}}).applied_to(options)
@@ -85,14 +85,13 @@ def test_another_way_than_the_namespace() -> None:
 
 
 @given(st.dictionaries(st.sampled_from(NAMES), ANYTHING))
-def test_whatever_is_said(said: dict[str, Any]) -> None:
-    """It means something, which can be put into a message, or is a ValueError."""
-    for understand in (identity, introduction, grant):
+def test_arbitrary_claims_give_valid_json_or_raise_value_error(claims: dict[str, Any]) -> None:
+    for parse in (identity, webhook_identity, grant):
         try:
-            meaning: Identity | Grant = understand(said)  # type: ignore[operator]
+            parsed: Identity | Grant = parse(claims)  # type: ignore[operator]
         except ValueError:
             continue
-        for part in (meaning.info, meaning.data):
+        for part in (parsed.info, parsed.data):
             assert not part or json.loads(part) is not None or part == b"null"
             assert b"\n" not in part
-        assert isinstance(meaning.expires, int)
+        assert isinstance(parsed.expires, int)

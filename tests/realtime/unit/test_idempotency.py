@@ -7,7 +7,7 @@ import pytest
 
 from fastcore.shm import Region
 from fastcore_services.realtime.core.publications import Position
-from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineFailed
+from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineError
 from fastcore_services.realtime.engine.embedded.idempotency import CLAIM_SECONDS, IdempotencyKeys
 
 CAPACITY = 1 << 20
@@ -41,9 +41,9 @@ def test_keys_of_different_channels_do_not_collide() -> None:
     assert [table.publish("bc", "a"), table.publish("c", "ab"), table.publish("k" * 100_000)] == [1, 2, 3]
 
 
-def test_full_table_refuses_new_keys_and_forgets_none() -> None:
+def test_full_table_rejects_new_keys_without_evicting_old_ones() -> None:
     table, accepted = Table(), 0
-    with pytest.raises(EngineFailed, match=r"memory\.idempotency"):
+    with pytest.raises(EngineError, match=r"memory\.idempotency"):
         for number in range(CAPACITY):
             accepted = table.publish(str(number))
     assert accepted >= CAPACITY // 300
@@ -56,9 +56,9 @@ def test_retry_does_not_report_success_before_the_publication_has_happened() -> 
     table = Table()
 
     def retry_while_the_first_worker_is_stalled() -> None:
-        with pytest.raises(EngineFailed, match="in progress"):
+        with pytest.raises(EngineError, match="in progress"):
             table.publish("a")
-        table.now += CLAIM_SECONDS + 1  # The first worker is now taken for dead.
+        table.now += CLAIM_SECONDS + 1  # The first worker's claim has now expired.
         assert table.publish("a") == 1
 
     table.publish("a", meanwhile=retry_while_the_first_worker_is_stalled)

@@ -1,4 +1,4 @@
-"""Rates of channels and what charts remember, with a clock that the test turns."""
+"""Channel publication rates and chart history, with a fake clock."""
 
 import math
 
@@ -6,8 +6,7 @@ import pytest
 
 from fastcore.metrics import Metrics
 from fastcore_services.common.control.history import History
-from fastcore_services.realtime import metrics as figures
-from fastcore_services.realtime.metrics import CHARTED, Figures, Rates
+from fastcore_services.realtime.metrics import CHART_COLUMNS, Rates, RealtimeMetrics
 
 
 class Clock:
@@ -18,7 +17,7 @@ class Clock:
         return self.now
 
 
-def test_a_rate_follows_what_is_published_and_fades() -> None:
+def test_channel_rate_tracks_publications_and_decays_to_zero() -> None:
     clock = Clock()
     rates = Rates(clock)
     seen = []
@@ -27,15 +26,16 @@ def test_a_rate_follows_what_is_published_and_fades() -> None:
             rates.count("busy")
         clock.now += 1
         seen.append(rates.of("busy"))
-        rates.turn()
-    assert [round(rate) for rate in seen[:10]] == [2 * second for second in range(1, 11)]  # it begins with nothing
+        rates.rotate()
+    # The rate ramps up from zero.
+    assert [round(rate) for rate in seen[:10]] == [2 * second for second in range(1, 11)]
     assert all(math.isclose(rate, 20) for rate in seen[10:20])
     assert seen[20:30] == sorted(seen[20:30], reverse=True) and seen[29:] == [0] * 11
     assert not rates.channels()
 
 
-def test_a_flood_of_channels_takes_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(figures, "CHANNELS_MAX", 10)
+def test_number_of_channels_with_tracked_rates_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fastcore_services.realtime.metrics.CHANNELS_MAX", 10)
     rates = Rates()
     for number in range(100):
         rates.count(f"c{number}")
@@ -44,10 +44,10 @@ def test_a_flood_of_channels_takes_bounded_memory(monkeypatch: pytest.MonkeyPatc
     assert rates.of("c0") > 10
 
 
-def test_charts_remember_differences_over_all_labels() -> None:
+def test_chart_history_records_rates_summed_over_labels() -> None:
     clock, metrics = Clock(), Metrics()
-    counted = Figures(metrics)
-    history = History(metrics, CHARTED, clock=clock)
+    counted = RealtimeMetrics(metrics)
+    history = History(metrics, CHART_COLUMNS, clock=clock)
     history.sample()
     for namespace in ("chat", "news"):
         for _ in range(5):
@@ -57,9 +57,9 @@ def test_charts_remember_differences_over_all_labels() -> None:
     history.sample()
     clock.now += 1
     history.sample()
-    clock.now -= 100  # set back
+    clock.now -= 100  # The clock jumps backwards.
     history.sample()
-    rows = [dict(zip(CHARTED.names, row, strict=True)) for row in history.spans["5m"].rows]
+    rows = [dict(zip(CHART_COLUMNS.names, row, strict=True)) for row in history.spans["5m"].rows]
     assert [row["publications"] for row in rows] == [5, 0]
     assert 0.009 < rows[0]["p99"] < 0.013 and math.isnan(rows[1]["p99"])
     assert len(history.spans["1h"].rows) == 0

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from fastcore.shm import Region
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.messages import ClientInfo, encode
-from fastcore_services.realtime.engine.base import EngineFailed
+from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.embedded import EmbeddedEngine, Presence, PresenceCounts, presence_counts
 from fastcore_services.realtime.service import counts_bytes
 from tests.support.waiting import SECONDS
@@ -27,7 +27,7 @@ def new_engine(region: Region, presence_bytes: int = SIZE) -> EmbeddedEngine:
 
 
 def enter(engine: EmbeddedEngine, channel: str, user: str, client: str) -> None:
-    engine.enter(channel, client, encode(ClientInfo(user, client)))
+    engine.add_presence(channel, client, encode(ClientInfo(user, client)))
 
 
 @contextlib.contextmanager
@@ -49,9 +49,9 @@ def stopped_worker(work: Callable[[], object]) -> Iterator[None]:
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from("xy"), st.sampled_from(["", "a", "b"]), st.integers(0, 2))))
 def test_counts_match_a_model(steps: list[tuple[bool, str, str, int]]) -> None:
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
         engine = new_engine(Region(1 << 20))
-        held.callback(engine.stop)
+        stack.callback(engine.stop)
         members: dict[str, dict[str, str]] = {"x": {}, "y": {}}
         for is_entering, channel, user, number in steps:
             client = f"{user}{number}"
@@ -59,7 +59,7 @@ def test_counts_match_a_model(steps: list[tuple[bool, str, str, int]]) -> None:
                 enter(engine, channel, user, client)
                 members[channel][client] = user
             else:
-                engine.leave(channel, client)
+                engine.remove_presence(channel, client)
                 members[channel].pop(client, None)
             for name, users in members.items():
                 assert engine.presence_stats(name) == (len(users), len(set(users.values())))
@@ -68,13 +68,13 @@ def test_counts_match_a_model(steps: list[tuple[bool, str, str, int]]) -> None:
 @pytest.mark.parametrize("presence_bytes", [SIZE, 8 * SIZE], ids=["presence table", "counters"])
 def test_full_table_rejects_the_client_and_stays_consistent(presence_bytes: int) -> None:
     engine, count = new_engine(Region(1 << 20), presence_bytes), 0
-    with pytest.raises(EngineFailed):
+    with pytest.raises(EngineError):
         while True:
             enter(engine, "x", "ann", str(count))
             count += 1
-    assert engine.presence_stats("x") == (count, 1) and len(engine.present("x")) == count
+    assert engine.presence_stats("x") == (count, 1) and len(engine.get_presence("x")) == count
     for number in range(count):
-        engine.leave("x", str(number))
+        engine.remove_presence("x", str(number))
     assert engine.presence_stats("x") == (0, 0)
     engine.stop()
 
@@ -90,7 +90,7 @@ def test_counters_have_capacity_for_workers_that_a_reload_adds() -> None:
 
 
 def test_successor_removes_the_clients_of_every_dead_worker() -> None:
-    region, gone = Region(1 << 20), MagicMock()
+    region, on_orphan = Region(1 << 20), MagicMock()
 
     def work(user: str, dies_while_counting: bool) -> EmbeddedEngine:
         engine = new_engine(region)
@@ -104,9 +104,9 @@ def test_successor_removes_the_clients_of_every_dead_worker() -> None:
         with stopped_worker(lambda: work("bob", False)), stopped_worker(lambda: work("cat", True)):
             pass
         successor = new_engine(region)
-        successor.start(MagicMock(), MagicMock(), gone)
-        assert gone.call_count == 4
-        assert set(successor.present("x")) == {"ann-1", "ann-2"}
+        successor.start(MagicMock(), MagicMock(), on_orphan)
+        assert on_orphan.call_count == 4
+        assert set(successor.get_presence("x")) == {"ann-1", "ann-2"}
         assert successor.presence_stats("x") == (2, 2)
         successor.stop()
 
@@ -117,7 +117,7 @@ def test_changes_are_applied_after_a_stopped_worker_releases_the_lock(monkeypatc
     engine = new_engine(Region(1 << 20))
     enter(engine, "x", "ann", "1")
     with stopped_worker(engine._counts._table.become_writer):
-        engine.leave("x", "1")
+        engine.remove_presence("x", "1")
         enter(engine, "x", "bob", "2")
         enter(engine, "x", "bob", "3")
         assert engine.presence_stats("x") == (1, 1)

@@ -1,4 +1,4 @@
-"""What the real-time backend makes of the machine it runs on."""
+"""Start-up of the real-time server: file descriptor limits and readiness."""
 
 import subprocess
 import sys
@@ -12,10 +12,10 @@ from fastcore_services.realtime.service import RealtimeApp
 PROGRAM = """\
 import resource
 from fastcore_services.realtime.config.settings import Realtime
-from fastcore_services.realtime.serving import within_files
+from fastcore_services.realtime.serving import apply_file_limit
 resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard}))
-settings = within_files(Realtime(limits={{"connections": 900}}))
-print(settings.limits.connections, settings.webhooks.at_once, *resource.getrlimit(resource.RLIMIT_NOFILE))
+settings = apply_file_limit(Realtime(limits={{"connections": 900}}))
+print(settings.limits.connections, settings.webhooks.max_concurrent, *resource.getrlimit(resource.RLIMIT_NOFILE))
 """
 
 
@@ -27,7 +27,7 @@ print(settings.limits.connections, settings.webhooks.at_once, *resource.getrlimi
         (256, 256, "144 32 256 256"),
     ],
 )
-def test_there_are_files_for_all_clients(soft: int, hard: int, expected: str) -> None:
+def test_connection_and_webhook_limits_are_lowered_to_fit_file_limit(soft: int, hard: int, expected: str) -> None:
     program = PROGRAM.format(soft=soft, hard=hard)
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=20)
     assert (done.stdout.strip(), done.stderr) == (expected, "")
@@ -36,9 +36,9 @@ def test_there_are_files_for_all_clients(soft: int, hard: int, expected: str) ->
 def test_control_plane_returns_503_before_the_service_has_started() -> None:
     settings = load_settings(text="", environ={}).settings
     assert settings is not None
-    asking = falcon.testing.TestClient(RealtimeApp(settings), headers={"Host": "localhost"})
-    ready = asking.simulate_get("/readyz")
+    client = falcon.testing.TestClient(RealtimeApp(settings), headers={"Host": "localhost"})
+    ready = client.simulate_get("/readyz")
     assert ready.status_code == 503 and "not started" in ready.json["reasons"][0]
-    assert asking.simulate_get("/status").json["workers"] == []
+    assert client.simulate_get("/status").json["workers"] == []
     for path in ("/connections", "/channels", "/channels/a", "/statistics", "/metrics"):
-        assert asking.simulate_get(path).status_code == 503, path
+        assert client.simulate_get(path).status_code == 503, path

@@ -1,7 +1,7 @@
-"""One client of whom much is asked at once, while the store of channels hesitates and fails.
+"""Concurrent operations on one session while the engine yields and fails.
 
-Whatever happens, the store ends up with what the client was told: he is in the channels he has, seen there, and nowhere
-else; and once he has gone, nowhere.
+The engine's subscriptions and presence entries must always end up matching the replies and pushes that the client
+received, and must be empty after a disconnect.
 """
 
 import json
@@ -23,7 +23,7 @@ from fastcore_services.realtime.data import session as session_module
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import WORK_MAX, Session
 from fastcore_services.realtime.data.subscription import joins_channel
-from fastcore_services.realtime.engine.base import EngineFailed, Place
+from fastcore_services.realtime.engine.base import Cursor, EngineError
 
 SETTINGS = """
 anonymous: true
@@ -34,48 +34,48 @@ channels:
 
 
 class Engine:
-    """Remembers who is where. waits: others get their turn in each call; fails: at which calls it does."""
+    """A fake engine. With `may_block`, each call yields to other greenlets. `fails` selects the calls that fail."""
 
-    def __init__(self, waits: bool, fails: Iterable[bool]):
-        self.waits, self._fails = waits, iter(fails)
+    def __init__(self, may_block: bool, fails: Iterable[bool]):
+        self.may_block, self._fails = may_block, iter(fails)
         self.subscribed: set[int] = set()
         self.present: dict[tuple[str, str], bytes] = {}
         self.slots: dict[str, int] = {}
         self.has_failed = False
 
-    def _hesitate(self, may_fail: bool = True) -> None:
-        if self.waits:
+    def _yield_or_fail(self, may_fail: bool = True) -> None:
+        if self.may_block:
             gevent.sleep(0)
         if may_fail and next(self._fails, False):
             self.has_failed = True
-            raise EngineFailed("as the test wants")
+            raise EngineError("injected failure")
 
-    def subscribe(self, client: "Client", channel: str, options: Any, since: Position | None, limit: int) -> Place:
-        self._hesitate()
+    def subscribe(self, client: "Client", channel: str, options: Any, since: Position | None, limit: int) -> Cursor:
+        self._yield_or_fail()
         if client.closing:
             raise ConnectionError
         slot = self.slots.setdefault(channel, len(self.slots))
         assert slot not in self.subscribed, "twice"
         self.subscribed.add(slot)
-        return Place(slot, 0, Position(0, "e"), [])
+        return Cursor(slot, 0, Position(0, "e"), [])
 
     def unsubscribe(self, client: "Client", slot: int, channel: str) -> None:
-        self._hesitate(may_fail=False)
+        self._yield_or_fail(may_fail=False)
         self.subscribed.discard(slot)
 
-    def enter(self, channel: str, client: str, info: bytes) -> None:
-        self._hesitate()
+    def add_presence(self, channel: str, client: str, info: bytes) -> None:
+        self._yield_or_fail()
         self.present[channel, client] = info
 
-    def leave(self, channel: str, client: str) -> None:
-        self._hesitate(may_fail=False)
+    def remove_presence(self, channel: str, client: str) -> None:
+        self._yield_or_fail(may_fail=False)
         self.present.pop((channel, client), None)
 
     def push(self, channel: str, message: bytes) -> None:
-        self._hesitate()
+        self._yield_or_fail()
 
-    def start(self, heard: Callable[[bytes], None], gap: object, gone: object) -> None:
-        self.tell = heard
+    def start(self, on_control: Callable[[bytes], None], on_gap: object, on_orphan: object) -> None:
+        self.broadcast = on_control
 
     def stop(self) -> None: ...
 
@@ -85,13 +85,13 @@ class Client:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self.said: list[dict[str, Any]] = []
+        self.received: list[dict[str, Any]] = []
         self.closing = False
         self.unread = 0
         self.code = 0
 
     def send(self, data: bytes) -> bool:
-        self.said += [] if self.closing else map(json.loads, data.split(b"\n"))
+        self.received += [] if self.closing else map(json.loads, data.split(b"\n"))
         return not self.closing
 
     def close(self, code: int, reason: str) -> None:
@@ -107,24 +107,24 @@ class Client:
     def resume(self) -> None: ...
 
 
-class Talk:
-    """With a client who is connected, through a node of which all is real but the store and the sockets."""
+class Harness:
+    """A connected session on a real node, with a fake engine and a fake connection."""
 
-    def __init__(self, waits: bool, fails: Iterable[bool] = ()):
+    def __init__(self, may_block: bool, fails: Iterable[bool] = ()):
         loaded = load_settings(text=SETTINGS, environ={})
         assert loaded.settings is not None, loaded.problems
-        self.engine = Engine(waits, fails)
+        self.engine = Engine(may_block, fails)
         self.client = Client(self.engine)
         self.node = Node(loaded.settings, MagicMock(), self.engine, MagicMock())  # type: ignore[arg-type]
         self.node.start()
         self.session = Session(self.node, {}, 25)
         self.session.client = self.client  # type: ignore[assignment]
-        self._asked: list[tuple[str, str]] = []
-        self._say("connect", "")
+        self._sent: list[tuple[str, str]] = []
+        self._send("connect", "")
 
-    def _say(self, kind: str, channel: str) -> None:
-        self._asked.append((kind, channel))
-        line = {"id": len(self._asked), kind: {"channel": channel}}
+    def _send(self, kind: str, channel: str) -> None:
+        self._sent.append((kind, channel))
+        line = {"id": len(self._sent), kind: {"channel": channel}}
         self.session.message(json.dumps(line).encode(), False)
 
     def settle(self) -> None:
@@ -133,131 +133,135 @@ class Talk:
         while self.session._work is not None:
             gevent.sleep(0.001)
 
-    # --- what may happen to him ---
+    # --- operations ---
 
     def subscribe(self, channel: str) -> None:
-        self._say("subscribe", channel)
+        self._send("subscribe", channel)
 
     def unsubscribe(self, channel: str) -> None:
-        self._say("unsubscribe", channel)
+        self._send("unsubscribe", channel)
 
-    def be_given(self, channel: str) -> None:
-        self._order("subscribe", requests.Subscribe, channel)
+    def server_subscribe(self, channel: str) -> None:
+        self._send_control("subscribe", requests.Subscribe, channel)
 
-    def be_taken(self, channel: str) -> None:
-        self._order("unsubscribe", requests.Unsubscribe, channel)
+    def server_unsubscribe(self, channel: str) -> None:
+        self._send_control("unsubscribe", requests.Unsubscribe, channel)
 
-    def _order(self, kind: str, request: type[requests.Subscribe | requests.Unsubscribe], channel: str) -> None:
-        """As the API does."""
-        self.node.order(kind, **msgspec.to_builtins(request(client=self.session.id, channel=channel)))
+    def _send_control(self, kind: str, request: type[requests.Subscribe | requests.Unsubscribe], channel: str) -> None:
+        """Send a control command as the server API does."""
+        self.node.send_command(kind, **msgspec.to_builtins(request(client=self.session.id, channel=channel)))
 
-    def miss_something(self, channel: str) -> None:
+    def report_gap(self, channel: str) -> None:
         self.session.missed(self.engine.slots.get(channel, 99))
 
-    def go(self, channel: str) -> None:
+    def close(self, channel: str) -> None:
         self.client.closing = True
         self.session.closed(1006)
 
-    def be_sent_away(self, channel: str) -> None:
-        self.session.dismiss(FORCE_DISCONNECT)
+    def server_disconnect(self, channel: str) -> None:
+        self.session.disconnect(FORCE_DISCONNECT)
 
-    # --- what he knows ---
+    # --- checks ---
 
     def channels(self) -> set[str]:
-        """That he has, from what he was told."""
+        """Return the client's subscriptions according to the replies and pushes that it has received."""
         found: set[str] = set()
-        answered = []
-        for line in self.client.said:
+        reply_ids = []
+        for line in self.client.received:
             push = line.get("push", {})
             if "subscribe" in push:
                 found.add(push["channel"])
             elif "unsubscribe" in push:
                 found.discard(push["channel"])
             elif "id" in line:
-                answered.append(line["id"])
-                kind, channel = self._asked[line["id"] - 1]
+                reply_ids.append(line["id"])
+                kind, channel = self._sent[line["id"] - 1]
                 if "error" not in line:
                     found = found | {channel} if kind == "subscribe" else found - {channel}
-        assert answered == list(range(1, len(self._asked) + 1)), "each is answered once, in order"
+        assert reply_ids == list(range(1, len(self._sent) + 1)), "each command must get one reply, in order"
         return found
 
     def check(self) -> None:
-        assert self.client.code != SERVER_ERROR.code or self.engine.has_failed, "nothing surprises us"
-        has = set() if self.client.closing else self.channels()
-        assert set(self.session.subscriptions) == has
-        assert {channel for channel, _ in self.engine.present} == has
-        topics = has | {joins_channel(channel) for channel in has}
+        assert self.client.code != SERVER_ERROR.code or self.engine.has_failed, (
+            "server error without an injected failure"
+        )
+        expected = set() if self.client.closing else self.channels()
+        assert set(self.session.subscriptions) == expected
+        assert {channel for channel, _ in self.engine.present} == expected
+        topics = expected | {joins_channel(channel) for channel in expected}
         assert self.engine.subscribed == {self.engine.slots[topic] for topic in topics}
         assert len(self.node.sessions) == (not self.client.closing)
 
 
-STEPS = ["subscribe", "unsubscribe", "be_given", "be_taken", "miss_something", "settle"]
+STEPS = ["subscribe", "unsubscribe", "server_subscribe", "server_unsubscribe", "report_gap", "settle"]
 
 
 @settings(deadline=None)
 @given(
-    waits=st.booleans(),
+    may_block=st.booleans(),
     fails=st.just([]) | st.lists(st.sampled_from([False, False, False, True]), max_size=20),
     steps=st.lists(st.tuples(st.sampled_from(STEPS), st.sampled_from("aaab"), st.integers(0, 3)), max_size=12),
-    end=st.sampled_from(["settle", "go", "be_sent_away"]),
+    end=st.sampled_from(["settle", "close", "server_disconnect"]),
 )
-def test_all_agree_in_the_end(waits: bool, fails: list[bool], steps: list[tuple[str, str, int]], end: str) -> None:
-    """After each step others go on for some turns."""
-    talk = Talk(waits, fails)
-    for name, channel, turns in [*steps, (end, "", 0)]:
+def test_client_session_and_engine_agree_after_random_operations(
+    may_block: bool, fails: list[bool], steps: list[tuple[str, str, int]], end: str
+) -> None:
+    """After each step, other greenlets run for a random number of loop iterations."""
+    harness = Harness(may_block, fails)
+    for name, channel, iterations in [*steps, (end, "", 0)]:
         if name == "settle":
-            talk.settle()
+            harness.settle()
         else:
-            getattr(talk, name)(channel)
-        for _ in range(turns):
+            getattr(harness, name)(channel)
+        for _ in range(iterations):
             gevent.sleep(0)
-    talk.settle()
-    talk.check()
-    talk.node.stop()
+    harness.settle()
+    harness.check()
+    harness.node.stop()
 
 
-def test_what_failed_half_way_can_be_tried_again() -> None:
-    talk = Talk(False, [False, False, True])  # he is in, and hears who comes, and cannot be seen
-    talk.subscribe("a")
-    talk.settle()
-    assert talk.client.said[-1]["error"]["temporary"]
-    talk.check()
-    talk.subscribe("a")
-    talk.settle()
-    assert talk.channels() == {"a"}
-    talk.check()
-    talk.node.stop()
+def test_partly_failed_subscribe_is_rolled_back_and_can_be_retried() -> None:
+    harness = Harness(False, [False, False, True])  # Both engine subscriptions succeed, then adding presence fails.
+    harness.subscribe("a")
+    harness.settle()
+    assert harness.client.received[-1]["error"]["temporary"]
+    harness.check()
+    harness.subscribe("a")
+    harness.settle()
+    assert harness.channels() == {"a"}
+    harness.check()
+    harness.node.stop()
 
 
-def test_what_is_to_be_done_has_a_bound() -> None:
-    talk = Talk(True)
-    talk.subscribe("a")
-    talk.settle()
+def test_client_is_disconnected_when_work_queue_overflows() -> None:
+    harness = Harness(True)
+    harness.subscribe("a")
+    harness.settle()
     for _ in range(WORK_MAX + 2):
-        talk.be_given("b")
-    assert talk.client.code == SLOW.code
-    talk.settle()
-    talk.check()
-    talk.node.stop()
+        harness.server_subscribe("b")
+    assert harness.client.code == SLOW.code
+    harness.settle()
+    harness.check()
+    harness.node.stop()
 
 
 def test_large_reply_is_rejected_while_the_worker_holds_too_many_unread_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     large = b'"%s"' % (b"x" * (2 << 20))
-    monkeypatch.setitem(session_module.ANSWERS, "history", lambda session, request: large)  # type: ignore[arg-type]
-    slow, second, third = talks = [Talk(False) for _ in range(3)]
-    for talk in talks:
-        talk.settle()
-        talk.node.stop()
-        talk.session.node = slow.node
+    monkeypatch.setitem(session_module.HANDLERS, "history", lambda session, request: large)  # type: ignore[arg-type]
+    slow, second, third = harnesses = [Harness(False) for _ in range(3)]
+    for harness in harnesses:
+        harness.settle()
+        harness.node.stop()
+        harness.session.node = slow.node
     monkeypatch.setattr(slow.client, "send", lambda data: setattr(slow.client, "unread", 1 << 30))
-    slow._say("history", "a")
+    slow._send("history", "a")
     while not slow.client.unread:
         gevent.sleep(0.001)
-    second._say("history", "a")
+    second._send("history", "a")
     second.settle()
     assert second.client.code == SLOW.code
     slow.client.unread = 0
     slow.settle()
-    third._say("history", "a")
+    third._send("history", "a")
     third.settle()
-    assert "history" in third.client.said[-1]
+    assert "history" in third.client.received[-1]

@@ -1,7 +1,7 @@
-"""What channels do, whatever carries them: asked from outside, through the API and by clients.
+"""Black-box tests that every real-time engine must pass.
 
-A test class inherits `EngineContract` and has a fixture `machines`: the running backends that share channels, made with
-`SETTINGS` and `ENVIRONMENT`. What one does is looked at from the other.
+A test class inherits `EngineContract` and provides the fixture `machines`: running servers that share channels, started
+with `SETTINGS` and `ENVIRONMENT`. Tests act on one server and observe the result on another.
 """
 
 import contextlib
@@ -19,12 +19,12 @@ from tests.support.realtime.functions import TOKENS, signed
 from tests.support.realtime.process import ALLOWED, OPEN, Client, RealtimeProcess
 from tests.support.waiting import eventually
 
-KEPT = 3
+HISTORY_SIZE = 3
 SETTINGS = f"""{TOKENS}{OPEN}
 memory: {{ring: 1MB}}
 namespaces:
   brief: {{{ALLOWED.replace("5m", "1s")}}}
-  few: {{{ALLOWED.replace("1000", str(KEPT))}}}
+  few: {{{ALLOWED.replace("1000", str(HISTORY_SIZE))}}}
   plain: {{allow_subscribe_for_client: true, allow_subscribe_for_anonymous: true}}
 """
 Machines = list[RealtimeProcess]
@@ -32,11 +32,11 @@ names = (f"{number}" for number in itertools.count())
 
 
 def texts(publications: list[dict[str, Any]]) -> list[Any]:
-    return [one["data"] for one in publications]
+    return [item["data"] for item in publications]
 
 
-def say(machine: RealtimeProcess, channel: str, data: Any) -> dict[str, Any]:
-    """As a backend does: again, until it is taken."""
+def publish_with_retry(machine: RealtimeProcess, channel: str, data: Any) -> dict[str, Any]:
+    """Publish with an idempotency key, and retry until it succeeds."""
 
     def attempt() -> dict[str, Any] | None:
         with contextlib.suppress(OSError):
@@ -47,7 +47,7 @@ def say(machine: RealtimeProcess, channel: str, data: Any) -> dict[str, Any]:
 
 
 class Model:
-    """A channel that keeps KEPT publications, as simply as it can be said."""
+    """A reference model of a channel that keeps HISTORY_SIZE publications."""
 
     def __init__(self) -> None:
         self.top, self.kept = 0, list[tuple[int, int]]()
@@ -55,7 +55,7 @@ class Model:
         self.version = (0, "")
 
     def publish(self, data: int, key: str, version: int, version_epoch: str, skip: bool) -> int:
-        """The offset that is answered."""
+        """Apply a publication and return the offset that the API should report."""
         if key in self.keys:
             return self.keys[key]
         last, last_epoch = self.version
@@ -64,7 +64,7 @@ class Model:
                 self.version = (version, version_epoch)
             if not skip:
                 self.top += 1
-                self.kept = [*self.kept, (self.top, data)][-KEPT:]
+                self.kept = [*self.kept, (self.top, data)][-HISTORY_SIZE:]
         offset = 0 if skip else self.top
         if key:
             self.keys[key] = offset
@@ -82,87 +82,87 @@ class Model:
 publications = st.tuples(
     st.sampled_from(["", "", "a", "b"]), st.integers(0, 4), st.sampled_from(["", "x"]), st.booleans()
 )
-questions = st.tuples(st.none() | st.integers(0, 12), st.integers(1, 5), st.booleans())
+history_queries = st.tuples(st.none() | st.integers(0, 12), st.integers(1, 5), st.booleans())
 
 
 class EngineContract:
-    def test_history_is_that_of_a_simple_model(self, machines: Machines) -> None:
+    def test_history_matches_reference_model(self, machines: Machines) -> None:
         @settings(max_examples=15)
-        @given(st.lists(publications | questions, max_size=25))
+        @given(st.lists(publications | history_queries, max_size=25))
         def check(steps: list[tuple[Any, ...]]) -> None:
             channel, model = f"few:model-{next(names)}", Model()
             for number, step, machine in zip(itertools.count(), steps, itertools.cycle(machines)):
                 if len(step) == 4:
-                    words = ("idempotency_key", "version", "version_epoch", "skip_history")
-                    answer = machine.api("publish", channel=channel, data=number, **dict(zip(words, step, strict=True)))
-                    assert answer.get("offset", 0) == model.publish(number, *step)
+                    fields = ("idempotency_key", "version", "version_epoch", "skip_history")
+                    reply = machine.api("publish", channel=channel, data=number, **dict(zip(fields, step, strict=True)))
+                    assert reply.get("offset", 0) == model.publish(number, *step)
                 else:
                     since, limit, reverse = step
-                    asked = {} if since is None else {"since": {"offset": since}}
-                    answer = machine.api("history", channel=channel, limit=limit, reverse=reverse, **asked)
-                    assert (texts(answer["publications"]), answer["offset"]) == (model.history(*step), model.top)
+                    query = {} if since is None else {"since": {"offset": since}}
+                    reply = machine.api("history", channel=channel, limit=limit, reverse=reverse, **query)
+                    assert (texts(reply["publications"]), reply["offset"]) == (model.history(*step), model.top)
 
         check()
 
-    def test_all_subscribers_get_everything_in_one_order(self, machines: Machines) -> None:
+    def test_concurrent_publications_reach_all_subscribers_in_the_same_order(self, machines: Machines) -> None:
         clients = [machine.connect() for machine in machines for _ in range(3)]
         for client in clients:
             client.subscribe("order", positioned=True)
         errors: list[Exception] = []
 
-        def publish(machine: RealtimeProcess, who: int) -> None:
+        def publish(machine: RealtimeProcess, publisher_id: int) -> None:
             try:
                 for number in range(50):
-                    machine.api("publish", channel="order", data=[who, number])
+                    machine.api("publish", channel="order", data=[publisher_id, number])
             except Exception as error:
                 errors.append(error)
 
         publishers = [threading.Thread(target=publish, args=[machines[i % len(machines)], i]) for i in range(3)]
         for publisher in publishers:
             publisher.start()
-        got = [list(itertools.islice(client.publications("order"), 150)) for client in clients]
+        received = [list(itertools.islice(client.publications("order"), 150)) for client in clients]
         for publisher in publishers:
             publisher.join()
         assert not errors
-        assert [one["offset"] for one in got[0]] == list(range(1, 151))
-        for who in range(3):
-            assert [number for by, number in texts(got[0]) if by == who] == list(range(50))
-        assert all(one == got[0] for one in got)
+        assert [item["offset"] for item in received[0]] == list(range(1, 151))
+        for publisher_id in range(3):
+            assert [number for by, number in texts(received[0]) if by == publisher_id] == list(range(50))
+        assert all(item == received[0] for item in received)
         for client in clients:
             client.close()
 
-    def test_each_publication_is_kept_for_its_own_time(self, machines: Machines) -> None:
+    def test_publication_expires_from_history_while_newer_ones_arrive(self, machines: Machines) -> None:
         numbers = itertools.count()
 
-        def has_first_gone() -> bool:
+        def has_first_expired() -> bool:
             machines[0].api("publish", channel="brief:x", data=next(numbers))
             return 0 not in texts(machines[-1].api("history", channel="brief:x", limit=-1)["publications"])
 
-        assert not has_first_gone()
-        eventually(has_first_gone, "the first has gone while others come")
+        assert not has_first_expired()
+        eventually(has_first_expired, "the first publication has expired")
 
-    def test_who_comes_back_gets_all_or_is_told(self, machines: Machines) -> None:
+    def test_recovery_returns_all_missed_publications_or_reports_failure(self, machines: Machines) -> None:
         first, last = machines[0], machines[-1]
         with first.connect() as client:
             begin = client.subscribe("few:back", recoverable=True)
         for data in range(4):
             last.api("publish", channel="few:back", data=data)
 
-        def come_back(offset: int, epoch: str) -> dict[str, Any]:
+        def recover(offset: int, epoch: str) -> dict[str, Any]:
             with first.connect() as client:
                 again = client.subscribe("few:back", recoverable=True, recover=True, offset=offset, epoch=epoch)
                 last.api("publish", channel="few:back", data="next")
                 assert next(client.publications("few:back"))["data"] == "next"
                 return again
 
-        missed = come_back(1, begin["epoch"])
+        missed = recover(1, begin["epoch"])
         assert missed["recovered"] and texts(missed["publications"]) == [1, 2, 3]
-        assert come_back(5, begin["epoch"])["recovered"]  # nothing was missed
-        late = come_back(1, begin["epoch"])  # some of it is no longer there
+        assert recover(5, begin["epoch"])["recovered"]  # Nothing was missed.
+        late = recover(1, begin["epoch"])  # Some missed publications have left the history.
         assert not late.get("recovered") and "publications" not in late and late["offset"] == 6
-        assert not come_back(7, "another").get("recovered")
-        assert not come_back(100, begin["epoch"]).get("recovered")
-        assert not come_back(8, "").get("recovered")  # The offset could be from an earlier epoch.
+        assert not recover(7, "another").get("recovered")
+        assert not recover(100, begin["epoch"]).get("recovered")
+        assert not recover(8, "").get("recovered")  # The offset could be from an earlier epoch.
 
     def test_server_api_returns_more_history_than_clients_may_read(self, machines: Machines) -> None:
         commands = [{"publish": {"channel": "uncapped", "data": data}} for data in range(500)]
@@ -171,7 +171,7 @@ class EngineContract:
             history = machines[-1].api("history", channel="uncapped", limit=limit)
             assert texts(history["publications"]) == list(range(count))
         with machines[0].connect() as client:
-            assert len(client.ask("history", channel="uncapped", limit=-1)["history"]["publications"]) == 300
+            assert len(client.command("history", channel="uncapped", limit=-1)["history"]["publications"]) == 300
 
     def test_refused_publication_does_not_use_up_its_idempotency_key(self, machines: Machines) -> None:
         with pytest.raises(OSError, match="too long"):
@@ -179,22 +179,22 @@ class EngineContract:
         assert machines[-1].api("publish", channel="retried", data="short", idempotency_key="a")["offset"] == 1
         assert texts(machines[0].api("history", channel="retried", limit=-1)["publications"]) == ["short"]
 
-    def test_a_forgotten_history_is_another_epoch(self, machines: Machines) -> None:
+    def test_history_remove_starts_a_new_epoch(self, machines: Machines) -> None:
         first, last = machines[0], machines[-1]
         with first.connect() as client:
             begin = client.subscribe("gone", recoverable=True)
             assert last.api("publish", channel="gone", data=1) == {"offset": 1, "epoch": begin["epoch"]}
             next(client.publications("gone"))
             last.api("history_remove", channel="gone")
-            anew = last.api("publish", channel="gone", data=2)
-            assert anew["offset"] == 1 and anew["epoch"] != begin["epoch"]
-            assert client.push()["unsubscribe"]["code"] == 2500  # insufficient state: he subscribes again
+            after_removal = last.api("publish", channel="gone", data=2)
+            assert after_removal["offset"] == 1 and after_removal["epoch"] != begin["epoch"]
+            assert client.push()["unsubscribe"]["code"] == 2500  # "Insufficient state" makes the client resubscribe.
             again = client.subscribe("gone", recoverable=True, recover=True, offset=1, epoch=begin["epoch"])
-            assert not again.get("recovered") and again["epoch"] == anew["epoch"]
+            assert not again.get("recovered") and again["epoch"] == after_removal["epoch"]
             last.api("publish", channel="gone", data=3)
             assert next(client.publications("gone")) == {"data": 3, "offset": 2}
 
-    def test_without_history_messages_have_no_number(self, machines: Machines) -> None:
+    def test_channel_without_history_deduplicates_but_assigns_no_offsets(self, machines: Machines) -> None:
         with machines[0].connect() as client:
             assert "epoch" not in client.subscribe("plain:x")
             last = machines[-1]
@@ -205,7 +205,7 @@ class EngineContract:
             last.api("publish", channel="plain:x", data=5)
             assert list(itertools.islice(client.publications("plain:x"), 3)) == [{"data": 1}, {"data": 3}, {"data": 5}]
 
-    def test_what_is_too_long_for_the_ring_is_refused(self, machines: Machines) -> None:
+    def test_publication_too_large_for_ring_buffer_is_rejected(self, machines: Machines) -> None:
         with machines[0].connect() as client:
             for channel in ("long", "plain:long"):
                 client.subscribe(channel, positioned=True)
@@ -214,7 +214,7 @@ class EngineContract:
                 machines[-1].api("publish", channel=channel, data="short")
                 assert client.push()["pub"]["data"] == "short"
 
-    def test_who_is_there_is_known_everywhere(self, machines: Machines) -> None:
+    def test_presence_and_join_leave_events_are_shared_between_servers(self, machines: Machines) -> None:
         first, last = machines[0], machines[-1]
         with first.connect(token=signed(sub="ann")) as ann:
             ann.subscribe("room", join_leave=True)
@@ -223,23 +223,23 @@ class EngineContract:
                 assert [ann.push()["join"]["info"]["user"] for _ in range(2)] == ["ann", "bob"]
                 present = {info["user"] for info in first.api("presence", channel="room")["presence"].values()}
                 assert present == {"ann", "bob"}
-                bob.ask("unsubscribe", channel="room")
+                bob.command("unsubscribe", channel="room")
                 assert ann.push()["leave"]["info"]["user"] == "bob"
                 assert last.api("presence_stats", channel="room") == {"num_clients": 1, "num_users": 1}
-        eventually(lambda: last.api("presence_stats", channel="room")["num_clients"] == 0, "nobody is there")
+        eventually(lambda: last.api("presence_stats", channel="room")["num_clients"] == 0, "the channel is empty")
 
     def test_presence_stats_count_a_user_once_across_workers(self, machines: Machines) -> None:
         users = ["ann", "", 'a","client":"b', "ann", "a", "", "ann", "ann"]
-        with contextlib.ExitStack() as held:
+        with contextlib.ExitStack() as stack:
             clients = [
-                held.enter_context(machine.connect(token=signed(sub=user, channels=["counted"])))
+                stack.enter_context(machine.connect(token=signed(sub=user, channels=["counted"])))
                 for user, machine in zip(users, itertools.cycle(machines))
             ]
-            clients[0].ask("refresh", token=signed(sub="ann", info="changed"))
+            clients[0].command("refresh", token=signed(sub="ann", info="changed"))
             for number, client in enumerate(clients):
                 expected = {"num_clients": len(users[number:]), "num_users": len(set(users[number:]))}
                 assert machines[0].api("presence_stats", channel="counted") == expected
-                client.ask("unsubscribe", channel="counted")
+                client.command("unsubscribe", channel="counted")
             assert machines[-1].api("presence_stats", channel="counted") == {"num_clients": 0, "num_users": 0}
 
     def test_unsubscribe_with_empty_channel_ends_all_subscriptions(self, machines: Machines) -> None:
@@ -249,7 +249,7 @@ class EngineContract:
             ended = {push["channel"]: push["unsubscribe"]["code"] for push in (client.push(), client.push())}
             assert ended == {"assigned": 2000, "chosen": 2000}
 
-    def test_orders_reach_all_workers(self, machines: Machines) -> None:
+    def test_control_commands_reach_clients_on_all_workers(self, machines: Machines) -> None:
         first, last = machines[0], machines[-1]
         clients = [machine.connect(token=signed(sub="eve")) for machine in machines for _ in range(2)]
         for client in clients:

@@ -22,7 +22,7 @@ class DemoProcess:
         settings = (
             f"origins: ['{self.url}']\n"
             "tokens: {keys: [{alg: HS256, env: TOKEN_SECRET}]}\n"
-            f"collab: {{folder: {directory / 'texts'}, clients: write}}\n"
+            f"collab: {{directory: {directory / 'texts'}, clients: write}}\n"
         )
         self.backend = RealtimeProcess(directory, settings + NAMESPACES, environment={"TOKEN_SECRET": SECRET})
         self._log = (directory / "demo.log").open("w+")

@@ -1,4 +1,4 @@
-"""Clients who check that they get every message of their channels exactly once and in order, however often they are cut."""
+"""Clients that reconnect repeatedly and check that they receive every publication exactly once and in order."""
 
 import asyncio
 import contextlib
@@ -19,23 +19,23 @@ CHANNELS = [f"c{i}" for i in range(10)]
 
 
 class Plan:
-    """How long it lasts, and how often what goes wrong."""
+    """The test's duration and load, and the intervals between faults, in seconds."""
 
     seconds = SOAK or 8.0
     clients = 200 if SOAK else 40
     connected = 10.0 if SOAK else 1.0
-    away = 2.0 if SOAK else 0.2
-    kills_every = 60.0 if SOAK else 3.0
-    messages_a_second = 100
+    disconnected = 2.0 if SOAK else 0.2
+    kill_interval = 60.0 if SOAK else 3.0
+    messages_per_second = 100
 
 
 class Listener:
-    """Takes part in two channels, and remembers how far he is in each."""
+    """A client that subscribes to two channels and tracks its position in each."""
 
     def __init__(self, number: int):
         self.channels = [CHANNELS[number % 10], CHANNELS[(number * 7 + 3) % 10]]
         self.positions: dict[str, tuple[str, int]] = {}
-        self.got: dict[str, list[int]] = {channel: [] for channel in self.channels}
+        self.received: dict[str, list[int]] = {channel: [] for channel in self.channels}
         self.recoveries = 0
 
     def subscribe(self, channel: str) -> dict[str, Any]:
@@ -45,82 +45,82 @@ class Listener:
             request |= {"recover": True, "epoch": epoch, "offset": offset}
         return request
 
-    async def life(self, url: str, over: asyncio.Event) -> None:
-        dice = random.Random(self.channels[0])
+    async def run(self, url: str, finished: asyncio.Event) -> None:
+        rng = random.Random(self.channels[0])
         while True:
-            last = over.is_set()
+            last = finished.is_set()
             with contextlib.suppress(ConnectionClosed, InvalidHandshake, OSError, TimeoutError):
-                async with connect(url, compression=None, open_timeout=10) as wire:
+                async with connect(url, compression=None, open_timeout=10) as ws:
                     commands = [{"id": 1, "connect": {}}]
                     commands += [{"id": 2 + i, "subscribe": self.subscribe(c)} for i, c in enumerate(self.channels)]
-                    await wire.send("\n".join(map(json.dumps, commands)))
+                    await ws.send("\n".join(map(json.dumps, commands)))
                     if last:
-                        return await self.catch_up(wire)
-                    async with asyncio.timeout(dice.uniform(0.5, 1.5) * Plan.connected):
-                        async for message in wire:
-                            await self.hear(wire, message)
+                        return await self.catch_up(ws)
+                    async with asyncio.timeout(rng.uniform(0.5, 1.5) * Plan.connected):
+                        async for message in ws:
+                            await self.handle_message(ws, message)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(over.wait(), dice.uniform(0.5, 1.5) * Plan.away)
+                await asyncio.wait_for(finished.wait(), rng.uniform(0.5, 1.5) * Plan.disconnected)
 
-    async def catch_up(self, wire: Any) -> None:
-        """Both answers have come: with them, all that he missed."""
-        answered = 0
-        while answered < len(self.channels):
-            answered += await self.hear(wire, await asyncio.wait_for(wire.recv(), 10))
+    async def catch_up(self, ws: Any) -> None:
+        """Wait for both subscribe replies, which contain all missed publications."""
+        replies = 0
+        while replies < len(self.channels):
+            replies += await self.handle_message(ws, await asyncio.wait_for(ws.recv(), 10))
 
-    async def hear(self, wire: Any, message: Any) -> int:
-        answered = 0
+    async def handle_message(self, ws: Any, message: Any) -> int:
+        replies = 0
         for line in message.split("\n"):
             if line == "{}":
-                await wire.send("{}")
+                await ws.send("{}")
                 continue
-            told = json.loads(line)
-            if told.get("error", {}).get("temporary"):
-                raise ConnectionRefusedError("a little later")
-            if told.get("id", 0) >= 2:
-                self.enter(self.channels[told["id"] - 2], told["subscribe"])
-                answered += 1
-            elif "push" in told:
-                assert "pub" in told["push"], told
-                self.take(told["push"]["channel"], told["push"]["pub"])
-        return answered
+            decoded = json.loads(line)
+            if decoded.get("error", {}).get("temporary"):
+                raise ConnectionRefusedError("temporary error; retrying")
+            if decoded.get("id", 0) >= 2:
+                self.on_subscribed(self.channels[decoded["id"] - 2], decoded["subscribe"])
+                replies += 1
+            elif "push" in decoded:
+                assert "pub" in decoded["push"], decoded
+                self.on_publication(decoded["push"]["channel"], decoded["push"]["pub"])
+        return replies
 
-    def enter(self, channel: str, answer: dict[str, Any]) -> None:
+    def on_subscribed(self, channel: str, reply: dict[str, Any]) -> None:
         if channel not in self.positions:
-            self.positions[channel] = (answer["epoch"], answer.get("offset", 0))
+            self.positions[channel] = (reply["epoch"], reply.get("offset", 0))
             return
-        assert answer.get("recovered"), (channel, self.positions[channel], answer)
+        assert reply.get("recovered"), (channel, self.positions[channel], reply)
         self.recoveries += 1
-        for publication in answer.get("publications", []):
-            self.take(channel, publication)
+        for publication in reply.get("publications", []):
+            self.on_publication(channel, publication)
 
-    def take(self, channel: str, publication: dict[str, Any]) -> None:
+    def on_publication(self, channel: str, publication: dict[str, Any]) -> None:
         epoch, offset = self.positions[channel]
         assert publication["offset"] == offset + 1, (channel, offset, publication)
         self.positions[channel] = (epoch, offset + 1)
-        self.got[channel].append(publication["data"])
+        self.received[channel].append(publication["data"])
 
 
-def publish(backend: RealtimeProcess, sent: dict[str, list[int]], until: float) -> None:
-    """What was answered has been published; without an answer it is sent again, under the same key."""
+def publish(server: RealtimeProcess, sent: dict[str, list[int]], until: float) -> None:
+    """Publish until the deadline, retrying failed requests with the same idempotency key."""
     number = 0
     while time.monotonic() < until:
         channel = CHANNELS[number % 10]
         while True:
             try:
-                backend.api("publish", channel=channel, data=number, idempotency_key=str(number))
+                server.api("publish", channel=channel, data=number, idempotency_key=str(number))
                 break
             except OSError:
-                assert backend.process.poll() is None
+                assert server.process.poll() is None
         sent[channel].append(number)
         number += 1
-        threading.Event().wait(1 / Plan.messages_a_second)
+        threading.Event().wait(1 / Plan.messages_per_second)
 
 
 def check(listeners: list[Listener], sent: dict[str, list[int]]) -> None:
     for listener in listeners:
         assert listener.recoveries
-        for channel, got in listener.got.items():
-            # Who came late begins later; from there on nothing is missing, and nothing came twice.
-            assert got == sent[channel][len(sent[channel]) - len(got) :], channel
-            assert got
+        for channel, received in listener.received.items():
+            # A client may subscribe late, but from then on it must see no gaps or duplicates.
+            assert received == sent[channel][len(sent[channel]) - len(received) :], channel
+            assert received

@@ -1,4 +1,4 @@
-"""Functions that clients of the tests' real-time backends call (`rpc`), and tokens for them."""
+"""RPC functions and signed tokens for tests of the real-time server."""
 
 import time
 from typing import Any
@@ -12,7 +12,7 @@ ENVIRONMENT = {"REALTIME_TEST_SECRET": SECRET.decode()}
 
 
 def signed(seconds: float = 600, **claims: Any) -> str:
-    """A token that is good for so long."""
+    """Return a signed token that expires in `seconds`."""
     return token(**{"iss": None, "aud": None, "sub": None, "exp": int(time.time() + seconds), **claims}).decode()
 
 
@@ -24,13 +24,13 @@ def refuse(data: Any, client: Any) -> Any:
     raise PermissionError
 
 
-def complain(data: Any, client: Any) -> Any:
+def raise_value_error(data: Any, client: Any) -> Any:
     raise ValueError("a number is missing")
 
 
 def hang(data: Any, client: Any) -> Any:
-    gevent.event.Event().wait()  # for what never comes
+    gevent.event.Event().wait()  # The event is never set.
 
 
-def answer_nonsense(data: Any, client: Any) -> Any:
+def return_unserializable(data: Any, client: Any) -> Any:
     return object()

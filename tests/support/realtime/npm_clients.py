@@ -1,4 +1,4 @@
-"""Clients of npm's centrifuge for tests in Python: npm/centrifuge_clients.js does what is said here."""
+"""Drives npm's centrifuge client from Python, through npm/centrifuge_clients.js."""
 
 import itertools
 import json
@@ -15,7 +15,7 @@ Event = dict[str, Any]
 
 
 class NpmClients:
-    """One process for any number of clients."""
+    """A Node.js process that hosts any number of centrifuge clients."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
@@ -26,7 +26,7 @@ class NpmClients:
             text=True,
         )
         self._numbers = itertools.count(1)
-        self._news = threading.Condition()
+        self._changed = threading.Condition()
         self._events: dict[tuple[int, str], list[Event]] = defaultdict(list)
         self._results: dict[int, Event] = {}
         self._callbacks: dict[tuple[int, str, str], Callable[[Event], Any]] = {}
@@ -40,7 +40,7 @@ class NpmClients:
         self._reader.join(SECONDS)
 
     def client(self, url: str, **options: Any) -> "NpmClient":
-        """Connected. Options are those of `new Centrifuge`; getToken and getData may be functions of a context."""
+        """Return a connected client. Options are those of `new Centrifuge`; getToken and getData may be callables."""
         client = self.idle_client(url, **options)
         client.call("connect")
         client.wait("connected")
@@ -48,11 +48,11 @@ class NpmClients:
 
     def idle_client(self, url: str, **options: Any) -> "NpmClient":
         number = next(self._numbers)
-        self.say(client=number, make={"url": url, "options": self._with_callbacks(number, "", options)})
+        self.send(client=number, make={"url": url, "options": self._with_callbacks(number, "", options)})
         return NpmClient(self, number)
 
     def subscription(self, client: int, channel: str, options: dict[str, Any]) -> None:
-        self.say(client=client, channel=channel, make={"options": self._with_callbacks(client, channel, options)})
+        self.send(client=client, channel=channel, make={"options": self._with_callbacks(client, channel, options)})
 
     def _with_callbacks(self, client: int, channel: str, options: dict[str, Any]) -> dict[str, Any]:
         for name in ("getToken", "getData"):
@@ -61,52 +61,52 @@ class NpmClients:
                 options = {**options, name: True}
         return options
 
-    def say(self, **order: Any) -> None:
+    def send(self, **command: Any) -> None:
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps(order) + "\n")
+        self._process.stdin.write(json.dumps(command) + "\n")
         self._process.stdin.flush()
 
     def call(self, client: int, channel: str, method: str, arguments: tuple[Any, ...]) -> Any:
-        """The result. What the client says is wrong is an OSError with its code."""
+        """Call a method of a client or subscription and return its result. Raises OSError with the error's code."""
         number = next(self._numbers)
-        about = {"channel": channel} if channel else {}
-        self.say(client=client, **about, call=number, method=method, arguments=arguments)
-        with self._news:
-            assert self._news.wait_for(lambda: number in self._results, SECONDS), f"no answer to {method}"
-            answer = self._results.pop(number)
-        if "error" in answer:
-            raise OSError(answer["error"].get("code", 0), answer["error"].get("message", ""))
-        return answer["result"]
+        target = {"channel": channel} if channel else {}
+        self.send(client=client, **target, call=number, method=method, arguments=arguments)
+        with self._changed:
+            assert self._changed.wait_for(lambda: number in self._results, SECONDS), f"no reply to {method}"
+            reply = self._results.pop(number)
+        if "error" in reply:
+            raise OSError(reply["error"].get("code", 0), reply["error"].get("message", ""))
+        return reply["result"]
 
-    def wait(self, client: int, channel: str, name: str, fits: Callable[[Event], bool]) -> Event:
-        """The next event of this name; those before it are taken as seen."""
+    def wait(self, client: int, channel: str, name: str, matches: Callable[[Event], bool]) -> Event:
+        """Return the next matching event with this name, and discard earlier events."""
         events = self._events[client, channel]
-        with self._news:
+        with self._changed:
             seen: list[str] = []
             while True:
                 while events:
                     event = events.pop(0)
-                    if event["event"] == name and fits(event):
+                    if event["event"] == name and matches(event):
                         return event
                     seen.append(str(event))
-                assert self._news.wait(SECONDS), f"no {name} but {seen}"
+                assert self._changed.wait(SECONDS), f"expected the event {name}, but received only {seen}"
 
     def _read(self) -> None:
         assert self._process.stdout is not None
         with self._process.stdout as lines:
             for line in lines:
-                said = json.loads(line)
-                if "ask" in said:
-                    asked = self._callbacks[said["client"], said.get("channel", ""), said["for"]]
-                    self.say(ask=said["ask"], result=asked(said["context"]))
+                message = json.loads(line)
+                if "ask" in message:
+                    callback = self._callbacks[message["client"], message.get("channel", ""), message["for"]]
+                    self.send(ask=message["ask"], result=callback(message["context"]))
                     continue
-                with self._news:
-                    if "call" in said:
-                        self._results[said["call"]] = said
+                with self._changed:
+                    if "call" in message:
+                        self._results[message["call"]] = message
                     else:
-                        event = {"event": said["event"], **(said.get("context") or {})}
-                        self._events[said["client"], said.get("channel", "")].append(event)
-                    self._news.notify_all()
+                        event = {"event": message["event"], **(message.get("context") or {})}
+                        self._events[message["client"], message.get("channel", "")].append(event)
+                    self._changed.notify_all()
 
 
 class NpmClient:
@@ -116,15 +116,15 @@ class NpmClient:
     def call(self, method: str, *arguments: Any) -> Any:
         return self._clients.call(self._number, self._channel, method, arguments)
 
-    def wait(self, name: str, fits: Callable[[Event], bool] = lambda event: True) -> Event:
-        return self._clients.wait(self._number, self._channel, name, fits)
+    def wait(self, name: str, matches: Callable[[Event], bool] = lambda event: True) -> Event:
+        return self._clients.wait(self._number, self._channel, name, matches)
 
     def data(self, n: int) -> list[Any]:
-        """Of the next n publications."""
+        """Return the payloads of the next `n` publications."""
         return [self.wait("publication")["data"] for _ in range(n)]
 
     def idle_subscription(self, channel: str, **options: Any) -> "NpmClient":
-        """The subscription speaks as the client does."""
+        """Create a subscription without subscribing. The result has the same interface as a client."""
         self._clients.subscription(self._number, channel, options)
         return NpmClient(self._clients, self._number, channel)
 

@@ -1,4 +1,4 @@
-"""The real-time backend as its users run it, its API, and a client that says what a test wants."""
+"""Runs the real-time server as a subprocess, with helpers for its API and a minimal protocol client."""
 
 import contextlib
 import json
@@ -21,26 +21,26 @@ ALLOWED = ", ".join(
         "presence: true, join_leave: true, history_size: 1000, history_ttl: 5m",
         "allow_recovery: true, allow_positioning: true",
         *(
-            f"allow_{what}_for_{whom}: true"
-            for what in ("subscribe", "publish", "history", "presence")
-            for whom in ("client", "anonymous")
+            f"allow_{action}_for_{role}: true"
+            for action in ("subscribe", "publish", "history", "presence")
+            for role in ("client", "anonymous")
         ),
     ]
 )
-"""Options of a namespace where everybody may do everything."""
+"""Channel options that allow every action to every client."""
 OPEN = f"anonymous: true\nchannels: {{{ALLOWED}}}\n"
 
 
 class RealtimeProcess(ServiceProcess):
-    """settings: YAML; by default everybody may do everything."""
+    """A running real-time server. `settings` is YAML; the default allows every action to every client."""
 
     token = KEY
 
     def __init__(
-        self, folder: Path, settings: str = OPEN, *, workers: int = 2, environment: dict[str, str] | None = None
+        self, directory: Path, settings: str = OPEN, *, workers: int = 2, environment: dict[str, str] | None = None
     ):
         self.port, control = free_ports(2)
-        file = folder / f"realtime-{self.port}.yaml"
+        file = directory / f"realtime-{self.port}.yaml"
         file.write_text(
             f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{control}'\n"
             f"workers: {workers}\napi_key: {KEY}\n{settings}"
@@ -49,11 +49,11 @@ class RealtimeProcess(ServiceProcess):
         super().__init__("realtime", file, control, environment)
 
     def ready(self) -> bool:
-        """All workers serve, not only the first."""
+        """Return whether all workers are serving."""
         return super().ready() and (self.expected == 1 or len(self._own_nodes()) == self.expected)
 
     def _own_nodes(self) -> list[Any]:
-        """Of this machine, if it shares channels with others."""
+        """Return the `info` entries of this server's workers, excluding other servers that share its Redis."""
         workers = {str(pid) for pid in self.workers()}
         return [node for node in self.api("info")["nodes"] if node["name"].rpartition("-")[2] in workers]
 
@@ -65,11 +65,11 @@ class RealtimeProcess(ServiceProcess):
         return children(self.process.pid)
 
     def api(self, method: str, **request: Any) -> Any:
-        """The `result`; an `error` is an OSError with its code."""
-        answer = self.call(method, request)
-        if "error" in answer:
-            raise OSError(answer["error"]["code"], answer["error"]["message"])
-        return answer["result"]
+        """Call a server API method and return its `result`. Raises OSError with the code of an `error`."""
+        reply = self.call(method, request)
+        if "error" in reply:
+            raise OSError(reply["error"]["code"], reply["error"]["message"])
+        return reply["result"]
 
     def call(self, method: str, request: Any, key: str = KEY) -> Any:
         sent = urllib.request.Request(
@@ -77,8 +77,8 @@ class RealtimeProcess(ServiceProcess):
             request if isinstance(request, bytes) else json.dumps(request).encode(),
             {"Content-Type": "application/json", "X-API-Key": key},
         )
-        with urllib.request.urlopen(sent, timeout=SECONDS) as answer:  # noqa: S310
-            return json.loads(answer.read())
+        with urllib.request.urlopen(sent, timeout=SECONDS) as reply:  # noqa: S310
+            return json.loads(reply.read())
 
     def connect(self, **request: Any) -> "Client":
         return Client(self.url, request)
@@ -89,7 +89,7 @@ class RealtimeProcess(ServiceProcess):
 
         def connect_one() -> bool:
             client = self.connect()
-            if sum(other.hello["node"] == client.hello["node"] for other in clients) < count:
+            if sum(other.connect_result["node"] == client.connect_result["node"] for other in clients) < count:
                 clients.append(client)
             else:
                 client.close()
@@ -100,44 +100,44 @@ class RealtimeProcess(ServiceProcess):
 
 
 class Client:
-    """Speaks the protocol by hand: one command a message, and every line that comes."""
+    """A minimal Centrifugo protocol client that exposes every reply and push."""
 
     def __init__(self, url: str, request: dict[str, Any], **options: Any):
-        self._held = contextlib.ExitStack()
-        self.socket = self._held.enter_context(connect(url, open_timeout=SECONDS, compression=None, **options))
+        self._stack = contextlib.ExitStack()
+        self.socket = self._stack.enter_context(connect(url, open_timeout=SECONDS, compression=None, **options))
         self._lines: list[dict[str, Any]] = []
         self.pushes: list[dict[str, Any]] = []
-        self._number = 0
-        self.hello = self.ask("connect", **request)["connect"]
+        self._last_id = 0
+        self.connect_result = self.command("connect", **request)["connect"]
 
-    def ask(self, kind: str, **request: Any) -> dict[str, Any]:
-        """The answer, an error too. What is pushed before it waits in `pushes`."""
-        self._number += 1
-        self.socket.send(json.dumps({"id": self._number, kind: request}))
+    def command(self, kind: str, **request: Any) -> dict[str, Any]:
+        """Send a command and return its reply, which may be an error. Earlier pushes are queued in `pushes`."""
+        self._last_id += 1
+        self.socket.send(json.dumps({"id": self._last_id, kind: request}))
         while True:
             line = self._line()
-            if line.get("id") == self._number:
+            if line.get("id") == self._last_id:
                 return line
             self.pushes.append(line["push"])
 
     def pipeline(self, count: int, kind: str, **request: Any) -> list[dict[str, Any]]:
         """Send a command `count` times in one frame and return the replies. No push may arrive meanwhile."""
-        commands = [json.dumps({"id": self._number + n, kind: request}) for n in range(1, count + 1)]
-        self._number += count
+        commands = [json.dumps({"id": self._last_id + n, kind: request}) for n in range(1, count + 1)]
+        self._last_id += count
         self.socket.send("\n".join(commands))
         return [self._line() for _ in commands]
 
     def push(self) -> dict[str, Any]:
-        """The next one."""
+        """Return the next push."""
         return self.pushes.pop(0) if self.pushes else self._line()["push"]
 
     def subscribe(self, channel: str, **request: Any) -> dict[str, Any]:
-        answer = self.ask("subscribe", channel=channel, **request)
-        assert "error" not in answer, answer
-        return dict(answer["subscribe"])
+        reply = self.command("subscribe", channel=channel, **request)
+        assert "error" not in reply, reply
+        return dict(reply["subscribe"])
 
     def publications(self, channel: str) -> Iterator[dict[str, Any]]:
-        """Of a channel, for ever; other pushes are passed over."""
+        """Yield a channel's publications indefinitely, skipping other pushes."""
         while True:
             push = self.push()
             if push["channel"] == channel and "pub" in push:
@@ -148,13 +148,13 @@ class Client:
             message = self.socket.recv(SECONDS)
             for line in message.split("\n"):
                 if line == "{}":
-                    self.socket.send("{}")  # a ping
+                    self.socket.send("{}")  # Reply to a ping.
                 else:
                     self._lines.append(json.loads(line))
         return self._lines.pop(0)
 
     def close(self) -> None:
-        self._held.close()
+        self._stack.close()
 
     def __enter__(self) -> "Client":
         return self

@@ -1,4 +1,4 @@
-"""The operator's backend, which webhooks ask."""
+"""A fake application backend that serves webhooks."""
 
 import contextlib
 import json
@@ -9,25 +9,25 @@ from typing import Any
 from tests.support.waiting import SECONDS
 
 
-class Operator:
-    """Answers what it `says`, by path; bytes as they are. While `held` is clear, questions wait."""
+class WebhookBackend:
+    """Serves `responses` by path (bytes are sent verbatim) and records `requests`. Blocks while `released` is clear."""
 
     def __init__(self) -> None:
-        self.says: dict[str, Any] = {}
-        self.asked: list[tuple[str, Any, dict[str, str]]] = []
-        self.held = threading.Event()
-        self.held.set()
-        operator = self
+        self.responses: dict[str, Any] = {}
+        self.requests: list[tuple[str, Any, dict[str, str]]] = []
+        self.released = threading.Event()
+        self.released.set()
+        webhooks = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
-                question = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                operator.asked.append((self.path, question, dict(self.headers)))
-                operator.held.wait(SECONDS)
-                said = operator.says[self.path]
-                body = said if isinstance(said, bytes) else json.dumps(said).encode()
+                payload = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                webhooks.requests.append((self.path, payload, dict(self.headers)))
+                webhooks.released.wait(SECONDS)
+                response = webhooks.responses[self.path]
+                body = response if isinstance(response, bytes) else json.dumps(response).encode()
                 with contextlib.suppress(OSError):
-                    self.send_response(500 if said == b"" else 200)
+                    self.send_response(500 if response == b"" else 200)
                     self.send_header("Content-Length", str(len(body)))
                     self.end_headers()
                     self.wfile.write(body)
@@ -41,6 +41,6 @@ class Operator:
         threading.Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
 
     def close(self) -> None:
-        self.held.set()
+        self.released.set()
         self._server.shutdown()
         self._server.server_close()

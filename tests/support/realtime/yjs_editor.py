@@ -1,4 +1,4 @@
-"""An editor in a process of its own: npm's y-websocket, unmodified (npm/yjs_editor.js)."""
+"""Runs npm's unmodified y-websocket client in a separate process (npm/yjs_editor.js)."""
 
 import json
 import subprocess
@@ -19,7 +19,7 @@ class Editor:
             text=True,
         )
         self._changed = threading.Condition()
-        self._answers: dict[int, Any] = {}
+        self._results: dict[int, Any] = {}
         self.events: list[tuple[str, Any]] = []
         self._calls = 0
         self._reader = threading.Thread(target=self._read, daemon=True)
@@ -29,46 +29,53 @@ class Editor:
         assert self._process.stdout is not None
         with self._process.stdout as lines:
             for line in lines:
-                told = json.loads(line)
+                payload = json.loads(line)
                 with self._changed:
-                    if "event" in told:
-                        self.events.append((told["event"], told["context"]))
+                    if "event" in payload:
+                        self.events.append((payload["event"], payload["context"]))
                     else:
-                        self._answers[told["call"]] = told["result"]
+                        self._results[payload["call"]] = payload["result"]
                     self._changed.notify_all()
 
-    def do(self, name: str, *given: Any) -> Any:
+    def do(self, name: str, *arguments: Any) -> Any:
         self._calls += 1
         number = self._calls
         assert self._process.stdin is not None
-        self._process.stdin.write(json.dumps({"call": number, "do": name, "with": given}) + "\n")
+        self._process.stdin.write(json.dumps({"call": number, "do": name, "with": arguments}) + "\n")
         self._process.stdin.flush()
         with self._changed:
-            assert self._changed.wait_for(lambda: number in self._answers, SECONDS), f"no answer to {name}"
-            return self._answers.pop(number)
+            assert self._changed.wait_for(lambda: number in self._results, SECONDS), f"no reply to {name}"
+            return self._results.pop(number)
 
     def wait(self, event: str, context: Any = ...) -> Any:
-        """For the first such event that nobody has waited for; those before it are dropped."""
+        """Wait for the next matching event and return its context. Earlier events are discarded."""
 
         def found() -> int | None:
             return next(
-                (at for at, (name, told) in enumerate(self.events, 1) if name == event and context in (..., told)), None
+                (
+                    at
+                    for at, (name, payload) in enumerate(self.events, 1)
+                    if name == event and context in (..., payload)
+                ),
+                None,
             )
 
         with self._changed:
-            assert self._changed.wait_for(found, SECONDS), f"no {event} {context}: {self.events}"
+            assert self._changed.wait_for(found, SECONDS), (
+                f"expected the event {event} {context}, but received only {self.events}"
+            )
             at = found()
             assert at is not None
-            _, told = self.events[at - 1]
+            _, payload = self.events[at - 1]
             del self.events[:at]
-            return told
+            return payload
 
     @property
     def text(self) -> str:
         return str(self.do("text"))
 
     def close(self) -> None:
-        """As if its machine had lost power: nobody says goodbye."""
+        """Kill the editor without a WebSocket close handshake."""
         self._process.kill()
         self._process.wait(SECONDS)
         self._reader.join(SECONDS)

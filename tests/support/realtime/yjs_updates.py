@@ -60,15 +60,15 @@ def nested_types(count: int, client: int = 1) -> list[bytes]:
 
 def generate(seeds: Iterable[int]) -> list[list[bytes]]:
     """Return the updates of a random Yjs editing history for each seed."""
-    return [[bytes.fromhex(update) for update in history] for history in _ask_yjs(generate=list(seeds))]
+    return [[bytes.fromhex(update) for update in history] for history in _run_yjs(generate=list(seeds))]
 
 
 def apply_in_yjs(documents: Iterable[Sequence[bytes]], *, describe: bool = True) -> list[dict[str, Any]]:
     """Apply each list of updates to a new Yjs document. Each result has `error`, or else `content` and `pending`."""
-    return _ask_yjs(apply=[[update.hex() for update in updates] for updates in documents], describe=describe)
+    return _run_yjs(apply=[[update.hex() for update in updates] for updates in documents], describe=describe)
 
 
-def _ask_yjs(**request: Any) -> list[Any]:
+def _run_yjs(**request: Any) -> list[Any]:
     command = node.command("yjs_oracle.js")
     done = subprocess.run(command, env=node.environment(), input=json.dumps(request), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

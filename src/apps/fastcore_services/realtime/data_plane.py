@@ -1,4 +1,4 @@
-"""What clients and your backend reach: WebSocket connections, and the API."""
+"""The data plane's WSGI app, which routes requests to the WebSocket endpoints and the server API."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
@@ -7,47 +7,47 @@ from urllib.parse import parse_qs
 from fastcore_services.realtime.api import create_app
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import Session
-from fastcore_services.realtime.data.upgrade import Door, TurnedAway
+from fastcore_services.realtime.data.upgrade import UpgradeHandler, UpgradeRejectedError
 
 if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.room_manager import Rooms
+    from fastcore_services.realtime.collab.room_manager import RoomManager
 
-CONNECTION = "/connection/websocket"
-COLLAB = "/collab/"
+WEBSOCKET_PATH = "/connection/websocket"
+COLLAB_PREFIX = "/collab/"
 
 
-class Front:
-    """The WSGI callable of the listeners that are not the control plane's."""
+class DataPlaneApp:
+    """The WSGI callable for the addresses in `listen`."""
 
-    def __init__(self, node: Node, door: Door, rooms: "Rooms | None" = None):
-        """rooms: of live collaboration, where that is on."""
-        self._node, self._door, self._rooms = node, door, rooms
+    def __init__(self, node: Node, upgrade_handler: UpgradeHandler, rooms: "RoomManager | None" = None):
+        """Create the app. `rooms` is None if collaborative editing is disabled."""
+        self._node, self._upgrade_handler, self._rooms = node, upgrade_handler, rooms
         self._api = create_app(node, rooms)
-        self._passed_on = {f"HTTP_{name.upper().replace('-', '_')}": name for name in node.webhooks.headers}
+        self._forwarded_headers = {f"HTTP_{name.upper().replace('-', '_')}": name for name in node.webhooks.headers}
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         path = environ["PATH_INFO"]
-        is_editor = self._rooms is not None and path.startswith(COLLAB)
-        if path != CONNECTION and not is_editor:
-            answer: Iterable[bytes] = self._api(environ, start_response)
-            return answer
-        headers = {name: environ[key] for key, name in self._passed_on.items() if key in environ}
+        is_editor = self._rooms is not None and path.startswith(COLLAB_PREFIX)
+        if path != WEBSOCKET_PATH and not is_editor:
+            response: Iterable[bytes] = self._api(environ, start_response)
+            return response
+        headers = {name: environ[key] for key, name in self._forwarded_headers.items() if key in environ}
         try:
             if self._rooms is not None and is_editor:
-                self._rooms.connect(environ, path.removeprefix(COLLAB), headers)
+                self._rooms.connect(environ, path.removeprefix(COLLAB_PREFIX), headers)
             else:
                 self._connect(environ, headers)
-        except TurnedAway as refused:
-            start_response(refused.status, [("Content-Type", "text/plain; charset=utf-8"), *refused.headers])
-            return [f"{refused}\n".encode()]
+        except UpgradeRejectedError as rejection:
+            start_response(rejection.status, [("Content-Type", "text/plain; charset=utf-8"), *rejection.headers])
+            return [f"{rejection}\n".encode()]
         return []
 
     def _connect(self, environ: dict[str, Any], headers: Mapping[str, str]) -> None:
         node, query = self._node, parse_qs(environ["QUERY_STRING"])
         if "protobuf" in (*query.get("cf_protocol", ()), *query.get("format", ())):
-            raise TurnedAway("400 Bad Request", "this server speaks JSON, not Protobuf")
-        has_frames = query.get("cf_ws_frame_ping_pong") == ["true"]
-        session = Session(node, headers, 0 if has_frames else node.ping)
-        manner = node.frame_manner if has_frames else node.manner
-        self._door.let_in(environ, session, manner, protocols=("centrifuge-json",))
-        node.expect(session)
+            raise UpgradeRejectedError("400 Bad Request", "the Protobuf protocol is not supported; use JSON")
+        uses_ping_frames = query.get("cf_ws_frame_ping_pong") == ["true"]
+        session = Session(node, headers, 0 if uses_ping_frames else node.ping)
+        connection_options = node.ping_frame_options if uses_ping_frames else node.connection_options
+        self._upgrade_handler.accept(environ, session, connection_options, protocols=("centrifuge-json",))
+        node.await_connect(session)

@@ -1,4 +1,4 @@
-"""One worker's figures, in the registry that all workers share."""
+"""Prometheus metrics of the real-time server, and per-channel publication rates."""
 
 import time
 from collections.abc import Callable
@@ -8,166 +8,181 @@ from fastcore.fanout import Fanout
 from fastcore.metrics import Counter, Histogram, Metrics
 from fastcore_services.common.control.history import Columns
 from fastcore_services.realtime.core import codes
-from fastcore_services.realtime.core.channel_rules import parts
+from fastcore_services.realtime.core.channel_rules import split_namespace
 
 PREFIX = "fastcore_realtime"
-CHARTED = Columns(
+CHART_COLUMNS = Columns(
     PREFIX,
     ("clients", "lagging_clients", "subscriptions"),
     ("publications", "deliveries", "sent_bytes", "commands", "errors", "connects", "disconnects"),
     "delivery_seconds",
 )
 
-#: What the fan-out counts by itself: its name there, ours, help.
-TOTALS = {
-    "deliveries": ("deliveries", "Messages sent to clients who had subscribed to them"),
-    "sends": ("sends", "Calls of the kernel for that"),
-    "bytes": ("sent_bytes", "Bytes of them"),
-    "messages": ("received_messages", "WebSocket messages from clients"),
-    "lagged": ("lags", "Times a client's socket had no room for all that was due to him"),
-    "overtaken": ("overtaken", "Times a client read so slowly that what he was due had gone"),
-    "slow": ("slow_clients", "Clients closed because they took nothing"),
-    "silent": ("silent_clients", "Clients closed because they did not answer a ping"),
-    "lost": ("overtaken_workers", "Times a worker was so late that messages had gone before it saw them"),
+# Maps each counter in `Fanout.stats()` to its metric name and help text.
+FANOUT_COUNTERS = {
+    "deliveries": ("deliveries", "Messages delivered to subscribers"),
+    "sends": ("sends", "System calls made to deliver messages"),
+    "bytes": ("sent_bytes", "Bytes delivered to subscribers"),
+    "messages": ("received_messages", "WebSocket messages received from clients"),
+    "lagged": ("client_lag_events", "Times that a client started lagging because its socket buffer was full"),
+    "overtaken": (
+        "client_overruns",
+        "Times that the ring buffer overwrote messages before a slow client received them",
+    ),
+    "slow": ("slow_client_disconnects", "Clients disconnected because they stopped reading"),
+    "silent": ("ping_timeouts", "Clients disconnected because they did not reply to a ping"),
+    "lost": ("worker_overruns", "Times that the ring buffer overwrote messages before a worker read them"),
 }
-LEVELS = {
+FANOUT_GAUGES = {
     "clients": ("clients", "Open WebSocket connections"),
-    "lagging": ("lagging_clients", "Clients for whose messages their socket has no room"),
-    "subscriptions": ("subscriptions", "Subscriptions of clients"),
-    "topics": ("followed_channels", "Channels that workers follow, each for itself; some are the backend's own"),
+    "lagging": ("lagging_clients", "Clients that are lagging because their socket buffer is full"),
+    "subscriptions": ("subscriptions", "Active client subscriptions"),
+    "topics": ("active_channels", "Channels with subscribers, counted once per worker, including internal channels"),
 }
-SHARED_LEVELS = {
-    "ring_bytes": "Memory for messages on their way",
-    "history_bytes": "Memory that kept publications take",
-    "history_capacity": "Bytes there are for them",
-    "history_entries": "How many are kept, and what is remembered beside them",
+SHARED_GAUGES = {
+    "ring_bytes": "Size of the ring buffer for outgoing messages",
+    "history_bytes": "Memory used by channel history",
+    "history_capacity_bytes": "Memory available for channel history",
+    "history_entries": "Entries in the history store, including metadata entries",
 }
-SHARED_TOTALS = {
-    "ring_written_bytes": "Bytes that went through the ring: a client can be behind by one ring",
-    "history_evictions": "Times the history had no room, and lost some",
+SHARED_COUNTERS = {
+    "ring_written_bytes": "Bytes written to the ring buffer",
+    "history_evictions": "History entries evicted because memory.history was full",
 }
-CODES = {farewell.code for farewell in vars(codes).values() if isinstance(farewell, codes.Farewell)}
-CODES |= set(range(1000, 1012))  # RFC 6455, 7.4.1
-PERIOD = 10.0  # seconds over which a channel's rate is taken
-CHANNELS_MAX = 100_000  # whose rates are known at a time
+KNOWN_CLOSE_CODES = {
+    close_reason.code for close_reason in vars(codes).values() if isinstance(close_reason, codes.CloseReason)
+}
+KNOWN_CLOSE_CODES |= set(range(1000, 1012))  # The standard close codes (RFC 6455, section 7.4.1).
+RATE_WINDOW_SECONDS = 10.0  # Window over which a channel's publication rate is averaged.
+CHANNELS_MAX = 100_000  # Maximum number of channels whose rate is tracked per window.
 
 
-class Labelled(dict[str, Counter]):
-    """Counters of one name by a label's value, each made when it is first asked for."""
+class LabelledCounters(dict[str, Counter]):
+    """The counters of one metric by label value. Each is created on first use."""
 
-    def __init__(self, made: Callable[[str], Counter]):
-        self._made = made
+    def __init__(self, create: Callable[[str], Counter]):
+        self._create = create
 
     def __missing__(self, value: str) -> Counter:
-        counter = self[value] = self._made(value)
+        counter = self[value] = self._create(value)
         return counter
 
 
-class Figures:
-    """What happens rarely is counted where it happens; what the fan-out counts is put here by `publish`."""
+class RealtimeMetrics:
+    """One worker's metrics. Rare events are counted directly; `flush` copies the fan-out's own counters."""
 
     def __init__(self, metrics: Metrics):
-        def labelled(name: str, text: str, label: str, *known: object) -> Labelled:
-            """known: values that are there from the start, as 0: only so the first time shows in a rate."""
-            made = Labelled(lambda value: metrics.counter(f"{PREFIX}_{name}", text, **{label: value}))
+        def labelled(name: str, text: str, label: str, *known: object) -> LabelledCounters:
+            """Create a labelled counter. The `known` label values start at 0, so that rate() sees their first event."""
+            counters = LabelledCounters(lambda value: metrics.counter(f"{PREFIX}_{name}", text, **{label: value}))
             for value in known:
-                made[str(value)]
-            return made
+                counters[str(value)]
+            return counters
 
         self._metrics = metrics
         self.latency: Histogram = metrics.histogram(
             f"{PREFIX}_delivery_seconds",
-            "From publishing a message to the last of its subscribers' sockets in a worker",
+            "Time from publishing a message to writing it to a worker's last subscriber",
         )
         self.connects = metrics.counter(f"{PREFIX}_connects", "WebSocket connections opened")
-        ours = (codes.SHUTDOWN, codes.SERVER_ERROR, codes.SLOW, codes.NO_PONG)
+        server_reasons = (codes.SHUTDOWN, codes.SERVER_ERROR, codes.SLOW, codes.NO_PONG)
         self.disconnects = labelled(
-            "disconnects", "WebSocket connections that ended, by close code", "code", *(one.code for one in ours)
+            "disconnects",
+            "WebSocket connections closed, by close code",
+            "code",
+            *(reason.code for reason in server_reasons),
         )
-        self.turned_away = labelled(
-            "turned_away", "Requests for a connection that were refused, by status", "status", 403, 503
+        self.connections_rejected = labelled(
+            "connections_rejected", "WebSocket handshakes rejected, by HTTP status", "status", 403, 503
         )
-        self.commands = labelled("commands", "Commands of clients", "command")
-        self.errors = labelled("errors", "Commands that were answered with an error", "code", codes.INTERNAL.code)
+        self.commands = labelled("commands", "Client commands received, by type", "command")
+        self.errors = labelled("errors", "Client commands that failed, by error code", "code", codes.INTERNAL.code)
         self.recoveries = labelled(
-            "recoveries", "Times a client came back and asked for what he missed", "recovered", "true", "false"
+            "recoveries", "Attempts to recover missed publications, by outcome", "recovered", "true", "false"
         )
         self.publications = labelled("publications", "Messages published, by namespace", "namespace")
-        self.updates = metrics.counter(f"{PREFIX}_document_updates", "Changes of documents that were kept")
+        self.updates = metrics.counter(f"{PREFIX}_document_updates", "Document updates stored and relayed")
         self.document_sync_failures = metrics.counter(
             f"{PREFIX}_document_sync_failures", "Failed disk syncs, each of which made a worker's documents read-only"
         )
         self.editors = metrics.gauge(f"{PREFIX}_editors", "Open connections to documents")
-        self.rooms = metrics.gauge(f"{PREFIX}_rooms", "Documents with editors, in each worker that has some")
-        self.redis_unheard = metrics.gauge(
-            f"{PREFIX}_redis_unheard_channels", "Channels that workers should hear from Redis, and do not"
+        self.rooms = metrics.gauge(f"{PREFIX}_rooms", "Documents with connected editors, counted once per worker")
+        self.redis_lost_subscriptions = metrics.gauge(
+            f"{PREFIX}_redis_lost_subscriptions", "Channels whose Redis subscription is lost and not yet restored"
         )
-        self.redis_losses = metrics.counter(f"{PREFIX}_redis_losses", "Times a connection to Redis was lost")
-        self._totals = {key: metrics.counter(f"{PREFIX}_{name}", text) for key, (name, text) in TOTALS.items()}
-        self._levels = {key: metrics.gauge(f"{PREFIX}_{name}", text) for key, (name, text) in LEVELS.items()}
-        self._seen = dict.fromkeys(TOTALS, 0)
-        self._shared_levels = [metrics.gauge(f"{PREFIX}_{name}", text) for name, text in SHARED_LEVELS.items()]
-        self._shared_totals = [metrics.counter(f"{PREFIX}_{name}", text) for name, text in SHARED_TOTALS.items()]
+        self.redis_disconnects = metrics.counter(f"{PREFIX}_redis_disconnects", "Connections to Redis that were lost")
+        self._counters = {
+            key: metrics.counter(f"{PREFIX}_{name}", text) for key, (name, text) in FANOUT_COUNTERS.items()
+        }
+        self._gauges = {key: metrics.gauge(f"{PREFIX}_{name}", text) for key, (name, text) in FANOUT_GAUGES.items()}
+        self._last_flushed = dict.fromkeys(FANOUT_COUNTERS, 0)
+        self._shared_gauges = [metrics.gauge(f"{PREFIX}_{name}", text) for name, text in SHARED_GAUGES.items()]
+        self._shared_counters = [metrics.counter(f"{PREFIX}_{name}", text) for name, text in SHARED_COUNTERS.items()]
         self.rates = Rates()
 
     def published(self, channel: str) -> None:
-        self.publications[parts(channel)[0] or ""].inc()
+        """Count a publication to `channel`."""
+        self.publications[split_namespace(channel)[0] or ""].inc()
         self.rates.count(channel)
 
     def disconnected(self, code: int) -> None:
-        """Clients may say any code: not each gets a series."""
-        self.disconnects[str(code) if code in CODES else f"{code // 1000}xxx"].inc()
+        """Count a disconnect. Unknown close codes are grouped, because clients could otherwise create many series."""
+        self.disconnects[str(code) if code in KNOWN_CLOSE_CODES else f"{code // 1000}xxx"].inc()
 
-    def publish(self, fanout: Fanout) -> None:
-        """Once a second, and when the worker ends."""
+    def flush(self, fanout: Fanout) -> None:
+        """Copy the fan-out's statistics to the registry. Called once a second and at shutdown."""
         stats = fanout.stats()
-        for key, counter in self._totals.items():
-            counter.inc(stats[key] - self._seen[key])
-            self._seen[key] = stats[key]
-        for key, gauge in self._levels.items():
+        for key, counter in self._counters.items():
+            counter.inc(stats[key] - self._last_flushed[key])
+            self._last_flushed[key] = stats[key]
+        for key, gauge in self._gauges.items():
             gauge.set(stats[key])
-        self.rates.turn()
-        self._publish_shared(fanout.channels)
+        self.rates.rotate()
+        self._flush_shared(fanout.channels)
 
-    def _publish_shared(self, channels: Channels) -> None:
-        """Memory of all workers: one tells, the others have no part in the sum."""
-        leads, history = self._metrics.leads(), channels.history
-        assert history is not None, "the service made it"
-        kept = history.stats()
+    def _flush_shared(self, channels: Channels) -> None:
+        """Update the shared-memory metrics. Only one worker reports them, because values are summed across workers."""
+        is_reporter, history = self._metrics.leads(), channels.history
+        assert history is not None, "the service must create the channels with a history"
+        stats = history.stats()
         size, written = channels.ring
-        levels = (size, kept.bytes, kept.capacity, kept.entries)
-        for gauge, value in zip(self._shared_levels, levels, strict=True):
-            gauge.set(value if leads else 0)
-        for counter, total in zip(self._shared_totals, (written, kept.evictions), strict=True):
-            counter.inc(max(0, total - counter.value) if leads else 0)  # some of it may have been told by another
+        values = (size, stats.bytes, stats.capacity, stats.entries)
+        for gauge, value in zip(self._shared_gauges, values, strict=True):
+            gauge.set(value if is_reporter else 0)
+        for counter, total in zip(self._shared_counters, (written, stats.evictions), strict=True):
+            # Another worker may have reported part of the total.
+            counter.inc(max(0, total - counter.value) if is_reporter else 0)
 
 
 class Rates:
-    """How many messages a second this worker publishes to each channel: over the last ten seconds, of which those that
-    are in the window before count by the part of it that is left."""
+    """This worker's publications per second by channel, estimated with a sliding window counter.
+
+    The previous window's count is weighted by its overlap with the last ten seconds.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic):
         self._clock = clock
-        self._begin = clock()
-        self._now: dict[str, int] = {}
-        self._before: dict[str, int] = {}
+        self._window_start = clock()
+        self._current: dict[str, int] = {}
+        self._previous: dict[str, int] = {}
 
     def count(self, channel: str) -> None:
-        number = self._now.get(channel, 0)
-        if number or len(self._now) < CHANNELS_MAX:
-            self._now[channel] = number + 1
+        number = self._current.get(channel, 0)
+        if number or len(self._current) < CHANNELS_MAX:
+            self._current[channel] = number + 1
 
-    def turn(self) -> None:
-        """At least every few seconds."""
-        passed = self._clock() - self._begin
-        if passed >= PERIOD:
-            self._before, self._now = self._now if passed < 2 * PERIOD else {}, {}
-            self._begin = self._clock()
+    def rotate(self) -> None:
+        """Start a new window if the current one has ended. Must be called at least every few seconds."""
+        elapsed = self._clock() - self._window_start
+        if elapsed >= RATE_WINDOW_SECONDS:
+            self._previous, self._current = self._current if elapsed < 2 * RATE_WINDOW_SECONDS else {}, {}
+            self._window_start = self._clock()
 
     def of(self, channel: str) -> float:
-        left = max(0.0, 1 - (self._clock() - self._begin) / PERIOD)
-        return (self._now.get(channel, 0) + self._before.get(channel, 0) * left) / PERIOD
+        """Return the channel's publications per second."""
+        overlap = max(0.0, 1 - (self._clock() - self._window_start) / RATE_WINDOW_SECONDS)
+        return (self._current.get(channel, 0) + self._previous.get(channel, 0) * overlap) / RATE_WINDOW_SECONDS
 
     def channels(self) -> set[str]:
-        """All that something was published to."""
-        return self._now.keys() | self._before.keys()
+        """Return the channels that had publications in the current or previous window."""
+        return self._current.keys() | self._previous.keys()

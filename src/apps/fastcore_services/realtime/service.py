@@ -1,4 +1,4 @@
-"""What each worker runs: channels, their clients, the backend's API, and the WSGI callable of the control plane."""
+"""The service that each worker runs: it creates the engine, the data plane and the control plane."""
 
 import logging
 import socket
@@ -20,13 +20,13 @@ from fastcore_services.common.runtime.disk_space import log_disk_space
 from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import ServiceApp
 from fastcore_services.common.runtime.tls import HTTP1, control_context, watched_context
-from fastcore_services.realtime.collab.room_manager import Rooms
+from fastcore_services.realtime.collab.room_manager import RoomManager
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Flags, Realtime
 from fastcore_services.realtime.control import create_app
-from fastcore_services.realtime.control.query_handlers import Reports
+from fastcore_services.realtime.control.query_handlers import QueryHandlers
 from fastcore_services.realtime.data.node import Node
-from fastcore_services.realtime.data.upgrade import Door
-from fastcore_services.realtime.data_plane import Front
+from fastcore_services.realtime.data.upgrade import UpgradeHandler
+from fastcore_services.realtime.data_plane import DataPlaneApp
 from fastcore_services.realtime.engine.base import Engine
 from fastcore_services.realtime.engine.embedded import (
     EmbeddedEngine,
@@ -35,7 +35,7 @@ from fastcore_services.realtime.engine.embedded import (
     PresenceCounts,
     open_history,
 )
-from fastcore_services.realtime.metrics import CHARTED, Figures
+from fastcore_services.realtime.metrics import CHART_COLUMNS, RealtimeMetrics
 
 log = logging.getLogger("fastcore.realtime")
 
@@ -51,7 +51,7 @@ def counts_bytes(settings: Realtime) -> int:
 
 
 class RealtimeService:
-    """`fastcore.worker.Service`: started by the worker after fork."""
+    """Implements `fastcore.worker.Service` for the real-time server. The worker starts it after fork."""
 
     succeeds = False
 
@@ -60,32 +60,35 @@ class RealtimeService:
         self.started = time.time()
         self.node: Node | None = None
         self.history: History | None = None
-        self.rooms: Rooms | None = None
+        self.rooms: RoomManager | None = None
         self.draining = False
         self._disk_logger: gevent.Greenlet[..., None] | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
+        """Start the data plane, and return the listeners that it has taken over."""
         settings, memory = self.settings, self.settings.memory
         self.metrics = worker.metrics
         history = open_history(worker.region, memory.history)
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
-        figures = Figures(worker.metrics)
-        self.fanout = Fanout(reactor, channels, latency=figures.latency, compress=settings.compress)
-        engine = self._engine(worker, figures)
-        self.node = Node(settings, self.fanout, engine, figures)
-        Reports(self.node)
+        metrics = RealtimeMetrics(worker.metrics)
+        self.fanout = Fanout(reactor, channels, latency=metrics.latency, compress=settings.compress)
+        engine = self._create_engine(worker, metrics)
+        self.node = Node(settings, self.fanout, engine, metrics)
+        QueryHandlers(self.node)
         self.node.start()
-        self.history = History(worker.metrics, CHARTED)
+        self.history = History(worker.metrics, CHART_COLUMNS)
         self.history.start()
-        door = Door(settings, self.fanout)
+        upgrade_handler = UpgradeHandler(settings, self.fanout)
         if settings.collab is not None:
             try:
-                self.rooms = Rooms(self.node, door, settings.collab)
+                self.rooms = RoomManager(self.node, upgrade_handler, settings.collab)
             except (OSError, sqlite3.Error) as error:
-                log.critical("collab.folder: %s: %s", settings.collab.folder, getattr(error, "strerror", None) or error)
+                log.critical(
+                    "collab.directory: %s: %s", settings.collab.directory, getattr(error, "strerror", None) or error
+                )
                 sys.exit(Arbiter.WORKER_BOOT_ERROR)
-            self._disk_logger = background.spawn(log_disk_space, settings.collab.folder)
-        self._server = wsgi_server(worker, reactor, Front(self.node, door, self.rooms))
+            self._disk_logger = background.spawn(log_disk_space, settings.collab.directory)
+        self._server = wsgi_server(worker, reactor, DataPlaneApp(self.node, upgrade_handler, self.rooms))
         assigned = assign_addresses(listeners, settings.addresses())
         taken = [sock for sock, address in assigned.items() if address in settings.listen]
         tls = watched_context(settings.tls, worker.region, protocols=HTTP1)
@@ -94,27 +97,28 @@ class RealtimeService:
             self._server.listen(listener, None if listener.family == socket.AF_UNIX else tls)
         return taken
 
-    def _engine(self, worker: FastcoreWorker, figures: Figures) -> Engine:
+    def _create_engine(self, worker: FastcoreWorker, metrics: RealtimeMetrics) -> Engine:
         presence = Presence(worker.region, self.settings.memory.presence)
         if self.settings.redis is None:
             counts = PresenceCounts(worker.region, counts_bytes(self.settings))
             keys = IdempotencyKeys(worker.region, self.settings.memory.idempotency)
             return EmbeddedEngine(self.fanout, presence, counts, keys)
-        from fastcore_services.realtime.engine.redis import RedisEngine  # what it needs is an extra
+        from fastcore_services.realtime.engine.redis import RedisEngine  # redis-py is an optional dependency.
 
-        return RedisEngine(self.fanout, self.settings.redis, presence, figures)
+        return RedisEngine(self.fanout, self.settings.redis, presence, metrics)
 
     def drain(self) -> None:
-        """No new clients. Those that are here are sent away one by one, so that they do not all come back at once."""
+        """Stop accepting connections, and disconnect the existing clients gradually to avoid a reconnect storm."""
         self.draining = True
-        self._requests_over = gevent.event.Event()
-        self._server.drain(self._requests_over.set)
+        self._requests_finished = gevent.event.Event()
+        self._server.drain(self._requests_finished.set)
         assert self.node is not None
         editors = self.rooms.editors if self.rooms is not None else tuple
-        gevent.spawn(self.node.send_away, self.settings.timeouts.drain / 1000 * 2 / 3, editors)
+        gevent.spawn(self.node.drain, self.settings.timeouts.drain / 1000 * 2 / 3, editors)
 
     def drained(self) -> bool:
-        if not self._requests_over.is_set() or self.fanout.stats()["clients"]:
+        """Return whether all requests and connections have finished after `drain`."""
+        if not self._requests_finished.is_set() or self.fanout.stats()["clients"]:
             return False
         return self.rooms is None or not self.rooms.editors()  # A closed editor may still have updates to store.
 
@@ -130,9 +134,11 @@ class RealtimeService:
             self.node.stop()
 
     def reopen_logs(self) -> None:
-        pass  # all of it goes to standard error
+        pass  # This service logs only to standard error.
 
 
 class RealtimeApp(ServiceApp[RealtimeService]):
+    """The WSGI app that gunicorn loads. It serves the control plane and carries the service for the worker to start."""
+
     def __init__(self, settings: Realtime, file: str | None = None, flags: Flags | None = None):
         super().__init__(RealtimeService(settings, file, flags), create_app)

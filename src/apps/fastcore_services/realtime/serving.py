@@ -15,7 +15,7 @@ from fastcore_services.common.runtime.shared_region import size_region
 from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
-WEBHOOK_SHARES = 2  # The shares that the gateway uses for its upstream connections.
+WEBHOOK_SHARES = 2  # Shares of the file descriptor limit for webhook calls, as for the gateway's upstream connections.
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
 
 
@@ -28,18 +28,18 @@ def _clients_max() -> int:
     return max(1, connection_limit() - descriptor_share())  # One share is left for API requests.
 
 
-def within_files(settings: Realtime) -> Realtime:
+def apply_file_limit(settings: Realtime) -> Realtime:
     """Return the settings with the numbers of clients and webhook calls lowered to fit the limit on open files."""
     raise_file_limit()
     connections = min(settings.limits.connections, _clients_max())
     limits = settings.limits.model_copy(update={"connections": connections})
-    calls = min(settings.webhooks.at_once, WEBHOOK_SHARES * descriptor_share())
-    webhooks = settings.webhooks.model_copy(update={"at_once": calls})
+    calls = min(settings.webhooks.max_concurrent, WEBHOOK_SHARES * descriptor_share())
+    webhooks = settings.webhooks.model_copy(update={"max_concurrent": calls})
     return settings.model_copy(update={"limits": limits, "webhooks": webhooks})
 
 
 def gunicorn_options(settings: Realtime) -> dict[str, Any]:
-    """gunicorn's settings for these of ours."""
+    """Translate the real-time settings into gunicorn options."""
     return service_options(
         "realtime",
         settings.addresses(),
@@ -51,8 +51,11 @@ def gunicorn_options(settings: Realtime) -> dict[str, Any]:
 
 
 def table_bytes(settings: Realtime) -> int:
-    """What the workers share: publications on their way, those that are kept with what is beside them, and who is
-    where. A reload may raise the number of workers, and doubles it for a while. Untouched pages cost no memory."""
+    """Return the size of the shared memory for the ring buffer, history, idempotency keys and presence.
+
+    It allows for twice the maximum number of workers, because old and new workers overlap during a reload. Untouched
+    pages cost no memory.
+    """
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
     presence = 2 * WORKERS_MAX * memory.presence
@@ -77,7 +80,7 @@ def plan(launch: Launch) -> Plan:
 
 
 def _load(settings: Realtime, launch: Launch) -> RealtimeApp:
-    return RealtimeApp(within_files(settings), launch.file, launch.flags)
+    return RealtimeApp(apply_file_limit(settings), launch.file, launch.flags)
 
 
 SERVICE = ServiceDescriptor("realtime", checked, Realtime.addresses, plan, http_setting="listen")

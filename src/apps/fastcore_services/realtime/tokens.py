@@ -1,5 +1,4 @@
-"""Are the tokens of clients good? Verdicts are remembered: after a cut, all clients come back with the same tokens at
-once."""
+"""JWT verification. Verified tokens are cached, because after an outage all clients reconnect with the same tokens."""
 
 import time
 from collections.abc import Mapping
@@ -14,18 +13,18 @@ from fastcore_services.common.jwt.jws import CredentialError, Token, numeric_dat
 from fastcore_services.realtime.config.settings import Tokens
 from fastcore_services.realtime.core.claims import check_not_expired
 
-REMEMBERED = 16_384
+CACHE_SIZE = 16_384
 
 
-class TokenReader:
-    """waits: whether keys may have to be fetched while a client waits."""
+class TokenVerifier:
+    """Verifies client tokens. `may_block` is true if verification may have to fetch a JWK Set."""
 
     def __init__(self, settings: Tokens):
         self._settings = settings
         self._leeway = settings.leeway / 1000
-        self._own = KeySet(static_keys(settings))
+        self._static_keys = KeySet(static_keys(settings))
         self._remote: RemoteKeys | None = None
-        self._known: LRUCache[str, Mapping[str, Any]] = LRUCache(REMEMBERED)
+        self._cache: LRUCache[str, Mapping[str, Any]] = LRUCache(CACHE_SIZE)
         if settings.jwks_url is not None:
             self._remote = RemoteKeys(
                 "realtime",
@@ -33,10 +32,10 @@ class TokenReader:
                 lambda data: parse_set(data, settings.algorithms),
                 refresh=settings.jwks_refresh / 1000,
                 interval=settings.jwks_interval / 1000,
-                withdrawn=lambda key: self._known.clear(),
+                withdrawn=lambda key: self._cache.clear(),
             )
             self._remote.start()
-        self.waits = self._remote is not None
+        self.may_block = self._remote is not None
 
     def stop(self) -> None:
         if self._remote is not None:
@@ -47,13 +46,13 @@ class TokenReader:
 
         Raises:
             CredentialError: The token is invalid. Its `reason` is `expired` if `exp` has passed.
-            codes.Refused: `expire_at` has passed.
+            CommandError: `expire_at` has passed.
             ValueError: `expire_at` or `subs` is malformed.
         """
-        claims = self._known.get(text)
+        claims = self._cache.get(text)
         if claims is None:
-            claims = self._verified(text)
-            self._known[text] = claims
+            claims = self._verify(text)
+            self._cache[text] = claims
         now = time.time()
         expires = numeric_date(claims, "exp")  # type: ignore[arg-type]
         if expires is not None and now >= expires + self._leeway:
@@ -64,7 +63,7 @@ class TokenReader:
         check_not_expired(claims, now)
         return claims
 
-    def _verified(self, text: str) -> Mapping[str, Any]:
+    def _verify(self, text: str) -> Mapping[str, Any]:
         try:
             token = parse(text.encode())
         except UnicodeEncodeError:
@@ -83,17 +82,17 @@ class TokenReader:
         return claims
 
     def _is_signed(self, token: Token) -> bool:
-        if any(key.verify(token.signed, token.signature) for key in self._fitting(self._own, token)):
+        if any(key.verify(token.signed, token.signature) for key in self._candidate_keys(self._static_keys, token)):
             return True
         if self._remote is None:
             return False
-        keys = self._fitting(self._remote.current, token)
+        keys = self._candidate_keys(self._remote.current, token)
         if not keys and self._remote.fetch():
-            keys = self._fitting(self._remote.current, token)
+            keys = self._candidate_keys(self._remote.current, token)
         return any(key.verify(token.signed, token.signature) for key in keys)
 
     @staticmethod
-    def _fitting(keys: KeySet | None, token: Token) -> list[Key]:
+    def _candidate_keys(keys: KeySet | None, token: Token) -> list[Key]:
         if keys is None:
             return []
         try:

@@ -1,4 +1,4 @@
-"""Questions to the operator's backend: who is this client, and may he subscribe?"""
+"""Webhook calls to the application backend, which authorize connections, subscriptions and editors."""
 
 import logging
 import time
@@ -16,20 +16,20 @@ from fastcore_services.realtime.core.claims import Grant, Identity
 from fastcore_services.realtime.core.codes import (
     INTERNAL,
     TOO_MANY_REQUESTS,
-    Dismissed,
+    CloseReason,
+    CommandError,
+    DisconnectError,
     ErrorCode,
-    Farewell,
-    Refused,
 )
 from fastcore_services.realtime.core.messages import CloseCode
 from fastcore_services.realtime.core.room_access import Permit
 
 log = logging.getLogger("fastcore.realtime")
 
-ANSWER_MAX = 1 << 20
+RESPONSE_BYTES_MAX = 1 << 20
 
-Question = Mapping[str, Any]
-Meaning = TypeVar("Meaning", Identity, Grant, Permit)
+Payload = Mapping[str, Any]
+Result = TypeVar("Result", Identity, Grant, Permit)
 
 
 class _Error(msgspec.Struct, frozen=True):
@@ -43,100 +43,110 @@ class _Disconnect(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
-class _Answer(msgspec.Struct, frozen=True):
+class _Response(msgspec.Struct, frozen=True):
     result: dict[str, Any] | None = None
     error: _Error | None = None
     disconnect: _Disconnect | None = None
 
 
-_answers = msgspec.json.Decoder(_Answer)
+_response_decoder = msgspec.json.Decoder(_Response)
 
 
-class Asker:
+class WebhookClient:
+    """Calls the configured webhooks, with limits on concurrent and queued calls."""
+
     def __init__(self, settings: Webhooks):
         self._settings = settings
         used = [webhook for webhook in (settings.connect, settings.subscribe, settings.collab) if webhook is not None]
         self.is_used = settings.connect is not None or settings.subscribe is not None
-        """By commands of clients."""
+        """Whether client commands can trigger a webhook call."""
         self.headers = {name for webhook in used for name in webhook.headers}
-        """Fields of a client's handshake that questions about him take along."""
-        self._places = gevent.lock.BoundedSemaphore(settings.at_once)
-        self._waiting = 0
+        """The names of the handshake headers that any webhook receives."""
+        self._permits = gevent.lock.BoundedSemaphore(settings.max_concurrent)
+        self._pending = 0
         self._openers = {webhook.url: http_client.opener(webhook.url) for webhook in used}
 
-    def needed_later(self, headers: Mapping[str, str]) -> Mapping[str, str]:
-        """Once a client is connected. With many clients the others would take much room."""
-        later = self._settings.subscribe.headers if self._settings.subscribe is not None else ()
-        return {name: headers[name] for name in later if name in headers}
+    def headers_to_retain(self, headers: Mapping[str, str]) -> Mapping[str, str]:
+        """Return only the headers that the subscribe webhook needs. Sessions drop the others to save memory."""
+        names = self._settings.subscribe.headers if self._settings.subscribe is not None else ()
+        return {name: headers[name] for name in names if name in headers}
 
-    def who_is(self, question: Question, headers: Mapping[str, str]) -> Identity:
-        """Raises Refused and Dismissed, as the backend says, and Refused when it says nothing that makes sense."""
-        return self._ask(self._settings.connect, question, headers, claims.introduction)
+    def authenticate(self, payload: Payload, headers: Mapping[str, str]) -> Identity:
+        """Call the connect webhook and return the client's identity.
 
-    def may_subscribe(self, question: Question, headers: Mapping[str, str]) -> Grant:
-        """The same."""
-        return self._ask(self._settings.subscribe, question, headers, claims.grant)
+        Raises:
+            CommandError: The webhook returned an error or an invalid response, or the call failed.
+            DisconnectError: The webhook requested a disconnect.
+        """
+        return self._call(self._settings.connect, payload, headers, claims.webhook_identity)
 
-    def may_edit(self, question: Question, headers: Mapping[str, str]) -> Permit:
-        """Call the collab webhook. Raises like `who_is`."""
-        user = question.get("user", "")
-        return self._ask(self._settings.collab, question, headers, lambda result: room_access.by_answer(result, user))
+    def authorize_subscription(self, payload: Payload, headers: Mapping[str, str]) -> Grant:
+        """Call the subscribe webhook and return its grant. Raises CommandError or DisconnectError on rejection."""
+        return self._call(self._settings.subscribe, payload, headers, claims.grant)
 
-    def _ask(
+    def authorize_editor(self, payload: Payload, headers: Mapping[str, str]) -> Permit:
+        """Call the collab webhook and return its permission. Raises CommandError or DisconnectError on rejection."""
+        user = payload.get("user", "")
+        return self._call(
+            self._settings.collab, payload, headers, lambda result: room_access.from_webhook(result, user)
+        )
+
+    def _call(
         self,
         webhook: Webhook | None,
-        question: Question,
+        payload: Payload,
         headers: Mapping[str, str],
-        understand: Callable[[Mapping[str, Any]], Meaning],
-    ) -> Meaning:
+        parse: Callable[[Mapping[str, Any]], Result],
+    ) -> Result:
         """Call a webhook and validate its reply. Only a well-formed, unexpired `result` grants anything."""
-        assert webhook is not None, "the settings were checked"
-        body = self._post(webhook, question, headers)
+        assert webhook is not None, "the webhook must be configured"
+        body = self._post(webhook, payload, headers)
         try:
-            answer = _answers.decode(body)
-            if answer.error is not None:
-                raise Refused(ErrorCode(answer.error.code, answer.error.message, answer.error.temporary))
-            if answer.disconnect is not None:
-                raise Dismissed(Farewell(answer.disconnect.code, answer.disconnect.reason))
-            if answer.result is None:
+            response = _response_decoder.decode(body)
+            if response.error is not None:
+                raise CommandError(ErrorCode(response.error.code, response.error.message, response.error.temporary))
+            if response.disconnect is not None:
+                raise DisconnectError(CloseReason(response.disconnect.code, response.disconnect.reason))
+            if response.result is None:
                 raise ValueError("one of result, error and disconnect is required")
-            claims.check_not_expired(answer.result, time.time())
-            return understand(answer.result)
+            claims.check_not_expired(response.result, time.time())
+            return parse(response.result)
         except (ValueError, RecursionError) as error:
             log.error("webhook %s: invalid reply: %s", webhook.url, error)
-            raise Refused(INTERNAL) from None
+            raise CommandError(INTERNAL) from None
 
-    def _post(self, webhook: Webhook, question: Question, headers: Mapping[str, str]) -> bytes:
-        """Waiting for a place counts: after his own five seconds the client does not listen any more."""
-        late = time.monotonic() + webhook.timeout / 1000
-        sent = {name: headers[name] for name in webhook.headers if name in headers}
-        request = urllib.request.Request(  # noqa: S310 (http and https, by the settings)
-            webhook.url, msgspec.json.encode(question), {**sent, "Content-Type": "application/json"}
+    def _post(self, webhook: Webhook, payload: Payload, headers: Mapping[str, str]) -> bytes:
+        """Send the request and return the response body. The timeout includes queueing, as clients wait only 5 s."""
+        deadline = time.monotonic() + webhook.timeout / 1000
+        forwarded = {name: headers[name] for name in webhook.headers if name in headers}
+        # The settings allow only http and https URLs.
+        request = urllib.request.Request(  # noqa: S310
+            webhook.url, msgspec.json.encode(payload), {**forwarded, "Content-Type": "application/json"}
         )
-        if not self._get_place(webhook.timeout / 1000):
-            raise Refused(TOO_MANY_REQUESTS)
+        if not self._acquire_permit(webhook.timeout / 1000):
+            raise CommandError(TOO_MANY_REQUESTS)
         try:
-            seconds = max(0.001, late - time.monotonic())
-            return http_client.read(self._openers[webhook.url], request, seconds, ANSWER_MAX)
+            seconds = max(0.001, deadline - time.monotonic())
+            return http_client.read(self._openers[webhook.url], request, seconds, RESPONSE_BYTES_MAX)
         except (OSError, ValueError) as error:
-            log.error("webhook %s: %s", webhook.url, error)
-            raise Refused(INTERNAL) from None
+            log.error("webhook %s: request failed: %s", webhook.url, error)
+            raise CommandError(INTERNAL) from None
         finally:
-            self._places.release()
+            self._permits.release()
 
-    def _get_place(self, seconds: float) -> bool:
-        if self._places.acquire(blocking=False):
+    def _acquire_permit(self, seconds: float) -> bool:
+        if self._permits.acquire(blocking=False):
             return True
-        if self._waiting >= self._settings.waiting:
+        if self._pending >= self._settings.max_pending:
             return False
-        self._waiting += 1
+        self._pending += 1
         try:
-            return bool(self._places.acquire(timeout=seconds))
+            return bool(self._permits.acquire(timeout=seconds))
         finally:
-            self._waiting -= 1
+            self._pending -= 1
 
 
-def question(client: str, **more: Any) -> Question:
-    """What every question begins with. What is empty is left out."""
-    about = {"client": client, "transport": "websocket", "protocol": "json", "encoding": "json"}
-    return {**about, **{name: value for name, value in more.items() if value}}
+def webhook_payload(client: str, **fields: Any) -> Payload:
+    """Build a webhook request body from the common fields and the non-empty values in `fields`."""
+    common = {"client": client, "transport": "websocket", "protocol": "json", "encoding": "json"}
+    return {**common, **{name: value for name, value in fields.items() if value}}

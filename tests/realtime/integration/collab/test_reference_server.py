@@ -25,22 +25,22 @@ pytestmark = pytest.mark.timeout(300 + 3 * len(SEEDS))
 
 class Results(NamedTuple):
     errors: dict[str, str | None]
-    """By history."""
+    """The error of each editing history by name, or None if it passed."""
     database: Path
 
 
 @pytest.fixture(scope="module")
 def results(tmp_path_factory: pytest.TempPathFactory) -> Results:
-    folder = tmp_path_factory.mktemp("reference")
-    settings = f"anonymous: true\ncollab: {{folder: {folder}/documents, anonymous: write, compact_after: 3}}\n"
-    server = RealtimeProcess(folder, settings)
+    directory = tmp_path_factory.mktemp("reference")
+    settings = f"anonymous: true\ncollab: {{directory: {directory}/documents, anonymous: write, compact_after: 3}}\n"
+    server = RealtimeProcess(directory, settings)
     command = node.command(
         "yjs_histories.js", f"ws://127.0.0.1:{server.port}/collab", *SURROGATE_SCRIPTS, *VALUE_SCRIPTS, *SEEDS
     )
     errors = {}
-    with contextlib.ExitStack() as held:
-        held.callback(server.stop)
-        runner = held.enter_context(
+    with contextlib.ExitStack() as stack:
+        stack.callback(server.stop)
+        runner = stack.enter_context(
             subprocess.Popen(command, env=node.environment(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         )
         assert runner.stdin and runner.stdout
@@ -53,7 +53,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Results:
                 errors[event["history"]] = event["error"]
         assert runner.wait() == 0
     assert not [line for line in server.log if "room '" in line]
-    return Results(errors, folder / "documents/collab.sqlite")
+    return Results(errors, directory / "documents/collab.sqlite")
 
 
 @pytest.mark.parametrize("script", SURROGATE_SCRIPTS)
@@ -62,7 +62,7 @@ def test_edit_inside_a_surrogate_pair_gives_every_editor_the_same_text(results: 
 
 
 @pytest.mark.parametrize("script", VALUE_SCRIPTS)
-def test_value_arrives_unchanged(results: Results, script: str) -> None:
+def test_unusual_yjs_value_reaches_other_editors_unchanged(results: Results, script: str) -> None:
     assert results.errors[script] is None
 
 

@@ -20,7 +20,7 @@ def test_failed_sync_rejects_writes_until_restart(tmp_path: Path, writer: str) -
     shim, flag = tmp_path / "failing_sync.so", tmp_path / "failing"
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, Path(tasks.__path__[0]) / "failing_sync.c"], check=True)
     environment = {"LD_PRELOAD": str(shim), "FASTCORE_FAILING_SYNC": str(flag)}
-    settings = f"anonymous: true\ncollab: {{folder: {tmp_path}/documents, anonymous: write}}"
+    settings = f"anonymous: true\ncollab: {{directory: {tmp_path}/documents, anonymous: write}}"
     server = RealtimeProcess(tmp_path, settings, workers=1, environment=environment)
 
     def write() -> None:

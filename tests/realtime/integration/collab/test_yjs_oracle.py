@@ -1,4 +1,4 @@
-"""The server's document against real Yjs, without a network: disorder, compaction and corrupted updates."""
+"""Compares the server's document with real Yjs, without a network: reordering, compaction and corrupted updates."""
 
 import contextlib
 import random
@@ -7,7 +7,7 @@ import pytest
 
 from fastcore_services.realtime.collab.compaction import compact
 from fastcore_services.realtime.collab.document import Document
-from fastcore_services.realtime.collab.protocol import Malformed, block
+from fastcore_services.realtime.collab.protocol import MalformedError, block
 from fastcore_services.realtime.collab.update import parse_update
 from fastcore_services.realtime.collab.values import DEPTH_MAX
 from tests.support.endurance import seeds
@@ -35,7 +35,7 @@ def serve(updates: list[bytes], rng: random.Random) -> tuple[list[bytes], list[b
     """Feed updates to a document that is sometimes compacted. Return the relayed updates, and a late joiner's."""
     document, relayed = Document(), []
     for update in updates:
-        with contextlib.suppress(Malformed), document.applying(parse_update(update)) as change:
+        with contextlib.suppress(MalformedError), document.applying(parse_update(update)) as change:
             relayed += filter(None, [change.integrated])
         if rng.random() < 0.1:
             document = compact(document, 1 << 20).document

@@ -68,7 +68,7 @@ def test_worker_resubscribes_after_missing_more_than_the_buffer_holds(
         with stopped_children(server.process.pid):
             store = redis.client()
             store.client_kill_filter(_type="pubsub")
-            for offset, data in enumerate(DATA, 2):  # As another machine would publish them.
+            for offset, data in enumerate(DATA, 2):  # Write the publications directly, as another machine would.
                 entry = json.dumps({"data": data, "offset": offset})
                 store.xadd("fastcore{:missed}:history", {"p": entry}, f"{offset}-{store.time()[0] * 1000}")
             store.hset("fastcore{:missed}:meta", "offset", COUNT + 1)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.contracts.realtime_engine import say, texts
+from tests.support.contracts.realtime_engine import publish_with_retry, texts
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.realtime.process import OPEN, RealtimeProcess
@@ -22,10 +22,10 @@ DOCUMENTATION = Path(__file__).parents[4] / "docs/realtime/redis.md"
 @pytest.fixture(scope="module")
 def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
     """A server whose user `realtime` has exactly the documented permissions."""
-    folder = tmp_path_factory.mktemp("redis")
+    directory = tmp_path_factory.mktemp("redis")
     (rights,) = re.findall(r"^\| rights \| `(.*?)`", DOCUMENTATION.read_text(), re.MULTILINE)
-    (folder / "users.acl").write_text(f"user default on nopass ~* &* +@all\nuser realtime on >secret {rights}\n")
-    with contextlib.closing(RedisServer(folder, {"aclfile": str(folder / "users.acl")})) as server:
+    (directory / "users.acl").write_text(f"user default on nopass ~* &* +@all\nuser realtime on >secret {rights}\n")
+    with contextlib.closing(RedisServer(directory, {"aclfile": str(directory / "users.acl")})) as server:
         yield server
 
 
@@ -38,7 +38,7 @@ def server(redis: RedisServer, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 @contextlib.contextmanager
-def crash_after_snapshot(redis: RedisServer, folder: Path) -> Iterator[None]:
+def crash_after_snapshot(redis: RedisServer, directory: Path) -> Iterator[None]:
     """Lose the writes of the block by restarting from a snapshot."""
     client = redis.client()
     eventually(lambda: not client.info("persistence")["rdb_bgsave_in_progress"], "the last replication has ended")
@@ -49,7 +49,7 @@ def crash_after_snapshot(redis: RedisServer, folder: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def failover_and_back(redis: RedisServer, folder: Path) -> Iterator[None]:
+def failover_and_back(redis: RedisServer, directory: Path) -> Iterator[None]:
     """Lose the writes of the block through a lagging replica, while the primary keeps its process and connections."""
 
     def follow(follower: RedisServer, primary: RedisServer) -> None:
@@ -59,7 +59,7 @@ def failover_and_back(redis: RedisServer, folder: Path) -> Iterator[None]:
         eventually(lambda: client.info("replication")["master_link_status"] == "up", "the replica has synchronized")
         client.replicaof("NO", "ONE")
 
-    with contextlib.closing(RedisServer(folder)) as replica:
+    with contextlib.closing(RedisServer(directory)) as replica:
         follow(replica, redis)
         yield
         follow(redis, replica)
@@ -68,7 +68,7 @@ def failover_and_back(redis: RedisServer, folder: Path) -> Iterator[None]:
 def recover(server: RealtimeProcess, channel: str, position: dict[str, Any]) -> dict[str, Any]:
     with server.connect() as client:
         request = {"channel": channel, "recoverable": True, "recover": True, **position}
-        return dict(eventually(lambda: client.ask("subscribe", **request).get("subscribe"), "Redis is reachable"))
+        return dict(eventually(lambda: client.command("subscribe", **request).get("subscribe"), "Redis is reachable"))
 
 
 @pytest.mark.parametrize("rollback", [crash_after_snapshot, failover_and_back])
@@ -79,13 +79,13 @@ def test_recovery_fails_after_a_rollback(
     with failover_and_back(redis, tmp_path):
         pass  # The first replica changes the replication ID. That must not be what ends the epochs below.
     busy, quiet = f"{rollback.__name__}-busy", f"{rollback.__name__}-quiet"
-    say(server, busy, "kept")
-    before_the_loss = say(server, quiet, "kept")
+    publish_with_retry(server, busy, "kept")
+    before_the_loss = publish_with_retry(server, quiet, "kept")
     with rollback(redis, tmp_path):
-        lost = say(server, busy, "lost")
-        assert say(server, quiet, "lost") == {**before_the_loss, "offset": 2}
-    first = say(server, busy, "first")
-    say(server, busy, "second")
+        lost = publish_with_retry(server, busy, "lost")
+        assert publish_with_retry(server, quiet, "lost") == {**before_the_loss, "offset": 2}
+    first = publish_with_retry(server, busy, "first")
+    publish_with_retry(server, busy, "second")
 
     for channel, position in ((busy, lost), (quiet, before_the_loss)):
         result = recover(server, channel, position)
@@ -95,41 +95,41 @@ def test_recovery_fails_after_a_rollback(
 
 @pytest.mark.full
 def test_recovery_fails_after_a_fastcore_kv_node_is_restored(tmp_path: Path) -> None:
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
         node = KvProcess(tmp_path)
-        held.callback(node.stop)
+        stack.callback(node.stop)
         server = RealtimeProcess(tmp_path, f"{OPEN}redis: 'redis://127.0.0.1:{node.port}'\n", workers=1)
-        held.callback(server.stop)
+        stack.callback(server.stop)
         server.api("publish", channel="news", data="kept")
         backup = shutil.copytree(node.data, tmp_path / "backup")
-        lost = say(server, "news", "lost")
+        lost = publish_with_retry(server, "news", "lost")
         node.kill()
         shutil.rmtree(node.data)
         backup.rename(node.data)
         node.start()
-        first = say(server, "news", "first")
-        say(server, "news", "second")
+        first = publish_with_retry(server, "news", "first")
+        publish_with_retry(server, "news", "second")
         assert not recover(server, "news", lost).get("recovered")
         assert texts(recover(server, "news", first)["publications"]) == ["second"]
 
 
 @pytest.mark.full
 def test_fastcore_kv_cluster_requires_rollback_detection_to_be_off(tmp_path: Path) -> None:
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
         cluster = KvCluster(tmp_path)
-        held.callback(cluster.stop)
+        stack.callback(cluster.stop)
 
         def start(options: str) -> RealtimeProcess:
             settings = f"{OPEN}redis: {{urls: 'redis://127.0.0.1:{cluster.leader().port}', cluster: true{options}}}\n"
             server = RealtimeProcess(tmp_path, settings, workers=1)
-            held.callback(server.stop)
+            stack.callback(server.stop)
             return server
 
         with pytest.raises(OSError, match=r"redis\.detect_rollbacks"):
             start("").api("publish", channel="news", data="refused")
         server = start(", detect_rollbacks: false")
-        first = say(server, "news", "first")
-        say(server, "news", "second")
+        first = publish_with_retry(server, "news", "first")
+        publish_with_retry(server, "news", "second")
         assert first["offset"] == 1
         assert texts(recover(server, "news", first)["publications"]) == ["second"]
         assert not recover(start(", detect_rollbacks: false, prefix: restored"), "news", first).get("recovered")
@@ -138,27 +138,27 @@ def test_fastcore_kv_cluster_requires_rollback_detection_to_be_off(tmp_path: Pat
 @pytest.mark.parametrize("keys", [["meta"], ["history"], ["meta", "history"]], ids="+".join)
 def test_recovery_fails_after_eviction(server: RealtimeProcess, redis: RedisServer, keys: list[str]) -> None:
     channel = "-".join(keys)
-    position = say(server, channel, "received")
-    say(server, channel, "evicted")
+    position = publish_with_retry(server, channel, "received")
+    publish_with_retry(server, channel, "evicted")
     assert redis.client().delete(*(f"fastcore{{:{channel}}}:{key}" for key in keys)) == len(keys)
     for text in ("first", "second"):
-        say(server, channel, text)
+        publish_with_retry(server, channel, text)
     assert not recover(server, channel, position).get("recovered")
 
 
 def test_lost_connection_does_not_end_the_epoch(server: RealtimeProcess, redis: RedisServer) -> None:
-    position = say(server, "reconnected", 1)
+    position = publish_with_retry(server, "reconnected", 1)
     assert redis.client().client_kill_filter(user="realtime")
-    say(server, "reconnected", 2)
+    publish_with_retry(server, "reconnected", 2)
     assert texts(recover(server, "reconnected", position)["publications"]) == [2]
 
 
 def test_publication_is_refused_with_advice_if_info_is_forbidden(server: RealtimeProcess, redis: RedisServer) -> None:
-    say(server, "forbidden", 1)
+    publish_with_retry(server, "forbidden", 1)
     redis.client().execute_command("ACL", "SETUSER", "realtime", "-info")
     try:
         with pytest.raises(OSError, match="allow the INFO command"):
             server.api("publish", channel="forbidden", data=2)
     finally:
         redis.client().execute_command("ACL", "SETUSER", "realtime", "+info")
-    assert say(server, "forbidden", 2)["offset"] == 2
+    assert publish_with_retry(server, "forbidden", 2)["offset"] == 2

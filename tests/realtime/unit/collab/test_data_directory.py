@@ -9,8 +9,8 @@ from fastcore_services.realtime.collab.store import Store
 from fastcore_services.realtime.config.collab import CollabLimits
 
 
-def read_updates(folder: Path) -> list[bytes]:
-    store = Store(str(folder), CollabLimits())
+def read_updates(directory: Path) -> list[bytes]:
+    store = Store(str(directory), CollabLimits())
     try:
         return store.read("room", None).updates
     finally:
@@ -56,7 +56,7 @@ def test_first_start_that_only_created_the_database_is_resumed(tmp_path: Path) -
     [("collab.sqlite", "collab.sqlite* and collab.lock", []), ("collab.sqlite-wal", "collab.sqlite-shm", [b"old"])],
     ids=["database", "log"],
 )
-def test_deleting_the_advised_files_accepts_the_loss(
+def test_store_opens_after_deleting_the_files_named_in_the_error(
     crashed: Path, missing: str, advised: str, left: list[bytes]
 ) -> None:
     (crashed / missing).unlink()

@@ -17,8 +17,8 @@ import pytest
 from fastcore_services.realtime.collab import document_cache
 from fastcore_services.realtime.collab.document import Document
 from fastcore_services.realtime.collab.document_cache import DocumentCache
-from fastcore_services.realtime.collab.protocol import Malformed, block
-from fastcore_services.realtime.collab.store import Full, Store
+from fastcore_services.realtime.collab.protocol import MalformedError, block
+from fastcore_services.realtime.collab.store import StorageLimitError, Store
 from fastcore_services.realtime.collab.update import Update, parse_update
 from fastcore_services.realtime.config.collab import Collab, CollabLimits
 from tests.support.realtime.yjs_updates import IN_ROOT, Typist, text_of, update_of
@@ -50,12 +50,12 @@ Start = Callable[..., Worker]
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
 
         def start(limits: dict[str, int] | None = None, **settings: Any) -> Worker:
             settings["limits"] = CollabLimits().model_copy(update=limits)
-            worker = Worker(Collab(folder=str(tmp_path)).model_copy(update=settings))
-            held.callback(worker.stop)
+            worker = Worker(Collab(directory=str(tmp_path)).model_copy(update=settings))
+            stack.callback(worker.stop)
             return worker
 
         yield start
@@ -155,7 +155,7 @@ def test_original_updates_are_kept_if_the_snapshot_fails_verification(
     assert "keeping the original updates" in caplog.text
 
 
-def test_write_waits_for_the_room_lock_of_another_process_until_that_dies(start: Start, tmp_path: Path) -> None:
+def test_write_waits_for_room_lock_until_holding_process_dies(start: Start, tmp_path: Path) -> None:
     script = (
         "import sys; from fastcore_services.realtime.collab.room_locks import RoomLocks\n"
         "with RoomLocks(sys.argv[1]).holding('room'): print(flush=True); input()"
@@ -171,7 +171,7 @@ def test_write_waits_for_the_room_lock_of_another_process_until_that_dies(start:
     blocked.get(timeout=SECONDS)
 
 
-def test_few_long_updates_are_parsed_at_once_and_short_ones_do_not_wait(
+def test_concurrent_parsing_of_large_updates_is_limited_without_blocking_small_ones(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def parse_slowly(data: bytes) -> Update:
@@ -195,9 +195,7 @@ def test_few_long_updates_are_parsed_at_once_and_short_ones_do_not_wait(
     assert {worker.read(f"room {number}") for number in range(10)} == {long}
 
 
-def test_rooms_that_are_always_in_use_do_not_keep_their_documents_beyond_the_limit(
-    start: Start, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_cache_memory_limit_applies_to_rooms_in_constant_use(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     def create_document() -> Document:
         documents.add(document := Document())
         return document
@@ -205,9 +203,9 @@ def test_rooms_that_are_always_in_use_do_not_keep_their_documents_beyond_the_lim
     documents: weakref.WeakSet[Document] = weakref.WeakSet()
     monkeypatch.setattr(document_cache, "Document", create_document)
     worker, update = start(memory=250_000), Typist().write("x" * 100_000)
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
         for room in "abcdefgh":
-            held.enter_context(worker._using(room))
+            stack.enter_context(worker._using(room))
             worker.write(room, update)
         assert sum(bool(document.histories) for document in documents) <= 3
         assert {worker.read(room) for room in "abcdefgh"} == {update}
@@ -216,7 +214,7 @@ def test_rooms_that_are_always_in_use_do_not_keep_their_documents_beyond_the_lim
 def test_full_document_accepts_only_deletions(start: Start) -> None:
     ann, worker = Typist(), start({"document": 2000})
     worker.write("room", ann.write("a" * 1970))
-    with pytest.raises(Full, match=r"limits\.document"):
+    with pytest.raises(StorageLimitError, match=r"limits\.document"):
         worker.write("room", Typist().write("b" * 600))
     assert worker.text() == "a" * 1970
     for _ in range(10):
@@ -237,7 +235,7 @@ def test_update_that_replaces_content_is_accepted_if_the_result_fits(start: Star
 
     updates = [replace("b" * 1500), replace("c" * 1500), Typist().write("d")]
     gevent.joinall([gevent.spawn(worker.write, "room", update) for update in updates], SECONDS, raise_error=True)
-    with pytest.raises(Full, match=r"limits\.document"):
+    with pytest.raises(StorageLimitError, match=r"limits\.document"):
         worker.write("room", replace("e" * 1970))
     assert worker.text().strip("d") == start().text().strip("d") == "c" * 1500
     assert worker.listing("", "", 1)[0][1] <= 2000
@@ -254,7 +252,7 @@ def test_long_lived_document_stays_within_the_limit(start: Start) -> None:
 def test_number_of_rooms_is_limited(start: Start) -> None:
     update, worker = Typist().write("a"), start({"rooms": 1})
     worker.write("one", update)
-    with pytest.raises(Full, match=r"limits\.rooms"):
+    with pytest.raises(StorageLimitError, match=r"limits\.rooms"):
         worker.write("two", update)
     assert (worker.text("one"), worker.text("two")) == ("a", "")
 
@@ -266,7 +264,7 @@ def test_update_over_the_pending_limit_is_accepted_after_the_earlier_ones(
     ann, worker = Typist(), start()
     first, second, third = map(ann.write, "abc")
     worker.write("room", second)
-    with pytest.raises(Full, match="send those first"):
+    with pytest.raises(StorageLimitError, match="send those first"):
         worker.write("room", third)
     worker.write("room", first)
     worker.write("room", third)
@@ -277,7 +275,7 @@ def test_number_of_client_ids_is_limited(start: Start, monkeypatch: pytest.Monke
     monkeypatch.setattr(document_cache, "CLIENTS_MAX", 1)
     worker = start()
     worker.write("room", Typist().write("a"))
-    with pytest.raises(Full, match="client IDs"):
+    with pytest.raises(StorageLimitError, match="client IDs"):
         worker.write("room", Typist().write("b"))
     assert worker.text() == "a"
 
@@ -294,7 +292,7 @@ def test_update_in_progress_does_not_bring_back_a_removed_document(start: Start)
 
 def test_invalid_update_creates_no_room(start: Start) -> None:
     worker = start()
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedError):
         worker.write("room", b"\1")
     assert worker.listing("", "", 1) == []
 
@@ -302,7 +300,7 @@ def test_invalid_update_creates_no_room(start: Start) -> None:
 def test_unused_documents_expire(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     now = [0.0]
     monkeypatch.setattr(time, "time", lambda: now[0])
-    worker = start(keep=10 * DAY * 1000)
+    worker = start(retention=10 * DAY * 1000)
     for room in ("read", "open", "left"):
         worker.write(room, Typist().write(room))
     for day in range(1, 21):

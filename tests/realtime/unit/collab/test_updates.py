@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from fastcore_services.common.runtime import time_slice
 from fastcore_services.realtime.collab.compaction import compact
 from fastcore_services.realtime.collab.document import Change, Document
-from fastcore_services.realtime.collab.protocol import Malformed, block, number
+from fastcore_services.realtime.collab.protocol import MalformedError, block, number
 from fastcore_services.realtime.collab.update import parse_state_vector, parse_update
 from fastcore_services.realtime.collab.values import DEPTH_MAX, check_json
 from tests.support.realtime.yjs_updates import IN_ROOT, Typist, deletion, nested_types, nested_value, text_of, update_of
@@ -52,7 +52,7 @@ def apply(document: Document, data: bytes) -> Change:
 
 @pytest.mark.parametrize("name", INVALID)
 def test_invalid_update_is_rejected(name: str) -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedError):
         parse_update(INVALID[name])
 
 
@@ -67,14 +67,14 @@ def test_json_validation_agrees_with_a_parser(text: str) -> None:
     try:
         json.loads(text, parse_constant=int)
     except ValueError:
-        with pytest.raises(Malformed):
+        with pytest.raises(MalformedError):
             check_json(text.encode())
     else:
         check_json(text.encode())
 
 
 def test_new_update_is_kept_byte_for_byte() -> None:
-    """Including what no encoder would write in this way: a padded number, and unsorted deletions."""
+    """The update uses a non-canonical encoding: a padded varint and unsorted deletions."""
     data = b"\x81\0" + update_of(TEXT, deleted=b"\1\1\2\2\1\0\1")[1:]
     assert apply(Document(), data) == Change(data, [])
 
@@ -114,7 +114,7 @@ def test_nesting_of_shared_types_is_limited_across_updates() -> None:
     document, chain = Document(), nested_types(DEPTH_MAX + 2)
     apply(document, update_of(*chain[:500]))
     before = document.diff({})
-    with pytest.raises(Malformed, match="nested"):
+    with pytest.raises(MalformedError, match="nested"):
         apply(document, update_of(*chain[500:], clock=500, deleted=deletion(1, 0, 1)))
     assert document.diff({}) == before
 

@@ -4,7 +4,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from fastcore_services.realtime.engine.base import EngineFailed
+from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis.engine import PAGE_BYTES, RedisEngine
 
 
@@ -17,6 +17,6 @@ def test_read_fails_if_the_remaining_pages_are_gone(reverse: bool, second_epoch:
     engine = RedisEngine.__new__(RedisEngine)
     engine._topics = topics = MagicMock()
     first_page = [b"9", b"old", [bytes(PAGE_BYTES)], b"9" if reverse else b"1"]
-    topics.ask.side_effect = [first_page, [b"9", second_epoch, [], b"0"]]
-    with pytest.raises(EngineFailed, match="removed while it was being read"):
+    topics.execute.side_effect = [first_page, [b"9", second_epoch, [], b"0"]]
+    with pytest.raises(EngineError, match="removed while it was being read"):
         engine.history("news", MagicMock(), None, 100, reverse)

@@ -1,4 +1,4 @@
-"""What a worker makes of what Redis says, in every order in which it can say it."""
+"""A worker's Redis subscriptions under different orderings of replies and messages."""
 
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
@@ -10,41 +10,41 @@ import redis
 
 from fastcore.metrics import Metrics
 from fastcore_services.realtime.config.redis import Redis
-from fastcore_services.realtime.engine.base import EngineFailed
+from fastcore_services.realtime.engine.base import EngineError
 from fastcore_services.realtime.engine.redis import topics as module
 from fastcore_services.realtime.engine.redis.scripts import RENEW
-from fastcore_services.realtime.engine.redis.topics import REPLAYED, REPLAYED_BYTES, Topics
-from fastcore_services.realtime.metrics import Figures
+from fastcore_services.realtime.engine.redis.topics import REPLAY_BYTES_MAX, REPLAY_MAX, Topics
+from fastcore_services.realtime.metrics import RealtimeMetrics
 
 KEY = b"fastcore{:news}"
 
 
 class Ring:
-    """Notes what is put into it. One channel has a client, unless a test says otherwise."""
+    """A fake ring buffer that records calls. By default, every channel has one client."""
 
     place = 3
 
     def __init__(self) -> None:
-        self.notes: list[tuple[Any, ...]] = []
+        self.calls: list[tuple[Any, ...]] = []
         self.clients = 1
 
     def publish(self, name: str, text: bytes, *, offset: int, epoch: int, delay: int) -> None:
-        self.notes.append((name, text, offset, epoch))
+        self.calls.append((name, text, offset, epoch))
 
     def move(self, name: str, offset: int, epoch: int) -> None:
-        self.notes.append((name, offset, epoch))
+        self.calls.append((name, offset, epoch))
 
     def position(self, name: str) -> Any:
         return SimpleNamespace(epoch=1, slot=0)
 
 
 class Link:
-    """A Redis that answers when the test does."""
+    """A fake Redis connection whose replies the test supplies."""
 
     name, is_up, is_busy = "here", True, False
 
     def __init__(self) -> None:
-        self.asked: list[tuple[Callable[[Any], object], tuple[Any, ...]]] = []
+        self.sent: list[tuple[Callable[[Any], object], tuple[Any, ...]]] = []
 
     def await_connection(self) -> None:
         pass
@@ -52,19 +52,19 @@ class Link:
     def close(self) -> None:
         pass
 
-    def send(self, *command: Any, answered: Callable[[Any], object] = bool) -> None:
-        self.asked.append((answered, command))
+    def send(self, *command: Any, on_reply: Callable[[Any], object] = bool) -> None:
+        self.sent.append((on_reply, command))
 
     def next(self) -> tuple[Callable[[Any], object], tuple[Any, ...]]:
         with gevent.Timeout(5):
-            while not self.asked:
+            while not self.sent:
                 gevent.sleep(0.001)
-        return self.asked.pop(0)
+        return self.sent.pop(0)
 
-    def confirm(self, answer: object = 1) -> None:
-        answered, command = self.next()
+    def confirm(self, reply: object = 1) -> None:
+        on_reply, command = self.next()
         assert command == ("SUBSCRIBE", KEY)
-        answered(answer)
+        on_reply(reply)
 
 
 @pytest.fixture
@@ -80,58 +80,58 @@ def ring() -> Ring:
 @pytest.fixture
 def topics(link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch) -> Iterator[Topics]:
     servers = SimpleNamespace(
-        home=lambda key: link,
+        link_for=lambda key: link,
         links=lambda: [link],
-        look_again=lambda: None,
+        refresh_topology=lambda: None,
         subscribe="SUBSCRIBE",
         unsubscribe="UNSUBSCRIBE",
     )
-    monkeypatch.setattr(module, "connect", lambda settings, hearer: servers)
+    monkeypatch.setattr(module, "connect", lambda settings, listener: servers)
     fanout: Any = SimpleNamespace(channels=ring, count=lambda slot: ring.clients)
     settings = Redis.model_validate({"urls": "redis://here", "timeout": "3s"})
-    made = Topics(fanout, settings, Figures(Metrics()))
-    yield made
-    made.close()
+    instance = Topics(fanout, settings, RealtimeMetrics(Metrics()))
+    yield instance
+    instance.close()
 
 
-def opened(topics: Topics, link: Link, offset: int = 5, epoch: bytes = b"0000000a") -> None:
+def open_topic(topics: Topics, link: Link, offset: int = 5, epoch: bytes = b"0000000a") -> None:
     opening = gevent.spawn(topics.open, "news", 60_000)
     link.confirm()
-    answered, _ = link.next()
-    answered([b"%d" % offset, epoch, []])
+    on_reply, _ = link.next()
+    on_reply([b"%d" % offset, epoch, []])
     opening.get(timeout=5)
 
 
-def lost(topics: Topics, link: Link) -> Callable[[Any], object]:
-    """And found again: what answers the question where the channel stands now."""
-    topics.went(link)  # type: ignore[arg-type]
-    topics.came(link)  # type: ignore[arg-type]
+def reconnect(topics: Topics, link: Link) -> Callable[[Any], object]:
+    """Simulate a reconnect, and return the callback that awaits the channel's position."""
+    topics.on_disconnect(link)  # type: ignore[arg-type]
+    topics.on_connect(link)  # type: ignore[arg-type]
     link.confirm()
-    answered, command = link.next()
-    assert command[-5:-1] == (6, "+", REPLAYED, REPLAYED_BYTES)
-    return answered
+    on_reply, command = link.next()
+    assert command[-5:-1] == (6, "+", REPLAY_MAX, REPLAY_BYTES_MAX)
+    return on_reply
 
 
-def test_only_what_comes_behind_the_position_is_new(topics: Topics, link: Link, ring: Ring) -> None:
+def test_messages_before_position_reply_are_ignored(topics: Topics, link: Link, ring: Ring) -> None:
     opening = gevent.spawn(topics.open, "news", 60_000)
     link.confirm()
-    answered, _ = link.next()
-    topics.heard(KEY, b"5 0000000a 0\nfive")
-    assert not ring.notes
-    answered([b"5", b"0000000a", []])
-    topics.heard(KEY, b"6 0000000a 0\nsix")
-    assert ring.notes == [("\x003 news", 5, 10), ("\x003 news", b"six", 6, 10)]
+    on_reply, _ = link.next()
+    topics.on_message(KEY, b"5 0000000a 0\nfive")
+    assert not ring.calls
+    on_reply([b"5", b"0000000a", []])
+    topics.on_message(KEY, b"6 0000000a 0\nsix")
+    assert ring.calls == [("\x003 news", 5, 10), ("\x003 news", b"six", 6, 10)]
     assert opening.get(timeout=5).offset == 6
 
 
-def test_what_was_missed_is_made_up_for(topics: Topics, link: Link, ring: Ring) -> None:
-    opened(topics, link)
-    answered = lost(topics, link)
-    ring.notes.clear()
-    answered([b"7", b"0000000a", [b'{"data":6}', b'{"data":7}']])
-    topics.heard(KEY, b"8 0000000a 0\neight")
+def test_missed_publications_are_replayed_after_reconnect(topics: Topics, link: Link, ring: Ring) -> None:
+    open_topic(topics, link)
+    on_reply = reconnect(topics, link)
+    ring.calls.clear()
+    on_reply([b"7", b"0000000a", [b'{"data":6}', b'{"data":7}']])
+    topics.on_message(KEY, b"8 0000000a 0\neight")
     texts = [b'{"push":{"channel":"news","pub":{"data":%d}}}' % data for data in (6, 7)]
-    assert ring.notes == [
+    assert ring.calls == [
         ("\x003 news", texts[0], 6, 10),
         ("\x003 news", texts[1], 7, 10),
         ("\x003 news", 7, 10),
@@ -140,54 +140,54 @@ def test_what_was_missed_is_made_up_for(topics: Topics, link: Link, ring: Ring) 
 
 
 @pytest.mark.parametrize(
-    "answer",
-    [[b"1000", b"0000000a", [b"{}"] * REPLAYED], [b"7", b"0000000a", [b"{}"]], [b"6", b"0000000b", [b"{}"]]],
-    ids=["too much", "gone", "another epoch"],
+    "reply",
+    [[b"1000", b"0000000a", [b"{}"] * REPLAY_MAX], [b"7", b"0000000a", [b"{}"]], [b"6", b"0000000b", [b"{}"]]],
+    ids=["too many", "expired", "another epoch"],
 )
-def test_what_cannot_be_made_up_for_is_a_gap(topics: Topics, link: Link, ring: Ring, answer: list[Any]) -> None:
-    opened(topics, link)
-    answered = lost(topics, link)
-    ring.notes.clear()
-    answered(answer)
-    assert ring.notes == [("\x003 news", int(answer[0]), int(answer[1], 16))]
+def test_incomplete_replay_is_reported_as_gap(topics: Topics, link: Link, ring: Ring, reply: list[Any]) -> None:
+    open_topic(topics, link)
+    on_reply = reconnect(topics, link)
+    ring.calls.clear()
+    on_reply(reply)
+    assert ring.calls == [("\x003 news", int(reply[0]), int(reply[1], 16))]
 
 
-def test_a_refusal_is_said(topics: Topics, link: Link) -> None:
+def test_subscribe_error_from_redis_is_raised(topics: Topics, link: Link) -> None:
     opening = gevent.spawn(topics.open, "news")
     link.confirm(redis.exceptions.NoPermissionError("this user has no permissions"))
-    with pytest.raises(EngineFailed, match="no permissions"):
+    with pytest.raises(EngineError, match="no permissions"):
         opening.get(timeout=5)
 
 
-def test_what_others_say_there_is_passed_over(topics: Topics, link: Link, ring: Ring) -> None:
-    opened(topics, link)
-    ring.notes.clear()
+def test_malformed_and_unsubscribed_messages_are_ignored(topics: Topics, link: Link, ring: Ring) -> None:
+    open_topic(topics, link)
+    ring.calls.clear()
     for message in (b"hello", b"1 2\n", b"x y z\n", b""):
-        topics.heard(KEY, message)
-    topics.heard(b"another", b"1 1 0\nnobody asked")
-    assert not ring.notes
+        topics.on_message(KEY, message)
+    topics.on_message(b"another", b"1 1 0\nnobody asked")
+    assert not ring.calls
 
 
-def test_a_channel_without_clients_is_left(
+def test_channel_without_clients_is_unsubscribed(
     topics: Topics, link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "ROUND_SECONDS", 0.002)
+    monkeypatch.setattr(module, "SWEEP_SECONDS", 0.002)
     topics.close()
-    topics._greenlets = [gevent.spawn(topics._leave_idle)]
-    opened(topics, link)
+    topics._greenlets = [gevent.spawn(topics._sweep_idle)]
+    open_topic(topics, link)
     gevent.sleep(0.02)
-    assert not link.asked
+    assert not link.sent
     ring.clients = 0
     assert link.next()[1] == ("UNSUBSCRIBE", KEY)
     ring.clients = 1
-    opened(topics, link)  # it is subscribed to again
+    open_topic(topics, link)  # Opening the channel subscribes again.
 
 
 def test_unused_topics_are_dropped_early_when_there_are_many(
     topics: Topics, link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "OPENED_MAX", 10)
-    monkeypatch.setattr(link, "send", lambda *command, answered=bool: gevent.spawn(answered, 1))
+    monkeypatch.setattr(link, "send", lambda *command, on_reply=bool: gevent.spawn(on_reply, 1))
     topics._topics_max, ring.clients = 10, 0
     for number in range(200):
         assert topics.open(f"invented-{number}").key in topics._topics
@@ -197,9 +197,9 @@ def test_unused_topics_are_dropped_early_when_there_are_many(
 def test_epoch_without_publications_is_renewed_while_it_has_subscribers(
     topics: Topics, link: Link, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "ROUND_SECONDS", 0.002)
-    opened(topics, link, offset=0)
-    topics._is_round_due.set()
+    monkeypatch.setattr(module, "SWEEP_SECONDS", 0.002)
+    open_topic(topics, link, offset=0)
+    topics._is_sweep_due.set()
     _, (_, script, _, key, lifetime) = link.next()
     assert (script, key) == (RENEW.sha, KEY + b":meta")
     assert lifetime > 2 * module.RENEW_SECONDS * 1000

@@ -1,4 +1,4 @@
-"""`fastcore realtime`: the real-time backend in the foreground."""
+"""`fastcore realtime`: runs the real-time server in the foreground."""
 
 import argparse
 
@@ -8,17 +8,17 @@ from fastcore_services.realtime.config.settings import CONFIG_VARIABLE
 from fastcore_services.realtime.serving import SERVICE
 
 EXAMPLES = """\
-  fastcore realtime -c realtime.yaml               clients connect to ws://127.0.0.1:8000/connection/websocket
-  fastcore realtime -c realtime.yaml --listen :8000    also those of other machines
-  fastcore check -c realtime.yaml --service realtime   is the file right?
+  fastcore realtime -c realtime.yaml                   serve ws://127.0.0.1:8000/connection/websocket
+  fastcore realtime -c realtime.yaml --listen :8000    listen on all interfaces
+  fastcore check -c realtime.yaml --service realtime   validate the configuration
 
   curl -H "X-API-Key: $KEY" --json '{"channel":"news","data":{"text":"hi"}}' 127.0.0.1:8000/api/publish
-  kill -HUP <pid>                                  read the settings again; clients come back to the new workers
-  kill -TERM <pid>                                 send clients away little by little, and stop"""
+  kill -HUP <pid>                                      reload the configuration; clients reconnect to new workers
+  kill -TERM <pid>                                     disconnect clients gradually, then exit"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "realtime", "Run the real-time backend, for clients of Centrifugo.", EXAMPLES)
+    parser = command(subparsers, "realtime", "Run the real-time server (Centrifugo and Yjs protocols).", EXAMPLES)
     add_service_flags(parser, CONFIG_VARIABLE)
     parser.set_defaults(run=run)
 

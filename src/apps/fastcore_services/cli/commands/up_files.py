@@ -111,7 +111,7 @@ class Files:
             f'control: "{control}"\n'
             f"api_key_file: {json.dumps(str(self.api_key))}\n"
             f"tokens: {{keys: [{{alg: HS256, file: {json.dumps(str(self.token_secret))}}}]}}\n"
-            f"collab: {{folder: {json.dumps(str(self.directory / 'collab'))}, clients: write}}\n" + NAMESPACES,
+            f"collab: {{directory: {json.dumps(str(self.directory / 'collab'))}, clients: write}}\n" + NAMESPACES,
         )
 
     def kv(self, listen: Address, control: Address) -> str:

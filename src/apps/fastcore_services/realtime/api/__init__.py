@@ -1,3 +1,3 @@
-"""The API for your backend: publish, ask, and decide about clients. PyPI `cent` speaks it."""
+"""The HTTP server API, with which an application backend publishes and manages clients. Compatible with `cent`."""
 
 from fastcore_services.realtime.api.app import create_app as create_app

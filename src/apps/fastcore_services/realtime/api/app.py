@@ -1,4 +1,4 @@
-"""`POST /api/<method>`: the key, and the routes."""
+"""Routes and API key check for `POST /api/<method>`."""
 
 import hmac
 from collections.abc import Mapping
@@ -11,19 +11,19 @@ from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.api.methods import Method, Methods
 
 if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.room_manager import Rooms
+    from fastcore_services.realtime.collab.room_manager import RoomManager
     from fastcore_services.realtime.data.node import Node
 
 BODY_BYTES = 8 << 20
-DOCUMENT = "/api/openapi.json"
+OPENAPI_PATH = "/api/openapi.json"
 
 
-def create_app(node: "Node", rooms: "Rooms | None" = None) -> "falcon.App[Any, Any]":
-    """rooms: of live collaboration, where that is on."""
+def create_app(node: "Node", rooms: "RoomManager | None" = None) -> "falcon.App[Any, Any]":
+    """Create the Falcon app of the server API. If `rooms` is given, it includes the `collab_*` methods."""
     key = node.settings.api_key.get_secret_value() if node.settings.api_key else None
     app: falcon.App[Any, Any] = falcon.App(middleware=[KeyGuard(key)])
     problems.install(app)
-    methods = Methods(node, _of_documents(rooms) if rooms is not None else {})
+    methods = Methods(node, _document_methods(rooms) if rooms is not None else {})
     endpoints = [
         Endpoint(
             f"/api/{name}",
@@ -39,25 +39,25 @@ def create_app(node: "Node", rooms: "Rooms | None" = None) -> "falcon.App[Any, A
     ]
 
     def describe(req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = openapi.document("fastcore realtime: API for backends", endpoints)
+        resp.media = openapi.document("fastcore realtime: server API", endpoints)
 
-    endpoints.append(Endpoint(DOCUMENT, "This document.", describe))
+    endpoints.append(Endpoint(OPENAPI_PATH, "Return this OpenAPI document.", describe))
     openapi.add_routes(app, endpoints)
     return app
 
 
-def _of_documents(rooms: "Rooms") -> Mapping[str, Method]:
-    from fastcore_services.realtime.api.documents import Documents  # what it needs is an extra
+def _document_methods(rooms: "RoomManager") -> Mapping[str, Method]:
+    from fastcore_services.realtime.api.documents import Documents  # Only needed with `collab`.
 
     return Documents(rooms).table
 
 
 def _handler(methods: Methods, name: str) -> openapi.Handler:
-    def answer(req: falcon.Request, resp: falcon.Response) -> None:
+    def on_post(req: falcon.Request, resp: falcon.Response) -> None:
         resp.content_type = falcon.MEDIA_JSON
-        resp.data = methods.answer(name, req.bounded_stream.read(BODY_BYTES + 1))
+        resp.data = methods.handle(name, req.bounded_stream.read(BODY_BYTES + 1))
 
-    return answer
+    return on_post
 
 
 class KeyGuard:
@@ -71,9 +71,9 @@ class KeyGuard:
 
     def process_resource(self, req: falcon.Request, resp: falcon.Response, resource: object, params: object) -> None:
         if self._key is None:
-            raise falcon.HTTPUnauthorized(description="set api_key: without it the API is closed")
-        given = req.get_header("X-API-Key") or req.get_param("api_key") or ""
-        if not given and (req.auth or "").startswith("apikey "):
-            given = (req.auth or "").removeprefix("apikey ")
-        if not hmac.compare_digest(given.encode("latin-1", "replace"), self._key):
+            raise falcon.HTTPUnauthorized(description="the server API is disabled; set api_key to enable it")
+        supplied = req.get_header("X-API-Key") or req.get_param("api_key") or ""
+        if not supplied and (req.auth or "").startswith("apikey "):
+            supplied = (req.auth or "").removeprefix("apikey ")
+        if not hmac.compare_digest(supplied.encode("latin-1", "replace"), self._key):
             raise falcon.HTTPUnauthorized(description="X-API-Key is missing or wrong")

@@ -1,4 +1,4 @@
-"""What your backend does with the documents of live collaboration, as one more editor."""
+"""Server API methods that list, read, write and remove collaborative Yjs documents."""
 
 import contextlib
 from collections.abc import Iterator
@@ -9,61 +9,67 @@ from msgspec import Struct
 from fastcore_services.realtime.api.methods import Method
 from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
 from fastcore_services.realtime.collab.log_sync import SyncFailedError
-from fastcore_services.realtime.collab.store import Full
-from fastcore_services.realtime.core.codes import INTERNAL, LIMIT_EXCEEDED, ErrorCode, Refused
+from fastcore_services.realtime.collab.store import StorageLimitError
+from fastcore_services.realtime.core.codes import INTERNAL, LIMIT_EXCEEDED, CommandError, ErrorCode
 from fastcore_services.realtime.core.messages import encode
 
 if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.room_manager import Rooms
+    from fastcore_services.realtime.collab.room_manager import RoomManager
 
 LISTED_MAX = 10_000
 
 
-class Listing(Struct, frozen=True):
-    """Documents whose names begin with `prefix`, in order, from behind the name `after`."""
+class ListRequest(Struct, frozen=True):
+    """Lists the documents whose names start with `prefix`, in name order, starting after the name `after`."""
 
     prefix: str = ""
     after: str = ""
     limit: int = 1_000
 
 
-class Room(Struct, frozen=True):
+class RoomRequest(Struct, frozen=True):
     room: str
 
 
-class Update(Struct, frozen=True):
-    """update: of Yjs, version 1, in base64."""
+class WriteRequest(Struct, frozen=True):
+    """A write to a document. `update` is a Yjs update (format version 1), base64-encoded in JSON."""
 
     room: str
     update: bytes
 
 
 class Documents:
-    def __init__(self, rooms: "Rooms"):
+    """The `collab_*` methods of the server API, by name in `table`."""
+
+    def __init__(self, rooms: "RoomManager"):
         self._rooms = rooms
         self.table = {
-            "collab_list": Method("Documents that are kept.", Listing, self.listing),
-            "collab_read": Method("A document as one update of Yjs, in base64.", Room, self.read),
-            "collab_write": Method("Merge an update into a document; its editors see it at once.", Update, self.write),
-            "collab_remove": Method("Send its editors away and forget the document.", Room, self.remove),
+            "collab_list": Method("List the stored documents.", ListRequest, self.listing),
+            "collab_read": Method("Return a document as one base64-encoded Yjs update.", RoomRequest, self.read),
+            "collab_write": Method(
+                "Apply an update to a document and relay it to the connected editors.", WriteRequest, self.write
+            ),
+            "collab_remove": Method(
+                "Disconnect a document's editors and delete the document.", RoomRequest, self.remove
+            ),
         }
 
-    def listing(self, request: Listing) -> bytes:
+    def listing(self, request: ListRequest) -> bytes:
         limit = max(0, min(request.limit, LISTED_MAX))
         found = self._rooms.documents.listing(request.prefix, request.after, limit)
         return encode({"rooms": [{"room": name, "bytes": size, "used": used} for name, size, used in found]})
 
-    def read(self, request: Room) -> bytes:
+    def read(self, request: RoomRequest) -> bytes:
         with _api_errors():
             return encode({"update": self._rooms.documents.diff(request.room, b"\0")[1]})
 
-    def write(self, request: Update) -> bytes:
+    def write(self, request: WriteRequest) -> bytes:
         with _api_errors():
-            self._rooms.documents.write(self._rooms.gate.room(request.room.encode()), request.update)
+            self._rooms.documents.write(self._rooms.authorizer.parse_room_name(request.room.encode()), request.update)
             self._rooms.documents.log_sync.sync()
         return b"{}"
 
-    def remove(self, request: Room) -> bytes:
+    def remove(self, request: RoomRequest) -> bytes:
         with _api_errors():
             self._rooms.remove(request.room)
             self._rooms.documents.log_sync.sync()
@@ -74,7 +80,7 @@ class Documents:
 def _api_errors() -> Iterator[None]:
     try:
         yield
-    except Full as error:
-        raise Refused(ErrorCode(LIMIT_EXCEEDED.code, str(error))) from None
+    except StorageLimitError as error:
+        raise CommandError(ErrorCode(LIMIT_EXCEEDED.code, str(error))) from None
     except (UnreadableDocumentError, SyncFailedError) as error:
-        raise Refused(ErrorCode(INTERNAL.code, str(error))) from None
+        raise CommandError(ErrorCode(INTERNAL.code, str(error))) from None

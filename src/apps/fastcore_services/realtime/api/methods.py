@@ -1,4 +1,4 @@
-"""What the API's methods do. Each answers its `result` as JSON, or raises Refused."""
+"""The methods of the server API. Each returns its `result` as encoded JSON, or raises CommandError."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -8,70 +8,82 @@ import msgspec
 
 from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.core import claims, codes
-from fastcore_services.realtime.core.codes import ErrorCode, Refused
+from fastcore_services.realtime.core.codes import CommandError, ErrorCode
 from fastcore_services.realtime.core.messages import UNSET, ClientInfo, encode, one_line
 from fastcore_services.realtime.core.publications import Entry, Position
 from fastcore_services.realtime.data.request_handlers import history_object, presence_object, run_function, stats_object
-from fastcore_services.realtime.engine.base import EngineFailed
+from fastcore_services.realtime.engine.base import EngineError
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.config.settings import ChannelOptions
     from fastcore_services.realtime.data.node import Node
 
-COMMANDS_MAX = 1_000  # of a batch
+COMMANDS_MAX = 1_000  # Maximum number of commands in a batch.
 
 
 class Method(NamedTuple):
+    """An API method: its OpenAPI summary, request type and handler."""
+
     summary: str
     request: type[Any]
-    carry_out: Callable[[Any], bytes]
+    handler: Callable[[Any], bytes]
 
 
 class Methods:
-    def __init__(self, node: "Node", more: Mapping[str, Method]):
+    """Decodes and executes server API requests. `table` maps method names to methods."""
+
+    def __init__(self, node: "Node", extra_methods: Mapping[str, Method]):
         self._node = node
         table = {
-            "publish": Method("To all subscribers of a channel.", requests.Publish, self.publish),
-            "broadcast": Method("The same to many channels.", requests.Broadcast, self.broadcast),
-            "subscribe": Method("A user's clients get a channel.", requests.Subscribe, self.subscribe),
-            "unsubscribe": Method("They have it no more.", requests.Unsubscribe, self.unsubscribe),
-            "disconnect": Method("Send a user's clients away.", requests.Disconnect, self.disconnect),
-            "refresh": Method("For how long they may stay.", requests.Refresh, self.refresh),
-            "presence": Method("Who is in a channel.", requests.Channel, self.presence),
-            "presence_stats": Method("How many they are.", requests.Channel, self.presence_stats),
-            "history": Method("What was published to a channel.", requests.History, self.history),
-            "history_remove": Method("Forget it.", requests.Channel, self.history_remove),
-            "channels": Method("Channels with subscribers.", requests.Channels, self.channels),
-            "rpc": Method("Call one of `functions`.", requests.Rpc, self.rpc),
-            "info": Method("The workers, and how much they have to do.", requests.Info, self.info),
-            "batch": Method("Many of these at once.", requests.Batch, self.batch),
-            **more,
+            "publish": Method("Publish a message to a channel.", requests.Publish, self.publish),
+            "broadcast": Method("Publish one message to several channels.", requests.Broadcast, self.broadcast),
+            "subscribe": Method("Subscribe a user's clients to a channel.", requests.Subscribe, self.subscribe),
+            "unsubscribe": Method(
+                "Unsubscribe a user's clients from a channel.", requests.Unsubscribe, self.unsubscribe
+            ),
+            "disconnect": Method("Disconnect a user's clients.", requests.Disconnect, self.disconnect),
+            "refresh": Method(
+                "Update the expiry time or info of a user's connections.", requests.Refresh, self.refresh
+            ),
+            "presence": Method("List the clients in a channel.", requests.Channel, self.presence),
+            "presence_stats": Method(
+                "Count the clients and users in a channel.", requests.Channel, self.presence_stats
+            ),
+            "history": Method("Read a channel's history.", requests.History, self.history),
+            "history_remove": Method("Delete a channel's history.", requests.Channel, self.history_remove),
+            "channels": Method("List the channels that have subscribers.", requests.Channels, self.channels),
+            "rpc": Method("Call a function from the `functions` setting.", requests.Rpc, self.rpc),
+            "info": Method("Return statistics for each worker.", requests.Info, self.info),
+            "batch": Method("Execute several methods in one request.", requests.Batch, self.batch),
+            **extra_methods,
         }
         self.table: Mapping[str, Method] = table
         self._decoders = {name: msgspec.json.Decoder(method.request) for name, method in table.items()}
 
-    def answer(self, name: str, body: bytes) -> bytes:
-        """`{"result":...}` or `{"error":...}`; a batch has no result but its `replies`."""
+    def handle(self, name: str, body: bytes) -> bytes:
+        """Execute an API method and return the response body: `{"result":...}`, `{"error":...}` or a batch's
+        replies.
+        """
         try:
-            body.decode()  # what is passed on unread would be text to clients, who must hang up on anything else
+            body.decode()  # Payloads are forwarded unparsed in text frames, and clients disconnect on invalid UTF-8.
             if name == "batch":
-                return self._carry_out(name, body)
-            return b'{"result":%s}' % self._carry_out(name, body)
+                return self._execute(name, body)
+            return b'{"result":%s}' % self._execute(name, body)
         except UnicodeDecodeError as error:
-            return _error(_bad(error))
-        except Refused as refused:
-            return _error(refused.error)
+            return _error(_bad_request(error))
+        except CommandError as rejection:
+            return _error(rejection.error)
 
-    def _carry_out(self, name: str, body: bytes | msgspec.Raw) -> bytes:
+    def _execute(self, name: str, body: bytes | msgspec.Raw) -> bytes:
         method = self.table.get(name)
         if method is None:
-            raise Refused(codes.METHOD_NOT_FOUND)
+            raise CommandError(codes.METHOD_NOT_FOUND)
         try:
-            return method.carry_out(self._decoders[name].decode(body))
+            return method.handler(self._decoders[name].decode(body))
         except (ValueError, RecursionError) as error:
-            raise Refused(_bad(error)) from None
-        except EngineFailed as error:
-            raise Refused(ErrorCode(codes.INTERNAL.code, str(error), True)) from None
+            raise CommandError(_bad_request(error)) from None
+        except EngineError as error:
+            raise CommandError(ErrorCode(codes.INTERNAL.code, str(error), True)) from None
 
     # --- publishing ---
 
@@ -82,15 +94,15 @@ class Methods:
         if not request.channels:
             raise ValueError("channels must not be empty")
         entry = _entry(request)
-        answers = []
+        responses = []
         for channel in request.channels:
             try:
-                answers.append(b'{"result":%s}' % self._publish(channel, entry, request))
-            except Refused as refused:
-                answers.append(_error(refused.error))
-            except EngineFailed as error:
-                answers.append(_error(ErrorCode(codes.INTERNAL.code, str(error), True)))
-        return b'{"responses":[%s]}' % b",".join(answers)
+                responses.append(b'{"result":%s}' % self._publish(channel, entry, request))
+            except CommandError as rejection:
+                responses.append(_error(rejection.error))
+            except EngineError as error:
+                responses.append(_error(ErrorCode(codes.INTERNAL.code, str(error), True)))
+        return b'{"responses":[%s]}' % b",".join(responses)
 
     def _publish(self, channel: str, entry: Entry, request: requests.Publish | requests.Broadcast) -> bytes:
         position = self._node.engine.publish(
@@ -102,14 +114,14 @@ class Methods:
             version_epoch=request.version_epoch,
             history=not request.skip_history,
         )
-        self._node.figures.published(channel)
+        self._node.metrics.published(channel)
         return _position_object(position)
 
-    # --- asking ---
+    # --- queries ---
 
     def presence(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "presence")
-        return b'{"presence":%s}' % presence_object(self._node.engine.present(request.channel))
+        return b'{"presence":%s}' % presence_object(self._node.engine.get_presence(request.channel))
 
     def presence_stats(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "presence")
@@ -121,23 +133,23 @@ class Methods:
         since = Position(request.since.offset, request.since.epoch) if request.since is not None else None
         publications, position = self._node.engine.history(request.channel, options, since, limit, request.reverse)
         if since is not None and since.epoch not in ("", position.epoch):
-            raise Refused(codes.UNRECOVERABLE_POSITION)
+            raise CommandError(codes.UNRECOVERABLE_POSITION)
         return history_object(publications, position)
 
     def history_remove(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "history_size")
-        self._node.engine.forget(request.channel)
+        self._node.engine.remove_history(request.channel)
         return b"{}"
 
     def channels(self, request: requests.Channels) -> bytes:
-        found: dict[str, int] = {}
-        for answer in self._node.ask("channels", pattern=request.pattern):
-            for channel, count in answer.items():
-                found[channel] = found.get(channel, 0) + count
-        return encode({"channels": {name: {"num_clients": count} for name, count in found.items()}})
+        totals: dict[str, int] = {}
+        for counts in self._node.query("channels", pattern=request.pattern):
+            for channel, count in counts.items():
+                totals[channel] = totals.get(channel, 0) + count
+        return encode({"channels": {name: {"num_clients": count} for name, count in totals.items()}})
 
     def info(self, request: requests.Info) -> bytes:
-        return encode({"nodes": sorted(self._node.ask("info"), key=lambda node: str(node["name"]))})
+        return encode({"nodes": sorted(self._node.query("info"), key=lambda node: str(node["name"]))})
 
     def rpc(self, request: requests.Rpc) -> bytes:
         text = b"" if request.params is UNSET else bytes(request.params)
@@ -151,17 +163,17 @@ class Methods:
         options = claims.grant(details).applied_to(self._node.rules.options(request.channel))
         needs_history = request.recover_since is not None or options.force_recovery or options.force_positioning
         if needs_history and not options.history_size:
-            raise Refused(codes.NOT_AVAILABLE)
-        return self._order("subscribe", request)
+            raise CommandError(codes.NOT_AVAILABLE)
+        return self._send_command("subscribe", request)
 
     def unsubscribe(self, request: requests.Unsubscribe) -> bytes:
         if request.channel:
             self._node.rules.options(request.channel)
-        return self._order("unsubscribe", request)
+        return self._send_command("unsubscribe", request)
 
     def refresh(self, request: requests.Refresh) -> bytes:
         if request.expired or (request.expire_at and request.expire_at <= time.time()):
-            expired = requests.Farewell(*codes.CONNECTION_EXPIRED)
+            expired = requests.CloseReason(*codes.CONNECTION_EXPIRED)
             return self.disconnect(
                 requests.Disconnect(
                     user=request.user, client=request.client, session=request.session, disconnect=expired
@@ -170,61 +182,65 @@ class Methods:
         if request.expire_at is None and request.info is None:
             raise ValueError("one of expired, expire_at and info is required")
         if request.expire_at is not None and self._selects_editors(request):
-            self._node.order("collab_refresh", user=request.user, expire_at=request.expire_at)
-        return self._order("refresh", request)
+            self._node.send_command("collab_refresh", user=request.user, expire_at=request.expire_at)
+        return self._send_command("refresh", request)
 
     def disconnect(self, request: requests.Disconnect) -> bytes:
-        farewell = request.disconnect
-        if farewell is None or not farewell.code:
-            reason = (farewell and farewell.reason) or codes.FORCE_DISCONNECT.reason
-            farewell = requests.Farewell(codes.FORCE_DISCONNECT.code, reason)
-        if not 3000 <= farewell.code <= 4999:
-            raise ValueError("disconnect.code: 3000 to 4999")
+        close_reason = request.disconnect
+        if close_reason is None or not close_reason.code:
+            reason = (close_reason and close_reason.reason) or codes.FORCE_DISCONNECT.reason
+            close_reason = requests.CloseReason(codes.FORCE_DISCONNECT.code, reason)
+        if not 3000 <= close_reason.code <= 4999:
+            raise ValueError(f"disconnect.code must be between 3000 and 4999, not {close_reason.code}")
         if self._selects_editors(request):
-            self._node.order("collab_disconnect", user=request.user, code=farewell.code, reason=farewell.reason)
-        return self._order("disconnect", msgspec.structs.replace(request, disconnect=farewell))
+            self._node.send_command(
+                "collab_disconnect", user=request.user, code=close_reason.code, reason=close_reason.reason
+            )
+        return self._send_command("disconnect", msgspec.structs.replace(request, disconnect=close_reason))
 
     def _selects_editors(self, request: requests.Disconnect | requests.Refresh) -> bool:
         """Return whether the request applies to a user's collaboration connections, which have no client id."""
         return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 
-    def _order(self, kind: str, request: requests.ClientSelector) -> bytes:
-        """Send a control command to all workers, which execute it (`fastcore_services.realtime.data.control_commands`)."""
+    def _send_command(self, kind: str, request: requests.ClientSelector) -> bytes:
+        """Send a control command to all workers, which apply it to the clients that `request` selects."""
         if not (request.user or request.client or request.session):
             raise ValueError("user or client is required")
         if request.client and request.session and request.client != request.session:
             raise ValueError("client and session must name the same connection")
-        self._node.order(kind, **msgspec.to_builtins(request))
+        self._node.send_command(kind, **msgspec.to_builtins(request))
         return b"{}"
 
     def batch(self, request: requests.Batch) -> bytes:
-        """One after the other, also when `parallel` is asked for: none waits for anything but the store of channels."""
+        """Execute a batch of commands sequentially. `parallel` is ignored, because commands wait only for the
+        engine.
+        """
         if len(request.commands) > COMMANDS_MAX:
-            raise Refused(codes.LIMIT_EXCEEDED)
+            raise CommandError(codes.LIMIT_EXCEEDED)
         replies = []
         for command in request.commands:
             name, body = next(iter(command.items()), ("", msgspec.Raw(b"{}")))
             try:
                 if name == "batch" or len(command) > 1:
-                    raise Refused(codes.BAD_REQUEST)
-                replies.append(b'{"%s":%s}' % (name.encode(), self._carry_out(name, body)))
-            except Refused as refused:
-                replies.append(_error(refused.error))
+                    raise CommandError(codes.BAD_REQUEST)
+                replies.append(b'{"%s":%s}' % (name.encode(), self._execute(name, body)))
+            except CommandError as rejection:
+                replies.append(_error(rejection.error))
         return b'{"replies":[%s]}' % b",".join(replies)
 
     def _options(self, channel: str, setting: str) -> "ChannelOptions":
         options = self._node.rules.options(channel)
         if not getattr(options, setting):
-            raise Refused(codes.NOT_AVAILABLE)
+            raise CommandError(codes.NOT_AVAILABLE)
         return options
 
 
 def _entry(request: requests.Publish | requests.Broadcast) -> Entry:
-    """Raises ValueError."""
-    data = claims.json_of({"b64data": request.b64data}, "data")
+    """Build the publication from a request. Raises ValueError if its data is missing or invalid."""
+    data = claims.json_field({"b64data": request.b64data}, "data")
     if not data:
         if request.data is UNSET:
-            raise ValueError("no data")
+            raise ValueError("data or b64data is required")
         data = one_line(bytes(request.data))
     return Entry(data, b"", encode(request.tags) if request.tags else b"")
 
@@ -237,5 +253,5 @@ def _error(error: ErrorCode) -> bytes:
     return b'{"error":%s}' % encode({"code": error.code, "message": error.message})
 
 
-def _bad(error: Exception) -> ErrorCode:
+def _bad_request(error: Exception) -> ErrorCode:
     return ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}")

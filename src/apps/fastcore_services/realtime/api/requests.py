@@ -1,4 +1,4 @@
-"""What your backend sends to `/api/<method>`. Fields that are not here are ignored."""
+"""Request bodies of `/api/<method>`. Unknown fields are ignored."""
 
 from typing import Any
 
@@ -8,17 +8,17 @@ from fastcore_services.realtime.core.messages import Offset
 
 
 class _Publication(Struct, frozen=True):
-    """data: any JSON; or b64data: the same, in base64."""
+    """A publication. Its payload is either `data` (any JSON value) or `b64data` (base64-encoded JSON)."""
 
     data: Raw | UnsetType = UNSET
     b64data: str = ""
     skip_history: bool = False
-    """Subscribers get it, nobody recovers it."""
+    """Deliver the publication without adding it to the history, so that it cannot be recovered."""
     tags: dict[str, str] = {}
     idempotency_key: str = ""
-    """Another publication to the channel with the same key within five minutes is the same one."""
+    """Further publications to the channel with the same key within five minutes are dropped as duplicates."""
     version: Offset = 0
-    """Not sent when the channel's last one of this version_epoch was as new."""
+    """If set, the publication is dropped unless this exceeds the channel's last version in the same `version_epoch`."""
     version_epoch: str = ""
 
 
@@ -56,32 +56,32 @@ class Subscribe(ClientSelector, frozen=True, kw_only=True):
 
 class Unsubscribe(ClientSelector, frozen=True, kw_only=True):
     channel: str = ""
-    """Empty means all channels."""
+    """The channel to unsubscribe from. Empty means all channels."""
 
 
-class Farewell(Struct, frozen=True):
+class CloseReason(Struct, frozen=True):
     code: int = 0
-    """3000 to 4999; 0: 3503, after which he does not come back."""
+    """WebSocket close code, 3000 to 4999. 0 selects 3503, after which the client does not reconnect."""
     reason: str = ""
 
 
 class Disconnect(ClientSelector, frozen=True, kw_only=True):
     whitelist: list[str] = []
-    """Clients that may stay."""
-    disconnect: Farewell | None = None
+    """IDs of the clients that stay connected."""
+    disconnect: CloseReason | None = None
 
 
 class Refresh(ClientSelector, frozen=True, kw_only=True):
     expired: bool = False
-    """They end now."""
+    """Close the connections immediately as expired."""
     expire_at: int | None = None
-    """When they do; 0: never; without it that stays as it is."""
+    """New expiry as Unix time in seconds. 0 means never; if omitted, the expiry is unchanged."""
     info: Any = None
-    """What others see of him from now on."""
+    """New connection info, which other clients see in presence data and publications."""
 
 
 class Channel(Struct, frozen=True):
-    """presence, presence_stats, history_remove."""
+    """The request body of `presence`, `presence_stats` and `history_remove`."""
 
     channel: str
 
@@ -89,14 +89,14 @@ class Channel(Struct, frozen=True):
 class History(Struct, frozen=True, kw_only=True):
     channel: str
     limit: int = 0
-    """0: the channel's position alone; -1: as many as `limits.history` allows."""
+    """Maximum number of publications. 0 returns only the channel's position; -1 returns the whole history."""
     since: Since | None = None
     reverse: bool = False
 
 
 class Channels(Struct, frozen=True):
     pattern: str = ""
-    """As `chat:*`."""
+    """Glob pattern for channel names, such as `chat:*`."""
 
 
 class Info(Struct, frozen=True):
@@ -104,7 +104,7 @@ class Info(Struct, frozen=True):
 
 
 class Rpc(Struct, frozen=True):
-    """params: any JSON, which the function gets."""
+    """A call of a configured RPC function. `params` is any JSON value and is passed to the function."""
 
     method: str
     params: Raw | UnsetType = UNSET

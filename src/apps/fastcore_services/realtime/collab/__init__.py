@@ -1,1 +1,1 @@
-"""Live collaboration: what editors that speak Yjs (`y-websocket`) connect to at `/collab/ROOM`."""
+"""Collaborative editing for Yjs clients (`y-websocket`), served at `/collab/ROOM`."""

@@ -1,4 +1,4 @@
-"""Who may come into which room."""
+"""Authorization of editors for collaboration rooms, by token or webhook."""
 
 import uuid
 from collections.abc import Mapping
@@ -8,64 +8,78 @@ from fastcore_services.common.jwt.jws import CredentialError
 from fastcore_services.realtime.collab.editor import BUSY, FORBIDDEN, LONG_NAME, MALFORMED, UNAUTHORIZED
 from fastcore_services.realtime.config.collab import Collab
 from fastcore_services.realtime.core import room_access
-from fastcore_services.realtime.core.codes import Dismissed, Refused
+from fastcore_services.realtime.core.codes import CommandError, DisconnectError
 from fastcore_services.realtime.core.room_access import Permit
 from fastcore_services.realtime.data.node import Node
-from fastcore_services.realtime.webhooks import question
+from fastcore_services.realtime.webhooks import webhook_payload
 
-OVER = "the token has expired"
+EXPIRED_REASON = "the token has expired"
 
 
-class Denied(ValueError):
-    """He may not, and with this close code he is told."""
+class AccessDeniedError(ValueError):
+    """An editor was denied access to a room. `code` is the WebSocket close code."""
 
     def __init__(self, code: int, reason: str):
         super().__init__(reason)
         self.code = code
 
 
-class Gate:
+class Authorizer:
+    """Validates room names and decides whether an editor may read or write a room."""
+
     def __init__(self, node: Node, settings: Collab):
         self._node, self._settings = node, settings
 
-    def room(self, name: bytes) -> str:
-        """The name if it can be one. Raises Denied."""
+    def parse_room_name(self, name: bytes) -> str:
+        """Validate and decode a room name. Raises AccessDeniedError if it is empty, too long or not UTF-8."""
         if not 0 < len(name) <= self._settings.limits.room_bytes:
-            raise Denied(LONG_NAME, f"a room's name has 1 to {self._settings.limits.room_bytes} bytes")
+            raise AccessDeniedError(
+                LONG_NAME, f"the room name must be 1 to {self._settings.limits.room_bytes} bytes long"
+            )
         try:
             return name.decode()
         except UnicodeDecodeError:
-            raise Denied(MALFORMED, "the room's name is not UTF-8") from None
+            raise AccessDeniedError(MALFORMED, "the room name must be valid UTF-8") from None
 
-    def permit(self, room: str, query: str, headers: Mapping[str, str]) -> Permit:
-        """query: of the handshake, with the token. headers: what webhooks want of it. Raises Denied."""
+    def authorize(self, room: str, query: str, headers: Mapping[str, str]) -> Permit:
+        """Return an editor's permission for `room`.
+
+        Args:
+            query: The handshake's query string, which may contain `token`.
+            headers: The handshake headers to forward to the collab webhook.
+
+        Raises:
+            AccessDeniedError: The token is missing or invalid, or the editor has no access to the room.
+        """
         token = parse_qs(query).get("token", [""])[0]
-        permit = self._by_token(room, token) if token else Permit(self._settings.anonymous)
+        permit = self._check_token(room, token) if token else Permit(self._settings.anonymous)
         if self._node.settings.webhooks.collab is not None:
-            permit = self._ask(room, permit.user, headers)
+            permit = self._call_webhook(room, permit.user, headers)
         elif not token and not self._node.settings.anonymous:
-            raise Denied(UNAUTHORIZED, "no token")
+            raise AccessDeniedError(UNAUTHORIZED, "a token is required")
         if permit.access == "none":
-            raise Denied(FORBIDDEN, "you may not enter this room")
+            raise AccessDeniedError(FORBIDDEN, "access to this room is denied")
         return permit
 
-    def _by_token(self, room: str, token: str) -> Permit:
+    def _check_token(self, room: str, token: str) -> Permit:
         if self._node.tokens is None:
-            raise Denied(UNAUTHORIZED, "this server takes no tokens")
+            raise AccessDeniedError(UNAUTHORIZED, "token authentication is not configured on this server")
         try:
-            return room_access.by_token(self._node.tokens.claims(token), room, self._settings.clients)
-        except CredentialError as bad:
-            raise Denied(UNAUTHORIZED, OVER if bad.reason == "expired" else "invalid token") from None
-        except Refused:
-            raise Denied(UNAUTHORIZED, OVER) from None
+            return room_access.from_token(self._node.tokens.claims(token), room, self._settings.clients)
+        except CredentialError as error:
+            raise AccessDeniedError(
+                UNAUTHORIZED, EXPIRED_REASON if error.reason == "expired" else "invalid token"
+            ) from None
+        except CommandError:
+            raise AccessDeniedError(UNAUTHORIZED, EXPIRED_REASON) from None
         except ValueError as error:
-            raise Denied(UNAUTHORIZED, f"invalid token: {error}") from None
+            raise AccessDeniedError(UNAUTHORIZED, f"invalid token: {error}") from None
 
-    def _ask(self, room: str, user: str, headers: Mapping[str, str]) -> Permit:
-        about = {**question(str(uuid.uuid4()), room=room, user=user), "protocol": "yjs", "encoding": "binary"}
+    def _call_webhook(self, room: str, user: str, headers: Mapping[str, str]) -> Permit:
+        payload = {**webhook_payload(str(uuid.uuid4()), room=room, user=user), "protocol": "yjs", "encoding": "binary"}
         try:
-            return self._node.webhooks.may_edit(about, headers)
-        except Refused as refused:
-            raise Denied(BUSY if refused.error.temporary else FORBIDDEN, refused.error.message) from None
-        except Dismissed as dismissed:
-            raise Denied(FORBIDDEN, dismissed.farewell.reason) from None
+            return self._node.webhooks.authorize_editor(payload, headers)
+        except CommandError as rejection:
+            raise AccessDeniedError(BUSY if rejection.error.temporary else FORBIDDEN, rejection.error.message) from None
+        except DisconnectError as error:
+            raise AccessDeniedError(FORBIDDEN, error.close_reason.reason) from None

@@ -1,44 +1,53 @@
-"""Who is in a room, and where his cursor is: what editors say of themselves, with the rules of y-protocols' awareness.
+"""The Yjs awareness protocol (y-protocols): ephemeral state of each client, such as its name and cursor position.
 
-Everybody has a number and a clock that he moves on with each thing he says; `null` means that he has gone. Editors
-repeat to the server whatever they hear, so what is not newer has to be dropped: passed on, it would go round for ever.
+Each client has an ID and a clock that it increments with every update. A `null` state means that it has left. Editors
+echo every update back to the server, so entries that are not newer must be dropped, or they would circulate forever.
 """
 
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from fastcore_services.realtime.collab.protocol import CLOCK_MAX, Malformed, Reader, awareness_message, block, number
+from fastcore_services.realtime.collab.protocol import (
+    CLOCK_MAX,
+    MalformedError,
+    Reader,
+    awareness_message,
+    block,
+    number,
+)
 from fastcore_services.realtime.collab.values import check_json
 
-SILENT_SECONDS = 30.0  # after which editors take others for gone; they repeat themselves every 15 s
-GONE = b"null"
-NAMES_MAX = 64  # numbers of one editor: tabs of a browser may share a connection
-ENTRIES_MAX = 10_000  # In one update from an editor, which may repeat everything that it has received.
+STATE_TTL_SECONDS = (
+    30.0  # Yjs clients discard a state that is not renewed for this long. They renew their own every 15 s.
+)
+REMOVED = b"null"
+CLIENT_IDS_MAX = 64  # Maximum number of client IDs per connection. Browser tabs can share a connection.
+ENTRIES_MAX = 10_000  # Maximum entries in one update from an editor, which may echo everything that it has received.
 
 
 class Entry(NamedTuple):
-    person: int
+    client_id: int
     clock: int
     state: bytes
-    """JSON."""
+    """The client's state as JSON."""
 
-    def written(self) -> bytes:
-        return number(self.person) + number(self.clock) + block(self.state)
+    def encode(self) -> bytes:
+        return number(self.client_id) + number(self.clock) + block(self.state)
 
 
-class Person:
-    __slots__ = ("at", "editor", "entry")
+class ClientState:
+    __slots__ = ("editor", "entry", "updated_at")
 
-    def __init__(self, entry: Entry, editor: Any, at: float):
+    def __init__(self, entry: Entry, editor: Any, updated_at: float):
         self.entry = entry
-        """The last thing he said."""
+        """The client's latest awareness entry."""
         self.editor = editor
-        """Who speaks for him here; None: somebody of another worker."""
-        self.at = at
+        """The connection that owns this client ID, or None if it belongs to another worker."""
+        self.updated_at = updated_at
 
 
 def read_entries(update: bytes) -> list[Entry]:
-    """Parse an awareness update without validating its states. Raises Malformed."""
+    """Parse an awareness update without validating its states. Raises MalformedError."""
     return list(_scan_entries(update))
 
 
@@ -54,24 +63,25 @@ def read_editor_entries(update: bytes) -> list[Entry]:
     """Parse an editor's awareness update, and return the last entry of each client.
 
     Raises:
-        Malformed: Other editors could not read the update.
+        MalformedError: Other editors could not read the update.
     """
-    for entry in _scan_entries(update, ENTRIES_MAX):  # No list yet: many editors can be suspended in this loop.
+    # Validate before building a list, to save memory: many editors can be suspended in this loop.
+    for entry in _scan_entries(update, ENTRIES_MAX):
         check_json(entry.state)
     entries = read_entries(update)
     # A client responds to its own removal with the next clock. If the server disconnected it for a clock that is too
     # large, any editor could get any other disconnected, so these entries are only dropped.
-    return list({entry.person: entry for entry in entries if entry.clock <= CLOCK_MAX}.values())
+    return list({entry.client_id: entry for entry in entries if entry.clock <= CLOCK_MAX}.values())
 
 
 class Awareness:
-    """Of one room, in one worker. An editor is anything that can be told from others."""
+    """One worker's view of the awareness states in a room. An `editor` is any object that identifies a connection."""
 
     def __init__(self, state_max: int):
         self._state_max = state_max
-        self._people: dict[int, Person] = {}
+        self._clients: dict[int, ClientState] = {}
 
-    def hear(self, entries: Sequence[Entry], editor: Any, now: float, *, is_first: bool = False) -> list[Entry]:
+    def apply(self, entries: Sequence[Entry], editor: Any, now: float, *, is_first: bool = False) -> list[Entry]:
         """Apply valid entries, and return those that changed the state.
 
         Args:
@@ -80,68 +90,73 @@ class Awareness:
                 connection takes over its entries, even if the editor's previous connection is still open.
 
         Raises:
-            Malformed: A new state is too long. No entry was applied.
+            MalformedError: A new state is too long. No entry was applied.
         """
         for entry in entries:
             # Editors repeat the states of others in their own JSON formatting, which can be longer than the original.
-            known = self._people.get(entry.person)
+            known = self._clients.get(entry.client_id)
             if len(entry.state) > self._state_max and (known is None or entry.clock > known.entry.clock):
-                raise Malformed(f"an awareness state of {len(entry.state)} bytes exceeds collab.limits.awareness")
-        news = []
+                raise MalformedError(f"an awareness state of {len(entry.state)} bytes exceeds collab.limits.awareness")
+        changed = []
         owned: int | None = None  # Includes recent departures, or an editor could add and remove ids without bound.
         for entry in entries:
-            person = self._people.get(entry.person)
-            if person is None:
-                if entry.state == GONE:
+            client = self._clients.get(entry.client_id)
+            if client is None:
+                if entry.state == REMOVED:
                     continue
                 if editor is not None:
                     if owned is None:
-                        owned = sum(other.editor is editor for other in self._people.values())
-                    if owned >= NAMES_MAX:
+                        owned = sum(other.editor is editor for other in self._clients.values())
+                    if owned >= CLIENT_IDS_MAX:
                         continue
                     owned += 1
-                self._people[entry.person] = Person(entry, editor, now)
-            elif entry.clock > person.entry.clock:
-                if editor is None or is_first or person.entry.state == GONE:
-                    person.editor = editor
-                person.entry, person.at = entry, now
-            elif entry.clock == person.entry.clock and entry.state == GONE != person.entry.state:
-                person.entry = entry
+                self._clients[entry.client_id] = ClientState(entry, editor, now)
+            elif entry.clock > client.entry.clock:
+                if editor is None or is_first or client.entry.state == REMOVED:
+                    client.editor = editor
+                client.entry, client.updated_at = entry, now
+            elif entry.clock == client.entry.clock and entry.state == REMOVED != client.entry.state:
+                client.entry = entry
             else:
                 if is_first:
-                    person.editor = editor
+                    client.editor = editor
                 continue
-            news.append(entry)
-        return news
+            changed.append(entry)
+        return changed
 
-    def names(self, editor: Any) -> list[int]:
-        """Those he speaks for who are here."""
-        return [name for name, person in self._people.items() if person.editor is editor and person.entry.state != GONE]
+    def client_ids(self, editor: Any) -> list[int]:
+        """Return the IDs of the active clients that the connection `editor` owns."""
+        return [
+            client_id
+            for client_id, client in self._clients.items()
+            if client.editor is editor and client.entry.state != REMOVED
+        ]
 
     def editors(self) -> set[Any]:
-        """Those who speak for somebody."""
-        return {person.editor for person in self._people.values() if person.entry.state != GONE}
+        """Return the connections that own at least one active client ID."""
+        return {client.editor for client in self._clients.values() if client.entry.state != REMOVED}
 
     def leave(self, editor: Any) -> list[Entry]:
-        """He has gone, and with him all he spoke for: what others have to be told."""
-        gone = [self._people[name].entry._replace(state=GONE) for name in self.names(editor)]
-        return self.hear(gone, editor, 0.0)
+        """Mark all clients of a closed connection as removed, and return the entries to broadcast."""
+        removals = [self._clients[client_id].entry._replace(state=REMOVED) for client_id in self.client_ids(editor)]
+        return self.apply(removals, editor, 0.0)
 
     def expire(self, now: float) -> None:
-        """Remove the entries that have not been renewed for SILENT_SECONDS."""
-        for name, person in list(self._people.items()):
-            if now - person.at > SILENT_SECONDS:
-                del self._people[name]
+        """Remove the entries that have not been renewed for STATE_TTL_SECONDS."""
+        for client_id, client in list(self._clients.items()):
+            if now - client.updated_at > STATE_TTL_SECONDS:
+                del self._clients[client_id]
 
     def present(self, now: float) -> list[Entry]:
         """Return the latest entry of everyone in the room."""
         self.expire(now)
-        return [person.entry for person in self._people.values() if person.entry.state != GONE]
+        return [client.entry for client in self._clients.values() if client.entry.state != REMOVED]
 
-    def present_here(self, now: float) -> list[Entry]:
-        """Of them, those with an editor of this worker."""
-        return [entry for entry in self.present(now) if self._people[entry.person].editor is not None]
+    def present_locally(self, now: float) -> list[Entry]:
+        """Return the latest entries of the clients that are connected to this worker."""
+        return [entry for entry in self.present(now) if self._clients[entry.client_id].editor is not None]
 
 
 def message(entries: Sequence[Entry]) -> bytes:
-    return awareness_message([entry.written() for entry in entries])
+    """Encode `entries` as an awareness message."""
+    return awareness_message([entry.encode() for entry in entries])

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab import delete_set
 from fastcore_services.realtime.collab.document import Document, History
-from fastcore_services.realtime.collab.protocol import Malformed, Reader
+from fastcore_services.realtime.collab.protocol import MalformedError, Reader
 from fastcore_services.realtime.collab.structs import (
     ANY,
     DELETED,
@@ -33,7 +33,7 @@ class Compacted(NamedTuple):
     snapshot: bytes
     pending: list[bytes]
     document: Document
-    """The result of loading both."""
+    """The document that results from loading the snapshot and the pending updates."""
 
 
 def compact(document: Document, size_max: int) -> Compacted:
@@ -44,7 +44,7 @@ def compact(document: Document, size_max: int) -> Compacted:
             this many bytes, it consists of the unchanged structs instead.
 
     Raises:
-        Malformed: The snapshot does not load, or has different clocks or deletions.
+        MalformedError: The snapshot does not load, or has different clocks or deletions.
     """
     sections = {
         client: _compact_history(document, history).section(0) for client, history in document.histories.items()
@@ -56,7 +56,7 @@ def compact(document: Document, size_max: int) -> Compacted:
     for update in (snapshot, *pending):
         loaded.load(update)
     if loaded.state_vector() != document.state_vector() or loaded.deleted != document.deleted:
-        raise Malformed("the snapshot differs from the document")
+        raise MalformedError("the snapshot differs from the document")
     return Compacted(snapshot, pending, loaded)
 
 

@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from fastcore_services.common.runtime.time_slice import checkpoint
-from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, Malformed, Reader, number
+from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, MalformedError, Reader, number
 
 UNSORTED_MAX = 10_000  # Sorting cannot yield to the event loop. Yjs and Yrs send sorted ranges.
 
@@ -17,13 +17,13 @@ DeleteSet = dict[int, Sequence[int]]
 
 
 def read_delete_set(reader: Reader) -> DeleteSet:
-    """Parse the delete set of an update. Raises Malformed."""
+    """Parse the delete set of an update. Raises MalformedError."""
     deleted: DeleteSet = {}
     for _ in range(reader.count(CLIENTS_MAX, "clients")):
         checkpoint()
         client, count = reader.number(), reader.number()
         if client in deleted:
-            raise Malformed(f"client {client} must not appear twice in a delete set")
+            raise MalformedError(f"client {client} must not appear twice in a delete set")
         ranges = (_read_range(reader) for _ in range(count))
         deleted[client] = _coalesce(sorted(ranges) if count <= UNSORTED_MAX else ranges)
     return {client: bounds for client, bounds in deleted.items() if bounds}
@@ -81,7 +81,7 @@ def _read_range(reader: Reader) -> tuple[int, int]:
     checkpoint()
     start, length = reader.number(), reader.number()
     if not length or start + length > CLOCK_MAX:
-        raise Malformed(f"a deleted range must not be empty or end after clock {CLOCK_MAX}")
+        raise MalformedError(f"a deleted range must not be empty or end after clock {CLOCK_MAX}")
     return start, start + length
 
 
@@ -99,5 +99,5 @@ def _coalesce(ranges: Iterable[tuple[int, int]]) -> Sequence[int]:
         elif start >= bounds[-2]:
             bounds[-1] = max(bounds[-1], end)
         else:
-            raise Malformed(f"more than {UNSORTED_MAX} deleted ranges of one client must be sorted")
+            raise MalformedError(f"more than {UNSORTED_MAX} deleted ranges of one client must be sorted")
     return bounds

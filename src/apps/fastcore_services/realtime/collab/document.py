@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeVar
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab import delete_set
 from fastcore_services.realtime.collab.delete_set import DeleteSet
-from fastcore_services.realtime.collab.protocol import Malformed, Reader, number
+from fastcore_services.realtime.collab.protocol import MalformedError, Reader, number
 from fastcore_services.realtime.collab.structs import GC, ID, Header, read_header
 from fastcore_services.realtime.collab.update import Run, Update, encode_update, parse_update
 from fastcore_services.realtime.collab.values import check_depth
@@ -50,8 +50,9 @@ class Change(NamedTuple):
     """What an update added to a document, as updates. Loading them in this order repeats the change."""
 
     integrated: bytes
-    """Empty if there is nothing to relay. The update itself, unless a part of it was known or is pending, or it
-    released pending structs."""
+    """The update to relay, or empty if nothing is new. These are the original bytes, unless a part of the update was
+    already known or is pending, or the update released pending structs.
+    """
     pending: list[bytes]
 
 
@@ -72,11 +73,13 @@ class _Transaction:
     new_pending: list[bytes] = field(default_factory=list)
     """The pending parts of the update itself."""
     postponed: list[bytes] = field(default_factory=list)
-    """Those, and the parts of released updates that are pending again."""
+    """All runs that became pending: `new_pending`, and parts of released updates that are blocked again."""
     released: list[bytes] = field(default_factory=list)
 
 
 class Document:
+    """The integrated structs, pending structs and delete set of one Yjs document."""
+
     def __init__(self) -> None:
         self.histories: dict[int, History] = {}
         self.deleted: DeleteSet = {}
@@ -95,6 +98,7 @@ class Document:
         return 0 if history is None else history.clocks[-1]
 
     def state_vector(self) -> bytes:
+        """Return the encoded state vector: the next expected clock of each client."""
         encoded = bytearray(number(len(self.histories)))
         for client in sorted(self.histories, reverse=True):
             checkpoint()
@@ -114,7 +118,7 @@ class Document:
         return self._is_deleted(history.parents[index])
 
     def load(self, data: bytes) -> None:
-        """Apply a stored update. After Malformed, the document must be discarded."""
+        """Apply a stored update. After MalformedError, the document must be discarded."""
         self._apply(parse_update(data), _Transaction())
 
     @contextlib.contextmanager
@@ -122,7 +126,7 @@ class Document:
         """Apply an update, and roll it back if the block raises.
 
         Raises:
-            Malformed: The update nests shared types too deeply. The document is unchanged.
+            MalformedError: The update nests shared types too deeply. The document is unchanged.
         """
         transaction, was_ambiguous = _Transaction(), self.has_ambiguous_parents
         try:
@@ -157,7 +161,7 @@ class Document:
             try:
                 if stop := self._advance(runs[index], transaction):
                     heappush(blocked.setdefault(stop.awaited[0], []), (stop, index))
-            except Malformed:
+            except MalformedError:
                 if index < len(own):
                     raise
                 # The sender of this update is not to blame for a pending run. Drop the rest of that run.

@@ -24,9 +24,9 @@ from fastcore_services.common.runtime.threads import in_thread_of
 from fastcore_services.realtime.collab.compaction import compact
 from fastcore_services.realtime.collab.document import Change, Document
 from fastcore_services.realtime.collab.log_sync import LogSync
-from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, Malformed
+from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, MalformedError
 from fastcore_services.realtime.collab.room_locks import RoomLocks
-from fastcore_services.realtime.collab.store import LOG_FILE, Full, Log, Room, Store
+from fastcore_services.realtime.collab.store import LOG_FILE, Log, Room, StorageLimitError, Store
 from fastcore_services.realtime.collab.update import Update, parse_state_vector, parse_update
 from fastcore_services.realtime.config.collab import Collab
 
@@ -39,7 +39,8 @@ DOCUMENT_BYTES, ITEM_BYTES = 4096, 256  # Overheads that count towards `collab.m
 PENDING_MAX = 10_000  # Runs of structs in one document that wait for missing updates.
 DELETION_HEADROOM = 2  # Deletions may fill a document to this multiple of its limit, because they lead to free space.
 SNAPSHOT_TO_LOG_RATIO = 8  # Compaction takes time in proportion to the snapshot, so it waits for a log of some size.
-PERMITS = {1 << 20: 2, 64 << 10: 4, 2 << 10: 32}  # How many rooms may parse more than so many bytes at the same time.
+# Maps an input size in bytes to the number of rooms that may parse larger inputs concurrently.
+PERMITS = {1 << 20: 2, 64 << 10: 4, 2 << 10: 32}
 
 
 class UnreadableDocumentError(Exception):
@@ -66,7 +67,7 @@ class _Entry:
     def reset(self, document: Document, version: Room | None) -> None:
         self.document, self.version = document, version
         self.new_updates = self.new_bytes = 0
-        """Counted since the last attempt to compact."""
+        """Number and total size of the updates since the last compaction attempt."""
 
     def count(self, updates: Sequence[bytes]) -> None:
         self.new_updates += len(updates)
@@ -78,7 +79,7 @@ class _Entry:
 
 
 class DocumentCache:
-    """Create it after fork. Its methods block the calling greenlet."""
+    """A worker's cache of the stored documents. Create it after fork. Its methods block the calling greenlet."""
 
     def __init__(
         self, settings: Collab, relay: Callable[[str, bytes], None], on_sync_failure: Callable[[], None] = lambda: None
@@ -86,9 +87,9 @@ class DocumentCache:
         """Open the store. `relay` is called with the room and the bytes of each update after it has been stored."""
         self._settings, self._relay = settings, relay
         self._thread = ThreadPool(1)
-        self._store = self._call(Store, settings.folder, settings.limits)
-        self.log_sync = LogSync(Path(settings.folder, LOG_FILE), on_sync_failure)
-        self._locks = RoomLocks(settings.folder)
+        self._store = self._call(Store, settings.directory, settings.limits)
+        self.log_sync = LogSync(Path(settings.directory, LOG_FILE), on_sync_failure)
+        self._locks = RoomLocks(settings.directory)
         self._entries: OrderedDict[str, _Entry] = OrderedDict()
         self._bytes = 0
         self._writers = Group()
@@ -107,10 +108,10 @@ class DocumentCache:
         """Return the document's state vector, and the update that an editor with `state_vector` lacks.
 
         Raises:
-            Malformed: The state vector is invalid.
+            MalformedError: The state vector is invalid.
             UnreadableDocumentError: The stored document is invalid.
         """
-        if self._settings.keep and not self.log_sync.failure:
+        if self._settings.retention and not self.log_sync.failure:
             self._modify(self._store.touch, [room], int(time.time()))
         with self._using(room) as entry, entry.lock, self._caught_up(entry, len(state_vector)):
             return entry.document.state_vector(), entry.document.diff(parse_state_vector(state_vector))
@@ -123,8 +124,8 @@ class DocumentCache:
                 wait long enough for the document to be removed, and the update must not bring it back.
 
         Raises:
-            Malformed: The update is invalid. Nothing was stored.
-            Full: The update exceeds a limit. Nothing was stored.
+            MalformedError: The update is invalid. Nothing was stored.
+            StorageLimitError: The update exceeds a limit. Nothing was stored.
             UnreadableDocumentError: The stored document is invalid.
             SyncFailedError: An earlier sync failed. Nothing was stored.
         """
@@ -141,24 +142,26 @@ class DocumentCache:
             del write, error  # A reference cycle would keep a rejected update in memory until the next collection.
 
     def listing(self, prefix: str, after: str, limit: int) -> list[tuple[str, int, int]]:
+        """Return the name, size in bytes and last use (Unix time) of up to `limit` rooms that start with `prefix`."""
         return self._call(self._store.listing, prefix, after, limit)
 
     def remove(self, room: str) -> None:
+        """Delete a room's document from the store and the cache."""
         with self._using(room) as entry, entry.lock, self._locks.holding(room):
             self._modify(self._store.remove, room)
             entry.reset(Document(), None)
 
     def expire(self, open_rooms: Iterable[str]) -> None:
-        """Remove the documents that have been unused for `collab.keep`. Must be called at least once an hour."""
-        if self._settings.keep and not self.log_sync.failure:
+        """Remove documents that have been unused for `collab.retention`. Must be called at least once an hour."""
+        if self._settings.retention and not self.log_sync.failure:
             now = int(time.time())
             self._modify(self._store.touch, open_rooms, now)
-            self._modify(self._store.remove_unused, now - self._settings.keep // 1000)
+            self._modify(self._store.remove_unused, now - self._settings.retention // 1000)
 
     def _relay_for_killed_workers(self) -> None:
         unrelayed = self._call(self._store.unrelayed)
         for room, update in dict.fromkeys((room, update) for _, room, update in unrelayed):
-            with contextlib.suppress(UnreadableDocumentError):  # It is logged when an editor opens the room.
+            with contextlib.suppress(UnreadableDocumentError):  # The error is logged when an editor opens the room.
                 self._relay(room, update or self.diff(room, b"\0")[1])
         self._store.mark_relayed(receipt for receipt, _, _ in unrelayed)
 
@@ -173,7 +176,7 @@ class DocumentCache:
                     self._commit(entry, batch)
                     self._compact_if_due(entry, 0)
             except Exception as error:
-                entry.reset(Document(), None)  # It may contain updates that were not stored.
+                entry.reset(Document(), None)  # The cached document may contain updates that were not stored.
                 unfinished = [write.result for write in batch if not write.result.ready()]
                 for result in unfinished:
                     result.set(error)
@@ -191,7 +194,7 @@ class DocumentCache:
                 update = parse_update(data)
                 with entry.document.applying(update) as change:
                     size = self._check_limits(entry.document, update, change, size)
-            except (Malformed, Full) as error:
+            except (MalformedError, StorageLimitError) as error:
                 result.set(error.with_traceback(None))  # The traceback holds the parsed update.
                 continue
             accepted.append(result)
@@ -209,26 +212,26 @@ class DocumentCache:
             result.set()
 
     def _check_limits(self, document: Document, update: Update, change: Change, previous_size: int) -> int:
-        """Return the size of `document`, to which `change` has been applied. Raises Full."""
+        """Return the size of `document`, to which `change` has been applied. Raises StorageLimitError."""
         # Released structs are stored a second time until the next compaction, but have already been counted.
         added = min(len(update.data), len(change.integrated)) + sum(map(len, change.pending))
         if not added:
             return previous_size
         if max(len(document.histories), len(document.deleted)) > CLIENTS_MAX:
-            raise Full("document", f"a document must not have more than {CLIENTS_MAX} client IDs")
+            raise StorageLimitError("document", f"a document must not have more than {CLIENTS_MAX} client IDs")
         if change.pending and len(document.pending) > PENDING_MAX:
-            raise Full("pending", f"{PENDING_MAX} updates are waiting for earlier ones; send those first")
+            raise StorageLimitError("pending", f"{PENDING_MAX} updates are waiting for earlier ones; send those first")
         size, limit = previous_size + added, self._settings.limits.document
         only_deletes = change.integrated.startswith(b"\0") and not change.pending
         if size <= limit * (DELETION_HEADROOM if only_deletes else 1):
             return size
         # An update that replaces content can fit once the old content is gone. It must still fit into one message.
         if update.deleted and len(change.integrated) <= limit:
-            with contextlib.suppress(Malformed):
+            with contextlib.suppress(MalformedError):
                 compacted = compact(document, limit)
                 size = len(compacted.snapshot) + sum(map(len, compacted.pending))
         if size > limit:
-            raise Full("document")
+            raise StorageLimitError("document")
         return size
 
     def _compact_if_due(self, entry: _Entry, incoming_bytes: int) -> None:
@@ -242,7 +245,7 @@ class DocumentCache:
         assert entry.version is not None
         try:
             compacted = compact(entry.document, max(entry.stored_bytes, self._settings.limits.document))
-        except Malformed as error:
+        except MalformedError as error:
             log.warning("room %r: keeping the original updates, because compaction failed: %s", entry.name, error)
             entry.reset(entry.document, entry.version)
             return
@@ -257,7 +260,7 @@ class DocumentCache:
         permit = next((permit for above, permit in self._permits.items() if size > above), Semaphore())
         must_wait = permit.locked()
         if must_wait:
-            del changes  # Any number of rooms can be waiting.
+            del changes  # Free the memory before waiting, because any number of rooms can be waiting.
         with permit:
             self._load(entry, self._call(self._store.read, entry.name, entry.version) if must_wait else changes)
             yield
@@ -270,7 +273,7 @@ class DocumentCache:
                 entry.reset(Document(), None)
             for update in [snapshot, *updates] if snapshot else updates:
                 entry.document.load(update)
-        except Malformed as error:
+        except MalformedError as error:
             raise UnreadableDocumentError(
                 f"the stored document of room {entry.name!r} is invalid and was left unchanged: {error}. To replace it,"
                 " call collab_remove, then collab_write with an editor's copy"

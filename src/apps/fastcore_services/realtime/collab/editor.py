@@ -1,4 +1,4 @@
-"""One connection of y-websocket, or of another editor that speaks as it does."""
+"""The session of one Yjs editor, which uses the y-websocket protocol."""
 
 import logging
 import time
@@ -18,31 +18,32 @@ from fastcore_services.realtime.collab.protocol import (
     STEP1,
     STEP2,
     SYNC,
-    Malformed,
+    MalformedError,
     Message,
-    denial,
+    permission_denied_message,
     read_messages,
     sync_message,
 )
-from fastcore_services.realtime.collab.store import Full
+from fastcore_services.realtime.collab.store import StorageLimitError
 from fastcore_services.realtime.core import codes
-from fastcore_services.realtime.core.codes import Farewell
+from fastcore_services.realtime.core.codes import CloseReason
 from fastcore_services.realtime.core.room_access import Permit
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.collab.room import Room
-    from fastcore_services.realtime.collab.room_manager import Rooms
+    from fastcore_services.realtime.collab.room_manager import RoomManager
 
 log = logging.getLogger("fastcore.realtime")
 
-# y-websocket does not come back after 4400 to 4499, and tells its page (`closed`). After all others it does.
+# After close codes 4400 to 4499, y-websocket emits `closed` and does not reconnect. After all others it reconnects.
 MALFORMED, UNAUTHORIZED, FORBIDDEN, REMOVED, FULL_DOCUMENT, LONG_NAME = 4400, 4401, 4403, 4404, 4413, 4414
 FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
-NO_CHANGE = b"\0\0"  # the update that y-websocket sends when it has nothing new
+NO_CHANGE = b"\0\0"  # The update that y-websocket sends when it has no changes.
 INLINE_BYTES = 2048  # Longer awareness messages are validated in a greenlet, which can yield to other clients.
 MESSAGE_BYTES = 128  # A message in an inbox counts as its length plus this overhead.
 RESERVED_BYTES = 64 << 10  # An inbox can always hold this much, however full the others are.
-CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}  # By `Full.limit`.
+# The close code for each value of `StorageLimitError.limit`.
+CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}
 
 
 class Editor:
@@ -54,7 +55,7 @@ class Editor:
 
     __slots__ = (
         "_close_code",
-        "_has_spoken",
+        "_has_sent_awareness",
         "_inbox",
         "_inbox_bytes",
         "_is_warned",
@@ -65,54 +66,54 @@ class Editor:
         "room",
     )
 
-    def __init__(self, rooms: "Rooms", room: "Room", permit: Permit):
+    def __init__(self, rooms: "RoomManager", room: "Room", permit: Permit):
         self.client: Client
         self.room, self.permit = room, permit
         self._rooms = rooms
         self._time_slice = TimeSlice()
-        self._has_spoken = False
-        """Of himself."""
+        self._has_sent_awareness = False
+        """Whether the editor has sent an awareness update."""
         self._is_warned = False
         self._inbox: deque[Message] = deque()
         self._inbox_bytes = 0
-        """Including the message that is being handled. 0 if the greenlet is not running."""
+        """Size of the inbox, including the message being handled. 0 if the greenlet is not running."""
         self._close_code: int | None = None
 
-    # --- what he says ---
+    # --- incoming messages ---
 
     def message(self, data: bytes, is_binary: bool) -> None:
-        if self._has_spoken and data in self.room.echoes:
+        if self._has_sent_awareness and data in self.room.echoes:
             return
         began = time.monotonic()
         try:
             if not is_binary:
-                raise Malformed("Yjs speaks in binary messages")
+                raise MalformedError("Yjs messages must be binary, not text")
             messages = list(read_messages(data))
             is_cheap = len(data) <= INLINE_BYTES and [message.kind for message in messages] in ([], [AWARENESS])
             if is_cheap and not self._inbox_bytes and not self._time_slice.is_used_up:
                 for message in messages:
-                    self._speak(message.body)
+                    self._update_awareness(message.body)
                 return
-        except Malformed as error:
-            refuse(self.client, MALFORMED, str(error))  # Earlier messages are still handled.
+        except MalformedError as error:
+            reject(self.client, MALFORMED, str(error))  # Earlier messages are still handled.
             return
         finally:
             self._time_slice.charge(began)
         size = sum(len(message.body) + MESSAGE_BYTES for message in messages)
         if size > RESERVED_BYTES and self._rooms.inbox_bytes + size > self._rooms.input_max:
-            refuse(self.client, BUSY, "too many long messages are waiting; try again later")
+            reject(self.client, BUSY, "too many large messages are queued; try again later")
         elif size:
             if not self._inbox_bytes:
                 gevent.spawn(self._handle_inbox)
             self._inbox += messages
-            self._count(size)
+            self._adjust_inbox_size(size)
 
-    def _count(self, size: int) -> None:
+    def _adjust_inbox_size(self, size: int) -> None:
         """Add to the size of the inbox, and pause or resume the connection accordingly."""
         rooms = self._rooms
         self._inbox_bytes += size
         rooms.inbox_bytes += size
-        # Pausing early leaves the other half for the long messages that are already on their way.
+        # Pause at half of the worker's limit, to reserve the rest for large messages that are already in transit.
         capacity = rooms.inbox_max if rooms.inbox_bytes < rooms.input_max // 2 else RESERVED_BYTES
         if self._inbox_bytes >= capacity:
             self.client.pause()
@@ -127,21 +128,21 @@ class Editor:
                 self._handle(message)
                 self._time_slice.charge(began)
                 self._time_slice.yield_if_used_up()
-                self._count(-len(message.body) - MESSAGE_BYTES)
-        except Malformed as error:
-            self.refuse(MALFORMED, str(error))
-        except Full as error:
-            self.refuse(CLOSE_CODES[error.limit], str(error))
+                self._adjust_inbox_size(-len(message.body) - MESSAGE_BYTES)
+        except MalformedError as error:
+            self.reject(MALFORMED, str(error))
+        except StorageLimitError as error:
+            self.reject(CLOSE_CODES[error.limit], str(error))
         except UnreadableDocumentError as error:
             log.error("%s", error)
-            self.refuse(FAILED, "the stored document is invalid; see the server log")
+            self.reject(FAILED, "the stored document is invalid; see the server log")
         except SyncFailedError as error:
-            self.refuse(FAILED, str(error))
+            self.reject(FAILED, str(error))
         except Exception:
-            log.exception("room %r", self.room.name)
-            self.refuse(FAILED, "the document is unavailable; see the server log")
+            log.exception("room %r: failed to handle an editor's message", self.room.name)
+            self.reject(FAILED, "the document is unavailable; see the server log")
         finally:
-            self._count(-self._inbox_bytes)
+            self._adjust_inbox_size(-self._inbox_bytes)
             if self._close_code is not None:
                 self._rooms.leave(self, self._close_code)
 
@@ -151,59 +152,61 @@ class Editor:
         elif self.client.closing:
             return  # Only updates matter after the connection has ended.
         elif message.kind == SYNC:
-            self._tell_missing(message.body)
+            self._send_diff(message.body)
         elif message.kind == AWARENESS:
-            self._speak(message.body)
+            self._update_awareness(message.body)
         else:
-            self._tell_who_is_here()
+            self._send_awareness()
 
-    def _speak(self, update: bytes) -> None:
+    def _update_awareness(self, update: bytes) -> None:
         entries = read_editor_entries(update)
         if self.client.closing:
             return
-        self.room.tell_of(self.room.awareness.hear(entries, self, time.monotonic(), is_first=not self._has_spoken))
-        self._has_spoken = True
+        self.room.publish_awareness(
+            self.room.awareness.apply(entries, self, time.monotonic(), is_first=not self._has_sent_awareness)
+        )
+        self._has_sent_awareness = True
 
     def _write(self, update: bytes) -> None:
         if update == NO_CHANGE:
             return
         if self.permit.access != "write":
             if not self._is_warned:
-                self.client.send(denial("you may read here, and not write"), binary=True)
+                self.client.send(permission_denied_message("access to this room is read-only"), binary=True)
             self._is_warned = True
         else:
             self._rooms.documents.write(self.room.name, update, lambda: self.permit.access == "write")
 
-    # --- what he is told ---
+    # --- outgoing messages ---
 
-    def _tell_missing(self, state_vector: bytes) -> None:
+    def _send_diff(self, state_vector: bytes) -> None:
         """Reply to sync step 1 with the awareness states, our state vector and what the editor lacks."""
         known, missing = self._rooms.documents.diff(self.room.name, state_vector)
-        self._tell_who_is_here()
+        self._send_awareness()
         if self.permit.access == "write":
             self.client.send(sync_message(STEP1, known), binary=True)
         self.client.send(sync_message(STEP2, missing), binary=True)
 
-    def _tell_who_is_here(self) -> None:
-        if people := self.room.awareness.present(time.monotonic()):
-            self.client.send(awareness.message(people), binary=True)
+    def _send_awareness(self) -> None:
+        if entries := self.room.awareness.present(time.monotonic()):
+            self.client.send(awareness.message(entries), binary=True)
 
-    # --- what ends ---
+    # --- disconnection ---
 
-    def refuse(self, code: int, reason: str) -> None:
+    def reject(self, code: int, reason: str) -> None:
         self._inbox.clear()
-        refuse(self.client, code, reason)
+        reject(self.client, code, reason)
 
     def missed(self, slot: int) -> None:
-        """He comes back and gets what he lacks."""
-        self.dismiss(codes.MISSED)
+        """Disconnect the editor after a delivery gap. It reconnects and syncs the missing updates."""
+        self.disconnect(codes.MISSED)
 
     def overtaken(self) -> None:
-        self.dismiss(codes.SLOW)
+        self.disconnect(codes.SLOW)
 
-    def dismiss(self, farewell: Farewell) -> None:
+    def disconnect(self, close_reason: CloseReason) -> None:
         if not self.client.closing:  # If the editor has exited, closing would discard its unread updates.
-            self.client.close(farewell.code, farewell.reason)
+            self.client.close(close_reason.code, close_reason.reason)
 
     def closed(self, code: int) -> None:
         """Stay in the room until the inbox is empty, so that removing the document still discards its updates."""
@@ -212,7 +215,7 @@ class Editor:
             self._rooms.leave(self, code)
 
 
-def refuse(client: Client, code: int, reason: str) -> None:
-    """y-websocket shows a denial in the browser's console."""
-    client.send(denial(reason), binary=True)
+def reject(client: Client, code: int, reason: str) -> None:
+    """Send a permission-denied message, which y-websocket logs to the browser console, and close the connection."""
+    client.send(permission_denied_message(reason), binary=True)
     client.close(code, reason)

@@ -19,7 +19,7 @@ from fastcore_services.common.runtime.threads import in_thread_of
 
 log = logging.getLogger("fastcore.realtime")
 
-DELAY_SECONDS = 0.5  # Half of the documented second. The other half is for the disk.
+DELAY_SECONDS = 0.5  # Updates must be durable within one second. This delay leaves half of that for the sync itself.
 
 
 class SyncFailedError(Exception):
@@ -27,7 +27,7 @@ class SyncFailedError(Exception):
 
 
 class LogSync:
-    """The syncs of one worker. Create it after the database has been opened, so that the log exists."""
+    """Syncs the log for one worker. Create it after the database has been opened, so that the log exists."""
 
     def __init__(self, file: Path, on_failure: Callable[[], None]):
         self._file, self._on_failure = file, on_failure
@@ -35,8 +35,8 @@ class LogSync:
         self._started = self._finished = 0
         self._timer: gevent.Greenlet[..., None] | None = None
         self.failure: str | None = None
-        """Set for good by a failed sync. The kernel drops the unwritten pages, so a retry would succeed falsely."""
-        # It stays open because Linux reports a write error only to the descriptors that were open when it occurred.
+        """Set permanently by a failed sync. The kernel drops the unwritten pages, so a retry would succeed falsely."""
+        # The file stays open because Linux reports a write error only to descriptors that were open when it occurred.
         self._fd = os.open(file, os.O_RDONLY)
         in_thread_of(self._thread, os.fdatasync, self._fd)  # A killed worker may have left unsynced updates.
         in_thread_of(self._thread, durable.sync, file.parent)
@@ -75,7 +75,7 @@ class LogSync:
 
     def _sync_scheduled(self) -> None:
         self._timer = None
-        with contextlib.suppress(SyncFailedError):  # `_fail` has reported it.
+        with contextlib.suppress(SyncFailedError):  # `_fail` has already logged the error.
             self.sync()
 
     def _fail(self, error: OSError) -> None:

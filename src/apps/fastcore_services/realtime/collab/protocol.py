@@ -1,6 +1,6 @@
-"""What is said on a connection of y-websocket: the sync, awareness and auth protocols of y-protocols.
+"""The y-websocket wire format: the sync, awareness and auth protocols of y-protocols.
 
-Numbers are variable-length (7 bits a byte, the lowest first); bytes and strings have their length before them.
+Integers are varints (7 bits per byte, least significant first). Byte arrays and strings are length-prefixed.
 """
 
 from collections.abc import Iterator, Sequence
@@ -9,18 +9,18 @@ from typing import Final, NamedTuple
 SYNC, AWARENESS, AUTH, QUERY_AWARENESS = range(4)
 STEP1, STEP2, UPDATE = range(3)
 
-NUMBER_MAX = 2**53 - 1  # JavaScript's
+NUMBER_MAX = 2**53 - 1  # JavaScript's Number.MAX_SAFE_INTEGER.
 CLOCK_MAX = 2**32 - 1  # Yrs, the Rust port of Yjs, has 32-bit clocks.
-CLIENTS_MAX = 100_000  # Client IDs in one document or update.
-MESSAGES_MAX = 256  # In one WebSocket message; y-websocket sends one at a time.
+CLIENTS_MAX = 100_000  # Maximum number of client IDs in one document or update.
+MESSAGES_MAX = 256  # Maximum number of Yjs messages in one WebSocket message. y-websocket sends one at a time.
 
 
-class Malformed(ValueError):
+class MalformedError(ValueError):
     """A message, update or awareness state is invalid."""
 
 
 class Reader:
-    """A cursor in lib0's encoding. Every method raises Malformed for invalid or truncated input."""
+    """A cursor in lib0's encoding. Every method raises MalformedError for invalid or truncated input."""
 
     __slots__ = ("at", "data")
 
@@ -33,7 +33,7 @@ class Reader:
 
     def byte(self) -> int:
         if self.at >= len(self.data):
-            raise Malformed(f"unexpected end at byte {self.at}")
+            raise MalformedError(f"unexpected end at byte {self.at}")
         self.at += 1
         return self.data[self.at - 1]
 
@@ -51,18 +51,18 @@ class Reader:
             shift += 7
             if shift > 56:
                 break
-        raise Malformed(f"invalid number at byte {self.at}")
+        raise MalformedError(f"invalid number at byte {self.at}")
 
     def count(self, limit: int, items: str) -> int:
         count = self.number()
         if count > limit:
-            raise Malformed(f"a message must not list more than {limit} {items}")
+            raise MalformedError(f"a message must not list more than {limit} {items}")
         return count
 
     def take(self, size: int) -> bytes:
         begin, end = self.at, self.at + size
         if end > len(self.data):
-            raise Malformed(f"expected {size} bytes at byte {begin}, but only {len(self.data) - begin} remain")
+            raise MalformedError(f"expected {size} bytes at byte {begin}, but only {len(self.data) - begin} remain")
         self.at = end
         return self.data[begin:end]
 
@@ -73,7 +73,7 @@ class Reader:
         try:
             return self.block().decode()
         except UnicodeDecodeError:
-            raise Malformed(f"the string before byte {self.at} must be valid UTF-8") from None
+            raise MalformedError(f"the string before byte {self.at} must be valid UTF-8") from None
 
     def since(self, start: int) -> bytes:
         """Return the input from `start` up to the cursor."""
@@ -81,19 +81,21 @@ class Reader:
 
     def finish(self) -> None:
         if self:
-            raise Malformed(f"unexpected data after byte {self.at}")
+            raise MalformedError(f"unexpected data after byte {self.at}")
 
 
 def number(value: int) -> bytes:
-    written = bytearray()
+    """Encode an unsigned integer as a varint."""
+    encoded = bytearray()
     while value > 127:
-        written.append(value & 127 | 128)
+        encoded.append(value & 127 | 128)
         value >>= 7
-    written.append(value)
-    return bytes(written)
+    encoded.append(value)
+    return bytes(encoded)
 
 
 def block(data: bytes) -> bytes:
+    """Prefix `data` with its length as a varint."""
     return number(len(data)) + data
 
 
@@ -103,12 +105,14 @@ def block(data: bytes) -> bytes:
 class Message(NamedTuple):
     kind: int
     step: int
-    """Of SYNC; else 0."""
+    """The step of a SYNC message; 0 for other message types."""
     body: bytes
 
 
 def read_messages(data: bytes) -> Iterator[Message]:
-    """Parse the messages in one WebSocket message. Raises Malformed for an unknown type, or more than MESSAGES_MAX."""
+    """Parse the Yjs messages in one WebSocket message. Raises MalformedError if one is invalid or there are too
+    many.
+    """
     reader = Reader(data)
     for _ in range(MESSAGES_MAX):
         if not reader:
@@ -117,30 +121,32 @@ def read_messages(data: bytes) -> Iterator[Message]:
         if kind == SYNC:
             step = reader.number()
             if step > UPDATE:
-                raise Malformed(f"no step {step} in the sync protocol")
+                raise MalformedError(f"unknown sync message type {step}")
             yield Message(kind, step, reader.block())
         elif kind == AWARENESS:
             yield Message(kind, 0, reader.block())
         elif kind == QUERY_AWARENESS:
             yield Message(kind, 0, b"")
         else:
-            raise Malformed(f"no message has type {kind}")
+            raise MalformedError(f"unknown message type {kind}")
     if reader:
-        raise Malformed(f"a WebSocket message must not contain more than {MESSAGES_MAX} messages")
+        raise MalformedError(f"a WebSocket message must not contain more than {MESSAGES_MAX} messages")
 
 
 def sync_message(step: int, body: bytes) -> bytes:
+    """Encode a sync message. `step` is STEP1, STEP2 or UPDATE."""
     return bytes((SYNC, step)) + block(body)
 
 
 def awareness_message(entries: Sequence[bytes]) -> bytes:
+    """Encode an awareness message from encoded entries."""
     return bytes((AWARENESS,)) + block(number(len(entries)) + b"".join(entries))
 
 
-def denial(reason: str) -> bytes:
-    """y-websocket shows it in the browser's console."""
+def permission_denied_message(reason: str) -> bytes:
+    """Encode a permission-denied message, which y-websocket logs to the browser console."""
     return bytes((AUTH, 0)) + block(reason.encode())
 
 
-#: Editors take a connection on which nothing comes for 30 s for dead, and cannot see a Ping frame.
-LIFE_SIGN: Final = awareness_message(())
+# Editors drop a connection after 30 s without a message and cannot see Ping frames, so they get an empty update.
+KEEPALIVE: Final = awareness_message(())

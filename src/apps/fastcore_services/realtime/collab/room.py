@@ -1,4 +1,4 @@
-"""One worker's part of a room: there for as long as it has editors in it."""
+"""A worker's state for one collaboration room. It exists while the worker has editors in that room."""
 
 import logging
 import time
@@ -10,7 +10,7 @@ from fastcore.channels import ChannelsError
 from fastcore.fanout import Fanout
 from fastcore_services.realtime.collab import awareness
 from fastcore_services.realtime.collab.awareness import Awareness, Entry, read_entries
-from fastcore_services.realtime.collab.protocol import AWARENESS, LIFE_SIGN, UPDATE, read_messages, sync_message
+from fastcore_services.realtime.collab.protocol import AWARENESS, KEEPALIVE, UPDATE, read_messages, sync_message
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.collab.editor import Editor
@@ -21,74 +21,78 @@ RETRY_SECONDS = 0.1
 ECHOES_MAX = 256
 
 
-def channel_of(name: str) -> str:
-    """No client's channel has such a name."""
+def room_channel(name: str) -> str:
+    """Return a room's internal channel name. The NUL prefix makes it inaccessible to clients."""
     return f"\0collab {name}"
 
 
-def tell_update(fanout: Fanout, name: str, update: bytes) -> None:
-    """To all editors of a room. Waits until it is published: who misses one cannot show those that build on it."""
+def publish_update(fanout: Fanout, name: str, update: bytes) -> None:
+    """Send an update to all editors of a room. Retries on lock timeouts, because later updates depend on this one."""
     while True:
         try:
-            fanout.channels.publish(channel_of(name), sync_message(UPDATE, update), binary=True)
+            fanout.channels.publish(room_channel(name), sync_message(UPDATE, update), binary=True)
             return
         except TimeoutError as error:
-            log.warning("room %r: %s", name, error)
+            log.warning("room %r: publishing an update timed out; retrying: %s", name, error)
             gevent.sleep(RETRY_SECONDS)
         except ChannelsError as error:
-            log.error("room %r: its editors get this update when they connect again: %s", name, error)
+            log.error("room %r: cannot publish an update; editors will receive it when they reconnect: %s", name, error)
             return
 
 
 class Room:
+    """The editors and awareness states of one room in this worker."""
+
     def __init__(self, fanout: Fanout, name: str, awareness_max: int):
         self.name = name
         self.editors: set[Editor] = set()
         self.awareness = Awareness(awareness_max)
         self.echoes: dict[bytes, None] = {}
-        """What was last said of who is here. Each editor repeats it word for word, so it comes as often as there are
-        editors: to know it again costs a twentieth of reading it."""
+        """Recently published awareness messages. Every editor echoes each of them verbatim, and a lookup here is 20
+        times faster than parsing the echo.
+        """
         self._fanout = fanout
-        self._channel = channel_of(name)
-        self._slot = fanout.listen(self._channel, self._heard)
+        self._channel = room_channel(name)
+        self._slot = fanout.listen(self._channel, self._on_message)
 
     def close(self) -> None:
         self._fanout.unlisten(self._slot)
 
     def enter(self, editor: "Editor") -> None:
-        """From now on he gets what others write. What was written before he gets later, and it does no harm when that
-        has some of it again."""
-        where = editor.client.enter(self._channel)
-        editor.client.follow(where.slot, where.ring)
+        """Subscribe an editor to the room's updates. Its initial sync may repeat some of them, which is harmless."""
+        cursor = editor.client.enter(self._channel)
+        editor.client.follow(cursor.slot, cursor.ring)
         self.editors.add(editor)
 
     def leave(self, editor: "Editor") -> None:
         self.editors.discard(editor)
-        self.tell_of(self.awareness.leave(editor))
+        self.publish_awareness(self.awareness.leave(editor))
 
-    def show_life(self) -> None:
-        """To those who say nothing of themselves, and so do not hear themselves either."""
+    def send_keepalives(self) -> None:
+        """Send a keepalive to the editors without an awareness state. The others regularly receive their own state."""
         self.echoes.clear()
         self.awareness.expire(time.monotonic())
         for editor in self.editors - self.awareness.editors():
-            editor.client.send(LIFE_SIGN, binary=True)
+            editor.client.send(KEEPALIVE, binary=True)
 
-    def tell_who_is_here(self) -> None:
-        """Another worker has asked."""
-        self.tell_of(self.awareness.present_here(time.monotonic()))
+    def publish_local_awareness(self) -> None:
+        """Publish the awareness states of this worker's editors, for a worker that has just opened the room."""
+        self.publish_awareness(self.awareness.present_locally(time.monotonic()))
 
-    def tell_of(self, people: list[Entry]) -> None:
-        if people:
+    def publish_awareness(self, entries: list[Entry]) -> None:
+        if entries:
             try:
-                self._fanout.channels.publish(self._channel, awareness.message(people), binary=True)
+                self._fanout.channels.publish(self._channel, awareness.message(entries), binary=True)
             except TimeoutError as error:
-                log.warning("room %r: %s", self.name, error)  # they say it again within 15 s
+                log.warning(
+                    "room %r: cannot publish an awareness update: %s", self.name, error
+                )  # Editors resend their state within 15 s.
 
-    def _heard(self, message: bytes) -> None:
-        """What any worker has published here, this one too."""
+    def _on_message(self, message: bytes) -> None:
+        """Apply an awareness message that any worker, including this one, has published to the room."""
         if message[0] == AWARENESS:
             self.echoes[message] = None
             if len(self.echoes) > ECHOES_MAX:
                 del self.echoes[next(iter(self.echoes))]
             for _, _, body in read_messages(message):
-                self.awareness.hear(read_entries(body), None, time.monotonic())
+                self.awareness.apply(read_entries(body), None, time.monotonic())

@@ -21,8 +21,8 @@ class RoomLocks:
     They belong to the process, so the caller must serialize the greenlets that use one room.
     """
 
-    def __init__(self, folder: str):
-        self._file = os.open(Path(folder) / FILE, os.O_RDWR | os.O_CREAT, 0o600)  # Not durable: a lock file.
+    def __init__(self, directory: str):
+        self._file = os.open(Path(directory) / FILE, os.O_RDWR | os.O_CREAT, 0o600)  # Not durable: a lock file.
 
     def close(self) -> None:
         os.close(self._file)

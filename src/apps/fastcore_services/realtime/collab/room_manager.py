@@ -1,4 +1,4 @@
-"""All rooms of a worker, and the way into them: `/collab/ROOM`."""
+"""Accepts editor connections at `/collab/ROOM` and manages the worker's open rooms."""
 
 import contextlib
 import itertools
@@ -12,88 +12,104 @@ import gevent
 from fastcore.channels import ChannelsError
 from fastcore.fanout import Client, Manner
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.collab.authorizer import OVER, Denied, Gate
+from fastcore_services.realtime.collab.authorizer import EXPIRED_REASON, AccessDeniedError, Authorizer
 from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, DocumentCache
-from fastcore_services.realtime.collab.editor import BUSY, FAILED, FORBIDDEN, REMOVED, UNAUTHORIZED, Editor, refuse
-from fastcore_services.realtime.collab.room import Room, tell_update
+from fastcore_services.realtime.collab.editor import BUSY, FAILED, FORBIDDEN, REMOVED, UNAUTHORIZED, Editor, reject
+from fastcore_services.realtime.collab.room import Room, publish_update
 from fastcore_services.realtime.config.collab import Collab
 from fastcore_services.realtime.core.room_access import Permit
 from fastcore_services.realtime.data.node import Node
-from fastcore_services.realtime.data.upgrade import Door
+from fastcore_services.realtime.data.upgrade import UpgradeHandler
 
 log = logging.getLogger("fastcore.realtime")
 
-CARE_SECONDS = 5.0  # between looks at whose time is over; editors wait 30 s for a sign of life
-CARES_AN_HOUR = 720
-HEAD_BYTES = 16  # of a message, before the update
-GREETING_BYTES = 2 << 20  # For the awareness states and the state vector, which are sent before the document.
+MAINTENANCE_SECONDS = 5.0  # Interval of expiry checks and keepalives. Editors time out after 30 s without a message.
+MAINTENANCE_RUNS_PER_HOUR = 720
+HEADER_BYTES = 16  # Upper bound for the header that precedes the update in a sync message.
+INITIAL_SYNC_BYTES = (
+    2 << 20
+)  # Output buffer space for the awareness states and state vector, which precede the document.
 INPUT_DOCUMENTS = 32  # A worker holds this many times `limits.document` in incomplete messages, and again in inboxes.
-WHO = "\0collab"  # workers with editors in a room are asked here who they are
+AWARENESS_QUERY_CHANNEL = (
+    "\0collab"  # Internal channel on which a worker requests a room's awareness states from the others.
+)
 
 
-class Outsider:
-    """One who is told that, and goes."""
+class RejectedSession:
+    """The session of a connection that is accepted only to send it a close code."""
 
     client: Client
 
     def message(self, data: bytes, is_binary: bool) -> None:
-        """He does not know yet."""
+        """Ignore messages that the rejected client sends before it sees the close frame."""
 
     def overtaken(self) -> None:
-        """He has no channels."""
+        """Do nothing: a rejected client has no subscriptions."""
 
     def closed(self, code: int) -> None:
-        """That was all."""
+        """Do nothing: a rejected client has no state to release."""
 
 
-class Rooms:
-    def __init__(self, node: Node, door: Door, settings: Collab):
-        self._node, self._door, self._settings = node, door, settings
-        self.gate = Gate(node, settings)
-        self.documents = DocumentCache(settings, self._tell, node.figures.document_sync_failures.inc)
+class RoomManager:
+    """Owns a worker's open rooms, their editors and the document cache."""
+
+    def __init__(self, node: Node, upgrade_handler: UpgradeHandler, settings: Collab):
+        self._node, self._upgrade_handler, self._settings = node, upgrade_handler, settings
+        self.authorizer = Authorizer(node, settings)
+        self.documents = DocumentCache(settings, self._relay_update, node.metrics.document_sync_failures.inc)
         self._rooms: dict[str, Room] = {}
         self.inbox_max, self.input_max = settings.limits.document, INPUT_DOCUMENTS * settings.limits.document
         self.inbox_bytes = 0
-        """The total of all editors."""
-        queue = GREETING_BYTES + DELETION_HEADROOM * settings.limits.document
-        self._manner = Manner(**node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True)
-        node.fanout.listen(WHO, self._asked)
-        node.on_order("collab_remove", self._remove)
-        node.on_order("collab_disconnect", self._disconnect)
-        node.on_order("collab_refresh", self._refresh)
-        self._care = background.spawn(self._take_care)
+        """Total size of the inboxes of all editors."""
+        queue = INITIAL_SYNC_BYTES + DELETION_HEADROOM * settings.limits.document
+        self._connection_options = Manner(**node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True)
+        node.fanout.listen(AWARENESS_QUERY_CHANNEL, self._on_awareness_query)
+        node.register_command("collab_remove", self._remove)
+        node.register_command("collab_disconnect", self._disconnect)
+        node.register_command("collab_refresh", self._refresh)
+        self._maintenance = background.spawn(self._run_maintenance)
 
     def stop(self) -> None:
-        self._care.kill()
+        self._maintenance.kill()
         self.documents.stop()
 
     def editors(self) -> list[Editor]:
         return [editor for room in self._rooms.values() for editor in room.editors]
 
     def connect(self, environ: dict[str, Any], path: str, headers: Mapping[str, str]) -> None:
-        """path: behind `/collab/`, as WSGI has it. headers: what webhooks want of the handshake. Raises TurnedAway.
+        """Upgrade a request to a WebSocket and add the editor to its room.
 
-        Who may not come in is told so on a connection: browsers do not show their pages why a handshake has failed, and
-        y-websocket would try again for ever."""
-        manner, longest = self._manner, self._settings.limits.document + HEAD_BYTES
+        An unauthorized editor is upgraded and then closed with a code. Browsers hide the reason for a failed handshake
+        from scripts, so y-websocket would otherwise retry forever.
+
+        Args:
+            path: The part of PATH_INFO after `/collab/`.
+            headers: The handshake headers to forward to webhooks.
+
+        Raises:
+            UpgradeRejectedError: The handshake is invalid, or a connection limit is reached.
+        """
+        connection_options, message_max = self._connection_options, self._settings.limits.document + HEADER_BYTES
         try:
-            name = self.gate.room(path.encode("latin-1"))
-            permit = self.gate.permit(name, environ["QUERY_STRING"], headers)
+            name = self.authorizer.parse_room_name(path.encode("latin-1"))
+            permit = self.authorizer.authorize(name, environ["QUERY_STRING"], headers)
             room = self._rooms.get(name)
             if room is None:
                 room = self._open(name)
             if len(room.editors) >= self._settings.limits.editors:
-                raise Denied(BUSY, "collab.limits.editors: too many are in this room")
-        except Denied as denied:
-            refuse(self._door.let_in(environ, Outsider(), manner), denied.code, str(denied))
+                raise AccessDeniedError(BUSY, "too many editors in this room (collab.limits.editors)")
+        except AccessDeniedError as denied:
+            reject(
+                self._upgrade_handler.accept(environ, RejectedSession(), connection_options), denied.code, str(denied)
+            )
             return
         editor = Editor(self, room, permit)
         try:
-            self._door.let_in(environ, editor, manner, message_max=longest)
-            self._node.figures.connects.inc()
+            self._upgrade_handler.accept(environ, editor, connection_options, message_max=message_max)
+            self._node.metrics.connects.inc()
             room.enter(editor)
         except (ChannelsError, TimeoutError) as error:
-            editor.refuse(FAILED, str(error))
+            editor.reject(FAILED, str(error))
         finally:
             self._close_if_empty(room)
 
@@ -102,45 +118,45 @@ class Rooms:
         try:
             room = self._rooms[name] = Room(fanout, name, self._settings.limits.awareness)
         except (ChannelsError, TimeoutError) as error:
-            raise Denied(FAILED, str(error)) from None
-        with contextlib.suppress(TimeoutError):  # everybody says again who he is within 15 s
-            fanout.channels.publish(WHO, name.encode())
+            raise AccessDeniedError(FAILED, str(error)) from None
+        with contextlib.suppress(TimeoutError):  # Editors resend their awareness state within 15 s anyway.
+            fanout.channels.publish(AWARENESS_QUERY_CHANNEL, name.encode())
         return room
 
-    def _tell(self, name: str, update: bytes) -> None:
-        self._node.figures.updates.inc()
-        tell_update(self._node.fanout, name, update)
+    def _relay_update(self, name: str, update: bytes) -> None:
+        self._node.metrics.updates.inc()
+        publish_update(self._node.fanout, name, update)
 
     def remove(self, name: str) -> None:
-        """Editors go first, for what they write builds on the document."""
+        """Delete a room's document. Its editors are disconnected first, because their updates depend on it."""
         self.documents.log_sync.check()
-        self._node.ask("collab_remove", room=name)
+        self._node.query("collab_remove", room=name)
         self.documents.remove(name)
 
     def _remove(self, details: Mapping[str, Any]) -> bool:
         room = self._rooms.get(details["room"])
         for editor in list(room.editors) if room is not None else ():
             editor.permit = Permit("none")  # Discards the updates that are not stored yet.
-            editor.refuse(REMOVED, "the document was removed")
+            editor.reject(REMOVED, "the document was removed")
         return True
 
     def _disconnect(self, details: Mapping[str, Any]) -> None:
-        """As far as y-websocket can be told not to come back, it is."""
+        """Disconnect a user's editors. Terminal Centrifugo codes become 4403, which stops y-websocket from retrying."""
         code = details["code"]
         for editor in self.editors():
             if editor.permit.user == details["user"]:
-                editor.refuse(FORBIDDEN if 3500 <= code < 4000 else code, details["reason"])
+                editor.reject(FORBIDDEN if 3500 <= code < 4000 else code, details["reason"])
 
     def _refresh(self, details: Mapping[str, Any]) -> None:
         for editor in self.editors():
             if editor.permit.user == details["user"]:
                 editor.permit = editor.permit._replace(expires=details["expire_at"])
 
-    # --- what ends ---
+    # --- disconnection and maintenance ---
 
     def leave(self, editor: Editor, code: int) -> None:
-        """He has gone."""
-        self._node.figures.disconnected(code)
+        """Remove a disconnected editor, and close its room if that is now empty."""
+        self._node.metrics.disconnected(code)
         editor.room.leave(editor)
         self._close_if_empty(editor.room)
 
@@ -149,26 +165,26 @@ class Rooms:
             del self._rooms[room.name]
             room.close()
 
-    def _asked(self, name: bytes) -> None:
+    def _on_awareness_query(self, name: bytes) -> None:
         if (room := self._rooms.get(name.decode())) is not None:
-            room.tell_who_is_here()
+            room.publish_local_awareness()
 
-    def _take_care(self) -> None:
-        for turn in itertools.count():
-            gevent.sleep(CARE_SECONDS)
+    def _run_maintenance(self) -> None:
+        for iteration in itertools.count():
+            gevent.sleep(MAINTENANCE_SECONDS)
             now, editors = time.time(), self.editors()
-            self._node.figures.editors.set(len(editors))
-            self._node.figures.rooms.set(len(self._rooms))
+            self._node.metrics.editors.set(len(editors))
+            self._node.metrics.rooms.set(len(self._rooms))
             for room in list(self._rooms.values()):
-                room.show_life()
+                room.send_keepalives()
             for editor in editors:
                 if 0 < editor.permit.expires <= now:
-                    editor.refuse(UNAUTHORIZED, OVER)
-            if turn % CARES_AN_HOUR == 0:
-                self._note_use()
+                    editor.reject(UNAUTHORIZED, EXPIRED_REASON)
+            if iteration % MAINTENANCE_RUNS_PER_HOUR == 0:
+                self._expire_documents()
 
-    def _note_use(self) -> None:
+    def _expire_documents(self) -> None:
         try:
             self.documents.expire(list(self._rooms))
         except Exception:
-            log.exception("collab.keep")
+            log.exception("failed to remove expired documents (collab.retention)")

@@ -20,7 +20,7 @@ from fastcore_services.realtime.config.collab import CollabLimits
 FORMAT = 1
 FILE = "collab.sqlite"
 LOG_FILE = f"{FILE}-wal"
-BUSY_SECONDS = 10.0  # for other workers, each of which writes for milliseconds
+BUSY_SECONDS = 10.0  # SQLite busy timeout. Other workers hold the write lock for only milliseconds.
 
 TABLES = (
     # IDs are never reused, so a worker cannot mistake its cached copy of a removed room for a new room's document.
@@ -50,10 +50,12 @@ TABLES = (
 
 
 class Room(NamedTuple):
+    """The version of a room's stored document: its row ID, last update number and size in bytes."""
+
     id: int
     last: int
     bytes: int
-    folded: int
+    last_compacted: int
     """Number of the last update that is part of the snapshot."""
 
 
@@ -66,20 +68,20 @@ class Log(NamedTuple):
     updates: list[bytes]
 
 
-class Full(Exception):
+class StorageLimitError(Exception):
     """An update was rejected because of a limit: "document", "rooms" or "pending"."""
 
     def __init__(self, limit: str, message: str = ""):
-        super().__init__(message or f"collab.limits.{limit} is reached")
+        super().__init__(message or f"the update would exceed collab.limits.{limit}")
         self.limit = limit
 
 
-def check_directory(folder: Path) -> None:
+def check_directory(directory: Path) -> None:
     """Raise OSError if the directory has another format or lacks a file, which SQLite would silently create again."""
-    directories.require(folder, directories.Format.DOCUMENTS)
-    database, log, index = (folder / f"{FILE}{suffix}" for suffix in ("", "-wal", "-shm"))
+    directories.require(directory, directories.Format.DOCUMENTS)
+    database, log, index = (directory / f"{FILE}{suffix}" for suffix in ("", "-wal", "-shm"))
     # The other files are created after the database's first page has been synced.
-    was_used = any(file.exists() for file in (log, index, folder / room_locks.FILE))
+    was_used = any(file.exists() for file in (log, index, directory / room_locks.FILE))
     if was_used and not (database.exists() and database.stat().st_size):
         advice = f"put it back, or delete {FILE}* and {room_locks.FILE} to start without documents"
         raise OSError(errno.ENOENT, f"{FILE} is {'empty' if database.exists() else 'missing'}; {advice}")
@@ -90,12 +92,12 @@ def check_directory(folder: Path) -> None:
 
 
 class Store:
-    """One connection, for one thread. Each method is one transaction."""
+    """A connection to the SQLite document store, for use by one thread. Each method is one transaction."""
 
-    def __init__(self, folder: str, limits: CollabLimits):
-        check_directory(Path(folder))
-        durable.make_directory(folder)
-        path = Path(folder) / FILE
+    def __init__(self, directory: str, limits: CollabLimits):
+        check_directory(Path(directory))
+        durable.make_directory(directory)
+        path = Path(directory) / FILE
         if not path.exists():  # Closing a descriptor of an open database would release its locks.
             durable.create(path, b"")  # With mode 0600, which SQLite also gives to its other files.
         self._limits, self._worker = limits, os.getpid()
@@ -126,9 +128,9 @@ class Store:
             if room is None:
                 return Log(None, b"", [])
             snapshot = None
-            if known is None or (known.id, known.folded) != (room.id, room.folded):
+            if known is None or (known.id, known.last_compacted) != (room.id, room.last_compacted):
                 row = self._db.execute("SELECT data FROM snapshots WHERE room = ?", (room.id,)).fetchone()
-                snapshot, after = row[0] if row else b"", room.folded
+                snapshot, after = row[0] if row else b"", room.last_compacted
             else:
                 after = known.last
             rows = self._db.execute(
@@ -147,7 +149,7 @@ class Store:
             The new version, and the receipts to pass to `mark_relayed`.
 
         Raises:
-            Full: The room would exceed `limits.rooms`.
+            StorageLimitError: The room would exceed `limits.rooms`.
             LookupError: The room was removed in the meantime.
         """
         now, receipts = int(time.time()), []
@@ -160,7 +162,7 @@ class Store:
                     statement = "INSERT INTO untold (worker, room, number) VALUES (?, ?, ?)"
                     receipts.append(self._insert(statement, self._worker, room.id, number))
             size = room.bytes + sum(len(data) for data, _ in updates)
-            room = Room(room.id, room.last + len(updates), size, room.folded)
+            room = Room(room.id, room.last + len(updates), size, room.last_compacted)
             self._db.execute(
                 "UPDATE rooms SET last = ?, bytes = ?, used = ? WHERE id = ?", (room.last, room.bytes, now, room.id)
             )
@@ -172,10 +174,10 @@ class Store:
         with self._writing():
             self._check_version(name, known)
             self._db.execute("DELETE FROM updates WHERE room = ?", (room.id,))
-            self._db.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", (room.id, room.folded, snapshot))
+            self._db.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", (room.id, room.last_compacted, snapshot))
             self._db.executemany(
                 "INSERT INTO updates VALUES (?, ?, ?)",
-                [(room.id, number, update) for number, update in enumerate(pending, room.folded + 1)],
+                [(room.id, number, update) for number, update in enumerate(pending, room.last_compacted + 1)],
             )
             self._db.execute("UPDATE rooms SET last = ?, bytes = ? WHERE id = ?", (room.last, room.bytes, room.id))
         return room
@@ -209,6 +211,7 @@ class Store:
             self._db.executemany("UPDATE rooms SET used = ? WHERE name = ?", [(now, name) for name in names])
 
     def remove_unused(self, since: int) -> None:
+        """Delete the documents that were last used before the Unix time `since`."""
         with self._writing():
             for (room,) in self._db.execute("SELECT id FROM rooms WHERE used < ?", (since,)).fetchall():
                 self._delete(room)
@@ -247,7 +250,7 @@ class Store:
 
     def _create(self, name: str, now: int) -> Room:
         if self._db.execute("SELECT count(*) FROM rooms").fetchone()[0] >= self._limits.rooms:
-            raise Full("rooms")
+            raise StorageLimitError("rooms")
         return Room(self._insert("INSERT INTO rooms (name, last, bytes, used) VALUES (?, 0, 0, ?)", name, now), 0, 0, 0)
 
     def _insert(self, statement: str, *values: object) -> int:

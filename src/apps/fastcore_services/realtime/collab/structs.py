@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from fastcore_services.common.runtime.time_slice import checkpoint
-from fastcore_services.realtime.collab.protocol import Malformed, Reader, block, number
+from fastcore_services.realtime.collab.protocol import MalformedError, Reader, block, number
 from fastcore_services.realtime.collab.values import check_json, skip_subdocument_options, skip_value
 
 GC, DELETED, JSON, BINARY, STRING, EMBED, FORMAT, TYPE, ANY, SUBDOCUMENT, SKIP = range(11)
@@ -44,12 +44,12 @@ class Header(NamedTuple):
 
 
 def read_header(reader: Reader) -> Header:
-    """Parse a struct up to its content. Raises Malformed."""
+    """Parse a struct up to its content. Raises MalformedError."""
     info = reader.byte()
     kind, has_key = info & _KIND_MASK, bool(info & _HAS_KEY)
     if kind in (GC, SKIP):
         if info != kind:
-            raise Malformed(f"a struct of type {kind} must not have flags")
+            raise MalformedError(f"a struct of type {kind} must not have flags")
         return Header(kind)
     origin = (reader.number(), reader.number()) if info & _HAS_ORIGIN else None
     right_origin = (reader.number(), reader.number()) if info & _HAS_RIGHT_ORIGIN else None
@@ -62,14 +62,14 @@ def read_header(reader: Reader) -> Header:
     elif is_root == 0:
         parent = reader.number(), reader.number()
     else:
-        raise Malformed(f"invalid parent at byte {start}")
+        raise MalformedError(f"invalid parent at byte {start}")
     if has_key:
         reader.text()
     return Header(kind, has_key, None, None, parent, reader.since(start))
 
 
 def skip_content(reader: Reader, kind: int) -> int:
-    """Validate the content of a struct, and return the number of clocks that it covers. Raises Malformed."""
+    """Validate the content of a struct, and return the number of clocks that it covers. Raises MalformedError."""
     if kind == STRING:
         text = reader.text()
         return len(text) if text.isascii() else len(text.encode("utf-16-le")) // 2
@@ -90,14 +90,14 @@ def skip_content(reader: Reader, kind: int) -> int:
     elif kind == TYPE:
         shared_type = reader.number()
         if shared_type > _LAST_TYPE:
-            raise Malformed(f"unknown shared type {shared_type}")
+            raise MalformedError(f"unknown shared type {shared_type}")
         if shared_type in (_XML_ELEMENT, _XML_HOOK):
             reader.text()
     elif kind == SUBDOCUMENT:
         reader.text()
         skip_subdocument_options(reader)
     else:
-        raise Malformed(f"unknown struct type {kind}")
+        raise MalformedError(f"unknown struct type {kind}")
     return 1
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab.delete_set import DeleteSet, encode_delete_set, read_delete_set
-from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, Malformed, Reader, number
+from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, MalformedError, Reader, number
 from fastcore_services.realtime.collab.structs import SKIP, encode_struct, read_header, skip_content, slice_content
 
 
@@ -73,7 +73,7 @@ def parse_update(data: bytes) -> Update:
     """Validate and index an update, yielding to the event loop meanwhile.
 
     Raises:
-        Malformed: The update is invalid, or would make a Yjs client throw.
+        MalformedError: The update is invalid, or would make a Yjs client throw.
     """
     reader = Reader(data)
     runs: list[Run] = []
@@ -83,7 +83,7 @@ def parse_update(data: bytes) -> Update:
         checkpoint()
         count, client, clock = reader.number(), reader.number(), reader.number()
         if client in clients:
-            raise Malformed(f"client {client} must not appear twice in an update")
+            raise MalformedError(f"client {client} must not appear twice in an update")
         clients.add(client)
         is_contiguous &= count > 0
         run = None
@@ -96,7 +96,7 @@ def parse_update(data: bytes) -> Update:
             else:
                 if run is None:
                     if len(runs) == CLIENTS_MAX:
-                        raise Malformed(f"an update must not have more than {CLIENTS_MAX} runs of structs")
+                        raise MalformedError(f"an update must not have more than {CLIENTS_MAX} runs of structs")
                     runs.append(run := Run(client, clock))
                 run.append(reader.since(start), end)
             clock = end
@@ -112,7 +112,7 @@ def encode_update(sections: Mapping[int, bytes], deleted: DeleteSet) -> bytes:
 
 
 def parse_state_vector(data: bytes) -> dict[int, int]:
-    """Return the next expected clock of each client. Raises Malformed."""
+    """Return the next expected clock of each client. Raises MalformedError."""
     reader = Reader(data)
     clocks = {}
     for _ in range(reader.count(2 * CLIENTS_MAX, "clients")):  # An editor can know clients that the server does not.
@@ -128,8 +128,8 @@ def _check_struct(reader: Reader, client: int, clock: int) -> tuple[int, int]:
     header = read_header(reader)
     for target_client, target_clock in header.dependencies():
         if target_clock >= (clock if target_client == client else CLOCK_MAX):
-            raise Malformed(f"struct {client}:{clock} must not refer to the later {target_client}:{target_clock}")
+            raise MalformedError(f"struct {client}:{clock} must not refer to the later {target_client}:{target_clock}")
     end = clock + skip_content(reader, header.kind)
     if not clock < end <= CLOCK_MAX:
-        raise Malformed(f"struct {client}:{clock} must not be empty or end after clock {CLOCK_MAX}")
+        raise MalformedError(f"struct {client}:{clock} must not be empty or end after clock {CLOCK_MAX}")
     return header.kind, end

@@ -6,7 +6,7 @@ Values are never decoded into objects. Both scanners are iterative and yield to 
 import re
 
 from fastcore_services.common.runtime.time_slice import checkpoint
-from fastcore_services.realtime.collab.protocol import Malformed, Reader
+from fastcore_services.realtime.collab.protocol import MalformedError, Reader
 
 DEPTH_MAX = 1000  # Yjs clients recurse into nested values and types, and overflow their stack at a few thousand levels.
 
@@ -29,7 +29,7 @@ _CLOSING = {b"[": b"]", b"{": b"}"}
 
 
 def skip_value(reader: Reader) -> None:
-    """Advance past one value in lib0's encoding. Raises Malformed if a Yjs client could not handle it."""
+    """Advance past one value in lib0's encoding. Raises MalformedError if a Yjs client could not handle it."""
     enclosing: list[tuple[int, bool]] = []
     remaining, in_object = 1, False
     while remaining or enclosing:
@@ -46,35 +46,35 @@ def skip_value(reader: Reader) -> None:
             reader.text()
         elif tag == _INTEGER:
             if all(reader.byte() > 127 for _ in range(_INTEGER_BYTES_MAX)):
-                raise Malformed(f"an integer must not be longer than {_INTEGER_BYTES_MAX} bytes")
+                raise MalformedError(f"an integer must not be longer than {_INTEGER_BYTES_MAX} bytes")
         elif tag == _BINARY:
             if key == "__proto__":  # Clients would take the object for a Uint8Array, and throw when they encode it.
-                raise Malformed("the prototype of an object must not be binary data")
+                raise MalformedError("the prototype of an object must not be binary data")
             reader.block()
         elif tag in (_ARRAY, _OBJECT):
             enclosing.append((remaining, in_object))
             check_depth(len(enclosing))
             remaining, in_object = reader.number(), tag == _OBJECT
         else:
-            raise Malformed(f"unknown value type {tag} at byte {reader.at - 1}")
+            raise MalformedError(f"unknown value type {tag} at byte {reader.at - 1}")
 
 
 def skip_subdocument_options(reader: Reader) -> None:
     """Advance past the options of a subdocument, which clients pass to the constructor of `Y.Doc` unchecked."""
     if reader.byte() != _OBJECT:
-        raise Malformed("the options of a subdocument must be an object")
+        raise MalformedError("the options of a subdocument must be an object")
     for _ in range(reader.number()):
         if (key := reader.text()) in ("guid", "gcFilter", "__proto__"):
-            raise Malformed(f"the options of a subdocument must not contain {key}")
+            raise MalformedError(f"the options of a subdocument must not contain {key}")
         skip_value(reader)
 
 
 def check_json(text: bytes) -> None:
-    """Raise Malformed unless JavaScript's `JSON.parse` accepts `text` and it is at most DEPTH_MAX levels deep."""
+    """Raise MalformedError unless JavaScript's `JSON.parse` accepts `text` and it is at most DEPTH_MAX levels deep."""
     try:
         text.decode()
     except UnicodeDecodeError:
-        raise Malformed("JSON must be valid UTF-8") from None
+        raise MalformedError("JSON must be valid UTF-8") from None
     closing: list[bytes] = []
     at = 0
     while True:
@@ -96,17 +96,17 @@ def check_json(text: bytes) -> None:
             if separator[1] == b",":
                 break
             if separator[1] != closing.pop():
-                raise Malformed(f"invalid JSON at byte {separator.start()}")
+                raise MalformedError(f"invalid JSON at byte {separator.start()}")
         else:
             if at < len(text):
-                raise Malformed(f"invalid JSON at byte {at}")
+                raise MalformedError(f"invalid JSON at byte {at}")
             return
 
 
 def check_depth(depth: int) -> None:
-    """Raise Malformed if `depth` exceeds DEPTH_MAX."""
+    """Raise MalformedError if `depth` exceeds DEPTH_MAX."""
     if depth > DEPTH_MAX:
-        raise Malformed(f"values and shared types must not be nested more than {DEPTH_MAX} levels deep")
+        raise MalformedError(f"values and shared types must not be nested more than {DEPTH_MAX} levels deep")
 
 
 def _skip_string(text: bytes, at: int) -> int:
@@ -122,5 +122,5 @@ def _skip_string(text: bytes, at: int) -> int:
 def _expect(pattern: re.Pattern[bytes], text: bytes, at: int) -> re.Match[bytes]:
     found = pattern.match(text, at)
     if found is None:
-        raise Malformed(f"invalid JSON at byte {at}")
+        raise MalformedError(f"invalid JSON at byte {at}")
     return found

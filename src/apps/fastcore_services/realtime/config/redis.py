@@ -1,4 +1,4 @@
-"""Settings of the Redis through which several machines share channels."""
+"""Settings of the Redis engine, through which several machines share channels."""
 
 from collections.abc import Iterator
 from typing import Annotated
@@ -11,23 +11,27 @@ from fastcore_services.common.config.yaml_source import Path
 
 
 class Redis(Section):
+    renamed_keys = {"waiting": "max_pending"}
+
     urls: Annotated[tuple[RedisUrl, ...], Listed, Field(min_length=1, max_length=64)]
-    """`redis://HOST:PORT/0`, `rediss://USER:PASSWORD@HOST:PORT/0` (TLS, verified) or `unix:///PATH`. Redis 6.2 or
-    newer; channels are spread over several. Or one node of a cluster, with `cluster: true`."""
+    """`redis://HOST:PORT/0`, `rediss://USER:PASSWORD@HOST:PORT/0` (TLS, verified) or `unix:///PATH`. Requires Redis 6.2
+    or newer. Channels are sharded across several URLs. With `cluster: true`, give the URL of one node.
+    """
     cluster: bool = False
-    """The address is one of a Redis Cluster, version 7 or newer, which the channels are spread over."""
+    """Treat the URL as a seed node of a Redis Cluster (version 7 or newer)."""
     prefix: Annotated[str, Field(min_length=1, max_length=64, pattern="^[^{}]*$")] = "fastcore"
-    """Of all keys and channels there."""
+    """Prefix of all Redis keys and Pub/Sub channels."""
     detect_rollbacks: bool = True
     """Begin new epochs whenever Redis may have lost writes: after a restart, a failover or a slot migration. It needs
     the `INFO` command. Turn it off only if Redis never loses an acknowledged write, as with `appendfsync always` and no
     failover to replicas; otherwise clients can recover with publications missing."""
     timeout: Timeout = 1_000
-    """For one answer."""
-    waiting: Annotated[int, Field(ge=1_000, le=10_000_000), Whole] = 100_000
-    """Commands of a worker that may wait for an answer of one Redis at a time; further ones fail."""
+    """Maximum time to wait for a reply from Redis."""
+    max_pending: Annotated[int, Field(ge=1_000, le=10_000_000), Whole] = 100_000
+    """Maximum commands awaiting a reply, per worker and Redis server. Further commands fail."""
 
 
 def check_redis(redis: Redis, at: Path) -> Iterator[Finding]:
+    """Yield the errors in the Redis settings."""
     if redis.cluster and len(redis.urls) > 1:
-        yield (*at, "urls"), "a cluster has one address here: any node tells of the others"
+        yield (*at, "urls"), "cluster mode requires exactly one URL; the other nodes are discovered from it"

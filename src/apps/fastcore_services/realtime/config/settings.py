@@ -1,4 +1,4 @@
-"""Settings of the real-time backend, and how they are loaded."""
+"""The top-level settings model, its validation and its loader."""
 
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal
@@ -20,7 +20,7 @@ from fastcore_services.realtime.config.webhooks import Webhooks, check_webhooks
 PREFIX = "FASTCORE_REALTIME_"
 CONFIG_VARIABLE = "FASTCORE_REALTIME_CONFIG"
 
-WORKERS_MAX = 28  # each has a table of its own in the region, which has 64, and a reload doubles them
+WORKERS_MAX = 28  # Each worker needs one of the 64 presence tables, and a reload briefly doubles the number of workers.
 
 
 def _auto(value: Any) -> Any:
@@ -29,12 +29,12 @@ def _auto(value: Any) -> Any:
 
 def _power_of_two(value: int) -> int:
     if value & (value - 1):
-        raise ValueError(f"{value} is no power of two")
+        raise ValueError(f"must be a power of two, not {value}")
     return value
 
 
 def _pattern(value: str) -> str:
-    """Matched in time that grows with the name's length alone, whatever the expression (fastcore._internal.regex)."""
+    """Check that the linear-time regex engine can compile `value`."""
     from fastcore._internal.regex import compile
 
     compile(value)
@@ -45,124 +45,130 @@ Count = Annotated[int, Field(ge=0, le=1 << 30), Whole]
 
 
 class ChannelOptions(Section):
-    """What channels of a namespace do. Names and meanings are those of Centrifugo."""
+    """Options for the channels of a namespace. Names and meanings follow Centrifugo."""
 
     presence: bool = False
-    """Who is there can be asked."""
+    """Track which clients are subscribed, for `presence` and `presence_stats` requests."""
     join_leave: bool = False
     """Subscribers can request join and leave events, if an `allow_presence_*` setting applies to them."""
     force_push_join_leave: bool = False
-    """All are told."""
+    """Send join and leave events to all subscribers, even if they did not request them."""
     history_size: Annotated[int, Field(ge=0, le=1_000_000), Whole] = 0
-    """Publications that are kept; with `history_ttl` above 0 they are numbered, and clients can recover."""
+    """Number of publications to keep per channel. Requires `history_ttl`. History enables offsets and recovery."""
     history_ttl: Duration = 0
-    """For how long."""
+    """How long a publication stays in the history."""
     force_positioning: bool = False
-    """Watch over every subscriber's place: who misses something is told, and subscribes again."""
+    """Track every subscriber's offset. A subscriber that misses a publication is made to resubscribe."""
     allow_positioning: bool = False
-    """Clients may ask for it."""
+    """Let clients request positioning (detection of missed publications) when they subscribe."""
     force_recovery: bool = False
-    """Every subscriber who comes back gets what he missed."""
+    """Enable recovery for every subscriber: after reconnecting, it receives the publications that it missed."""
     allow_recovery: bool = False
-    """Clients may ask for it."""
+    """Let clients request recovery of missed publications when they subscribe."""
     force_recovery_mode: Literal["stream", "cache"] = "stream"
-    """`stream`: all that was missed, or nothing; `cache`: the latest publication, also for who is new."""
+    """`stream` recovers all missed publications or none. `cache` sends only the latest one, also to new subscribers."""
     allow_subscribe_for_client: bool = False
-    """Clients may subscribe without a token for the channel."""
+    """Let authenticated clients subscribe without a subscription token."""
     allow_subscribe_for_anonymous: bool = False
-    """So may those without a user."""
+    """Extend `allow_subscribe_for_client` to anonymous clients."""
     allow_publish_for_client: bool = False
-    """Clients may publish."""
+    """Let authenticated clients publish, even if they are not subscribed."""
     allow_publish_for_subscriber: bool = False
-    """Those who have subscribed may."""
+    """Let a channel's subscribers publish to it."""
     allow_publish_for_anonymous: bool = False
-    """These rules hold for clients without a user, too."""
+    """Extend the other `allow_publish_*` settings to anonymous clients."""
     allow_history_for_client: bool = False
-    """Clients may read the history."""
+    """Let authenticated clients read the history, even if they are not subscribed."""
     allow_history_for_subscriber: bool = False
-    """Those who have subscribed may."""
+    """Let a channel's subscribers read its history."""
     allow_history_for_anonymous: bool = False
-    """These rules hold for clients without a user, too."""
+    """Extend the other `allow_history_*` settings to anonymous clients."""
     allow_presence_for_client: bool = False
-    """Clients may ask who is there."""
+    """Let authenticated clients read presence, even if they are not subscribed."""
     allow_presence_for_subscriber: bool = False
-    """Those who have subscribed may."""
+    """Let a channel's subscribers read its presence."""
     allow_presence_for_anonymous: bool = False
-    """These rules hold for clients without a user, too."""
+    """Extend the other `allow_presence_*` settings to anonymous clients."""
     allow_user_limited_channels: bool = False
-    """`name#ann,bob` is for these users alone."""
+    """Restrict a channel such as `name#ann,bob` to the users listed after `#`."""
     channel_regex: Annotated[str, AfterValidator(_pattern)] = ""
-    """What the name behind the namespace must match, whole."""
+    """Regular expression that the whole channel name, without its namespace, must match."""
     subscribe_webhook: bool = False
-    """`webhooks.subscribe` is asked about each subscription."""
+    """Call `webhooks.subscribe` to authorize each subscription that has no token."""
     slow: Literal["disconnect", "latest", "recover"] = "disconnect"
-    """A client who reads so slowly that what he is due is no longer there: close him, with 3008; or go on with the
-    latest publication; or have him subscribe again and recover from the history."""
+    """Policy for a slow client whose undelivered messages were overwritten in the ring buffer. `disconnect` closes it
+    with code 3008, `latest` skips to the latest publication, and `recover` makes it resubscribe and recover from the
+    history.
+    """
     batch: Duration = 0
-    """How long a publication may wait for others, so that a client gets them in one piece."""
+    """Maximum time that a publication is delayed so that it can be sent in one write with later ones."""
 
 
 class Tokens(KeySources):
-    """JSON Web Tokens of clients."""
+    """Verification of the JSON Web Tokens that clients present."""
 
     issuer: Annotated[tuple[str, ...], Listed] = ()
-    """Accepted values of `iss`; none: it is not looked at."""
+    """Accepted values of the `iss` claim. If empty, the claim is not checked."""
     audience: Annotated[tuple[str, ...], Listed] = ()
-    """Values of which `aud` must have one; none: it is not looked at."""
+    """Accepted values of the `aud` claim; one must match. If empty, the claim is not checked."""
 
 
 class Timeouts(Section):
     connect: Timeout = 10_000
-    """From the WebSocket handshake to the command `connect`."""
+    """Maximum time between the WebSocket handshake and the client's `connect` command."""
     ping: Timeout = 25_000
-    """Between pings."""
+    """Interval between pings to each client."""
     pong: Timeout = 8_000
-    """For the answer."""
+    """Maximum time to wait for a pong before disconnecting the client."""
     write: Timeout = 10_000
-    """A client who takes nothing of what waits for him for so long is closed, with 3008."""
+    """A client that reads none of its pending output for this long is disconnected with code 3008."""
     function: Timeout = 5_000
-    """A function that a client calls is interrupted after so long, where it waits. Clients wait 5 s for an answer."""
+    """Time limit for an RPC function, which can be interrupted only while it blocks. Clients wait 5 s for a reply."""
     drain: Timeout = 30_000
-    """When stopping: clients are sent away one by one over two thirds of this time, so that they do not all come back
-    at once."""
+    """Graceful shutdown timeout. Disconnects are spread over up to two thirds of it, to avoid a reconnect storm."""
 
 
 class Limits(Section):
     connections: Annotated[int, Field(ge=1, le=10_000_000), Whole] = 100_000
-    """Clients of a worker; further ones are answered 503. Fewer where it may not open so many files (`ulimit -Hn`)."""
+    """Maximum clients per worker; further handshakes get 503. The open file limit (`ulimit -Hn`) can lower it."""
     message_bytes: Annotated[Size, Field(ge=1024, le=1 << 26)] = 64 * 1024
-    """A frame or message of a client; longer ones close him, with 1009."""
+    """Maximum size of a frame or message from a client. Exceeding it closes the connection with code 1009."""
     channels: Annotated[int, Field(ge=1, le=100_000), Whole] = 128
-    """Subscriptions of a client."""
+    """Maximum number of subscriptions per client."""
     channel_bytes: Annotated[int, Field(ge=1, le=4096), Whole] = 255
-    """Length of a channel's name."""
+    """Maximum length of a channel name in bytes."""
     user_connections: Count = 0
-    """Connections of one user to this machine, with `redis` to all of them; 0: any number."""
+    """Maximum connections per user on this machine, or on all machines with `redis`. 0 means unlimited."""
     commands: Count = 0
-    """Commands a second of a client, of which twice as many may come at once; 0: any number. Beyond it they are
-    answered with error 111."""
+    """Maximum commands per second per client, with a burst of twice that. Excess commands fail with error 111. 0 means
+    unlimited.
+    """
     history: Annotated[int, Field(ge=1, le=100_000), Whole] = 300
-    """The most publications that a client receives in one recovery or history reply. The server API has no limit."""
+    """Maximum publications that a client receives in one recovery or history reply. The server API has no limit."""
     accept_rate: Count = 2_000
-    """New clients a second of a worker; others are answered 503 and come again a little later. 0: any number."""
+    """Maximum new connections per second per worker. Excess handshakes get 503, and clients retry. 0 means
+    unlimited.
+    """
 
 
 class Memory(Section):
-    """Shared by all workers; a new size needs a restart."""
+    """Sizes of the shared-memory structures. Changing one requires a restart."""
 
     ring: Annotated[Size, Field(ge=1 << 16, le=1 << 36), AfterValidator(_power_of_two)] = 64 << 20
-    """Publications on their way to clients: how far a slow one may be behind."""
+    """Size of the ring buffer for outgoing publications. It limits how far a slow client can lag."""
     history: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
-    """Stored publications. When it is full, the publisher that occupies the most loses its oldest ones. A publication
-    of more than about a sixteenth of this size is refused in channels with history."""
+    """Memory for channel history. When it is full, the publisher that uses the most loses its oldest publications. In
+    channels with history, a publication larger than about a sixteenth of this size is rejected.
+    """
     idempotency: Annotated[Size, Field(ge=1 << 20, le=1 << 38)] = 256 << 20
     """Idempotency keys of the last five minutes, at about 300 bytes each. When it is full, publications with a new key
     fail with a temporary error. Only the part in use takes memory."""
     channels: Annotated[int, Field(ge=64, le=1 << 26), Whole, AfterValidator(_power_of_two)] = 1 << 17
-    """Channels with subscribers or history. Three quarters of them may have subscribers at a time, or about half if the
-    rest have history. Channels without unexpired history are evicted first."""
+    """Capacity of the table of channels with subscribers or history. Three quarters of the entries may have subscribers
+    at a time, or about half if the rest have history. Channels without unexpired history are evicted first.
+    """
     presence: Annotated[Size, Field(ge=1 << 16, le=1 << 36)] = 16 << 20
-    """Who is where, for each worker: some 200 bytes for a client in a channel."""
+    """Size of each worker's presence table. An entry (one client in one channel) takes about 200 bytes."""
 
 
 class Realtime(Section):
@@ -175,58 +181,64 @@ class Realtime(Section):
     tls: Tls | None = None
     """Use TLS on the TCP addresses of `listen`. Clients then connect with `wss://` and `https://`."""
     control: SocketAddress = Address("127.0.0.1", 8001)
-    """Address of the control plane: health, metrics, pages."""
+    """Address of the control plane: health checks, metrics and the web UI."""
     control_tls: Tls | None = None
     """Serve the control plane over HTTPS."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
     `api_key` serves as the token for everything but monitoring."""
     control_token_file: str | None = None
-    """File that holds the token, as secret stores mount them."""
+    """Path of a file that contains `control_token`, such as a mounted secret."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
-    """Host names the control plane answers to besides its own address and localhost (against DNS rebinding)."""
+    """Host names that the control plane accepts besides its own address and localhost. Prevents DNS rebinding."""
     workers: Annotated[int, Field(ge=0, le=WORKERS_MAX), Whole, BeforeValidator(_auto)] = 0
     """Worker processes; 0 or `auto` is one for each CPU that the affinity mask and the cgroup's quota allow."""
     api_key: SecretStr | None = None
-    """What your backend sends as `X-API-Key` to `/api/`. Without it nobody may."""
+    """The key that your backend must send as `X-API-Key` to `/api/`. Without it, the server API is disabled."""
     api_key_file: str | None = None
-    """File that holds it."""
+    """Path of a file that contains `api_key`."""
     tokens: Tokens | None = None
-    """Who vouches for clients: keys of the tokens they connect with."""
+    """Keys and rules for verifying connection tokens (JWT)."""
     subscription_tokens: Tokens | None = None
-    """Keys of the tokens for single channels; without it those of `tokens`."""
+    """Keys and rules for verifying subscription tokens. Defaults to `tokens`."""
     anonymous: bool = False
-    """Clients may connect without a token, as nobody."""
+    """Let clients connect without a token, as anonymous users."""
     origins: Annotated[tuple[str, ...], Listed] = ()
-    """Pages from which browsers may connect, besides those of the same host, as in https://chat.example; `*`: all."""
+    """Origins from which browsers may connect besides the server's own host, as in https://chat.example. `*` allows
+    all.
+    """
     channels: ChannelOptions = ChannelOptions()
-    """Of channels without a namespace."""
+    """Options for channels without a namespace."""
     namespaces: Annotated[dict[Name, ChannelOptions], Field(max_length=10_000, default_factory=dict)]
-    """Of channels named `NAMESPACE:...`."""
+    """Options for channels named `NAMESPACE:...`, by namespace."""
     user_channels: Annotated[str, Field(max_length=64)] = ""
-    """Every user gets the channel of this name with `#` and his id behind, without asking: `personal` makes
-    `personal#42`."""
+    """Prefix of a personal channel to which each user is subscribed automatically. With `personal`, user 42 is
+    subscribed to `personal#42`.
+    """
     webhooks: Webhooks = Webhooks()
-    """Your backend, asked by HTTP."""
+    """HTTP callbacks to your backend that authorize connections, subscriptions and editors."""
     functions: Annotated[dict[Annotated[str, Field(min_length=1, max_length=128)], str], Field(default_factory=dict)]
     """Python functions that clients can call (`rpc`), by method: `module:function`."""
-    collab: Annotated[Collab, short_for("folder")] | None = None
-    """Live collaboration at `/collab/`. Its documents are this machine's, also with `redis`."""
+    collab: Annotated[Collab, short_for("directory")] | None = None
+    """Collaborative editing at `/collab/`. Documents are local to this machine, even with `redis`."""
     compress: Annotated[Size, Field(ge=1)] | None = None
-    """Messages of at least so many bytes are compressed, once for all who agreed to it (permessage-deflate)."""
+    """Minimum message size for permessage-deflate compression. A message is compressed once for all its recipients."""
     redis: Annotated[Redis, short_for("urls")] | None = None
-    """Shares channels, history and presence between machines. Without it they are this machine's."""
+    """Share channels, history and presence between machines through Redis. By default they are local to this
+    machine.
+    """
     audit_log: Annotated[str, Field(min_length=1)] = "-"
-    """Who changed what through the control plane: `-` for the log, `off`, or the path of a file that is appended to.
-    One JSON object a line."""
+    """Where to record changes made through the control plane, as JSON lines: `-` for the server log, `off`, or the path
+    of a file to append to.
+    """
     pid_file: str | None = None
-    """The master writes its process id here."""
+    """Path of a file to which the master process writes its PID."""
     timeouts: Timeouts = Timeouts()
-    """How long is waited for whom."""
+    """Timeouts and the ping interval."""
     limits: Limits = Limits()
-    """Bounds, each with what happens beyond it."""
+    """Limits on connections, message sizes and request rates."""
     memory: Memory = Memory()
-    """How much is remembered."""
+    """Sizes of the shared-memory structures."""
 
     def addresses(self) -> tuple[Address, ...]:
         """Return every address that the workers listen on."""
@@ -252,21 +264,21 @@ def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Findin
     for method, target in settings.functions.items():
         module, colon, function = target.partition(":")
         if not (module and colon and function):
-            yield ("functions", method), f"{target!r}: write module:function"
+            yield ("functions", method), f"must have the form module:function, not {target!r}"
 
 
 def _check_channels(at: Path, options: ChannelOptions, settings: Realtime) -> Iterator[Finding]:
     if bool(options.history_size) != bool(options.history_ttl):
-        yield (*at, "history_ttl"), "history needs both history_size and history_ttl"
+        yield (*at, "history_ttl"), "history_size and history_ttl must be set together"
     for name in ("force_positioning", "allow_positioning", "force_recovery", "allow_recovery"):
         if getattr(options, name) and not options.history_size:
-            yield (*at, name), f"{name} needs a history: set history_size and history_ttl"
+            yield (*at, name), f"{name} requires history; set history_size and history_ttl"
     if options.slow != "disconnect" and not options.history_size:
-        yield (*at, "slow"), f"{options.slow} needs a history: set history_size and history_ttl"
+        yield (*at, "slow"), f"the policy {options.slow!r} requires history; set history_size and history_ttl"
     if (options.join_leave or options.force_push_join_leave) and not options.presence:
-        yield (*at, "join_leave"), "who comes and goes is known where there is presence: set presence"
+        yield (*at, "join_leave"), "join and leave events require `presence: true`"
     if options.subscribe_webhook and settings.webhooks.subscribe is None:
-        yield (*at, "subscribe_webhook"), "webhooks.subscribe says nowhere to ask"
+        yield (*at, "subscribe_webhook"), "subscribe_webhook requires webhooks.subscribe to be set"
 
 
 _settings = ServiceSettings(Realtime, PREFIX, _findings, ("control_token", "api_key"))

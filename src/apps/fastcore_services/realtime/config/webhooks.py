@@ -1,4 +1,4 @@
-"""Settings of the questions to the operator's backend."""
+"""Settings of the authorization webhooks."""
 
 from collections.abc import Iterator
 from typing import Annotated
@@ -20,28 +20,31 @@ def _url(value: str) -> str:
 
 class Webhook(Section):
     url: Annotated[str, AfterValidator(_url), masking.SecretUrl]
-    """Where the question is sent, as POST with JSON."""
+    """URL that receives the webhook as a POST request with a JSON body."""
     timeout: Timeout = 1_000
-    """For the whole answer. Clients wait 5 s for theirs."""
+    """Time limit for the whole webhook call. Client libraries wait 5 s for their reply."""
     headers: Annotated[tuple[FieldToken, ...], Listed] = ("Cookie", "Authorization")
-    """Fields of the client's handshake that go with it."""
+    """Headers of the client's handshake that are forwarded to the webhook."""
 
 
 class Webhooks(Section):
+    renamed_keys = {"at_once": "max_concurrent", "waiting": "max_pending"}
+
     connect: Annotated[Webhook, short_for("url")] | None = None
-    """Asked when a client connects without a token: who is it?"""
+    """Called to authenticate a client that connects without a token."""
     subscribe: Annotated[Webhook, short_for("url")] | None = None
-    """Asked about subscriptions in namespaces with `subscribe_webhook`."""
+    """Called to authorize subscriptions in namespaces with `subscribe_webhook`."""
     collab: Annotated[Webhook, short_for("url")] | None = None
-    """Asked about each editor who comes to a room of `/collab/`, with a token or without: what may he do there?"""
-    at_once: Annotated[int, Field(ge=1, le=10_000), Whole] = 64
+    """Called to decide the access of each editor that joins a room at `/collab/`, with or without a token."""
+    max_concurrent: Annotated[int, Field(ge=1, le=10_000), Whole] = 64
     """Concurrent webhook calls per worker; further ones wait. The limit on open files can lower it."""
-    waiting: Annotated[int, Field(ge=0, le=1_000_000), Whole] = 4_096
-    """How many may wait; beyond it clients are answered with a temporary error, and come again."""
+    max_pending: Annotated[int, Field(ge=0, le=1_000_000), Whole] = 4_096
+    """Maximum queued webhook calls per worker. Beyond it, clients get a temporary error and retry."""
 
 
 def check_webhooks(webhooks: Webhooks, at: Path) -> Iterator[Finding]:
+    """Yield the errors in the webhook settings."""
     for name in ("connect", "subscribe"):
         webhook = getattr(webhooks, name)
         if webhook is not None and webhook.timeout > 4_500:
-            yield (*at, name, "timeout"), "clients wait 5 s for their answer: write 4500ms or less"
+            yield (*at, name, "timeout"), "must be at most 4500ms, because clients wait only 5 s for a reply"

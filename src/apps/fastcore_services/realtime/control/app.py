@@ -1,6 +1,6 @@
-"""The Falcon app: what every control plane has, and the tables of all others."""
+"""The control plane's Falcon app: the endpoints common to all services, plus those for connections and channels."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import falcon
 
@@ -14,19 +14,17 @@ from fastcore_services.realtime.config.settings import Realtime, load_settings
 from fastcore_services.realtime.control.channels import ChannelViews
 from fastcore_services.realtime.control.clients import ClientViews
 from fastcore_services.realtime.control.queries import Workers
-from fastcore_services.realtime.metrics import CHARTED
-
-if TYPE_CHECKING:
-    from fastcore_services.realtime.service import RealtimeService
-
+from fastcore_services.realtime.control.service_state import ServiceState
+from fastcore_services.realtime.metrics import CHART_COLUMNS
 
 STATISTICS = (
-    "Lists of one length: how many clients and subscriptions there were, what came and went a second, and how long "
-    "messages took to the last subscriber (seconds; null: there were none)."
+    "Time series of equal length: client and subscription counts, event rates per second, and delivery latency to "
+    "the last subscriber (in seconds; null if there were no messages)."
 )
 
 
-def create_app(service: "RealtimeService") -> "falcon.App[Any, Any]":
+def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
+    """Create the control plane's WSGI app for a worker's service."""
     workers = Workers(service)
     return create_control_app(
         "fastcore realtime: control plane",
@@ -34,7 +32,7 @@ def create_app(service: "RealtimeService") -> "falcon.App[Any, Any]":
         [
             *ClientViews(workers).endpoints,
             *ChannelViews(workers).endpoints,
-            statistics(CHARTED, STATISTICS, lambda: service.history),
+            statistics(CHART_COLUMNS, STATISTICS, lambda: service.history),
             *pages.endpoints("fastcore_services.realtime.control"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
@@ -51,9 +49,9 @@ def _data_plane_auth(settings: Realtime) -> DataPlaneAuth | None:
 
 
 class Plane:
-    """Implements the `Plane` protocol of the shared control plane."""
+    """Supplies readiness, status and metrics to the endpoints that all services share."""
 
-    def __init__(self, service: "RealtimeService", workers: Workers):
+    def __init__(self, service: ServiceState, workers: Workers):
         self._service, self._workers = service, workers
         self.settings: Realtime = service.settings
         self.started = service.started
@@ -66,9 +64,9 @@ class Plane:
         return ["stopping"] if self._service.draining else []
 
     def status(self) -> dict[str, Any]:
-        told = self._workers.ask("info") if self._service.node is not None else []
-        return {"workers": sorted(told, key=lambda worker: str(worker["name"]))}
+        workers = self._workers.query("info") if self._service.node is not None else []
+        return {"workers": sorted(workers, key=lambda worker: str(worker["name"]))}
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
-        self._workers.node.figures.publish(self._service.fanout)
+        self._workers.node.metrics.flush(self._service.fanout)
         return self._service.metrics.exposition(accept)

@@ -1,4 +1,4 @@
-"""Channels: how many listen, how much is said, and saying something to try them."""
+"""Admin endpoints that list and inspect channels and publish test messages."""
 
 from typing import Annotated, Any
 
@@ -9,81 +9,91 @@ from msgspec import Struct
 from fastcore_services.common.config import masking
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.realtime.control.queries import PAGING, Workers, limit_of, link_next, only
-from fastcore_services.realtime.core.codes import Refused
+from fastcore_services.realtime.control.queries import PAGING, Workers, check_query_params, link_next, page_limit
+from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.messages import one_line
 from fastcore_services.realtime.core.publications import Entry
-from fastcore_services.realtime.engine.base import EngineFailed
+from fastcore_services.realtime.engine.base import EngineError
 
-LATEST = 20  # publications that are shown
-PRESENT = 100  # clients of those who are there
-ORDERS = ("name", "clients", "rate")
+PUBLICATIONS_MAX = 20  # Maximum number of recent publications in a channel's details.
+PRESENCE_MAX = 100  # Maximum number of presence entries in a channel's details.
+SORT_ORDERS = ("name", "clients", "rate")
 
 
 class Channel(Struct, kw_only=True):
     channel: str
     clients: int
     rate: float
-    """Messages a second that were published to it, over the last ten seconds."""
+    """Publications per second, averaged over the last ten seconds."""
 
 
 class ChannelDetails(Channel, kw_only=True):
     settings: dict[str, Any]
-    """What its namespace says, where that is not the default."""
+    """The channel's options that differ from the defaults."""
     offset: int
     epoch: str
-    """Of the last publication, where there is a history."""
-    publications: Annotated[list[Any], msgspec.Meta(description=f"the latest {LATEST}, newest first")]
-    present: Annotated[list[Any], msgspec.Meta(description=f"up to {PRESENT} of who is there, where that is kept")]
-    present_count: int
+    """The epoch of the channel's latest publication, if the channel has history."""
+    publications: Annotated[
+        list[Any], msgspec.Meta(description=f"The latest {PUBLICATIONS_MAX} publications, newest first")
+    ]
+    presence: Annotated[list[Any], msgspec.Meta(description=f"Up to {PRESENCE_MAX} clients, if presence is enabled")]
+    presence_count: int
 
 
 class ChannelViews:
+    """The `/channels` endpoints."""
+
     def __init__(self, workers: Workers):
         self._workers = workers
-        bad = {400: "no such namespace, or no name"}
+        invalid_channel = {400: "The channel name is invalid or its namespace is unknown"}
         self.endpoints = (
             Endpoint(
                 "/channels",
-                "Channels that somebody listens to, or something was published to lately.",
-                self.listed,
+                "List the channels that have subscribers or recent publications.",
+                self.list_channels,
                 schema=list[Channel],
                 query={
-                    "text": "only those with this in their name",
-                    "order": "name; clients or rate: the greatest first, on one page",
+                    "text": "Return only channels whose name contains this text",
+                    "order": "Sort by `name`, or in descending order by `clients` or `rate` (first page only)",
                     **PAGING,
                 },
             ),
-            Endpoint("/channels/{channel}", "One of them.", self.show, schema=ChannelDetails, errors=bad),
+            Endpoint(
+                "/channels/{channel}",
+                "Return a channel's details.",
+                self.show,
+                schema=ChannelDetails,
+                errors=invalid_channel,
+            ),
             Endpoint(
                 "/channels/{channel}/publish",
-                "Publishes the JSON that is sent.",
+                "Publish the JSON request body to a channel.",
                 self.publish,
                 method="POST",
                 body={},
-                responses={200: "`offset` and `epoch`, where the channel has a history"},
-                errors=bad,
+                responses={200: "`offset` and `epoch`, if the channel has history"},
+                errors=invalid_channel,
             ),
         )
 
-    def listed(self, req: falcon.Request, resp: falcon.Response) -> None:
-        only(req, "text", "order", "limit", "after")
-        limit, order = limit_of(req), req.get_param("order", default="name")
-        if order not in ORDERS:
-            raise falcon.HTTPBadRequest(description=f"order is {', '.join(ORDERS)}")
+    def list_channels(self, req: falcon.Request, resp: falcon.Response) -> None:
+        check_query_params(req, "text", "order", "limit", "after")
+        limit, order = page_limit(req), req.get_param("order", default="name")
+        if order not in SORT_ORDERS:
+            raise falcon.HTTPBadRequest(description=f"order must be one of {', '.join(SORT_ORDERS)}, not {order!r}")
         text, after = req.get_param("text", default=""), req.get_param("after", default="")
-        told = self._workers.ask("list_channels", text=text, order=order, after=after, limit=limit)
-        names = sorted({name for names in told for name in names})
-        channels = self._described(names[:limit] if order == "name" else names)
+        replies = self._workers.query("list_channels", text=text, order=order, after=after, limit=limit)
+        names = sorted({name for names in replies for name in names})
+        channels = self._summaries(names[:limit] if order == "name" else names)
         if order != "name":
             channels.sort(key=lambda channel: getattr(channel, order), reverse=True)
         elif len(names) >= limit:
             link_next(req, resp, names[limit - 1])
         resp.media = [msgspec.to_builtins(channel) for channel in channels[:limit]]
 
-    def _described(self, names: list[str]) -> list[Channel]:
-        told = self._workers.ask("describe_channels", names=names) if names else []
-        sums = [[sum(figures) for figures in zip(*each, strict=True)] for each in zip(*told, strict=True)]
+    def _summaries(self, names: list[str]) -> list[Channel]:
+        replies = self._workers.query("describe_channels", names=names) if names else []
+        sums = [[sum(stats) for stats in zip(*per_worker, strict=True)] for per_worker in zip(*replies, strict=True)]
         return [
             Channel(channel=name, clients=clients, rate=round(rate, 2))
             for name, (clients, rate) in zip(names, sums, strict=True)
@@ -92,23 +102,23 @@ class ChannelViews:
     def show(self, req: falcon.Request, resp: falcon.Response, channel: str) -> None:
         node = self._workers.node
         options = self._options(channel)
-        [figures] = self._described([channel])
+        [stats] = self._summaries([channel])
         try:
-            latest, position = node.engine.history(channel, options, None, LATEST, True)
-            present = list(node.engine.present(channel).values()) if options.presence else []
-        except EngineFailed as error:
+            latest, position = node.engine.history(channel, options, None, PUBLICATIONS_MAX, True)
+            presence = list(node.engine.get_presence(channel).values()) if options.presence else []
+        except EngineError as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
         resp.media = msgspec.to_builtins(
             ChannelDetails(
                 channel=channel,
-                clients=figures.clients,
-                rate=figures.rate,
+                clients=stats.clients,
+                rate=stats.rate,
                 settings=masking.dump(options, exclude_defaults=True),
                 offset=position.offset,
                 epoch=position.epoch,
-                publications=[msgspec.json.decode(one) for one in latest],
-                present=[msgspec.json.decode(one) for one in present[:PRESENT]],
-                present_count=len(present),
+                publications=[msgspec.json.decode(item) for item in latest],
+                presence=[msgspec.json.decode(item) for item in presence[:PRESENCE_MAX]],
+                presence_count=len(presence),
             )
         )
 
@@ -120,15 +130,15 @@ class ChannelViews:
             msgspec.json.decode(data, type=msgspec.Raw)
             position = self._workers.node.engine.publish(channel, Entry(one_line(data)), options)
         except (UnicodeDecodeError, msgspec.DecodeError, RecursionError) as error:
-            raise falcon.HTTPBadRequest(description=f"no JSON: {error}") from None
-        except EngineFailed as error:
+            raise falcon.HTTPBadRequest(description=f"the request body must be valid JSON: {error}") from None
+        except EngineError as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
-        self._workers.node.figures.published(channel)
+        self._workers.node.metrics.published(channel)
         details(req).update(bytes=len(data))
         resp.media = {"offset": position.offset, "epoch": position.epoch} if position.epoch else {}
 
     def _options(self, channel: str) -> Any:
         try:
             return self._workers.node.rules.options(channel)
-        except Refused as refused:
-            raise falcon.HTTPBadRequest(description=f"{channel}: {refused.error.message}") from None
+        except CommandError as rejection:
+            raise falcon.HTTPBadRequest(description=f"{channel}: {rejection.error.message}") from None

@@ -1,4 +1,4 @@
-"""Who is connected, and sending them away."""
+"""Admin endpoints that list, inspect and disconnect clients."""
 
 from typing import Any
 
@@ -7,113 +7,120 @@ from msgspec import Struct
 
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.realtime.control.queries import PAGING, Workers, limit_of, link_next, only
+from fastcore_services.realtime.control.queries import PAGING, Workers, check_query_params, link_next, page_limit
 from fastcore_services.realtime.core.codes import FORCE_DISCONNECT
 
 
 class Client(Struct, kw_only=True):
     client: str
     user: str
-    """Empty: nobody in particular."""
+    """The user ID, or empty for an anonymous client."""
     worker: str
     channels: int
     behind_bytes: int
-    """Of what was published since he got the last message that his socket had room for; 0: he has it all."""
+    """How far the client lags behind the head of the ring buffer, in bytes. 0 if it is up to date."""
 
 
-class Subscribed(Struct, kw_only=True):
+class SubscriptionDetails(Struct, kw_only=True):
     channel: str
     positioned: bool
-    """Nothing may be missing."""
-    given: bool
-    """By the server: he did not ask."""
+    """Whether the server detects missed publications for this subscription."""
+    server_side: bool
+    """Whether the server, rather than the client, created the subscription."""
     expires: int
-    """Seconds since 1970; 0: it does not."""
+    """Expiry as Unix time in seconds. 0 means never."""
 
 
 class ClientDetails(Client, kw_only=True):
     info: str
-    """JSON that others see of him; empty: nothing."""
+    """The connection info (JSON) that other clients see, or empty."""
     expires: int
-    subscriptions: list[Subscribed]
+    subscriptions: list[SubscriptionDetails]
 
 
 class ClientViews:
+    """The `/connections` and `/users` endpoints."""
+
     def __init__(self, workers: Workers):
         self._workers = workers
-        none = {404: "there is no such client"}
-        farewell = {
-            "code": f"he comes back after 3000 to 3499, and not after 3500 to 3999 ({FORCE_DISCONNECT.code})",
-            "reason": f"({FORCE_DISCONNECT.reason})",
+        not_found = {404: "Client not found"}
+        close_params = {
+            "code": f"Close code (default {FORCE_DISCONNECT.code}). Clients reconnect after 3000 to 3499, but not "
+            "after 3500 to 3999",
+            "reason": f"Close reason (default: {FORCE_DISCONNECT.reason})",
         }
-        gone = {200: "how many were sent away"}
+        disconnected = {200: "The number of disconnected clients"}
         self.endpoints = (
             Endpoint(
                 "/connections",
-                'Clients of all workers. Link has the next page (rel="next").',
-                self.listed,
+                'List the clients of all workers. The Link header (rel="next") points to the next page.',
+                self.list_clients,
                 schema=list[Client],
                 query={
-                    "user": "his; empty: of those without a user",
-                    "slow": "true: only those who read more slowly than they are sent to",
+                    "user": "Return only this user's clients; an empty value selects anonymous clients",
+                    "slow": "If true, return only clients that read too slowly to keep up",
                     **PAGING,
                 },
             ),
-            Endpoint("/connections/{client}", "One of them.", self.show, schema=ClientDetails, errors=none),
+            Endpoint(
+                "/connections/{client}", "Return a client's details.", self.show, schema=ClientDetails, errors=not_found
+            ),
             Endpoint(
                 "/connections/{client}",
-                "Sends him away.",
-                self.dismiss,
+                "Disconnect a client.",
+                self.disconnect,
                 method="DELETE",
-                responses=gone,
-                errors=none,
-                query=farewell,
+                responses=disconnected,
+                errors=not_found,
+                query=close_params,
             ),
             Endpoint(
                 "/users/{user}/connections",
-                "Sends all clients of a user away.",
-                self.dismiss_user,
+                "Disconnect all clients of a user.",
+                self.disconnect_user,
                 method="DELETE",
-                responses=gone,
-                query=farewell,
+                responses=disconnected,
+                query=close_params,
             ),
         )
 
-    def listed(self, req: falcon.Request, resp: falcon.Response) -> None:
-        only(req, "user", "slow", "limit", "after")
-        limit = limit_of(req)
-        told = self._workers.ask(
+    def list_clients(self, req: falcon.Request, resp: falcon.Response) -> None:
+        check_query_params(req, "user", "slow", "limit", "after")
+        limit = page_limit(req)
+        replies = self._workers.query(
             "list_clients",
             user=req.get_param("user"),
             slow=bool(req.get_param_as_bool("slow")),
             after=req.get_param("after", default=""),
             limit=limit,
         )
-        found = sorted((client for clients in told for client in clients), key=lambda client: client["client"])
+        found = sorted((client for clients in replies for client in clients), key=lambda client: client["client"])
         resp.media = found[:limit]
         if len(found) >= limit:
             link_next(req, resp, found[limit - 1]["client"])
 
     def show(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
-        told = self._workers.ask("describe_client", client=client)
-        if not told:
-            raise falcon.HTTPNotFound(description="there is no such client")
-        resp.media = told[0]
+        replies = self._workers.query("describe_client", client=client)
+        if not replies:
+            raise falcon.HTTPNotFound(description=f"client {client!r} is not connected")
+        for subscription in replies[0]["subscriptions"]:
+            subscription["server_side"] = subscription.pop("given")  # The field's name in messages between workers.
+        resp.media = replies[0]
 
-    def dismiss(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
-        if not self._dismiss(req, resp, client=client, user=None):
-            raise falcon.HTTPNotFound(description="there is no such client")
+    def disconnect(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
+        if not self._disconnect(req, resp, client=client, user=None):
+            raise falcon.HTTPNotFound(description=f"client {client!r} is not connected")
 
-    def dismiss_user(self, req: falcon.Request, resp: falcon.Response, user: str) -> None:
-        self._dismiss(req, resp, client=None, user=user)
+    def disconnect_user(self, req: falcon.Request, resp: falcon.Response, user: str) -> None:
+        self._disconnect(req, resp, client=None, user=user)
 
-    def _dismiss(self, req: falcon.Request, resp: falcon.Response, **whom: Any) -> int:
-        only(req, "code", "reason")
+    def _disconnect(self, req: falcon.Request, resp: falcon.Response, **selector: Any) -> int:
+        check_query_params(req, "code", "reason")
         code = req.get_param_as_int("code", min_value=3000, max_value=4999, default=FORCE_DISCONNECT.code)
         reason = req.get_param("reason", default=FORCE_DISCONNECT.reason)
-        if len(reason.encode()) > 123:  # RFC 6455, 5.5
-            raise falcon.HTTPBadRequest(description="reason: a Close frame has room for 123 bytes")
-        number = sum(self._workers.ask("dismiss", code=code, reason=reason, **whom))
+        if len(reason.encode()) > 123:  # The payload limit of a Close frame, less the code (RFC 6455, section 5.5).
+            raise falcon.HTTPBadRequest(description="reason must be at most 123 bytes long to fit into a Close frame")
+        number = sum(self._workers.query("dismiss", code=code, reason=reason, **selector))
         details(req).update(code=code, number=number)
         resp.media = {"disconnected": number}
         return number

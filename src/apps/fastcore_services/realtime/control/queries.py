@@ -1,52 +1,61 @@
-"""What a request asks for, and putting it to all workers."""
+"""Helpers for admin endpoints: querying all workers, validating query parameters, and pagination."""
 
 from typing import TYPE_CHECKING, Any
 
 import falcon
 
-from fastcore_services.realtime.engine.base import EngineFailed
+from fastcore_services.realtime.control.service_state import ServiceState
+from fastcore_services.realtime.engine.base import EngineError
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
-    from fastcore_services.realtime.service import RealtimeService
 
-PAGE, PAGE_MAX = 100, 1_000
+
+PAGE_SIZE, PAGE_SIZE_MAX = 100, 1_000
 PAGING = {
-    "limit": f"at most so many ({PAGE}; up to {PAGE_MAX})",
-    "after": "the mark in the Link of the answer before",
+    "limit": f"Maximum number of results (default {PAGE_SIZE}, at most {PAGE_SIZE_MAX})",
+    "after": "Pagination cursor from the Link header of the previous response",
 }
 
 
 class Workers:
-    def __init__(self, service: "RealtimeService"):
+    """Gives admin endpoints access to this worker's node and, through it, to all workers."""
+
+    def __init__(self, service: ServiceState):
         self._service = service
 
     @property
     def node(self) -> "Node":
-        """Of this worker."""
+        """This worker's node. Raises HTTP 503 if the service has not started."""
         node = self._service.node
         if node is None:
-            raise falcon.HTTPServiceUnavailable(description="no channels in this process: see its worker class")
+            raise falcon.HTTPServiceUnavailable(
+                description="the real-time service is not running in this process; check the gunicorn worker class"
+            )
         return node
 
-    def ask(self, kind: str, **details: Any) -> list[Any]:
-        """Answers of those that have one."""
+    def query(self, kind: str, **details: Any) -> list[Any]:
+        """Query all workers and return the replies that are not None. Raises HTTP 503 if the engine fails."""
         try:
-            return [answer for answer in self.node.ask(kind, **details) if answer is not None]
-        except EngineFailed as error:
+            return [reply for reply in self.node.query(kind, **details) if reply is not None]
+        except EngineError as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
 
 
-def only(req: falcon.Request, *names: str) -> None:
-    """A filter with a slip of the pen must not choose everything."""
+def check_query_params(req: falcon.Request, *names: str) -> None:
+    """Raise HTTP 400 for any query parameter not in `names`, so that a misspelled filter cannot match everything."""
     for name in req.params:
         if name not in names:
-            raise falcon.HTTPBadRequest(description=f"{name!r} is none of: {', '.join(names)}")
+            raise falcon.HTTPBadRequest(
+                description=f"unknown query parameter {name!r}; must be one of: {', '.join(names)}"
+            )
 
 
-def limit_of(req: falcon.Request) -> int:
-    return req.get_param_as_int("limit", min_value=1, max_value=PAGE_MAX, default=PAGE) or PAGE
+def page_limit(req: falcon.Request) -> int:
+    """Return the validated `limit` query parameter, or the default page size."""
+    return req.get_param_as_int("limit", min_value=1, max_value=PAGE_SIZE_MAX, default=PAGE_SIZE) or PAGE_SIZE
 
 
 def link_next(req: falcon.Request, resp: falcon.Response, after: str) -> None:
+    """Add a Link header for the next page, which starts after the key `after`."""
     resp.append_link(f"{req.path}?{falcon.to_query_str({**req.params, 'after': after}, prefix=False)}", "next")

@@ -1,14 +1,14 @@
-"""What each worker tells the control plane, whichever of them was asked: its clients and channels.
+"""Handlers with which each worker replies to the control plane's queries about its clients and channels.
 
-A page of a list is the first `limit` names behind `after`. A name that is among the first of all workers together is
-among the first of each that has it, so no worker has to tell more.
+A page consists of the first `limit` names after `after`. A name on the merged page is also on the page of each worker
+that has it, so no worker needs to return more than `limit` names.
 """
 
 from collections.abc import Iterable, Mapping
 from heapq import nlargest, nsmallest
 from typing import TYPE_CHECKING, Any
 
-from fastcore_services.realtime.core.codes import Farewell
+from fastcore_services.realtime.core.codes import CloseReason
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
@@ -17,27 +17,32 @@ if TYPE_CHECKING:
 Details = Mapping[str, Any]
 
 
-class Reports:
-    """Made in every worker, for any may be asked."""
+class QueryHandlers:
+    """Registers the handlers for control plane queries. Every worker needs one instance."""
 
     def __init__(self, node: "Node"):
         self._node = node
-        for kind in ("list_clients", "describe_client", "dismiss", "list_channels", "describe_channels"):
-            node.on_order(kind, getattr(self, f"_{kind}"))
+        for kind in ("list_clients", "describe_client", "list_channels", "describe_channels"):
+            node.register_command(kind, getattr(self, f"_{kind}"))
+        node.register_command("dismiss", self._disconnect)
 
     # --- clients ---
 
     def _list_clients(self, details: Details) -> list[dict[str, Any]]:
-        """details: user, slow (only those who cannot take what is due to them), after (an id), limit."""
+        """Return a page of this worker's clients, filtered by `user` and `slow`, starting after the client ID
+        `after`.
+        """
         sessions = self._node.sessions
-        found: Iterable[str] = sessions if details["user"] is None else [one.id for one in self._of(details["user"])]
+        found: Iterable[str] = (
+            sessions if details["user"] is None else [session.id for session in self._sessions_of(details["user"])]
+        )
         if details["slow"]:
             found = [client for client in found if sessions[client].client.lagging]
         if details["after"]:
             found = [client for client in found if client > details["after"]]
         return [self._summary(sessions[client]) for client in nsmallest(details["limit"], found)]
 
-    def _of(self, user: str) -> "Iterable[Session]":
+    def _sessions_of(self, user: str) -> "Iterable[Session]":
         if user:
             return self._node.users.of(user)
         return [session for session in self._node.sessions.values() if not session.user]
@@ -59,7 +64,7 @@ class Reports:
             {
                 "channel": subscription.channel,
                 "positioned": subscription.is_positioned,
-                "given": subscription.is_given,
+                "given": subscription.is_server_side,
                 "expires": subscription.expires,
             }
             for subscription in session.subscriptions.values()
@@ -67,23 +72,23 @@ class Reports:
         info = bytes(session.info).decode()
         return {**self._summary(session), "info": info, "expires": session.expires, "subscriptions": subscriptions}
 
-    def _dismiss(self, details: Details) -> int:
-        """One client, or all of a user."""
+    def _disconnect(self, details: Details) -> int:
+        """Disconnect one client or all clients of a user, and return their number."""
         if details["user"] is not None:
-            chosen = list(self._of(details["user"]))
+            selected = list(self._sessions_of(details["user"]))
         else:
             session = self._node.sessions.get(details["client"])
-            chosen = [] if session is None else [session]
-        farewell = Farewell(details["code"], details["reason"])
-        for session in chosen:
-            session.dismiss(farewell)
-        return len(chosen)
+            selected = [] if session is None else [session]
+        close_reason = CloseReason(details["code"], details["reason"])
+        for session in selected:
+            session.disconnect(close_reason)
+        return len(selected)
 
     # --- channels ---
 
     def _list_channels(self, details: Details) -> list[str]:
-        """Names. details: text (that is in them), order (name, clients, rate), after (a name), limit."""
-        counts, rates, text = self._counts(), self._node.figures.rates, details["text"]
+        """Return a page of the channel names that contain `text`, sorted by name, client count or publication rate."""
+        counts, rates, text = self._counts(), self._node.metrics.rates, details["text"]
         names = [name for name in counts.keys() | rates.channels() if text in name]
         match details["order"]:
             case "clients":
@@ -93,8 +98,8 @@ class Reports:
         return nsmallest(details["limit"], (name for name in names if name > details["after"]))
 
     def _describe_channels(self, details: Details) -> list[tuple[int, float]]:
-        """Clients and publications a second, for each of the names."""
-        counts, rates = self._counts(), self._node.figures.rates
+        """Return the client count and publications per second of each channel in `names`."""
+        counts, rates = self._counts(), self._node.metrics.rates
         return [(counts.get(name, 0), rates.of(name)) for name in details["names"]]
 
     def _counts(self) -> Mapping[str, int]:

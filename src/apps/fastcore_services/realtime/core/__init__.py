@@ -1,1 +1,1 @@
-"""What the real-time backend decides, without sockets, clocks and stores."""
+"""Protocol messages, token claims and permission rules. This package does no I/O."""

@@ -1,25 +1,27 @@
-"""Which channel is whose: names, namespaces, and what a client may do without being asked for more."""
+"""Channel name validation, namespace lookup, and channel permissions."""
 
 from typing import Literal
 
 from fastcore._internal import regex
 from fastcore_services.realtime.config.settings import ChannelOptions, Realtime
-from fastcore_services.realtime.core.codes import BAD_REQUEST, LIMIT_EXCEEDED, UNKNOWN_CHANNEL, Refused
+from fastcore_services.realtime.core.codes import BAD_REQUEST, LIMIT_EXCEEDED, UNKNOWN_CHANNEL, CommandError
 
-PRIVATE = "$"
-USERS = "#"
+PRIVATE_PREFIX = "$"
+USER_SEPARATOR = "#"
 
 Action = Literal["subscribe", "publish", "history", "presence", "join_leave", "recovery", "positioning"]
 
 
-def parts(channel: str) -> tuple[str | None, str]:
-    """Its namespace, or None, and the rest of its name. Users, who are named behind `#`, may have colons."""
-    name = channel.removeprefix(PRIVATE)
-    namespace, colon, _ = name.partition(USERS)[0].partition(":")
+def split_namespace(channel: str) -> tuple[str | None, str]:
+    """Split a channel name into its namespace (or None) and the rest. Colons in user IDs after `#` are ignored."""
+    name = channel.removeprefix(PRIVATE_PREFIX)
+    namespace, colon, _ = name.partition(USER_SEPARATOR)[0].partition(":")
     return (namespace, name[len(namespace) + 1 :]) if colon else (None, name)
 
 
 class Rules:
+    """Resolves channel names to their options and decides which actions a client may perform."""
+
     def __init__(self, settings: Realtime):
         self._options = {None: settings.channels} | settings.namespaces
         self._patterns = {
@@ -27,22 +29,22 @@ class Rules:
             for namespace, options in self._options.items()
             if options.channel_regex
         }
-        self._longest = settings.limits.channel_bytes
-        self._personal = f"{settings.user_channels}{USERS}" if settings.user_channels else None
+        self._max_name_length = settings.limits.channel_bytes
+        self._personal = f"{settings.user_channels}{USER_SEPARATOR}" if settings.user_channels else None
 
     def options(self, channel: str) -> ChannelOptions:
-        """Raises Refused for what is no name, or one of no namespace."""
+        """Return a channel's options. Raises CommandError if the name is invalid or its namespace is unknown."""
         if not channel or not channel.isascii() or not channel.isprintable():
-            raise Refused(BAD_REQUEST)
-        if len(channel) > self._longest:
-            raise Refused(LIMIT_EXCEEDED)
-        namespace, rest = parts(channel)
+            raise CommandError(BAD_REQUEST)
+        if len(channel) > self._max_name_length:
+            raise CommandError(LIMIT_EXCEEDED)
+        namespace, rest = split_namespace(channel)
         options = self._options.get(namespace)
         if options is None:
-            raise Refused(UNKNOWN_CHANNEL)
+            raise CommandError(UNKNOWN_CHANNEL)
         pattern = self._patterns.get(namespace)
         if pattern is not None and not pattern.fullmatch(rest.encode()):
-            raise Refused(BAD_REQUEST)
+            raise CommandError(BAD_REQUEST)
         return options
 
     def allows(self, action: Action, channel: str, options: ChannelOptions, user: str, is_subscribed: bool) -> bool:
@@ -71,7 +73,7 @@ class Rules:
 
     def _is_open_to(self, channel: str, options: ChannelOptions, user: str) -> bool:
         """Return False for a private channel, and for a user-limited or personal channel of other users."""
-        if channel.startswith(PRIVATE):
+        if channel.startswith(PRIVATE_PREFIX):
             return False
         users = self._listed_users(channel, options)
         return users is None or (bool(user) and user in users)
@@ -80,6 +82,6 @@ class Rules:
         """Return the users that a personal or user-limited channel is reserved for, and None for other channels."""
         if self._personal is not None and channel.startswith(self._personal):
             return [channel.removeprefix(self._personal)]  # This applies whatever the namespace allows.
-        if options.allow_user_limited_channels and USERS in channel:
-            return channel.rpartition(USERS)[2].split(",")
+        if options.allow_user_limited_channels and USER_SEPARATOR in channel:
+            return channel.rpartition(USER_SEPARATOR)[2].split(",")
         return None

@@ -1,7 +1,10 @@
-"""What tokens, webhooks and the API say of a client and his channels. ValueError tells which part is no such thing."""
+"""Parses identities and channel grants from tokens, webhook results and API requests. Invalid fields raise
+ValueError.
+"""
 
 import base64
 import binascii
+import time
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -9,100 +12,110 @@ import msgspec
 
 from fastcore_services.common.jwt.jws import CredentialError, numeric_date
 from fastcore_services.realtime.config.settings import ChannelOptions
-from fastcore_services.realtime.core.codes import EXPIRED, Refused
+from fastcore_services.realtime.core.codes import EXPIRED, CommandError
 from fastcore_services.realtime.core.messages import encode, one_line
 
 OVERRIDES = ("presence", "join_leave", "force_recovery", "force_positioning", "force_push_join_leave")
-Said = Mapping[str, Any]
+Fields = Mapping[str, Any]
 
 
 class Grant(NamedTuple):
-    """A channel that a token, a webhook or the server gives to a client."""
+    """Permission to subscribe to a channel, granted by a token, a webhook or the server API."""
 
     info: bytes = b""
-    """JSON that others see of him there; empty: nothing."""
+    """Channel info (JSON) that other subscribers see about the client, or empty."""
     data: bytes = b""
-    """JSON for him."""
+    """JSON that is sent to the client in the subscribe reply."""
     expires: int = 0
-    """Seconds since 1970; 0: it does not."""
+    """Expiry as Unix time in seconds. 0 means never."""
     override: Mapping[str, bool] = {}
 
     def applied_to(self, options: ChannelOptions) -> ChannelOptions:
+        """Return `options` with this grant's overrides applied."""
         return options.model_copy(update=dict(self.override)) if self.override else options
 
 
 class Identity(NamedTuple):
+    """The result of authenticating a connection."""
+
     user: str = ""
-    """Empty: nobody."""
+    """The user ID, or empty for an anonymous client."""
     info: bytes = b""
     expires: int = 0
     data: bytes = b""
     channels: Mapping[str, Grant] = {}
-    """What the server subscribes him to."""
+    """The client's server-side subscriptions."""
     meta: bytes = b""
-    """JSON that nobody sees but your backend, when it is asked about him again."""
+    """JSON that is hidden from clients and passed to the subscribe webhook."""
 
 
-def identity(claims: Said) -> Identity:
+def identity(claims: Fields) -> Identity:
     """Read a connection token. A `channel` claim marks a subscription token, which is rejected (RFC 8725 3.12)."""
     if "channel" in claims:
         raise ValueError("a connection token must not have a channel claim")
     return Identity(
         user=_text(claims, "sub"),
-        info=json_of(claims, "info"),
+        info=json_field(claims, "info"),
         expires=_expiry(claims),
         channels=_channels(claims),
-        meta=json_of(claims, "meta"),
+        meta=json_field(claims, "meta"),
     )
 
 
-def introduction(answer: Said) -> Identity:
+def webhook_identity(result: Fields) -> Identity:
     """Read the connect webhook's result, which must name a user. An empty name requests an anonymous connection."""
-    if answer.get("user") is None:
+    if result.get("user") is None:
         raise ValueError("result.user is required")
     return Identity(
-        user=_text(answer, "user"),
-        info=json_of(answer, "info"),
-        expires=_seconds(answer, "expire_at") or 0,
-        data=json_of(answer, "data"),
-        channels=_channels(answer),
-        meta=json_of(answer, "meta"),
+        user=_text(result, "user"),
+        info=json_field(result, "info"),
+        expires=_seconds(result, "expire_at") or 0,
+        data=json_field(result, "data"),
+        channels=_channels(result),
+        meta=json_field(result, "meta"),
     )
 
 
-def channel_token(claims: Said, channel: str, user: str, client: str) -> Grant | None:
-    """Of a subscription token. None: it is another channel's, or another user's."""
+def channel_token(claims: Fields, channel: str, user: str, client: str) -> Grant | None:
+    """Parse a subscription token's claims. Return None if it was issued for another channel, user or client."""
     if claims.get("channel") != channel or _text(claims, "sub") != user or _text(claims, "client") not in ("", client):
         return None
-    return Grant(json_of(claims, "info"), b"", _expiry(claims), _overrides(claims))
+    return Grant(json_field(claims, "info"), b"", _expiry(claims), _overrides(claims))
 
 
-def grant(given: Said) -> Grant:
-    """Of a webhook or the API."""
-    return Grant(json_of(given, "info"), json_of(given, "data"), _seconds(given, "expire_at") or 0, _overrides(given))
+def grant(fields: Fields) -> Grant:
+    """Parse a channel grant from a webhook result or an API request."""
+    return Grant(
+        json_field(fields, "info"), json_field(fields, "data"), _seconds(fields, "expire_at") or 0, _overrides(fields)
+    )
 
 
-def check_not_expired(given: Said, now: float) -> None:
-    """Raise Refused (error 110) if `expire_at` has passed, at the top level or in one of `subs`."""
-    for part in (given, *_subs(given).values()):
+def check_not_expired(fields: Fields, now: float) -> None:
+    """Raise CommandError (error 110) if `expire_at` has passed, at the top level or in one of `subs`."""
+    for part in (fields, *_subs(fields).values()):
         if 0 < (_seconds(part, "expire_at") or 0) <= now:
-            raise Refused(EXPIRED)
+            raise CommandError(EXPIRED)
 
 
-def json_of(given: Said, name: str) -> bytes:
-    """The JSON under this name, or under b64 and the name; empty when neither is there."""
-    if (value := given.get(name)) is not None:
+def seconds_left(expires: int) -> int:
+    """Return the seconds until the Unix time `expires`, at least 1. Return 0 if `expires` is 0, which means never."""
+    return max(1, expires - int(time.time())) if expires else 0
+
+
+def json_field(fields: Fields, name: str) -> bytes:
+    """Return the encoded JSON in the field `name` or in its base64 variant `b64<name>`, or b"" if neither is set."""
+    if (value := fields.get(name)) is not None:
         return encode(value)
-    packed = _text(given, f"b64{name}")
+    encoded = _text(fields, f"b64{name}")
     try:
-        return checked_json(base64.b64decode(packed, validate=True)) if packed else b""
+        return validate_json(base64.b64decode(encoded, validate=True)) if encoded else b""
     except (binascii.Error, ValueError):
-        raise ValueError(f"b64{name}: no JSON in base64") from None
+        raise ValueError(f"b64{name} must be base64-encoded JSON") from None
 
 
-def checked_json(data: bytes) -> bytes:
-    """The same, in one line. Raises ValueError: what is no JSON would break the messages it is put into."""
-    data.decode()  # msgspec does not look into strings that it passes over
+def validate_json(data: bytes) -> bytes:
+    """Validate JSON that will be embedded in messages, and return it without line breaks. Raises ValueError."""
+    data.decode()  # msgspec does not validate UTF-8 in strings that it skips.
     try:
         msgspec.json.decode(data, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError) as error:
@@ -110,54 +123,54 @@ def checked_json(data: bytes) -> bytes:
     return one_line(data)
 
 
-def _channels(given: Said) -> Mapping[str, Grant]:
-    names = given.get("channels") or []
+def _channels(fields: Fields) -> Mapping[str, Grant]:
+    names = fields.get("channels") or []
     if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-        raise ValueError("channels: a list of names")
-    return {**{name: Grant() for name in names}, **{name: grant(one) for name, one in _subs(given).items()}}
+        raise ValueError("channels must be a list of strings")
+    return {**{name: Grant() for name in names}, **{name: grant(sub) for name, sub in _subs(fields).items()}}
 
 
-def _subs(given: Said) -> Mapping[str, Said]:
-    subs = given.get("subs") or {}
-    if not isinstance(subs, Mapping) or not all(isinstance(one, Mapping) for one in subs.values()):
-        raise ValueError("subs: an object of objects, by channel")
+def _subs(fields: Fields) -> Mapping[str, Fields]:
+    subs = fields.get("subs") or {}
+    if not isinstance(subs, Mapping) or not all(isinstance(sub, Mapping) for sub in subs.values()):
+        raise ValueError("subs must be an object that maps channel names to objects")
     return subs
 
 
-def _expiry(claims: Said) -> int:
-    """When what the token gives ends. `expire_at` 0: it does not, though the token does."""
-    ends = _seconds(claims, "expire_at")
-    return (_seconds(claims, "exp") or 0) if ends is None else ends
+def _expiry(claims: Fields) -> int:
+    """Return when the connection or subscription expires: `expire_at` if present, or else `exp`. 0 means never."""
+    expire_at = _seconds(claims, "expire_at")
+    return (_seconds(claims, "exp") or 0) if expire_at is None else expire_at
 
 
-def _seconds(given: Said, name: str) -> int | None:
+def _seconds(fields: Fields, name: str) -> int | None:
     try:
-        seconds = numeric_date(dict(given), name) if given.get(name) is not None else None
+        seconds = numeric_date(dict(fields), name) if fields.get(name) is not None else None
     except CredentialError:
-        raise ValueError(f"{name}: seconds since 1970") from None
+        raise ValueError(f"{name} must be a Unix time in seconds") from None
     if seconds is None:
         return None
     return max(1, int(seconds)) if seconds else 0  # Only an exact 0 means "never"; 0.5 and -1 are in the past.
 
 
-def _overrides(given: Said) -> Mapping[str, bool]:
-    """`{"presence": {"value": true}}`: what is another way for this client than for the namespace."""
-    override = given.get("override") or {}
+def _overrides(fields: Fields) -> Mapping[str, bool]:
+    """Parse per-client overrides of namespace options, such as `{"presence": {"value": true}}`."""
+    override = fields.get("override") or {}
     if not isinstance(override, Mapping):
-        raise ValueError("override: an object")
-    found = {}
+        raise ValueError("override must be an object")
+    overrides = {}
     for name in OVERRIDES:
         if (setting := override.get(name)) is not None:
             if not isinstance(setting, Mapping) or not isinstance(setting.get("value"), bool):
-                raise ValueError(f'override.{name}: an object as {{"value": true}}')
-            found[name] = setting["value"]
-    return found
+                raise ValueError(f'override.{name} must be {{"value": true}} or {{"value": false}}')
+            overrides[name] = setting["value"]
+    return overrides
 
 
-def _text(given: Said, name: str) -> str:
-    value = given.get(name)
+def _text(fields: Fields, name: str) -> str:
+    value = fields.get(name)
     if value is None:
         return ""
     if not isinstance(value, str):
-        raise ValueError(f"{name}: a string")
+        raise ValueError(f"{name} must be a string")
     return value

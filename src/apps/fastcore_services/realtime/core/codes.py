@@ -1,13 +1,13 @@
-"""The numbers of Centrifugal's client protocol: what is said to a client who may not, or cannot, go on.
+"""Error, unsubscribe and disconnect codes of the Centrifugo client protocol.
 
-Clients act on them without looking at the text: see PROTOCOL.md for who comes back when.
+Clients act on the code and ignore the text. PROTOCOL.md lists the codes after which they reconnect.
 """
 
 from typing import NamedTuple
 
 
 class ErrorCode(NamedTuple):
-    """The answer to one command. temporary: the same may be accepted a moment later."""
+    """An error reply to a command. `temporary` means that a retry may succeed."""
 
     code: int
     message: str
@@ -28,46 +28,46 @@ TOO_MANY_REQUESTS = ErrorCode(111, "too many requests", True)
 UNRECOVERABLE_POSITION = ErrorCode(112, "unrecoverable position")
 
 
-class Farewell(NamedTuple):
-    """Why a subscription or a connection ends."""
+class CloseReason(NamedTuple):
+    """The code and reason with which a subscription or connection is closed."""
 
     code: int
     reason: str
 
 
-# Subscriptions. Below 2500 the client does not subscribe again by itself.
-UNSUBSCRIBED_BY_SERVER = Farewell(2000, "server unsubscribe")
-INSUFFICIENT_STATE = Farewell(2500, "insufficient state")
-SUBSCRIPTION_EXPIRED = Farewell(2501, "subscription expired")
+# Unsubscribe codes. Clients resubscribe automatically after codes of 2500 and above.
+UNSUBSCRIBED_BY_SERVER = CloseReason(2000, "server unsubscribe")
+INSUFFICIENT_STATE = CloseReason(2500, "insufficient state")
+SUBSCRIPTION_EXPIRED = CloseReason(2501, "subscription expired")
 
-# Connections. 3500 to 3999 and 4500 to 4999 are final; the client comes back after the others.
-CONNECTION_CLOSED = Farewell(3000, "connection closed")
-SHUTDOWN = Farewell(3001, "shutdown")
-SERVER_ERROR = Farewell(3004, "internal server error")
-CONNECTION_EXPIRED = Farewell(3005, "connection expired")
-SLOW = Farewell(3008, "slow")
-MISSED = Farewell(3010, "insufficient state")
-NO_PONG = Farewell(3012, "no pong")
-INVALID_TOKEN = Farewell(3500, "invalid token")
-BAD_COMMAND = Farewell(3501, "bad request")
-STALE = Farewell(3502, "stale")
-FORCE_DISCONNECT = Farewell(3503, "force disconnect")
-CONNECTION_LIMIT = Farewell(3504, "connection limit")
-CHANNEL_LIMIT = Farewell(3505, "channel limit")
-INAPPROPRIATE_PROTOCOL = Farewell(3506, "inappropriate protocol")
+# Disconnect codes. 3500 to 3999 and 4500 to 4999 are terminal; clients reconnect after all others.
+CONNECTION_CLOSED = CloseReason(3000, "connection closed")
+SHUTDOWN = CloseReason(3001, "shutdown")
+SERVER_ERROR = CloseReason(3004, "internal server error")
+CONNECTION_EXPIRED = CloseReason(3005, "connection expired")
+SLOW = CloseReason(3008, "slow")
+MISSED = CloseReason(3010, "insufficient state")
+NO_PONG = CloseReason(3012, "no pong")
+INVALID_TOKEN = CloseReason(3500, "invalid token")
+BAD_COMMAND = CloseReason(3501, "bad request")
+STALE = CloseReason(3502, "stale")
+FORCE_DISCONNECT = CloseReason(3503, "force disconnect")
+CONNECTION_LIMIT = CloseReason(3504, "connection limit")
+CHANNEL_LIMIT = CloseReason(3505, "channel limit")
+INAPPROPRIATE_PROTOCOL = CloseReason(3506, "inappropriate protocol")
 
 
-class Refused(Exception):
-    """A command that is answered with an error."""
+class CommandError(Exception):
+    """Raised to reject a command with the error reply `error`."""
 
     def __init__(self, error: ErrorCode):
         super().__init__(error.message)
         self.error = error
 
 
-class Dismissed(Exception):
-    """A client who is sent away."""
+class DisconnectError(Exception):
+    """Raised to disconnect the client with `close_reason`."""
 
-    def __init__(self, farewell: Farewell):
-        super().__init__(farewell.reason)
-        self.farewell = farewell
+    def __init__(self, close_reason: CloseReason):
+        super().__init__(close_reason.reason)
+        self.close_reason = close_reason

@@ -1,7 +1,7 @@
-"""What clients and server say to each other, in JSON (Centrifugal's client protocol, version 2; PROTOCOL.md).
+"""JSON messages of the Centrifugo client protocol, version 2. See PROTOCOL.md.
 
-Fields that are not here are ignored: newer clients send more. What an application puts into `data` and `info` is not
-looked into; it goes on as it came.
+Unknown fields are ignored, because newer clients send more. Application payloads in `data` and `info` are forwarded
+without being decoded.
 """
 
 import re
@@ -12,12 +12,12 @@ from msgspec import UNSET as UNSET
 from msgspec import Meta, Struct, UnsetType
 from msgspec import Raw as Raw
 
-NOTHING = Raw(b"")
+NO_DATA = Raw(b"")
 
-Number = Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
+CommandId = Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
 Offset = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 CloseCode = Annotated[int, Meta(ge=3000, le=4999)]
-"""What RFC 6455 7.4.2 leaves to libraries and applications."""
+"""The close codes that RFC 6455, section 7.4.2, reserves for libraries and applications."""
 
 
 class SubscribeRequest(Struct, frozen=True):
@@ -26,7 +26,7 @@ class SubscribeRequest(Struct, frozen=True):
     recover: bool = False
     epoch: str = ""
     offset: Offset = 0
-    data: Raw = NOTHING
+    data: Raw = NO_DATA
     positioned: bool = False
     recoverable: bool = False
     join_leave: bool = False
@@ -35,21 +35,21 @@ class SubscribeRequest(Struct, frozen=True):
 
 class ConnectRequest(Struct, frozen=True):
     token: str = ""
-    data: Raw = NOTHING
+    data: Raw = NO_DATA
     subs: dict[str, SubscribeRequest] = {}
     name: str = ""
     version: str = ""
 
 
 class ChannelRequest(Struct, frozen=True):
-    """unsubscribe, presence, presence_stats."""
+    """The request of the `unsubscribe`, `presence` and `presence_stats` commands."""
 
     channel: str = ""
 
 
 class PublishRequest(Struct, frozen=True):
     channel: str = ""
-    data: Raw = NOTHING
+    data: Raw = NO_DATA
 
 
 class Since(Struct, frozen=True):
@@ -66,11 +66,11 @@ class HistoryRequest(Struct, frozen=True):
 
 class RpcRequest(Struct, frozen=True):
     method: str = ""
-    data: Raw = NOTHING
+    data: Raw = NO_DATA
 
 
 class SendRequest(Struct, frozen=True):
-    data: Raw = NOTHING
+    data: Raw = NO_DATA
 
 
 class RefreshRequest(Struct, frozen=True):
@@ -83,9 +83,9 @@ class SubRefreshRequest(Struct, frozen=True):
 
 
 class Command(Struct, frozen=True):
-    """One line of a client's. The first request that is there counts."""
+    """One command from a client. If several request fields are set, only one is executed."""
 
-    id: Number = 0
+    id: CommandId = 0
     connect: ConnectRequest | None = None
     subscribe: SubscribeRequest | None = None
     unsubscribe: ChannelRequest | None = None
@@ -148,45 +148,50 @@ class RefreshResult(Struct, omit_defaults=True):
 encode = msgspec.json.Encoder().encode
 
 _commands = msgspec.json.Decoder(Command)
-_HIGH, _LOW = rb"\\u[dD][89abAB][0-9a-fA-F]{2}", rb"\\u[dD][c-fC-F][0-9a-fA-F]{2}"  # halves of a character
-_HALVES = re.compile(rb"(?<!\\)((?:\\\\)*+)(?:(%s%s)|%s|%s)" % (_HIGH, _LOW, _HIGH, _LOW))
+_HIGH, _LOW = rb"\\u[dD][89abAB][0-9a-fA-F]{2}", rb"\\u[dD][c-fC-F][0-9a-fA-F]{2}"  # JSON escapes of UTF-16 surrogates.
+_SURROGATES = re.compile(rb"(?<!\\)((?:\\\\)*+)(?:(%s%s)|%s|%s)" % (_HIGH, _LOW, _HIGH, _LOW))
 
 
 def read_commands(data: bytes) -> list[Command]:
-    """Raises ValueError: no command, or one that cannot be read."""
+    """Parse the newline-delimited commands of a message. Raises ValueError if there is none or one is invalid."""
     try:
         try:
             commands = _commands.decode_lines(data)
         except msgspec.DecodeError:
-            commands = _commands.decode_lines(_HALVES.sub(_whole_character, data))
+            commands = _commands.decode_lines(_SURROGATES.sub(_replace_lone_surrogate, data))
     except RecursionError:
-        raise ValueError("too deep") from None
+        raise ValueError("the command's JSON is nested too deeply") from None
     if not commands:
-        raise ValueError("empty")
+        raise ValueError("the message must contain at least one command")
     return commands
 
 
-def _whole_character(found: re.Match[bytes]) -> bytes:
-    """Scripts cut texts between the two halves of a character, and JSON.stringify sends such a half. It is no text that
-    we could pass on: U+FFFD stands for it, as in any decoder."""
+def _replace_lone_surrogate(found: re.Match[bytes]) -> bytes:
+    """Replace an unpaired surrogate escape with U+FFFD, and leave a valid pair unchanged.
+
+    JavaScript can slice a string inside a surrogate pair, and JSON.stringify then emits a lone surrogate, which is not
+    valid Unicode.
+    """
     backslashes, pair = found.groups()
     return found[0] if pair else backslashes + b"\\ufffd"
 
 
-def reply(number: int, kind: str, result: bytes = b"{}") -> bytes:
-    """The answer to a command; `result` is an object."""
-    return b'{"id":%d,"%s":%s}' % (number, kind.encode(), result)
+def reply(command_id: int, kind: str, result: bytes = b"{}") -> bytes:
+    """Encode the reply to a command. `result` is an encoded JSON object."""
+    return b'{"id":%d,"%s":%s}' % (command_id, kind.encode(), result)
 
 
-def error_reply(number: int, code: int, message: str, temporary: bool) -> bytes:
+def error_reply(command_id: int, code: int, message: str, temporary: bool) -> bytes:
+    """Encode an error reply to a command."""
     error = {"code": code, "message": message, **({"temporary": True} if temporary else {})}
-    return b'{"id":%d,"error":%s}' % (number, encode(error))
+    return b'{"id":%d,"error":%s}' % (command_id, encode(error))
 
 
 def push(channel: str, kind: str, body: bytes) -> bytes:
+    """Encode an asynchronous push of type `kind` for a channel. `body` is encoded JSON."""
     return b'{"push":{"channel":%s,"%s":%s}}' % (encode(channel), kind.encode(), body)
 
 
 def one_line(data: bytes) -> bytes:
-    """Messages are told apart by lines. In JSON a raw line break can only stand between values."""
+    """Replace line breaks, which delimit messages, with spaces. Valid JSON has raw line breaks only between tokens."""
     return data.replace(b"\n", b" ").replace(b"\r", b" ") if b"\n" in data or b"\r" in data else data

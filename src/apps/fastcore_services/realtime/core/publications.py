@@ -1,4 +1,4 @@
-"""Publications as they go over the wire: one text for all subscribers and for the history."""
+"""Encoding of publications. A publication is encoded once, for all subscribers and for the history."""
 
 from typing import NamedTuple
 
@@ -6,7 +6,7 @@ from fastcore_services.realtime.core.messages import encode
 
 
 class Position(NamedTuple):
-    """Of a channel with history: number of its last publication, and the epoch that numbers count in."""
+    """A position in a channel's history: a publication's offset, and the epoch within which offsets are comparable."""
 
     offset: int = 0
     epoch: str = ""
@@ -24,7 +24,7 @@ class Entry(NamedTuple):
 
     data: bytes
     info: bytes = b""
-    """The ClientInfo of who published."""
+    """The publisher's encoded ClientInfo."""
     tags: bytes = b""
     publisher: str = ""
     """The publishing user, or the connection's id if `is_anonymous`. Empty for the server API."""
@@ -32,13 +32,17 @@ class Entry(NamedTuple):
 
 
 def epoch_text(epoch: int) -> str:
-    """Of the number that it is to `fastcore.channels`; 0: there is none."""
+    """Format a numeric epoch from `fastcore.channels` for the protocol. Epoch 0 (no epoch) becomes ""."""
     return f"{epoch:08x}" if epoch else ""
 
 
 def push_parts(channel: str, entry: Entry, numbered: bool) -> tuple[bytes, bytes, tuple[int, int]]:
-    """The push, cut where the publication's number goes in (a second part that is empty: it has none); and how many
-    bytes at its beginning and end are not the publication's own."""
+    """Encode a publication push in two parts, between which the engine inserts the offset.
+
+    Returns:
+        The bytes before the offset, the bytes after it (empty unless `numbered`), and the lengths of the envelope's
+        prefix and suffix, which the history does not store.
+    """
     head = b'{"push":{"channel":%s,"pub":' % encode(channel)
     body = b'{"data":' + entry.data
     if entry.info:

@@ -1,1 +1,1 @@
-"""What happens on the connections of one worker."""
+"""The data plane: WebSocket upgrades, client sessions and command handlers."""

@@ -1,4 +1,4 @@
-"""`connect` and `refresh`: who a client is, and for how long."""
+"""Handlers for the `connect` and `refresh` commands, which authenticate a client and set its expiry."""
 
 import time
 from typing import TYPE_CHECKING
@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 from fastcore import __version__
 from fastcore_services.common.jwt.jws import CredentialError
 from fastcore_services.realtime.core import codes
-from fastcore_services.realtime.core.claims import Grant, Identity, identity
-from fastcore_services.realtime.core.codes import Dismissed, Refused
+from fastcore_services.realtime.core.claims import Grant, Identity, identity, seconds_left
+from fastcore_services.realtime.core.codes import CommandError, DisconnectError
 from fastcore_services.realtime.core.messages import (
     UNSET,
     ConnectRequest,
@@ -20,25 +20,31 @@ from fastcore_services.realtime.core.messages import (
     encode,
 )
 from fastcore_services.realtime.data import subscription_handlers
-from fastcore_services.realtime.webhooks import question
+from fastcore_services.realtime.webhooks import webhook_payload
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
 
 
 def connect(session: "Session", request: ConnectRequest) -> bytes:
+    """Authenticate the client, create its server-side subscriptions, and return the encoded result."""
     node = session.node
-    who = _identify(session, request)
-    if session.client.closing:  # he did not wait for the answer
-        raise Dismissed(codes.CONNECTION_CLOSED)
-    session.user, session.info, session.meta, session.expires = who.user, who.info, who.meta, who.expires
-    session.headers = node.webhooks.needed_later(session.headers)
-    session.is_stranger = False
-    node.welcome(session)
-    _take_place(session)
-    subs = _enter_given(session, request, who)
-    session.note_expiry()
-    # Who was let in by a webhook is asked about again when he comes back; he has no token to refresh.
+    principal = _authenticate(session, request)
+    if session.client.closing:  # The client disconnected during authentication.
+        raise DisconnectError(codes.CONNECTION_CLOSED)
+    session.user, session.info, session.meta, session.expires = (
+        principal.user,
+        principal.info,
+        principal.meta,
+        principal.expires,
+    )
+    session.headers = node.webhooks.headers_to_retain(session.headers)
+    session.awaits_connect = False
+    node.add_session(session)
+    _enforce_user_limit(session)
+    subs = _subscribe_server_side(session, request, principal)
+    session.update_next_expiry()
+    # A client authenticated by webhook has no token to refresh. The webhook is called again when it reconnects.
     expires = session.expires if request.token else 0
     return encode(
         ConnectResult(
@@ -46,7 +52,7 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
             __version__,
             expires=bool(expires),
             ttl=seconds_left(expires),
-            data=Raw(who.data) if who.data else UNSET,
+            data=Raw(principal.data) if principal.data else UNSET,
             subs=subs,
             ping=session.ping,
             pong=bool(session.ping),
@@ -57,80 +63,80 @@ def connect(session: "Session", request: ConnectRequest) -> bytes:
     )
 
 
-def _identify(session: "Session", request: ConnectRequest) -> Identity:
+def _authenticate(session: "Session", request: ConnectRequest) -> Identity:
     node = session.node
     if request.token:
-        return _by_token(session, request.token)
-    who = Identity()
+        return _verify_token(session, request.token)
+    principal = Identity()
     if node.settings.webhooks.connect is not None:
-        about = question(session.id, name=request.name, version=request.version, data=request.data)
-        who = node.webhooks.who_is(about, session.headers)
-    if not who.user and not node.settings.anonymous:
-        raise Dismissed(codes.BAD_COMMAND)  # credentials not found
-    return who
+        payload = webhook_payload(session.id, name=request.name, version=request.version, data=request.data)
+        principal = node.webhooks.authenticate(payload, session.headers)
+    if not principal.user and not node.settings.anonymous:
+        raise DisconnectError(codes.BAD_COMMAND)  # The client has no credentials.
+    return principal
 
 
-def _by_token(session: "Session", token: str) -> Identity:
-    reader = session.node.tokens
-    if reader is None:
-        raise Dismissed(codes.INVALID_TOKEN)
+def _verify_token(session: "Session", token: str) -> Identity:
+    verifier = session.node.tokens
+    if verifier is None:
+        raise DisconnectError(codes.INVALID_TOKEN)
     try:
-        return identity(reader.claims(token))
-    except CredentialError as refused:
-        if refused.reason == "expired":
-            raise Refused(codes.TOKEN_EXPIRED) from None
-        raise Dismissed(codes.INVALID_TOKEN) from None
+        return identity(verifier.claims(token))
+    except CredentialError as rejection:
+        if rejection.reason == "expired":
+            raise CommandError(codes.TOKEN_EXPIRED) from None
+        raise DisconnectError(codes.INVALID_TOKEN) from None
     except ValueError:
-        raise Dismissed(codes.INVALID_TOKEN) from None
+        raise DisconnectError(codes.INVALID_TOKEN) from None
 
 
-def _take_place(session: "Session") -> None:
-    """Of those that a user has. Who came first stays, also when several come at once and each sees the others."""
+def _enforce_user_limit(session: "Session") -> None:
+    """Enforce `limits.user_connections`. Among concurrent connections, those with the earliest timestamps win."""
     engine, limit = session.node.engine, session.node.settings.limits.user_connections
     if not limit or not session.user:
         return
-    places, came = subscription_handlers.places_of(session.user), b"%d" % time.time_ns()
-    engine.enter(places, session.id, came)
-    if sum(int(other) < int(came) for other in engine.present(places).values()) >= limit:
-        raise Dismissed(codes.CONNECTION_LIMIT)
+    channel, connected_at = subscription_handlers.user_connections_channel(session.user), b"%d" % time.time_ns()
+    engine.add_presence(channel, session.id, connected_at)
+    if sum(int(other) < int(connected_at) for other in engine.get_presence(channel).values()) >= limit:
+        raise DisconnectError(codes.CONNECTION_LIMIT)
 
 
-def _enter_given(session: "Session", request: ConnectRequest, who: Identity) -> dict[str, SubscribeResult]:
-    """The channels that he does not ask for."""
+def _subscribe_server_side(
+    session: "Session", request: ConnectRequest, principal: Identity
+) -> dict[str, SubscribeResult]:
+    """Create the client's server-side subscriptions, including its personal channel."""
     settings = session.node.settings
-    channels = dict(who.channels)
-    if settings.user_channels and who.user:
-        channels.setdefault(f"{settings.user_channels}#{who.user}", Grant())
+    channels = dict(principal.channels)
+    if settings.user_channels and principal.user:
+        channels.setdefault(f"{settings.user_channels}#{principal.user}", Grant())
     if len(channels) > settings.limits.channels:
-        raise Dismissed(codes.CHANNEL_LIMIT)
+        raise DisconnectError(codes.CHANNEL_LIMIT)
     return {
-        name: subscription_handlers.enter(
-            session, name, request.subs.get(name, SubscribeRequest()), grant, is_given=True
+        name: subscription_handlers.add_subscription(
+            session, name, request.subs.get(name, SubscribeRequest()), grant, is_server_side=True
         )
         for name, grant in channels.items()
     }
 
 
 def refresh(session: "Session", request: RefreshRequest) -> bytes:
+    """Extend the connection with a new token for the same user, and return the encoded result."""
     if not request.token:
-        raise Dismissed(codes.BAD_COMMAND)
-    who = _by_token(session, request.token)
-    if who.user != session.user:
-        raise Dismissed(codes.INVALID_TOKEN)
-    session.expires, session.meta = who.expires, who.meta or session.meta
-    session.note_expiry()
-    change_info(session, who.info)
-    return encode(RefreshResult(session.id, __version__, expires=bool(who.expires), ttl=seconds_left(who.expires)))
+        raise DisconnectError(codes.BAD_COMMAND)
+    principal = _verify_token(session, request.token)
+    if principal.user != session.user:
+        raise DisconnectError(codes.INVALID_TOKEN)
+    session.expires, session.meta = principal.expires, principal.meta or session.meta
+    session.update_next_expiry()
+    change_info(session, principal.info)
+    return encode(
+        RefreshResult(session.id, __version__, expires=bool(principal.expires), ttl=seconds_left(principal.expires))
+    )
 
 
 def change_info(session: "Session", info: bytes) -> None:
-    """What others see of him from now on; empty: what they have seen."""
+    """Update the connection info in the presence of all the client's channels. An empty `info` changes nothing."""
     if info and info != session.info:
         session.info = info
         for subscription in list(session.subscriptions.values()):
-            subscription_handlers.show(session, subscription)
-
-
-def seconds_left(expires: int) -> int:
-    """0: it does not expire."""
-    return max(1, expires - int(time.time())) if expires else 0
+            subscription_handlers.update_presence(session, subscription)

@@ -1,4 +1,4 @@
-"""What your backend asks of the clients of a user, wherever they are: each worker is told, and does it to its own."""
+"""Control commands from the server API. Every worker receives each command and applies it to its own clients."""
 
 import logging
 import resource
@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 from fastcore import __version__
 from fastcore_services.realtime.core import codes
-from fastcore_services.realtime.core.claims import Grant, grant, json_of
-from fastcore_services.realtime.core.codes import Farewell, Refused
+from fastcore_services.realtime.core.claims import Grant, grant, json_field, seconds_left
+from fastcore_services.realtime.core.codes import CloseReason, CommandError
 from fastcore_services.realtime.core.messages import UNSET, RefreshResult, SubscribeRequest, encode
 from fastcore_services.realtime.data import connection_handlers, subscription_handlers
-from fastcore_services.realtime.engine.base import EngineFailed
+from fastcore_services.realtime.engine.base import EngineError
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
@@ -25,50 +25,50 @@ log = logging.getLogger("fastcore.realtime")
 Details = Mapping[str, Any]
 
 
-class Orders:
-    """details: the fields of the API's request (`fastcore_services.realtime.api`)."""
+class ControlCommands:
+    """Registers the control command handlers. A handler's `details` are the fields of the server API request."""
 
     def __init__(self, node: "Node"):
         self._node = node
         self._started = time.monotonic()
         for kind in ("subscribe", "unsubscribe", "disconnect", "refresh", "channels", "info"):
-            node.on_order(kind, getattr(self, f"_{kind}"))
+            node.register_command(kind, getattr(self, f"_{kind}"))
 
     def _subscribe(self, details: Details) -> None:
         since = details["recover_since"]
-        request, given = SubscribeRequest(), grant(details)
+        request, channel_grant = SubscribeRequest(), grant(details)
         if since:  # The backend does not need the permission that clients need for recovery.
             request = SubscribeRequest(recover=True, **since)
-            given = given._replace(override={"force_recovery": True, **given.override})
-        for session in self._chosen(details):
-            session.do(_subscribe, session, details["channel"], request, given)
+            channel_grant = channel_grant._replace(override={"force_recovery": True, **channel_grant.override})
+        for session in self._selected_sessions(details):
+            session.submit(_subscribe, session, details["channel"], request, channel_grant)
 
     def _unsubscribe(self, details: Details) -> None:
-        for session in self._chosen(details):
+        for session in self._selected_sessions(details):
             subscription_handlers.revoke(session, details["channel"])
 
     def _disconnect(self, details: Details) -> None:
-        said = details["disconnect"]
-        farewell = Farewell(said["code"], said["reason"]) if said else codes.FORCE_DISCONNECT
-        for session in self._chosen(details):
+        requested = details["disconnect"]
+        close_reason = CloseReason(requested["code"], requested["reason"]) if requested else codes.FORCE_DISCONNECT
+        for session in self._selected_sessions(details):
             if session.id not in details["whitelist"]:
-                session.dismiss(farewell)
+                session.disconnect(close_reason)
 
     def _refresh(self, details: Details) -> None:
-        for session in self._chosen(details):
-            session.do(_refresh, session, details["expire_at"], json_of(details, "info"))
+        for session in self._selected_sessions(details):
+            session.submit(_refresh, session, details["expire_at"], json_field(details, "info"))
 
-    def _chosen(self, details: Details) -> "Iterable[Session]":
-        """A session's id is that of its client: nobody here has one without the other."""
-        return self._node.chosen(details["user"], details["client"] or details["session"])
+    def _selected_sessions(self, details: Details) -> "Iterable[Session]":
+        """Return the sessions that a request selects. In this server, the session ID equals the client ID."""
+        return self._node.find_sessions(details["user"], details["client"] or details["session"])
 
     def _channels(self, details: Details) -> dict[str, int]:
         """Return this worker's number of subscribers by channel, for the channels that match the glob `pattern`."""
         pattern = details.get("pattern")
-        found: Counter[str] = Counter()
+        counts: Counter[str] = Counter()
         for session in self._node.sessions.values():
-            found.update(session.subscriptions.keys())
-        return {name: count for name, count in found.items() if not pattern or fnmatchcase(name, pattern)}
+            counts.update(session.subscriptions.keys())
+        return {name: count for name, count in counts.items() if not pattern or fnmatchcase(name, pattern)}
 
     def _info(self, details: Details) -> dict[str, Any]:
         sessions = self._node.sessions
@@ -90,36 +90,36 @@ class Orders:
         }
 
 
-def _subscribe(session: "Session", channel: str, request: SubscribeRequest, given: Grant) -> None:
-    if channel in session.subscriptions or session.is_over:
+def _subscribe(session: "Session", channel: str, request: SubscribeRequest, channel_grant: Grant) -> None:
+    if channel in session.subscriptions or session.is_closed:
         return
     if len(session.subscriptions) >= session.node.settings.limits.channels:
-        session.dismiss(codes.CHANNEL_LIMIT)
+        session.disconnect(codes.CHANNEL_LIMIT)
         return
     try:
-        result = subscription_handlers.enter(session, channel, request, given, is_given=True)
-    except Refused:
-        return  # the API looked at the channel before it asked
-    except EngineFailed as failure:
-        log.log(failure.level, "client %s: the API gives him %s: %s", session.id, channel, failure)
+        result = subscription_handlers.add_subscription(session, channel, request, channel_grant, is_server_side=True)
+    except CommandError:
+        return  # The API validated the channel before it sent the command.
+    except EngineError as failure:
+        log.log(failure.level, "client %s: server-side subscription to %s failed: %s", session.id, channel, failure)
         return
-    told = {
+    body = {
         "recoverable": result.recoverable,
         "positioned": result.positioned,
         "epoch": result.epoch,
         "offset": result.offset,
         **({} if result.data is UNSET else {"data": result.data}),
     }
-    session.push(channel, "subscribe", encode(told))
+    session.push(channel, "subscribe", encode(body))
     for publication in result.publications:
         session.push(channel, "pub", bytes(publication))
-    session.begin_following()
+    session.start_delivery()
 
 
 def _refresh(session: "Session", expires: int | None, info: bytes) -> None:
     connection_handlers.change_info(session, info)
     if expires is not None:
         session.expires = expires
-        session.note_expiry()
-        told = RefreshResult(expires=bool(expires), ttl=connection_handlers.seconds_left(expires))
-        session.client.send(b'{"push":{"refresh":%s}}' % encode(told))
+        session.update_next_expiry()
+        body = RefreshResult(expires=bool(expires), ttl=seconds_left(expires))
+        session.client.send(b'{"push":{"refresh":%s}}' % encode(body))

@@ -1,4 +1,4 @@
-"""What the sessions of one worker share, and what workers tell each other."""
+"""State shared by the sessions of one worker, and control commands between workers."""
 
 import importlib
 import logging
@@ -21,190 +21,201 @@ from fastcore.limiter import RateLimiter
 from fastcore_services.common.runtime import background
 from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.channel_rules import Rules
-from fastcore_services.realtime.core.codes import SHUTDOWN, STALE, Farewell
+from fastcore_services.realtime.core.codes import SHUTDOWN, STALE, CloseReason
 from fastcore_services.realtime.data import subscription_handlers
-from fastcore_services.realtime.data.control_commands import Orders
-from fastcore_services.realtime.data.user_index import Users
+from fastcore_services.realtime.data.control_commands import ControlCommands
+from fastcore_services.realtime.data.user_index import UserIndex
 from fastcore_services.realtime.engine.base import Engine
-from fastcore_services.realtime.metrics import Figures
-from fastcore_services.realtime.tokens import TokenReader
-from fastcore_services.realtime.webhooks import Asker
+from fastcore_services.realtime.metrics import RealtimeMetrics
+from fastcore_services.realtime.tokens import TokenVerifier
+from fastcore_services.realtime.webhooks import WebhookClient
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
 
 log = logging.getLogger("fastcore.realtime")
 
-ANSWER_SECONDS = 2.0  # for other workers
-DEPARTURES = 500  # clients a second that are sent away when there is time
-HEARSAY = 0.2  # seconds until all workers that leave have been told, one after the other
+QUERY_TIMEOUT_SECONDS = 2.0  # Maximum time to wait for other workers to reply to a query.
+DRAIN_RATE = 500  # Disconnects per second while draining, unless the drain timeout requires more.
+DRAIN_DELAY_SECONDS = 0.2  # Time that the master needs to signal all workers that are shutting down.
 
 
-class Guest(Protocol):
-    """Anybody on a connection."""
+class Connection(Protocol):
+    """A client or editor session that the server can disconnect."""
 
-    def dismiss(self, farewell: Farewell) -> None: ...
+    def disconnect(self, close_reason: CloseReason) -> None: ...
 
 
 class Node:
-    def __init__(self, settings: Realtime, fanout: Fanout, engine: Engine, figures: Figures):
-        self.settings, self.fanout, self.engine, self.figures = settings, fanout, engine, figures
+    """One worker's registry of sessions, with the engine, channel rules and authenticators that they share."""
+
+    def __init__(self, settings: Realtime, fanout: Fanout, engine: Engine, metrics: RealtimeMetrics):
+        self.settings, self.fanout, self.engine, self.metrics = settings, fanout, engine, metrics
         self.id = secrets.token_hex(8)
         self.name = f"{socket.gethostname()}-{os.getpid()}"
         self.rules = Rules(settings)
         self.timeouts = {name: getattr(settings.timeouts, name) / 1000 for name in ("ping", "pong", "write")}
-        self.manner = Manner(**self.timeouts, text=b"{}")
-        self.frame_manner = Manner(**self.timeouts)
-        """For clients who ask for Ping frames."""
+        self.connection_options = Manner(**self.timeouts, text=b"{}")
+        self.ping_frame_options = Manner(**self.timeouts)
+        """Connection options for clients that request WebSocket Ping frames instead of JSON pings."""
         self.ping = math.ceil(self.timeouts["ping"])
-        self.tokens = TokenReader(settings.tokens) if settings.tokens else None
+        self.tokens = TokenVerifier(settings.tokens) if settings.tokens else None
         channel_keys = settings.subscription_tokens
-        self.channel_tokens = TokenReader(channel_keys) if channel_keys else self.tokens
-        self.webhooks = Asker(settings.webhooks)
+        self.channel_tokens = TokenVerifier(channel_keys) if channel_keys else self.tokens
+        self.webhooks = WebhookClient(settings.webhooks)
         self.functions: Mapping[str, Callable[..., Any]] = {
             method: find_function(target) for method, target in settings.functions.items()
         }
         rate = settings.limits.commands
         self.commands = RateLimiter(rate, 1.0, 2 * rate) if rate else None
-        self.waits = (
-            engine.waits
+        self.may_block = (
+            engine.may_block
             or self.webhooks.is_used
             or bool(self.functions)
-            or any(reader is not None and reader.waits for reader in (self.tokens, self.channel_tokens))
+            or any(verifier is not None and verifier.may_block for verifier in (self.tokens, self.channel_tokens))
         )
-        """Whether a command may have to wait for somebody: then what is done about a client is done in a greenlet."""
+        """Whether a command can block on I/O. If so, sessions run their work in greenlets."""
         self.sessions: dict[str, Session] = {}
-        self.users = Users()
+        self.users = UserIndex()
         self.unread_bytes = 0
-        """The size of the large replies that sessions are waiting for their clients to read."""
-        self._strangers: deque[tuple[float, Session]] = deque()
-        self._questions: dict[str, _Question] = {}
-        self._orders: dict[str, Callable[[Any], object]] = {}
-        Orders(self)
-        self._care: gevent.Greenlet[[], None] | None = None
+        """Total size of the large replies that clients have not read yet."""
+        self._connect_deadlines: deque[tuple[float, Session]] = deque()
+        self._queries: dict[str, _PendingQuery] = {}
+        self._handlers: dict[str, Callable[[Any], object]] = {}
+        ControlCommands(self)
+        self._maintenance: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
-        self.engine.start(self._heard, self.missed, partial(subscription_handlers.tell_left, self))
-        self._care = background.spawn(self._take_care)
+        self.engine.start(self._on_control_message, self.missed, partial(subscription_handlers.announce_orphan, self))
+        self._maintenance = background.spawn(self._run_maintenance)
 
     def stop(self) -> None:
-        if self._care is not None:
-            self._care.kill()
-        for reader in {self.tokens, self.channel_tokens} - {None}:
-            assert reader is not None
-            reader.stop()
-        self.figures.publish(self.fanout)
+        if self._maintenance is not None:
+            self._maintenance.kill()
+        for verifier in {self.tokens, self.channel_tokens} - {None}:
+            assert verifier is not None
+            verifier.stop()
+        self.metrics.flush(self.fanout)
         self.engine.stop()
 
     # --- sessions ---
 
-    def expect(self, session: "Session") -> None:
-        """He has connected, and has to say who he is."""
-        self.figures.connects.inc()
-        self._strangers.append((time.monotonic() + self.settings.timeouts.connect / 1000, session))
+    def await_connect(self, session: "Session") -> None:
+        """Track a new connection, which must send `connect` within `timeouts.connect`."""
+        self.metrics.connects.inc()
+        self._connect_deadlines.append((time.monotonic() + self.settings.timeouts.connect / 1000, session))
 
-    def welcome(self, session: "Session") -> None:
+    def add_session(self, session: "Session") -> None:
+        """Register an authenticated session."""
         self.sessions[session.id] = session
         if session.user:
             self.users.add(session)
 
-    def forget(self, session: "Session") -> None:
+    def remove_session(self, session: "Session") -> None:
         self.sessions.pop(session.id, None)
         self.users.remove(session)
 
-    def chosen(self, user: str, client: str) -> "Iterable[Session]":
+    def find_sessions(self, user: str, client: str) -> "Iterable[Session]":
         """Return this worker's sessions that match both `user` and `client`. One of the two may be empty."""
         if not client:
             return self.users.of(user)
         session = self.sessions.get(client)
         return () if session is None or user not in ("", session.user) else (session,)
 
-    def send_away(self, seconds: float, others: "Callable[[], Iterable[Guest]]" = tuple) -> None:
-        """All, in at most so long, and otherwise no faster than DEPARTURES a second: others have to take them. Then
-        those who were on their way in. Returns never: the worker ends when everybody has gone.
+    def drain(self, seconds: float, others: "Callable[[], Iterable[Connection]]" = tuple) -> None:
+        """Disconnect all clients gradually, so that other workers are not flooded with reconnects.
 
-        The first goes after HEARSAY seconds: else he comes to a worker that leaves as well and does not know it."""
-        sent: set[Guest] = set()
-        begin = time.monotonic() + HEARSAY
+        The first disconnect is delayed, or a client could reconnect to a worker that has not received its own shutdown
+        signal yet. This method never returns: it also disconnects late arrivals until the worker exits.
+
+        Args:
+            seconds: Maximum time over which the disconnects are spread.
+            others: Returns further connections to close, such as editors.
+        """
+        disconnected: set[Connection] = set()
+        begin = time.monotonic() + DRAIN_DELAY_SECONDS
         while True:
-            leaving = {*self.sessions.values(), *self._not_connected(), *others()} - sent
-            pause = min(seconds / max(1, len(leaving)), 1 / DEPARTURES)
-            for number, guest in enumerate(leaving):
-                if (early := begin + number * pause - time.monotonic()) > 0.005:
-                    gevent.sleep(early)
-                guest.dismiss(SHUTDOWN)
-            sent |= leaving
-            gevent.sleep(HEARSAY)
+            remaining = {*self.sessions.values(), *self._not_connected(), *others()} - disconnected
+            pause = min(seconds / max(1, len(remaining)), 1 / DRAIN_RATE)
+            for index, connection in enumerate(remaining):
+                if (delay := begin + index * pause - time.monotonic()) > 0.005:
+                    gevent.sleep(delay)
+                connection.disconnect(SHUTDOWN)
+            disconnected |= remaining
+            gevent.sleep(DRAIN_DELAY_SECONDS)
             begin = time.monotonic()
 
     def _not_connected(self) -> "Iterable[Session]":
-        """Those who were told that they are not connected, too."""
-        return (session for _, session in self._strangers if session.is_stranger or session.is_over)
+        """Return the sessions that have not sent `connect` yet, or whose `connect` was rejected."""
+        return (session for _, session in self._connect_deadlines if session.awaits_connect or session.is_closed)
 
     def missed(self, slot: int) -> None:
-        """Subscribers of this channel have not got all of it."""
+        """Notify the subscribers of the channel in `slot` that they have missed publications."""
         for session in self.fanout.subscribers(slot):
             session.missed(slot)
 
-    def _take_care(self) -> None:
-        """Who does not say who he is goes; what is over ends."""
+    def _run_maintenance(self) -> None:
+        """Once a second, flush metrics and enforce the connect timeout and the expiry of connections and
+        subscriptions.
+        """
         while True:
             gevent.sleep(1)
-            self.figures.publish(self.fanout)
+            self.metrics.flush(self.fanout)
             now = time.monotonic()
-            while self._strangers and self._strangers[0][0] <= now:
-                _, session = self._strangers.popleft()
-                if session.is_stranger or session.is_over:
-                    session.dismiss(STALE)
+            while self._connect_deadlines and self._connect_deadlines[0][0] <= now:
+                _, session = self._connect_deadlines.popleft()
+                if session.awaits_connect or session.is_closed:
+                    session.disconnect(STALE)
             wall = time.time()
             for session in [session for session in self.sessions.values() if session.next_expiry]:
                 session.expire(wall)
 
-    # --- workers ---
+    # --- control commands between workers ---
 
-    def on_order(self, kind: str, carry_out: Callable[[Any], object]) -> None:
-        """What any worker asks for under this name is done in each. A result that is not None is an answer."""
-        self._orders[kind] = carry_out
+    def register_command(self, kind: str, handler: Callable[[Any], object]) -> None:
+        """Register the handler of a control command. If the command is a query, the handler's result is the reply."""
+        self._handlers[kind] = handler
 
-    def order(self, kind: str, **details: Any) -> None:
-        self.engine.tell(msgspec.json.encode({"order": kind, "details": details}))
+    def send_command(self, kind: str, **details: Any) -> None:
+        """Send a control command to all workers, including this one, without waiting for replies."""
+        self.engine.broadcast(msgspec.json.encode({"order": kind, "details": details}))
 
-    def ask(self, kind: str, **details: Any) -> list[Any]:
-        """All workers' answers, or of those that answered within two seconds."""
-        number = secrets.token_hex(8)
-        question = self._questions[number] = _Question(self.engine.workers())
+    def query(self, kind: str, **details: Any) -> list[Any]:
+        """Send a control command to all workers, and return the replies that arrive within two seconds."""
+        query_id = secrets.token_hex(8)
+        pending = self._queries[query_id] = _PendingQuery(self.engine.worker_count())
         try:
-            self.engine.tell(msgspec.json.encode({"order": kind, "details": details, "answer_to": number}))
-            question.complete.wait(ANSWER_SECONDS)
+            self.engine.broadcast(msgspec.json.encode({"order": kind, "details": details, "answer_to": query_id}))
+            pending.complete.wait(QUERY_TIMEOUT_SECONDS)
         finally:
-            del self._questions[number]
-        return question.answers
+            del self._queries[query_id]
+        return pending.replies
 
-    def _heard(self, message: bytes) -> None:
-        told = msgspec.json.decode(message)
-        if "answer" in told:
-            if (question := self._questions.get(told["to"])) is not None:
-                question.take(told["answer"])
+    def _on_control_message(self, message: bytes) -> None:
+        decoded = msgspec.json.decode(message)
+        if "answer" in decoded:
+            if (pending := self._queries.get(decoded["to"])) is not None:
+                pending.add_reply(decoded["answer"])
             return
-        result = self._orders[told["order"]](told["details"])
-        if number := told.get("answer_to"):
-            self.engine.tell(msgspec.json.encode({"answer": result, "to": number}))
+        result = self._handlers[decoded["order"]](decoded["details"])
+        if query_id := decoded.get("answer_to"):
+            self.engine.broadcast(msgspec.json.encode({"answer": result, "to": query_id}))
 
 
-class _Question:
+class _PendingQuery:
     def __init__(self, expected: int):
         self._expected = expected
-        self.answers: list[Any] = []
+        self.replies: list[Any] = []
         self.complete = gevent.event.Event()
 
-    def take(self, answer: Any) -> None:
-        self.answers.append(answer)
-        if len(self.answers) >= self._expected:
+    def add_reply(self, reply: Any) -> None:
+        self.replies.append(reply)
+        if len(self.replies) >= self._expected:
             self.complete.set()
 
 
 def find_function(target: str) -> Callable[..., Any]:
-    """`module:function`. Raises ImportError or AttributeError."""
+    """Import a function specified as `module:function`. Raises ImportError or AttributeError."""
     module, _, name = target.partition(":")
     found: Callable[..., Any] = getattr(importlib.import_module(module), name)
     return found

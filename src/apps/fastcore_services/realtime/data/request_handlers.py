@@ -1,4 +1,4 @@
-"""What clients ask of channels, and publish to them."""
+"""Handlers for the `publish`, `presence`, `presence_stats`, `history` and `rpc` commands."""
 
 import logging
 from typing import TYPE_CHECKING, Any
@@ -7,7 +7,7 @@ import gevent
 import msgspec
 
 from fastcore_services.realtime.core import channel_rules, codes
-from fastcore_services.realtime.core.codes import Refused
+from fastcore_services.realtime.core.codes import CommandError
 from fastcore_services.realtime.core.messages import (
     ChannelRequest,
     ClientInfo,
@@ -29,13 +29,13 @@ log = logging.getLogger("fastcore.realtime")
 _info = msgspec.json.Decoder(ClientInfo)
 
 
-def _options(session: "Session", channel: str, action: channel_rules.Action, *, is_on: str = "") -> "ChannelOptions":
-    """Return the channel's options. Raises Refused if the setting `is_on` is off, or if `action` is not allowed."""
+def _options(session: "Session", channel: str, action: channel_rules.Action, *, requires: str = "") -> "ChannelOptions":
+    """Return the channel's options. Raises CommandError if the option `requires` is off or `action` is not allowed."""
     options = session.node.rules.options(channel)
-    if is_on and not getattr(options, is_on):
-        raise Refused(codes.NOT_AVAILABLE)
+    if requires and not getattr(options, requires):
+        raise CommandError(codes.NOT_AVAILABLE)
     if not session.node.rules.allows(action, channel, options, session.user, channel in session.subscriptions):
-        raise Refused(codes.PERMISSION_DENIED)
+        raise CommandError(codes.PERMISSION_DENIED)
     return options
 
 
@@ -43,28 +43,29 @@ def publish(session: "Session", request: PublishRequest) -> bytes:
     options = _options(session, request.channel, "publish")
     data = one_line(bytes(request.data))
     if not data:
-        raise Refused(codes.BAD_REQUEST)
+        raise CommandError(codes.BAD_REQUEST)
     info = session.client_info(session.subscriptions.get(request.channel))
     entry = Entry(data, info, publisher=session.user or session.id, is_anonymous=not session.user)
     try:
         session.node.engine.publish(request.channel, entry, options)
     except ValueError as error:
-        raise Refused(codes.ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}")) from None
-    session.node.figures.published(request.channel)
+        raise CommandError(codes.ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}")) from None
+    session.node.metrics.published(request.channel)
     return b"{}"
 
 
 def presence(session: "Session", request: ChannelRequest) -> bytes:
-    _options(session, request.channel, "presence", is_on="presence")
-    return b'{"presence":%s}' % presence_object(session.node.engine.present(request.channel))
+    _options(session, request.channel, "presence", requires="presence")
+    return b'{"presence":%s}' % presence_object(session.node.engine.get_presence(request.channel))
 
 
 def presence_object(present: dict[str, bytes]) -> bytes:
+    """Encode a mapping from client IDs to encoded ClientInfo as a JSON object."""
     return b"{" + b",".join(encode(client) + b":" + info for client, info in present.items()) + b"}"
 
 
 def presence_stats(session: "Session", request: ChannelRequest) -> bytes:
-    _options(session, request.channel, "presence", is_on="presence")
+    _options(session, request.channel, "presence", requires="presence")
     return stats_object(*session.node.engine.presence_stats(request.channel))
 
 
@@ -73,17 +74,18 @@ def stats_object(clients: int, users: int) -> bytes:
 
 
 def history(session: "Session", request: HistoryRequest) -> bytes:
-    options = _options(session, request.channel, "history", is_on="history_size")
-    most = session.node.settings.limits.history
-    limit = most if request.limit < 0 else min(request.limit, most)
+    options = _options(session, request.channel, "history", requires="history_size")
+    max_limit = session.node.settings.limits.history
+    limit = max_limit if request.limit < 0 else min(request.limit, max_limit)
     since = Position(request.since.offset, request.since.epoch) if request.since is not None else None
     publications, position = session.node.engine.history(request.channel, options, since, limit, request.reverse)
     if since is not None and since.epoch not in ("", position.epoch):
-        raise Refused(codes.UNRECOVERABLE_POSITION)
+        raise CommandError(codes.UNRECOVERABLE_POSITION)
     return history_object(publications, position)
 
 
 def history_object(publications: list[bytes], position: Position) -> bytes:
+    """Encode the result of a history request."""
     return b'{"publications":[%s],"offset":%d,"epoch":%s}' % (
         b",".join(publications),
         position.offset,
@@ -92,34 +94,41 @@ def history_object(publications: list[bytes], position: Position) -> bytes:
 
 
 def call(session: "Session", request: RpcRequest) -> bytes:
-    session.say()
+    session.flush_replies()
     return run_function(session.node, request.method, request.data, _info.decode(session.client_info()))
 
 
 def run_function(node: "Node", method: str, text: bytes | msgspec.Raw, client: ClientInfo) -> bytes:
-    """One of the operator's: function(data, client), where client has `user`, `client` and what the token said; the
-    first two are empty when the backend calls."""
+    """Call the configured RPC function `method` as `function(data, client)`, and return the encoded result.
+
+    Args:
+        text: The function's argument as JSON.
+        client: The caller. Its `user` and `client` are empty for calls through the server API.
+
+    Raises:
+        CommandError: The method is unknown, or the function failed or timed out.
+    """
     function = node.functions.get(method)
     if function is None:
-        raise Refused(codes.METHOD_NOT_FOUND)
+        raise CommandError(codes.METHOD_NOT_FOUND)
     try:
         data = msgspec.json.decode(text) if text else None
     except RecursionError:
-        raise Refused(codes.BAD_REQUEST) from None
+        raise CommandError(codes.BAD_REQUEST) from None
     seconds = node.settings.timeouts.function / 1000
     try:
         with gevent.Timeout(seconds, TimeoutError(f"interrupted after {seconds:g} s")):
             result = function(data, client)
     except PermissionError:
-        raise Refused(codes.PERMISSION_DENIED) from None
+        raise CommandError(codes.PERMISSION_DENIED) from None
     except ValueError as error:
-        raise Refused(codes.ErrorCode(codes.BAD_REQUEST.code, str(error))) from None
+        raise CommandError(codes.ErrorCode(codes.BAD_REQUEST.code, str(error))) from None
     except TimeoutError as error:
-        log.error("rpc %s: %s", method, error)
-        raise Refused(codes.INTERNAL) from None
+        log.error("RPC function %s timed out: %s", method, error)
+        raise CommandError(codes.INTERNAL) from None
     except Exception:
-        log.exception("rpc %s", method)
-        raise Refused(codes.INTERNAL) from None
+        log.exception("RPC function %s failed", method)
+        raise CommandError(codes.INTERNAL) from None
     return b'{"data":%s}' % _as_json(method, result)
 
 
@@ -127,5 +136,5 @@ def _as_json(method: str, result: Any) -> bytes:
     try:
         return encode(result)
     except (TypeError, ValueError, RecursionError) as error:
-        log.error("rpc %s: its result is no JSON: %s", method, error)
-        raise Refused(codes.INTERNAL) from None
+        log.error("RPC function %s returned a value that cannot be encoded as JSON: %s", method, error)
+        raise CommandError(codes.INTERNAL) from None

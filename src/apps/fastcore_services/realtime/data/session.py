@@ -1,4 +1,4 @@
-"""One client: his commands, carried out one after the other, and what he is told."""
+"""A client session: executes the client's commands in order and sends replies and pushes."""
 
 import logging
 import time
@@ -12,7 +12,7 @@ import gevent
 from fastcore.fanout import Client
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.core import codes
-from fastcore_services.realtime.core.codes import Dismissed, Farewell, Refused
+from fastcore_services.realtime.core.codes import CloseReason, CommandError, DisconnectError
 from fastcore_services.realtime.core.messages import (
     UNSET,
     ClientInfo,
@@ -26,21 +26,21 @@ from fastcore_services.realtime.core.messages import (
 )
 from fastcore_services.realtime.data import connection_handlers, request_handlers, subscription_handlers
 from fastcore_services.realtime.data.subscription import Subscription
-from fastcore_services.realtime.engine.base import EngineFailed, Place
+from fastcore_services.realtime.engine.base import Cursor, EngineError
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
 
 log = logging.getLogger("fastcore.realtime")
 
-GRACE_SECONDS = 25  # for a new token, after the old one has expired
-UNREAD_BYTES = 256 << 10  # of answers: who has more to read gets no others before he has read them
-LOOK_SECONDS = 0.02  # whether he has
+GRACE_SECONDS = 25  # Time that a client has to refresh an expired token.
+UNREAD_BYTES = 256 << 10  # A client's commands are paused while it has more than this many bytes of unread replies.
+POLL_SECONDS = 0.02  # Interval for checking whether a paused client has read its replies.
 LARGE_REPLY_BYTES = 1 << 20  # Centrifugo disconnects a client that has more than this queued.
-WORKER_UNREAD_BYTES = 128 << 20  # We do so only while the worker holds this much in unread replies.
-WORK_MAX = 1_000  # things that are still to be done about him; then he is closed
+WORKER_UNREAD_BYTES = 128 << 20  # A large reply disconnects its client only if the worker has this many unread bytes.
+WORK_MAX = 1_000  # Maximum queued operations per session. Exceeding it disconnects the client.
 
-ANSWERS: Mapping[str, Callable[["Session", Any], bytes]] = {
+HANDLERS: Mapping[str, Callable[["Session", Any], bytes]] = {
     "connect": connection_handlers.connect,
     "subscribe": subscription_handlers.subscribe,
     "unsubscribe": subscription_handlers.unsubscribe,
@@ -55,24 +55,25 @@ ANSWERS: Mapping[str, Callable[["Session", Any], bytes]] = {
 
 
 class Session:
-    """What `fastcore.fanout.Client` tells of a connection.
+    """The protocol state of one connection. `fastcore.fanout.Client` calls it for connection events.
 
-    All that is done about a client, for whoever asks, is done by `do`: one thing after the other. So nothing here has
-    to reckon with another subscription, or a goodbye, half done."""
+    Every operation on a session goes through `submit`, which runs them one at a time. An operation therefore never sees
+    a half-finished subscription or disconnect.
+    """
 
     __slots__ = (
-        "_answers",
         "_commands",
-        "_follows",
+        "_pending_deliveries",
+        "_replies",
         "_time_slice",
         "_work",
+        "awaits_connect",
         "client",
         "expires",
         "headers",
         "id",
         "info",
-        "is_over",
-        "is_stranger",
+        "is_closed",
         "meta",
         "next_expiry",
         "node",
@@ -85,88 +86,91 @@ class Session:
         self.node = node
         self.client: Client
         self.headers: Mapping[str, str] = headers
-        """Of the handshake, as far as webhooks want them."""
+        """The handshake headers to forward to webhooks."""
         self.id = str(uuid.uuid4())
         self.ping = ping
-        """Seconds between messages that are pings; 0: he gets Ping frames."""
+        """Seconds between JSON pings, or 0 if the client receives WebSocket Ping frames."""
         self.user = ""
         self.info = b""
         self.meta = b""
-        """What webhooks are told of him besides."""
-        self.is_stranger = True
-        """No `connect` yet."""
-        self.is_over = False
-        """He was refused, or has gone."""
+        """Connection metadata (JSON) that is passed to the subscribe webhook."""
+        self.awaits_connect = True
+        """True until the client has authenticated with `connect`."""
+        self.is_closed = False
+        """Whether the connection has been rejected or closed."""
         self.expires = 0
         self.next_expiry = 0
-        """When something of his ends, of the connection and its subscriptions; 0: nothing does."""
+        """The earliest expiry (Unix time) of the connection and its subscriptions, or 0 if none expires."""
         self.subscriptions: dict[str, Subscription] = {}
-        self._answers: list[bytes] = []
+        self._replies: list[bytes] = []
         self._commands: deque[Command] | None = None
         """Received commands that have not been executed yet."""
         self._time_slice = TimeSlice()
-        self._follows: list[tuple[int, int, int]] = []
+        self._pending_deliveries: list[tuple[int, int, int]] = []
         self._work: deque[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
 
-    def do(self, function: Callable[..., object], *arguments: Any) -> None:
-        """Now; or where something may have to wait for others, in a greenlet, behind what is still to be done. There is
-        little of that: a client is not read from while his own commands are carried out."""
+    def submit(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Run `function` after the session's earlier operations: inline if nothing can block, or else in a greenlet.
+
+        The queue normally stays short, because the connection is not read while its commands execute.
+        """
         if self._work is not None:
-            if len(self._work) >= WORK_MAX and not self.is_over:
-                self.dismiss(codes.SLOW)
+            if len(self._work) >= WORK_MAX and not self.is_closed:
+                self.disconnect(codes.SLOW)
             else:
                 self._work.append((function, arguments))
-        elif self.node.waits:
-            self._do_next(function, *arguments)
+        elif self.node.may_block:
+            self._submit_first(function, *arguments)
         else:
-            self._attempt(function, arguments)
+            self._run_operation(function, arguments)
 
-    def _do_next(self, function: Callable[..., object], *arguments: Any) -> None:
-        """In a greenlet, before anything else."""
+    def _submit_first(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Run `function` in the session's greenlet, before all queued operations."""
         if self._work is not None:
             self._work.appendleft((function, arguments))
         else:
             self._work = deque([(function, arguments)])
-            gevent.spawn(self._work_off, self._work)
+            gevent.spawn(self._run_queue, self._work)
 
-    def _work_off(self, work: deque[tuple[Callable[..., object], tuple[Any, ...]]]) -> None:
+    def _run_queue(self, work: deque[tuple[Callable[..., object], tuple[Any, ...]]]) -> None:
         while work:
-            self._attempt(*work.popleft())
+            self._run_operation(*work.popleft())
         self._work = None
 
-    def _attempt(self, function: Callable[..., object], arguments: tuple[Any, ...]) -> None:
+    def _run_operation(self, function: Callable[..., object], arguments: tuple[Any, ...]) -> None:
         try:
             function(*arguments)
-        except Dismissed as dismissed:
-            self.dismiss(dismissed.farewell)
-        except EngineFailed as failure:
-            log.log(failure.level, "client %s: %s", self.id, failure)
-            self.dismiss(codes.SERVER_ERROR)
+        except DisconnectError as error:
+            self.disconnect(error.close_reason)
+        except EngineError as failure:
+            log.log(failure.level, "client %s: disconnecting after an engine error: %s", self.id, failure)
+            self.disconnect(codes.SERVER_ERROR)
         except Exception:
-            log.exception("client %s", self.id)
-            self.dismiss(codes.SERVER_ERROR)
+            log.exception("client %s: disconnecting after an unexpected error", self.id)
+            self.disconnect(codes.SERVER_ERROR)
 
-    # --- what the client says ---
+    # --- incoming commands ---
 
     def message(self, data: bytes, is_binary: bool) -> None:
+        """Parse a WebSocket message and execute its commands."""
         if is_binary:
-            self.dismiss(codes.INAPPROPRIATE_PROTOCOL)
+            self.disconnect(codes.INAPPROPRIATE_PROTOCOL)
             return
         began = time.monotonic()
         try:
             commands = read_commands(data)
         except ValueError as error:
-            log.debug("client %s: %s", self.id, error)
-            self.dismiss(codes.BAD_COMMAND)
+            log.debug("client %s: invalid command: %s", self.id, error)
+            self.disconnect(codes.BAD_COMMAND)
             return
         self._time_slice.charge(began)
         if self._commands is not None:
             self._commands += commands
             return
         self._commands = deque(commands)
-        if self.node.waits or self._work is not None:
+        if self.node.may_block or self._work is not None:
             self.client.pause()
-        self.do(self._execute, self._commands)
+        self.submit(self._execute, self._commands)
 
     def _execute(self, commands: deque[Command]) -> None:
         """Execute commands until the time slice is used up or too many replies are unread. The rest run later."""
@@ -174,26 +178,26 @@ class Session:
         try:
             while commands and not self._time_slice.is_used_up and self.client.unread <= UNREAD_BYTES:
                 began = time.monotonic()
-                answer = self._answer(commands.popleft())
-                if len(answer) > LARGE_REPLY_BYTES and self.node.unread_bytes >= WORKER_UNREAD_BYTES:
-                    raise Dismissed(codes.SLOW)
-                if answer:
-                    self._answers.append(answer)
-                    size += len(answer)
+                encoded_reply = self._handle_command(commands.popleft())
+                if len(encoded_reply) > LARGE_REPLY_BYTES and self.node.unread_bytes >= WORKER_UNREAD_BYTES:
+                    raise DisconnectError(codes.SLOW)
+                if encoded_reply:
+                    self._replies.append(encoded_reply)
+                    size += len(encoded_reply)
                 if size > UNREAD_BYTES:
-                    self.say()
+                    self.flush_replies()
                     size = 0
                 self._time_slice.charge(began)
-            self.say()
-        except Dismissed as dismissed:
+            self.flush_replies()
+        except DisconnectError as error:
             commands.clear()
-            self.say()
-            self.dismiss(dismissed.farewell)
+            self.flush_replies()
+            self.disconnect(error.close_reason)
         unread = self.client.unread if self.client.unread > UNREAD_BYTES else 0
         if not self.client.closing and (commands or unread):
             self.node.unread_bytes += unread
             self.client.pause()
-            self._do_next(self._continue_later, commands, unread)
+            self._submit_first(self._continue_later, commands, unread)
         else:
             self._commands = None
             self.client.resume()
@@ -202,64 +206,63 @@ class Session:
         """Wait for the next time slice and for the client to read. Queued work, such as a revocation, runs first."""
         self._time_slice.yield_if_used_up()
         while unread and self.client.unread and not self.client.closing:
-            gevent.sleep(LOOK_SECONDS)
+            gevent.sleep(POLL_SECONDS)
         self.node.unread_bytes -= unread
-        self.do(self._execute, commands)
+        self.submit(self._execute, commands)
 
-    def _answer(self, command: Command) -> bytes:
-        """Empty: there is none."""
-        kind = next((kind for kind in ANSWERS if getattr(command, kind) is not None), None)
-        if self.is_over or self.is_stranger == (kind != "connect"):
-            raise Dismissed(codes.BAD_COMMAND)
+    def _handle_command(self, command: Command) -> bytes:
+        """Execute one command and return its encoded reply, or b"" if it needs none."""
+        kind = next((kind for kind in HANDLERS if getattr(command, kind) is not None), None)
+        if self.is_closed or self.awaits_connect == (kind != "connect"):
+            raise DisconnectError(codes.BAD_COMMAND)
         if kind is None or not command.id:
-            self._take(command)
+            self._handle_one_way(command)
             return b""
-        self.node.figures.commands[kind].inc()
+        self.node.metrics.commands[kind].inc()
         try:
-            # A client who cannot unsubscribe connects anew, which is more work for all.
+            # `unsubscribe` is not rate limited, because clients reconnect if it fails, which costs more.
             if self.node.commands is not None and kind != "unsubscribe" and not self.node.commands.hit(self.id):
-                raise Refused(codes.TOO_MANY_REQUESTS)
-            return reply(command.id, kind, ANSWERS[kind](self, getattr(command, kind)))
-        except Refused as refused:
-            error = refused.error
-        except EngineFailed as failure:
-            log.log(failure.level, "client %s: %s: %s", self.id, kind, failure)
+                raise CommandError(codes.TOO_MANY_REQUESTS)
+            return reply(command.id, kind, HANDLERS[kind](self, getattr(command, kind)))
+        except CommandError as rejection:
+            error = rejection.error
+        except EngineError as failure:
+            log.log(failure.level, "client %s: command %s failed: %s", self.id, kind, failure)
             error = codes.INTERNAL
-        self.node.figures.errors[str(error.code)].inc()
+        self.node.metrics.errors[str(error.code)].inc()
         if kind == "connect":
             self.leave()
         return error_reply(command.id, *error)
 
-    def _take(self, command: Command) -> None:
-        """`send`, or an answer to our ping in more than the usual words."""
+    def _handle_one_way(self, command: Command) -> None:
+        """Accept a `send` command or a pong other than the literal `{}`. Any other command disconnects the client."""
         if command.send is None and (command.id or command.ping is not None or not self.client.pong()):
-            raise Dismissed(codes.BAD_COMMAND)
+            raise DisconnectError(codes.BAD_COMMAND)
 
-    # --- what he is told ---
+    # --- replies and pushes ---
 
-    def say(self) -> None:
-        """What he has been answered, and only then what comes in the channels it is about. Called early by what takes
-        long."""
-        if self._answers:
-            answers, self._answers = self._answers, []
-            self.client.send(b"\n".join(answers))
-        self.begin_following()
+    def flush_replies(self) -> None:
+        """Send the buffered replies, then start delivery for new subscriptions. Call it before a slow operation."""
+        if self._replies:
+            replies, self._replies = self._replies, []
+            self.client.send(b"\n".join(replies))
+        self.start_delivery()
 
-    def begin_following(self) -> None:
-        """What came in the channels he has been told about since he entered them, and what comes."""
-        follows, self._follows = self._follows, []
-        for slot, ring, offset in follows:
+    def start_delivery(self) -> None:
+        """Start delivery for new subscriptions, including the publications that arrived since they were created."""
+        pending, self._pending_deliveries = self._pending_deliveries, []
+        for slot, ring, offset in pending:
             self.client.follow(slot, ring, offset)
 
-    def follow(self, place: Place) -> None:
-        """Once he has been answered."""
-        self._follows.append((place.slot, place.ring, place.position.offset))
+    def schedule_delivery(self, cursor: Cursor) -> None:
+        """Schedule delivery from `cursor`. It starts after the subscribe reply has been sent."""
+        self._pending_deliveries.append((cursor.slot, cursor.ring, cursor.position.offset))
 
     def push(self, channel: str, kind: str, body: bytes) -> None:
         self.client.send(push(channel, kind, body))
 
     def client_info(self, subscription: Subscription | None = None) -> bytes:
-        """How others see him."""
+        """Return the encoded ClientInfo that other clients see, with the channel info of `subscription` if given."""
         chan_info = subscription.info if subscription is not None else b""
         return encode(
             ClientInfo(
@@ -267,68 +270,73 @@ class Session:
             )
         )
 
-    # --- what ends ---
+    # --- gaps, expiry and disconnection ---
 
     def missed(self, slot: int) -> None:
-        """Something of this channel did not come to him, and will not. What comes next must not come either."""
+        """Handle a gap in the channel in `slot`. A positioned subscription must receive nothing after the gap."""
         for subscription in self.subscriptions.values():
             if subscription.slot == slot and subscription.is_positioned:
                 self.client.leave(slot)
-        self.do(self._have_recover, slot)  # also one that he is about to get
+        self.submit(self._resubscribe_after_gap, slot)  # Also covers a subscription that is still being created.
 
-    def _have_recover(self, slot: int) -> None:
+    def _resubscribe_after_gap(self, slot: int) -> None:
         for subscription in list(self.subscriptions.values()):
             if subscription.slot == slot and subscription.is_positioned:
-                self._begin_anew(subscription)
+                self._force_resubscribe(subscription)
 
-    def _begin_anew(self, subscription: Subscription) -> None:
-        """By his own doing: he knows what he has got."""
-        if subscription.is_given:
-            self.dismiss(codes.MISSED)
+    def _force_resubscribe(self, subscription: Subscription) -> None:
+        """Make the client resubscribe, or reconnect for a server-side subscription. Only the client knows its
+        offset.
+        """
+        if subscription.is_server_side:
+            self.disconnect(codes.MISSED)
         else:
             subscription_handlers.end(self, subscription, codes.INSUFFICIENT_STATE)
 
     def overtaken(self) -> None:
-        """He reads so slowly that what he was due is gone. The strictest of his channels decides."""
+        """Handle a ring buffer overrun by each channel's `slow` policy. `disconnect` in any channel takes
+        precedence.
+        """
         if any(subscription.options.slow == "disconnect" for subscription in self.subscriptions.values()):
-            self.dismiss(codes.SLOW)
+            self.disconnect(codes.SLOW)
             return
         for subscription in list(self.subscriptions.values()):
             if subscription.options.slow == "recover":
-                self._begin_anew(subscription)
+                self._force_resubscribe(subscription)
             else:
-                self.client.leave(subscription.slot)  # until then
-                self.do(subscription_handlers.skip_to_latest, self, subscription)
+                self.client.leave(subscription.slot)  # Stop delivery until `skip_to_latest` has run.
+                self.submit(subscription_handlers.skip_to_latest, self, subscription)
 
     def expire(self, now: float) -> None:
-        """now: seconds since 1970."""
+        """End the connection or the subscriptions whose grace period has elapsed. `now` is Unix time in seconds."""
         if now < self.next_expiry + GRACE_SECONDS:
             return
         if self.expires and now >= self.expires + GRACE_SECONDS:
-            self.dismiss(codes.CONNECTION_EXPIRED)
+            self.disconnect(codes.CONNECTION_EXPIRED)
             return
         for subscription in list(self.subscriptions.values()):
             if subscription.expires and now >= subscription.expires + GRACE_SECONDS:
                 subscription_handlers.end(self, subscription, codes.SUBSCRIPTION_EXPIRED)
 
-    def note_expiry(self) -> None:
-        """After a change of what expires."""
-        ends = [self.expires, *(subscription.expires for subscription in self.subscriptions.values())]
-        self.next_expiry = min((end for end in ends if end), default=0)
+    def update_next_expiry(self) -> None:
+        """Recompute `next_expiry`. Call it whenever an expiry time or the set of subscriptions changes."""
+        expiries = [self.expires, *(subscription.expires for subscription in self.subscriptions.values())]
+        self.next_expiry = min((expiry for expiry in expiries if expiry), default=0)
 
-    def dismiss(self, farewell: Farewell) -> None:
-        self.client.close(farewell.code, farewell.reason)
+    def disconnect(self, close_reason: CloseReason) -> None:
+        """Close the connection and end the session."""
+        self.client.close(close_reason.code, close_reason.reason)
         self.leave()
 
     def closed(self, code: int) -> None:
-        self.node.figures.disconnected(code)
+        self.node.metrics.disconnected(code)
         self.leave()
 
     def leave(self) -> None:
-        """Others see at once that he has gone, not only when his socket is closed."""
-        if self.is_over:
+        """Unregister the session and end its subscriptions and presence, without waiting for the socket to close."""
+        if self.is_closed:
             return
-        self.is_over = True
-        if not self.is_stranger:
-            self.node.forget(self)
-            self.do(subscription_handlers.leave_all, self)
+        self.is_closed = True
+        if not self.awaits_connect:
+            self.node.remove_session(self)
+            self.submit(subscription_handlers.unsubscribe_all, self)

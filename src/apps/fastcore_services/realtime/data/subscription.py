@@ -1,4 +1,4 @@
-"""One channel of one client."""
+"""The state of one client's subscription to one channel."""
 
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.claims import Grant
@@ -9,9 +9,9 @@ class Subscription:
         "channel",
         "expires",
         "info",
-        "is_given",
         "is_positioned",
         "is_present",
+        "is_server_side",
         "joins",
         "options",
         "slot",
@@ -25,25 +25,25 @@ class Subscription:
         grant: Grant,
         *,
         is_positioned: bool,
-        is_given: bool,
+        is_server_side: bool,
     ):
         self.channel = channel
         self.slot = slot
         self.options = options
         self.info = grant.info
-        """What others see of him here, besides what they see everywhere."""
+        """Channel info (JSON) that other subscribers see in addition to the connection info."""
         self.expires = grant.expires
-        """Seconds since 1970; 0: it does not."""
+        """Expiry as Unix time in seconds. 0 means never."""
         self.is_positioned = is_positioned
-        """Nothing may be missing."""
-        self.is_given = is_given
-        """By the server: he did not ask."""
+        """Whether a missed publication forces the client to resubscribe."""
+        self.is_server_side = is_server_side
+        """Whether the server, rather than the client, created the subscription."""
         self.is_present = False
-        """Others can see that he is here."""
+        """Whether the client is in the channel's presence set."""
         self.joins: int | None = None
-        """Slot of the channel that says who comes and goes, if he wants to know."""
+        """Slot of the internal channel for join and leave events, if the client receives them."""
 
 
 def joins_channel(channel: str) -> str:
-    """Who comes and goes is said here: only some subscribers want to know."""
+    """Return the internal channel for join and leave events. It is separate because only some subscribers want them."""
     return f"\x00joins {channel}"

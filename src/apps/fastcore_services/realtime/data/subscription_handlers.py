@@ -1,4 +1,4 @@
-"""Into channels and out of them: rights, recovery, and what others see of it."""
+"""Subscribing and unsubscribing: authorization, recovery, presence, and join and leave events."""
 
 import logging
 from functools import partial
@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from fastcore_services.common.jwt.jws import CredentialError
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import codes
-from fastcore_services.realtime.core.claims import Grant, channel_token
-from fastcore_services.realtime.core.codes import Dismissed, Farewell, Refused
+from fastcore_services.realtime.core.claims import Grant, channel_token, seconds_left
+from fastcore_services.realtime.core.codes import CloseReason, CommandError, DisconnectError
 from fastcore_services.realtime.core.messages import (
     UNSET,
     ChannelRequest,
@@ -21,10 +21,9 @@ from fastcore_services.realtime.core.messages import (
     push,
 )
 from fastcore_services.realtime.core.publications import Position
-from fastcore_services.realtime.data import connection_handlers
 from fastcore_services.realtime.data.subscription import Subscription, joins_channel
-from fastcore_services.realtime.engine.base import EngineFailed, Place
-from fastcore_services.realtime.webhooks import question
+from fastcore_services.realtime.engine.base import Cursor, EngineError
+from fastcore_services.realtime.webhooks import webhook_payload
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
@@ -32,61 +31,66 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("fastcore.realtime")
 
-PLAIN = ChannelOptions()
-REJECT_UNRECOVERED = 2  # a bit of `flag`
+DEFAULT_OPTIONS = ChannelOptions()
+REJECT_UNRECOVERED = 2  # Bit in `SubscribeRequest.flag`: fail the subscription if recovery is impossible.
 
 
 def subscribe(session: "Session", request: SubscribeRequest) -> bytes:
+    """Authorize and execute a `subscribe` command, and return the encoded result."""
     node = session.node
     options = node.rules.options(request.channel)
     if request.channel in session.subscriptions:
-        raise Refused(codes.ALREADY_SUBSCRIBED)
+        raise CommandError(codes.ALREADY_SUBSCRIBED)
     if len(session.subscriptions) >= node.settings.limits.channels:
-        raise Refused(codes.LIMIT_EXCEEDED)
-    grant = _granted(session, request, options)
-    result = enter(session, request.channel, request, grant, is_given=False)
-    if request.token:  # who has none cannot refresh it: he subscribes again, and is asked about again
-        result.expires, result.ttl = bool(grant.expires), connection_handlers.seconds_left(grant.expires)
+        raise CommandError(codes.LIMIT_EXCEEDED)
+    grant = _authorize(session, request, options)
+    result = add_subscription(session, request.channel, request, grant, is_server_side=False)
+    if request.token:  # Without a token, the client cannot refresh. It resubscribes on expiry and is authorized again.
+        result.expires, result.ttl = bool(grant.expires), seconds_left(grant.expires)
     return encode(result)
 
 
-def _granted(session: "Session", request: SubscribeRequest, options: ChannelOptions) -> Grant:
-    """What lets him in: a token, a webhook, or the rules of the namespace."""
+def _authorize(session: "Session", request: SubscribeRequest, options: ChannelOptions) -> Grant:
+    """Authorize a subscription by token, or else by the namespace's rules and webhook."""
     node = session.node
     if request.token:
-        return _by_token(session, request.channel, request.token)
+        return _verify_token(session, request.channel, request.token)
     if not node.rules.allows("subscribe", request.channel, options, session.user, False):
-        raise Refused(codes.PERMISSION_DENIED)
+        raise CommandError(codes.PERMISSION_DENIED)
     if not options.subscribe_webhook:
         return Grant()
-    about = question(session.id, user=session.user, channel=request.channel, data=request.data, meta=Raw(session.meta))
-    session.say()
-    return node.webhooks.may_subscribe(about, session.headers)
+    payload = webhook_payload(
+        session.id, user=session.user, channel=request.channel, data=request.data, meta=Raw(session.meta)
+    )
+    session.flush_replies()
+    return node.webhooks.authorize_subscription(payload, session.headers)
 
 
-def _by_token(session: "Session", channel: str, token: str) -> Grant:
-    reader = session.node.channel_tokens
-    if reader is None:
-        raise Refused(codes.PERMISSION_DENIED)
+def _verify_token(session: "Session", channel: str, token: str) -> Grant:
+    verifier = session.node.channel_tokens
+    if verifier is None:
+        raise CommandError(codes.PERMISSION_DENIED)
     try:
-        grant = channel_token(reader.claims(token), channel, session.user, session.id)
-    except CredentialError as refused:
-        raise Refused(codes.TOKEN_EXPIRED if refused.reason == "expired" else codes.PERMISSION_DENIED) from None
+        grant = channel_token(verifier.claims(token), channel, session.user, session.id)
+    except CredentialError as rejection:
+        raise CommandError(codes.TOKEN_EXPIRED if rejection.reason == "expired" else codes.PERMISSION_DENIED) from None
     except ValueError:
-        raise Refused(codes.PERMISSION_DENIED) from None
+        raise CommandError(codes.PERMISSION_DENIED) from None
     if grant is None:
-        raise Dismissed(codes.INVALID_TOKEN)
+        raise DisconnectError(codes.INVALID_TOKEN)
     return grant
 
 
-# --- in ---------------------------------------------------------------------------------------------------------------
+# --- subscribing ---
 
 
-def enter(
-    session: "Session", channel: str, request: SubscribeRequest, grant: Grant, *, is_given: bool
+def add_subscription(
+    session: "Session", channel: str, request: SubscribeRequest, grant: Grant, *, is_server_side: bool
 ) -> SubscribeResult:
-    """He is in, and told where the channel stands and what he missed. What comes from now on follows the answer. When
-    any part of it fails he is out again."""
+    """Create an authorized subscription, and return the channel's position and any recovered publications.
+
+    Live delivery starts after the reply has been sent. If any step fails, the subscription is rolled back.
+    """
     node = session.node
     options = grant.applied_to(node.rules.options(channel))
     allows = partial(node.rules.allows, channel=channel, options=options, user=session.user, is_subscribed=True)
@@ -95,8 +99,10 @@ def enter(
     join_leave = options.force_push_join_leave or (request.join_leave and allows("join_leave"))
     by_stream = recoverable and request.recover and options.force_recovery_mode == "stream"
     since = Position(request.offset, request.epoch) if by_stream else None
-    place = _begin(session, channel, options, since)
-    subscription = Subscription(channel, place.slot, options, grant, is_positioned=positioned, is_given=is_given)
+    cursor = _open_cursor(session, channel, options, since)
+    subscription = Subscription(
+        channel, cursor.slot, options, grant, is_positioned=positioned, is_server_side=is_server_side
+    )
     result = SubscribeResult(
         recoverable=recoverable,
         positioned=positioned,
@@ -105,133 +111,133 @@ def enter(
     )
     try:
         if recoverable and options.force_recovery_mode == "cache":
-            place = _give_latest(session, subscription, request, place, result)
+            cursor = _recover_latest(session, subscription, request, cursor, result)
         if positioned:
-            result.offset, result.epoch = place.position
-        if by_stream and place.missed is not None:
+            result.offset, result.epoch = cursor.position
+        if by_stream and cursor.missed is not None:
             result.recovered = True
-            result.publications = [Raw(entry) for entry in place.missed]
-            result.offset = request.offset  # he counts on with each of them
+            result.publications = [Raw(entry) for entry in cursor.missed]
+            result.offset = request.offset  # The client advances its offset with each recovered publication.
         if request.recover and recoverable:
-            node.figures.recoveries[str(result.recovered).lower()].inc()
+            node.metrics.recoveries[str(result.recovered).lower()].inc()
         if request.recover and recoverable and not result.recovered and request.flag & REJECT_UNRECOVERED:
-            raise Refused(codes.UNRECOVERABLE_POSITION)
-        _be_seen(session, subscription, join_leave)
+            raise CommandError(codes.UNRECOVERABLE_POSITION)
+        _join_presence(session, subscription, join_leave)
     except Exception:
-        _leave(session, subscription)
+        _release(session, subscription)
         raise
     session.subscriptions[channel] = subscription
-    session.follow(place)
-    session.note_expiry()
+    session.schedule_delivery(cursor)
+    session.update_next_expiry()
     return result
 
 
-def _begin(session: "Session", channel: str, options: ChannelOptions, since: Position | None = None) -> Place:
+def _open_cursor(session: "Session", channel: str, options: ChannelOptions, since: Position | None = None) -> Cursor:
     node = session.node
     try:
         return node.engine.subscribe(session.client, channel, options, since, node.settings.limits.history)
-    except ConnectionError:  # he has gone meanwhile
-        raise Dismissed(codes.CONNECTION_CLOSED) from None
+    except ConnectionError:  # The client has disconnected in the meantime.
+        raise DisconnectError(codes.CONNECTION_CLOSED) from None
 
 
-def _give_latest(
-    session: "Session", subscription: Subscription, request: SubscribeRequest, place: Place, result: SubscribeResult
-) -> Place:
-    """The latest publication, if he does not have it, also to who is new. He follows from there."""
+def _recover_latest(
+    session: "Session", subscription: Subscription, request: SubscribeRequest, cursor: Cursor, result: SubscribeResult
+) -> Cursor:
+    """Add the latest publication to `result` unless the client has it, and return the cursor that follows it."""
     latest, position = session.node.engine.history(subscription.channel, subscription.options, None, 1, True)
-    has_it = request.recover and (request.offset, request.epoch) == position
-    result.recovered = has_it or bool(latest)
-    result.publications = [] if has_it else [Raw(entry) for entry in latest]
-    return place._replace(position=position)
+    is_up_to_date = request.recover and (request.offset, request.epoch) == position
+    result.recovered = is_up_to_date or bool(latest)
+    result.publications = [] if is_up_to_date else [Raw(entry) for entry in latest]
+    return cursor._replace(position=position)
 
 
-def _be_seen(session: "Session", subscription: Subscription, join_leave: bool) -> None:
+def _join_presence(session: "Session", subscription: Subscription, join_leave: bool) -> None:
     """Add the client to the channel's presence. With `join_leave`, it also receives join and leave events."""
     if join_leave:
-        place = _begin(session, joins_channel(subscription.channel), PLAIN)
-        subscription.joins = place.slot
-        session.follow(place)
+        cursor = _open_cursor(session, joins_channel(subscription.channel), DEFAULT_OPTIONS)
+        subscription.joins = cursor.slot
+        session.schedule_delivery(cursor)
     if subscription.options.presence:
-        show(session, subscription)
+        update_presence(session, subscription)
         subscription.is_present = True
-        _tell(session, subscription, "join")
+        _announce(session, subscription, "join")
 
 
-def show(session: "Session", subscription: Subscription) -> None:
-    """To whoever asks who is there: him, as he is now."""
+def update_presence(session: "Session", subscription: Subscription) -> None:
+    """Store the client's current info in the channel's presence set, if presence is enabled."""
     if subscription.options.presence:
-        session.node.engine.enter(subscription.channel, session.id, session.client_info(subscription))
+        session.node.engine.add_presence(subscription.channel, session.id, session.client_info(subscription))
 
 
-def _tell(session: "Session", subscription: Subscription, what: str) -> None:
-    """`join` or `leave`, to those who want to know."""
+def _announce(session: "Session", subscription: Subscription, event: str) -> None:
+    """Publish the client's `join` or `leave` event, if the channel has these events enabled."""
     if subscription.options.join_leave or subscription.options.force_push_join_leave:
-        tell(session.node, subscription.channel, what, session.client_info(subscription))
+        _publish_event(session.node, subscription.channel, event, session.client_info(subscription))
 
 
-def tell(node: "Node", channel: str, what: str, info: bytes) -> None:
-    node.engine.push(joins_channel(channel), push(channel, what, b'{"info":%s}' % info))
+def _publish_event(node: "Node", channel: str, event: str, info: bytes) -> None:
+    node.engine.push(joins_channel(channel), push(channel, event, b'{"info":%s}' % info))
 
 
-# --- out --------------------------------------------------------------------------------------------------------------
+# --- unsubscribing ---
 
 
-def _leave(session: "Session", subscription: Subscription) -> None:
-    """A store that does not answer keeps nobody: what it has of him expires there."""
+def _release(session: "Session", subscription: Subscription) -> None:
+    """Release a subscription in the engine. Engine errors are only logged, because leftover presence entries expire."""
     engine, channel = session.node.engine, subscription.channel
     try:
         engine.unsubscribe(session.client, subscription.slot, channel)
         if subscription.joins is not None:
             engine.unsubscribe(session.client, subscription.joins, joins_channel(channel))
         if subscription.is_present:
-            engine.leave(channel, session.id)
-            _tell(session, subscription, "leave")
-    except EngineFailed as failure:
-        log.log(failure.level, "client %s: leaving %s: %s", session.id, channel, failure)
+            engine.remove_presence(channel, session.id)
+            _announce(session, subscription, "leave")
+    except EngineError as failure:
+        log.log(failure.level, "client %s: failed to unsubscribe from %s: %s", session.id, channel, failure)
 
 
-def tell_left(node: "Node", channel: str, info: bytes) -> None:
-    """A worker died, and a client with it."""
+def announce_orphan(node: "Node", channel: str, info: bytes) -> None:
+    """Publish the leave event for a client whose worker has died."""
     try:
         options = node.rules.options(channel)
-    except Refused:
-        return  # of our own making, or from before a change of the settings
+    except CommandError:
+        return  # The channel is internal, or a configuration change has made its name invalid.
     if options.join_leave or options.force_push_join_leave:
-        tell(node, channel, "leave", info)
+        _publish_event(node, channel, "leave", info)
 
 
-def leave_all(session: "Session") -> None:
-    """He has gone."""
-    gone, session.subscriptions = session.subscriptions, {}
-    for subscription in gone.values():
-        _leave(session, subscription)
+def unsubscribe_all(session: "Session") -> None:
+    """Release all subscriptions of a closed session, and its entry in the user's connection count."""
+    subscriptions, session.subscriptions = session.subscriptions, {}
+    for subscription in subscriptions.values():
+        _release(session, subscription)
     if session.node.settings.limits.user_connections and session.user:
-        session.node.engine.leave(places_of(session.user), session.id)
+        session.node.engine.remove_presence(user_connections_channel(session.user), session.id)
 
 
-def places_of(user: str) -> str:
-    """Who is there is connected as this user, for `limits.user_connections`. No client's channel has such a name."""
+def user_connections_channel(user: str) -> str:
+    """Return the internal channel whose presence set tracks a user's connections for `limits.user_connections`."""
     return f"\x00user {user}"
 
 
 def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
     if (subscription := session.subscriptions.pop(request.channel, None)) is not None:
-        _leave(session, subscription)
-        session.note_expiry()
+        _release(session, subscription)
+        session.update_next_expiry()
     return b"{}"
 
 
-def end(session: "Session", subscription: Subscription, farewell: Farewell) -> None:
+def end(session: "Session", subscription: Subscription, close_reason: CloseReason) -> None:
     """End a subscription from the server's side. Delivery stops at once, even if the session has work queued."""
     _stop_delivery(session, subscription)
-    session.do(_end, session, subscription, farewell)
+    session.submit(_end, session, subscription, close_reason)
 
 
 def revoke(session: "Session", channel: str) -> None:
     """End the subscription to `channel` as `end` does, including one in progress. An empty name means all channels."""
     for subscription in _selected(session, channel):
         _stop_delivery(session, subscription)
-    session.do(_revoke, session, channel)
+    session.submit(_revoke, session, channel)
 
 
 def _revoke(session: "Session", channel: str) -> None:
@@ -249,42 +255,45 @@ def _stop_delivery(session: "Session", subscription: Subscription) -> None:
         session.client.leave(subscription.joins)
 
 
-def _end(session: "Session", subscription: Subscription, farewell: Farewell) -> None:
+def _end(session: "Session", subscription: Subscription, close_reason: CloseReason) -> None:
     if session.subscriptions.get(subscription.channel) is subscription:
         del session.subscriptions[subscription.channel]
-        _leave(session, subscription)
-        session.push(subscription.channel, "unsubscribe", encode({"code": farewell.code, "reason": farewell.reason}))
-        session.note_expiry()
+        _release(session, subscription)
+        session.push(
+            subscription.channel, "unsubscribe", encode({"code": close_reason.code, "reason": close_reason.reason})
+        )
+        session.update_next_expiry()
 
 
-# --- on ---------------------------------------------------------------------------------------------------------------
+# --- existing subscriptions ---
 
 
 def skip_to_latest(session: "Session", subscription: Subscription) -> None:
-    """He was too slow for what lies between. He enters anew, so that numbers go on from that publication."""
+    """Resubscribe a slow client at the channel's latest publication, skipping those that it has missed."""
     engine, channel, options = session.node.engine, subscription.channel, subscription.options
     if session.subscriptions.get(channel) is not subscription:
         return
     engine.unsubscribe(session.client, subscription.slot, channel)
-    place = _begin(session, channel, options)
-    subscription.slot = place.slot
+    cursor = _open_cursor(session, channel, options)
+    subscription.slot = cursor.slot
     latest, position = engine.history(channel, options, None, 1, True)
     for entry in latest:
         session.push(channel, "pub", entry)
-    session.follow(place._replace(position=position))
-    session.begin_following()
+    session.schedule_delivery(cursor._replace(position=position))
+    session.start_delivery()
 
 
 def refresh(session: "Session", request: SubRefreshRequest) -> bytes:
+    """Extend a subscription with a new token, and return the encoded result."""
     subscription = session.subscriptions.get(request.channel)
     if subscription is None:
-        raise Refused(codes.PERMISSION_DENIED)
+        raise CommandError(codes.PERMISSION_DENIED)
     if not request.token:
-        raise Dismissed(codes.BAD_COMMAND)
-    grant = _by_token(session, request.channel, request.token)
+        raise DisconnectError(codes.BAD_COMMAND)
+    grant = _verify_token(session, request.channel, request.token)
     subscription.expires = grant.expires
-    session.note_expiry()
+    session.update_next_expiry()
     if grant.info != subscription.info:
         subscription.info = grant.info
-        show(session, subscription)
-    return encode(RefreshResult(expires=bool(grant.expires), ttl=connection_handlers.seconds_left(grant.expires)))
+        update_presence(session, subscription)
+    return encode(RefreshResult(expires=bool(grant.expires), ttl=seconds_left(grant.expires)))

@@ -1,4 +1,4 @@
-"""From a request to a WebSocket client: who may come in, and how many at a time."""
+"""WebSocket upgrade: checks Origin, validates the handshake, and enforces the connection and accept-rate limits."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -8,7 +8,7 @@ from fastcore.limiter import RateLimiter
 from fastcore.websocket.handshake import Deflate, HandshakeError, server_handshake
 from fastcore_services.realtime.config.settings import Realtime
 
-FIELDS = {
+HANDSHAKE_HEADERS = {
     "HTTP_CONNECTION": "Connection",
     "HTTP_UPGRADE": "Upgrade",
     "HTTP_SEC_WEBSOCKET_KEY": "Sec-WebSocket-Key",
@@ -18,76 +18,96 @@ FIELDS = {
 }
 
 
-class TurnedAway(Exception):
-    """No WebSocket for him; the text says why."""
+class UpgradeRejectedError(Exception):
+    """A WebSocket upgrade was rejected. `status`, `headers` and the message form the HTTP response."""
 
     def __init__(self, status: str, reason: str, headers: Sequence[tuple[str, str]] = ()):
         super().__init__(reason)
         self.status, self.headers = status, headers
 
 
-class Door:
+class UpgradeHandler:
+    """Upgrades WSGI requests to WebSocket connections."""
+
     def __init__(self, settings: Realtime, fanout: Fanout):
         self._settings, self._fanout = settings, fanout
         rate = settings.limits.accept_rate
-        self._pace = RateLimiter(rate, 1.0, rate) if rate else None
-        # One compressed message is for all: no client's may lean on what was sent to him before.
+        self._accept_limiter = RateLimiter(rate, 1.0, rate) if rate else None
+        # All recipients share one compressed message, so it must not depend on a connection's earlier messages.
         self._deflate = Deflate(server_no_context_takeover=True, client_no_context_takeover=True)
 
-    def let_in(
+    def accept(
         self,
         environ: dict[str, Any],
         session: Any,
-        manner: Manner,
+        connection_options: Manner,
         *,
         protocols: Sequence[str] = (),
         message_max: int = 0,
     ) -> Client:
-        """The request's connection, which speaks WebSocket from now on. message_max: 0 is `limits.message_bytes`.
-        Raises TurnedAway."""
+        """Take over the request's connection and complete the WebSocket handshake.
+
+        Args:
+            session: Receives the connection's events.
+            protocols: The supported subprotocols.
+            message_max: Maximum incoming message size in bytes. 0 selects `limits.message_bytes`.
+
+        Raises:
+            UpgradeRejectedError: The origin or handshake is invalid, or a connection limit is reached.
+        """
         self._check_origin(environ)
         try:
             handshake = server_handshake(
                 environ["REQUEST_METHOD"],
-                [(name, environ[key]) for key, name in FIELDS.items() if key in environ],
+                [(name, environ[key]) for key, name in HANDSHAKE_HEADERS.items() if key in environ],
                 http_version=environ["SERVER_PROTOCOL"].removeprefix("HTTP/"),
                 protocols=protocols,
                 deflate=self._deflate if self._settings.compress is not None else None,
             )
         except HandshakeError as error:
             headers = [(name.decode(), value.decode()) for name, value in error.headers]
-            raise TurnedAway(f"{error.status} No WebSocket", str(error), headers) from None
-        self._check_room()
+            raise UpgradeRejectedError(f"{error.status} No WebSocket", str(error), headers) from None
+        self._check_limits()
         try:
             sock, rest, tls = environ["fastcore.take_connection"]()
         except OSError:
-            raise TurnedAway("400 Bad Request", "a WebSocket begins with a request without a body") from None
-        fields = b"".join(b"%s: %s\r\n" % field for field in handshake.headers)
+            raise UpgradeRejectedError(
+                "400 Bad Request", "a WebSocket handshake must not have a request body"
+            ) from None
+        header_lines = b"".join(b"%s: %s\r\n" % header for header in handshake.headers)
         return Client(
             self._fanout,
             sock,
             session,
-            manner,
+            connection_options,
             message_max=message_max or self._settings.limits.message_bytes,
             deflate=handshake.deflate,
             rest=rest,
-            response=b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n" % fields,
+            response=b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n" % header_lines,
             tls=tls,
         )
 
-    def _check_room(self) -> None:
-        """Clients take 503 as "a little later"."""
+    def _check_limits(self) -> None:
+        """Enforce the connection and accept-rate limits with a 503 response, after which clients retry."""
         if self._fanout.stats()["clients"] >= self._settings.limits.connections:
-            raise TurnedAway("503 Service Unavailable", "limits.connections: this worker has no room for more clients")
-        if self._pace is not None and not self._pace.hit("door"):
-            raise TurnedAway("503 Service Unavailable", "limits.accept_rate: too many clients come at once")
+            raise UpgradeRejectedError(
+                "503 Service Unavailable", "too many connections to this worker (limits.connections)"
+            )
+        if self._accept_limiter is not None and not self._accept_limiter.hit("accept"):
+            raise UpgradeRejectedError(
+                "503 Service Unavailable", "too many new connections per second (limits.accept_rate)"
+            )
 
     def _check_origin(self, environ: dict[str, Any]) -> None:
-        """A browser sends the cookies of its user along, whatever page asks it to connect (RFC 6455 10.2)."""
+        """Reject untrusted origins, because browsers send cookies with any page's handshake (RFC 6455, section
+        10.2).
+        """
         origin = environ.get("HTTP_ORIGIN")
         allowed = self._settings.origins
         if origin is None or "*" in allowed or origin in allowed:
             return
         authority = origin.partition("://")[2].lower()
         if not authority or authority != environ.get("HTTP_HOST", "").lower():
-            raise TurnedAway("403 Forbidden", f"pages of {origin} may not connect; see `origins`")
+            raise UpgradeRejectedError(
+                "403 Forbidden", f"origin {origin} is not allowed; it must be listed in the `origins` setting"
+            )

@@ -7,9 +7,8 @@ if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session
 
 
-class Users:
-    """Nearly every user has one client, and a set costs as much as the rest of what is known of him: those who have
-    more get one."""
+class UserIndex:
+    """Maps user IDs to sessions. To save memory, a set is allocated only for the few users with several sessions."""
 
     def __init__(self) -> None:
         self._sessions: dict[str, Session | set[Session]] = {}
@@ -34,7 +33,7 @@ class Users:
             del self._sessions[session.user]
 
     def of(self, user: str) -> "Iterable[Session]":
-        """A snapshot: who is called may go."""
+        """Return a snapshot of the user's sessions, so that the caller can close them while iterating."""
         known = self._sessions.get(user)
         if isinstance(known, set):
             return tuple(known)

@@ -1,7 +1,7 @@
-"""What carries publications to all who have subscribed, remembers them, and knows who is where: one interface for one
-machine (`embedded`) and for several (`redis`).
+"""The engine interface: publication delivery, history and presence.
 
-Who calls may have to wait: an engine that `waits` is called from greenlets only.
+`embedded` implements it for one machine and `redis` for several. An engine with `may_block` set must be called only
+from greenlets.
 """
 
 import logging
@@ -16,36 +16,38 @@ IDEMPOTENCY_SECONDS = 300
 """How long an idempotency key is remembered."""
 
 
-class Place(NamedTuple):
-    """Where a subscription begins: for `Client.follow`."""
+class Cursor(NamedTuple):
+    """The point in the ring buffer and in the channel's history at which delivery to a new subscriber starts."""
 
     slot: int
     ring: int
     position: Position
     missed: Sequence[bytes] | None
-    """Publications between the client's position and this one, if they are all there; else None."""
+    """The publications between the client's position and this one, or None if any is unavailable."""
 
 
-Gone = Callable[[str, bytes], object]
-"""Told of a client whom nobody has said goodbye for, as his worker has died: the channel, and his ClientInfo."""
+OrphanHandler = Callable[[str, bytes], object]
+"""Called with the channel and encoded ClientInfo of each presence entry that a dead worker has left."""
 
 
-class EngineFailed(Exception):
-    """The store of channels does not answer; it may in a moment."""
+class EngineError(Exception):
+    """An engine operation failed. A retry may succeed."""
 
     level = logging.ERROR
-    """For the log, with whose wish it was."""
+    """The level at which callers log this error."""
 
 
-class EngineAway(EngineFailed):
-    """Nobody reaches it. The log says so once, not for every client."""
+class EngineUnavailableError(EngineError):
+    """Redis is unreachable. The outage is logged once, so callers log this error only at debug level."""
 
     level = logging.DEBUG
 
 
 class Engine(Protocol):
-    waits: bool
-    """Whether a call may wait for another machine."""
+    """Delivers publications and stores history and presence. Operations raise EngineError if the store fails."""
+
+    may_block: bool
+    """Whether a call can block on network I/O."""
 
     def publish(
         self,
@@ -70,43 +72,61 @@ class Engine(Protocol):
         """
 
     def push(self, channel: str, message: bytes) -> None:
-        """A finished message to all subscribers; nobody remembers it."""
+        """Send an encoded message to all subscribers of a channel, without adding it to the history."""
 
     def subscribe(
         self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
-    ) -> Place:
-        """From the place that is answered on, what comes is kept for the client until he follows. since: his position
-        when he comes back; at most `limit` publications are fetched."""
+    ) -> Cursor:
+        """Subscribe a client, and return the cursor from which the caller starts delivery with `Client.follow`.
 
-    def unsubscribe(self, client: Client, slot: int, channel: str) -> None: ...
+        Args:
+            since: The client's last position, if it requests recovery.
+            limit: Maximum number of publications to recover.
+        """
+
+    def unsubscribe(self, client: Client, slot: int, channel: str) -> None:
+        """Stop delivering the channel's publications to the client."""
 
     def history(
         self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
     ) -> tuple[list[bytes], Position]:
-        """Publications behind `since`, or the first that are left (reverse: before it, the latest first), at most
-        `limit`; and where the channel stands. An epoch that is over is for the caller to see."""
+        """Return up to `limit` publications and the channel's current position.
 
-    def forget(self, channel: str) -> None:
-        """Remove the history; the channel begins a new epoch."""
+        The publications are those after `since`, or the oldest ones if it is None. With `reverse`, they are those
+        before `since`, newest first. The caller must check that `since` belongs to the current epoch.
+        """
 
-    def enter(self, channel: str, client: str, info: bytes) -> None:
-        """Somebody is there."""
+    def remove_history(self, channel: str) -> None:
+        """Delete the channel's history and start a new epoch."""
 
-    def leave(self, channel: str, client: str) -> None: ...
+    def add_presence(self, channel: str, client: str, info: bytes) -> None:
+        """Add the client to the channel's presence set. `info` is its encoded ClientInfo."""
 
-    def present(self, channel: str) -> dict[str, bytes]:
-        """Client id and ClientInfo of everybody there."""
+    def remove_presence(self, channel: str, client: str) -> None:
+        """Remove the client from the channel's presence set."""
+
+    def get_presence(self, channel: str) -> dict[str, bytes]:
+        """Return the encoded ClientInfo of each client in the channel, by client ID."""
 
     def presence_stats(self, channel: str) -> tuple[int, int]:
         """Return the numbers of clients and of distinct users in the channel, without reading its members."""
 
-    def tell(self, message: bytes) -> None:
-        """To all workers of all machines, this one included: `heard`."""
+    def broadcast(self, message: bytes) -> None:
+        """Send a control message to all workers on all machines, including this one."""
 
-    def workers(self) -> int:
-        """How many hear what is told."""
+    def worker_count(self) -> int:
+        """Return the number of workers that receive control messages."""
 
-    def start(self, heard: Callable[[bytes], None], gap: Callable[[int], None], gone: Gone) -> None:
-        """gap: subscribers of the channel with this slot have missed something; it must not wait."""
+    def start(
+        self, on_control: Callable[[bytes], None], on_gap: Callable[[int], None], on_orphan: OrphanHandler
+    ) -> None:
+        """Start the engine.
 
-    def stop(self) -> None: ...
+        Args:
+            on_control: Called with each message from `broadcast`.
+            on_gap: Called with the slot of a channel whose subscribers have missed publications. Must not block.
+            on_orphan: Called for each presence entry that is removed because its worker has died.
+        """
+
+    def stop(self) -> None:
+        """Remove this worker's presence entries and release the engine's resources."""

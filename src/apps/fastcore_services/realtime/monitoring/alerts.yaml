@@ -1,80 +1,89 @@
-# Alerts of the real-time backend for Prometheus (rule_files). Each says what happened, and its description what to do next.
-# `promtool test rules alerts_test.yaml` shows every one of them fire and be silent.
+# Prometheus alert rules for the real-time server. Add this file to rule_files.
+# Test them with `promtool test rules alerts_test.yaml`.
 groups:
   - name: fastcore-realtime
     rules:
-      - alert: RealtimeGone
+      - alert: RealtimeDown
+        # Fires for each unreachable target that was a real-time server within the last day, whatever its job name.
+        expr: up == 0 and on (job, instance) last_over_time(fastcore_realtime_clients[1d])
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "Real-time server {{ $labels.instance }} is down"
+          description: Check that the process is running and that Prometheus can reach its control address with a valid token.
+
+      - alert: RealtimeMetricsAbsent
         expr: absent(fastcore_realtime_clients)
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: No real-time backend is scraped
-          description: Is the process running, and does Prometheus reach its control address with the token?
+          summary: Prometheus has no metrics from any real-time server
+          description: Check that the servers are running and that the scrape configuration includes them.
 
-      - alert: RealtimeLate
+      - alert: RealtimeHighDeliveryLatency
         expr: |
           histogram_quantile(0.99, sum by (instance, le) (rate(fastcore_realtime_delivery_seconds_bucket[5m]))) > 0.5
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: one in a hundred messages takes {{ $value | humanizeDuration }} to its last subscriber"
-          description: The processors are busy, most often. More workers, a namespace's batch, or another machine will help.
+          summary: "{{ $labels.instance }}: p99 delivery latency is {{ $value | humanizeDuration }}"
+          description: The usual cause is CPU saturation. Add workers or machines, or set batch in busy namespaces.
 
-      - alert: RealtimeTurnsAway
-        expr: sum by (instance) (rate(fastcore_realtime_turned_away_total{status="503"}[5m])) > 1
+      - alert: RealtimeConnectionsRejected
+        expr: sum by (instance) (rate(fastcore_realtime_connections_rejected_total{status="503"}[5m])) > 1
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has no room for {{ $value | humanize }} clients a second"
-          description: limits.connections or limits.accept_rate is reached. After a cut that ends by itself, as all come back a little later.
+          summary: "{{ $labels.instance }} rejects {{ $value | humanize }} connections per second"
+          description: limits.connections or limits.accept_rate has been reached. A reconnect storm subsides as clients retry; otherwise raise the limit or add workers.
 
-      - alert: RealtimeFailing
+      - alert: RealtimeInternalErrors
         expr: sum by (instance) (rate(fastcore_realtime_errors_total{code="100"}[5m])) > 0.1
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} answers {{ $value | humanize }} commands a second with an internal error"
-          description: The log says why. Most often a webhook does not answer in time, or Redis does not.
+          summary: "{{ $labels.instance }}: {{ $value | humanize }} commands per second fail with an internal error"
+          description: See the server log for the cause. Usually a webhook or Redis is timing out.
 
-      - alert: RealtimeAlone
-        expr: sum by (instance) (fastcore_realtime_redis_unheard_channels) > 0
+      - alert: RealtimeRedisSubscriptionsLost
+        expr: sum by (instance) (fastcore_realtime_redis_lost_subscriptions) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} does not hear {{ $value }} channels from Redis"
-          description: What other machines publish there waits. The log says which Redis does not answer, or what it refuses.
+          summary: "{{ $labels.instance }} has lost {{ $value }} Redis subscriptions"
+          description: Publications to these channels are not being delivered. The server log shows which Redis server is unreachable or rejecting commands.
 
-      - alert: RealtimeOvertaken
-        expr: sum by (instance) (increase(fastcore_realtime_overtaken_workers_total[15m])) > 0.5
+      - alert: RealtimeWorkerOverrun
+        expr: sum by (instance) (increase(fastcore_realtime_worker_overruns_total[15m])) > 0.5
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: a worker was so late that messages had gone before it saw them"
-          description: Clients in channels with a history recover them, others have lost them. Raise memory.ring, or give the workers more processors.
+          summary: "{{ $labels.instance }}: the ring buffer overwrote messages before a worker read them"
+          description: Clients can recover these messages only in channels with history. Raise memory.ring, or give the workers more CPU.
 
-      - alert: RealtimeNotRecovered
+      - alert: RealtimeRecoveryFailures
         expr: |
           sum by (instance) (rate(fastcore_realtime_recoveries_total{recovered="false"}[30m]))
             / sum by (instance) (rate(fastcore_realtime_recoveries_total[30m])) > 0.1
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of those who come back cannot be given all that they missed"
-          description: Raise history_size and history_ttl of their namespace, and see whether memory.history is full.
+          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of attempts to recover missed publications fail"
+          description: Raise history_size and history_ttl in the affected namespaces, and check whether memory.history is full.
 
       - alert: RealtimeHistoryFull
         expr: sum by (instance) (increase(fastcore_realtime_history_evictions_total[15m])) > 0.5
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: kept messages go before their time"
-          description: Raise memory.history, which needs a restart, or lower history_size of namespaces that carry much.
+          summary: "{{ $labels.instance }}: publications are evicted from the history before they expire"
+          description: Raise memory.history (requires a restart), or lower history_size in high-volume namespaces.
 
       - alert: RealtimeDocumentSyncFailed
         expr: sum by (instance) (fastcore_realtime_document_sync_failures_total) > 0
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: documents are read-only because a disk sync failed"
-          description: See the server log for the error. Fix the disk of collab.folder and restart the server.
+          description: See the server log for the error. Fix the disk of collab.directory and restart the server.
 
       - alert: RealtimeSlowClients
         expr: |
@@ -83,8 +92,8 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value }} clients read more slowly than they are sent to"
-          description: The page of slow connections names them. If they are many, the network is full, or channels carry more than clients can use.
+          summary: "{{ $labels.instance }}: {{ $value }} clients cannot keep up with their messages"
+          description: The Slow page of the web UI lists them. If there are many, the network is saturated or the channels carry more than clients can process.
 
       - alert: RealtimeLogLinesDropped
         expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_realtime_clients

@@ -1,21 +1,33 @@
-# Every alert fires where it should (instance b) and is silent where it should not: promtool test rules FILE.
+# Each alert must fire for instance b and for no other. Run with `promtool test rules alerts_test.yaml`.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
-  - name: RealtimeGone fires without any backend
+  - name: RealtimeDown
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="b"}', values: '1x5 0x30'}
+      - {series: 'fastcore_realtime_clients{instance="b"}', values: '0x5 stale'}
+      - {series: 'up{instance="c"}', values: '1x35'}
+      - {series: 'fastcore_realtime_clients{instance="c"}', values: '0x35'}
+      - {series: 'up{instance="other-service"}', values: '0x35'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="RealtimeDown",alertstate="firing"}
+        eval_time: 30m
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeDown", alertstate="firing", instance="b", severity="page"}', value: 1}]
+  - name: RealtimeMetricsAbsent fires without any server
     interval: 1m
     input_series: []
     alert_rule_test:
-      - {eval_time: 1m, alertname: RealtimeGone, exp_alerts: []}
-      - {eval_time: 3m, alertname: RealtimeGone, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
-          summary: No real-time backend is scraped,
-          description: "Is the process running, and does Prometheus reach its control address with the token?"}}]}
-  - name: RealtimeGone is silent with one
+      - {eval_time: 1m, alertname: RealtimeMetricsAbsent, exp_alerts: []}
+      - {eval_time: 3m, alertname: RealtimeMetricsAbsent, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
+          summary: Prometheus has no metrics from any real-time server,
+          description: "Check that the servers are running and that the scrape configuration includes them."}}]}
+  - name: RealtimeMetricsAbsent does not fire with one server
     interval: 1m
     input_series: [{series: 'fastcore_realtime_clients{instance="b"}', values: '0x20'}]
     alert_rule_test:
-      - {eval_time: 3m, alertname: RealtimeGone, exp_alerts: []}
-  - name: RealtimeLate
+      - {eval_time: 3m, alertname: RealtimeMetricsAbsent, exp_alerts: []}
+  - name: RealtimeHighDeliveryLatency
     interval: 1m
     input_series:
       - {series: 'fastcore_realtime_delivery_seconds_bucket{instance="b",le="0.1"}', values: '0+50x30'}
@@ -25,48 +37,48 @@ tests:
       - {series: 'fastcore_realtime_delivery_seconds_bucket{instance="c",le="2"}', values: '0+100x30'}
       - {series: 'fastcore_realtime_delivery_seconds_bucket{instance="c",le="+Inf"}', values: '0+100x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="RealtimeLate",alertstate="firing"}
+      - expr: ALERTS{alertname="RealtimeHighDeliveryLatency",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="RealtimeLate", alertstate="firing", instance="b", severity="page"}', value: 1}]
-  - name: RealtimeTurnsAway
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeHighDeliveryLatency", alertstate="firing", instance="b", severity="page"}', value: 1}]
+  - name: RealtimeConnectionsRejected
     interval: 1m
     input_series:
-      - {series: 'fastcore_realtime_turned_away_total{instance="b",status="503"}', values: '0+120x30'}
-      - {series: 'fastcore_realtime_turned_away_total{instance="c",status="503"}', values: '0+30x30'}
-      - {series: 'fastcore_realtime_turned_away_total{instance="d",status="403"}', values: '0+120x30'}
+      - {series: 'fastcore_realtime_connections_rejected_total{instance="b",status="503"}', values: '0+120x30'}
+      - {series: 'fastcore_realtime_connections_rejected_total{instance="c",status="503"}', values: '0+30x30'}
+      - {series: 'fastcore_realtime_connections_rejected_total{instance="d",status="403"}', values: '0+120x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="RealtimeTurnsAway",alertstate="firing"}
+      - expr: ALERTS{alertname="RealtimeConnectionsRejected",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="RealtimeTurnsAway", alertstate="firing", instance="b", severity="page"}', value: 1}]
-  - name: RealtimeFailing
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeConnectionsRejected", alertstate="firing", instance="b", severity="page"}', value: 1}]
+  - name: RealtimeInternalErrors
     interval: 1m
     input_series:
       - {series: 'fastcore_realtime_errors_total{instance="b",code="100"}', values: '0+12x30'}
       - {series: 'fastcore_realtime_errors_total{instance="c",code="100"}', values: '0+1x30'}
       - {series: 'fastcore_realtime_errors_total{instance="d",code="103"}', values: '0+500x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="RealtimeFailing",alertstate="firing"}
+      - expr: ALERTS{alertname="RealtimeInternalErrors",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="RealtimeFailing", alertstate="firing", instance="b", severity="page"}', value: 1}]
-  - name: RealtimeAlone
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeInternalErrors", alertstate="firing", instance="b", severity="page"}', value: 1}]
+  - name: RealtimeRedisSubscriptionsLost
     interval: 1m
     input_series:
-      - {series: 'fastcore_realtime_redis_unheard_channels{instance="b"}', values: '0x5 7x20'}
-      - {series: 'fastcore_realtime_redis_unheard_channels{instance="c"}', values: '0x9 7 0x20'}
+      - {series: 'fastcore_realtime_redis_lost_subscriptions{instance="b"}', values: '0x5 7x20'}
+      - {series: 'fastcore_realtime_redis_lost_subscriptions{instance="c"}', values: '0x9 7 0x20'}
     promql_expr_test:
-      - expr: ALERTS{alertname="RealtimeAlone",alertstate="firing"}
+      - expr: ALERTS{alertname="RealtimeRedisSubscriptionsLost",alertstate="firing"}
         eval_time: 10m
-        exp_samples: [{labels: 'ALERTS{alertname="RealtimeAlone", alertstate="firing", instance="b", severity="page"}', value: 1}]
-  - name: RealtimeOvertaken
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeRedisSubscriptionsLost", alertstate="firing", instance="b", severity="page"}', value: 1}]
+  - name: RealtimeWorkerOverrun
     interval: 1m
     input_series:
-      - {series: 'fastcore_realtime_overtaken_workers_total{instance="b"}', values: '0x5 1x20'}
-      - {series: 'fastcore_realtime_overtaken_workers_total{instance="c"}', values: '3x30'}
+      - {series: 'fastcore_realtime_worker_overruns_total{instance="b"}', values: '0x5 1x20'}
+      - {series: 'fastcore_realtime_worker_overruns_total{instance="c"}', values: '3x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="RealtimeOvertaken",alertstate="firing"}
+      - expr: ALERTS{alertname="RealtimeWorkerOverrun",alertstate="firing"}
         eval_time: 10m
-        exp_samples: [{labels: 'ALERTS{alertname="RealtimeOvertaken", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
-  - name: RealtimeNotRecovered
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeWorkerOverrun", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+  - name: RealtimeRecoveryFailures
     interval: 1m
     input_series:
       - {series: 'fastcore_realtime_recoveries_total{instance="b",recovered="false"}', values: '0+20x60'}
@@ -74,9 +86,9 @@ tests:
       - {series: 'fastcore_realtime_recoveries_total{instance="c",recovered="false"}', values: '0+1x60'}
       - {series: 'fastcore_realtime_recoveries_total{instance="c",recovered="true"}', values: '0+99x60'}
     promql_expr_test:
-      - expr: ALERTS{alertname="RealtimeNotRecovered",alertstate="firing"}
+      - expr: ALERTS{alertname="RealtimeRecoveryFailures",alertstate="firing"}
         eval_time: 50m
-        exp_samples: [{labels: 'ALERTS{alertname="RealtimeNotRecovered", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeRecoveryFailures", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
   - name: RealtimeHistoryFull
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-// Channels: who listens, and what is said.
+// The channel list and channel detail pages.
 
 import { get, page, post } from "./api.js";
 import { openDialog } from "./dialog.js";
@@ -7,14 +7,14 @@ import { json, number, short } from "./format.js";
 import { table } from "./table.js";
 
 const ORDERS = { clients: "Most clients", rate: "Most messages", name: "By name" };
-const NOT_KEPT = "Messages are not kept here: its namespace has no history_size.";
+const NO_HISTORY = "History is disabled for this channel. Set history_size in its namespace to enable it.";
 const link = (name) => `#/channel/${encodeURIComponent(name)}`;
 
 export async function channels({ query }) {
   const order = ORDERS[query.get("order")] ? query.get("order") : "clients";
   const text = query.get("text");
   const { found, after } = await page(["channels"], { text, order, limit: "50", after: query.get("after") });
-  const here = (others) =>
+  const listLink = (others) =>
     "#/channels?" + new URLSearchParams(Object.entries({ text, order, ...others }).filter(([, value]) => value));
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Channels"), h("button", { onclick: () => publish("") }, "Publish…")),
@@ -22,7 +22,7 @@ export async function channels({ query }) {
       "nav",
       { class: "tabs", "aria-label": "Order" },
       Object.entries(ORDERS).map(([to, name]) =>
-        h("a", { href: here({ order: to }), "aria-current": to === order && "true" }, name),
+        h("a", { href: listLink({ order: to }), "aria-current": to === order && "true" }, name),
       ),
     ),
     h(
@@ -32,21 +32,21 @@ export async function channels({ query }) {
         role: "search",
         onsubmit: (event) => {
           event.preventDefault();
-          location.hash = here({ text: new FormData(event.target).get("text") });
+          location.hash = listLink({ text: new FormData(event.target).get("text") });
         },
       },
       h("input", {
         type: "search",
         name: "text",
         value: text,
-        placeholder: "Part of a name",
-        "aria-label": "Part of a name",
+        placeholder: "Filter by name",
+        "aria-label": "Filter by name",
         autocomplete: "off",
       }),
       h("button", {}, "Find"),
     ),
     found.length === 0
-      ? h("p", { class: "card empty" }, text ? "No such channel." : "Nobody listens to anything.")
+      ? h("p", { class: "card empty" }, text ? "No matching channels." : "No active channels.")
       : table(
           ["Channel", "Clients", "Messages per second"],
           found.map((one) => ({
@@ -55,14 +55,14 @@ export async function channels({ query }) {
           })),
           "number",
         ),
-    after && h("p", {}, h("a", { class: "button", href: here({ after }) }, "Next page")),
+    after && h("p", {}, h("a", { class: "button", href: listLink({ after }) }, "Next page")),
   ];
 }
 
 export async function channel({ about }) {
   const one = await get(["channels", about]);
   const tile = (value, text) => h("div", { class: "tile card" }, h("b", {}, value), text);
-  const keeps = one.settings.history_size;
+  const hasHistory = one.settings.history_size;
   return () => [
     h(
       "div",
@@ -75,36 +75,36 @@ export async function channel({ about }) {
       { class: "tiles" },
       tile(number(one.clients), "clients"),
       tile(short(one.rate), "messages per second"),
-      one.settings.presence && tile(number(one.present_count), "can be seen there"),
-      keeps && tile(number(one.offset), `messages since it began (${one.epoch || "never"})`),
+      one.settings.presence && tile(number(one.presence_count), "clients in presence"),
+      hasHistory && tile(number(one.offset), `latest offset (epoch: ${one.epoch || "none"})`),
     ),
-    keeps && one.publications.length > 0
+    hasHistory && one.publications.length > 0
       ? table(
-          ["Message", "From", "Number"],
-          one.publications.map((said) => ({
-            key: String(said.offset),
-            cells: [h("code", {}, JSON.stringify(said.data)), said.info?.user || "–", number(said.offset)],
+          ["Message", "From", "Offset"],
+          one.publications.map((pub) => ({
+            key: String(pub.offset),
+            cells: [h("code", {}, JSON.stringify(pub.data)), pub.info?.user || "–", number(pub.offset)],
           })),
           "number",
         )
-      : h("p", { class: "card empty" }, keeps ? "No message, or none that is new enough." : NOT_KEPT),
-    one.present.length > 0 &&
+      : h("p", { class: "card empty" }, hasHistory ? "No messages in the history." : NO_HISTORY),
+    one.presence.length > 0 &&
       h(
         "section",
         { class: "card" },
-        h("h2", {}, "Who is there"),
+        h("h2", {}, "Presence"),
         h(
           "ul",
           {},
-          one.present.map((who) =>
+          one.presence.map((member) =>
             h(
               "li",
-              { "data-key": who.client },
-              h("a", { href: `#/connection/${encodeURIComponent(who.client)}` }, who.user || who.client),
-              who.conn_info !== undefined && [" ", h("code", {}, JSON.stringify(who.conn_info))],
+              { "data-key": member.client },
+              h("a", { href: `#/connection/${encodeURIComponent(member.client)}` }, member.user || member.client),
+              member.conn_info !== undefined && [" ", h("code", {}, JSON.stringify(member.conn_info))],
             ),
           ),
-          one.present_count > one.present.length && h("li", {}, `and ${one.present_count - one.present.length} more`),
+          one.presence_count > one.presence.length && h("li", {}, `and ${one.presence_count - one.presence.length} more`),
         ),
       ),
     h("details", { class: "card" }, h("summary", {}, "Settings"), h("pre", {}, json(one.settings))),
@@ -116,12 +116,12 @@ function publish(channel) {
     title: "Publish a message",
     fields: [
       { name: "channel", label: "Channel", value: channel, required: true },
-      { name: "data", label: "JSON", value: '{"text": "test"}', rows: 4, hint: "All who have subscribed get it." },
+      { name: "data", label: "JSON", value: '{"text": "test"}', rows: 4, hint: "Sent to all subscribers." },
     ],
     action: "Publish",
     run: async ({ channel, data }) => {
       const { offset } = await post(["channels", channel, "publish"], data);
-      return offset ? `Published, as number ${offset}.` : "Published.";
+      return offset ? `Published at offset ${offset}.` : "Published.";
     },
   });
 }

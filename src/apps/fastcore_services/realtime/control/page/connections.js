@@ -1,4 +1,4 @@
-// Who is connected.
+// The connection list and connection detail pages.
 
 import { get, page, remove } from "./api.js";
 import { openDialog } from "./dialog.js";
@@ -7,35 +7,35 @@ import { moment, number } from "./format.js";
 import { table } from "./table.js";
 
 const size = (n) => (n >= 1 << 20 ? `${(n / (1 << 20)).toFixed(1)} MB` : `${Math.ceil(n / 1024)} KB`);
-const nobody = () => h("span", { class: "soft" }, "nobody in particular");
+const anonymous = () => h("span", { class: "soft" }, "anonymous");
 
 export async function connections({ query }) {
-  const chosen = { user: query.get("user"), slow: query.get("slow") };
-  const { found, after } = await page(["connections"], { ...chosen, limit: "50", after: query.get("after") });
-  const next = new URLSearchParams(Object.entries({ ...chosen, after }).filter(([, value]) => value));
+  const filters = { user: query.get("user"), slow: query.get("slow") };
+  const { found, after } = await page(["connections"], { ...filters, limit: "50", after: query.get("after") });
+  const next = new URLSearchParams(Object.entries({ ...filters, after }).filter(([, value]) => value));
   return () => [
     h(
       "div",
       { class: "head" },
-      h("h1", {}, chosen.slow ? "Slow connections" : "Connections"),
-      chosen.user &&
+      h("h1", {}, filters.slow ? "Slow connections" : "Connections"),
+      filters.user &&
         found.length > 0 &&
-        h("button", { class: "danger", onclick: () => dismissUser(chosen.user) }, `Disconnect all of ${chosen.user}…`),
+        h("button", { class: "danger", onclick: () => disconnectUser(filters.user) }, `Disconnect all of ${filters.user}…`),
     ),
-    search(chosen),
+    search(filters),
     found.length === 0
-      ? h("p", { class: "card empty" }, none(chosen))
+      ? h("p", { class: "card empty" }, emptyMessage(filters))
       : table(
-          ["Client", "User", "Channels", "Behind", "Worker", ""],
+          ["Client", "User", "Channels", "Lag", "Worker", ""],
           found.map((one) => ({
             key: one.client,
             cells: [
               h("a", { href: `#/connection/${encodeURIComponent(one.client)}` }, h("code", {}, one.client)),
-              one.user ? h("a", { href: userLink(one.user) }, one.user) : nobody(),
+              one.user ? h("a", { href: userLink(one.user) }, one.user) : anonymous(),
               number(one.channels),
               one.behind_bytes ? badge(size(one.behind_bytes), "warn") : "–",
               one.worker,
-              h("button", { class: "danger", onclick: () => dismiss(one) }, "Disconnect…"),
+              h("button", { class: "danger", onclick: () => disconnect(one) }, "Disconnect…"),
             ],
           })),
         ),
@@ -45,14 +45,14 @@ export async function connections({ query }) {
 
 const userLink = (user) => `#/connections?${new URLSearchParams({ user })}`;
 
-const none = ({ user, slow }) =>
+const emptyMessage = ({ user, slow }) =>
   slow
-    ? "Everybody reads as fast as he is sent to."
+    ? "No slow connections."
     : user
       ? `${user} is not connected.`
-      : "Nobody is connected. Clients come to /connection/websocket.";
+      : "No connections. Clients connect at /connection/websocket.";
 
-/** By user, or straight to a client by his id. */
+/** Render the search form, which filters by user or opens the client with the given ID. */
 function search({ user }) {
   return h(
     "form",
@@ -61,20 +61,20 @@ function search({ user }) {
       role: "search",
       onsubmit: (event) => {
         event.preventDefault();
-        const wanted = new FormData(event.target).get("wanted").trim();
-        location.hash = /^[0-9a-f]{8}-[0-9a-f-]{27}$/.test(wanted)
-          ? `#/connection/${wanted}`
-          : wanted
-            ? userLink(wanted)
+        const term = new FormData(event.target).get("term").trim();
+        location.hash = /^[0-9a-f]{8}-[0-9a-f-]{27}$/.test(term)
+          ? `#/connection/${term}`
+          : term
+            ? userLink(term)
             : "#/connections";
       },
     },
     h("input", {
       type: "search",
-      name: "wanted",
+      name: "term",
       value: user,
-      placeholder: "User, or id of a client",
-      "aria-label": "User, or id of a client",
+      placeholder: "User or client ID",
+      "aria-label": "User or client ID",
       autocomplete: "off",
     }),
     h("button", {}, "Find"),
@@ -87,12 +87,12 @@ export async function connection({ about }) {
     h(
       "div",
       { class: "head" },
-      h("h1", {}, one.user || "A client without a user"),
+      h("h1", {}, one.user || "Anonymous client"),
       one.behind_bytes > 0 && badge(`${size(one.behind_bytes)} behind`, "warn"),
       h(
         "div",
         { class: "buttons" },
-        h("button", { class: "danger", onclick: () => dismiss(one, "#/connections") }, "Disconnect…"),
+        h("button", { class: "danger", onclick: () => disconnect(one, "#/connections") }, "Disconnect…"),
       ),
     ),
     h(
@@ -107,18 +107,18 @@ export async function connection({ about }) {
         h("dd", {}, one.worker),
         h("dt", {}, "Expires"),
         h("dd", {}, expiry(one.expires)),
-        one.info && [h("dt", {}, "Others see"), h("dd", {}, h("code", {}, one.info))],
+        one.info && [h("dt", {}, "Connection info"), h("dd", {}, h("code", {}, one.info))],
       ),
     ),
     one.subscriptions.length === 0
-      ? h("p", { class: "card empty" }, "He has subscribed to nothing.")
+      ? h("p", { class: "card empty" }, "No subscriptions.")
       : table(
-          ["Channel", "How", "Expires"],
+          ["Channel", "Type", "Expires"],
           one.subscriptions.map((sub) => ({
             key: sub.channel,
             cells: [
               h("a", { href: `#/channel/${encodeURIComponent(sub.channel)}` }, sub.channel),
-              [sub.positioned ? "nothing may be missing" : "as it comes", sub.given && ", given by the server"],
+              [sub.positioned ? "positioned" : "best effort", sub.server_side && ", server-side"],
               expiry(sub.expires),
             ],
           })),
@@ -128,14 +128,14 @@ export async function connection({ about }) {
 
 const expiry = (seconds) => (seconds ? moment(new Date(seconds * 1000).toISOString()) : "never");
 
-const RETURNS = "His program is told not to come back by itself. A page that is loaded again connects again.";
+const DISCONNECT_WARNING = "The client will not reconnect automatically, but reloading its page connects it again.";
 
-function dismiss({ client, user }, then) {
+function disconnect({ client, user }, then) {
   openDialog({
     title: `Disconnect ${user || "this client"}?`,
     danger: true,
     action: "Disconnect",
-    text: RETURNS,
+    text: DISCONNECT_WARNING,
     run: async () => {
       await remove(["connections", client]);
       if (then) location.hash = then;
@@ -144,12 +144,12 @@ function dismiss({ client, user }, then) {
   });
 }
 
-function dismissUser(user) {
+function disconnectUser(user) {
   openDialog({
     title: `Disconnect all clients of ${user}?`,
     danger: true,
     action: "Disconnect",
-    text: RETURNS,
+    text: DISCONNECT_WARNING,
     run: () => remove(["users", user, "connections"]),
   });
 }

@@ -1,4 +1,4 @@
-// The pages of the real-time backend.
+// Entry point of the real-time server's web UI: routes and navigation.
 
 import { channel, channels } from "./channels.js";
 import { connection, connections } from "./connections.js";

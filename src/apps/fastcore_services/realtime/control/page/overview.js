@@ -1,4 +1,4 @@
-// How the backend is and how it was.
+// The overview page: charts of recent activity and a table of workers.
 
 import { get } from "./api.js";
 import { chart } from "./chart.js";
@@ -9,12 +9,12 @@ import { table } from "./table.js";
 
 export async function overview({ query }) {
   const span = spanOf(query);
-  const [{ workers }, past] = await Promise.all([get(["status"]), get(["statistics"], { span: span.name })]);
+  const [{ workers }, series] = await Promise.all([get(["status"]), get(["statistics"], { span: span.name })]);
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Overview"), spans("#/overview", span)),
-    charts(past, span.seconds),
+    charts(series, span.seconds),
     table(
-      ["Worker", "Clients", "Users", "Channels", "Subscriptions", "Slow", "Memory", "CPU time", "Up for"],
+      ["Worker", "Clients", "Users", "Channels", "Subscriptions", "Slow", "Memory", "CPU time", "Uptime"],
       workers.map((worker) => ({
         key: worker.uid,
         cells: [
@@ -34,32 +34,32 @@ export async function overview({ query }) {
   ];
 }
 
-function charts(past, span) {
-  const times = past.at.map(Date.parse);
+function charts(series, span) {
+  const times = series.at.map(Date.parse);
   const draw = (title, format, lines) => chart({ title, times, span, format, lines });
   return h(
     "div",
     { class: "charts" },
     draw("Clients", number, [
-      { name: "connected", values: past.clients, area: true },
-      { name: "slow", values: past.lagging_clients },
+      { name: "connected", values: series.clients, area: true },
+      { name: "slow", values: series.lagging_clients },
     ]),
     draw("Messages per second", short, [
-      { name: "delivered", values: past.deliveries, area: true },
-      { name: "published", values: past.publications },
+      { name: "delivered", values: series.deliveries, area: true },
+      { name: "published", values: series.publications },
     ]),
     draw("Latency to the last subscriber", duration, [
-      { name: "99 of 100", values: past.p99, area: true },
-      { name: "median", values: past.median },
+      { name: "p99", values: series.p99, area: true },
+      { name: "median", values: series.median },
     ]),
-    draw("Coming and going per second", short, [
-      { name: "came", values: past.connects, area: true },
-      { name: "went", values: past.disconnects },
+    draw("Connects and disconnects per second", short, [
+      { name: "connects", values: series.connects, area: true },
+      { name: "disconnects", values: series.disconnects },
     ]),
     draw("Commands per second", short, [
-      { name: "commands", values: past.commands, area: true },
-      { name: "refused", values: past.errors },
+      { name: "commands", values: series.commands, area: true },
+      { name: "errors", values: series.errors },
     ]),
-    draw("Bytes per second", (n) => `${short(n)}B`, [{ name: "sent", values: past.sent_bytes, area: true }]),
+    draw("Bytes per second", (n) => `${short(n)}B`, [{ name: "sent", values: series.sent_bytes, area: true }]),
   );
 }

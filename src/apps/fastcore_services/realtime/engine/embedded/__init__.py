@@ -1,4 +1,4 @@
-"""Channels of one machine, in memory that its workers share."""
+"""The embedded engine, which keeps channels in memory shared by the workers of one machine."""
 
 from fastcore_services.realtime.engine.embedded.engine import EmbeddedEngine, open_history
 from fastcore_services.realtime.engine.embedded.idempotency import IdempotencyKeys

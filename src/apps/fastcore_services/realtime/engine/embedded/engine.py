@@ -1,4 +1,4 @@
-"""The engine of one machine. Nothing here waits for anybody."""
+"""The single-machine engine. It uses only shared memory and never yields to the event loop."""
 
 from bisect import bisect_left
 from collections.abc import Callable
@@ -10,14 +10,14 @@ from fastcore.shm import Region
 from fastcore.skiplist import SkipListFull
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
-from fastcore_services.realtime.engine.base import EngineFailed, Gone, Place
+from fastcore_services.realtime.engine.base import Cursor, EngineError, OrphanHandler
 from fastcore_services.realtime.engine.embedded.idempotency import IdempotencyKeys
 from fastcore_services.realtime.engine.embedded.presence import Presence
 from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
 
-EVERYBODY = "\x00workers"  # no client's channel has such a name
+CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
 HISTORY_SHARDS = 8
-ENTRY_OVERHEAD = 64  # The history's key for a publication, and the digits of its offset.
+ENTRY_OVERHEAD = 64  # Bytes reserved for a publication's history key and the digits of its offset.
 
 
 def open_history(region: Region, capacity: int) -> SharedCache:
@@ -27,25 +27,29 @@ def open_history(region: Region, capacity: int) -> SharedCache:
 
 
 class EmbeddedEngine:
-    waits = False
+    """Implements `Engine` in shared memory."""
+
+    may_block = False
 
     def __init__(self, fanout: Fanout, presence: Presence, counts: PresenceCounts, keys: IdempotencyKeys):
         self._fanout = fanout
         self._channels: Channels = fanout.channels
         self._presence, self._counts, self._keys = presence, counts, keys
 
-    def start(self, heard: Callable[[bytes], None], gap: Callable[[int], None], gone: Gone) -> None:
-        self._fanout.on_gap = gap
-        self._fanout.listen(EVERYBODY, heard)
-        for entries in self._presence.left_behind():
+    def start(
+        self, on_control: Callable[[bytes], None], on_gap: Callable[[int], None], on_orphan: OrphanHandler
+    ) -> None:
+        self._fanout.on_gap = on_gap
+        self._fanout.listen(CONTROL_CHANNEL, on_control)
+        for entries in self._presence.orphaned_entries():
             for channel, client, info in entries:
                 self._counts.remove(channel, client, info)
-                gone(channel, info)
+                on_orphan(channel, info)
             for channel in {channel for channel, _, _ in entries}:
                 self._counts.recount(channel)
 
     def stop(self) -> None:
-        for entry in self._presence.mine():
+        for entry in self._presence.own_entries():
             self._counts.remove(*entry)
         self._counts.close()
         self._presence.close()
@@ -70,7 +74,7 @@ class EmbeddedEngine:
             if numbered:
                 self._check_history_size(len(before) + len(after) - sum(cut))
             try:
-                where = self._channels.publish(
+                head = self._channels.publish(
                     channel,
                     before,
                     after,
@@ -84,10 +88,10 @@ class EmbeddedEngine:
                     anonymous=entry.is_anonymous,
                 )
             except (ChannelsError, TimeoutError) as error:
-                raise EngineFailed(str(error)) from None
+                raise EngineError(str(error)) from None
             if not numbered:
                 return Position()
-            return self._position(channel) if where is None else Position(where.offset, epoch_text(where.epoch))
+            return self._position(channel) if head is None else Position(head.offset, epoch_text(head.epoch))
 
         return self._keys.publish_once(channel, key, send) if key else send()
 
@@ -102,30 +106,30 @@ class EmbeddedEngine:
             )
 
     def _position(self, channel: str) -> Position:
-        where = self._channels.position(channel)
-        return Position(where.offset, epoch_text(where.epoch))
+        head = self._channels.position(channel)
+        return Position(head.offset, epoch_text(head.epoch))
 
     def push(self, channel: str, message: bytes) -> None:
         self._channels.publish(channel, message)
 
-    def tell(self, message: bytes) -> None:
-        self._channels.publish(EVERYBODY, message)
+    def broadcast(self, message: bytes) -> None:
+        self._channels.publish(CONTROL_CHANNEL, message)
 
-    def workers(self) -> int:
+    def worker_count(self) -> int:
         return self._channels.followers
 
     # --- subscribing ---
 
     def subscribe(
         self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
-    ) -> Place:
+    ) -> Cursor:
         try:
-            where = client.enter(channel)
+            head = client.enter(channel)
         except (ChannelsError, TimeoutError) as error:
-            raise EngineFailed(str(error)) from None
-        position = Position(where.offset, epoch_text(where.epoch)) if options.history_size else Position()
-        missed = None if since is None else self._missed(channel, where.epoch, position, since, limit)
-        return Place(where.slot, where.ring, position, missed)
+            raise EngineError(str(error)) from None
+        position = Position(head.offset, epoch_text(head.epoch)) if options.history_size else Position()
+        missed = None if since is None else self._missed(channel, head.epoch, position, since, limit)
+        return Cursor(head.slot, head.ring, position, missed)
 
     def _missed(self, channel: str, epoch: int, position: Position, since: Position, limit: int) -> list[bytes] | None:
         """Return all publications after `since`, or None if any of them is unavailable."""
@@ -141,50 +145,50 @@ class EmbeddedEngine:
     def history(
         self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
     ) -> tuple[list[bytes], Position]:
-        where = self._channels.position(channel)
-        position = Position(where.offset, epoch_text(where.epoch))
-        if not limit or not where.epoch:
+        head = self._channels.position(channel)
+        position = Position(head.offset, epoch_text(head.epoch))
+        if not limit or not head.epoch:
             return [], position
-        oldest = max(1, where.offset - options.history_size + 1)
+        oldest = max(1, head.offset - options.history_size + 1)
         if reverse:
-            last = where.offset if since is None else min(where.offset, since.offset - 1)
-            return self._walk(channel, where.epoch, range(last, max(oldest, last - limit + 1) - 1, -1)), position
-        offsets = range(oldest if since is None else max(oldest, since.offset + 1), where.offset + 1)
-        is_left: Callable[[int], bool] = lambda at: self._channels.entries(channel, where.epoch, at, at) is not None  # noqa: E731
-        offsets = offsets[bisect_left(offsets, True, key=is_left) :]  # what is too old has gone
-        return self._walk(channel, where.epoch, offsets[:limit]), position
+            last = head.offset if since is None else min(head.offset, since.offset - 1)
+            return self._read_entries(channel, head.epoch, range(last, max(oldest, last - limit + 1) - 1, -1)), position
+        offsets = range(oldest if since is None else max(oldest, since.offset + 1), head.offset + 1)
+        is_stored: Callable[[int], bool] = lambda at: self._channels.entries(channel, head.epoch, at, at) is not None  # noqa: E731
+        offsets = offsets[bisect_left(offsets, True, key=is_stored) :]  # Skip expired and evicted publications.
+        return self._read_entries(channel, head.epoch, offsets[:limit]), position
 
-    def _walk(self, channel: str, epoch: int, offsets: range) -> list[bytes]:
+    def _read_entries(self, channel: str, epoch: int, offsets: range) -> list[bytes]:
         found: list[bytes] = []
         for offset in offsets:
             found += self._channels.entries(channel, epoch, offset, offset) or []
         return found
 
-    def forget(self, channel: str) -> None:
+    def remove_history(self, channel: str) -> None:
         self._channels.forget(channel)
 
     # --- presence ---
 
     # A counted client is always in this worker's presence table, so that a successor can remove it after a crash.
 
-    def enter(self, channel: str, client: str, info: bytes) -> None:
+    def add_presence(self, channel: str, client: str, info: bytes) -> None:
         is_new = self._presence.info(channel, client) is None
         try:
-            self._presence.enter(channel, client, info)
+            self._presence.add(channel, client, info)
             if is_new:
                 self._counts.add(channel, client, info)
         except SkipListFull:
             if is_new:
-                self.leave(channel, client)
-            raise EngineFailed("memory.presence is full") from None
+                self.remove_presence(channel, client)
+            raise EngineError("the presence table is full; raise memory.presence") from None
 
-    def leave(self, channel: str, client: str) -> None:
+    def remove_presence(self, channel: str, client: str) -> None:
         if (info := self._presence.info(channel, client)) is not None:
             self._counts.remove(channel, client, info)
-            self._presence.leave(channel, client)
+            self._presence.remove(channel, client)
 
-    def present(self, channel: str) -> dict[str, bytes]:
-        return self._presence.present(channel)
+    def get_presence(self, channel: str) -> dict[str, bytes]:
+        return self._presence.get(channel)
 
     def presence_stats(self, channel: str) -> tuple[int, int]:
         return self._counts.get(channel)

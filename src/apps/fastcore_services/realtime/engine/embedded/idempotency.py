@@ -8,13 +8,13 @@ from collections.abc import Callable
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
 from fastcore_services.realtime.core.publications import Position
-from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineFailed
+from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineError
 
 CLAIM_SECONDS = 5.0  # A key whose worker died in the middle of publishing becomes free again after this time.
-WAIT_SECONDS = 0.1  # The longest wait for another worker, as for the lock of the channels.
+WAIT_SECONDS = 0.1  # Maximum time to wait for another worker. Equal to the lock timeout of the channel table.
 FILL_MAX = 0.9  # The cache must never fill up, because it would then evict unexpired keys.
 SWEEP_SECONDS = 60.0  # Expired keys are freed this often, so that their memory is reused.
-FULL_SWEEP_SECONDS = 1.0  # The same while the table is full.
+FULL_SWEEP_SECONDS = 1.0  # Interval for freeing expired keys while the table is full.
 
 
 class IdempotencyKeys:
@@ -31,7 +31,7 @@ class IdempotencyKeys:
         If `publish` raises an exception, the key remains unused.
 
         Raises:
-            EngineFailed: The table is full, or another worker has not finished publishing with this key.
+            EngineError: The table is full, or another worker has not finished publishing with this key.
         """
         name = hashlib.blake2b(f"{len(channel)}:{channel}{key}".encode(errors="surrogatepass"), digest_size=16).digest()
         try:
@@ -45,7 +45,7 @@ class IdempotencyKeys:
             value = f"{position.offset} {position.epoch}".encode()
             self._cache.set(name, value, IDEMPOTENCY_SECONDS, now=self._clock())
         except TimeoutError as error:
-            raise EngineFailed(f"the idempotency keys are locked: {error}") from None
+            raise EngineError(f"the idempotency keys are locked: {error}") from None
         return position
 
     def _claim(self, name: bytes) -> Position | None:
@@ -62,7 +62,7 @@ class IdempotencyKeys:
                 if self._cache.add(name, b"", CLAIM_SECONDS, now=now):
                     return None
             if is_last_attempt:
-                raise EngineFailed("a publication with this idempotency_key is still in progress; retry it")
+                raise EngineError("a publication with this idempotency_key is still in progress; retry it")
             os.sched_yield()
 
     def _check_capacity(self, now: float) -> None:
@@ -72,7 +72,7 @@ class IdempotencyKeys:
             self._cache.expire(now=now)
             is_full = self._is_full()
         if is_full:
-            raise EngineFailed("too many idempotency keys were used in the last five minutes; raise memory.idempotency")
+            raise EngineError("too many idempotency keys were used in the last five minutes; raise memory.idempotency")
 
     def _is_full(self) -> bool:
         stats = self._cache.stats()

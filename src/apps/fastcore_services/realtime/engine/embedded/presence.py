@@ -1,62 +1,64 @@
-"""Who is where. Each worker writes a table of its own and reads those of all that live: what a dead one wrote is not
-believed from the moment he dies."""
+"""Presence tables in shared memory. Each worker writes its own table and reads those of all workers."""
 
 from collections.abc import Iterator
 
 from fastcore.shm import Region
 from fastcore.skiplist import SharedSkipList
 
-PLACES = 64  # as many processes may follow the channels (fc/shm/channels.h)
+TABLES_MAX = 64  # Equal to the maximum number of processes that can read the ring buffer (fc/shm/channels.h).
 
 
 class Presence:
-    """size: bytes of a worker's table."""
+    """A worker's access to the presence tables. `size` is the size of each table in bytes."""
 
     def __init__(self, region: Region, size: int):
         self._region, self._size = region, size
         self._tables: dict[int, SharedSkipList[tuple[str, str]]] = {}
-        self._place = next(place for place in range(PLACES) if self._take(place))
-        self._mine = self._table(self._place)
+        self._index = next(index for index in range(TABLES_MAX) if self._try_acquire(index))
+        self._own_table = self._table(self._index)
 
-    def _take(self, place: int) -> bool:
-        """Is it free, or its writer dead?"""
+    def _try_acquire(self, index: int) -> bool:
+        """Try to become the writer of a table. This succeeds if the table is unused or its writer has died."""
         try:
-            self._table(place).become_writer()
+            self._table(index).become_writer()
         except TimeoutError:
             return False
         return True
 
-    def _table(self, place: int) -> SharedSkipList[tuple[str, str]]:
-        if place not in self._tables:
-            self._tables[place] = SharedSkipList(self._region, f"presence-{place}", self._size, key=(str, str))
-        return self._tables[place]
+    def _table(self, index: int) -> SharedSkipList[tuple[str, str]]:
+        if index not in self._tables:
+            self._tables[index] = SharedSkipList(self._region, f"presence-{index}", self._size, key=(str, str))
+        return self._tables[index]
 
-    def left_behind(self) -> Iterator[list[tuple[str, str, bytes]]]:
-        """Yield the entries of each dead worker, in the form of `mine`. They are deleted when the iteration resumes."""
-        yield self.mine()
-        self._mine.clear()
-        for place, table in self._written_tables():
-            if place != self._place and self._take(place):
+    def orphaned_entries(self) -> Iterator[list[tuple[str, str, bytes]]]:
+        """Yield each dead worker's entries as (channel, client ID, info). They are deleted when the iteration
+        resumes.
+        """
+        yield self.own_entries()
+        self._own_table.clear()
+        for index, table in self._written_tables():
+            if index != self._index and self._try_acquire(index):
                 yield _entries(table)
                 table.clear()
                 table.release_writer()
 
-    def mine(self) -> list[tuple[str, str, bytes]]:
+    def own_entries(self) -> list[tuple[str, str, bytes]]:
         """Return the channel, client id and info of this worker's entries, ordered by channel."""
-        return _entries(self._mine)
+        return _entries(self._own_table)
 
-    def enter(self, channel: str, client: str, info: bytes) -> None:
-        """Raises SkipListFull."""
-        self._mine[channel, client] = info
+    def add(self, channel: str, client: str, info: bytes) -> None:
+        """Add or update a client's presence entry. Raises an error from `fastcore.skiplist` if the table is full."""
+        self._own_table[channel, client] = info
 
     def info(self, channel: str, client: str) -> bytes | None:
         """Return the info of a client of this worker, or None if it is not in the channel."""
-        return self._mine.get((channel, client))
+        return self._own_table.get((channel, client))
 
-    def leave(self, channel: str, client: str) -> None:
-        self._mine.pop((channel, client), None)
+    def remove(self, channel: str, client: str) -> None:
+        self._own_table.pop((channel, client), None)
 
-    def present(self, channel: str) -> dict[str, bytes]:
+    def get(self, channel: str) -> dict[str, bytes]:
+        """Return the encoded ClientInfo of each client in the channel, by client ID, across all workers."""
         return {
             client: info
             for _, table in self._written_tables()
@@ -64,13 +66,13 @@ class Presence:
         }
 
     def _written_tables(self) -> list[tuple[int, SharedSkipList[tuple[str, str]]]]:
-        """Return the place and table of each worker that has not released its table. The worker may be dead."""
+        """Return the index and table of each worker that has not released its table. The worker may be dead."""
         existing = self._region.sections()
-        tables = ((place, self._table(place)) for place in range(PLACES) if f"presence-{place}" in existing)
-        return [(place, table) for place, table in tables if table.writer_pid is not None]
+        tables = ((index, self._table(index)) for index in range(TABLES_MAX) if f"presence-{index}" in existing)
+        return [(index, table) for index, table in tables if table.writer_pid is not None]
 
     def close(self) -> None:
-        self._mine.clear()
+        self._own_table.clear()
         for table in self._tables.values():
             table.close()
 

@@ -30,7 +30,9 @@ FILL_MAX = 0.9  # Updating the counts allocates memory, so a removal needs free 
 
 
 class PresenceCounts:
-    """size: bytes of the table. A table that exists already, as after a reload, keeps its size."""
+    """Client and user counts per channel, in a shared table of `size` bytes. After a reload, the table keeps its
+    size.
+    """
 
     def __init__(self, region: Region, size: int):
         existing = region.sections().get(SECTION)

@@ -1,4 +1,4 @@
-"""The engine of several machines: what they share is in Redis."""
+"""The multi-machine engine, which uses Redis for Pub/Sub, history and presence."""
 
 import logging
 from collections.abc import Callable
@@ -12,43 +12,47 @@ from fastcore_services.common.runtime import background
 from fastcore_services.realtime.config.redis import Redis
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
-from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineFailed, Gone, Place
+from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, Cursor, EngineError, OrphanHandler
 from fastcore_services.realtime.engine.embedded.presence import Presence
 from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.presence import SharedPresence
 from fastcore_services.realtime.engine.redis.topics import Topics, new_epoch
-from fastcore_services.realtime.metrics import Figures
+from fastcore_services.realtime.metrics import RealtimeMetrics
 
 log = logging.getLogger("fastcore.realtime")
 
-EVERYBODY = "\x00workers"  # no client's channel has such a name
-ORDERS = 10_000  # of other workers that may wait to be carried out
-HEAD_BYTES = 40  # of a frame, and the digits of an offset
+CONTROL_CHANNEL = "\x00workers"  # The NUL prefix makes this channel inaccessible to clients.
+CONTROL_QUEUE_MAX = 10_000  # Maximum number of queued control messages.
+HEADER_BYTES = 40  # Space reserved for a frame header and the digits of an offset.
 PAGE_BYTES = 256 << 10  # A reply from the history ends with the publication that reaches this size.
 
 
 class RedisEngine:
-    waits = True
+    """Implements `Engine` with one or more Redis servers, or with a Redis Cluster."""
 
-    def __init__(self, fanout: Fanout, settings: Redis, presence: Presence, figures: Figures):
+    may_block = True
+
+    def __init__(self, fanout: Fanout, settings: Redis, presence: Presence, metrics: RealtimeMetrics):
         self._fanout = fanout
-        self._topics = Topics(fanout, settings, figures)
+        self._topics = Topics(fanout, settings, metrics)
         self._presence = SharedPresence(self._topics, presence, settings.timeout / 1000)
 
-    def start(self, heard: Callable[[bytes], None], gap: Callable[[int], None], gone: Gone) -> None:
-        self._fanout.on_gap = gap
-        orders: gevent.queue.Queue[bytes] = gevent.queue.Queue(ORDERS)
-        self._fanout.listen(self._topics.name(EVERYBODY), orders.put_nowait)
-        self._orders = background.spawn(_carry_out, orders, heard)
+    def start(
+        self, on_control: Callable[[bytes], None], on_gap: Callable[[int], None], on_orphan: OrphanHandler
+    ) -> None:
+        self._fanout.on_gap = on_gap
+        messages: gevent.queue.Queue[bytes] = gevent.queue.Queue(CONTROL_QUEUE_MAX)
+        self._fanout.listen(self._topics.name(CONTROL_CHANNEL), messages.put_nowait)
+        self._control_greenlet = background.spawn(_handle_control_messages, messages, on_control)
         try:
-            self._topics.open(EVERYBODY, stays=True)
-        except EngineFailed as error:
-            log.warning("beginning without Redis: %s", error)
-        self._presence.start(gone)
+            self._topics.open(CONTROL_CHANNEL, is_pinned=True)
+        except EngineError as error:
+            log.warning("starting without a connection to Redis: %s", error)
+        self._presence.start(on_orphan)
 
     def stop(self) -> None:
-        self._topics.finish()  # goodbyes of clients who have just been sent away
-        self._orders.kill()
+        self._topics.wait_for_replies()  # Let the leave events of recently disconnected clients reach Redis.
+        self._control_greenlet.kill()
         self._presence.stop()
         self._topics.close()
 
@@ -87,49 +91,49 @@ class RedisEngine:
             IDEMPOTENCY_SECONDS if key else 0,
             self._topics.detects_rollbacks,
         )
-        offset, _, epoch = self._topics.ask(channel, *command).decode().partition(" ")
+        offset, _, epoch = self._topics.execute(channel, *command).decode().partition(" ")
         return Position(int(offset), epoch)
 
     def push(self, channel: str, message: bytes) -> None:
         self._send(channel, message)
 
     def _check_length(self, length: int) -> None:
-        """Redis would take it, and no worker could give it to its clients."""
-        if length > self._fanout.channels.frame_max - HEAD_BYTES:
-            raise ValueError(f"a message of {length} bytes is too long for the ring")
+        """Raise ValueError if a message exceeds the ring buffer's limit, because no worker could deliver it."""
+        if length > self._fanout.channels.frame_max - HEADER_BYTES:
+            raise ValueError(f"a message of {length} bytes is too long for the ring buffer; raise memory.ring")
 
-    def _send(self, channel: str, message: bytes, patience: int = 0) -> None:
+    def _send(self, channel: str, message: bytes, delay: int = 0) -> None:
         self._check_length(len(message))
-        numbered = b"0 0 %d\n" % patience + message
-        self._topics.ask(channel, self._topics.servers.publish, self._topics.key(channel), numbered)
+        payload = b"0 0 %d\n" % delay + message
+        self._topics.execute(channel, self._topics.servers.publish, self._topics.key(channel), payload)
 
-    def tell(self, message: bytes) -> None:
-        self._send(EVERYBODY, message)
+    def broadcast(self, message: bytes) -> None:
+        self._send(CONTROL_CHANNEL, message)
 
-    def workers(self) -> int:
-        _, count = self._topics.ask(EVERYBODY, *self._topics.servers.count, self._topics.key(EVERYBODY))
+    def worker_count(self) -> int:
+        _, count = self._topics.execute(CONTROL_CHANNEL, *self._topics.servers.count, self._topics.key(CONTROL_CHANNEL))
         return int(count)
 
     # --- subscribing ---
 
     def subscribe(
         self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
-    ) -> Place:
+    ) -> Cursor:
         is_numbered = bool(options.history_size)
         topic = self._topics.open(channel, options.history_ttl if is_numbered else 0)
         try:
-            where = client.enter(topic.name)
+            head = client.enter(topic.name)
         except ChannelsError as error:
-            raise EngineFailed(str(error)) from None
+            raise EngineError(str(error)) from None
         position = Position(topic.offset, epoch_text(topic.epoch)) if is_numbered else Position()
         if since is None:
-            return Place(where.slot, where.ring, position, None)
+            return Cursor(head.slot, head.ring, position, None)
         try:
             position, missed = self._missed(channel, options, position, since, limit)
-        except EngineFailed:
-            client.leave(where.slot)
+        except EngineError:
+            client.leave(head.slot)
             raise
-        return Place(where.slot, where.ring, position, missed)
+        return Cursor(head.slot, head.ring, position, missed)
 
     def _missed(
         self, channel: str, options: ChannelOptions, position: Position, since: Position, limit: int
@@ -142,14 +146,14 @@ class RedisEngine:
             return position, None
         if since.offset == position.offset:
             return position, []
-        missed, now = self._read(channel, options, "XRANGE", since.offset + 1, "+", limit)
-        if not now.epoch:  # The epoch has ended. The next publication makes subscribers resubscribe.
+        missed, current = self._read(channel, options, "XRANGE", since.offset + 1, "+", limit)
+        if not current.epoch:  # The epoch has ended. The next publication makes subscribers resubscribe.
             return position, None
-        is_all = now.epoch == position.epoch and now.offset - since.offset == len(missed)
-        return now, missed if is_all else None
+        is_complete = current.epoch == position.epoch and current.offset - since.offset == len(missed)
+        return current, missed if is_complete else None
 
     def unsubscribe(self, client: Client, slot: int, channel: str) -> None:
-        client.leave(slot)  # and the topic is left when it has had no client for a while
+        client.leave(slot)  # The Redis subscription is dropped later, once the topic has been idle for a while.
 
     # --- history ---
 
@@ -170,7 +174,7 @@ class RedisEngine:
 
         def read_page(first: int | str, last: int | str, limit: int) -> tuple[list[bytes], Position, int]:
             script = self._topics.read(channel, options.history_ttl, command, first, last, limit, max_bytes=PAGE_BYTES)
-            offset, epoch, page, reached = self._topics.ask(channel, *script)
+            offset, epoch, page, reached = self._topics.execute(channel, *script)
             return page, Position(int(offset), epoch.decode()), int(reached)
 
         link = self._topics.link(channel)
@@ -182,37 +186,37 @@ class RedisEngine:
         with link.read_permit(is_long=True):
             while len(found) < limit and reached != last:
                 previous = reached
-                page, now, reached = read_page(previous + step, last, limit - len(found))
-                if not page and step < 0 and now.epoch == position.epoch:
+                page, current, reached = read_page(previous + step, last, limit - len(found))
+                if not page and step < 0 and current.epoch == position.epoch:
                     break  # The oldest publication has been read.
-                if not page or now.epoch != position.epoch or reached != previous + step * len(page):
-                    raise EngineFailed("the history was removed while it was being read")
+                if not page or current.epoch != position.epoch or reached != previous + step * len(page):
+                    raise EngineError("the history was removed while it was being read")
                 found += page
         return found, position
 
-    def forget(self, channel: str) -> None:
-        self._topics.ask(channel, "DEL", self._topics.key(channel, ":meta"), self._topics.key(channel, ":history"))
-        self._topics.ask(channel, *self._topics.read(channel, 0, "XRANGE", "-", "+", 0, is_begun=True))
+    def remove_history(self, channel: str) -> None:
+        self._topics.execute(channel, "DEL", self._topics.key(channel, ":meta"), self._topics.key(channel, ":history"))
+        self._topics.execute(channel, *self._topics.read(channel, 0, "XRANGE", "-", "+", 0, start_epoch=True))
 
     # --- presence ---
 
-    def enter(self, channel: str, client: str, info: bytes) -> None:
-        self._presence.enter(channel, client, info)
+    def add_presence(self, channel: str, client: str, info: bytes) -> None:
+        self._presence.add(channel, client, info)
 
-    def leave(self, channel: str, client: str) -> None:
-        self._presence.leave(channel, client)
+    def remove_presence(self, channel: str, client: str) -> None:
+        self._presence.remove(channel, client)
 
-    def present(self, channel: str) -> dict[str, bytes]:
-        return self._presence.present(channel)
+    def get_presence(self, channel: str) -> dict[str, bytes]:
+        return self._presence.get(channel)
 
     def presence_stats(self, channel: str) -> tuple[int, int]:
         return self._presence.stats(channel)
 
 
-def _carry_out(orders: "gevent.queue.Queue[bytes]", heard: Callable[[bytes], None]) -> None:
-    """One after the other. They may have to wait for answers, which a call from the fan-out must not."""
-    for order in orders:
+def _handle_control_messages(messages: "gevent.queue.Queue[bytes]", on_control: Callable[[bytes], None]) -> None:
+    """Handle control messages in order. This needs a greenlet: handlers can block, but fan-out callbacks must not."""
+    for message in messages:
         try:
-            heard(order)
+            on_control(message)
         except Exception:
-            log.exception("an order of another worker's")
+            log.exception("failed to execute a control command")

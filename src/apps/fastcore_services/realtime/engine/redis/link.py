@@ -1,9 +1,8 @@
-"""One connection of a worker to a Redis, for all that it asks and hears there.
+"""A worker's connection to one Redis server, used for both commands and Pub/Sub.
 
-Answers and messages come over it in the order in which Redis did things (RESP3). So who subscribes to a channel and
-asks in the same breath where it stands misses nothing: what was published before is in the answer, what comes behind
-the answer was published after. With a connection for each, every subscription would have to be confirmed first, and
-what comes meanwhile be kept and sorted.
+With RESP3, replies and messages arrive in the order in which Redis executed them. Pipelining SUBSCRIBE with a read of
+the channel's position therefore leaves no gap: earlier publications are covered by the reply, and later ones follow it.
+With separate connections, each subscription would have to be confirmed first, and messages buffered and merged.
 """
 
 import logging
@@ -25,60 +24,66 @@ from redis.retry import Retry
 from fastcore.resp import PushNotification
 from fastcore.resp.redis import Packer, Parser
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import EngineAway, EngineFailed
+from fastcore_services.realtime.engine.base import EngineError, EngineUnavailableError
 from fastcore_services.realtime.engine.redis.scripts import SCRIPTS
 
 log = logging.getLogger("fastcore.realtime")
 
-PROBE_SECONDS = 3.0  # of silence: then we ask; after as many more the link is dead
-PAUSE_SECONDS = 2.0  # between attempts to connect, at most
-STABLE_SECONDS = 5.0  # after which a connection was one
-FRAMES = 128  # read in one go; then others of the worker get their turn
-COMMANDS = 512  # sent in one piece
-READS = 8  # Concurrent reads of history or presence.
-LONG_READS = 2  # Concurrent reads of history that need several pages.
+PROBE_SECONDS = 3.0  # Idle time before a PING is sent. The connection is dropped after twice this time.
+BACKOFF_MAX_SECONDS = 2.0  # Maximum delay between connection attempts.
+STABLE_SECONDS = 5.0  # A connection that lasts this long resets the reconnect backoff.
+FRAMES_PER_YIELD = 128  # Number of frames to read before yielding to other greenlets.
+COMMANDS_PER_WRITE = 512  # Maximum number of commands per write.
+READS_MAX = 8  # Concurrent reads of history or presence.
+LONG_READS_MAX = 2  # Concurrent reads of history that need several pages.
 LONG_READ_WAIT_SECONDS = 4.0  # Clients wait 5 s for a reply.
 
-Answered = Callable[[Any], object]
-"""Gets the answer, or the exception: EngineFailed when there was none."""
+ReplyCallback = Callable[[Any], object]
+"""Called with a command's reply or error. It receives EngineError if the connection is lost first."""
 
-# What says "not this connection" and not "the command is wrong": a primary that has become a replica stays so.
-GONE = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ReadOnlyError, OSError)
+# Errors that require a new connection. ReadOnlyError means that the primary has been demoted to a replica.
+CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ReadOnlyError, OSError)
 CONFIRMATIONS = (b"subscribe", b"ssubscribe", b"unsubscribe", b"sunsubscribe")
 
 
 class _Parser(Parser):
     def handle_push_response(self, response: Any, **_: Any) -> Any:
-        """As it is. redis-py would write what clients say to each other to its debug log."""
+        """Return the push unchanged. redis-py's default handler would write users' messages to its debug log."""
         return response
 
 
-class Hearer(Protocol):
-    """What is told by links, in order. Must not wait."""
+class LinkListener(Protocol):
+    """Receives the events of Redis connections, in order. Its methods must not block."""
 
-    def heard(self, key: bytes, message: bytes) -> None: ...
+    def on_message(self, key: bytes, message: bytes) -> None: ...
 
-    def came(self, link: "Link") -> None:
-        """It is connected; nothing is subscribed to."""
+    def on_connect(self, link: "Link") -> None:
+        """Handle a newly established connection, which has no subscriptions yet."""
 
-    def went(self, link: "Link") -> None: ...
+    def on_disconnect(self, link: "Link") -> None: ...
 
-    def dropped(self, key: bytes) -> None:
-        """This Redis no longer has the channel."""
+    def on_subscription_dropped(self, key: bytes) -> None:
+        """Handle a subscription that Redis ended because the channel moved to another cluster node."""
 
 
 def address(options: dict[str, Any]) -> str:
-    """For people: without secrets."""
+    """Return the server's address for log messages, without credentials."""
     return str(options.get("path") or f"{options.get('host', 'localhost')}:{options.get('port', 6379)}")
 
 
 class Link:
-    """options: of redis.Connection. timeout: seconds for an answer. waiting: commands that may wait at a time."""
+    """A pipelined Redis connection that reconnects automatically.
 
-    def __init__(self, options: dict[str, Any], timeout: float, waiting: int, hearer: Hearer):
+    Args:
+        options: Keyword arguments for `redis.Connection`.
+        timeout: Seconds to wait for a connection or a reply.
+        max_pending: Maximum number of commands awaiting a reply.
+    """
+
+    def __init__(self, options: dict[str, Any], timeout: float, max_pending: int, listener: LinkListener):
         self.name, self.is_up = address(options), False
-        self._timeout, self._waiting, self._hearer = timeout, waiting, hearer
-        ours = {
+        self._timeout, self._max_pending, self._listener = timeout, max_pending, listener
+        overrides = {
             "protocol": 3,
             "decode_responses": False,
             "parser_class": _Parser,
@@ -87,13 +92,13 @@ class Link:
             "socket_timeout": PROBE_SECONDS,
             "socket_connect_timeout": timeout,
         }
-        options = {**options, **ours}
+        options = {**options, **overrides}
         self._connection = options.pop("connection_class", redis.Connection)(**options)
         self._unsent: deque[tuple[Any, ...]] = deque()
-        self._unanswered: deque[tuple[Answered, tuple[Any, ...]]] = deque()
+        self._pending: deque[tuple[ReplyCallback, tuple[Any, ...]]] = deque()
         self._has_work = gevent.event.Event()
-        self._came = gevent.event.Event()
-        self._reads, self._long_reads = gevent.lock.Semaphore(READS), gevent.lock.Semaphore(LONG_READS)
+        self._connected = gevent.event.Event()
+        self._reads, self._long_reads = gevent.lock.Semaphore(READS_MAX), gevent.lock.Semaphore(LONG_READS_MAX)
         self._greenlet = background.spawn(self._run)
 
     def close(self) -> None:
@@ -101,107 +106,117 @@ class Link:
 
     @property
     def is_busy(self) -> bool:
-        """Somebody waits for an answer."""
-        return bool(self._unanswered)
+        """Whether any command is awaiting its reply."""
+        return bool(self._pending)
 
-    # --- asking ---
+    # --- commands ---
 
-    def send(self, *command: Any, answered: Answered = bool) -> None:
-        """answered: called in order with what else is heard; must not wait. Raises EngineFailed: it is not sent."""
+    def send(self, *command: Any, on_reply: ReplyCallback = bool) -> None:
+        """Queue a command without waiting for its reply.
+
+        Args:
+            on_reply: Called with the reply, in order with Pub/Sub messages. Must not block.
+
+        Raises:
+            EngineError: The connection is down, or too many commands are pending. Nothing was sent.
+        """
         if not self.is_up:
-            raise EngineAway(f"no connection to Redis at {self.name}")
-        if len(self._unanswered) >= self._waiting:
-            raise EngineFailed(f"{self._waiting} commands wait for Redis at {self.name} already (redis.waiting)")
-        self._unanswered.append((answered, command))
+            raise EngineUnavailableError(f"no connection to Redis at {self.name}")
+        if len(self._pending) >= self._max_pending:
+            raise EngineError(
+                f"{self._max_pending} commands are already pending for Redis at {self.name} (redis.max_pending)"
+            )
+        self._pending.append((on_reply, command))
         self._unsent.append(command)
         self._has_work.set()
 
     def await_connection(self) -> None:
-        """Not for ever: whether there is one is seen by `send`."""
-        self._came.wait(self._timeout)
+        """Wait until the connection is up or the timeout elapses. A timeout is not an error here; `send` reports it."""
+        self._connected.wait(self._timeout)
 
     @contextmanager
     def read_permit(self, *, is_long: bool = False) -> Iterator[None]:
-        """Limit the concurrent commands with large replies. Raises EngineFailed if no permit becomes free in time.
+        """Limit the concurrent commands with large replies. Raises EngineError if no permit becomes free in time.
 
         Redis closes a subscribed connection with 32 MB of pending output, which would affect all of the worker's
         clients. Long reads have their own permits, so that they cannot keep short ones waiting.
         """
         permits, seconds = (self._long_reads, LONG_READ_WAIT_SECONDS) if is_long else (self._reads, self._timeout)
         if not permits.acquire(timeout=seconds):
-            kind = EngineFailed if self.is_up else EngineAway
+            kind = EngineError if self.is_up else EngineUnavailableError
             raise kind(f"too many reads are waiting for Redis at {self.name}")
         try:
             yield
         finally:
             permits.release()
 
-    def ask(self, *command: Any) -> Any:
-        """Waits for the answer. Raises EngineFailed, or what Redis says is wrong (redis.ResponseError)."""
+    def execute(self, *command: Any) -> Any:
+        """Execute a command and return its reply. Raises EngineError, or redis.ResponseError for an error reply."""
         self.await_connection()
         try:
-            return self._ask(command)
-        except redis.exceptions.NoScriptError:  # `_take_answer` has sent it again
-            return self._ask(command)
+            return self._execute_once(command)
+        except redis.exceptions.NoScriptError:  # `_handle_reply` has reloaded the scripts.
+            return self._execute_once(command)
 
-    def _ask(self, command: tuple[Any, ...]) -> Any:
+    def _execute_once(self, command: tuple[Any, ...]) -> Any:
         result: gevent.event.AsyncResult[Any] = gevent.event.AsyncResult()
-        self.send(*command, answered=result.set)
+        self.send(*command, on_reply=result.set)
         try:
-            answer = result.get(timeout=self._timeout)
+            reply = result.get(timeout=self._timeout)
         except gevent.Timeout:
-            raise EngineFailed(f"no answer from Redis at {self.name}") from None
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+            raise EngineError(f"timed out waiting for a reply from Redis at {self.name}") from None
+        if isinstance(reply, Exception):
+            raise reply
+        return reply
 
     # --- the connection ---
 
     def _run(self) -> None:
-        pause, is_known = 0.0, False
+        backoff, is_logged = 0.0, False
         while True:
-            writer, came = None, math.inf
+            writer, connected_at = None, math.inf
             try:
                 self._connection.connect()
-                writer, came = background.spawn_critical(self._write), time.monotonic()
-                self._begin()
+                writer, connected_at = background.spawn_critical(self._write), time.monotonic()
+                self._on_connected()
                 log.info("connected to Redis at %s", self.name)
                 self._read()
-            except (*GONE, redis.RedisError, EngineFailed) as error:
-                if time.monotonic() - came > STABLE_SECONDS:
-                    pause, is_known = 0.0, False
-                if not is_known:
-                    log.error("Redis at %s is gone: %s", self.name, error)
-                is_known = True
+            except (*CONNECTION_ERRORS, redis.RedisError, EngineError) as error:
+                if time.monotonic() - connected_at > STABLE_SECONDS:
+                    backoff, is_logged = 0.0, False
+                if not is_logged:
+                    log.error("Redis at %s is unreachable: %s", self.name, error)
+                is_logged = True
             except Exception:
-                log.exception("Redis at %s; connecting anew", self.name)
+                log.exception("unexpected error on the connection to Redis at %s; reconnecting", self.name)
             finally:
                 if writer is not None:
                     writer.kill()
                 self._connection.disconnect()
-                self._end()
-            pause = min(2 * pause, PAUSE_SECONDS) or 0.05
-            gevent.sleep(pause * random.uniform(0.5, 1))  # noqa: S311 - so that workers do not come all at once
+                self._on_disconnected()
+            backoff = min(2 * backoff, BACKOFF_MAX_SECONDS) or 0.05
+            # Jitter keeps the workers from reconnecting simultaneously.
+            gevent.sleep(backoff * random.uniform(0.5, 1))  # noqa: S311
 
-    def _begin(self) -> None:
+    def _on_connected(self) -> None:
         self.is_up = True
         self._load_scripts()
-        self._hearer.came(self)
-        self._came.set()
+        self._listener.on_connect(self)
+        self._connected.set()
 
     def _load_scripts(self) -> None:
         for script in SCRIPTS:
             self.send("SCRIPT", "LOAD", script.text)
 
-    def _end(self) -> None:
+    def _on_disconnected(self) -> None:
         was_up, self.is_up = self.is_up, False
-        self._came.clear()
+        self._connected.clear()
         self._unsent.clear()
-        unanswered, self._unanswered = self._unanswered, deque()
-        for answered, _ in unanswered:
-            answered(EngineAway(f"the connection to Redis at {self.name} is lost"))
+        pending, self._pending = self._pending, deque()
+        for on_reply, _ in pending:
+            on_reply(EngineUnavailableError(f"the connection to Redis at {self.name} was lost"))
         if was_up:
-            self._hearer.went(self)
+            self._listener.on_disconnect(self)
 
     def _write(self) -> None:
         connection = self._connection
@@ -209,16 +224,16 @@ class Link:
             self._has_work.wait()
             self._has_work.clear()
             while self._unsent:
-                some = [self._unsent.popleft() for _ in range(min(COMMANDS, len(self._unsent)))]
+                batch = [self._unsent.popleft() for _ in range(min(COMMANDS_PER_WRITE, len(self._unsent)))]
                 try:
-                    connection.send_packed_command(connection.pack_commands(some))
+                    connection.send_packed_command(connection.pack_commands(batch))
                 except Exception as error:
-                    log.debug("writing to Redis at %s: %s", self.name, error)
-                    connection.disconnect()  # which the reader hears
+                    log.debug("failed to write to Redis at %s: %s", self.name, error)
+                    connection.disconnect()  # The reader notices the closed socket and reconnects.
                     return
 
     def _read(self) -> None:
-        is_silent, frames = False, 0
+        is_probing, frames = False, 0
         while True:
             try:
                 frame = self._connection.read_response(
@@ -229,34 +244,34 @@ class Link:
             except redis.ResponseError as error:
                 frame = error
             except redis.TimeoutError:
-                if is_silent:
+                if is_probing:
                     raise
-                is_silent = True
+                is_probing = True
                 self.send("PING")
                 continue
-            is_silent = False
+            is_probing = False
             if isinstance(frame, PushNotification):
-                self._take_push(frame)
+                self._handle_push(frame)
             else:
-                self._take_answer(frame)
+                self._handle_reply(frame)
             frames += 1
-            if frames % FRAMES == 0:
+            if frames % FRAMES_PER_YIELD == 0:
                 gevent.sleep(0)
 
-    def _take_answer(self, answer: Any) -> None:
-        if isinstance(answer, redis.exceptions.NoScriptError):  # somebody has said SCRIPT FLUSH
+    def _handle_reply(self, reply: Any) -> None:
+        if isinstance(reply, redis.exceptions.NoScriptError):  # Another client has run SCRIPT FLUSH.
             self._load_scripts()
-        answered, _ = self._unanswered.popleft()
-        answered(answer)
+        on_reply, _ = self._pending.popleft()
+        on_reply(reply)
 
-    def _take_push(self, push: list[Any]) -> None:
+    def _handle_push(self, push: list[Any]) -> None:
         kind, key, rest = push
         if kind in (b"message", b"smessage"):
-            self._hearer.heard(key, rest)
+            self._listener.on_message(key, rest)
         elif kind in CONFIRMATIONS:
-            # The answer to such a command, unless the channel has moved to another node of a cluster.
-            _, command = self._unanswered[0] if self._unanswered else (None, ())
+            # This confirms the oldest pending command, unless Redis sent it because the channel's slot has migrated.
+            _, command = self._pending[0] if self._pending else (None, ())
             if command[1:] == (key,) and command[0].lower().encode() == kind:
-                self._take_answer(rest)
+                self._handle_reply(rest)
             else:
-                self._hearer.dropped(key)
+                self._listener.on_subscription_dropped(key)

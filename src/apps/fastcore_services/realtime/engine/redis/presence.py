@@ -1,5 +1,6 @@
-"""Who is where, on all machines. What Redis is told of a client counts for a minute, and is said again while he is
-there: so a machine that dies is forgotten."""
+"""Presence across machines. Entries in Redis expire after a minute unless renewed, so a dead machine's clients
+vanish.
+"""
 
 import logging
 from collections.abc import Iterable
@@ -12,129 +13,135 @@ import gevent.event
 
 from fastcore.skiplist import SkipListFull
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.engine.base import EngineFailed, Gone
+from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
 from fastcore_services.realtime.engine.embedded.presence import Presence
 from fastcore_services.realtime.engine.redis import scripts
 from fastcore_services.realtime.engine.redis.topics import Topics
 
 log = logging.getLogger("fastcore.realtime")
 
-COUNTS_SECONDS = 60
-AGAIN_SECONDS = 25.0
-TOGETHER = 256  # channels that are told of before we wait for answers
-CLIENTS = 1000  # of a channel in one command
+TTL_SECONDS = 60
+RENEW_SECONDS = 25.0
+PIPELINE_DEPTH = 256  # Number of commands to pipeline before waiting for their replies.
+CLIENTS_PER_COMMAND = 1000  # Maximum number of clients in one command.
 
 
 class SharedPresence:
-    """table: of this machine. It says what has to be said again, and whom a worker left behind who died."""
+    """Stores presence in Redis. The local `table` lists the entries to renew, and those to remove after a worker
+    dies.
+    """
 
     def __init__(self, topics: Topics, table: Presence, timeout: float):
         self._topics, self._table, self._timeout = topics, table, timeout
-        self._is_over = False
+        self._is_stopped = False
 
-    def start(self, gone: Gone) -> None:
-        self._gone = gone
-        left = list(chain.from_iterable(self._table.left_behind()))
-        self._leave(left)
-        self._mourn((channel, info) for channel, _, info in left)
-        self._greenlet = background.spawn(self._say_again)
+    def start(self, on_orphan: OrphanHandler) -> None:
+        self._on_orphan = on_orphan
+        orphans = list(chain.from_iterable(self._table.orphaned_entries()))
+        self._remove_all(orphans)
+        self._report_orphans((channel, info) for channel, _, info in orphans)
+        self._greenlet = background.spawn(self._renew_entries)
 
     def stop(self) -> None:
         self._greenlet.kill()
-        self._is_over = True
-        self._leave(self._table.mine())
+        self._is_stopped = True
+        self._remove_all(self._table.own_entries())
         self._table.close()
 
-    def enter(self, channel: str, client: str, info: bytes) -> None:
-        self._check_not_over()
+    def add(self, channel: str, client: str, info: bytes) -> None:
+        self._check_running()
         try:
-            self._table.enter(channel, client, info)
+            self._table.add(channel, client, info)
         except SkipListFull:
-            raise EngineFailed("memory.presence is full") from None
-        command = scripts.ENTER.call(self._keys(channel), COUNTS_SECONDS * 1000, client, info)
-        self._mourn((channel, info) for info in self._topics.ask(channel, *command))
+            raise EngineError("the presence table is full; raise memory.presence") from None
+        command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, client, info)
+        self._report_orphans((channel, info) for info in self._topics.execute(channel, *command))
 
-    def leave(self, channel: str, client: str) -> None:
-        self._check_not_over()
-        self._table.leave(channel, client)
-        self._topics.ask(channel, *scripts.LEAVE.call(self._keys(channel), client))
+    def remove(self, channel: str, client: str) -> None:
+        self._check_running()
+        self._table.remove(channel, client)
+        self._topics.execute(channel, *scripts.REMOVE_PRESENCE.call(self._keys(channel), client))
 
-    def _check_not_over(self) -> None:
-        """A goodbye may come late, when Redis did not answer in time. It has been said by `stop`."""
-        if self._is_over:
-            raise EngineFailed("this worker ends")
+    def _check_running(self) -> None:
+        """Raise EngineError after `stop`, which has removed all entries. A slow Redis can delay a removal until
+        then.
+        """
+        if self._is_stopped:
+            raise EngineError("the worker is shutting down")
 
-    def present(self, channel: str) -> dict[str, bytes]:
+    def get(self, channel: str) -> dict[str, bytes]:
         with self._topics.link(channel).read_permit():
-            pairs, over = self._topics.ask(channel, *scripts.PRESENT.call(self._keys(channel)))
+            pairs, expired = self._topics.execute(channel, *scripts.GET_PRESENCE.call(self._keys(channel)))
         found = dict(zip(pairs[::2], pairs[1::2], strict=True))
-        for client in over:
+        for client in expired:
             found.pop(client, None)
         return {client.decode(): info for client, info in found.items()}
 
     def stats(self, channel: str) -> tuple[int, int]:
         """Return the numbers of clients and users, after removing the clients whose entries have expired."""
         while True:
-            clients, users, expired = self._topics.ask(channel, *scripts.STATS.call(self._keys(channel)))
-            self._mourn((channel, info) for info in expired)
+            clients, users, expired = self._topics.execute(channel, *scripts.STATS.call(self._keys(channel)))
+            self._report_orphans((channel, info) for info in expired)
             if not expired:
                 return clients, users
 
     def _keys(self, channel: str) -> list[bytes]:
         return [self._topics.key(channel, kind) for kind in (":present", ":until", ":users")]
 
-    def _mourn(self, left: Iterable[tuple[str, bytes]]) -> None:
-        for channel, info in left:
+    def _report_orphans(self, orphans: Iterable[tuple[str, bytes]]) -> None:
+        for channel, info in orphans:
             try:
-                self._gone(channel, info)
-            except EngineFailed as error:
-                log.log(error.level, "channel %s: nobody is told that a client has left: %s", channel, error)
+                self._on_orphan(channel, info)
+            except EngineError as error:
+                log.log(error.level, "channel %s: failed to publish a leave event: %s", channel, error)
 
-    # --- many at a time ---
+    # --- batch operations ---
 
-    def _say_again(self) -> None:
+    def _renew_entries(self) -> None:
         while True:
-            # At once when a connection was made: the Redis at its other end may have begun with nothing.
-            self._topics.is_connected_anew.wait(AGAIN_SECONDS)
-            self._topics.is_connected_anew.clear()
+            # Renew immediately after a reconnect, because Redis may have restarted without its data.
+            self._topics.has_reconnected.wait(RENEW_SECONDS)
+            self._topics.has_reconnected.clear()
             commands = []
-            for channel, clients in _by_channel(self._table.mine()):
+            for channel, clients in _by_channel(self._table.own_entries()):
                 pairs = [part for client, info in clients for part in (client, info)]
-                command = scripts.ENTER.call(self._keys(channel), COUNTS_SECONDS * 1000, *pairs)
+                command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, *pairs)
                 commands.append((channel, command))
-            self._mourn((channel, info) for channel, gone in self._ask_all(commands) for info in gone)
+            self._report_orphans(
+                (channel, info) for channel, expired in self._execute_all(commands) for info in expired
+            )
 
-    def _leave(self, who: list[tuple[str, str, bytes]]) -> None:
+    def _remove_all(self, entries: list[tuple[str, str, bytes]]) -> None:
         commands = [
-            (channel, scripts.LEAVE.call(self._keys(channel), *(client for client, _ in clients)))
-            for channel, clients in _by_channel(who)
+            (channel, scripts.REMOVE_PRESENCE.call(self._keys(channel), *(client for client, _ in clients)))
+            for channel, clients in _by_channel(entries)
         ]
-        self._ask_all(commands)
+        self._execute_all(commands)
 
-    def _ask_all(self, commands: list[tuple[str, tuple[object, ...]]]) -> list[tuple[str, Any]]:
-        """Channels and answers, as far as there are any."""
-        answered: list[tuple[str, Any]] = []
-        for begin in range(0, len(commands), TOGETHER):
+    def _execute_all(self, commands: list[tuple[str, tuple[object, ...]]]) -> list[tuple[str, Any]]:
+        """Pipeline the commands, and return the channel and reply of each one that succeeded."""
+        replies: list[tuple[str, Any]] = []
+        for begin in range(0, len(commands), PIPELINE_DEPTH):
             waiting = []
-            for channel, command in commands[begin : begin + TOGETHER]:
+            for channel, command in commands[begin : begin + PIPELINE_DEPTH]:
                 result: gevent.event.AsyncResult[Any] = gevent.event.AsyncResult()
                 try:
-                    self._topics.servers.home(self._topics.key(channel)).send(*command, answered=result.set)
-                except EngineFailed:
+                    self._topics.servers.link_for(self._topics.key(channel)).send(*command, on_reply=result.set)
+                except EngineError:
                     continue
                 waiting.append((channel, result))
             gevent.wait([result for _, result in waiting], timeout=self._timeout)
-            answered += [
+            replies += [
                 (channel, result.value)
                 for channel, result in waiting
                 if result.ready() and not isinstance(result.value, Exception)
             ]
-        return answered
+        return replies
 
 
-def _by_channel(who: Iterable[tuple[str, str, bytes]]) -> Iterable[tuple[str, list[tuple[str, bytes]]]]:
-    """In parts of at most CLIENTS."""
-    for channel, of_channel in groupby(who, itemgetter(0)):
-        clients = [(client, info) for _, client, info in of_channel]
-        for begin in range(0, len(clients), CLIENTS):
-            yield channel, clients[begin : begin + CLIENTS]
+def _by_channel(entries: Iterable[tuple[str, str, bytes]]) -> Iterable[tuple[str, list[tuple[str, bytes]]]]:
+    """Group presence entries by channel, in batches of at most CLIENTS_PER_COMMAND."""
+    for channel, group in groupby(entries, itemgetter(0)):
+        clients = [(client, info) for _, client, info in group]
+        for begin in range(0, len(clients), CLIENTS_PER_COMMAND):
+            yield channel, clients[begin : begin + CLIENTS_PER_COMMAND]

@@ -1,17 +1,17 @@
-"""What Redis does in one go (Lua).
+"""Lua scripts for the operations that must be atomic in Redis.
 
-Of a channel called `news` these keys are there, with `fastcore` as the prefix. The braces keep them in one slot of a
-cluster; the colon behind the first makes that true for any name.
+With the prefix `fastcore`, the channel `news` has the keys below. The hash tag keeps them in one cluster slot, and its
+leading colon ensures that the tag is never empty.
 
-    fastcore{:news}            where it is published (PUBLISH, in a cluster SPUBLISH)
+    fastcore{:news}            Pub/Sub channel (PUBLISH, or SPUBLISH in a cluster)
     fastcore{:news}:meta       hash: epoch, offset, replication_id; version, version_epoch
-    fastcore{:news}:history    stream: publications by offset and the millisecond at which they came
+    fastcore{:news}:history    stream: publications, with IDs of the form OFFSET-MILLISECONDS
     fastcore{:news}:key:K      position of the publication with the idempotency key K
-    fastcore{:news}:present    hash: client id to ClientInfo
-    fastcore{:news}:until      sorted set: client ids by the millisecond until which they count
+    fastcore{:news}:present    hash: client ID to ClientInfo
+    fastcore{:news}:until      sorted set: client IDs by expiry time in milliseconds
     fastcore{:news}:users      hash: number of present clients by user
 
-What is published is preceded by a line: offset, epoch and patience, as in `57 1f0a93c2 0`.
+Each Pub/Sub message starts with a line that holds the offset, epoch and batching delay, as in `57 1f0a93c2 0`.
 """
 
 import hashlib
@@ -20,7 +20,7 @@ from typing import NamedTuple
 from fastcore_services.realtime.core.messages import CLIENT_FIELD
 
 META_SECONDS = 30 * 24 * 3600
-"""When a channel's publications have expired, its offsets go on for so long; then it begins a new epoch."""
+"""How long a channel keeps its epoch and offset after its publications have expired."""
 UNUSED_SECONDS = 60
 """The lifetime of an epoch without publications, unless subscribers renew it. Clients can invent channel names."""
 
@@ -30,7 +30,7 @@ class Script(NamedTuple):
     sha: str
 
     def call(self, keys: list[bytes], *arguments: object) -> tuple[object, ...]:
-        """The command. Each connection has loaded the scripts (`Link`)."""
+        """Return the EVALSHA command for this script. `Link` loads all scripts when it connects."""
         return ("EVALSHA", self.sha, len(keys), *keys, *arguments)
 
 
@@ -38,8 +38,8 @@ _SHARED = f"""
 local META_MS, UNUSED_MS = {META_SECONDS * 1000}, {UNUSED_SECONDS * 1000}
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
--- The stream itself expires after its last publication; those before it go here.
-local function forget_old(history, ttl)
+-- Deletes expired publications. The stream's own TTL covers only the newest one.
+local function trim_expired(history, ttl)
   while true do
     local oldest = redis.call('XRANGE', history, '-', '+', 'COUNT', 1)[1]
     if not oldest or string.match(oldest[1], '-(%d+)') + ttl > now then return end
@@ -61,17 +61,17 @@ local function replication_id()
   end
   return string.sub(info, at + 14, at + 53)
 end
--- Returns the channel's epoch and offset. If it has no valid epoch, `fresh` begins; an empty `fresh` means none does.
-local function current_epoch(fresh, detects_rollbacks)
+-- Returns the channel's epoch and offset. If it has no valid epoch, starts `new_epoch`, unless that is empty.
+local function current_epoch(new_epoch, detects_rollbacks)
   local id = detects_rollbacks == '1' and replication_id() or ''
   local meta = redis.call('HMGET', KEYS[1], 'epoch', 'offset', 'replication_id')
   if meta[1] and (id == '' or meta[3] == id) then return meta[1], meta[2] end
-  if fresh ~= '' then
-    redis.call('HSET', KEYS[1], 'epoch', fresh, 'offset', 0, 'replication_id', id)
+  if new_epoch ~= '' then
+    redis.call('HSET', KEYS[1], 'epoch', new_epoch, 'offset', 0, 'replication_id', id)
     redis.call('DEL', KEYS[2])
     if redis.call('PTTL', KEYS[1]) < UNUSED_MS then redis.call('PEXPIRE', KEYS[1], UNUSED_MS) end
   end
-  return fresh, '0'
+  return new_epoch, '0'
 end
 """
 
@@ -89,14 +89,14 @@ def _script(text: str) -> Script:
 PUBLISH = _script(
     _EPOCHS
     + """
-local verb, channel, before, after, head, tail, size, ttl, patience, fresh, version, version_epoch, same_for,
+local command, channel, before, after, head, tail, size, ttl, delay, new_epoch, version, version_epoch, key_ttl,
   detects_rollbacks = unpack(ARGV)
-if same_for ~= '0' then
-  local same = redis.call('GET', KEYS[3])
-  if same then return same end
+if key_ttl ~= '0' then
+  local previous = redis.call('GET', KEYS[3])
+  if previous then return previous end
 end
 local epoch, offset
-if size ~= '0' then epoch, offset = current_epoch(fresh, detects_rollbacks) end
+if size ~= '0' then epoch, offset = current_epoch(new_epoch, detects_rollbacks) end
 local last = version ~= '' and redis.call('HMGET', KEYS[1], 'version', 'version_epoch')
 local is_old = last and last[1] and last[2] == version_epoch and last[1] >= version
 if not is_old then
@@ -106,15 +106,15 @@ if not is_old then
     message, number = before .. offset .. after, offset .. ' ' .. epoch
     local id, entry = offset .. '-' .. now, string.sub(message, head + 1, -tail - 1)
     redis.call('XADD', KEYS[2], 'MAXLEN', size, id, 'p', entry)
-    forget_old(KEYS[2], ttl)
+    trim_expired(KEYS[2], ttl)
     redis.call('PEXPIRE', KEYS[2], ttl)
   end
   if version ~= '' then redis.call('HSET', KEYS[1], 'version', version, 'version_epoch', version_epoch) end
   redis.call('PEXPIRE', KEYS[1], ttl + META_MS)
-  redis.call(verb, channel, number .. ' ' .. patience .. '\\n' .. message)
+  redis.call(command, channel, number .. ' ' .. delay .. '\\n' .. message)
 end
 local position = size == '0' and '0 ' or offset .. ' ' .. epoch
-if same_for ~= '0' then redis.call('SET', KEYS[3], position, 'EX', same_for) end
+if key_ttl ~= '0' then redis.call('SET', KEYS[3], position, 'EX', key_ttl) end
 return position
 """
 )
@@ -125,21 +125,21 @@ return position
 READ = _script(
     _EPOCHS
     + """
-local fresh, ttl, verb, first, last, limit, max_bytes, detects_rollbacks = unpack(ARGV)
-local epoch, offset = current_epoch(fresh, detects_rollbacks)
+local new_epoch, ttl, command, first, last, limit, max_bytes, detects_rollbacks = unpack(ARGV)
+local epoch, offset = current_epoch(new_epoch, detects_rollbacks)
 if epoch == '' then return {'0', '', {}, '0'} end
 local found, reached, bytes_left = {}, '0', tonumber(max_bytes)
-if limit ~= '0' then forget_old(KEYS[2], ttl) end
+if limit ~= '0' then trim_expired(KEYS[2], ttl) end
 while #found < tonumber(limit) and bytes_left > 0 do
   -- Small batches, because Redis copies each one whole.
-  local batch = redis.call(verb, KEYS[2], first, last, 'COUNT', math.min(8, limit - #found))
+  local batch = redis.call(command, KEYS[2], first, last, 'COUNT', math.min(8, limit - #found))
   if #batch == 0 then break end
   for _, entry in ipairs(batch) do
     if bytes_left <= 0 then break end
     found[#found + 1], reached = entry[2][2], string.match(entry[1], '%d+')
     bytes_left = bytes_left - #entry[2][2]
   end
-  first = string.format('%.0f', reached + (verb == 'XRANGE' and 1 or -1))
+  first = string.format('%.0f', reached + (command == 'XRANGE' and 1 or -1))
 end
 return {offset, epoch, found, reached}
 """
@@ -150,7 +150,7 @@ RENEW = _script("""
 if redis.call('PTTL', KEYS[1]) < tonumber(ARGV[1]) then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
 """)
 
-# Functions of the scripts whose KEYS are present, until and users.
+# Lua helpers for the presence scripts, whose KEYS are the channel's `present`, `until` and `users` keys.
 _PRESENCE = f"""
 local function count_user(info, step)
   local user = string.sub(info, 1, string.find(info, '{CLIENT_FIELD.decode()}', 1, true) or 0)
@@ -174,7 +174,7 @@ end
 
 # ARGV: the entries' lifetime in milliseconds, then each client and its ClientInfo. Returns the ClientInfo of the
 # expired entries that it removed.
-ENTER = _script(
+ADD_PRESENCE = _script(
     _PRESENCE
     + """
 for i = 2, #ARGV, 2 do
@@ -186,8 +186,8 @@ return remove_expired()
 """
 )
 
-# ARGV: clients.
-LEAVE = _script(_PRESENCE + "for _, client in ipairs(ARGV) do remove(client) end")
+# ARGV: the IDs of the clients to remove.
+REMOVE_PRESENCE = _script(_PRESENCE + "for _, client in ipairs(ARGV) do remove(client) end")
 
 # Returns the numbers of clients and users, and the ClientInfo of the expired entries that it removed.
 STATS = _script(
@@ -198,11 +198,11 @@ return {redis.call('HLEN', KEYS[1]), redis.call('HLEN', KEYS[3]), removed}
 """
 )
 
-# KEYS: present, until. Answer: clients and their ClientInfo in turn, and those of them whose time is over.
-PRESENT = _script(
+# KEYS: present, until. Returns a flat list of client IDs and their ClientInfo, and the IDs that have expired.
+GET_PRESENCE = _script(
     """
 return {redis.call('HGETALL', KEYS[1]), redis.call('ZRANGEBYSCORE', KEYS[2], '-inf', now)}
 """
 )
 
-SCRIPTS = (PUBLISH, READ, RENEW, ENTER, LEAVE, STATS, PRESENT)
+SCRIPTS = (PUBLISH, READ, RENEW, ADD_PRESENCE, REMOVE_PRESENCE, STATS, GET_PRESENCE)

@@ -1,4 +1,4 @@
-"""Which Redis has a channel: one of those that were named, or a node of a cluster."""
+"""Routes each channel to a Redis server, by client-side sharding or by Redis Cluster slot."""
 
 import logging
 import time
@@ -13,54 +13,56 @@ from redis.connection import parse_url
 
 from fastcore.hashing import crc16_slot, jump_hash, siphash13
 from fastcore_services.realtime.config.redis import Redis
-from fastcore_services.realtime.engine.base import EngineFailed
-from fastcore_services.realtime.engine.redis.link import Hearer, Link, address
+from fastcore_services.realtime.engine.base import EngineError
+from fastcore_services.realtime.engine.redis.link import Link, LinkListener, address
 
 log = logging.getLogger("fastcore.realtime")
 
 CLUSTER_SLOTS = 16384
-MOVING_SECONDS = 2.0  # that a command waits for a slot that moves to another node
+MIGRATION_TIMEOUT_SECONDS = 2.0  # Maximum time that a command is retried while its slot migrates.
 
-MakeLink = Callable[[dict[str, Any]], Link]
-"""With the options of the connection."""
+LinkFactory = Callable[[dict[str, Any]], Link]
+"""Creates a link from redis-py connection options."""
 
 
 class Servers(Protocol):
+    """A set of Redis servers, with the names of the Pub/Sub commands that it requires."""
+
     publish: str
     subscribe: str
     unsubscribe: str
     count: tuple[str, str]
-    """The command that says how many have subscribed."""
+    """The command that returns a Pub/Sub channel's number of subscribers."""
 
-    def home(self, key: bytes) -> Link:
-        """Of a channel and all its keys."""
+    def link_for(self, key: bytes) -> Link:
+        """Return the connection to the server that owns the channel `key` and all its related keys."""
 
-    def ask(self, key: bytes, *command: object) -> Any:
-        """Waits for the answer. Raises EngineFailed."""
+    def execute(self, key: bytes, *command: object) -> Any:
+        """Execute a command on the server that owns `key`, and return the reply. Raises EngineError."""
 
-    def look_again(self) -> None:
-        """Something is not where it was. May wait."""
+    def refresh_topology(self) -> None:
+        """Reload the mapping from slots to servers. May block."""
 
     def links(self) -> Iterable[Link]: ...
 
 
 class Shards:
-    """Each channel is at one of several Redis servers that know nothing of each other."""
+    """Shards channels across independent Redis servers with jump consistent hashing."""
 
     publish, subscribe, unsubscribe = "PUBLISH", "SUBSCRIBE", "UNSUBSCRIBE"
     count = ("PUBSUB", "NUMSUB")
 
-    def __init__(self, urls: Sequence[str], make: MakeLink):
-        self._links = [make(_options(url)) for url in urls]
+    def __init__(self, urls: Sequence[str], create_link: LinkFactory):
+        self._links = [create_link(_options(url)) for url in urls]
 
-    def home(self, key: bytes) -> Link:
+    def link_for(self, key: bytes) -> Link:
         return self._links[jump_hash(siphash13(key), len(self._links))]
 
-    def ask(self, key: bytes, *command: object) -> Any:
-        with _failing_as_engine():
-            return self.home(key).ask(*command)
+    def execute(self, key: bytes, *command: object) -> Any:
+        with _translate_errors():
+            return self.link_for(key).execute(*command)
 
-    def look_again(self) -> None:
+    def refresh_topology(self) -> None:
         pass
 
     def links(self) -> Iterable[Link]:
@@ -68,61 +70,61 @@ class Shards:
 
 
 class Cluster:
-    """url: of any node; it tells of the others."""
+    """Routes channels by Redis Cluster slot. `url` is a seed node, from which the other nodes are discovered."""
 
     publish, subscribe, unsubscribe = "SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE"
     count = ("PUBSUB", "SHARDNUMSUB")
 
-    def __init__(self, url: str, make: MakeLink):
-        self._make = make
+    def __init__(self, url: str, create_link: LinkFactory):
+        self._create_link = create_link
         self._options = _options(url)
-        self._first = make(self._options)
-        self._links = {self._first.name: self._first}
-        self._slots = [self._first] * CLUSTER_SLOTS  # until somebody has told
+        self._seed = create_link(self._options)
+        self._links = {self._seed.name: self._seed}
+        self._slots = [self._seed] * CLUSTER_SLOTS  # Use the seed node until the slot map has been loaded.
 
-    def home(self, key: bytes) -> Link:
+    def link_for(self, key: bytes) -> Link:
         return self._slots[crc16_slot(key)]
 
-    def ask(self, key: bytes, *command: object) -> Any:
-        until = time.monotonic() + MOVING_SECONDS
-        with _failing_as_engine():
+    def execute(self, key: bytes, *command: object) -> Any:
+        deadline = time.monotonic() + MIGRATION_TIMEOUT_SECONDS
+        with _translate_errors():
             while True:
                 try:
-                    return self._ask(key, command)
+                    return self._execute_once(key, command)
                 except redis.exceptions.MovedError:
-                    self.look_again()
-                except redis.exceptions.TryAgainError:  # some of the channel's keys have moved, and some have not yet
+                    self.refresh_topology()
+                except redis.exceptions.TryAgainError:  # Only some of the channel's keys have migrated so far.
                     gevent.sleep(0.02)
-                if time.monotonic() > until:
-                    raise EngineFailed("the channel is on its way between nodes of the Redis cluster")
+                if time.monotonic() > deadline:
+                    raise EngineError("timed out while the channel's slot was migrating between Redis Cluster nodes")
 
-    def _ask(self, key: bytes, command: tuple[object, ...]) -> Any:
+    def _execute_once(self, key: bytes, command: tuple[object, ...]) -> Any:
         try:
-            return self.home(key).ask(*command)
+            return self.link_for(key).execute(*command)
         except redis.exceptions.MovedError:
             raise
-        except redis.exceptions.AskError as elsewhere:  # for this time
-            link = self._link(elsewhere.host, elsewhere.port)
+        except redis.exceptions.AskError as redirect:  # An ASK redirection applies only to this command.
+            link = self._link(redirect.host, redirect.port)
             link.await_connection()
             link.send("ASKING")
-            return link.ask(*command)
+            return link.execute(*command)
 
-    def look_again(self) -> None:
+    def refresh_topology(self) -> None:
         for link in sorted(self._links.values(), key=lambda link: not link.is_up):
             try:
-                self._take(link, link.ask("CLUSTER", "SLOTS"))
+                self._update_slots(link, link.execute("CLUSTER", "SLOTS"))
                 break
-            except (EngineFailed, redis.RedisError) as error:
-                log.warning("Redis at %s does not say who has which slots: %s", link.name, error)
+            except (EngineError, redis.RedisError) as error:
+                log.warning("cannot read the cluster slot map from Redis at %s: %s", link.name, error)
 
-    def _take(self, told_by: Link, ranges: list[Any]) -> None:
-        slots = [self._first] * CLUSTER_SLOTS
+    def _update_slots(self, source: Link, ranges: list[Any]) -> None:
+        slots = [self._seed] * CLUSTER_SLOTS
         for first, last, (host, port, *_), *_ in ranges:
-            # Without a host it is the one we asked.
-            link = self._link(host.decode(), port) if host else told_by
+            # An empty host means the node that sent the reply.
+            link = self._link(host.decode(), port) if host else source
             slots[first : last + 1] = [link] * (last + 1 - first)
         self._slots = slots
-        used = {*slots, self._first}
+        used = {*slots, self._seed}
         for name, link in list(self._links.items()):
             if link not in used:
                 self._links.pop(name).close()
@@ -131,18 +133,18 @@ class Cluster:
         options = {**self._options, "host": host, "port": port}
         name = address(options)
         if name not in self._links:
-            self._links[name] = self._make(options)
+            self._links[name] = self._create_link(options)
         return self._links[name]
 
     def links(self) -> Iterable[Link]:
         return self._links.values()
 
 
-def connect(settings: Redis, hearer: Hearer) -> Servers:
-    """In the background: whether they are there is seen by who asks them."""
-    make = partial(Link, timeout=settings.timeout / 1000, waiting=settings.waiting, hearer=hearer)
+def connect(settings: Redis, listener: LinkListener) -> Servers:
+    """Start connecting to the configured servers in the background. Connection errors surface in later commands."""
+    create_link = partial(Link, timeout=settings.timeout / 1000, max_pending=settings.max_pending, listener=listener)
     urls = [url.get_secret_value() for url in settings.urls]
-    return Cluster(urls[0], make) if settings.cluster else Shards(urls, make)
+    return Cluster(urls[0], create_link) if settings.cluster else Shards(urls, create_link)
 
 
 def _options(url: str) -> dict[str, Any]:
@@ -150,8 +152,8 @@ def _options(url: str) -> dict[str, Any]:
 
 
 @contextmanager
-def _failing_as_engine() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     try:
         yield
     except redis.RedisError as error:
-        raise EngineFailed(f"Redis: {error}") from None
+        raise EngineError(f"Redis command failed: {error}") from None

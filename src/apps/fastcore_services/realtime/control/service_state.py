@@ -1,0 +1,25 @@
+"""The part of the running service that the control plane depends on."""
+
+from typing import Protocol
+
+from fastcore.fanout import Fanout
+from fastcore.metrics import Metrics
+from fastcore_services.common.control.history import History
+from fastcore_services.realtime.collab.room_manager import RoomManager
+from fastcore_services.realtime.config.settings import Flags, Realtime
+from fastcore_services.realtime.data.node import Node
+
+
+class ServiceState(Protocol):
+    """The state of a worker's service. `metrics` and `fanout` exist only once `node` is set."""
+
+    settings: Realtime
+    file: str | None
+    flags: Flags | None
+    started: float
+    draining: bool
+    node: Node | None
+    history: History | None
+    rooms: RoomManager | None
+    metrics: Metrics
+    fanout: Fanout
