@@ -68,7 +68,7 @@ def all_on(bench: Bench, _: argparse.Namespace) -> None:
         backend = stack.enter_context(loadlib.running(proxies.backend(folder), folder))
         policies = f"""\
 {issuer.settings()}
-rate_limits: {{each: {{rate: 100000000, by: [user], fields: always}}}}
+rate_limits: {{each: {{rate: 100000000, by: [user], send_headers: always}}}}
 tracing: {{sample: 0.01}}
 """
         everything = proxies.gateway(

@@ -104,8 +104,8 @@ class Changes:
         self.settings, self.every = settings, every
         self.done = self.refused = 0
         self.wrong: list[str] = []
-        self.spread_ms: list[float] = []
-        self.checked_ms: list[float] = []
+        self.propagation_ms: list[float] = []
+        self.validation_ms: list[float] = []
         self._number = 0
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -132,10 +132,10 @@ class Changes:
             self._number += 1
             change = time.time_ns()
             status, told = self.put(self.settings.text(change))
-            if status == 200 and told["in_force"]:
+            if status == 200 and told["active"]:
                 self.done += 1
-                self.spread_ms.append(told["spread_ms"])
-                self.checked_ms.append(told["checked_ms"])
+                self.propagation_ms.append(told["propagation_ms"])
+                self.validation_ms.append(told["validation_ms"])
             else:
                 self.wrong.append(f"{status} {told}")
             if self._number % 5 == 0:
@@ -180,8 +180,8 @@ def main(argv: list[str] | None = None) -> int:
             wrong += changes.wrong
             done += changes.done
             refused += changes.refused
-            spread += changes.spread_ms
-            checked += changes.checked_ms
+            spread += changes.propagation_ms
+            checked += changes.validation_ms
             print(
                 f"{done} reloads, {refused} refused, p99 {load.p99_ms:.2f} -> {beside_load.p99_ms:.2f} ms",
                 file=sys.stderr,
@@ -203,7 +203,7 @@ def main(argv: list[str] | None = None) -> int:
         "requests were due and never sent because the generator was behind",
         file=sys.stderr,
     )
-    raw = {"beside": beside, "alone": alone, "spread_ms": spread, "checked_ms": checked, "wrong": wrong}
+    raw = {"beside": beside, "alone": alone, "propagation_ms": spread, "validation_ms": checked, "wrong": wrong}
     file = loadlib.write_results("reloads", [row], raw, proxies.versions())
     print(f"raw results: {Path(file).relative_to(loadlib.ROOT)}", file=sys.stderr)
     for each in wrong[:20]:

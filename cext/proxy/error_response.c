@@ -92,7 +92,7 @@ static void finish(fc_exchange *ex, fc_buf *buf, const fc_text *out)
     bool keep = ex->keep_client;
     fc_http_send(req, buf, out->start, fc_text_len(out));
     fc_buf_unref(buf);
-    ex->answered = true;
+    ex->response_started = true;
     exchange_finish(ex);
     fc_http_end(req, keep);
 }
@@ -128,7 +128,7 @@ void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
         out->start = out->p;
         if (rc < 0 || fc_http_send_copy(req, body.p, body.n) < 0) {
             fc_buf_unref(buf);
-            ex->answered = true; /* Part of the response may have been queued. */
+            ex->response_started = true; /* Part of the response may have been queued. */
             exchange_cut(ex);
             return;
         }

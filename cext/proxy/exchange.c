@@ -24,15 +24,15 @@ void exchange_finish(fc_exchange *ex)
     fc_grow_reset(&ex->replay, 0);
     if (ex->encoder)
         exchange_encode_free(ex);
-    if (ex->unpack)
+    if (ex->response_decoder)
         exchange_unpack_free(ex);
-    if (ex->unpack_request)
+    if (ex->request_decoder)
         exchange_unpack_request_free(ex);
     if (ex->admitted_ns)
         exchange_admit_end(ex);
     uint64_t *row = proxy->metrics.row;
     if (row) {
-        unsigned class = ex->answered ? ex->status / 100u - 1 : FC_STATUS_CLASSES - 1;
+        unsigned class = ex->response_started ? ex->status / 100u - 1 : FC_STATUS_CLASSES - 1;
         row[(ex->route ? ex->route->cells : proxy->metrics.unrouted)[class]]++;
         row[proxy->metrics.cell[FC_CELL_BYTES_IN]] += req->body_in;
         row[proxy->metrics.cell[FC_CELL_BYTES_OUT]] += req->bytes_out;
@@ -47,7 +47,7 @@ void exchange_finish(fc_exchange *ex)
         access_log_write(ex);
     if (ex->trace.sampled && proxy->tracing.spans)
         exchange_trace_end(ex);
-    if (ex->limited)
+    if (ex->limit_state)
         exchange_limit_end(ex);
     if (ex->cache)
         exchange_cache_end(ex);
@@ -98,7 +98,7 @@ void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, co
     ex->upstream_failed = failed && problem != PROBLEM_UPSTREAM_CLOSED; /* A client can provoke a close. */
     if (ex->lease.conn)
         fc_lease_release(&ex->lease, false, 0, failed);
-    if (ex->answered) {
+    if (ex->response_started) {
         abort_response(ex, problem);
         return;
     }
@@ -129,7 +129,7 @@ static void on_total(fc_timer *timer, void *ctx)
 
 void exchange_drained(fc_exchange *ex)
 {
-    if (ex->unpack && exchange_unpack_go(ex) != UNPACK_DONE)
+    if (ex->response_decoder && exchange_unpack_go(ex) != UNPACK_DONE)
         return;
     if (ex->state == EX_CACHED) {
         exchange_cache_drain(ex);
@@ -167,11 +167,11 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         return;
     count(proxy_of(req), FC_CELL_CLIENT_ABORTS, 1);
     fc_lease_cancel(&ex->lease);
-    if (failures[why].text && !ex->answered && !req->ended) {
+    if (failures[why].text && !ex->response_started && !req->ended) {
         problem_answer(ex, failures[why].problem, failures[why].text, NULL);
         return;
     }
-    if (!ex->answered)
+    if (!ex->response_started)
         ex->status = 499; /* nginx's "client closed request" status, used only for logging. */
     ex->error = failures[why].log_code;
     exchange_finish(ex);
@@ -336,7 +336,7 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
 {
     if (ex->head_out)
         return true;
-    if (ex->route->coding && ex->route->coding->unpack_requests)
+    if (ex->route->coding && ex->route->coding->decompress_requests)
         exchange_code_choose_request(ex);
     int status = exchange_build_request(ex, match);
     if (status) {

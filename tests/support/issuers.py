@@ -128,7 +128,7 @@ def ask(gateway: Gateway, path: str, *lines: str) -> Message:
     """Its number goes along, so that it can be found among what an upstream gets from two workers."""
     global last
     last = next(numbers)
-    return gateway.ask(get(path, *lines, f"X-Number: {last}"))
+    return gateway.request(get(path, *lines, f"X-Number: {last}"))
 
 
 def last_request(upstream: RawUpstream) -> str:
@@ -148,5 +148,5 @@ def revoke(gateway: Gateway, **what: str) -> tuple[int, dict[str, Any]]:
 
 def settled(gateway: Gateway) -> dict[str, float]:
     """Figures once no exchange is under way."""
-    gateway.quiet()
-    return {name: value for name, value in gateway.figures().items() if name.startswith("auth_")}
+    gateway.wait_idle()
+    return {name: value for name, value in gateway.metrics().items() if name.startswith("auth_")}

@@ -116,30 +116,30 @@ CELLS = (
     ("sent_bytes", "Bytes queued for clients"),
     ("upstream_connects", "Connections opened to endpoints"),
     ("upstream_reuses", "Requests sent over a pooled connection"),
-    ("upstream_stale_retries", "Requests repeated because a pooled connection had been closed by the endpoint"),
-    ("upstream_retries", "Requests repeated at another endpoint"),
-    ("refused_requests", "Requests answered before routing because of their form or size"),
-    ("unrouted_requests", "Requests that no route took"),
-    ("client_aborts", "Exchanges ended by the client or by its deadlines"),
+    ("upstream_stale_retries", "Requests retried because the endpoint had closed a pooled connection"),
+    ("upstream_retries", "Requests retried on another endpoint"),
+    ("refused_requests", "Requests rejected before routing as malformed or too large"),
+    ("unrouted_requests", "Requests that matched no route"),
+    ("client_aborts", "Requests aborted by a client disconnect or a client timeout"),
     ("write_timeouts", "Client connections and streams closed because the client read nothing for timeouts.write"),
-    ("upstream_failures", "Exchanges that failed because of the upstream"),
+    ("upstream_failures", "Requests that failed because of the upstream"),
     ("log_dropped_lines", "Access log lines dropped because the disk is slower than the traffic"),
-    ("cache_hits", "Requests answered from the response cache"),
-    ("cache_misses", "Requests that asked a target though their route has a cache"),
-    ("cache_stale_hits", "Hits past their time"),
-    ("cache_revalidated", "Hits that a target confirmed"),
-    ("cache_stored", "Answers stored"),
-    ("cache_collapsed", "Requests that waited for an answer another one fetched"),
-    ("spans", "Sampled requests handed to the exporter of traces"),
-    ("spans_dropped", "Sampled requests that were not, because the exporter is behind"),
-    ("mirrored_requests", "Copies of requests made for other upstreams"),
-    ("mirrored_answered", "Those of them that were answered, whatever was said"),
-    ("mirrored_failed", "Those of them that their targets failed"),
-    ("mirrored_dropped", "Those that were not sent, or not to the end: too many, too slow, or the client gone"),
-    ("compressed_answers", "Answers compressed on their way"),
-    ("unpacked_answers", "Answers that came compressed and were unpacked for clients that do not take that"),
-    ("unpacked_requests", "Requests whose compressed bodies were unpacked for their targets"),
-    ("hook_calls", "Calls of functions of the operator's own: routes without them never enter the interpreter"),
+    ("cache_hits", "Requests served from the response cache"),
+    ("cache_misses", "Requests on caching routes that were forwarded to an upstream"),
+    ("cache_stale_hits", "Cache hits that served a stale response"),
+    ("cache_revalidated", "Cached responses that an upstream revalidated"),
+    ("cache_stored", "Responses stored in the cache"),
+    ("cache_collapsed", "Requests that waited for another request to fetch the same response"),
+    ("spans", "Sampled requests queued for the trace exporter"),
+    ("spans_dropped", "Sampled requests dropped because the trace exporter's queue was full"),
+    ("mirrored_requests", "Requests mirrored to another upstream"),
+    ("mirrored_responses", "Mirrored requests that received a response of any status"),
+    ("mirrored_failed", "Mirrored requests that failed because of the mirror upstream"),
+    ("mirrored_dropped", "Mirrored requests dropped because of the concurrency limit, a slow mirror or a client abort"),
+    ("compressed_responses", "Responses compressed by the gateway"),
+    ("decompressed_responses", "Responses decompressed for clients that do not accept their content coding"),
+    ("decompressed_requests", "Request bodies decompressed for the upstream"),
+    ("hook_calls", "Calls of Python hooks and JSON transforms"),
 )
 
 #: Status classes of a route's counter, in the order of its cells.
@@ -488,14 +488,14 @@ cdef class Proxy:
         cdef Counter counter
         cdef list cells = []
         for code in CLASSES:
-            counter = self.metrics.counter(f"{self.prefix}_requests", "Requests by route and class of the answer",
+            counter = self.metrics.counter(f"{self.prefix}_requests", "Requests by route and status class",
                                            route=route, code=code)
             cells.append(counter.cell)
         return cells
 
     cdef uint32_t duration_cell(self, str route):
         cdef Histogram histogram = self.metrics.histogram(
-            f"{self.prefix}_request_duration_seconds", "From the request's head to the last byte queued", route=route)
+            f"{self.prefix}_request_duration_seconds", "Time from request head to last byte queued", route=route)
         return histogram.cell
 
     cdef int count_route(self, fc_route *r, str route, Upstream upstream) except -1:
@@ -510,7 +510,7 @@ cdef class Proxy:
         if upstream is not None:
             if upstream.duration_cell == 0:
                 histogram = self.metrics.histogram(
-                    f"{self.prefix}_upstream_duration_seconds", "From the connection to the answer's head",
+                    f"{self.prefix}_upstream_duration_seconds", "Time from obtaining a connection to the response head",
                     upstream=upstream.name)
                 upstream.duration_cell = histogram.cell
             r.upstream_us = upstream.duration_cell

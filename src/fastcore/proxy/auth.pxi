@@ -120,8 +120,8 @@ cdef class Authenticator:
         cdef Counter counter
         cdef uint32_t i
         for i, (name, text) in enumerate((
-            ("auth_known", "Requests whose credential was remembered: no cryptography, no Python"),
-            ("auth_parked", "Requests that waited for a verdict on their credential"),
+            ("auth_cache_hits", "Requests whose credential was found in the auth cache"),
+            ("auth_parked", "Requests that waited for their credential to be verified"),
             ("auth_anonymous", "Requests without a credential where none is required"),
         )):
             counter = metrics.counter(f"{prefix}_{name}", text)

@@ -429,7 +429,7 @@ cdef class Limits:
         cdef Counter counter
         cdef uint32_t i
         for i in range(<uint32_t>FC_LIMIT_CELLS):
-            counter = metrics.counter(f"{prefix}_limit_requests", "Requests by limit and what became of them there",
+            counter = metrics.counter(f"{prefix}_limit_requests", "Requests by rate limit and outcome",
                                       limit=name, outcome=OUTCOMES[i])
             limit.cells[i] = counter.cell
         return 0

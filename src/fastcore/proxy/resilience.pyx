@@ -160,10 +160,10 @@ cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, u
 
 
 cdef dict upstream_view(const fc_upstream_health *h, uint64_t now_ms):
-    """Of what is watched only: breaker, checks_by (pid). And this worker's counts."""
+    """Of what is watched only: breaker, checker_pid (pid). And this worker's counts."""
     view = {"opened": h.opened, "stopped": h.stopped, "denied": h.denied}
     if fc_breaker_used(&h.settings.upstream_breaker):
         view["breaker"] = _breaker_name(h.cell.breaker, now_ms)
     if h.settings.probe.unhealthy:
-        view["checks_by"] = fc_lead_pid(h.cell.lead)
+        view["checker_pid"] = fc_lead_pid(h.cell.lead)
     return view

@@ -132,7 +132,7 @@ cdef class Upstream:
         return self.handle.health is not NULL
 
     def health(self):
-        """breaker and checks_by (pid), where there are such; this worker's counts opened, stopped and denied."""
+        """breaker and checker_pid (pid), where there are such; this worker's counts opened, stopped and denied."""
         if self.handle.health is NULL:
             return {}
         return upstream_view(self.handle.health, self.now_ms())

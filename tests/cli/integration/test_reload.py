@@ -112,7 +112,7 @@ def test_hook_code_is_reloaded_and_cannot_stop_the_master(tmp_path: Path) -> Non
         gateway = Service("gateway", tmp_path)
         stack.callback(gateway.stop)
         hooked = {
-            "hooks": {"folder": str(tmp_path)},
+            "hooks": {"directory": str(tmp_path)},
             "upstreams": {"u": {"targets": ["127.0.0.1:1"]}},
             "routes": [{"path": "/", "upstream": "u", "hooks": {"on_request": "changing_hook:run"}}],
         }

@@ -299,7 +299,7 @@ def test_old_workers_stay_if_no_worker_could_start_any_more(start: Start, tmp_pa
     source = "from fastcore.hooks import Answer\ndef run(request):\n    return Answer(%d, '')\n"
     hook.write_text(source % 201)
     settings = (
-        f"control: 127.0.0.1:{control}\nhooks: {{folder: {tmp_path}}}\nupstreams: {{u: {{targets: ['127.0.0.1:1']}}}}\n"
+        f"control: 127.0.0.1:{control}\nhooks: {{directory: {tmp_path}}}\nupstreams: {{u: {{targets: ['127.0.0.1:1']}}}}\n"
         "routes: [{path: /, upstream: u, hooks: {on_request: 'changing_hook:run'}}]\n"
     )
     gateway = start("gateway", settings, control, "-w", "2", "-b", f"127.0.0.1:{port}", "--preload")

@@ -76,7 +76,7 @@ def test_check_prints_every_error_with_its_line(tmp_path: Path, capsys: pytest.C
         assert main([command, "-c", file]) == 78
         error = capsys.readouterr().err
         assert f"{file}:1:1: worker: unknown key; did you mean workers?" in error
-        assert f"{file}:3:15: routes[0].upstream: no upstream is called 'helo'" in error
+        assert f"{file}:3:15: routes[0].upstream: unknown upstream 'helo'" in error
 
 
 @pytest.mark.parametrize(

@@ -79,7 +79,7 @@ def test_broker_worker_is_replaced_when_its_commit_greenlet_fails(start: Start) 
     ("service", "settings", "method"),
     [
         ("realtime", "workers: 1", "realtime.figures:Figures.publish"),
-        pytest.param("gateway", "workers: 1", "gateway.figures:Figures.report", marks=pytest.mark.full),
+        pytest.param("gateway", "workers: 1", "gateway.metrics:EngineMetrics.report", marks=pytest.mark.full),
         pytest.param("kv", "data: {data}", "kv.figures:Figures.count", marks=pytest.mark.full),
         pytest.param("tasks", "data: {data}", "tasks.control.history:History.look", marks=pytest.mark.full),
     ],

@@ -110,9 +110,9 @@ def test_gateway_relays_http2_bodies(gateway: tuple[Gateway, int], pki: Pki, tra
     with fragmented(gateway[0], pki, "h2", port=gateway[1]), http2_frames.Client(gateway[0].connect()) as client:
         client.wire.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for text in payloads(transfers):
-            stream = client.ask(http2_frames.request(method="POST"), ends=False)
+            stream = client.send_request(http2_frames.request(method="POST"), ends=False)
             client.body(stream, text.encode())
-            assert client.answer(stream).body.decode() == text
+            assert client.read_response(stream).body.decode() == text
 
 
 def test_gateway_relays_websocket_messages(gateway: tuple[Gateway, int], pki: Pki, transfers: int) -> None:
@@ -178,7 +178,7 @@ def test_realtime_delivers_publications(pki: Pki, tmp_path: Path, transfers: int
             client.subscribe("news")
             publications = client.publications("news")
             for number, text in enumerate(payloads(transfers)):
-                (client.ask if number % 10 else server.api)("publish", channel="news", data=text)
+                (client.send_request if number % 10 else server.api)("publish", channel="news", data=text)
                 assert next(publications)["data"] == text
     finally:
         server.stop()

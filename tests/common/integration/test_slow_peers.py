@@ -112,18 +112,18 @@ def tls_download(servers: Servers) -> None:
 def gateway_cuts_stalled_clients(servers: Servers) -> None:
     """The HTTP/2 client keeps its connection busy with PING frames, but never opens the stream's window."""
     port = servers.gateway.port
-    with Wire(small_socket(port)) as one, http2_frames.Client(Wire(small_socket(port)), opens=False) as two:
+    with Wire(small_socket(port)) as one, http2_frames.Client(Wire(small_socket(port)), auto_window=False) as two:
         one.send(get(f"/big?{LARGE}"))
-        stream = two.ask(http2_frames.request(f"/big?{LARGE}"))
+        stream = two.send_request(http2_frames.request(f"/big?{LARGE}"))
 
         def both_are_counted() -> bool:
             two.send(http2_frames.PING, payload=bytes(8))
             two.until(lambda frame: frame.type == http2_frames.PING)
             time.sleep(0.2)
-            return servers.gateway.figures()["write_timeouts_total"] >= 2
+            return servers.gateway.metrics()["write_timeouts_total"] >= 2
 
         eventually(both_are_counted)
-        assert two.answer(stream).reset is not None
+        assert two.read_response(stream).reset is not None
         assert len(one.read_rest()) < LARGE
 
 

@@ -30,7 +30,7 @@ LARGE = bytes(range(256)) * 800
 GROWTH_MAX = 16 << 20
 SETTINGS = """
 cache: {{memory: 8MB}}
-hooks: {{folder: {folder}}}
+hooks: {{directory: {folder}}}
 timeouts: {{drain: 5s}}
 upstreams: {{u: {{targets: ["{address}"], keepalive: 16}}}}
 rate_limits:
@@ -49,7 +49,7 @@ routes:
   - {{name: known, path: /known, upstream: u, auth: {{providers: machines}}}}
   - {{name: packed, path: /packed, upstream: u, compress: {{br: -1, gzip: 1}}}}
   - {{name: mirrored, path: /mirrored, upstream: u, mirror: u}}
-  - {{name: hooked, path: /hooked, upstream: u, hooks: {{on_request: "hook_functions:look", request_body: 1MB, on_response: "hook_functions:sign"}}}}
+  - {{name: hooked, path: /hooked, upstream: u, hooks: {{on_request: "hook_functions:noop", request_body: 1MB, on_response: "hook_functions:sign"}}}}
   - {{name: many, path: /many, upstream: u}}
   - {{name: tunnel, path: /tunnel, upstream: u}}
   - {{name: left, path: /left, upstream: u}}
@@ -255,8 +255,8 @@ def test_killed_workers_under_mixed_load(
     lost: collections.Counter[str] = sum((client.lost for client in clients), collections.Counter())
     print(f"{kills} kills, {seen.total()} answers, {lost.total()} lost: {dict(seen)}")
     assert lost.total() <= CLIENTS * kills, "a kill costs what was under way, and nothing else fails"
-    gateway.quiet()
-    figures = gateway.figures()
+    gateway.wait_idle()
+    figures = gateway.metrics()
     for (route, code), times in seen.items():
         counted = figures[f'requests_total{{code="{code}",route="{route}"}}']
         # A worker killed between the last byte and the count takes the count with it; an answer that was cut off by the
@@ -268,7 +268,7 @@ def test_killed_workers_under_mixed_load(
 
     # A worker frees them when it starts and with each round of its figures.
     eventually(lambda: gateway.get("/limits")[1]["table"]["in_flight"] == 0, "places of the dead are freed")
-    eventually(lambda: gateway.figures()["connections"] == 0, "no connection is left")
+    eventually(lambda: gateway.metrics()["connections"] == 0, "no connection is left")
     eventually(lambda: descriptors(master) <= held[0], "no descriptor is left in the master")
     assert gateway.resident(master) - held[1] < GROWTH_MAX
     assert segments_of(master) == segments, "no memory of the dead"

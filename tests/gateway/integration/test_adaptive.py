@@ -95,8 +95,8 @@ def test_the_least_important_are_held_back_first(gateway: Gateway, held: Held) -
         held.go.set()
         assert [wire.read_response().status for wire in waiting] == [200] * 4
     eventually(lambda: adaptive(gateway)["in_flight"] == 0)
-    assert gateway.ask(get("/low")).status == 200
-    figures = gateway.figures()
+    assert gateway.request(get("/low")).status == 200
+    figures = gateway.metrics()
     assert (figures['upstream_shed_total{upstream="four"}'], figures['upstream_limit{upstream="four"}']) == (3, 4)
 
 

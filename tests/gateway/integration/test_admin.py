@@ -105,8 +105,8 @@ def test_draining(gateway: Gateway) -> None:
     assert asked(gateway, "/drain", {}) == 200
     for _ in range(8):
         status, told, _ = control(gateway, "GET", "/readyz", **TOKEN)
-        assert (status, told["reasons"]) == (503, ["draining: POST /drain has asked for it"])
-        assert gateway.ask(get("/")).body == b"here"
+        assert (status, told["reasons"]) == (503, ["draining: requested by POST /drain"])
+        assert gateway.request(get("/")).body == b"here"
     assert asked(gateway, "/drain", {"on": False}) == 200
     assert {control(gateway, "GET", "/readyz")[0] for _ in range(8)} == {200}
     for wrong in ({"on": 1}, {"off": True}, []):

@@ -38,7 +38,7 @@ def test_a_known_token_costs_no_cryptography_in_any_worker(gateway: Gateway) -> 
     figures = settled(gateway)
     assert figures["auth_verified_total"] == 1  # counted by Python, whenever it judges a token to be good
     assert figures["auth_parked_total"] == 1
-    assert figures["auth_known_total"] == 100
+    assert figures["auth_cache_hits_total"] == 100
     assert figures["auth_refused_total"] == 0
     assert not any("MonkeyPatchWarning" in line for line in gateway.log)
 
@@ -137,7 +137,10 @@ def test_nobody_forges_what_targets_are_told(shared: tuple[Gateway, RawUpstream]
 def test_a_trailer_does_not_forge_either(shared: tuple[Gateway, RawUpstream]) -> None:
     gateway, upstream = shared
     request = get("/open", "Transfer-Encoding: chunked", "Trailer: X-User", method="POST")
-    assert gateway.ask(request + b"1\r\na\r\n0\r\nX-User: mallory\r\nX_User: mallory\r\nX-Sum: 1\r\n\r\n").status == 200
+    assert (
+        gateway.request(request + b"1\r\na\r\n0\r\nX-User: mallory\r\nX_User: mallory\r\nX-Sum: 1\r\n\r\n").status
+        == 200
+    )
     assert b"X-Sum: 1" in upstream.received and b"mallory" not in upstream.received
 
 

@@ -75,7 +75,7 @@ def test_an_issuer_that_hangs_holds_up_nobody_else(
     gateway = start_gateway(settings(issuer, upstream))
     with gateway.connect() as parked:
         parked.send(get("/token", bearer(made())))
-        eventually(lambda: gateway.figures()["auth_parked_total"] == 1)
+        eventually(lambda: gateway.metrics()["auth_parked_total"] == 1)
         for _ in range(20):
             assert ask(gateway, "/open").status == 200
             assert ask(gateway, "/either", f"X-API-Key: {KEY}").status == 200

@@ -30,11 +30,11 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
 @pytest.fixture
 def hanging(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream) -> Gateway:
     issuer.mode = "hang"
-    return start_gateway(settings(issuer, upstream, auth="pending: 1", route="timeouts: {total: 10s}"))
+    return start_gateway(settings(issuer, upstream, auth="max_pending: 1", route="timeouts: {total: 10s}"))
 
 
 def parked(gateway: Gateway, times: int) -> None:
-    eventually(lambda: gateway.figures()["auth_parked_total"] == times, f"{times} parked")
+    eventually(lambda: gateway.metrics()["auth_parked_total"] == times, f"{times} parked")
 
 
 def test_equal_tokens_wait_for_one_verdict(hanging: Gateway, issuer: Issuer) -> None:
@@ -48,7 +48,7 @@ def test_equal_tokens_wait_for_one_verdict(hanging: Gateway, issuer: Issuer) -> 
         for client in clients:
             assert [client.read_response().status for _ in range(2)] == [200, 200]
     figures = settled(hanging)
-    assert figures["auth_verified_total"] == 1 and figures["auth_known_total"] == 20
+    assert figures["auth_verified_total"] == 1 and figures["auth_cache_hits_total"] == 20
 
 
 def test_many_tokens_nobody_has_seen(gateway: Gateway) -> None:
@@ -99,10 +99,10 @@ def test_a_parked_client_goes_away(hanging: Gateway, issuer: Issuer, upstream: R
     client.reset() if how == "reset" else client.close()
     if how == "reset":
         assert hanging.access_of("/token")["error"] == "client_closed"
-        hanging.quiet()
+        hanging.wait_idle()
     issuer.release()
     eventually(lambda: ask(hanging, "/token", bearer(made(jti="next"))).status == 200)
-    hanging.quiet()
+    hanging.wait_idle()
     assert b"POST" not in upstream.received or how == "close"
 
 
@@ -157,7 +157,7 @@ def test_a_token_expires_while_it_is_remembered(gateway: Gateway) -> None:
         sent = time.time()
     assert answer.status == 401 and "expired" in answer.problem["detail"]
     assert len(seen) > 2 and seen[-1] < expires + 0.1 and time.time() >= expires
-    assert settled(gateway)["auth_known_total"] - before["auth_known_total"] >= len(seen) - 1
+    assert settled(gateway)["auth_cache_hits_total"] - before["auth_cache_hits_total"] >= len(seen) - 1
 
 
 @pytest.mark.parametrize("kind", ["token", "jti", "sub"])

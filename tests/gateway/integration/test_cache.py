@@ -115,7 +115,7 @@ def test_a_hit_in_every_worker(gateway: Gateway, origin: Origin) -> None:
     assert origin.asked("/hit") == 1
     # Each worker flushes its own access log buffer, so the lines can arrive in any order.
     assert sorted(gateway.access_of("/hit")["cache"] for _ in range(21)) == ["hit"] * 20 + ["miss"]
-    figures = gateway.figures()
+    figures = gateway.metrics()
     assert figures["cache_hits_total"] >= 20
     assert figures["cache_stored_total"] >= 1
 
@@ -313,12 +313,12 @@ def test_one_fetches_for_all(gateway: Gateway, origin: Origin) -> None:
         return b"HTTP/1.1 200 OK\r\nCache-Control: max-age=100\r\nContent-Length: 3\r\n\r\none"
 
     origin.answers["/many"] = answer
-    before = gateway.figures()["cache_collapsed_total"]
+    before = gateway.metrics()["cache_collapsed_total"]
     answers: list[Message] = []
     threads = [threading.Thread(target=lambda: answers.append(ask(gateway, "/many"))) for _ in range(12)]
     for thread in threads:
         thread.start()
-    eventually(lambda: gateway.figures()["cache_collapsed_total"] - before == 11, "eleven wait")
+    eventually(lambda: gateway.metrics()["cache_collapsed_total"] - before == 11, "eleven wait")
     go_on.set()
     for thread in threads:
         thread.join(SECONDS)

@@ -314,7 +314,7 @@ def test_many_answers_on_one_connection(gateway: Gateway) -> None:
             wire.send(b"GET /json HTTP/1.1\r\nHost: a\r\n\r\nGET /file HTTP/1.1\r\nHost: a\r\n\r\n")
             assert wire.read_response().status == 200
             assert len(wire.read_response().body) == 200_003
-    assert eventually(lambda: gateway.figures()["active_requests"] == 0)
+    assert eventually(lambda: gateway.metrics()["active_requests"] == 0)
 
 
 def test_their_lines_in_the_log(gateway: Gateway, ask: Ask) -> None:
@@ -332,23 +332,23 @@ def test_their_lines_in_the_log(gateway: Gateway, ask: Ask) -> None:
     [
         ("path: /", "a route needs one of upstream, split, redirect, respond"),
         ("path: /, upstream: u, respond: x", "upstream already answers"),
-        ("path: /, upstream: u, request_headers: {set: {Host: x}}", "Host: the gateway itself writes this field"),
-        ("path: /, upstream: u, request_headers: {set: {X-Request-Id: x}}", "itself writes"),
-        ("path: /, upstream: u, response_headers: {remove: content-length}", "itself writes"),
+        ("path: /, upstream: u, request_headers: {set: {Host: x}}", "header Host is managed by the gateway"),
+        ("path: /, upstream: u, request_headers: {set: {X-Request-Id: x}}", "is managed by the gateway"),
+        ("path: /, upstream: u, response_headers: {remove: content-length}", "is managed by the gateway"),
         (
             'path: /, upstream: u, request_headers: {set: {A: "{nonsense}"}}',
-            "{nonsense} is nothing that can be inserted",
+            "unknown placeholder {nonsense}",
         ),
-        ('path: /, upstream: u, request_headers: {set: {A: "{user"}}', "a brace has no partner"),
+        ('path: /, upstream: u, request_headers: {set: {A: "{user"}}', "unmatched brace"),
         ('path: /, upstream: u, request_headers: {set: {A: "a\\r\\nB: c"}}', "control characters"),
-        ('path: /, upstream: u, request_headers: {set: {A: "{user}"}}', "asks nobody who he is"),
-        ('path: /, upstream: u, request_headers: {set: {A: "{param.x}"}}', "no parameter of this route"),
-        ('path: /, upstream: u, request_headers: {set: {A: "{status}"}}', "known in answers only"),
+        ('path: /, upstream: u, request_headers: {set: {A: "{user}"}}', "requires `auth` on this route"),
+        ('path: /, upstream: u, request_headers: {set: {A: "{param.x}"}}', "not a parameter of this route"),
+        ('path: /, upstream: u, request_headers: {set: {A: "{status}"}}', "available in responses only"),
         ('template: "/{x}", upstream: u, response_headers: {set: {A: "{param.x}"}}', "in requests and redirects only"),
         ("path: /, upstream: u, request_headers: {set: {A: x}, remove: [a]}", "stands under remove, too"),
-        ('path: /, upstream: u, cors: {origins: "*", credentials: true}', "name the origins"),
-        ("path: /, upstream: u, cors: {origins: [example.com]}", "is no origin"),
-        ("path: /, respond: {body: x, json: 1}", "exclude each other"),
+        ('path: /, upstream: u, cors: {origins: "*", credentials: true}', "list the origins"),
+        ("path: /, upstream: u, cors: {origins: [example.com]}", "invalid origin"),
+        ("path: /, respond: {body: x, json: 1}", "mutually exclusive"),
         ("path: /, respond: {file: /nowhere}", "/nowhere: No such file"),
         ("path: /, redirect: /x, rewrite: {host: b}", "rewrite has no effect without an upstream"),
     ],

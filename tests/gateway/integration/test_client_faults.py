@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.http2_target import Asked, Http2Target
+from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, answer, get
 from tests.support.upstream import RawUpstream
@@ -66,8 +66,8 @@ def repeat_http1(gateway: Gateway, request: bytes, status: int) -> None:
 def grpc_deadline(gateway: Gateway, route: str) -> None:
     with h2.Client(gateway.connect()) as client:
         for _ in range(TIMES):
-            stream = client.ask(h2.request(f"{route}/hang", GRPC, ("grpc-timeout", "20m"), method="POST"))
-            assert client.answer(stream)["grpc-status"] == "4"
+            stream = client.send_request(h2.request(f"{route}/hang", GRPC, ("grpc-timeout", "20m"), method="POST"))
+            assert client.read_response(stream)["grpc-status"] == "4"
 
 
 def forwarded_deadline(gateway: Gateway, route: str) -> None:
@@ -80,8 +80,8 @@ def stalled_upload(gateway: Gateway, route: str) -> None:
 
 def stalled_http2_upload(gateway: Gateway, route: str) -> None:
     with h2.Client(gateway.connect()) as client:
-        for stream in [client.ask(h2.request(f"{route}/ok", method="POST"), ends=False) for _ in range(TIMES)]:
-            assert client.answer(stream).status == 504
+        for stream in [client.send_request(h2.request(f"{route}/ok", method="POST"), ends=False) for _ in range(TIMES)]:
+            assert client.read_response(stream).status == 504
 
 
 def upload_that_ends_just_before_the_deadline(gateway: Gateway, route: str) -> None:
@@ -89,7 +89,7 @@ def upload_that_ends_just_before_the_deadline(gateway: Gateway, route: str) -> N
         clients = [stack.enter_context(gateway.connect()) for _ in range(TIMES)]
         for client in clients:
             client.send(upload(f"{route}/hang"))
-        eventually(lambda: gateway.figures()["active_requests"] == TIMES or clients[0].pending(), "the uploads began")
+        eventually(lambda: gateway.metrics()["active_requests"] == TIMES or clients[0].pending(), "the uploads began")
         time.sleep(0.3)  # This is the client's misbehaviour, not a wait for an event.
         for client in clients:
             with contextlib.suppress(OSError):
@@ -97,7 +97,7 @@ def upload_that_ends_just_before_the_deadline(gateway: Gateway, route: str) -> N
 
 
 def upstream_closes_stalled_upload(gateway: Gateway, route: str) -> None:
-    assert gateway.ask(get(f"{route}/ok")).status == 200  # One upload finds a pooled connection.
+    assert gateway.request(get(f"{route}/ok")).status == 200  # One upload finds a pooled connection.
     repeat_http1(gateway, upload(f"{route}/close"), 502)
 
 
@@ -126,13 +126,13 @@ def slow_reader(gateway: Gateway, route: str) -> None:
         for client in [stack.enter_context(gateway.connect(receive_buffer=4096)) for _ in range(2)]:
             client.send(get(f"{route}/large"))
             assert client.read_head().status == 200
-        gateway.quiet()
+        gateway.wait_idle()
 
 
 def resets(gateway: Gateway, route: str) -> None:
     with h2.Client(gateway.connect()) as client:
         for _ in range(TIMES):
-            stream = client.ask(h2.request(f"{route}/ok", method="POST"), ends=False)
+            stream = client.send_request(h2.request(f"{route}/ok", method="POST"), ends=False)
             client.send(h2.RST_STREAM, 0, stream, CANCEL.to_bytes(4, "big"))
             with gateway.connect() as other:
                 begin_upload(other, f"{route}/ok")
@@ -140,20 +140,22 @@ def resets(gateway: Gateway, route: str) -> None:
 
 
 def wait_for_upstream_that_closes(gateway: Gateway, route: str) -> None:
-    assert gateway.ask(get(f"{route}/ok")).status in (502, 503)
+    assert gateway.request(get(f"{route}/ok")).status in (502, 503)
 
 
 def wait_for_hanging_upstream(gateway: Gateway, route: str) -> None:
-    assert gateway.ask(get(f"{route}/hang")).status == 504
+    assert gateway.request(get(f"{route}/hang")).status == 504
 
 
 def post_to_hanging_upstream(gateway: Gateway, route: str) -> None:
-    assert gateway.ask(upload(f"{route}/hang", "POST") + b"xx").status == 504
+    assert gateway.request(upload(f"{route}/hang", "POST") + b"xx").status == 504
 
 
 def grpc_call_with_a_long_deadline(gateway: Gateway, route: str) -> None:
     with h2.Client(gateway.connect()) as client:
-        client.answer(client.ask(h2.request(f"{route}/hang", GRPC, ("grpc-timeout", "1H"), method="POST")))
+        client.read_response(
+            client.send_request(h2.request(f"{route}/hang", GRPC, ("grpc-timeout", "1H"), method="POST"))
+        )
 
 
 def upload_that_the_upstream_does_not_read(gateway: Gateway, route: str) -> None:
@@ -211,7 +213,8 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
         "shadow": f"[{first.address}]{PROTECTIONS}",
         "plain": f"[{first.address}]",
         **{
-            kind: f"[{first.address}]\n    {kind}: {{failures: 1, open: 100ms, trial_timeout: 1h}}" for kind in BREAKERS
+            kind: f"[{first.address}]\n    {kind}: {{failures: 1, open: 100ms, half_open_timeout: 1h}}"
+            for kind in BREAKERS
         },
     }
     timed = [each.__name__ for each in (*WAITING_FOR_THE_DEADLINE, *UPSTREAM_FAULTS)]
@@ -237,19 +240,21 @@ def state_of(gateway: Gateway, name: str) -> Any:
 def test_client_fault_does_not_count_against_the_upstream(gateway: Gateway, misbehave: Behaviour) -> None:
     name = misbehave.__name__
     misbehave(gateway, f"/{name}")
-    gateway.quiet()
-    state, metrics = state_of(gateway, name), gateway.figures()
+    gateway.wait_idle()
+    state, metrics = state_of(gateway, name), gateway.metrics()
     assert state["breaker"] == "closed" and state["adaptive"]["limit"] >= 100
     assert [(target["breaker"], target["health"]) for target in state["targets"]] == [("closed", "up")] * 2
-    assert metrics[f'upstream_denied_total{{upstream="{name}"}}'] == metrics["upstream_retries_total"] == 0
-    assert gateway.ask(get(f"/untimed/{name}/ok")).status == 200
+    assert (
+        metrics[f'upstream_retry_budget_exhausted_total{{upstream="{name}"}}'] == metrics["upstream_retries_total"] == 0
+    )
+    assert gateway.request(get(f"/untimed/{name}/ok")).status == 200
 
 
 @pytest.mark.parametrize("send", UPSTREAM_FAULTS, ids=lambda behaviour: behaviour.__name__)
 def test_upstream_fault_opens_the_breaker(gateway: Gateway, send: Behaviour) -> None:
     def is_open() -> bool:  # On a busy machine, the gateway itself may use up too much of one request's time.
         send(gateway, f"/{send.__name__}")
-        gateway.quiet()
+        gateway.wait_idle()
         return bool(state_of(gateway, send.__name__)["breaker"] == "open")
 
     eventually(is_open, "the breaker is open")
@@ -270,21 +275,21 @@ def test_stalled_upload_does_not_hold_the_trial_of_a_half_open_breaker(gateway: 
         return (state if kind == "breaker" else state["targets"][0])["breaker"]
 
     def make_half_open() -> None:
-        assert gateway.ask(get(f"/{kind}/500")).status == 500
+        assert gateway.request(get(f"/{kind}/500")).status == 500
         eventually(lambda: view() == "half_open", "the breaker is half-open")
 
     make_half_open()
     with gateway.connect() as stalled:
         begin_upload(stalled, f"/{kind}/ok")
-        assert gateway.ask(get(f"/{kind}/ok")).status == 200
+        assert gateway.request(get(f"/{kind}/ok")).status == 200
         assert view() == "closed"
 
     make_half_open()
-    assert gateway.ask(upload(f"/{kind}/ok") + b"xx").status == 200
+    assert gateway.request(upload(f"/{kind}/ok") + b"xx").status == 200
     assert view() == "closed", "a complete upload is a trial"
 
 
-def serve_http2(asked: Asked) -> None:
+def serve_http2(asked: ReceivedRequest) -> None:
     """Respond with the frame and error code that the path names, as in /reset/2."""
     _, action, code = str(asked[":path"]).split("/")
     if action == "reset":
@@ -294,7 +299,7 @@ def serve_http2(asked: Asked) -> None:
         asked.session.flush()
         asked.session.wire.sock.shutdown(socket.SHUT_WR)
     else:
-        asked.answer()
+        asked.respond()
 
 
 def test_rejection_by_an_http2_upstream_does_not_open_the_breaker(start_gateway: Callable[..., Gateway]) -> None:
@@ -305,13 +310,13 @@ def test_rejection_by_an_http2_upstream_does_not_open_the_breaker(start_gateway:
             "routes: [{path: /, upstream: u}]"
         )
         for path in (f"/reset/{h2.INTERNAL_ERROR}", f"/reset/{h2.PROTOCOL_ERROR}", f"/goaway/{h2.ENHANCE_YOUR_CALM}"):
-            assert gateway.ask(get(path, method="POST")).status == 502
-            assert gateway.ask(get("/ok/0")).status == 200, path
+            assert gateway.request(get(path, method="POST")).status == 502
+            assert gateway.request(get("/ok/0")).status == 200, path
         for path in (f"/reset/{h2.REFUSED_STREAM}", f"/goaway/{h2.NO_ERROR}", f"/goaway/{h2.INTERNAL_ERROR}"):
-            assert gateway.ask(get(path, method="POST")).status == 502
-            assert gateway.ask(get("/ok/0")).status == 200, path
-    gateway.ask(get("/ok/0"))  # This one may still find the old connection.
-    gateway.ask(get("/ok/0"))
+            assert gateway.request(get(path, method="POST")).status == 502
+            assert gateway.request(get("/ok/0")).status == 200, path
+    gateway.request(get("/ok/0"))  # This one may still find the old connection.
+    gateway.request(get("/ok/0"))
     assert state_of(gateway, "u")["breaker"] == "open"
 
 
@@ -330,14 +335,14 @@ def test_many_rejected_requests_do_not_close_the_shared_http2_connection(start_g
 
 @pytest.mark.parametrize("kind", BREAKERS)
 def test_client_that_cancels_and_retakes_the_trial_does_not_keep_the_breaker_open(gateway: Gateway, kind: str) -> None:
-    assert gateway.ask(get(f"/{kind}/500")).status == 500
+    assert gateway.request(get(f"/{kind}/500")).status == 500
     eventually(lambda: "half_open" in str(state_of(gateway, kind)), "the breaker is half-open")
     with h2.Client(gateway.connect()) as client:
-        stream = client.ask(h2.request(f"/{kind}/hang"))
+        stream = client.send_request(h2.request(f"/{kind}/hang"))
         assert client.get(f"/{kind}/ok").status == 503, "the only trial is taken"
         client.send(h2.RST_STREAM, 0, stream, CANCEL.to_bytes(4, "big"))
-        gateway.quiet()
-        client.ask(h2.request(f"/{kind}/hang"))
-        eventually(lambda: gateway.figures()["active_requests"] == 1, "the client has the trial again")
-        assert gateway.ask(get(f"/{kind}/ok")).status == 200
+        gateway.wait_idle()
+        client.send_request(h2.request(f"/{kind}/hang"))
+        eventually(lambda: gateway.metrics()["active_requests"] == 1, "the client has the trial again")
+        assert gateway.request(get(f"/{kind}/ok")).status == 200
     assert "half_open" not in str(state_of(gateway, kind))

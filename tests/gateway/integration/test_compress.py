@@ -84,7 +84,7 @@ def ask(
     gateway: Gateway, accept: str = "gzip, deflate, br", path: str = "/", *lines: str, method: str = "GET"
 ) -> Message:
     accepts = [f"Accept-Encoding: {accept}"] if accept else []
-    return gateway.ask(get(path, *accepts, *lines, method=method), method)
+    return gateway.request(get(path, *accepts, *lines, method=method), method)
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ def test_over_http2_and_on_one_connection(gateway: Gateway) -> None:
         got = client.get("/", ("accept-encoding", "gzip"))
         assert got["content-encoding"] == "gzip" and "content-length" not in got.heads[0]
         assert gzip.decompress(got.body) == TEXT
-        assert client.answer(client.ask(request("/"))).body == TEXT
+        assert client.read_response(client.send_request(request("/"))).body == TEXT
     with gateway.connect() as wire:
         for number in range(4):
             accept = ["Accept-Encoding: br"] if number % 2 else []
@@ -302,8 +302,8 @@ def test_no_more_at_once_than_allowed(start_gateway: Callable[..., Gateway], mak
             assert wire.read_head()["content-encoding"] == coding
         first.reset()
         second.reset()
-    gateway.quiet()
-    eventually(lambda: gateway.figures()["compressed_answers_total"] == 1)
+    gateway.wait_idle()
+    eventually(lambda: gateway.metrics()["compressed_responses_total"] == 1)
     with gateway.connect() as third:  # the place is free again
         third.send(get("/", "Accept-Encoding: gzip"))
         target = upstream.accept()
@@ -315,10 +315,10 @@ def test_no_more_at_once_than_allowed(start_gateway: Callable[..., Gateway], mak
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("compress: {gzip: 0, br: -1, unpack: false}", "neither gzip nor br"),
+        ("compress: {gzip: 0, br: -1, decompress_responses: false}", "gzip, br and decompression are all disabled"),
         ("compress: {gzip: 10}", "compress.gzip"),
-        ("compress: {types: [html]}", "is no media type"),
-        ("compress: {types: ['text/html; charset=utf-8']}", "is no media type"),
+        ("compress: {types: [html]}", "invalid media type"),
+        ("compress: {types: ['text/html; charset=utf-8']}", "invalid media type"),
     ],
 )
 def test_settings_that_are_refused(text: str, said: str) -> None:

@@ -251,7 +251,7 @@ def test_first_byte(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
         assert target.read_request().start == "GET /one/mute HTTP/1.1"
         assert target.ended()
     assert got.status == 504
-    assert got.problem["type"].endswith("answer-timeout")
+    assert got.problem["type"].endswith("response-timeout")
     assert got["connection"] is None, "it is not the client's fault"
     assert hasty.access_of("/one/mute")["error"] == "first_byte_timeout"
 
@@ -265,7 +265,7 @@ def test_between_bytes(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
         assert target.ended()
     assert client.received.endswith(b"half")
     line = hasty.access_of("/one/pause")
-    assert (line["status"], line["error"]) == (200, "answer_cut")
+    assert (line["status"], line["error"]) == (200, "response_truncated")
 
 
 def test_between_bytes_counts_pauses_only(client: Wire, targets: dict[str, RawUpstream]) -> None:
@@ -289,7 +289,7 @@ def test_total(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], 
             else:
                 assert client.read_response().status == 504
             assert target.ended()
-    assert gateway.access_of("/one/total")["error"] == ("answer_cut" if begun else "total_timeout")
+    assert gateway.access_of("/one/total")["error"] == ("response_truncated" if begun else "total_timeout")
 
 
 def test_target_that_never_reads(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
@@ -372,7 +372,7 @@ def test_stale_connection_is_replaced(
     client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], method: str, how: str
 ) -> None:
     stale = pooled(client, targets["pool"])
-    before = gateway.figures()["upstream_stale_retries_total"]
+    before = gateway.metrics()["upstream_stale_retries_total"]
     client.send(get("/pool", method=method))
     stale.read_request()
     getattr(stale, how)()
@@ -380,7 +380,7 @@ def test_stale_connection_is_replaced(
         assert target.read_request().start == f"{method} /pool HTTP/1.1"
         target.send(answer(b"ok", "Connection: close"))
         assert client.read_response(method).status == 200
-    assert gateway.figures()["upstream_stale_retries_total"] == before + 1
+    assert gateway.metrics()["upstream_stale_retries_total"] == before + 1
 
 
 @pytest.mark.parametrize(
@@ -420,7 +420,7 @@ def test_pooled_connection_closed_by_the_target_is_noticed(
 ) -> None:
     pooled(client, targets["pool"]).close()
     figure = f'endpoint_open{{endpoint="{targets["pool"].address}",upstream="pool"}}'
-    eventually(lambda: gateway.figures()[figure] == 0)
+    eventually(lambda: gateway.metrics()[figure] == 0)
     client.send(post("/pool", 0))
     with targets["pool"].accept() as target:
         target.read_request()
@@ -495,7 +495,7 @@ def test_waiting_line(gateway: Gateway, targets: dict[str, RawUpstream]) -> None
         target = targets["narrow"].accept()
         target.read_request()
         second.send(get("/narrow/2"))
-        eventually(lambda: gateway.figures()["waiting_requests"] == 1)
+        eventually(lambda: gateway.metrics()["waiting_requests"] == 1)
         third.send(get("/narrow/3"))
         got = third.read_response()
         assert (got.status, got["retry-after"]) == (503, "1")
@@ -527,9 +527,9 @@ def test_who_waits_may_leave(gateway: Gateway, targets: dict[str, RawUpstream]) 
         with targets["narrow"].accept() as target:
             target.read_request()
             second.send(get("/narrow/2"))
-            eventually(lambda: gateway.figures()["waiting_requests"] == 1)
+            eventually(lambda: gateway.metrics()["waiting_requests"] == 1)
             second.reset()
-            eventually(lambda: gateway.figures()["waiting_requests"] == 0)
+            eventually(lambda: gateway.metrics()["waiting_requests"] == 0)
             target.send(answer(b"ok", "Connection: close"))
             assert first.read_response().status == 200
             assert target.ended()
@@ -592,7 +592,7 @@ routes: [{{path: /bad, upstream: bad}}, {{path: /, upstream: good}}]
     gateway.wait_log("Listening at")
     assert gateway.get("/readyz")[0] == 200, "every replica would leave its load balancer at once"
     gateway.wait_log("upstream bad: nowhere.invalid:80")
-    got = gateway.ask(get("/bad"))
+    got = gateway.request(get("/bad"))
     assert (got.status, got.problem["type"]) == (503, "urn:fastcore:problem:no-target")
     assert gateway.access_of("/bad")["error"] == "no_target"
-    assert gateway.ask(get("/")).body == b"ok", "other upstreams are served meanwhile"
+    assert gateway.request(get("/")).body == b"ok", "other upstreams are served meanwhile"

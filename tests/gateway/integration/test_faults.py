@@ -34,7 +34,7 @@ def test_target_that_comes_back(start_gateway: Start) -> None:
     port = free_ports(1)[0]
     gateway = start_gateway(settings(f"127.0.0.1:{port}"))
     assert health(gateway) == "up", "nobody has tried yet"
-    assert gateway.ask(get()).status == 502
+    assert gateway.request(get()).status == 502
     assert health(gateway) == "down"
     assert gateway.get("/readyz")[0] == 200, "the gateway itself is well"
     with socket.create_server(("127.0.0.1", port)) as listener, gateway.connect() as client:
@@ -53,14 +53,14 @@ def test_full_disk(start_gateway: Start, make_upstream: Make) -> None:
     upstream = make_upstream().serve(answer_forever)
     gateway = start_gateway(settings(upstream.address, "access_log: /dev/full"))
     for _ in range(20):
-        assert gateway.ask(get()).body == b"ok"
+        assert gateway.request(get()).body == b"ok"
     gateway.wait_log("access log /dev/full: No space left on device; lines are lost")
-    figures = eventually(lambda: (found := gateway.figures())["log_lost_total"] == 20 and found)
+    figures = eventually(lambda: (found := gateway.metrics())["log_lost_total"] == 20 and found)
     assert figures["log_failing"] == 1
     worker = gateway.get("/status")[1]["workers"][0]
     assert worker["access_log"]["last_errno"] == 28
     assert gateway.get("/readyz")[0] == 200
-    assert gateway.ask(get()).body == b"ok"
+    assert gateway.request(get()).body == b"ok"
 
 
 @pytest.mark.skipif(ASAN, reason="the sanitizer's symbolizer needs descriptors of its own")
@@ -90,7 +90,7 @@ def test_out_of_descriptors(start_gateway: Start, make_upstream: Make) -> None:
         waiting.send(get())
         assert waiting.read_response().status in (200, 503), "the accept queue is served again"
     assert health(gateway) == "up", "the target is not to blame"
-    eventually(lambda: gateway.figures()["connections"] == 0)
+    eventually(lambda: gateway.metrics()["connections"] == 0)
 
 
 def command(file: Path) -> "subprocess.CompletedProcess[str]":
@@ -139,9 +139,9 @@ def test_broken_settings_on_reload(start_gateway: Start, make_upstream: Make, br
     gateway = start_gateway(good)
     gateway.write(broken if broken.startswith("routes") else good + broken)
     gateway.process.send_signal(signal.SIGHUP)
-    gateway.wait_log("reload refused, the running settings stay")
+    gateway.wait_log("reload refused; keeping the active settings stay")
     gateway.wait_log(word)
-    assert gateway.ask(get()).body == b"ok"
+    assert gateway.request(get()).body == b"ok"
     assert gateway.get("/readyz")[0] == 200
 
 
@@ -161,7 +161,7 @@ def test_reload_finishes_what_is_under_way(start_gateway: Start, make_upstream: 
             got = client.read_response()
         assert (got.body, got["connection"]) == (b"late", "close")
         assert client.ended()
-    assert gateway.ask(get()).body == b"ok"
+    assert gateway.request(get()).body == b"ok"
 
 
 def test_stop_waits_for_what_is_under_way(start_gateway: Start, make_upstream: Make) -> None:

@@ -188,7 +188,7 @@ def send(gateway: Gateway, framework: str, request: Request, form: str = "origin
         lower = [(name.lower(), value) for name, value in headers]
         with http2_frames.Client(gateway.connect()) as client:
             fields = http2_frames.request(target, *lower, method=request.method, authority=request.host)
-            answer = client.answer(client.ask(fields))
+            answer = client.read_response(client.send_request(fields))
         return (answer.status, answer["x-handler"]) if answer.heads else (400, None)
     host = request.host
     if form == "absolute":

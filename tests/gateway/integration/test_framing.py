@@ -85,7 +85,7 @@ def client(gateway: Gateway) -> Iterator[Wire]:
 def nothing_left(gateway: Gateway, upstream: RawUpstream) -> Iterator[None]:
     yield
     assert upstream.nobody_came()
-    gateway.quiet()
+    gateway.wait_idle()
 
 
 def exchange(client: Wire, upstream: RawUpstream, request: bytes, reply: bytes = ANSWER) -> tuple[Message, Message]:
@@ -190,7 +190,7 @@ def test_close_delimited_answer_that_is_reset_is_cut(client: Wire, upstream: Raw
     target.reset()
     assert client.was_reset()
     assert head.status == 200
-    assert gateway.access_of("/cut")["error"] == "answer_cut"
+    assert gateway.access_of("/cut")["error"] == "response_truncated"
 
 
 # --- HTTP/1.0 ---
@@ -579,7 +579,7 @@ def test_unknown_methods_pass(client: Wire, upstream: RawUpstream) -> None:
 
 
 def test_body_limit_of_a_route(gateway: Gateway, upstream: RawUpstream) -> None:
-    assert gateway.ask(b"POST /small HTTP/1.1\r\nHost: a\r\nContent-Length: 11\r\n\r\n").status == 413
+    assert gateway.request(b"POST /small HTTP/1.1\r\nHost: a\r\nContent-Length: 11\r\n\r\n").status == 413
     with gateway.connect() as client:
         client.send(
             b"POST /small HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nb\r\nhello world\r\n0\r\n\r\n"

@@ -120,13 +120,13 @@ def test_every_kind_of_call(gateway: Gateway, service: Calls) -> None:
 )
 def test_errors_of_ours(gateway: Gateway, service: Calls, path: str, calls: int, code: str) -> None:
     """As gRPC's clients understand them: HTTP 200, grpc-status and grpc-message in the head."""
-    before = gateway.figures()["requests_total"]
+    before = gateway.metrics()["requests_total"]
     got = service.ask(gateway.port, *[path] * calls)[-1]
     assert got["code"] == code, got
     assert got["details"]
     line = [gateway.access_of(path) for _ in range(calls)][-1]
     assert line["status"] >= 400 and line["grpc_status"] > 0
-    assert gateway.figures()["requests_total"] >= before + calls
+    assert gateway.metrics()["requests_total"] >= before + calls
 
 
 def test_the_wire(gateway: Gateway) -> None:
@@ -140,7 +140,7 @@ def test_the_wire(gateway: Gateway) -> None:
             ("application/json", False),
         ):
             more = [("te", "trailers"), ("content-type", kind)]
-            stream = client.ask(request("/nowhere", *more, method="POST"), ends=False)
+            stream = client.send_request(request("/nowhere", *more, method="POST"), ends=False)
             frame = client.until(lambda f, s=stream: f.stream == s and f.type == HEADERS)  # type: ignore[misc]
             fields = dict(frame.fields)
             if is_grpc:
@@ -159,15 +159,15 @@ def test_a_deadline_is_kept(gateway: Gateway, route: tuple[str, RawUpstream], ti
     prefix, upstream = route
     with Client(gateway.connect()) as client:
         more = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", timeout)]
-        begun, silent = (client.ask(request(f"{prefix}/{name}", *more, method="POST")) for name in ("b", "s"))
+        begun, silent = (client.send_request(request(f"{prefix}/{name}", *more, method="POST")) for name in ("b", "s"))
         for _ in range(2):
             target = upstream.accept()
             if target.read_request().target.endswith("b"):
                 target.send(b"HTTP/1.1 200 OK\r\nContent-Type: application/grpc\r\nTransfer-Encoding: chunked\r\n\r\n")
                 target.send(b"5\r\nhello\r\n")
-        got = client.answer(begun)
+        got = client.read_response(begun)
         assert (got.status, got.body, got.trailers["grpc-status"]) == (200, b"hello", "4")
-        assert client.answer(silent)["grpc-status"] == "4"
+        assert client.read_response(silent)["grpc-status"] == "4"
 
 
 @pytest.mark.parametrize("timeout", ["", "5", "m", "123456789S", "-1S", "1x", "1.5S"])
@@ -175,11 +175,11 @@ def test_timeouts_that_are_none(gateway: Gateway, route: tuple[str, RawUpstream]
     prefix, upstream = route
     with Client(gateway.connect()) as client:
         more = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", timeout)]
-        stream = client.ask(request(f"{prefix}/x", *more, method="POST"))
+        stream = client.send_request(request(f"{prefix}/x", *more, method="POST"))
         target = upstream.accept()
         target.read_request()
         target.send(answer(b"", "Content-Type: application/grpc", "grpc-status: 0"))
-        assert client.answer(stream)["grpc-status"] == "0"
+        assert client.read_response(stream)["grpc-status"] == "0"
 
 
 def test_a_target_that_breaks_off(gateway: Gateway, route: tuple[str, RawUpstream]) -> None:
@@ -193,7 +193,7 @@ def test_a_target_that_breaks_off(gateway: Gateway, route: tuple[str, RawUpstrea
     upstream.serve(serve)
     with Client(gateway.connect()) as client:
         more = [("te", "trailers"), ("content-type", "application/grpc")]
-        got = client.answer(client.ask(request(f"{prefix}/x", *more, method="POST")))
+        got = client.read_response(client.send_request(request(f"{prefix}/x", *more, method="POST")))
         assert (got.body, got.trailers["grpc-status"], got.reset) == (b"hello", "14", None)
 
 

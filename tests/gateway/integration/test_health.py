@@ -105,7 +105,7 @@ def target_of(upstream: dict[str, Any], target: Target) -> dict[str, Any]:
 
 def served(gateway: Gateway, n: int) -> list[int]:
     """Statuses of n requests, each on a connection of its own, so that both workers get some."""
-    return [gateway.ask(get()).status for _ in range(n)]
+    return [gateway.request(get()).status for _ in range(n)]
 
 
 def test_target_that_answers_500_is_ejected_and_comes_back(start_gateway: Start, targets: Any) -> None:
@@ -121,13 +121,13 @@ def test_target_that_answers_500_is_ejected_and_comes_back(start_gateway: Start,
     assert len(bad.requests) == 4
     assert good.requests and other.requests
     gateway.wait_log(f"upstream u: {bad.address}: ejected for")
-    eventually(lambda: gateway.figures()["endpoint_ejected"] == 1)
-    assert gateway.figures()["endpoint_ejections_total"] == 1
+    eventually(lambda: gateway.metrics()["endpoint_ejected"] == 1)
+    assert gateway.metrics()["endpoint_ejections_total"] == 1
     bad.status = "200 OK"
     everywhere(gateway, lambda view: target_of(view, bad)["ejected_for"] == 0, "the ejection ends by itself")
     assert set(served(gateway, 20)) == {200}
     assert len(bad.requests) > 4
-    gateway.wait_log(f"upstream u: {bad.address}: in use again")
+    gateway.wait_log(f"upstream u: {bad.address}: no longer ejected")
 
 
 def test_share_of_failures_ejects(start_gateway: Start, targets: Any) -> None:
@@ -161,16 +161,16 @@ def test_breaker_opens_and_recovers_when_the_upstream_is_killed_and_restarted(
     target.close()
     statuses = served(gateway, 10)
     assert statuses == [502] * 3 + [503] * 7, "it opens within its setting, whichever worker saw the failures"
-    refused = gateway.ask(get("/refused"))
+    refused = gateway.request(get("/refused"))
     assert refused.problem["type"] == "urn:fastcore:problem:breaker-open"
     assert refused["retry-after"] in ("1", "2")
     assert gateway.access_of("/refused")["error"] == "breaker_open"
     assert {view["breaker"] for view in views(gateway).values()} == {"open"}
     gateway.wait_log("upstream u: breaker opened")
-    eventually(lambda: gateway.figures()["upstream_breaker_open"] == 1)
-    assert gateway.figures()["upstream_stopped_total"] == 8
+    eventually(lambda: gateway.metrics()["upstream_breaker_open"] == 1)
+    assert gateway.metrics()["upstream_breaker_rejections_total"] == 8
     again = Target(make_upstream, port=target.raw.port)
-    eventually(lambda: gateway.ask(get()).status == 200, "it recovers by itself")
+    eventually(lambda: gateway.request(get()).status == 200, "it recovers by itself")
     assert set(served(gateway, 10)) == {200}
     assert len(again.requests) == 11
     assert {view["breaker"] for view in views(gateway).values()} == {"closed"}
@@ -200,7 +200,7 @@ def test_target_breaker_leaves_the_others_in_use(start_gateway: Start, targets: 
 @pytest.mark.full
 def test_trial_whose_worker_was_killed_expires(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
-    more = "breaker: {failures: 1, open: 300ms, trials: 1, trial_timeout: 2s}"
+    more = "breaker: {failures: 1, open: 300ms, half_open_requests: 1, half_open_timeout: 2s}"
     gateway = start_gateway(settings([target], more), workers=2)
     target.status = "500 No"
     assert served(gateway, 1) == [500]
@@ -210,21 +210,21 @@ def test_trial_whose_worker_was_killed_expires(start_gateway: Start, targets: An
     with gateway.connect() as client:
         client.send(get())
         eventually(lambda: len(target.requests) == 2, "the trial has reached the target")
-        assert gateway.ask(get()).status == 503, "there is one trial only"
+        assert gateway.request(get()).status == 503, "there is one trial only"
         for pid in workers:
             os.kill(pid, signal.SIGKILL)
         client.ended()
     target.hold, target.status = False, "200 OK"
     eventually(lambda: not (views(gateway).keys() & workers), "new workers")
     statuses: list[int] = []
-    eventually(lambda: statuses.append(gateway.ask(get()).status) or statuses[-1] == 200, "another trial")
+    eventually(lambda: statuses.append(gateway.request(get()).status) or statuses[-1] == 200, "another trial")
     assert set(statuses[:-1]) <= {503}
     assert {view["breaker"] for view in views(gateway).values()} == {"closed"}
 
 
 def test_client_that_leaves_gives_the_trial_back(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
-    more = "breaker: {failures: 1, open: 300ms, trial_timeout: 1h}\n    target_breaker: {failures: 1, open: 300ms, trial_timeout: 1h}"
+    more = "breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}\n    target_breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
     gateway = start_gateway(settings([target], more), workers=2)
     target.status = "500 No"
     assert served(gateway, 1) == [500]
@@ -233,17 +233,17 @@ def test_client_that_leaves_gives_the_trial_back(start_gateway: Start, targets: 
     with gateway.connect() as client:
         client.send(get())
         eventually(lambda: len(target.requests) == 2, "the trial has reached the target")
-        assert gateway.ask(get()).status == 503, "there is one trial only"
+        assert gateway.request(get()).status == 503, "there is one trial only"
         client.reset()
     target.hold, target.status = False, "200 OK"
-    eventually(lambda: gateway.ask(get()).status == 200, "another trial")
+    eventually(lambda: gateway.request(get()).status == 200, "another trial")
 
 
 @pytest.mark.full
 def test_trial_on_a_connection_that_went_stale(start_gateway: Start, targets: Any) -> None:
     """Its repetition on a fresh connection is the same trial, not a second one."""
     (target,) = targets(1)
-    more = "retries: {attempts: 1}\n    breaker: {failures: 1, open: 300ms, trial_timeout: 1h}"
+    more = "retries: {attempts: 1}\n    breaker: {failures: 1, open: 300ms, half_open_timeout: 1h}"
     gateway = start_gateway(settings([target], more))
     target.status = "500 No"
     assert served(gateway, 1) == [500]
@@ -251,7 +251,7 @@ def test_trial_on_a_connection_that_went_stale(start_gateway: Start, targets: An
     target.stale = True
     eventually(lambda: gateway.get("/upstreams")[1][0]["breaker"] == "half_open")
     assert served(gateway, 2) == [200, 200]
-    assert gateway.figures()["upstream_stale_retries_total"] == 1
+    assert gateway.metrics()["upstream_stale_retries_total"] == 1
 
 
 @pytest.mark.full
@@ -266,7 +266,7 @@ def test_states_survive_a_reload(start_gateway: Start, targets: Any) -> None:
     eventually(lambda: not (views(gateway).keys() & workers), "new workers alone")
     assert set(served(gateway, 10)) == {200}
     assert all(target_of(view, bad)["ejected_for"] > 500 for view in views(gateway).values())
-    everywhere(gateway, lambda view: view["checks_by"] not in (0, *workers), "one of the new ones makes the checks")
+    everywhere(gateway, lambda view: view["checker_pid"] not in (0, *workers), "one of the new ones makes the checks")
     checks = bad.checks
     eventually(lambda: bad.checks > checks)
 
@@ -284,7 +284,7 @@ def test_answer_is_passed_on_when_nobody_else_may_be_tried(start_gateway: Start,
     more = "retries: {attempts: 1, on: [503]}\n    breaker: {failures: 1, open: 1m}"
     second.status = "503 Mine"
     gateway = start_gateway(settings([second, first], more))
-    answers = [gateway.ask(get()) for _ in range(3)]
+    answers = [gateway.request(get()) for _ in range(3)]
     assert {got.status for got in answers} <= {200, 503}
     refused = next(got for got in answers if got.status == 503)
     assert refused.start == "HTTP/1.1 503 Mine", "the target's own answer, for the breaker lets no second try through"
@@ -313,8 +313,8 @@ def test_check_takes_a_target_out_before_a_client_sees_it(start_gateway: Start, 
     assert set(served(gateway, 20)) == {200}
     assert not bad.requests
     gateway.wait_log(f"upstream u: {bad.address} is unhealthy: status 503")
-    eventually(lambda: gateway.figures()["endpoint_unhealthy"] == 1)
-    figures = gateway.figures()
+    eventually(lambda: gateway.metrics()["endpoint_unhealthy"] == 1)
+    figures = gateway.metrics()
     assert figures[f'health_checks_total{{endpoint="{bad.address}",result="failed",upstream="u"}}'] >= 2
     bad.check = bad.status = "200 OK"
     everywhere(gateway, lambda view: target_of(view, bad)["check"] == "healthy", "it is back")
@@ -336,11 +336,11 @@ def test_tcp_check(start_gateway: Start, targets: Any) -> None:
 def test_worker_killed_while_it_leads_the_checks(start_gateway: Start, targets: Any) -> None:
     _, bad = made = targets(2)
     gateway = start_gateway(settings(made, CHECKS), workers=2)
-    leader = next(iter(views(gateway).values()))["checks_by"]
+    leader = next(iter(views(gateway).values()))["checker_pid"]
     assert leader in views(gateway)
     os.kill(leader, signal.SIGKILL)
     bad.check = "503 No"
-    everywhere(gateway, lambda view: view["checks_by"] not in (0, leader), "another leads")
+    everywhere(gateway, lambda view: view["checker_pid"] not in (0, leader), "another leads")
     everywhere(gateway, lambda view: target_of(view, bad)["check"] == "unhealthy", "and makes the checks")
     assert set(served(gateway, 10)) == {200} and not bad.requests
 
@@ -353,7 +353,7 @@ def test_all_targets_unhealthy(start_gateway: Start, targets: Any) -> None:
     panicking = start_gateway(settings(made, CHECKS), workers=2)
     assert set(served(panicking, 10)) == {200}, "too few are well: all are used"
     steady = start_gateway(settings(made, CHECKS + "\n    panic_percent: 0"), workers=2)
-    refused = steady.ask(get())
+    refused = steady.request(get())
     assert refused.status == 503
     assert refused["retry-after"] == "1"
     assert steady.access_of("/")["error"] == "no_healthy_target"
@@ -367,12 +367,12 @@ def test_retry_by_status_and_method(start_gateway: Start, targets: Any) -> None:
     assert set(served(gateway, 10)) == {200}
     assert bad.requests and len(good.requests) == 10
     post = get(method="POST")
-    statuses = [gateway.ask(post, "POST").status for _ in range(10)]
+    statuses = [gateway.request(post, "POST").status for _ in range(10)]
     assert set(statuses) == {200, 503}, "a POST is sent once"
     willing = start_gateway(settings(made, more, ", retry_any_method: true"), workers=2)
-    assert {willing.ask(post, "POST").status for _ in range(10)} == {200}
+    assert {willing.request(post, "POST").status for _ in range(10)} == {200}
     body = b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 2\r\n\r\nhi"
-    assert {willing.ask(body, "POST").status for _ in range(10)} == {200, 503}, "a body that was given away is gone"
+    assert {willing.request(body, "POST").status for _ in range(10)} == {200, 503}, "a body that was given away is gone"
 
 
 def test_retry_budget_holds(start_gateway: Start, targets: Any) -> None:
@@ -384,8 +384,8 @@ def test_retry_budget_holds(start_gateway: Start, targets: Any) -> None:
     assert set(served(gateway, 200)) == {503}
     received = sum(len(target.requests) for target in made)
     assert received == 240, "200 requests and 20 % of them again, over both workers together"
-    figures = eventually(lambda: (found := gateway.figures())["upstream_retries_total"] == 40 and found)
-    assert figures["upstream_denied_total"] > 0
+    figures = eventually(lambda: (found := gateway.metrics())["upstream_retries_total"] == 40 and found)
+    assert figures["upstream_retry_budget_exhausted_total"] > 0
 
 
 def test_without_a_budget_every_attempt_is_made(start_gateway: Start, targets: Any) -> None:

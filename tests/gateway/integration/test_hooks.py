@@ -21,9 +21,9 @@ from tests.support.waiting import SECONDS, eventually
 ROUTES = {
     "mark": "{on_request: hook_functions:mark}",
     "move": "{on_request: hook_functions:move}",
-    "look": "{on_request: hook_functions:look, request_body: 1MB}",
+    "look": "{on_request: hook_functions:noop, request_body: 1MB}",
     "refuse": "{on_request: hook_functions:refuse}",
-    "shout": "{on_request: hook_functions:shout, request_body: 100KB}",
+    "shout": "{on_request: hook_functions:uppercase_body, request_body: 100KB}",
     "grow": "{on_request: hook_functions:grow, request_body: 100KB}",
     "json": "{on_request: hook_functions:add_field, request_body: 100KB}",
     "sign": "{on_response: hook_functions:sign}",
@@ -38,7 +38,7 @@ ROUTES = {
     "slow": "{on_request: hook_functions:wait, timeout: 100ms}",
     "pause": "{on_request: hook_functions:pause}",
     "pause-answer": "{on_response: hook_functions:pause}",
-    "ask-for-body": "{on_request: hook_functions:ask_for_body}",
+    "ask-for-body": "{on_request: hook_functions:read_body}",
     "inject": "{on_request: hook_functions:inject}",
     "smuggle": "{on_request: hook_functions:smuggle}",
     "change-method": "{on_request: hook_functions:change_method}",
@@ -80,7 +80,7 @@ def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
         for name, hooks in ROUTES.items()
     )
     return one_gateway(
-        f"access_log: '-'\nhooks: {{folder: {HOOKS_DIRECTORY}}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\n"
+        f"access_log: '-'\nhooks: {{directory: {HOOKS_DIRECTORY}}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\n"
         f"routes:\n  - {{path: /plain, upstream: u}}\n{routes}"
     )
 
@@ -101,7 +101,7 @@ def chunked(path: str, *pieces: bytes) -> bytes:
 
 
 def test_fields(gateway: Gateway, origin: Origin) -> None:
-    got = gateway.ask(get("/mark/a", "X-Secret: s", "x-twice: 0"))
+    got = gateway.request(get("/mark/a", "X-Secret: s", "x-twice: 0"))
     assert got.body == b"ok"
     (asked,) = origin.asked
     assert asked["x-marked"] == "GET /a 127.0.0.1 None"
@@ -111,7 +111,7 @@ def test_fields(gateway: Gateway, origin: Origin) -> None:
 
 
 def test_path_and_query(gateway: Gateway, origin: Origin) -> None:
-    assert gateway.ask(get("/move/a?old=1")).status == 200
+    assert gateway.request(get("/move/a?old=1")).status == 200
     assert origin.asked[0].target == "/moved/a?a=1&b=%20"
 
 
@@ -146,21 +146,21 @@ def test_bodies_of_requests(gateway: Gateway, origin: Origin, size: int) -> None
             assert asked.body == body.upper()
             assert (asked["content-length"], asked["transfer-encoding"]) == (str(size), None)
     if size:
-        assert gateway.ask(post("/grow/", body[:1000])).status == 200
+        assert gateway.request(post("/grow/", body[:1000])).status == 200
         assert origin.asked.pop().body == body[:1000] * 100
 
 
 def test_json(gateway: Gateway, origin: Origin) -> None:
-    assert gateway.ask(post("/json/", b'{"a": [1, 2]}', "Content-Type: application/json")).status == 200
+    assert gateway.request(post("/json/", b'{"a": [1, 2]}', "Content-Type: application/json")).status == 200
     assert json.loads(origin.asked[0].body) == {"a": [1, 2], "added": "ü"}
-    assert gateway.ask(post("/json/", b"{")).status == 500
+    assert gateway.request(post("/json/", b"{")).status == 500
 
 
 def test_bodies_that_are_only_looked_at(gateway: Gateway, origin: Origin) -> None:
     body = os.urandom(200_000)
-    assert gateway.ask(post("/look/", body)).status == 200
+    assert gateway.request(post("/look/", body)).status == 200
     assert origin.asked.pop().body == body
-    assert gateway.ask(chunked("/look/", body[:70_000], body[70_000:])).status == 200
+    assert gateway.request(chunked("/look/", body[:70_000], body[70_000:])).status == 200
     assert origin.asked.pop().body == body
     with gateway.connect() as wire:  # whoever waits for leave to send gets it from us
         wire.send(get("/look/", "Content-Length: 5", "Expect: 100-continue", method="POST"))
@@ -171,11 +171,11 @@ def test_bodies_that_are_only_looked_at(gateway: Gateway, origin: Origin) -> Non
 
 
 def test_bodies_that_are_too_large(gateway: Gateway, origin: Origin) -> None:
-    assert gateway.ask(post("/shout/", bytes(200_000))).status == 413
-    assert gateway.ask(chunked("/shout/", bytes(60_000), bytes(60_000))).status == 413
+    assert gateway.request(post("/shout/", bytes(200_000))).status == 413
+    assert gateway.request(chunked("/shout/", bytes(60_000), bytes(60_000))).status == 413
     assert origin.asked == []
     origin.said = answer(bytes(2_000_000))
-    got = gateway.ask(get("/rewrite/"))
+    got = gateway.request(get("/rewrite/"))
     assert (got.status, got.problem["type"]) == (500, "urn:fastcore:problem:hook-failed")
 
 
@@ -184,16 +184,16 @@ def test_heads_of_answers(gateway: Gateway, origin: Origin) -> None:
     head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
     for said in (answer(b""), answer(b"short"), answer(body), head + b"3\r\nabc\r\n0\r\n\r\n"):
         origin.said = said
-        got = gateway.ask(get("/sign/"))
+        got = gateway.request(get("/sign/"))
         assert got["x-signed"] == "200 127.0.0.1"
         assert got.body in (b"", b"short", body, b"abc")
     origin.said = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nto the end"
-    assert gateway.ask(get("/sign/")).body == b"to the end"
+    assert gateway.request(get("/sign/")).body == b"to the end"
     origin.said = answer(b"tea", "X-Teapot: 1")
-    got = gateway.ask(get("/sign/"))
+    got = gateway.request(get("/sign/"))
     assert (got.status, got.body) == (418, b"tea")
     origin.said = answer(b"12345")
-    got = gateway.ask(get("/sign/", method="HEAD"), "HEAD")
+    got = gateway.request(get("/sign/", method="HEAD"), "HEAD")
     assert (got["x-signed"], got["content-length"]) == ("200 127.0.0.1", "5")
 
 
@@ -214,16 +214,16 @@ def test_bodies_of_answers(gateway: Gateway, origin: Origin, framing: str) -> No
             assert got.body == body.replace(b"secret", b"******")
             assert got["x-length"] == got["content-length"] == str(len(body))
     origin.said = answer(b"")
-    assert gateway.ask(get("/rewrite/")).body == b""
+    assert gateway.request(get("/rewrite/")).body == b""
 
 
 def test_both_and_over_http2(gateway: Gateway, origin: Origin) -> None:
     with Client(gateway.connect()) as client:
         got = client.get("/both/a")
         assert got["x-signed"] == "200 127.0.0.1"
-        stream = client.ask(request("/shout/", method="POST"), ends=False)
+        stream = client.send_request(request("/shout/", method="POST"), ends=False)
         client.body(stream, b"abc" * 20_000)
-        assert client.answer(stream).body == b"ok"
+        assert client.read_response(stream).body == b"ok"
     assert origin.asked[1].body == b"ABC" * 20_000
 
 
@@ -242,18 +242,18 @@ def test_both_and_over_http2(gateway: Gateway, origin: Origin) -> None:
     ],
 )
 def test_functions_that_fail(gateway: Gateway, origin: Origin, path: str) -> None:
-    got = gateway.ask(post(f"/{path}/", b"body"))
+    got = gateway.request(post(f"/{path}/", b"body"))
     assert (got.status, got.problem["type"]) == (500, "urn:fastcore:problem:hook-failed")
     assert len(origin.asked) == (path == "failing-answer")
     assert gateway.access_of(f"/{path}/")["error"] == "hook"
-    assert gateway.ask(get("/plain")).status == 200
+    assert gateway.request(get("/plain")).status == 200
 
 
 @pytest.mark.parametrize("path", ["passing", "passing-body", "passing-answer"])
 def test_functions_that_may_fail(gateway: Gateway, origin: Origin, path: str) -> None:
     body = os.urandom(50_000)
     for sent in (post(f"/{path}/", body), chunked(f"/{path}/", body[:9], body[9:]), chunked(f"/{path}/")):
-        assert gateway.ask(sent).body == b"ok"
+        assert gateway.request(sent).body == b"ok"
         assert origin.asked.pop().body in (body, b"")
     origin.said = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n"
     with gateway.connect() as wire:
@@ -263,12 +263,12 @@ def test_functions_that_may_fail(gateway: Gateway, origin: Origin, path: str) ->
 
 
 def test_the_time_they_have(gateway: Gateway, origin: Origin) -> None:
-    before = gateway.figures()['hook_failures_total{reason="timeout"}']
+    before = gateway.metrics()['hook_failures_total{reason="timeout"}']
     began = time.monotonic()
-    assert gateway.ask(get("/slow/")).status == 500
+    assert gateway.request(get("/slow/")).status == 500
     assert time.monotonic() - began < 10
     assert origin.asked == []
-    eventually(lambda: gateway.figures()['hook_failures_total{reason="timeout"}'] == before + 1)
+    eventually(lambda: gateway.metrics()['hook_failures_total{reason="timeout"}'] == before + 1)
 
 
 @pytest.fixture
@@ -307,16 +307,16 @@ def test_clients_that_go(gateway: Gateway, origin: Origin, gate: socket.socket, 
             wire.send(get(f"/{path}/", at_gate(gate)))
             with gate.accept()[0]:
                 wire.reset()
-                gateway.quiet()
-    gateway.quiet()
-    assert gateway.ask(get("/plain")).status == 200
+                gateway.wait_idle()
+    gateway.wait_idle()
+    assert gateway.request(get("/plain")).status == 200
 
 
 def test_targets_that_go(start_gateway: Callable[..., Gateway], make_upstream: Any, gate: socket.socket) -> None:
     """While a function looks at the head of their answer: what came is sent, and the missing end is seen."""
     upstream = make_upstream()
     gateway = start_gateway(
-        f"hooks: {{folder: {HOOKS_DIRECTORY}}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
+        f"hooks: {{directory: {HOOKS_DIRECTORY}}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
         "routes: [{path: /, upstream: u, hooks: {on_response: 'hook_functions:pause'}}]\n"
     )
     with gateway.connect() as wire:
@@ -333,27 +333,27 @@ def test_targets_that_go(start_gateway: Callable[..., Gateway], make_upstream: A
 
 
 def test_routes_without_functions_never_enter_the_interpreter(gateway: Gateway) -> None:
-    gateway.quiet()
-    before = gateway.figures()["hook_calls_total"]
+    gateway.wait_idle()
+    before = gateway.metrics()["hook_calls_total"]
     for _ in range(100):
-        gateway.ask(get("/plain"))
-    assert gateway.figures()["hook_calls_total"] == before
-    gateway.ask(get("/both/"))
-    eventually(lambda: gateway.figures()["hook_calls_total"] == before + 2)
+        gateway.request(get("/plain"))
+    assert gateway.metrics()["hook_calls_total"] == before
+    gateway.request(get("/both/"))
+    eventually(lambda: gateway.metrics()["hook_calls_total"] == before + 2)
 
 
 def test_no_more_at_once_than_allowed(
     start_gateway: Callable[..., Gateway], origin: Origin, gate: socket.socket
 ) -> None:
     gateway = start_gateway(
-        f"hooks: {{folder: {HOOKS_DIRECTORY}, waiting: 2}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\n"
+        f"hooks: {{directory: {HOOKS_DIRECTORY}, max_pending: 2}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\n"
         "routes: [{path: /, upstream: u, hooks: {on_request: 'hook_functions:pause'}}]\n"
     )
     with gateway.connect() as one, gateway.connect() as two:
         for wire in (one, two):
             wire.send(get("/", at_gate(gate)))
         with gate.accept()[0], gate.accept()[0]:
-            assert gateway.ask(get("/", at_gate(gate))).status == 503
+            assert gateway.request(get("/", at_gate(gate))).status == 503
         assert one.read_response().status == two.read_response().status == 200
         one.send(get("/", at_gate(gate)))
         gate.accept()[0].close()
@@ -363,12 +363,12 @@ def test_no_more_at_once_than_allowed(
 def test_who_asks(start_gateway: Callable[..., Gateway], origin: Origin) -> None:
     issuer = Issuer()
     gateway = start_gateway(
-        f"hooks: {{folder: {HOOKS_DIRECTORY}}}\nauth: {{providers: {{m: {{jwt: {{issuer: '{ISSUER}', audience: api, jwks_url: '{issuer.url}'}}}}}}}}\n"
+        f"hooks: {{directory: {HOOKS_DIRECTORY}}}\nauth: {{providers: {{m: {{jwt: {{issuer: '{ISSUER}', audience: api, jwks_url: '{issuer.url}'}}}}}}}}\n"
         f"upstreams: {{u: {{targets: ['{origin.raw.address}'], retries: {{attempts: 0}}}}}}\n"
         "routes: [{path: /, upstream: u, auth: m, hooks: {on_request: 'hook_functions:mark'}}]\n"
     )
     token = made(iss=ISSUER, aud="api", sub="alice")
-    assert gateway.ask(get("/", bearer(token))).status == 200
+    assert gateway.request(get("/", bearer(token))).status == 200
     assert origin.asked[0]["x-marked"] == "GET / 127.0.0.1 alice"
     issuer.close()
 
@@ -376,45 +376,45 @@ def test_who_asks(start_gateway: Callable[..., Gateway], origin: Origin) -> None
 def test_changes_to_json(start_gateway: Callable[..., Gateway], origin: Origin) -> None:
     """By settings alone; and beside functions, which see requests before, and answers after them."""
     gateway = start_gateway(
-        f"hooks: {{folder: {HOOKS_DIRECTORY}}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\nroutes:\n"
+        f"hooks: {{directory: {HOOKS_DIRECTORY}}}\nupstreams: {{u: {{targets: ['{origin.raw.address}']}}}}\nroutes:\n"
         "  - path: /\n    upstream: u\n    request_json: {remove: /secret, set: {/from: gateway}, max_bytes: 1KB}\n"
         "    response_json: {project: [/id, /name], rename: {/name: label}}\n"
         "    hooks: {on_request: 'hook_functions:add_field', on_response: 'hook_functions:sign'}\n"
     )
     kind = "Content-Type: application/json"
     origin.said = answer(b'{"id": 1, "name": "x", "hidden": true}', kind)
-    got = gateway.ask(post("/", b'{"secret": 1, "a": 2}', kind))
+    got = gateway.request(post("/", b'{"secret": 1, "a": 2}', kind))
     assert json.loads(origin.asked[0].body) == {"a": 2, "added": "ü", "from": "gateway"}
     assert json.loads(got.body) == {"id": 1, "label": "x"}
     assert got["x-signed"] == "200 127.0.0.1"
     origin.said = answer(b"no json", "Content-Type: text/plain")
-    assert gateway.ask(post("/", b'{"a": 2}', kind)).body == b"no json"
+    assert gateway.request(post("/", b'{"a": 2}', kind)).body == b"no json"
     origin.said = answer(b"no json", kind)
-    assert gateway.ask(post("/", b'{"a": 2}', kind)).status == 500
+    assert gateway.request(post("/", b'{"a": 2}', kind)).status == 500
     origin.said = answer(gzip.compress(b'{"id": 1, "hidden": true}'), kind, "Content-Encoding: gzip")
-    got = gateway.ask(post("/", b'{"a": 2}', kind, "Accept-Encoding: gzip, br"))
+    got = gateway.request(post("/", b'{"a": 2}', kind, "Accept-Encoding: gzip, br"))
     assert origin.asked[-1]["accept-encoding"] == "identity", "what is to be changed is asked for plain"
     assert (got.body, got["content-encoding"]) == (b'{"id":1}', None)
     origin.said = answer(b"\x8b", kind, "Content-Encoding: br")
-    assert gateway.ask(post("/", b'{"a": 2}', kind)).status == 500, "nothing hidden passes in what cannot be read"
-    assert gateway.ask(post("/", b'{"a": "' + b"x" * 2000 + b'"}', kind)).status == 413
+    assert gateway.request(post("/", b'{"a": 2}', kind)).status == 500, "nothing hidden passes in what cannot be read"
+    assert gateway.request(post("/", b'{"a": "' + b"x" * 2000 + b'"}', kind)).status == 413
 
 
 @pytest.mark.parametrize(
     ("route", "said"),
     [
-        ("{}", "names no function"),
+        ("{}", "must set on_request, on_response or both"),
         ("{on_request: nowhere:f}", "No module named 'nowhere'"),
         ("{on_request: 'hook_functions:nothing'}", "has no function nothing"),
         ("{on_request: 'hook_functions:not_callable'}", "has no function not_callable"),
-        ("{on_request: mark}", "write module:function"),
-        ("{on_request: 'hook_functions:mark', response_body: 1KB}", "no function to gather it for"),
-        ("{on_response: 'hook_functions:sign'}, cache: {default_ttl: 1m}", "cannot have both"),
+        ("{on_request: mark}", "must have the form module:function"),
+        ("{on_request: 'hook_functions:mark', response_body: 1KB}", "no effect without the corresponding hook"),
+        ("{on_response: 'hook_functions:sign'}, cache: {default_ttl: 1m}", "cannot be combined with `cache`"),
     ],
 )
 def test_settings_that_are_refused(route: str, said: str) -> None:
     text = (
-        f"hooks: {{folder: {HOOKS_DIRECTORY}}}\ncache: {{memory: 16MB}}\nupstreams: {{u: {{targets: ['127.0.0.1:1']}}}}\n"
+        f"hooks: {{directory: {HOOKS_DIRECTORY}}}\ncache: {{memory: 16MB}}\nupstreams: {{u: {{targets: ['127.0.0.1:1']}}}}\n"
         f"routes: [{{path: /, upstream: u, hooks: {route}}}]\n"
     )
     problems = [str(problem) for problem in load_settings("x.yaml", text=text, environ={}).problems]

@@ -108,14 +108,14 @@ def test_a_request(shared: Gateway, client: Client) -> None:
 def test_many_at_once_end_in_any_order(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
     upstream = upstreams["/concurrent"]
     with Client(shared.connect()) as client:
-        streams = [client.ask(request(f"/concurrent/{number}")) for number in range(5)]
+        streams = [client.send_request(request(f"/concurrent/{number}")) for number in range(5)]
         targets = {}
         for _ in streams:
             wire = upstream.accept()
             targets[wire.read_request().target] = wire
         for number in (3, 0, 4, 1, 2):
             targets[f"/concurrent/{number}"].send(answer(b"%d" % number))
-            assert client.answer(streams[number]).body == b"%d" % number
+            assert client.read_response(streams[number]).body == b"%d" % number
 
 
 @pytest.mark.parametrize("length", LENGTHS)
@@ -124,9 +124,9 @@ def test_bodies(client: Client, length: int, declared: bool) -> None:
     """As long as it likes, with its length or without, in windows that open as the target takes it."""
     body = os.urandom(length)
     more = [("content-length", str(length))] if declared else []
-    stream = client.ask(request("/", *more, method="POST"), ends=False)
+    stream = client.send_request(request("/", *more, method="POST"), ends=False)
     client.body(stream, body)
-    got = client.answer(stream)
+    got = client.read_response(stream)
     assert got.status == 200
     assert hashlib.sha256(got.body).digest() == hashlib.sha256(body).digest()
     lines = head_of(got)
@@ -135,10 +135,10 @@ def test_bodies(client: Client, length: int, declared: bool) -> None:
 
 
 def test_trailers_both_ways(client: Client) -> None:
-    stream = client.ask(request("/", ("te", "trailers"), method="POST"), ends=False)
+    stream = client.send_request(request("/", ("te", "trailers"), method="POST"), ends=False)
     client.data(stream, b"abc")
     client.wire.send(client.head(stream, [("x-sum", "6"), ("authorization", "x")]))
-    got = client.answer(stream)
+    got = client.read_response(stream)
     assert got.body == b"abc"
     assert got.trailers == {"x-sum": "6"}  # what authenticates is none (RFC 9110 6.5.1)
 
@@ -163,7 +163,7 @@ def test_head_and_statuses_without_a_body(shared: Gateway, upstreams: dict[str, 
 
     upstreams["/bodiless"].serve(serve)
     with Client(shared.connect()) as client:
-        got = client.answer(client.ask(request("/bodiless", method="HEAD")))
+        got = client.read_response(client.send_request(request("/bodiless", method="HEAD")))
         assert (got.status, got["content-length"], got.body) == (200, "5", b"")
         assert client.get("/bodiless").status == 204
         got = client.get("/bodiless")
@@ -177,7 +177,7 @@ def test_head_and_statuses_without_a_body(shared: Gateway, upstreams: dict[str, 
 def test_100_continue(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
     upstream = upstreams["/continue"]
     with Client(shared.connect()) as client:
-        stream = client.ask(request("/continue", ("expect", "100-continue"), method="POST"), ends=False)
+        stream = client.send_request(request("/continue", ("expect", "100-continue"), method="POST"), ends=False)
         target = upstream.accept()
         assert target.read_head()["expect"] == "100-continue"
         target.send(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -185,7 +185,7 @@ def test_100_continue(shared: Gateway, upstreams: dict[str, RawUpstream]) -> Non
         client.data(stream, b"body", ends=True)
         assert target.read(len(b"4\r\nbody\r\n0\r\n\r\n")) == b"4\r\nbody\r\n0\r\n\r\n"
         target.send(answer())
-        assert client.answer(stream).body == b"ok"
+        assert client.read_response(stream).body == b"ok"
 
 
 def test_an_answer_before_the_body_is_whole(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
@@ -193,21 +193,21 @@ def test_an_answer_before_the_body_is_whole(start_gateway: Callable[..., Gateway
     upstream = make_upstream()
     gateway = start_gateway(f"limits: {{body_bytes: 1KB}}\n{ROUTES % upstream.address}")
     with Client(gateway.connect()) as client:
-        stream = client.ask(request("/", ("content-length", "9999"), method="POST"), ends=False)
-        got = client.answer(stream)
+        stream = client.send_request(request("/", ("content-length", "9999"), method="POST"), ends=False)
+        got = client.read_response(stream)
         assert got.status == 413
         assert client.until(lambda f: f.type == RST_STREAM and f.stream == stream).code == NO_ERROR
-        other = client.ask(request("/other"))
+        other = client.send_request(request("/other"))
         target = upstream.accept()
         target.read_request()
         target.send(answer())
-        assert client.answer(other).body == b"ok"
+        assert client.read_response(other).body == b"ok"
 
 
 def test_the_client_cancels(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
     upstream = upstreams["/slow"]
     with Client(shared.connect()) as client:
-        stream = client.ask(request("/slow"))
+        stream = client.send_request(request("/slow"))
         target = upstream.accept()
         target.read_request()
         client.send(RST_STREAM, 0, stream, struct.pack(">L", CANCEL))
@@ -272,16 +272,16 @@ MALFORMED = {
 @pytest.mark.parametrize("case", MALFORMED)
 def test_malformed_requests(shared: Gateway, client: Client, case: str) -> None:
     """RFC 9113 8.1.1: reset, or answered 400; in no case something a target sees. Other streams go on."""
-    got = client.answer(client.ask(MALFORMED[case]))
+    got = client.read_response(client.send_request(MALFORMED[case]))
     assert got.reset == PROTOCOL_ERROR or got.status == 400, got
     assert client.get("/after").status == 200
 
 
 @pytest.mark.parametrize("sent", [3, 7])
 def test_more_or_less_than_the_length_says(client: Client, sent: int) -> None:
-    stream = client.ask(request("/", ("content-length", "5"), method="POST"), ends=False)
+    stream = client.send_request(request("/", ("content-length", "5"), method="POST"), ends=False)
     client.data(stream, b"x" * sent, ends=True)
-    assert client.answer(stream).reset == PROTOCOL_ERROR
+    assert client.read_response(stream).reset == PROTOCOL_ERROR
     assert client.get("/after").status == 200
 
 
@@ -294,15 +294,17 @@ def test_a_head_that_is_too_large(client: Client) -> None:
         for number, piece in enumerate(pieces):
             last = 0x4 if number == len(pieces) - 1 else 0
             client.send(HEADERS if number == 0 else 0x9, last | (0x1 if number == 0 else 0), stream, piece)
-        assert client.answer(stream).status == 431
-    assert client.answer(client.ask(request("/" + "p" * 9000))).status == 414
-    assert client.answer(client.ask([*request(), *[("a", "b")] * 200])).status == 431
+        assert client.read_response(stream).status == 431
+    assert client.read_response(client.send_request(request("/" + "p" * 9000))).status == 414
+    assert client.read_response(client.send_request([*request(), *[("a", "b")] * 200])).status == 431
     assert client.get("/after").status == 200
 
 
 def test_connect_and_trace(client: Client) -> None:
-    assert client.answer(client.ask([(":method", "CONNECT"), (":authority", "a.test:443")])).status == 405
-    assert client.answer(client.ask(request(method="TRACE"))).status == 405
+    assert (
+        client.read_response(client.send_request([(":method", "CONNECT"), (":authority", "a.test:443")])).status == 405
+    )
+    assert client.read_response(client.send_request(request(method="TRACE"))).status == 405
 
 
 def test_http1_on_the_same_port(shared: Gateway) -> None:
@@ -355,16 +357,16 @@ def test_one_stream_stands_still(start_gateway: Callable[..., Gateway], make_ups
     upstream = make_upstream().serve(serve)
     gateway = start_gateway(ROUTES % upstream.address)
     before = gateway.resident(gateway.worker)
-    with Client(gateway.connect(), opens=False, settings={INITIAL_WINDOW_SIZE: 20_000}) as client:
-        large = client.ask(request("/large"))
+    with Client(gateway.connect(), auto_window=False, settings={INITIAL_WINDOW_SIZE: 20_000}) as client:
+        large = client.send_request(request("/large"))
         got = 0
         while got < 20_000:
             got += len(client.until(lambda f: f.type == DATA and f.stream == large).payload)
         assert got == 20_000
         for number in range(20):  # of the connection's window only
-            client.opens = True
-            other = client.ask(request(f"/{number}"))
-            assert client.answer(other).body == b"x" * 30_000
+            client.auto_window = True
+            other = client.send_request(request(f"/{number}"))
+            assert client.read_response(other).body == b"x" * 30_000
         assert ASAN or gateway.resident(gateway.worker) - before < 8 << 20
         stuck = sum(taken)
         client.send(WINDOW_UPDATE, 0, large, struct.pack(">L", 10_000_000))
@@ -379,7 +381,7 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
     settings = "http2: {stream_window: 100KB, connection_window: 1MB}\n" + ROUTES % upstream.address
     gateway = start_gateway(settings)
     with Client(gateway.connect()) as client:
-        stream = client.ask(request("/upload", ("content-length", "100000000"), method="POST"), ends=False)
+        stream = client.send_request(request("/upload", ("content-length", "100000000"), method="POST"), ends=False)
         target = upstream.accept()
         target.read_head()
         client.until(lambda f: f.type == WINDOW_UPDATE)  # the connection's, beyond 65,535
@@ -387,18 +389,18 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
         client.wire.sock.settimeout(0.5)
         try:
             while True:  # until the target's and our buffers are full: no window comes any more
-                while room := min(client.room(stream), 16_384):
+                while room := min(client.send_window(stream), 16_384):
                     client.data(stream, bytes(room))
                     sent += room
                 client.until(lambda f: f.type == WINDOW_UPDATE and f.stream == stream)
         except TimeoutError:
             client.wire.sock.settimeout(SECONDS)
-        assert client.room(stream) == 0 < client.room(0)
-        other = client.ask(request("/other"))
+        assert client.send_window(stream) == 0 < client.send_window(0)
+        other = client.send_request(request("/other"))
         second = upstream.accept()
         second.read_request()
         second.send(answer())
-        assert client.answer(other).body == b"ok"
+        assert client.read_response(other).body == b"ok"
         target.read(sent)
         client.until(lambda f: f.type == WINDOW_UPDATE and f.stream == stream)
 
@@ -410,14 +412,14 @@ def test_more_streams_than_allowed(start_gateway: Callable[..., Gateway], make_u
     upstream = make_upstream()
     gateway = start_gateway(f"http2: {{streams: 3}}\n{ROUTES % upstream.address}")
     with Client(gateway.connect()) as client:
-        streams = [client.ask(request(f"/{number}")) for number in range(4)]
-        assert client.answer(streams[3]).reset == REFUSED_STREAM  # may be sent again (8.7)
+        streams = [client.send_request(request(f"/{number}")) for number in range(4)]
+        assert client.read_response(streams[3]).reset == REFUSED_STREAM  # may be sent again (8.7)
         assert client.settings[MAX_CONCURRENT_STREAMS] == 3
         for _ in range(3):
             target = upstream.accept()
             target.read_request()
             target.send(answer())
-        assert [client.answer(stream).status for stream in streams[:3]] == [200] * 3
+        assert [client.read_response(stream).status for stream in streams[:3]] == [200] * 3
 
 
 def test_deadlines(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
@@ -428,7 +430,7 @@ def test_deadlines(start_gateway: Callable[..., Gateway], make_upstream: Any) ->
     # The worker is stopped while each client connects and sends, so that no other deadline can expire in between.
     with stopped_children(gateway.process.pid):  # a head that never ends
         client = Client(gateway.connect())
-        client.ask(request(method="TRACE"))
+        client.send_request(request(method="TRACE"))
         client.send(HEADERS, 0x1, client.new_stream(), client.block(request()))
     with client:  # Read raw bytes, because a SETTINGS acknowledgement inside the head would be a protocol error.
         received = client.wire.read_rest()
@@ -438,27 +440,27 @@ def test_deadlines(start_gateway: Callable[..., Gateway], make_upstream: Any) ->
         assert wire.ended()
     with stopped_children(gateway.process.pid):  # nothing to do; pings do not count
         client = Client(gateway.connect())
-        stream = client.ask(request(method="TRACE"))
+        stream = client.send_request(request(method="TRACE"))
     with client:
-        client.answer(stream)
+        client.read_response(stream)
         with contextlib.suppress(ConnectionError):
             client.send(0x6, 0, 0, bytes(8))
-        assert client.farewell().code == NO_ERROR
+        assert client.read_goaway().code == NO_ERROR
         assert client.ended()
     with stopped_children(gateway.process.pid):  # a body that does not come
         client = Client(gateway.connect())
-        stream = client.ask(request("/body", method="POST"), ends=False)
+        stream = client.send_request(request("/body", method="POST"), ends=False)
     with client:
-        assert client.answer(stream).status == 408
+        assert client.read_response(stream).status == 408
         upstream.accept().read_head()
     with stopped_children(gateway.process.pid):  # an answer nobody takes
-        client = Client(gateway.connect(), opens=False, settings={INITIAL_WINDOW_SIZE: 10})
-        stream = client.ask(request("/stuck"))
+        client = Client(gateway.connect(), auto_window=False, settings={INITIAL_WINDOW_SIZE: 10})
+        stream = client.send_request(request("/stuck"))
     with client:
         target = upstream.accept()
         target.read_request()
         target.send(answer(b"x" * 1000))
-        assert client.answer(stream).reset == CANCEL
+        assert client.read_response(stream).reset == CANCEL
 
 
 def test_draining(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
@@ -466,15 +468,15 @@ def test_draining(start_gateway: Callable[..., Gateway], make_upstream: Any) -> 
     upstream = make_upstream()
     gateway = start_gateway(ROUTES % upstream.address)
     with Client(gateway.connect()) as client:
-        stream = client.ask(request("/slow"))
+        stream = client.send_request(request("/slow"))
         target = upstream.accept()
         target.read_request()
         gateway.process.terminate()
-        assert client.farewell().last_stream == (1 << 31) - 1
-        last = client.farewell()
+        assert client.read_goaway().last_stream == (1 << 31) - 1
+        last = client.read_goaway()
         assert (last.last_stream, last.code) == (stream, NO_ERROR)
         target.send(answer())
-        assert client.answer(stream).body == b"ok"
+        assert client.read_response(stream).body == b"ok"
         assert client.ended()
     assert gateway.process.wait(SECONDS) == 0
 
@@ -484,14 +486,14 @@ def test_figures(start_gateway: Callable[..., Gateway], make_upstream: Any) -> N
     gateway = start_gateway(ROUTES % upstream.address)
     with Client(gateway.connect()) as client:
         assert client.get().status == 200
-        figures = eventually(lambda: found if (found := gateway.figures())["http2_sessions_total"] else None)
+        figures = eventually(lambda: found if (found := gateway.metrics())["http2_sessions_total"] else None)
         assert figures["http2_sessions_total"] == 1
         assert figures["connections"] == 1
         assert figures["http2_streams"] == 0
         client.send(0x0, 0, 0, b"")  # DATA on stream 0
-        assert client.farewell().code == PROTOCOL_ERROR
+        assert client.read_goaway().code == PROTOCOL_ERROR
         assert client.ended()
-    eventually(lambda: gateway.figures()["http2_failures_total"] == 1)
+    eventually(lambda: gateway.metrics()["http2_failures_total"] == 1)
 
 
 # --- clients people use -----------------------------------------------------------------------------------------------

@@ -107,8 +107,8 @@ def cpu_seconds(pid: int) -> float:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_floods_are_cut(gateway: Gateway, upstream: RawUpstream, kind: str) -> None:
-    failed = gateway.figures()["http2_failures_total"]
-    asked = gateway.figures()["requests_total"]
+    failed = gateway.metrics()["http2_failures_total"]
+    asked = gateway.metrics()["requests_total"]
     used = cpu_seconds(gateway.worker)
     sent = 0
     with Client(gateway.connect()) as client, Client(gateway.connect()) as innocent:
@@ -121,9 +121,9 @@ def test_floods_are_cut(gateway: Gateway, upstream: RawUpstream, kind: str) -> N
         else:
             raise AssertionError("the flood went on to its end")
         assert innocent.get("/innocent").status == 200
-    eventually(lambda: gateway.figures()["http2_failures_total"] == failed + 1, "the connection counted as failed")
-    gateway.quiet()
-    assert gateway.figures()["requests_total"] - asked <= BURST + 200  # of those that were in a block already read
+    eventually(lambda: gateway.metrics()["http2_failures_total"] == failed + 1, "the connection counted as failed")
+    gateway.wait_idle()
+    assert gateway.metrics()["requests_total"] - asked <= BURST + 200  # of those that were in a block already read
     assert cpu_seconds(gateway.worker) - used < 5
 
 
@@ -139,7 +139,7 @@ def test_the_budget_fills_again(gateway: Gateway) -> None:
     """Resets now and then are how browsers go to the next page."""
     with Client(gateway.connect()) as client:
         for _ in range(BURST // 2):
-            stream = client.ask(request("/page"))
+            stream = client.send_request(request("/page"))
             client.send(RST_STREAM, 0, stream, struct.pack(">L", CANCEL))
         assert client.get("/next").status == 200
 
@@ -167,7 +167,7 @@ def test_hpack_that_grows(gateway: Gateway) -> None:
             stream = client.new_stream()
             block = plain + (insert if stream == 1 else b"") + b"\xbe" * 5000  # the entry, 5,000 times: 20 MB
             client.send(HEADERS, 0x5, stream, block)
-            assert client.answer(stream).status == 431
+            assert client.read_response(stream).status == 431
         assert client.get("/after").status == 200
     assert gateway.resident(gateway.worker) - before < 4 << 20
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.gateway import http2_frames as h2
-from tests.support.gateway.http2_target import Asked, Http2Target
+from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, answer, get
 from tests.support.ports import free_ports
@@ -69,7 +69,7 @@ def nginx(held: RawUpstream, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 class Script:
     """A target whose handler each test replaces."""
 
-    handler: Callable[[Asked], None]
+    handler: Callable[[ReceivedRequest], None]
 
     def __init__(self) -> None:
         self.target = Http2Target(lambda request: self.handler(request))
@@ -104,7 +104,7 @@ def test_connection_error_ends_no_other_request(gateway: Gateway, held: RawUpstr
         victim.send(post("/held", b"payment"))
         with held.accept() as application:
             application.read_request()
-            gateway.ask(attack)
+            gateway.request(attack)
             application.send(answer(b"paid"))
             assert victim.read_response().body == b"paid"
 
@@ -114,24 +114,26 @@ def test_grpc_request_trailers_end_no_other_request(gateway: Gateway, held: RawU
         victim.send(post("/held", b"payment"))
         with held.accept() as application:
             application.read_request()
-            stream = attacker.ask(h2.request("/echo", ("content-type", "application/grpc"), method="POST"), ends=False)
+            stream = attacker.send_request(
+                h2.request("/echo", ("content-type", "application/grpc"), method="POST"), ends=False
+            )
             attacker.data(stream, b"abc")
             attacker.wire.send(attacker.head(stream, [("x-sum", "6")]))
-            assert attacker.answer(stream).body == b"abc"
+            assert attacker.read_response(stream).body == b"abc"
             application.send(answer(b"paid"))
             assert victim.read_response().body == b"paid"
 
 
 def test_headers_above_the_advertised_limit_get_their_own_connection(gateway: Gateway, script: Script) -> None:
-    seen: list[Asked] = []
+    seen: list[ReceivedRequest] = []
 
-    def advertise(request: Asked) -> None:
+    def advertise(request: ReceivedRequest) -> None:
         script.handler = seen.append
         request.session.wire.send(SETTINGS_MAX_HEADER_LIST_SIZE_2000)
-        request.answer()
+        request.respond()
 
     script.handler = advertise
-    assert gateway.ask(get("/script")).status == 200
+    assert gateway.request(get("/script")).status == 200
     with gateway.connect() as one, gateway.connect() as two:
         one.send(get("/script/held"))
         eventually(lambda: len(seen) == 1)
@@ -151,8 +153,8 @@ def test_posts_survive_connections_that_nginx_retires(gateway: Gateway) -> None:
 @pytest.mark.parametrize("chunked", [False, True])
 @pytest.mark.parametrize("refusal", ["reset", "goaway", "goaway_and_close"])
 def test_unprocessed_post_is_retried(gateway: Gateway, script: Script, refusal: str, chunked: bool) -> None:
-    def refuse(request: Asked) -> None:
-        script.handler = lambda again: again.answer(again.body)
+    def refuse(request: ReceivedRequest) -> None:
+        script.handler = lambda again: again.respond(again.body)
         if refusal == "reset":
             request.reset(h2.REFUSED_STREAM)
             return
@@ -166,17 +168,17 @@ def test_unprocessed_post_is_retried(gateway: Gateway, script: Script, refusal: 
             pass
 
     script.handler, body = refuse, os.urandom(50_000)
-    assert gateway.ask(post("/script", body, chunked)).body == body
+    assert gateway.request(post("/script", body, chunked)).body == body
 
 
 @pytest.mark.parametrize(("code", "size"), [(h2.INTERNAL_ERROR, 1), (h2.REFUSED_STREAM, 300_000)])
 def test_processed_or_large_post_is_not_retried(gateway: Gateway, script: Script, code: int, size: int) -> None:
-    def reset(request: Asked) -> None:
-        script.handler = Asked.answer
+    def reset(request: ReceivedRequest) -> None:
+        script.handler = ReceivedRequest.respond
         request.reset(code)
 
     script.handler = reset
-    assert gateway.ask(post("/script", bytes(size))).status == 502
+    assert gateway.request(post("/script", bytes(size))).status == 502
 
 
 def test_clients_that_stop_reading_do_not_block_others(gateway: Gateway) -> None:

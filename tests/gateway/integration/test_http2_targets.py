@@ -21,7 +21,7 @@ from tests.support.gateway.http2_frames import (
     Client,
     request,
 )
-from tests.support.gateway.http2_target import Asked, Http2Target
+from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.upstream import answer_forever
@@ -52,7 +52,7 @@ def settings(*addresses: str, more: str = "", upstream: str = "", route: str = "
 class Route:
     """A route of the shared gateway, selected by `host`. Its target passes each request to `handler`."""
 
-    handler: Callable[[Asked], None]
+    handler: Callable[[ReceivedRequest], None]
 
     def __init__(self, host: str):
         self.host = host
@@ -87,7 +87,7 @@ def route(gateway: Gateway, unused_routes: list[Route]) -> Iterator[Route]:
     route.target.close()
 
 
-def echo(asked: Asked) -> None:
+def echo(asked: ReceivedRequest) -> None:
     asked.head(("x-head", json.dumps(asked.fields).encode().hex()))
     asked.data(asked.body, ends=not asked.trailers)
     if asked.trailers:
@@ -125,13 +125,13 @@ def test_from_http2_to_http2(gateway: Gateway, route: Route) -> None:
     with Client(gateway.connect()) as client:
         for size in (0, 1, 70_000, 2_000_000):
             body = os.urandom(size)
-            stream = client.ask(request("/", method="POST", authority=route.host), ends=False)
+            stream = client.send_request(request("/", method="POST", authority=route.host), ends=False)
             client.body(stream, body)
-            assert client.answer(stream).body == body
-        stream = client.ask(request("/", ("te", "trailers"), method="POST", authority=route.host), ends=False)
+            assert client.read_response(stream).body == body
+        stream = client.send_request(request("/", ("te", "trailers"), method="POST", authority=route.host), ends=False)
         client.data(stream, b"abc")
         client.wire.send(client.head(stream, [("x-sum", "6")]))
-        got = client.answer(stream)
+        got = client.read_response(stream)
         assert (got.body, got.trailers) == (b"abc", {"x-sum": "6"})
         assert ("te", "trailers") in seen(got["x-head"])
         assert len(route.target.sessions) == 1  # all of them on one connection
@@ -139,21 +139,21 @@ def test_from_http2_to_http2(gateway: Gateway, route: Route) -> None:
 
 def test_requests_share_a_connection(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
     """Until it is full: the target allows three at once."""
-    held: list[Asked] = []
+    held: list[ReceivedRequest] = []
     target = make_target(held.append, settings={MAX_CONCURRENT_STREAMS: 3})
     gateway = start_gateway(settings(target.address))
     with Client(gateway.connect()) as client:
-        client.ask(request("/first"))
+        client.send_request(request("/first"))
         eventually(lambda: len(held) == 1)  # its SETTINGS have come by then
         for number in range(5):
-            client.ask(request(f"/{number}"))
+            client.send_request(request(f"/{number}"))
         eventually(lambda: len(held) == 6)
         assert [len(session.requests) for session in target.sessions] == [3, 3]
-        eventually(lambda: gateway.figures()["endpoint_connects_total"] == 2)
+        eventually(lambda: gateway.metrics()["endpoint_connects_total"] == 2)
 
 
 def test_answers_that_are_only_a_head(gateway: Gateway, route: Route) -> None:
-    def serve(asked: Asked) -> None:
+    def serve(asked: ReceivedRequest) -> None:
         status = int(str(asked[":path"]).strip("/"))
         asked.head(("x-a", "b"), status=status, ends=True)
 
@@ -168,12 +168,12 @@ def test_answers_that_are_only_a_head(gateway: Gateway, route: Route) -> None:
 
 
 def test_interim_answers(gateway: Gateway, route: Route) -> None:
-    def serve(asked: Asked) -> None:
+    def serve(asked: ReceivedRequest) -> None:
         asked.session.h2.send_headers(asked.stream, [(":status", "103"), ("link", "</a>")])
-        asked.answer(b"done")
+        asked.respond(b"done")
 
     route.handler = serve
-    got = gateway.ask(route.build_request())
+    got = gateway.request(route.build_request())
     assert [message.status for message in got.interim] == [103]
     assert got.interim[0]["link"] == "</a>"
     assert got.body == b"done"
@@ -184,46 +184,46 @@ def test_a_refused_stream_is_sent_again(gateway: Gateway, route: Route, method: 
     """RFC 9113 8.7: it was not looked at, so it may be, whatever its method."""
     tries = iter(range(100))
 
-    def serve(asked: Asked) -> None:
+    def serve(asked: ReceivedRequest) -> None:
         if next(tries) == 0:
             asked.reset(REFUSED_STREAM)
         else:
-            asked.answer()
+            asked.respond()
 
     route.handler = serve
-    assert gateway.ask(route.build_request(method=method)).body == b"ok"
+    assert gateway.request(route.build_request(method=method)).body == b"ok"
 
 
 def test_a_target_that_leaves(gateway: Gateway, route: Route) -> None:
     """GOAWAY: what it has seen is answered there, what comes later goes over a new connection."""
     waiting = threading.Event()
 
-    def serve(asked: Asked) -> None:
+    def serve(asked: ReceivedRequest) -> None:
         if asked[":path"] == "/first":
             asked.session.h2.close_connection(NO_ERROR, last_stream_id=asked.stream)
             asked.session.wire.send(asked.session.h2.data_to_send())
             waiting.wait(SECONDS)
             return
-        asked.answer(b"second")
+        asked.respond(b"second")
 
     route.handler = serve
     with gateway.connect() as wire:
         wire.send(route.build_request("/first"))
         eventually(lambda: len(route.target.seen) == 1)
-        assert gateway.ask(route.build_request("/second")).body == b"second"
+        assert gateway.request(route.build_request("/second")).body == b"second"
         assert len(route.target.sessions) == 2
         waiting.set()
 
 
 def test_resets(gateway: Gateway, route: Route) -> None:
-    def serve(asked: Asked) -> None:
+    def serve(asked: ReceivedRequest) -> None:
         if asked[":path"] == "/half":
             asked.head(("content-length", "100"))
             asked.data(b"half")
         asked.reset(INTERNAL_ERROR)
 
     route.handler = serve
-    assert gateway.ask(route.build_request("/", method="POST")).status == 502
+    assert gateway.request(route.build_request("/", method="POST")).status == 502
     with gateway.connect() as wire:
         wire.send(route.build_request("/half"))
         assert wire.read_head().status == 200
@@ -233,13 +233,13 @@ def test_resets(gateway: Gateway, route: Route) -> None:
 
 def test_the_client_goes(gateway: Gateway, route: Route) -> None:
     """Its stream is cancelled; the connection is not."""
-    route.handler = lambda asked: asked.answer() if asked[":path"] != "/slow" else None
+    route.handler = lambda asked: asked.respond() if asked[":path"] != "/slow" else None
     with gateway.connect() as wire:
         wire.send(route.build_request("/slow"))
         eventually(lambda: len(route.target.seen) == 1)
         wire.reset()
     eventually(lambda: route.target.sessions[0].resets == {1: CANCEL})
-    assert gateway.ask(route.build_request("/next")).body == b"ok"
+    assert gateway.request(route.build_request("/next")).body == b"ok"
     assert len(route.target.sessions) == 1
 
 
@@ -247,7 +247,7 @@ def test_a_slow_client_holds_up_its_own_stream_only(start_gateway: Callable[...,
     size = 20_000_000
     begun = threading.Event()
 
-    def serve(asked: Asked) -> None:
+    def serve(asked: ReceivedRequest) -> None:
         if asked[":path"] == "/large":
             session = asked.session
             asked.head(("content-length", str(size)))
@@ -259,7 +259,7 @@ def test_a_slow_client_holds_up_its_own_stream_only(start_gateway: Callable[...,
             session.large = rest  # type: ignore[attr-defined]
             rest()
         else:
-            asked.answer()
+            asked.respond()
 
     # Two targets' worth of sessions would hide it: the other request goes to the same connection.
     target = make_target(serve)
@@ -274,13 +274,13 @@ def test_a_slow_client_holds_up_its_own_stream_only(start_gateway: Callable[...,
         while left:
             left -= len(slow.read(min(left, 1 << 20)))
             slow.forget()
-    assert gateway.ask(get("/other")).body == b"ok"
+    assert gateway.request(get("/other")).body == b"ok"
 
 
 def test_a_target_without_http2(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     gateway = start_gateway(settings(make_upstream().serve(answer_forever).address))
     for _ in range(2):
-        assert gateway.ask(get()).status == 502
+        assert gateway.request(get()).status == 502
 
 
 # --- health checks ------------------------------------------------------------------------------------------------------
@@ -295,14 +295,14 @@ def healthy(gateway: Gateway) -> int:
 
 def test_checks_speak_http2(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
     status = [200]
-    asked_for: list[Asked] = []
+    asked_for: list[ReceivedRequest] = []
 
-    def serve(asked: Asked) -> None:
+    def serve(asked: ReceivedRequest) -> None:
         if asked[":path"] == "/well":
             asked_for.append(asked)
-            asked.answer(status=status[0])
+            asked.respond(status=status[0])
         else:
-            asked.answer()
+            asked.respond()
 
     target = make_target(serve)
     gateway = start_gateway(settings(target.address, upstream=f", health_check: {{path: /well, {QUICK}}}"))
@@ -316,9 +316,9 @@ def test_checks_speak_http2(start_gateway: Callable[..., Gateway], make_target: 
 
 def test_checks_by_grpc(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
     said = [b"\x08\x01", "0"]
-    asked_for: list[Asked] = []
+    asked_for: list[ReceivedRequest] = []
 
-    def serve(asked: Asked) -> None:
+    def serve(asked: ReceivedRequest) -> None:
         asked_for.append(asked)
         asked.head(("content-type", "application/grpc"))
         asked.data(b"\0\0\0\0" + bytes((len(said[0]),)) + said[0])  # type: ignore[operator, arg-type]
@@ -357,7 +357,7 @@ def test_over_tls(start_gateway: Callable[..., Gateway], make_target: Any, tmp_p
     target = make_target(echo, tls=tls)
     gateway = start_gateway(settings(target.address, upstream=trust))
     for _ in range(3):
-        got = gateway.ask(get())
+        got = gateway.request(get())
         assert (":scheme", "https") in seen(got["x-head"])
     assert len(target.sessions) == 1
 
@@ -369,7 +369,7 @@ def test_a_target_that_does_not_agree(
     tls, trust = context(tmp_path, *protocols)
     with contextlib.closing(make_upstream(tls=tls).serve(answer_forever)) as upstream:
         gateway = start_gateway(settings(upstream.address, upstream=trust))
-        got = gateway.ask(get())
+        got = gateway.request(get())
         assert got.status == 502
         assert "TLS failed" in got.problem["detail"]
 
@@ -378,19 +378,19 @@ def test_nobody_listens(start_gateway: Callable[..., Gateway], make_target: Any,
     """The other target takes over; with both gone it is said."""
     down = make_upstream()
     down.close()
-    target = make_target(lambda asked: asked.answer())
+    target = make_target(lambda asked: asked.respond())
     gateway = start_gateway(settings(down.address, target.address))
     for _ in range(4):
-        assert gateway.ask(get()).body == b"ok"
+        assert gateway.request(get()).body == b"ok"
     other = start_gateway(settings(down.address))
-    assert other.ask(get()).status == 502
+    assert other.request(get()).status == 502
 
 
 def test_a_session_ends_when_it_is_idle(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
-    target = make_target(lambda asked: asked.answer())
+    target = make_target(lambda asked: asked.respond())
     gateway = start_gateway(settings(target.address, more="timeouts: {upstream_idle: 200ms}\n"))
-    assert gateway.ask(get()).body == b"ok"
+    assert gateway.request(get()).body == b"ok"
     session = target.sessions[0]
     eventually(lambda: session.wire.sock.fileno() < 0, "the session's end")
-    assert gateway.ask(get()).body == b"ok"
+    assert gateway.request(get()).body == b"ok"
     assert len(target.sessions) == 2

@@ -14,7 +14,7 @@ TEXT = "Content-Type: text/plain"
 DOCUMENT = b'{"secret":"hunter2","n":1e400}'
 TRANSFORMED = b'{"n":1e400}'
 SETTINGS = """
-hooks: {folder: %s}
+hooks: {directory: %s}
 upstreams: {u: {targets: ['%s']}}
 routes:
   - {path: /request, upstream: u, request_json: {remove: /secret}}
@@ -69,14 +69,14 @@ def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
 def forwarded(gateway: Gateway, origin: Origin, body: bytes, *headers: str, path: str = "/request") -> bytes | int:
     """Return the body that the upstream received, or the gateway's status if it refused the request."""
     origin.request, origin.response = None, answer()
-    response = gateway.ask(get(path, f"Content-Length: {len(body)}", *headers, method="POST") + body)
+    response = gateway.request(get(path, f"Content-Length: {len(body)}", *headers, method="POST") + body)
     return response.status if origin.request is None else origin.request.body
 
 
 def returned(gateway: Gateway, origin: Origin, response: bytes, path: str = "/response") -> bytes | int:
     """Return the body that the client received, or 500 if the gateway refused the response."""
     origin.response = response
-    got = gateway.ask(get(path))
+    got = gateway.request(get(path))
     assert b"hunter2" not in got.body
     return 500 if got["content-type"] == "application/problem+json" else got.body
 
@@ -152,7 +152,7 @@ def test_removed_member_in_another_data_format_is_refused(
 
 def test_range_is_not_forwarded_and_partial_content_is_refused(gateway: Gateway, origin: Origin) -> None:
     origin.response = answer(DOCUMENT, JSON, "Accept-Ranges: bytes", "Content-Digest: sha-256=:AA==:")
-    got = gateway.ask(get("/response", "Range: bytes=0-0,1-", 'If-Range: "v1"'))
+    got = gateway.request(get("/response", "Range: bytes=0-0,1-", 'If-Range: "v1"'))
     assert origin.request is not None and (origin.request["range"], origin.request["if-range"]) == (None, None)
     assert (got.status, got.body, got["accept-ranges"], got["content-digest"]) == (200, TRANSFORMED, None, None)
     assert returned(gateway, origin, answer(b'"hunter2"', JSON, status="206 Partial Content")) == 500

@@ -44,18 +44,18 @@ def gateway(one_gateway: Callable[..., Gateway], serving: RawUpstream) -> Gatewa
         settings(
             serving,
             """
-  told: {rate: 3, period: 60s, by: [ip, route], fields: always}
-  burst: {rate: 60, period: 60s, burst: 2, by: [ip, route], fields: always}
-  wide: {rate: 5, period: 60s, by: [ip, route], fields: always}
+  told: {rate: 3, period: 60s, by: [ip, route], send_headers: always}
+  burst: {rate: 60, period: 60s, burst: 2, by: [ip, route], send_headers: always}
+  wide: {rate: 5, period: 60s, by: [ip, route], send_headers: always}
   narrow: {rate: 1, period: 60s, by: [ip, route]}
   by_user: {rate: 1, period: 60s, by: [user, route]}
   network: {rate: 1, period: 60s, by: [ip, route], ipv4_prefix: 24, ipv6_prefix: 56}
-  dry: {rate: 1, period: 60s, by: [ip, route], dry_run: true, fields: always}
+  dry: {rate: 1, period: 60s, by: [ip, route], dry_run: true, send_headers: always}
   header: {rate: 1, period: 60s, by: ["header:X-Api-Key", route]}
   query: {rate: 1, period: 60s, by: ["query:key", route]}
   cookie: {rate: 1, period: 60s, by: ["cookie:sid", route]}
   host: {rate: 1, period: 60s, by: [host, route]}
-  costly: {rate: 10, period: 60s, cost: 4, by: [route], fields: always}
+  costly: {rate: 10, period: 60s, cost: 4, by: [route], send_headers: always}
   everybody: {rate: 1, period: 60s}
 """,
             """
@@ -238,12 +238,12 @@ def test_look_and_reset(gateway: Gateway) -> None:
     assert statuses(gateway, request, request) == [200, 429]
     assert post_control(gateway, "/limits/reset", {"name": "narrow", "key": {"ip": "127.0.0.1", "route": "reset"}}) == (
         200,
-        {"name": "narrow", "key": {"ip": "127.0.0.1", "route": "reset"}, "had_used": True},
+        {"name": "narrow", "key": {"ip": "127.0.0.1", "route": "reset"}, "had_usage": True},
     )
     assert statuses(gateway, request) == [429], "the other one still holds"
     key = {"header:X-Api-Key": "k", "route": "reset"}
-    assert post_control(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_used"] is True
-    assert post_control(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_used"] is False
+    assert post_control(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_usage"] is True
+    assert post_control(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_usage"] is False
     assert statuses(gateway, request, request) == [200, 429]
     status, view = gateway.get("/limits")
     assert status == 200
@@ -276,7 +276,9 @@ def test_requests_in_flight(start_gateway: Callable[..., Gateway], make_upstream
     target = make_upstream()
     gateway = start_gateway(
         settings(
-            target, "  two: {concurrent: 2, by: [ip], fields: always}", "  - {path: /, upstream: u, rate_limits: two}"
+            target,
+            "  two: {concurrent: 2, by: [ip], send_headers: always}",
+            "  - {path: /, upstream: u, rate_limits: two}",
         ),
         workers=2,
     )
@@ -287,7 +289,7 @@ def test_requests_in_flight(start_gateway: Callable[..., Gateway], make_upstream
             client.send(get("/"))
             wires.append(target.accept())
             wires[-1].read_request()
-        refused = gateway.ask(get("/"))
+        refused = gateway.request(get("/"))
         assert refused.status == 429
         assert parsed(refused, "RateLimit-Policy") == {"two": {"q": 2, "qu": "concurrent-requests"}}
         assert parsed(refused, "RateLimit") == {"two": {"r": 0}}
@@ -315,12 +317,12 @@ def test_places_of_a_killed_worker_come_back(
     with gateway.connect() as client:
         client.send(get("/"))
         target.accept().read_request()
-        assert gateway.ask(get("/")).status == 429
+        assert gateway.request(get("/")).status == 429
         os.kill(gateway.worker, signal.SIGKILL)
         assert client.read_rest() == b""
     gateway.wait_log("Booting worker", 2)
     target.serve(answer_forever)
-    eventually(lambda: gateway.ask(get("/")).status == 200, "the dead worker's place is free")
+    eventually(lambda: gateway.request(get("/")).status == 200, "the dead worker's place is free")
 
 
 # --- what survives ----------------------------------------------------------------------------------------------------
@@ -331,27 +333,27 @@ KEPT_ROUTES = "  - {path: /kept, upstream: u, rate_limits: kept}\n  - {path: /, 
 
 def test_a_reload_keeps_what_did_not_change(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
     gateway = start_gateway(settings(serving, KEPT % 1, KEPT_ROUTES), workers=2)
-    assert [gateway.ask(get("/kept")).status for _ in range(3)] == [200, 200, 429]
-    assert [gateway.ask(get("/")).status for _ in range(2)] == [200, 429]
+    assert [gateway.request(get("/kept")).status for _ in range(3)] == [200, 200, 429]
+    assert [gateway.request(get("/")).status for _ in range(2)] == [200, 429]
     old = {gateway.worker for _ in range(20)}
     gateway.write(settings(serving, KEPT % 3, KEPT_ROUTES))
     gateway.process.send_signal(signal.SIGHUP)
     eventually(lambda: gateway.worker not in old and len(gateway.get("/limits")[1]["limits"]) == 2, "new workers")
     eventually(lambda: sum("Worker exiting" in line for line in gateway.log) >= 2, "the old ones left")
-    assert gateway.ask(get("/kept")).status == 429
-    assert [gateway.ask(get("/")).status for _ in range(4)] == [200, 200, 200, 429]
+    assert gateway.request(get("/kept")).status == 429
+    assert [gateway.request(get("/")).status for _ in range(4)] == [200, 200, 200, 429]
 
 
 @pytest.mark.full
 def test_an_upgrade_keeps_them_too(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
     gateway = start_gateway(settings(serving, KEPT % 1, KEPT_ROUTES))
-    assert [gateway.ask(get("/kept")).status for _ in range(3)] == [200, 200, 429]
+    assert [gateway.request(get("/kept")).status for _ in range(3)] == [200, 200, 429]
     old = gateway.worker
     gateway.process.send_signal(signal.SIGUSR2)
     gateway.wait_log("Booting worker", 2)
     gateway.process.send_signal(signal.SIGWINCH)
     eventually(lambda: gateway.worker != old, "the new master's worker")
-    assert {gateway.ask(get("/kept")).status for _ in range(5)} == {429}
+    assert {gateway.request(get("/kept")).status for _ in range(5)} == {429}
 
 
 # --- a full table -----------------------------------------------------------------------------------------------------
@@ -359,7 +361,7 @@ def test_an_upgrade_keeps_them_too(start_gateway: Callable[..., Gateway], servin
 
 @pytest.mark.parametrize("policy", ["admit", "refuse"])
 def test_a_full_table(start_gateway: Callable[..., Gateway], serving: RawUpstream, policy: str) -> None:
-    limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', when_full: {policy}}}"
+    limit = f"  keyed: {{rate: 2, period: 1h, by: 'header:k', on_table_full: {policy}}}"
     routes = "  - {path: /, upstream: u, rate_limits: keyed}"
     gateway = start_gateway(settings(serving, limit, routes, "rate_limit_keys: 1024"))
     found: collections.Counter[int] = collections.Counter()
@@ -368,7 +370,7 @@ def test_a_full_table(start_gateway: Callable[..., Gateway], serving: RawUpstrea
             client.send(get("/", f"k: {number}"))
             found[client.read_response().status] += 1
         gateway.get("/metrics")
-        full = gateway.figures()["limit_table_full_total"]
+        full = gateway.metrics()["limit_table_full_total"]
         assert full > 1000, "half of the entries at most are meant to be used, and all of them are 2048"
         assert found == ({200: 4000} if policy == "admit" else {200: 4000 - full, 429: full})
         client.send(get("/", "k: 0"))
@@ -386,7 +388,7 @@ def test_never_above_the_bound_over_four_workers(start_gateway: Callable[..., Ga
     rate, burst, keys = 50, 20, 3  # The clients must exceed this rate even on a busy machine.
     gateway = start_gateway(
         f'upstreams: {{u: {{targets: ["{serving.address}"]}}}}\n'
-        f"rate_limits: {{k: {{rate: {rate}, burst: {burst}, by: 'header:k', fields: always}}}}\n"
+        f"rate_limits: {{k: {{rate: {rate}, burst: {burst}, by: 'header:k', send_headers: always}}}}\n"
         "routes: [{path: /, upstream: u, rate_limits: k}]\n",
         workers=4,
     )
@@ -424,7 +426,7 @@ def test_never_above_the_bound_over_four_workers(start_gateway: Callable[..., Ga
     total = sum(map(len, admitted))
     least = keys * rate * (SOAK_SECONDS - 0.5)
     assert total > 0.8 * least, "the limit was not used up"
-    gateway.quiet()
+    gateway.wait_idle()
     assert count(gateway, "k", "admitted") == total
     assert count(gateway, "k", "refused") == sum(refused)
 

@@ -47,7 +47,7 @@ def gateways(
     ) -> Gateway:
         text = (
             f'upstreams: {{u: {{targets: ["{serving.address}"]}}}}\n'
-            f"redis: {{url: '{redis_server.url}', retry: 50ms, timeout: {timeout}}}\n"
+            f"redis: {{url: '{redis_server.url}', retry_interval: 50ms, timeout: {timeout}}}\n"
             f"rate_limits: {{{limits}}}\nroutes: [{{path: /, upstream: u, rate_limits: [{names}]{route}}}]\n{more}\n"
         )
         started.append(Gateway(tmp_path_factory.mktemp("gateway"), text, **options))  # type: ignore[arg-type]
@@ -59,56 +59,56 @@ def gateways(
 
 
 def gone(gateway: Gateway) -> bool:
-    return bool(gateway.get("/limits")[1]["redis"]["gone"])
+    return bool(gateway.get("/limits")[1]["redis"]["unreachable"])
 
 
 def test_gateways_count_together(gateways: Callable[..., Gateway]) -> None:
-    limits = "k: {rate: 5, period: 1h, by: 'header:k', fields: always, shared: true}"
+    limits = "k: {rate: 5, period: 1h, by: 'header:k', send_headers: always, shared: true}"
     one, other = gateways(limits), gateways(limits)
     left = []
     for gateway in (one, other, one, other, one):
-        answered = gateway.ask(get("/", "k: a"))
+        answered = gateway.request(get("/", "k: a"))
         assert answered.status == 200
         left.append(parsed(answered, "RateLimit")["k"]["r"])
     assert left == [4, 3, 2, 1, 0]
     for gateway in (one, other):
-        refused = gateway.ask(get("/", "k: a"))
+        refused = gateway.request(get("/", "k: a"))
         assert refused.status == 429
         state = parsed(refused, "RateLimit")["k"]
         assert state["r"] == 0
         assert 600 < state["t"] <= 720
         assert refused["Retry-After"] == str(state["t"])
-        assert gateway.ask(get("/", "k: b")).status == 200, "another key"
+        assert gateway.request(get("/", "k: b")).status == 200, "another key"
 
 
 def test_who_is_refused_asks_redis_once_a_second_at_most(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true}")
     assert statuses(gateway, *[get("/")] * 200) == [200] + [429] * 199
-    assert gateway.figures()["limit_redis_questions_total"] < 20
+    assert gateway.metrics()["limit_redis_requests_total"] < 20
 
 
 def test_a_busy_key_asks_once_a_lease(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 100000, shared: true, lease: 1s}")
     assert set(statuses(gateway, *[get("/")] * 1000)) == {200}
-    assert gateway.figures()["limit_redis_questions_total"] < 100
+    assert gateway.metrics()["limit_redis_requests_total"] < 100
 
 
 def test_a_burst_is_less_by_what_comes_in_within_the_lease(gateways: Callable[..., Gateway]) -> None:
-    gateway = gateways("k: {rate: 100, period: 100s, burst: 10, fields: always, shared: true, lease: 3500ms}")
-    assert parsed(gateway.ask(get("/")), "RateLimit-Policy")["k"]["fastcore-burst"] == 7
+    gateway = gateways("k: {rate: 100, period: 100s, burst: 10, send_headers: always, shared: true, lease: 3500ms}")
+    assert parsed(gateway.request(get("/")), "RateLimit-Policy")["k"]["fastcore-burst"] == 7
 
 
 def test_refused_by_one_charged_by_none(gateways: Callable[..., Gateway]) -> None:
     limits = (
-        "wide: {rate: 100, period: 1h, fields: always, shared: true}, narrow: {rate: 1, period: 1h, shared: true}, "
+        "wide: {rate: 100, period: 1h, send_headers: always, shared: true}, narrow: {rate: 1, period: 1h, shared: true}, "
         "here: {rate: 1, period: 1h, by: 'header:h'}"
     )
     gateway = gateways(limits, "wide, narrow, here")
-    assert gateway.ask(get("/", "h: 1")).status == 200
-    refused = [gateway.ask(get("/", f"h: {i}")) for i in range(2, 8)]
+    assert gateway.request(get("/", "h: 1")).status == 200
+    refused = [gateway.request(get("/", f"h: {i}")) for i in range(2, 8)]
     assert [answer.status for answer in refused] == [429] * 6
     assert parsed(refused[-1], "RateLimit")["wide"]["r"] >= 98, "one may be on loan, no more"
-    assert gateway.ask(get("/", "h: 1")).problem["violated-policies"] == ["narrow", "here"]
+    assert gateway.request(get("/", "h: 1")).problem["violated-policies"] == ["narrow", "here"]
 
 
 def test_a_limit_by_user_and_a_body_that_waits(gateways: Callable[..., Gateway]) -> None:
@@ -130,7 +130,7 @@ def test_a_limit_by_user_and_a_body_that_waits(gateways: Callable[..., Gateway])
 def test_a_dry_run_refuses_nobody(gateways: Callable[..., Gateway]) -> None:
     gateway = gateways("k: {rate: 2, period: 1h, dry_run: true, shared: true}")
     assert statuses(gateway, *[get("/")] * 5) == [200] * 5
-    gateway.quiet()
+    gateway.wait_idle()
     assert (count(gateway, "k", "admitted"), count(gateway, "k", "dry_run")) == (2, 3)
 
 
@@ -140,11 +140,11 @@ def test_reset_everywhere(gateways: Callable[..., Gateway], redis_server: RedisS
     one, other = gateways(limits), gateways(limits)
     secret = get("/", "k: secret")
     assert statuses(one, secret, secret, secret) == [200, 200, 429]
-    assert other.ask(secret).status == 429
+    assert other.request(secret).status == 429
     key = {"header:k": "secret", "ip": "127.0.0.1"}
-    assert post_control(one, "/limits/reset", {"name": "k", "key": key})[1]["had_used"] is True
-    assert one.ask(secret).status == 200
-    eventually(lambda: other.ask(secret).status == 200, "the other machine hears of it within a second")
+    assert post_control(one, "/limits/reset", {"name": "k", "key": key})[1]["had_usage"] is True
+    assert one.request(secret).status == 200
+    eventually(lambda: other.request(secret).status == 200, "the other machine hears of it within a second")
     assert statuses(one, secret) == [429]
     keys = redis_server.client().keys("*")
     assert keys and not any(b"secret" in found or b"127" in found for found in keys)
@@ -157,14 +157,14 @@ def test_reset_everywhere(gateways: Callable[..., Gateway], redis_server: RedisS
 def test_without_redis(
     gateways: Callable[..., Gateway], redis_server: RedisServer, policy: str, while_gone: list[int]
 ) -> None:
-    gateway = gateways(f"k: {{rate: 3, period: 1h, by: 'header:k', shared: true, when_gone: {policy}}}", workers=1)
+    gateway = gateways(f"k: {{rate: 3, period: 1h, by: 'header:k', shared: true, on_redis_error: {policy}}}", workers=1)
     key = get("/", "k: a")
     assert statuses(gateway, key, key) == [200, 200]
     redis_server.stop()
     found = statuses(gateway, *[key] * len(while_gone))
     assert found == while_gone, "what was known of the key still holds"
     assert gone(gateway)
-    assert gateway.figures()["limit_redis_gone"] == 1
+    assert gateway.metrics()["limit_redis_unreachable"] == 1
     redis_server.start()
     eventually(lambda: not gone(gateway), "it has found Redis again")
     assert statuses(gateway, key, key) == [200 if policy != "local" else 429, 429], (
@@ -175,7 +175,7 @@ def test_without_redis(
 
 @pytest.mark.full
 def test_a_redis_that_hangs(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
-    gateway = gateways("k: {rate: 3, period: 1h, shared: true, when_gone: local}", timeout="200ms", workers=1)
+    gateway = gateways("k: {rate: 3, period: 1h, shared: true, on_redis_error: local}", timeout="200ms", workers=1)
     redis_server.freeze()
     assert statuses(gateway, *[get("/")] * 4) == [200, 200, 200, 429]
     assert gone(gateway)
@@ -185,7 +185,7 @@ def test_a_redis_that_hangs(gateways: Callable[..., Gateway], redis_server: Redi
 
 @pytest.mark.full
 def test_who_comes_while_redis_is_found_to_be_gone(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
-    gateway = gateways("k: {rate: 1, period: 1h, shared: true, when_gone: admit}", timeout="200ms", workers=1)
+    gateway = gateways("k: {rate: 1, period: 1h, shared: true, on_redis_error: admit}", timeout="200ms", workers=1)
     redis_server.freeze()
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in range(5)]
@@ -202,7 +202,7 @@ def test_a_route_gives_its_requests_less_time_than_redis(
 ) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true}", route=", timeouts: {total: 50ms}", workers=1)
     redis_server.freeze()
-    assert gateway.ask(get("/")).status == 504
+    assert gateway.request(get("/")).status == 504
 
 
 def test_a_client_that_goes_while_it_waits(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
@@ -213,7 +213,7 @@ def test_a_client_that_goes_while_it_waits(gateways: Callable[..., Gateway], red
         client.send(get("/"))
         eventually(lambda: gateway.get("/limits")[1]["redis"]["waiting"] == 1, "it waits")
         client.reset()
-        gateway.quiet()
+        gateway.wait_idle()
     redis_server.thaw()
     eventually(lambda: gateway.get("/limits")[1]["redis"]["waiting"] == 0, "nobody waits")
     assert statuses(gateway, get("/")) == [200]
@@ -227,8 +227,8 @@ def test_never_above_the_bound_while_redis_comes_and_goes(
 ) -> None:
     rate, burst, keys = 60, 20, 3  # The clients must exceed this rate even on a busy machine.
     gateway = gateways(
-        f"k: {{rate: {rate}, burst: {burst}, by: 'header:k', fields: always, shared: true, lease: 50ms, "
-        f"when_gone: {policy}}}",
+        f"k: {{rate: {rate}, burst: {burst}, by: 'header:k', send_headers: always, shared: true, lease: 50ms, "
+        f"on_redis_error: {policy}}}",
         timeout="200ms",
         workers=4,
     )
@@ -285,8 +285,8 @@ def test_never_above_the_bound_while_redis_comes_and_goes(
         assert refused[key] > 0, "the load was too low to mean anything"
         if policy != "admit":
             check_bound(admitted[key], rate, burst)
-    gateway.quiet()
+    gateway.wait_idle()
     assert count(gateway, "k", "admitted") == sum(map(len, admitted))
     assert count(gateway, "k", "refused") == sum(refused)
     with contextlib.suppress(KeyError):
-        assert gateway.figures()["limit_redis_failures_total"] >= restarts
+        assert gateway.metrics()["limit_redis_failures_total"] >= restarts

@@ -64,7 +64,15 @@ routes:
 
 def test_the_schema_was_found() -> None:
     assert len(SCHEMA) == 24
-    assert {"bad_request", "no_route", "answer_cut", "client_closed", "connect_timeout", "overload", "loop"} <= WORDS
+    assert {
+        "bad_request",
+        "no_route",
+        "response_truncated",
+        "client_closed",
+        "connect_timeout",
+        "overload",
+        "loop",
+    } <= WORDS
 
 
 def test_a_line_with_every_key(gateway: Gateway, target: RawUpstream) -> None:
@@ -109,7 +117,7 @@ def test_a_line_with_every_key(gateway: Gateway, target: RawUpstream) -> None:
         "trace": trace,
         "user_agent": "test/1",
         "referer": "https://a.test/b",
-        "error": "answer_cut",
+        "error": "response_truncated",
     }
     assert line["error"] in WORDS
 
@@ -178,16 +186,16 @@ def test_long_and_repeated_values(gateway: Gateway) -> None:
     ],
 )  # fmt: skip
 def test_invalid_trace_parents(gateway: Gateway, bad: str) -> None:
-    gateway.ask(get("/trace", f"traceparent: {bad}"))
+    gateway.request(get("/trace", f"traceparent: {bad}"))
     assert "trace" not in gateway.access_of("/trace")
-    gateway.ask(get("/trace", "traceparent: cc-" + "1" * 32 + "-" + "2" * 16 + "-01-future"))
+    gateway.request(get("/trace", "traceparent: cc-" + "1" * 32 + "-" + "2" * 16 + "-01-future"))
     assert gateway.access_of("/trace")["trace"] == "1" * 32
 
 
 def test_a_route_may_be_left_out(gateway: Gateway) -> None:
     gateway.access.clear()
-    gateway.ask(get("/quiet"))
-    gateway.ask(get("/after"))
+    gateway.request(get("/quiet"))
+    gateway.request(get("/after"))
     assert gateway.next_access()["path"] == "/after"
 
 

@@ -56,7 +56,7 @@ routes:
 """
     )
     for _ in range(50):
-        assert made.ask(get()).body == b"ok"
+        assert made.request(get()).body == b"ok"
     return made
 
 
@@ -184,12 +184,12 @@ def test_idle_connections_are_cheap(gateway: Gateway) -> None:
         for client in clients:
             client.send(get())
             assert client.read_response().body == b"ok"
-        eventually(lambda: gateway.figures()["idle_connections"] >= wanted)
+        eventually(lambda: gateway.metrics()["idle_connections"] >= wanted)
         each = (settled(gateway, worker) - before) / wanted
         assert each < PER_CONNECTION_MAX, each
         clients[-1].send(get())
         assert clients[-1].read_response().body == b"ok"
-    eventually(lambda: gateway.figures()["connections"] == 0)
+    eventually(lambda: gateway.metrics()["connections"] == 0)
 
 
 def settled(gateway: Gateway, worker: int) -> int:
@@ -213,11 +213,11 @@ def test_connections_that_come_and_go_leave_nothing(gateway: Gateway) -> None:
 
     for _ in range(4):
         wave()
-    eventually(lambda: gateway.figures()["connections"] == 0)
+    eventually(lambda: gateway.metrics()["connections"] == 0)
     before = settled(gateway, worker)
     for _ in range(10):
         wave()
-    eventually(lambda: gateway.figures()["connections"] == 0)
-    gateway.quiet()
+    eventually(lambda: gateway.metrics()["connections"] == 0)
+    gateway.wait_idle()
     after = settled(gateway, worker)
     assert after - before < LEFT_OVER_MAX, f"{(after - before) / MB:.1f} MB"

@@ -61,7 +61,7 @@ def settings(serving: str, shadow: str, mirror: str = "shadow", more: str = "", 
 
 
 def counts(gateway: Gateway) -> tuple[int, int, int, int]:
-    figures = gateway.figures()
+    figures = gateway.metrics()
     names = ("requests", "answered", "failed", "dropped")
     return tuple(int(figures[f"mirrored_{name}_total"]) for name in names)  # type: ignore[return-value]
 
@@ -137,7 +137,7 @@ def test_whatever_the_copy_is_answered(route: Route, said: bytes) -> None:
     Recorder(route.primary, answer(b"served"))
     shadow = Recorder(route.shadow, said)
     for number in range(3):
-        assert route.gateway.ask(get(route.path)).body == b"served"
+        assert route.gateway.request(get(route.path)).body == b"served"
         eventually(lambda n=number: route.count_mirrored() == (n + 1, n + 1, 0, 0))
     assert shadow.connections == 1
 
@@ -150,21 +150,21 @@ def test_a_target_that_fails(route: Route, said: bytes) -> None:
 
     Recorder(route.primary, answer(b"served"))
     route.shadow.serve(fails)
-    assert route.gateway.ask(get(route.path)).body == b"served"
+    assert route.gateway.request(get(route.path)).body == b"served"
     eventually(lambda: route.count_mirrored() == (1, 0, 1, 0))
 
 
 def test_nobody_listens(start_gateway: Callable[..., Gateway], serving: Recorder) -> None:
     gateway = start_gateway(settings(serving.address, f"127.0.0.1:{free_ports(1)[0]}"))
     for _ in range(3):
-        assert gateway.ask(get()).body == b"served"
+        assert gateway.request(get()).body == b"served"
     eventually(lambda: counts(gateway) == (3, 0, 3, 0))
 
 
 def test_a_slow_target_slows_nobody(start_gateway: Callable[..., Gateway], serving: Recorder, shadow: Recorder) -> None:
     """Answers come at once; no more copies than allowed are under way, the others are dropped."""
     shadow.hold.clear()
-    gateway = start_gateway(settings(serving.address, shadow.address, "{upstream: shadow, at_once: 5}"))
+    gateway = start_gateway(settings(serving.address, shadow.address, "{upstream: shadow, max_concurrent: 5}"))
     with gateway.connect() as wire:
         for _ in range(20):
             wire.send(get())
@@ -193,7 +193,7 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
 def test_a_client_that_goes(route: Route) -> None:
     """A copy whose request will never be whole ends; one that is whole goes on though nobody waits for the original."""
     gateway, serving, shadow = route.gateway, route.primary, Recorder(route.shadow)
-    aborts = gateway.figures()["client_aborts_total"]
+    aborts = gateway.metrics()["client_aborts_total"]
     with gateway.connect() as wire:
         wire.send(get(route.path, "Content-Length: 100", method="POST") + b"half")
         serving.accept().read_head()
@@ -205,7 +205,7 @@ def test_a_client_that_goes(route: Route) -> None:
         serving.accept().read_head()
         eventually(lambda: shadow.asked and shadow.asked[-1].target == f"{route.path}/whole")
         wire.reset()
-    eventually(lambda: gateway.figures()["client_aborts_total"] == aborts + 2)
+    eventually(lambda: gateway.metrics()["client_aborts_total"] == aborts + 2)
     shadow.hold.set()
     eventually(lambda: route.count_mirrored() == (2, 1, 0, 1))
 
@@ -225,25 +225,25 @@ def test_what_has_no_copies(start_gateway: Callable[..., Gateway], serving: Reco
     more = "cache: {memory: 16MB}\nrate_limits: {few: {rate: 1, period: 1h, burst: 2}}\n"
     route = ", cache: {default_ttl: 1m}, rate_limits: [few]"
     gateway = start_gateway(settings(serving.address, shadow.address, more=more, route=route))
-    statuses = [gateway.ask(get("/same")).status for _ in range(4)]
+    statuses = [gateway.request(get("/same")).status for _ in range(4)]
     assert statuses == [200, 200, 429, 429]
     eventually(lambda: counts(gateway) == (1, 1, 0, 0))
 
 
 def test_over_http2(start_gateway: Callable[..., Gateway], serving: Recorder) -> None:
-    shadow = Http2Target(lambda asked: asked.answer())
+    shadow = Http2Target(lambda asked: asked.respond())
     text = settings(serving.address, shadow.address).replace(
         f"shadow: {{targets: ['{shadow.address}']", f"shadow: {{targets: ['{shadow.address}'], http2: true"
     )
     gateway = start_gateway(text)
     with Client(gateway.connect()) as client:
         for number in range(5):
-            stream = client.ask(request(f"/{number}", method="POST"), ends=False)
+            stream = client.send_request(request(f"/{number}", method="POST"), ends=False)
             client.body(stream, b"x" * 50_000)
-            assert client.answer(stream).body == b"served"
+            assert client.read_response(stream).body == b"served"
         eventually(lambda: counts(gateway) == (5, 5, 0, 0))
         assert [asked.body for asked in shadow.seen] == [b"x" * 50_000] * 5
-        stream = client.ask(request("/half", method="POST"), ends=False)
+        stream = client.send_request(request("/half", method="POST"), ends=False)
         client.send(RST_STREAM, 0, stream, struct.pack(">L", CANCEL))
         eventually(lambda: counts(gateway)[3] == 1)
     shadow.close()
@@ -255,7 +255,7 @@ def test_shares_have_copies(start_gateway: Callable[..., Gateway], make_upstream
         f"upstreams: {{u: {{targets: ['{serving.address}']}}, s: {{targets: ['{shadow.address}']}}}}\n"
         "routes: [{path: /, split: [u], mirror: s, rewrite: {host: upstream, add_prefix: /v2}}]\n"
     )
-    assert gateway.ask(get("/a")).status == 200
+    assert gateway.request(get("/a")).status == 200
     eventually(lambda: counts(gateway) == (1, 1, 0, 0))
     assert (shadow.asked[0].target, shadow.asked[0]["host"]) == ("/v2/a", shadow.address)
 
@@ -266,7 +266,7 @@ def test_stopping_with_copies_under_way(
     shadow.hold.clear()
     gateway = start_gateway(settings(serving.address, shadow.address))
     for _ in range(3):
-        assert gateway.ask(get()).body == b"served"
+        assert gateway.request(get()).body == b"served"
     eventually(lambda: len(shadow.asked) == 3)
     gateway.stop()  # at once: nobody waits for them
     shadow.hold.set()
@@ -275,7 +275,7 @@ def test_stopping_with_copies_under_way(
 @pytest.mark.parametrize(
     ("route", "said"),
     [
-        ("upstream: u, mirror: nobody", "no upstream is called 'nobody'"),
+        ("upstream: u, mirror: nobody", "unknown upstream 'nobody'"),
         ("upstream: u, mirror: {upstream: u, percent: 101}", "percent"),
         ("respond: hello, mirror: u", "mirror has no effect without an upstream"),
     ],

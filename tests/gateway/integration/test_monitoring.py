@@ -20,7 +20,7 @@ from tests.support.waiting import SECONDS
 SETTINGS = """\
 access_log: {log}
 cache: {{memory: 16MB}}
-hooks: {{folder: '{folder}'}}
+hooks: {{directory: '{folder}'}}
 tls: {{listen: ['127.0.0.1:{tls}'], certificates: [{{file: {pem}, key: {key}}}]}}
 tracing: {{export: 'http://127.0.0.1:{none}/v1/traces', sample: 1}}
 auth: {{providers: {{main: {{jwt: {{issuer: '{issuer}', audience: api, jwks_url: '{url}'}}}}}}}}
@@ -38,7 +38,7 @@ upstreams:
 routes:
   - {{name: kept, path: /kept, upstream: u, cache: true}}
   - {{name: asked, path: /asked, upstream: u, auth: main}}
-  - {{name: hooked, path: /hooked, upstream: u, hooks: {{on_request: 'hook_functions:look'}}}}
+  - {{name: hooked, path: /hooked, upstream: u, hooks: {{on_request: 'hook_functions:noop'}}}}
   - {{name: all, path: /, upstream: u}}
 """
 
@@ -64,7 +64,7 @@ def exposition(start_gateway: Callable[..., Gateway], issuer: Issuer, tmp_path: 
         )
     )
     for path in ("/", "/kept", "/asked"):
-        gateway.ask(get(path))
+        gateway.request(get(path))
     yield gateway.get("/metrics")[1]
     target.close()
 
@@ -80,13 +80,13 @@ def test_statsd_gets_the_figures(start_gateway: Callable[..., Gateway]) -> None:
         statsd.settimeout(SECONDS)
         port = statsd.getsockname()[1]
         gateway = start_gateway(
-            f"statsd: {{address: '127.0.0.1:{port}', prefix: edge, every: 50ms}}\n"
+            f"statsd: {{address: '127.0.0.1:{port}', prefix: edge, interval: 50ms}}\n"
             "routes: [{name: here, path: /, respond: here}]\n",
             workers=2,
         )
         statsd.recv(65536)  # what was counted before the first look is not sent
         for _ in range(20):
-            assert gateway.ask(get("/")).status == 200
+            assert gateway.request(get("/")).status == 200
         counted = 0
         until = time.monotonic() + SECONDS
         while counted < 20:

@@ -68,7 +68,7 @@ def gateway(start_gateway: Callable[..., Gateway], make_upstream: Callable[..., 
     upstream = make_upstream().serve(answer_forever)
     (none,) = free_ports(1)
     made = start_gateway(SETTINGS.format(address=upstream.address, none=none))
-    assert [made.ask(get(path)).status for path in ("/", "/", "/broken")] == [200, 429, 502]
+    assert [made.request(get(path)).status for path in ("/", "/", "/broken")] == [200, 429, 502]
     return made
 
 
@@ -76,7 +76,7 @@ def test_what_it_shows(gateway: Gateway, tmp_path: Path) -> None:
     page = Page(f"http://127.0.0.1:{gateway.control}/", tmp_path)
     assert page.text("ready") == "ready"
     assert page.text("total") == "3"
-    assert page.text("redis") == "Redis is gone"
+    assert page.text("redis") == "Redis is unreachable"
     upstreams = {row[0]: row for row in page.rows("upstreams")}
     assert upstreams["good"][2].startswith("bears ")
     assert upstreams["dead"][2].startswith("breaker ")
@@ -87,7 +87,7 @@ def test_what_it_shows(gateway: Gateway, tmp_path: Path) -> None:
     limits = {row[0]: row[1:4] for row in page.rows("limits")}
     assert page.text("refused") == "0", "it has looked twice"
     assert limits == {
-        "few": ["1 in 1m", "ip", "here"],
-        "far": ["5 in 1m", "all together", "in Redis"],
-        "slots": ["5 at once", "all together", "here"],
+        "few": ["1 per 1m", "ip", "local"],
+        "far": ["5 per 1m", "global", "Redis"],
+        "slots": ["5 concurrent", "global", "local"],
     }

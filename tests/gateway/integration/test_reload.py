@@ -64,19 +64,19 @@ def gateway(start_gateway: Callable[..., Gateway], targets: dict[str, str]) -> G
 
 
 def in_force(gateway: Gateway) -> int:
-    number: int = control(gateway, "GET", "/config/history")[1]["in_force"]
+    number: int = control(gateway, "GET", "/config/history")[1]["active"]
     return number
 
 
 def body(gateway: Gateway, path: str) -> bytes:
-    return gateway.ask(get(path)).body
+    return gateway.request(get(path)).body
 
 
 def test_settings_that_are_put_are_in_force_in_every_worker(gateway: Gateway, targets: dict[str, str]) -> None:
     settings = ROUTES.format(**{**targets, "b": targets["c"]}) + "  - {name: new, path: /new, upstream: a}\n"
     status, told = put(gateway, settings)
     assert status == 200, told
-    assert told["in_force"] and told["saved"] and told["number"] == 2
+    assert told["active"] and told["saved"] and told["number"] == 2
     assert sorted(told["workers"].values()) == [2, 2]
     for _ in range(8):  # connections go to either worker
         assert [body(gateway, path) for path in ("/first", "/other", "/new")] == [b"a", b"c", b"a"]
@@ -91,7 +91,7 @@ def test_settings_that_are_not_saved_last_until_the_next_start(gateway: Gateway,
     status, told = put(gateway, ROUTES.format(**{**targets, "a": targets["c"]}), "?save=false")
     assert (status, told["saved"]) == (200, False)
     assert body(gateway, "/first") == b"c"
-    assert told["spread_ms"] >= 0
+    assert told["propagation_ms"] >= 0
     assert gateway.file.read_text() == before
     gateway.process.send_signal(signal.SIGHUP)
     eventually(lambda: body(gateway, "/first") == b"a")
@@ -113,7 +113,7 @@ def test_settings_that_are_refused_change_nothing(gateway: Gateway, settings: st
     assert gateway.file.read_text() == before
     assert in_force(gateway) == 1
     assert [body(gateway, path) for path in ("/first", "/other")] == [b"a", b"b"]
-    assert gateway.figures()["config_rejected_total"] == 1
+    assert gateway.metrics()["config_rejected_total"] == 1
 
 
 def test_the_settings_file_is_followed(gateway: Gateway, targets: dict[str, str]) -> None:
@@ -121,7 +121,7 @@ def test_the_settings_file_is_followed(gateway: Gateway, targets: dict[str, str]
     gateway.wait_log("number 2 in force (file)", times=2)
     assert body(gateway, "/first") == b"c"
     gateway.write("routes: [{path: /x, upstream: nobody}]\n")
-    gateway.wait_log("settings refused, the running ones stay:")
+    gateway.wait_log("settings refused; keeping the active configuration:")
     gateway.wait_log(f"{gateway.file}:4:21: routes[0].upstream: ")
     assert body(gateway, "/first") == b"c"
     other = gateway.file.with_suffix(".new")  # as editors and configuration management save
@@ -152,10 +152,10 @@ def test_settings_that_need_new_workers(gateway: Gateway, targets: dict[str, str
     settings = "server_name: other\n" + ROUTES.format(**targets)
     status, told = put(gateway, settings, "?save=false")
     assert status == 409
-    assert "new workers are needed for server_name" in told["detail"]
+    assert "changing server_name needs new workers" in told["detail"]
     before = children(gateway.process.pid)
     status, told = put(gateway, settings)
-    assert (status, told["in_force"], told["new_workers_for"], told["saved"]) == (200, True, ["server_name"], True)
+    assert (status, told["active"], told["worker_restart_keys"], told["saved"]) == (200, True, ["server_name"], True)
     assert len(told["workers"]) == 2 and before.isdisjoint(map(int, told["workers"]))
     assert in_force(gateway) == 2
     got = eventually(lambda: control(gateway, "GET", "/config")[1].get("server_name"))
@@ -168,7 +168,7 @@ def test_settings_that_need_new_workers(gateway: Gateway, targets: dict[str, str
     [
         ("pid_file: /nonexistent/gateway.pid", "pid_file: /nonexistent doesn't exist"),
         (
-            "hooks: {folder: %(folder)s}\nroutes: [{path: /, upstream: a, hooks: {on_request: 'picky:run'}}]",
+            "hooks: {directory: %(folder)s}\nroutes: [{path: /, upstream: a, hooks: {on_request: 'picky:run'}}]",
             "failed to start",
         ),
     ],
@@ -190,7 +190,7 @@ def test_put_reports_a_failed_reload_and_restores_the_file(
     assert status == 422 and reason in told["detail"]
     assert gateway.file.read_text() == text
     eventually(lambda: children(gateway.process.pid) == workers, "only the old workers are left")
-    assert (gateway.get("/config/history", **token)[1]["in_force"], body(gateway, "/first")) == (1, b"a")
+    assert (gateway.get("/config/history", **token)[1]["active"], body(gateway, "/first")) == (1, b"a")
     assert put(gateway, f"{base}server_name: other\n" + ROUTES.format(**targets), **token)[0] == 200
 
 
@@ -206,7 +206,7 @@ def test_unusable_upstreams_added_by_reload_leave_the_gateway_ready(
     for more in ("", "server_name: other\n"):
         assert put(gateway, more + settings + "  - {path: /unknown, upstream: unknown}\n")[0] == 200
         assert gateway.get("/readyz")[0] == 200
-        assert (gateway.ask(get("/unknown")).status, body(gateway, "/first")) == (503, b"a")
+        assert (gateway.request(get("/unknown")).status, body(gateway, "/first")) == (503, b"a")
 
 
 def test_history_comparison_and_rollback(gateway: Gateway, targets: dict[str, str]) -> None:
@@ -215,7 +215,7 @@ def test_history_comparison_and_rollback(gateway: Gateway, targets: dict[str, st
     token = {"Authorization": "Bearer first-secret"}
     eventually(lambda: control(gateway, "GET", "/config/history")[0] == 401)
     found = control(gateway, "GET", "/config/history", **token)[1]
-    assert found["in_force"] == 2
+    assert found["active"] == 2
     status, told = put(gateway, f"{settings}access_log: /nowhere/log\n", **token)
     assert status == 422 and "access_log.path: /nowhere/log: No such file or directory" in told["detail"]
     assert [(each["number"], each["source"], each["by"], each["routes"]) for each in found["configurations"]] == [
@@ -262,8 +262,8 @@ def test_rollback_restores_a_start_without_config_file(tmp_path: Path) -> None:
     }
     gateway = WithoutFile("gateway", tmp_path, admin, environment)
     try:
-        gateway.ask("PUT", "/config", {"routes": [{"path": "/", "respond": "hello"}]})
-        assert gateway.post("/config/rollback", {"number": 1})["in_force"]
+        gateway.request("PUT", "/config", {"routes": [{"path": "/", "respond": "hello"}]})
+        assert gateway.post("/config/rollback", {"number": 1})["active"]
         assert [each["routes"] for each in gateway.get("/config/history")["configurations"]] == [0, 1, 0]
     finally:
         gateway.stop()
@@ -288,8 +288,8 @@ def test_two_who_change_at_once(gateway: Gateway, targets: dict[str, str]) -> No
     assert put(gateway, ROUTES.format(**targets) + "  - {path: /mine, upstream: a}\n", If_Match=tag)[0] == 200
     status, told = put(gateway, ROUTES.format(**targets) + "  - {path: /yours, upstream: a}\n", If_Match=tag)
     assert status == 412
-    assert "number 2 is in force, not 1" in told["detail"]
-    assert gateway.ask(get("/yours")).status == 404
+    assert "the active configuration is number 2, not 1" in told["detail"]
+    assert gateway.request(get("/yours")).status == 404
     assert put(gateway, ROUTES.format(**targets), If_Match='"x"')[0] == 412
 
 
@@ -320,8 +320,8 @@ def test_what_did_not_change_keeps_its_connections(gateway: Gateway, targets: di
         halves = [stack.enter_context(gateway.connect()) for _ in range(6)]
         for half in halves:
             half.send(b"POST /other HTTP/1.1\r\nHost: a.test\r\nContent-Length: 4\r\n\r\nha")
-        eventually(lambda: gateway.figures()["active_requests"] == 12)
-        connects = gateway.figures()['endpoint_connects_total{endpoint="' + targets["a"] + '",upstream="a"}']
+        eventually(lambda: gateway.metrics()["active_requests"] == 12)
+        connects = gateway.metrics()['endpoint_connects_total{endpoint="' + targets["a"] + '",upstream="a"}']
         # The upstream of the halves changes, the tunnels' does not; then both vanish.
         changed = ROUTES.replace("b: {{targets", "b: {{keepalive: 3, targets").format(**{**targets, "b": targets["c"]})
         assert put(gateway, changed)[0] == 200
@@ -335,8 +335,8 @@ def test_what_did_not_change_keeps_its_connections(gateway: Gateway, targets: di
             tunnel.send(b"still here")
             assert tunnel.read(10) == b"still here"
         assert put(gateway, ROUTES.format(**targets))[0] == 200
-        assert gateway.figures()['endpoint_connects_total{endpoint="' + targets["a"] + '",upstream="a"}'] == connects
-    gateway.quiet()
+        assert gateway.metrics()['endpoint_connects_total{endpoint="' + targets["a"] + '",upstream="a"}'] == connects
+    gateway.wait_idle()
 
 
 @pytest.mark.full
@@ -348,8 +348,8 @@ def test_an_upstream_keeps_its_pool_when_only_its_targets_change(gateway: Gatewa
         assert put(gateway, more)[0] == 200
         client.send(get("/first"))
         assert client.read_response().body == b"a"
-    eventually(lambda: gateway.figures()["endpoint_reuses_total"] == 1)
-    assert gateway.figures()['endpoint_connects_total{endpoint="' + targets["a"] + '",upstream="a"}'] == 1
+    eventually(lambda: gateway.metrics()["endpoint_reuses_total"] == 1)
+    assert gateway.metrics()['endpoint_connects_total{endpoint="' + targets["a"] + '",upstream="a"}'] == 1
 
 
 @pytest.mark.full
@@ -385,7 +385,7 @@ def test_authentication_follows(start_gateway: Callable[..., Gateway], targets: 
             "path: /first,", f"path: /first, auth: {{providers: [main], scopes: [{scopes}]}},"
         )
         assert put(gateway, text)[0] == 200
-        return gateway.ask(get("/first", *lines)).status
+        return gateway.request(get("/first", *lines)).status
 
     bearer = f"Authorization: Bearer {made(scope='read')}"
     assert asked("read", bearer) == 200
@@ -394,16 +394,16 @@ def test_authentication_follows(start_gateway: Callable[..., Gateway], targets: 
     assert asked("read, write", bearer) == 403
     assert asked("read", bearer) == 200
     assert put(gateway, ROUTES.format(**targets))[0] == 200
-    assert gateway.ask(get("/first")).status == 200
+    assert gateway.request(get("/first")).status == 200
 
 
 def test_limits_follow_and_remember(gateway: Gateway, targets: dict[str, str]) -> None:
     limits = "rate_limits: {{few: {{rate: 2, period: 1h, by: ip}}{more}}}\n"
     routes = ROUTES.format(**targets).replace("path: /first,", "path: /first, rate_limits: [few],")
     assert put(gateway, limits.format(more="") + routes)[0] == 200
-    assert [gateway.ask(get("/first")).status for _ in range(3)] == [200, 200, 429]
+    assert [gateway.request(get("/first")).status for _ in range(3)] == [200, 200, 429]
     assert put(gateway, limits.format(more=", many: {rate: 9, period: 1h, by: ip}") + routes)[0] == 200
-    assert gateway.ask(get("/first")).status == 429  # a limit that did not change has not forgotten
+    assert gateway.request(get("/first")).status == 429  # a limit that did not change has not forgotten
 
 
 @pytest.mark.full
@@ -462,7 +462,7 @@ def test_the_folder_of_the_history(
         text=True,
     )
     assert refused.returncode == 78
-    assert f"reload.directory: {folder}: must be ours, and closed to everybody else (mode 0700)" in refused.stderr
+    assert f"reload.directory: {folder}: the directory must be owned by this user and have mode 0700" in refused.stderr
 
 
 @pytest.mark.full

@@ -26,7 +26,7 @@ from pydantic import BaseModel
 
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.config.restart_required import RESTART_ONLY, at_start_only
+from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
 from tests.support.gateway.http2_target import Http2Target
 from tests.support.gateway.process import HOOKS_DIRECTORY
 from tests.support.gateway.setting_values import BASE, CHANGES, JWKS, Change
@@ -87,7 +87,7 @@ def placeholders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str,
         "target": RawUpstream().serve(lambda wire: echo("main", wire)),
         "other_target": RawUpstream().serve(lambda wire: echo("other", wire)),
         "tls_target": RawUpstream(tls=context).serve(lambda wire: echo("tls", wire)),
-        "http2_target": Http2Target(lambda request: request.answer()),
+        "http2_target": Http2Target(lambda request: request.respond()),
     }
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -151,14 +151,14 @@ class Instance(ServiceProcess):
 
     def reload(self, settings: Settings) -> bool:
         """Change to `settings`. Return True once every worker serves them, or False once they have been refused."""
-        before, logged = self.admin(self.settings, "GET", "/config/history")[1]["in_force"], len(self.log)
+        before, logged = self.admin(self.settings, "GET", "/config/history")[1]["active"], len(self.log)
 
         def outcome() -> str:
             with contextlib.suppress(OSError, json.JSONDecodeError):  # Old workers may still require HTTPS.
                 status, history = self.admin(settings, "GET", "/config/history")
                 if status == 200 and min(history["workers"].values(), default=0) > before:
                     return "active"
-            return "refused" if any("refused, the running" in line for line in self.log[logged:]) else ""
+            return "refused" if any("refused; keeping the active" in line for line in self.log[logged:]) else ""
 
         if self.method == "put":
             status, result = self.admin(self.settings, "PUT", "/config", self.text(settings))
@@ -287,7 +287,7 @@ def test_every_setting_changes_under_traffic(tmp_path: Path, placeholders: dict[
     def method_of(number: int, change: Change) -> str:
         if change.path == "reload.watch":  # Only PUT works with either value.
             return "put"
-        return "hup" if at_start_only(base, load(change.settings())) else METHODS[number % 2]
+        return "hup" if changes_needing_new_workers(base, load(change.settings())) else METHODS[number % 2]
 
     values = {**placeholders, **addresses(), "own": placeholders["dir"]}
     base = load(BASE)

@@ -16,7 +16,7 @@ SETTINGS = """\
 access_log: "off"
 underscores_in_headers: {underscores}
 trusted_proxies: [{trusted}]
-hooks: {{folder: "{hooks}"}}
+hooks: {{directory: "{hooks}"}}
 auth:
   providers:
     header_key: {{api_keys: {{header: api_key, keys: [{key}]}}, forward: true}}
@@ -97,17 +97,17 @@ def forged(request: Message) -> list[str]:
 
 @pytest.mark.parametrize("method", ["delete", "Get", "pURGE", "trace"])
 def test_method_with_lower_case_letters_is_rejected(proxy: Proxy, method: str) -> None:
-    assert proxy.gateway.ask(get("/", method=method)).status == 400
+    assert proxy.gateway.request(get("/", method=method)).status == 400
 
 
 @pytest.mark.parametrize(
     "host", ["priv.test..", "priv.test..:80", ".priv.test", "priv..test", "x,priv.test", "a;b", "a." * 130 + "test"]
 )
 def test_malformed_host_is_rejected(proxy: Proxy, host: str) -> None:
-    assert proxy.gateway.ask(get("/", f"Host: {host}")).status == 400
-    assert proxy.gateway.ask(get(f"http://{host}/")).status == 400
+    assert proxy.gateway.request(get("/", f"Host: {host}")).status == 400
+    assert proxy.gateway.request(get(f"http://{host}/")).status == 400
     with http2_frames.Client(proxy.gateway.connect()) as client:
-        assert client.answer(client.ask(http2_frames.request(authority=host))).status == 400
+        assert client.read_response(client.send_request(http2_frames.request(authority=host))).status == 400
 
 
 @pytest.mark.parametrize("host", ["A.test.", "a.test.:80", "my_service:8000", "[::1]:80", "10.0.0.1"])
@@ -139,7 +139,7 @@ def test_opt_in_forwards_only_harmless_underscore_headers(lenient_proxy: Proxy) 
 )
 def test_framing_look_alike_is_rejected(proxy: Proxy, lenient_proxy: Proxy, name: str) -> None:
     for gateway in (proxy.gateway, lenient_proxy.gateway):
-        assert gateway.ask(get("/", f"{name}: 5")).status == 400
+        assert gateway.request(get("/", f"{name}: 5")).status == 400
 
 
 @pytest.mark.parametrize("path", ["/headers", "/hook"])
@@ -196,7 +196,7 @@ def test_route_can_set_and_remove_forwarding_headers(proxy: Proxy) -> None:
     [
         ("add: {X-Forwarded-For: a}", "must be changed with set or remove"),
         ("rename: {X-A: Forwarded}", "must be changed with set or remove"),
-        ("set: {Content_Length: '1'}", "the gateway itself writes"),
+        ("set: {Content_Length: '1'}", "is managed by the gateway"),
     ],
 )
 def test_transform_that_would_duplicate_a_gateway_header_is_rejected(transform: str, message: str) -> None:
@@ -213,7 +213,7 @@ def test_query_transforms_compare_decoded_names(proxy: Proxy) -> None:
 
 def test_api_key_under_an_encoded_name_is_found_and_withheld(proxy: Proxy) -> None:
     assert proxy.forward(get("/query-key?%6bey=secret&a=1")).target == "/query-key?a=1"
-    assert proxy.gateway.ask(get("/query-key?key=secret&%6bey=other")).status == 400
+    assert proxy.gateway.request(get("/query-key?key=secret&%6bey=other")).status == 400
 
 
 LONG = "v" * 5000
@@ -232,7 +232,7 @@ LONG = "v" * 5000
     ids=["repeated name", "encoded value", "long value", "cookie value", "repeated cookie", "host"],
 )
 def test_spellings_of_a_rate_limit_key_share_one_quota(proxy: Proxy, requests: list[bytes]) -> None:
-    assert [proxy.gateway.ask(request).status for request in requests] == [200, 200, 429, 429]
+    assert [proxy.gateway.request(request).status for request in requests] == [200, 200, 429, 429]
 
 
 def test_trailers_are_dropped_after_many_header_conditions(proxy: Proxy) -> None:

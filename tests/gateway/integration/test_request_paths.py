@@ -16,7 +16,7 @@ from tests.support.waiting import eventually
 KEY = "X-Key: secret"
 SETTINGS = """\
 access_log: "off"
-hooks: {{folder: "{hooks}"}}
+hooks: {{directory: "{hooks}"}}
 auth: {{providers: {{key: {{api_keys: {{header: X-Key, keys: [{{sha256: {digest}, subject: ann}}]}}}}}}}}
 rate_limits: {{strict: {{rate: 1000, by: [ip]}}}}
 upstreams:
@@ -33,7 +33,7 @@ routes:
   - {{regex: '/caf\\xc3\\xa9/.*', upstream: u, auth: key}}
   - {{path: /blocked, respond: {{status: 403}}}}
   - {{path: /limited, upstream: u, rate_limits: [strict]}}
-  - {{path: /hooked, upstream: u, hooks: {{on_request: "hook_functions:look"}}}}
+  - {{path: /hooked, upstream: u, hooks: {{on_request: "hook_functions:noop"}}}}
   - {{path: /edited, upstream: u, request_headers: {{remove: [X-Internal]}}}}
   - {{path: /m, methods: [GET, DELETE], upstream: u, auth: key}}
   - {{host: narrow.test, path: /, methods: [POST], upstream: u, priority: -1}}
@@ -78,7 +78,7 @@ def mirror() -> Iterator[RawUpstream]:
 @pytest.fixture(scope="module")
 def gateway(one_gateway: Callable[..., Gateway], mirror: RawUpstream) -> Iterator[Gateway]:
     upstream = RawUpstream().serve(echo_target)
-    h2 = Http2Target(lambda asked: asked.answer(b"", ("x-target", str(asked[":path"]))))
+    h2 = Http2Target(lambda asked: asked.respond(b"", ("x-target", str(asked[":path"]))))
     addresses = {"address": upstream.address, "mirror": mirror.address, "h2": h2.address}
     yield one_gateway(SETTINGS.format(hooks=HOOKS_DIRECTORY, digest=hashlib.sha256(b"secret").hexdigest(), **addresses))
     upstream.close()
@@ -89,8 +89,8 @@ def statuses(gateway: Gateway, path: str, *lines: str, method: str = "GET") -> s
     """Send a request over HTTP/1.1 and over HTTP/2."""
     headers = [(name.lower(), value) for name, value in (line.split(": ") for line in lines)]
     with http2_frames.Client(gateway.connect()) as client:
-        over_http2 = client.answer(client.ask(http2_frames.request(path, *headers, method=method)))
-    return {gateway.ask(get(path, *lines, method=method), method).status, over_http2.status}
+        over_http2 = client.read_response(client.send_request(http2_frames.request(path, *headers, method=method)))
+    return {gateway.request(get(path, *lines, method=method), method).status, over_http2.status}
 
 
 @pytest.mark.parametrize(
@@ -164,13 +164,13 @@ def test_path_that_an_upstream_could_route_differently_is_rejected(gateway: Gate
     ids=lambda path: path[:40],
 )
 def test_legitimate_path_is_forwarded_unchanged(gateway: Gateway, path: str) -> None:
-    assert gateway.ask(get(path))["x-target"] == path
+    assert gateway.request(get(path))["x-target"] == path
     with http2_frames.Client(gateway.connect()) as client:
         assert client.get(path)["x-target"] == path
 
 
 def test_mirror_receives_the_path_unchanged(gateway: Gateway, mirror: RawUpstream) -> None:
-    assert gateway.ask(get("/mirrored//a%2fb")).status == 200
+    assert gateway.request(get("/mirrored//a%2fb")).status == 200
     eventually(lambda: b"GET /mirrored//a%2fb HTTP" in mirror.received, "the mirrored request")
 
 
@@ -195,7 +195,7 @@ def test_mirror_receives_the_path_unchanged(gateway: Gateway, mirror: RawUpstrea
     ],
 )
 def test_rewrite_keeps_the_spelling_of_the_rest(gateway: Gateway, path: str, forwarded: str) -> None:
-    assert gateway.ask(get(path))["x-target"] == forwarded
+    assert gateway.request(get(path))["x-target"] == forwarded
 
 
 @pytest.mark.parametrize(
@@ -217,14 +217,14 @@ def test_rewrite_that_creates_a_dot_segment_is_rejected(gateway: Gateway, target
 def test_rewrite_that_decodes_to_a_protected_path_is_rejected(gateway: Gateway) -> None:
     assert statuses(gateway, "/people/1%2Fkeys") == {400}
     assert statuses(gateway, "/people/1%2FKEYS") == {400}
-    assert gateway.ask(get("/people/1%2F2"))["x-target"] == "/users/1%2F2"
+    assert gateway.request(get("/people/1%2F2"))["x-target"] == "/users/1%2F2"
 
 
 @pytest.mark.parametrize(
     ("path", "location"), [("///evil.test/directory", "/evil.test/directory/"), ("/cdn", "//cdn.test/cdn")]
 )
 def test_inserted_path_does_not_become_the_host_of_a_redirect(gateway: Gateway, path: str, location: str) -> None:
-    assert gateway.ask(get(path))["location"] == location
+    assert gateway.request(get(path))["location"] == location
 
 
 @pytest.mark.parametrize(
@@ -247,7 +247,7 @@ def test_letter_case_and_trailing_slash_matter_for_access_checks_only(gateway: G
 
 def test_protected_path_without_its_trailing_slash_is_redirected(gateway: Gateway) -> None:
     for target, location in [("/staff", "/staff/"), ("/staff?next=%2F&a", "/staff/?next=%2F&a")]:
-        response = gateway.ask(get(target))
+        response = gateway.request(get(target))
         assert (response.status, response["location"]) == (308, location)
     assert statuses(gateway, "/staff/") == {401}
     assert statuses(gateway, "/STAFF") == statuses(gateway, "//staff") == {400}
@@ -266,7 +266,7 @@ def test_method_override_cannot_reach_a_protected_route(gateway: Gateway, name: 
     assert statuses(gateway, "/m", f"{name}: delete", method="POST") == {400}
     assert statuses(gateway, "/m", f"{name}: PUT", f"{name}: GET", method="POST") == {400}
     assert statuses(gateway, "/m", f"{name}: PUT", method="POST") == {200}
-    assert gateway.ask(get("/", "Host: narrow.test", f"{name}: PUT", method="POST")).status == 400
+    assert gateway.request(get("/", "Host: narrow.test", f"{name}: PUT", method="POST")).status == 400
 
 
 @pytest.mark.parametrize(
@@ -287,7 +287,7 @@ def test_method_override_cannot_reach_a_protected_route(gateway: Gateway, name: 
 def test_condition_that_the_upstream_could_read_differently_is_rejected(
     gateway: Gateway, target: str, lines: tuple[str, ...], status: int
 ) -> None:
-    assert gateway.ask(get(target, *lines)).status == status
+    assert gateway.request(get(target, *lines)).status == status
 
 
 def test_hook_can_read_the_canonical_path() -> None:

@@ -94,7 +94,7 @@ def workers_of(gateway: Gateway, master: int) -> set[int]:
 
 
 def answered(gateway: Gateway) -> int:
-    return int(gateway.figures()['requests_total{code="2xx",route="#0"}'])
+    return int(gateway.metrics()['requests_total{code="2xx",route="#0"}'])
 
 
 @pytest.mark.full

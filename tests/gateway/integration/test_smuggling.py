@@ -105,14 +105,14 @@ def test_request_is_refused(gateway: Gateway, echo: RawUpstream, case: Case) -> 
 
 
 def test_refusals_are_problems(gateway: Gateway) -> None:
-    got = gateway.ask(b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n")
+    got = gateway.request(b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n")
     assert got.problem["type"] == "urn:fastcore:problem:bad-request"
     assert got.problem["detail"]
 
 
 def test_refusal_is_logged(gateway: Gateway) -> None:
     gateway.access.clear()
-    gateway.ask(b"GET /logged HTTP/1.1\r\nHost: a\r\nContent-Length: x\r\n\r\n")
+    gateway.request(b"GET /logged HTTP/1.1\r\nHost: a\r\nContent-Length: x\r\n\r\n")
     line = gateway.access_of("/logged")
     assert (line["status"], line["error"], line["method"]) == (400, "bad_request", "GET")
 
@@ -139,7 +139,7 @@ def test_answer_is_refused(gateway: Gateway, scripted: RawUpstream, case: Case) 
                 assert not client.received.endswith(b"0\r\n\r\n")
             else:
                 assert got.status == 502, got
-                assert got.problem["type"] == "urn:fastcore:problem:bad-answer"
+                assert got.problem["type"] == "urn:fastcore:problem:bad-response"
             assert target.ended(), "the connection must be given up"
 
 

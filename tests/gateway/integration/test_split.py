@@ -109,7 +109,7 @@ def test_addresses_stay(gateway: Gateway) -> None:
 
 
 def test_a_share_keeps_what_its_upstream_is_and_what_its_route_does(gateway: Gateway) -> None:
-    got = gateway.ask(get("/dead"))
+    got = gateway.request(get("/dead"))
     assert (got.status, got["x-route"]) == (502, "dead")
     assert gateway.access_of("/dead")["error"] == "connect"
 
@@ -153,12 +153,12 @@ def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> 
 @pytest.mark.parametrize(
     ("route", "problem"),
     [
-        ("{path: /, split: [a, c]}", "routes[0].split.shares[1].upstream: no upstream is called 'c'"),
+        ("{path: /, split: [a, c]}", "routes[0].split.shares[1].upstream: unknown upstream 'c'"),
         ("{path: /, split: [{upstream: a, weight: 0}]}", "routes[0].split: all weights are 0"),
         ("{path: /, split: []}", "routes[0].split.shares: the number of items must be at least 1"),
         ("{path: /, split: [a], upstream: a}", "routes[0].split: upstream already answers"),
-        ("{path: /, split: {by: user, shares: [a]}}", "routes[0].split.by: this route asks nobody who he is"),
-        ("{path: /, split: {by: path, shares: [a]}}", "routes[0].split.by: write random, client_ip"),
+        ("{path: /, split: {by: user, shares: [a]}}", "routes[0].split.by: splitting by user requires `auth`"),
+        ("{path: /, split: {by: path, shares: [a]}}", "routes[0].split.by: split.by must be random, client_ip"),
         ("{path: /, split: {by: 'header', shares: [a]}}", "name the header"),
     ],
 )

@@ -152,7 +152,7 @@ def test_requests_over_tls(start_gateway: Callable[..., Gateway], place: Place, 
         plain.send(b"GET /plain HTTP/1.1\r\nHost: a\r\n\r\n")
         assert plain.read_response().status == 200
     assert b"X-Forwarded-Proto: http\r\n" in serving.received
-    figures = eventually(lambda: gateway.figures() if gateway.figures()["tls_handshakes_total"] else None)
+    figures = eventually(lambda: gateway.metrics() if gateway.metrics()["tls_handshakes_total"] else None)
     assert figures["tls_failures_total"] == 0
 
 
@@ -164,8 +164,8 @@ def test_the_end_of_a_certificate_is_told_once(
     shown = place.issue("ends", "api.test", not_after=end.replace(tzinfo=None))
     gateway = start_gateway(settings(place, serving, shown), workers=3)
     name = f'tls_certificate_not_after_seconds{{file="{place.folder}/ends.pem"}}'
-    eventually(lambda: len(gateway.get("/status")[1]["workers"]) and gateway.figures().get(name), "told")
-    assert eventually(lambda: gateway.figures()[name] == end.timestamp())
+    eventually(lambda: len(gateway.get("/status")[1]["workers"]) and gateway.metrics().get(name), "told")
+    assert eventually(lambda: gateway.metrics()[name] == end.timestamp())
 
 
 def test_curl_and_versions(start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream) -> None:
@@ -231,8 +231,8 @@ def test_who_asks_over_http2(start_gateway: Callable[..., Gateway], place: Place
             context = place.client(stem)
             context.set_alpn_protocols(["h2"])
             with Client(place.connect(context=context)) as client:
-                streams = [client.ask(request(f"/{number}")) for number in range(5)]
-                assert [client.answer(stream).status for stream in streams] == [status] * 5
+                streams = [client.send_request(request(f"/{number}")) for number in range(5)]
+                assert [client.read_response(stream).status for stream in streams] == [status] * 5
         assert upstream.received.count(b"X-User: alice\r\n") == 5
 
 
@@ -368,7 +368,7 @@ def test_renewed_certificates_are_used_at_once(
     (place.folder / "server.key").write_text("this is no key")
     gateway.wait_log("the certificates that were loaded stay in use")
     assert serial(place) == second
-    assert eventually(lambda: gateway.figures()["tls_reload_failing"] == 1)
+    assert eventually(lambda: gateway.metrics()["tls_reload_failing"] == 1)
     place.issue("server", "api.test")
     gateway.wait_log("certificates loaded again", times=2)
     assert serial(place) != second
@@ -400,7 +400,7 @@ def test_client_certificates(start_gateway: Callable[..., Gateway], place: Place
             place.connect(context=place.client(stem)) as wire,
         ):  # TLS 1.3 tells only when we read
             ask(wire)
-    assert eventually(lambda: gateway.figures()["tls_failures_total"] >= 3)
+    assert eventually(lambda: gateway.metrics()["tls_failures_total"] >= 3)
 
 
 def test_who_a_certificate_says_it_is(
@@ -470,7 +470,7 @@ def test_targets_behind_tls(shared: SharedGateway) -> None:
             wire.send(get("/valid/verified"))
             assert wire.read_response().status == 200
     assert len(upstream.wires) == 1  # one connection, kept: tickets do not make it look used up
-    assert shared.gateway.ask(get("/valid/named")).status == 200
+    assert shared.gateway.request(get("/valid/named")).status == 200
 
 
 @pytest.mark.parametrize(
@@ -488,12 +488,12 @@ def test_targets_that_cannot_prove_who_they_are(
     ca = shared.pki.ca if signed_by_us else shared.pki.other_ca
     shared.pki.issue(name, *(names or ("127.0.0.1",)), ca=ca, **({} if names else old))
     upstream = shared.serve_tls(name)
-    answer = shared.gateway.ask(get(f"/{name}/verified"))
+    answer = shared.gateway.request(get(f"/{name}/verified"))
     assert answer.status == 502
     assert "TLS failed" in answer.problem["detail"]
     assert said in answer.problem["detail"]
     assert not upstream.received  # no byte of the request
-    assert shared.gateway.ask(get(f"/{name}/unverified")).status == 200
+    assert shared.gateway.request(get(f"/{name}/unverified")).status == 200
 
 
 def test_a_target_that_speaks_no_tls(start_gateway: Callable[..., Gateway]) -> None:
@@ -514,8 +514,8 @@ def test_what_we_show_to_targets(shared: SharedGateway) -> None:
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(shared.pki.authorities)
     shared.serve_tls("mtls")
-    assert shared.gateway.ask(get("/mtls/mutual")).status == 200
-    assert shared.gateway.ask(get("/mtls/verified")).status == 502
+    assert shared.gateway.request(get("/mtls/mutual")).status == 200
+    assert shared.gateway.request(get("/mtls/verified")).status == 502
 
 
 def test_checks_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> None:
@@ -544,7 +544,7 @@ def test_an_answer_cut_by_its_target(shared: SharedGateway) -> None:
         wire.read_until(b"half of it")
         with pytest.raises((ConnectionResetError, AssertionError)):
             wire.read_until(b"0\r\n\r\n")
-    assert shared.gateway.access_of("/truncated/verified")["error"] == "answer_cut"
+    assert shared.gateway.access_of("/truncated/verified")["error"] == "response_truncated"
 
 
 # --- settings ---------------------------------------------------------------------------------------------------------

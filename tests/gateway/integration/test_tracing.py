@@ -125,7 +125,7 @@ def asked(target: RawUpstream, path: str) -> dict[str, list[str]]:
 
 @pytest.fixture(scope="module")
 def gateway(one_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector) -> Gateway:
-    tracing = f"export: '{collector.url}', export_every: 20ms, sample: 1, export_headers: {{X-Key: secret}}"
+    tracing = f"export: '{collector.url}', export_interval: 20ms, sample: 1, export_headers: {{X-Key: secret}}"
     return one_gateway(text(target, tracing))
 
 
@@ -133,7 +133,7 @@ def gateway(one_gateway: Callable[..., Gateway], target: RawUpstream, collector:
 
 
 def test_a_context_goes_on_with_us_in_between(gateway: Gateway, target: RawUpstream) -> None:
-    assert gateway.ask(get("/on", CAME, "tracestate: a=1", "Tracestate: b=2")).status == 200
+    assert gateway.request(get("/on", CAME, "tracestate: a=1", "Tracestate: b=2")).status == 200
     fields = asked(target, "/on")
     (value,) = fields["traceparent"]
     trace, parent, sampled = FORM.fullmatch(value).groups()  # type: ignore[union-attr]
@@ -144,9 +144,9 @@ def test_a_context_goes_on_with_us_in_between(gateway: Gateway, target: RawUpstr
 
 
 def test_what_is_not_sampled_stays_so(gateway: Gateway, target: RawUpstream, collector: Collector) -> None:
-    gateway.ask(get("/unsampled", CAME[:-1] + "0"))
+    gateway.request(get("/unsampled", CAME[:-1] + "0"))
     assert asked(target, "/unsampled")["traceparent"][0].endswith("-00")
-    gateway.ask(get("/after-unsampled", CAME))
+    gateway.request(get("/after-unsampled", CAME))
     collector.pair("/after-unsampled")
     assert collector.of("/unsampled") == []
 
@@ -162,7 +162,7 @@ def test_what_is_not_sampled_stays_so(gateway: Gateway, target: RawUpstream, col
 )
 def test_where_there_is_none_a_trace_begins(gateway: Gateway, target: RawUpstream, name: str, lines: list[str]) -> None:
     path = f"/begins/{name}"
-    gateway.ask(get(path, *lines))
+    gateway.request(get(path, *lines))
     fields = asked(target, path)
     (value,) = fields["traceparent"]
     trace, _, sampled = FORM.fullmatch(value).groups()  # type: ignore[union-attr]
@@ -187,7 +187,7 @@ def test_strangers_are_not_followed(start_gateway: Callable[..., Gateway], targe
 def test_without_tracing_nothing_is_touched(start_gateway: Callable[..., Gateway], target: RawUpstream) -> None:
     settings = text(target, "").replace("tracing: {}\n", "")
     gateway = start_gateway(settings)
-    gateway.ask(get("/off", CAME, "tracestate: a=1"))
+    gateway.request(get("/off", CAME, "tracestate: a=1"))
     fields = asked(target, "/off")
     assert (fields["traceparent"], fields["tracestate"]) == ([CAME.partition(": ")[2]], ["a=1"])
     assert gateway.access_of("/off")["trace"] == TRACE
@@ -197,7 +197,7 @@ def test_without_tracing_nothing_is_touched(start_gateway: Callable[..., Gateway
 
 
 def test_spans_have_the_right_parents(gateway: Gateway, target: RawUpstream, collector: Collector) -> None:
-    gateway.ask(get("/span?secret=1", CAME, "Host: shop.test:81"))
+    gateway.request(get("/span?secret=1", CAME, "Host: shop.test:81"))
     server, client = collector.pair("/span")
     assert {server.trace_id.hex(), client.trace_id.hex()} == {TRACE}
     assert server.parent_span_id.hex() == PARENT
@@ -235,8 +235,8 @@ def test_spans_have_the_right_parents(gateway: Gateway, target: RawUpstream, col
 
 def test_what_failed_and_what_asked_nobody(gateway: Gateway, collector: Collector) -> None:
     for path in ("/dead", "/fixed", "/kept/a", "/kept/a?again"):
-        gateway.ask(get(path, CAME))
-    gateway.ask(get("/kept/a", CAME))
+        gateway.request(get(path, CAME))
+    gateway.request(get("/kept/a", CAME))
     (dead,) = eventually(lambda: collector.of("/dead"))
     attributes = plain(dead.attributes)
     assert (attributes["http.response.status_code"], attributes["error.type"]) == (502, "connect")
@@ -250,15 +250,15 @@ def test_what_failed_and_what_asked_nobody(gateway: Gateway, collector: Collecto
 
 def test_long_texts_are_cut(gateway: Gateway, collector: Collector) -> None:
     path = "/" + "%C3%A9" * 100
-    assert gateway.ask(get(path, f"Host: {'h' * 200}.test", CAME)).status == 200
+    assert gateway.request(get(path, f"Host: {'h' * 200}.test", CAME)).status == 200
     found = eventually(lambda: [(s, a) for s, a, _ in collector.spans if a.get("server.address", "").startswith("hhh")])
     assert found[0][1]["url.path"] == path[:129]
     assert found[0][1]["server.address"] == "h" * 63
 
 
 def test_every_sampled_request_is_counted(gateway: Gateway, collector: Collector) -> None:
-    eventually(lambda: (f := gateway.figures())["spans_total"] == f["spans_sent_total"] > 0)
-    figures = gateway.figures()
+    eventually(lambda: (f := gateway.metrics())["spans_total"] == f["spans_sent_total"] > 0)
+    figures = gateway.metrics()
     servers = [span for span, _, _ in collector.spans if span.kind == Span.SPAN_KIND_SERVER]
     assert len(servers) == figures["spans_total"]
     assert len({span.span_id for span in servers}) == len(servers)
@@ -271,9 +271,9 @@ def test_every_sampled_request_is_counted(gateway: Gateway, collector: Collector
 def test_what_is_left_is_sent_at_the_end(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
-    gateway = start_gateway(text(target, f"export: '{collector.url}', export_every: 1h, sample: 1"), workers=2)
+    gateway = start_gateway(text(target, f"export: '{collector.url}', export_interval: 1h, sample: 1"), workers=2)
     for number in range(20):
-        gateway.ask(get(f"/last/{number}"))
+        gateway.request(get(f"/last/{number}"))
     gateway.stop()
     for number in range(20):
         collector.pair(f"/last/{number}")
@@ -292,8 +292,8 @@ def test_exporter_that_outlives_its_worker_exits_without_traceback(
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(SECONDS)
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/v1/traces"
-        gateway = start_gateway(text(target, f"export: '{url}', export_every: 20ms, sample: 1"))
-        gateway.ask(get("/orphan"))
+        gateway = start_gateway(text(target, f"export: '{url}', export_interval: 20ms, sample: 1"))
+        gateway.request(get("/orphan"))
         with listener.accept()[0] as connection:
             (exporter,) = children(worker := gateway.worker)
             os.kill(worker, signal.SIGKILL)
@@ -308,7 +308,7 @@ def test_worker_that_loses_leadership_stops_its_exporter(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
     """The worker in the lowest slot is the leader, and a new worker takes the lowest free slot."""
-    gateway = start_gateway(text(target, f"export: '{collector.url}', export_every: 20ms, sample: 1"))
+    gateway = start_gateway(text(target, f"export: '{collector.url}', export_interval: 20ms, sample: 1"))
     master, first = gateway.process.pid, gateway.worker
     os.kill(master, signal.SIGTTIN)
     eventually(lambda: len(gateway.get("/config")[1]["workers"]) == 2, "the second worker has started")
@@ -317,7 +317,7 @@ def test_worker_that_loses_leadership_stops_its_exporter(
     eventually(lambda: exporting_workers(master) == [second])
     os.kill(master, signal.SIGTTIN)
     eventually(lambda: len(workers := exporting_workers(master)) == 1 and workers != [second])
-    gateway.ask(get("/handed-over"))
+    gateway.request(get("/handed-over"))
     collector.pair("/handed-over")
 
 
@@ -325,9 +325,9 @@ def test_worker_that_loses_leadership_stops_its_exporter(
 def test_spans_are_exported_after_workers_are_killed(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
-    gateway = start_gateway(text(target, f"export: '{collector.url}', export_every: 20ms, sample: 1"), workers=2)
+    gateway = start_gateway(text(target, f"export: '{collector.url}', export_interval: 20ms, sample: 1"), workers=2)
     for round in range(3):
-        gateway.ask(get(f"/lead/{round}"))
+        gateway.request(get(f"/lead/{round}"))
         collector.pair(f"/lead/{round}")
         eventually(lambda: len(exporting_workers(gateway.process.pid)) == 1)
         workers = [pid for pid in children(gateway.process.pid) if "span_exporter" not in command(pid)]
@@ -339,12 +339,12 @@ def test_spans_are_exported_after_workers_are_killed(
 def test_a_collector_that_is_away(start_gateway: Callable[..., Gateway], target: RawUpstream) -> None:
     """Spans are lost, and counted; requests notice nothing."""
     port = free_ports(1)[0]
-    tracing = f"export: 'http://127.0.0.1:{port}/v1/traces', export_every: 20ms, export_timeout: 200ms, sample: 1"
+    tracing = f"export: 'http://127.0.0.1:{port}/v1/traces', export_interval: 20ms, export_timeout: 200ms, sample: 1"
     gateway = start_gateway(text(target, tracing))
-    assert gateway.ask(get("/away")).status == 200
-    eventually(lambda: gateway.figures()["spans_lost_total"] == 1)
+    assert gateway.request(get("/away")).status == 200
+    eventually(lambda: gateway.metrics()["spans_lost_total"] == 1)
     back = Collector(port)
-    gateway.ask(get("/back"))
+    gateway.request(get("/back"))
     back.pair("/back")
     back.close()
 
@@ -370,7 +370,7 @@ def command(pid: int) -> str:
 
 def test_settings() -> None:
     for tracing, problem in (
-        ("export: 'http://a'", "no OTLP/HTTP address"),
+        ("export: 'http://a'", "must be an OTLP/HTTP URL"),
         ("sample: 2", "must be at most 1, not 2"),
         ("exprot: x", "did you mean export?"),
     ):

@@ -29,7 +29,7 @@ cache: {{memory: 16MB}}
 upstreams: {{u: {{targets: ['{address}']}}}}
 routes:
   - {{path: /off, upstream: u, compress: false}}
-  - {{path: /packs, upstream: u, compress: {{unpack: false}}}}
+  - {{path: /packs, upstream: u, compress: {{decompress_responses: false}}}}
   - {{path: /only, upstream: u, compress: {{gzip: 0, br: -1}}}}
   - {{path: /cached, upstream: u, cache: {{default_ttl: 1m}}}}
   - {{path: /, upstream: u}}
@@ -72,7 +72,7 @@ def packed(coding: str, *lines: str) -> bytes:
 
 def ask(gateway: Gateway, accept: str | None, path: str = "/", *lines: str, method: str = "GET") -> Message:
     accepts = [f"Accept-Encoding: {accept}"] if accept is not None else []
-    return gateway.ask(get(path, *accepts, *lines, method=method), method)
+    return gateway.request(get(path, *accepts, *lines, method=method), method)
 
 
 @pytest.mark.parametrize("coding", ["gzip", "br"])
@@ -217,7 +217,7 @@ def test_what_is_not_what_it_says(gateway: Gateway, origin: Origin, framing: str
         assert wire.was_reset()
         assert not wire.received.endswith(b"0\r\n\r\n")
     assert gateway.access_of(f"/wrong/{framing}{len(body)}")["error"] == "bad_coding"
-    gateway.quiet()
+    gateway.wait_idle()
     assert ask(gateway, "gzip")["content-encoding"] == "gzip"
 
 
@@ -256,8 +256,8 @@ def test_what_unfolds_waits_for_a_slow_client(
         "routes: [{path: /cached, upstream: u, cache: {default_ttl: 1m}}, {path: /, upstream: u}]\n"
     )
     if path != "/":
-        assert len(gateway.ask(get(path, f"Accept-Encoding: {coding}")).body) == len(body)
-    gateway.ask(get("/small"))
+        assert len(gateway.request(get(path, f"Accept-Encoding: {coding}")).body) == len(body)
+    gateway.request(get("/small"))
     before = gateway.resident(gateway.worker)
     stop = threading.Event()
     with gateway.connect(receive_buffer=4096) as wire, gateway.connect() as other:
@@ -288,8 +288,8 @@ def test_what_unfolds_waits_for_a_slow_client(
         beside.join()
         assert got == size and asked > 10
         assert gateway.resident(gateway.worker) - before < 24 << 20
-    gateway.quiet()
-    assert gateway.figures()["unpacked_answers_total"] == 1
+    gateway.wait_idle()
+    assert gateway.metrics()["decompressed_responses_total"] == 1
 
 
 def test_what_came_is_here_at_once(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
@@ -334,11 +334,11 @@ def test_no_more_at_once_than_allowed(start_gateway: Callable[..., Gateway], mak
             assert wire.read_head()["content-encoding"] == coding
         first.reset()
         second.reset()
-    gateway.quiet()
+    gateway.wait_idle()
     with gateway.connect() as third:  # the place is free again
         third.send(get("/"))
         target = upstream.accept()
         target.read_request()
         target.send(packed("gzip"))
         assert third.read_response().body == TEXT
-    eventually(lambda: gateway.figures()["unpacked_answers_total"] == 2)
+    eventually(lambda: gateway.metrics()["decompressed_responses_total"] == 2)

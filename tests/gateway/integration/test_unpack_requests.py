@@ -23,8 +23,8 @@ access_log: "-"
 upstreams: {{u: {{targets: ['{address}']}}}}
 routes:
   - {{path: /off, upstream: u}}
-  - {{path: /small, upstream: u, limits: {{body_bytes: 20000}}, compress: {{unpack_requests: true}}}}
-  - {{path: /, upstream: u, compress: {{unpack_requests: true}}}}
+  - {{path: /small, upstream: u, limits: {{body_bytes: 20000}}, compress: {{decompress_requests: true}}}}
+  - {{path: /, upstream: u, compress: {{decompress_requests: true}}}}
 """
 
 
@@ -119,11 +119,11 @@ def test_what_goes_as_it_came(gateway: Gateway, target: Target) -> None:
         ("/", ["Content-Encoding: gzip", "Content-Encoding: gzip"]),
         ("/", []),
     ]:
-        assert gateway.ask(post(path, packed, *lines)).status == 200
+        assert gateway.request(post(path, packed, *lines)).status == 200
         got = target.got.pop()
         assert (got.body, got["content-length"]) == (packed, str(len(packed)))
         assert len(got.fields.all("content-encoding")) == len(lines)
-    assert gateway.ask(get("/", "Content-Encoding: gzip")).status == 200
+    assert gateway.request(get("/", "Content-Encoding: gzip")).status == 200
     assert target.got.pop()["transfer-encoding"] is None
 
 
@@ -144,9 +144,9 @@ def test_what_is_not_what_it_says(gateway: Gateway, target: Target, body: bytes,
 
 
 def test_the_limit_is_about_what_it_makes(gateway: Gateway, target: Target) -> None:
-    assert gateway.ask(post("/small", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
+    assert gateway.request(post("/small", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
     assert target.got.pop().body == TEXT
-    got = gateway.ask(post("/small", gzip.compress(bytes(10_000_000)), "Content-Encoding: gzip"))
+    got = gateway.request(post("/small", gzip.compress(bytes(10_000_000)), "Content-Encoding: gzip"))
     assert got.status == 413 and "unpacks to more" in got.problem["detail"]
     assert target.got == []
 
@@ -162,9 +162,9 @@ def test_what_unfolds_waits_for_a_slow_target(
     upstream = make_upstream()
     gateway = start_gateway(
         f"limits: {{body_bytes: 1GB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
-        "routes: [{path: /ok, respond: fine}, {path: /, upstream: u, compress: {unpack_requests: true}}]\n"
+        "routes: [{path: /ok, respond: fine}, {path: /, upstream: u, compress: {decompress_requests: true}}]\n"
     )
-    gateway.ask(get("/ok"))
+    gateway.request(get("/ok"))
     before = gateway.resident(gateway.worker)
     with gateway.connect() as wire, gateway.connect() as other:
         sender = threading.Thread(target=wire.send, args=[post("/", body, f"Content-Encoding: {coding}")])
@@ -185,14 +185,14 @@ def test_what_unfolds_waits_for_a_slow_target(
         assert wire.read_response().body == b"thanks"
         sender.join()
         assert gateway.resident(gateway.worker) - before < 24 << 20
-    assert gateway.figures()["unpacked_requests_total"] == 1
+    assert gateway.metrics()["decompressed_requests_total"] == 1
 
 
 def test_a_target_that_answers_early_or_dies(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     upstream = make_upstream()
     gateway = start_gateway(
         f"limits: {{body_bytes: 1GB}}\nupstreams: {{u: {{targets: ['{upstream.address}']}}}}\n"
-        "routes: [{path: /, upstream: u, compress: {unpack_requests: true}}]\n"
+        "routes: [{path: /, upstream: u, compress: {decompress_requests: true}}]\n"
     )
     body = gzip.compress(bytes(100_000_000), 1)
     for status, dies in ((413, False), (502, True)):
@@ -206,16 +206,16 @@ def test_a_target_that_answers_early_or_dies(start_gateway: Callable[..., Gatewa
                 busy.send(answer(b"too much", "Connection: close", status="413 Too Large"))
             assert wire.read_response().status == status
             busy.close()
-    gateway.quiet()
+    gateway.wait_idle()
 
 
 def test_copies_are_plain_too(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
     first, shadow = Target(), Target()
     gateway = start_gateway(
         f"upstreams: {{u: {{targets: ['{first.raw.address}']}}, s: {{targets: ['{shadow.raw.address}']}}}}\n"
-        "routes: [{path: /, upstream: u, mirror: s, compress: {unpack_requests: true}}]\n"
+        "routes: [{path: /, upstream: u, mirror: s, compress: {decompress_requests: true}}]\n"
     )
-    assert gateway.ask(post("/", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
+    assert gateway.request(post("/", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
     eventually(lambda: shadow.got)
     assert first.got.pop().body == shadow.got.pop().body == TEXT
     first.raw.close()
@@ -227,10 +227,10 @@ def test_a_retry_sends_it_again_or_not_at_all(start_gateway: Callable[..., Gatew
     [nobody] = free_ports(1)
     gateway = start_gateway(
         f"upstreams: {{u: {{targets: ['127.0.0.1:{nobody}', '{target.raw.address}']}}}}\n"
-        "routes: [{path: /, upstream: u, compress: {unpack_requests: true}}]\n"
+        "routes: [{path: /, upstream: u, compress: {decompress_requests: true}}]\n"
     )
     for _ in range(4):
-        assert gateway.ask(post("/", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
+        assert gateway.request(post("/", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
         assert target.got.pop().body == TEXT
 
 

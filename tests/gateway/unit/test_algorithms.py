@@ -8,7 +8,7 @@ import pytest
 from fastcore_services.common.jwt import jwk as keys
 from fastcore_services.common.jwt.jwk import ALGORITHMS
 from fastcore_services.common.jwt.jws import parse
-from tests.support.gateway.verifiers import judge, reason
+from tests.support.gateway.verifiers import jwt_verifier, reason
 from tests.support.tokens import SECRET, b64, claims, jwk, pem, private, raw, rsa_key, token
 
 PAYLOAD = json.dumps(claims()).encode()
@@ -32,7 +32,7 @@ def test_a_public_key_is_no_secret(alg: str) -> None:
     """2.1: "an RS256 parameter value can be changed into HS256, and some libraries would try to validate the signature using
     HMAC-SHA256 and using the RSA public key as the HMAC shared secret"."""
     public = pem(private("RS256"))
-    by = judge(keys.from_pem(public, "RS256", "a"))
+    by = jwt_verifier(keys.from_pem(public, "RS256", "a"))
     for secret in (public, public.strip(), b"".join(public.splitlines()[1:-1])):
         assert reason(token(alg, secret), by) == "algorithm"
         assert reason(token(alg, secret, {"kid": "a"}), by) == "algorithm"
@@ -46,7 +46,7 @@ def test_a_key_has_one_algorithm(alg: str, bound: str) -> None:
     """3.1: "each key MUST be used with exactly one algorithm, and this MUST be checked when the cryptographic operation is
     performed"."""
     known = keys.from_secret(SECRET, bound) if bound == "HS256" else keys.from_pem(pem(private(bound)), bound)
-    assert reason(token(alg), judge(known)) == ("ok" if alg == bound else "algorithm")
+    assert reason(token(alg), jwt_verifier(known)) == ("ok" if alg == bound else "algorithm")
 
 
 @pytest.mark.parametrize("alg", ["hs256", "HS256 ", "HS1", "RS1", "ES256K", "A128KW", "dir", "", "HS256\0"])
@@ -61,7 +61,7 @@ def test_signatures_of_zeros_and_of_other_forms_are_refused(alg: str) -> None:
 
     from tests.support.tokens import HASHES
 
-    by = judge(keys.from_pem(pem(private(alg)), alg))
+    by = jwt_verifier(keys.from_pem(pem(private(alg)), alg))
     signed, _, good = token(alg).rpartition(b".")
     size = len(parse(signed + b"." + good).signature)
     der = private(alg).sign(signed, ec.ECDSA(HASHES[alg[2:]]))
@@ -79,7 +79,7 @@ def test_keys_a_token_brings_along_are_not_looked_at() -> None:
         "x5c": ["MIIB"],
         "kid": "a",
     }
-    by = judge(keys.from_pem(pem(private("RS256")), "RS256", "a"))
+    by = jwt_verifier(keys.from_pem(pem(private("RS256")), "RS256", "a"))
     assert reason(token("RS256", mallory, header), by) == "signature"
     assert reason(token("RS256", None, header), by) == "ok"
 
@@ -101,7 +101,7 @@ def test_keys_a_token_brings_along_are_not_looked_at() -> None:
 )
 def test_a_kid_is_a_name_and_nothing_else(kid: str) -> None:
     """3.10: "the kid header is used by the relying application to perform key lookup [...] injection"."""
-    by = judge(keys.from_secret(SECRET, "HS256", "a"))
+    by = jwt_verifier(keys.from_secret(SECRET, "HS256", "a"))
     for secret in (b"", b"\0", SECRET):
         assert reason(token("HS256", secret, {"kid": kid}), by) == "keys needed"
     assert reason(token("HS256", SECRET, {"kid": "a"}), by) == "ok"
@@ -109,7 +109,7 @@ def test_a_kid_is_a_name_and_nothing_else(kid: str) -> None:
 
 def test_a_kid_chooses_among_keys_with_names_and_tries_those_without() -> None:
     named, other, plain = (rsa_key(number) for number in (0, 1, 2))
-    by = judge(
+    by = jwt_verifier(
         keys.from_pem(pem(named), "RS256", "a"),
         keys.from_pem(pem(other), "RS256", "b"),
         keys.from_pem(pem(plain), "RS256"),
@@ -124,8 +124,8 @@ def test_a_kid_chooses_among_keys_with_names_and_tries_those_without() -> None:
 
 def test_a_token_without_kid_does_not_cost_a_verification_for_every_key() -> None:
     known = [keys.from_secret(SECRET + bytes((n,)), "HS256", str(n)) for n in range(keys.KEYS_TRIED_MAX + 1)]
-    assert reason(token("HS256", SECRET + b"\0"), judge(*known)) == "keys needed"
-    assert reason(token("HS256", SECRET + b"\0", {"kid": "0"}), judge(*known)) == "ok"
+    assert reason(token("HS256", SECRET + b"\0"), jwt_verifier(*known)) == "keys needed"
+    assert reason(token("HS256", SECRET + b"\0", {"kid": "0"}), jwt_verifier(*known)) == "ok"
 
 
 # --- keys -------------------------------------------------------------------------------------------------------------
@@ -166,7 +166,7 @@ def test_a_set_gives_each_key_its_algorithm() -> None:
     assert {key.kid: key.alg for key in found} == {
         "rs": "RS256", "ps": "PS256", "ES256": "ES256", "ES384": "ES384", "ES512": "ES512", "EdDSA": "EdDSA",
     }  # fmt: skip
-    by = judge(*found)
+    by = jwt_verifier(*found)
     assert reason(token("PS256", None, {"kid": "ps"}), by) == "ok"
     assert reason(token("PS256", None, {"kid": "rs"}), by) == "algorithm"
     only, _ = parsed(jwk(private("RS256")), allowed=("PS384", "ES256"))

@@ -10,7 +10,7 @@ import pytest
 
 from fastcore_services.cli.main import main
 from fastcore_services.common.jwt.config import static_keys
-from fastcore_services.gateway.auth.authenticator import credential, scope_numbers
+from fastcore_services.gateway.auth.authenticator import credential, scope_bits
 from fastcore_services.gateway.config import load_settings
 from tests.support.tokens import SECRET, b64, jwk, pem, private, rsa_key
 
@@ -45,8 +45,14 @@ def test_what_is_right_has_no_problems() -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("forward: true", "gateway.yaml:3:5: auth.providers.p: a provider has one of jwt, introspection, api_keys"),
-        (f"{{api_keys: {KEYS}, jwt: {{issuer: i, audience: a, jwks_url: 'https://a/b'}}}}", "a provider has one of"),
+        (
+            "forward: true",
+            "gateway.yaml:3:5: auth.providers.p: a provider must have exactly one of jwt, introspection, api_keys",
+        ),
+        (
+            f"{{api_keys: {KEYS}, jwt: {{issuer: i, audience: a, jwks_url: 'https://a/b'}}}}",
+            "a provider must have exactly one of",
+        ),
         ("introspection: {url: 'http://as.example/i', client_id: a, client_secret_env: KEY}", "use https"),
         ("introspection: {url: 'https://as.example/i', client_id: a}", "the secret must have exactly one source"),
         (
@@ -62,18 +68,18 @@ def test_what_is_right_has_no_problems() -> None:
         ("jwt: {issuer: i, jwks_url: 'https://a/b'}", "audience"),
         ("jwt: {issuer: [], audience: a, jwks_url: 'https://a/b'}", "issuer"),
         ("api_keys: {header: X-Key, keys: []}", "keys"),
-        ("api_keys: {header: X-Key, keys: [{sha256: abc, subject: a}]}", "SHA-256 in 64 hex digits"),
+        ("api_keys: {header: X-Key, keys: [{sha256: abc, subject: a}]}", "SHA-256 hash of 64 hex digits"),
         (f"api_keys: {{header: X-Key, keys: [{{sha256: '{DIGEST}', subject: ''}}]}}", "subject"),
         (f"api_keys: {{keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "one of header, query"),
         (f"api_keys: {{header: X-K, query: k, keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "one of header, query"),
-        (f"api_keys: {{query: 'a=b', keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "a parameter is"),
-        (f"api_keys: {{header: Cookie, keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "a meaning of its own"),
+        (f"api_keys: {{query: 'a=b', keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "must be 1 to 64 letters"),
+        (f"api_keys: {{header: Cookie, keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "is a reserved header"),
         (
             f"api_keys: {{header: X-K, keys: [{{sha256: '{DIGEST}', subject: a}}, {{sha256: '{DIGEST}', subject: b}}]}}",
-            "this key stands here twice",
+            "this API key is listed twice",
         ),
-        (f"{{api_keys: {KEYS}, headers: {{Authorization: sub}}}}", "a meaning of its own"),
-        (f"{{api_keys: {KEYS}, headers: {{X_Forwarded_For: sub}}}}", "a meaning of its own"),
+        (f"{{api_keys: {KEYS}, headers: {{Authorization: sub}}}}", "is a reserved header"),
+        (f"{{api_keys: {KEYS}, headers: {{X_Forwarded_For: sub}}}}", "is a reserved header"),
         (f"{{api_keys: {KEYS}, headers: {{'X User': sub}}}}", "must be an HTTP token"),
         (f"{{api_keys: {KEYS}, headers: {{x_api-key: sub}}}}", "x_api-key carries API keys"),
     ],
@@ -120,11 +126,11 @@ def test_mistakes_in_jwt(more: str, message: str) -> None:
 def test_mistakes_in_routes() -> None:
     base = f"auth: {{providers: {{p: {{api_keys: {KEYS}}}}}}}\n{ROUTES}"
     for asked, message in (
-        ("q", "routes[0].auth.providers: no auth provider is called 'q'"),
-        ("[p, p]", "a provider stands here twice"),
+        ("q", "routes[0].auth.providers: unknown auth provider 'q'"),
+        ("[p, p]", "a provider is listed twice"),
         ("{providers: []}", "providers"),
         ("{required: false}", "providers"),
-        ("{providers: p, scopes: ['a b']}", "no scope"),
+        ("{providers: p, scopes: ['a b']}", "invalid scope"),
     ):
         found = problems(f"{base}- {{path: /, upstream: u, auth: {asked}}}\n")
         assert any(message in problem for problem in found), (asked, found)
@@ -174,10 +180,10 @@ def test_what_a_verdict_depends_on_is_in_the_fingerprint() -> None:
             f"{ROUTES}- {{path: /, upstream: u, auth: {{providers: p, scopes: [{scopes}]}}}}",
             KEY=key.decode(),
         )
-        return credential(0, name, made.auth.providers["p"], scope_numbers(made)).fingerprint
+        return credential(0, name, made.auth.providers["p"], scope_bits(made)).fingerprint
 
     plain = fingerprint()
-    assert plain == fingerprint() == fingerprint(", forward: true") == fingerprint(", remember: 1m")
+    assert plain == fingerprint() == fingerprint(", forward: true") == fingerprint(", cache_ttl: 1m")
     others = [
         fingerprint(audience="b"),
         fingerprint(key=SECRET[::-1]),

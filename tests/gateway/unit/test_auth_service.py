@@ -19,8 +19,8 @@ from fastcore.shm import Region
 from fastcore_services.common.jwt.jws import CredentialError
 from fastcore_services.gateway.auth import authenticator
 from fastcore_services.gateway.auth.authenticator import AuthService
-from fastcore_services.gateway.auth.revocations import Full, tag, token_tag
-from fastcore_services.gateway.auth.verifiers import KeysNeeded, subject_bytes
+from fastcore_services.gateway.auth.revocations import TableFullError, tag, token_tag
+from fastcore_services.gateway.auth.verifiers import KeysNeededError, subject_bytes
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.locked_table import LockedTable
 
@@ -62,18 +62,18 @@ def reason(verdict: bytes) -> str:
 
 def test_a_good_credential_is_remembered_and_a_bad_one_elsewhere() -> None:
     made, line = service()
-    made._judge(0, KEY, b"key")
+    made._dispatch(0, KEY, b"key")
     assert reason(line.settled[0][1]) == "ok" and made.verified.get(KEY) == line.settled[0][1]
-    made._judge(0, b"o" * 32, b"other")
+    made._dispatch(0, b"o" * 32, b"other")
     assert reason(line.settled[1][1]) == "unknown" and made.refused.get(b"o" * 32) == line.settled[1][1]
     assert len(made.verified) == 1 and len(made.refused) == 1
 
 
 def test_many_bad_credentials_do_not_push_out_good_ones() -> None:
     made, _ = service()
-    made._judge(0, KEY, b"key")
+    made._dispatch(0, KEY, b"key")
     for number in range(5000):
-        made._judge(0, number.to_bytes(32, "big"), b"%d" % number)
+        made._dispatch(0, number.to_bytes(32, "big"), b"%d" % number)
     assert made.refused.stats().evictions > 0
     assert made.verified.get(KEY) is not None and made.verified.stats().evictions == 0
 
@@ -82,7 +82,7 @@ def test_tables_are_shared_by_workers() -> None:
     region = Region()
     one, _ = service(region)
     two, _ = service(region)
-    one._judge(0, KEY, b"key")
+    one._dispatch(0, KEY, b"key")
     assert two.verified.get(KEY) is not None
     two.revoke(token="key")
     assert one.verified.get(KEY) is None
@@ -105,7 +105,7 @@ def followed(call: Callable[..., Any], then: Callable[[], object]) -> Callable[.
     return wrapped
 
 
-@pytest.mark.parametrize("step", ["judge", "stamp", "covers", "set"])
+@pytest.mark.parametrize("step", ["verify", "stamp", "covers", "set"])
 @pytest.mark.parametrize("what", [{"token": "key"}, {"sub": "alice"}, {"sub": "alice", "provider": "p"}])
 def test_a_revocation_is_never_overtaken(what: dict[str, str], step: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """It comes between two steps of a verdict in another worker, and nothing of that is remembered."""
@@ -116,17 +116,19 @@ def test_a_revocation_is_never_overtaken(what: dict[str, str], step: str, monkey
     def revoke() -> None:
         other.revoke(**what)
 
-    if step == "judge":
-        monkeypatch.setattr(judging._by_number[0].judge, "judge", followed(judging._by_number[0].judge.judge, revoke))
+    if step == "verify":
+        monkeypatch.setattr(
+            judging._by_number[0].verifier, "verify", followed(judging._by_number[0].verifier.verify, revoke)
+        )
     elif step == "covers":
         monkeypatch.setattr(judging.revocations, "covers", followed(judging.revocations.covers, revoke))
     else:
-        judging.verdicts.verified = Interrupted(judging.verified, step, revoke)  # type: ignore[assignment]
-    judging._judge(0, KEY, b"key")
+        judging.results.verified = Interrupted(judging.verified, step, revoke)  # type: ignore[assignment]
+    judging._dispatch(0, KEY, b"key")
     assert len(line.settled) == 1  # it may have been good for the request that was under way
     assert other.verified.get(KEY) is None
     later, line = service(region)
-    later._judge(0, KEY, b"key")
+    later._dispatch(0, KEY, b"key")
     assert reason(line.settled[0][1]) == "revoked"
 
 
@@ -138,10 +140,10 @@ def test_a_judge_that_fails_settles_all_the_same(
     def fails(*_: object) -> None:
         raise RuntimeError("odd")
 
-    monkeypatch.setattr(made._by_number[0].judge, "judge", fails)
-    made._judge(0, KEY, b"key")
+    monkeypatch.setattr(made._by_number[0].verifier, "verify", fails)
+    made._dispatch(0, KEY, b"key")
     assert reason(line.settled[0][1]) == "unavailable" and made.refused.get(KEY) is None
-    assert "judging failed" in caplog.text and "b'key'" not in caplog.text
+    assert "unexpected error during verification" in caplog.text and "b'key'" not in caplog.text
 
 
 @pytest.mark.parametrize(("came", "said"), [(True, "ok"), (False, "unknown_key")])
@@ -149,7 +151,7 @@ def test_keys_that_come_while_a_token_is_judged(came: bool, said: str) -> None:
     """The thread found none; when the hub hears of it the fetch is over, and the next is not due."""
     made, line = service()
     known = made._by_number[0]
-    judge = known.judge
+    judge = known.verifier
 
     class Fetched:
         error = ""
@@ -158,17 +160,17 @@ def test_keys_that_come_while_a_token_is_judged(came: bool, said: str) -> None:
             return False
 
     class Keyless:
-        def judge(self, *_: object) -> None:
-            raise KeysNeeded
+        def verify(self, *_: object) -> None:
+            raise KeysNeededError
 
     known.remote = Fetched()  # type: ignore[assignment]
-    known.judge = Keyless()  # type: ignore[assignment]
+    known.verifier = Keyless()  # type: ignore[assignment]
     question = (known, KEY, b"key")
-    verdict = made._verdict(question)
+    verdict = made._verify(question)
     assert verdict is None
     if came:
-        known.judge = judge
-    made._heard(question, verdict)
+        known.verifier = judge
+    made._complete(question, verdict)
     assert [reason(verdict) for _, verdict in line.settled] == [said]
 
 
@@ -181,14 +183,14 @@ def test_a_full_table_costs_memory_and_not_the_answer(monkeypatch: pytest.Monkey
         def set(self, *_: object, **__: object) -> None:
             raise TimeoutError("busy")
 
-    made.verdicts.verified = Busy()  # type: ignore[assignment]
-    made._judge(0, KEY, b"key")
+    made.results.verified = Busy()  # type: ignore[assignment]
+    made._dispatch(0, KEY, b"key")
     assert reason(line.settled[0][1]) == "ok"
 
 
 def test_other_memory_after_a_reload_keeps_the_table(caplog: pytest.LogCaptureFixture) -> None:
     region = Region()
-    service(region)[0]._judge(0, KEY, b"key")
+    service(region)[0]._dispatch(0, KEY, b"key")
     made, _ = service(region, TEXT.replace("memory: 1MB", "memory: 2MB"))
     assert made.verified.get(KEY) is not None
     assert "keep their size" in caplog.text
@@ -211,7 +213,7 @@ def save(path: Path, marks: list[bytes]) -> None:
 
 def verdict_on_key(worker: AuthService) -> str:
     worker.authenticator = line = Line()  # type: ignore[assignment]
-    worker._judge(0, KEY, b"key")
+    worker._dispatch(0, KEY, b"key")
     return reason(line.settled[0][1])
 
 
@@ -297,7 +299,7 @@ def test_earlier_revocations_are_copied_once_to_a_new_file(tmp_path: Path, had_f
 def test_every_revocation_of_a_full_table_is_copied_to_a_new_file(tmp_path: Path) -> None:
     region, count = Region(), 0
     first, _ = service(region)
-    with pytest.raises(Full):
+    with pytest.raises(TableFullError):
         while True:
             first.revoke(jti=str(count))
             count += 1

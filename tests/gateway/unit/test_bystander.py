@@ -4,7 +4,7 @@ import gevent
 import gevent.event
 from gevent.monkey import get_original
 
-from fastcore_services.gateway.auth.background_thread import Bystander
+from fastcore_services.gateway.auth.background_thread import BackgroundThread
 
 SECONDS = 20
 
@@ -24,9 +24,9 @@ def test_answers_come_on_the_hub_in_their_order() -> None:
         if len(heard) == 1000:
             whole.set()
 
-    beside = Bystander(answer, hear)
+    beside = BackgroundThread(answer, hear)
     for number in range(1000):
-        beside.ask(number)
+        beside.submit(number)
     assert whole.wait(SECONDS)
     assert heard == [(number, number * number) for number in range(1000)]
     assert len(threads) == 1  # and not ours
@@ -45,10 +45,10 @@ def test_others_go_on_meanwhile_and_after_the_end_nothing_comes() -> None:
         assert go.wait(SECONDS)
         return question
 
-    beside = Bystander(answer, lambda question, _: heard.append(question))
-    beside.ask("first")
+    beside = BackgroundThread(answer, lambda question, _: heard.append(question))
+    beside.submit("first")
     assert begun.wait(SECONDS)  # the hub runs while the thread waits
-    beside.ask("second")
+    beside.submit("second")
     beside.stop()
     begun.clear()
     go.set()

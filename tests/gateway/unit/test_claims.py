@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fastcore_services.common.jwt.jws import CredentialError
-from fastcore_services.gateway.auth.verifiers import ApiKeyJudge, header_lines, subject_bytes
+from fastcore_services.gateway.auth.verifiers import ApiKeyVerifier, header_lines, subject_bytes
 from fastcore_services.gateway.config.auth import ApiKeys
-from tests.support.gateway.verifiers import accepted, judge, reason
+from tests.support.gateway.verifiers import accepted, jwt_verifier, reason
 from tests.support.tokens import ISSUER, NOW, claims, raw, token
 
 HEADER = b'{"alg":"HS256"}'
@@ -77,12 +77,14 @@ def test_claims_that_are_accepted(changes: dict[str, Any]) -> None:
 
 
 def test_a_token_for_somebody_else_is_accepted_only_when_that_is_said() -> None:
-    assert reason(token(aud=None), judge(audience=[])) == "ok"
-    assert reason(token(aud="other"), judge(audience=["a", "other"])) == "ok"
+    assert reason(token(aud=None), jwt_verifier(audience=[])) == "ok"
+    assert reason(token(aud="other"), jwt_verifier(audience=["a", "other"])) == "ok"
 
 
 def test_required_claims() -> None:
-    by = judge(required_claims={"tenant": "a", "level": [1, 2], "realm.roles": "admin", "email": None, "ok": True})
+    by = jwt_verifier(
+        required_claims={"tenant": "a", "level": [1, 2], "realm.roles": "admin", "email": None, "ok": True}
+    )
     good = {"tenant": "a", "level": 2, "realm": {"roles": ["user", "admin"]}, "email": "a@b", "ok": True}
     assert reason(token(**good), by) == "ok"
     for name, value in (("tenant", "b"), ("tenant", ["b"]), ("level", True), ("level", "1"), ("realm", {}), ("realm", 1),
@@ -92,7 +94,7 @@ def test_required_claims() -> None:
 
 def test_a_type_that_is_asked_for() -> None:
     """RFC 8725, 3.11: "Use Explicit Typing"."""
-    by = judge(type="at+jwt")
+    by = jwt_verifier(type="at+jwt")
     for typ in ("at+jwt", "AT+JWT", "application/at+jwt"):
         assert reason(token(header={"typ": typ}), by) == "ok"
     for header in ({}, {"typ": "JWT"}, {"typ": ""}, {"typ": "at+jwt "}):
@@ -103,7 +105,7 @@ def test_scopes_come_as_text_or_as_a_list() -> None:
     assert accepted(token(scope="a  b")).scopes == {"a", "b"}
     assert accepted(token(scope=["a", "b", 1])).scopes == {"a", "b"}
     assert accepted(token(scope=7)).scopes == frozenset()
-    assert accepted(token(scp=["a"], scope="b"), judge(scopes="scp")).scopes == {"a"}
+    assert accepted(token(scp=["a"], scope="b"), jwt_verifier(scopes="scp")).scopes == {"a"}
 
 
 def test_the_end_includes_the_leeway() -> None:
@@ -152,14 +154,14 @@ def test_what_is_too_long_for_a_head_is_refused() -> None:
 
 def test_api_keys_are_known_by_their_hash() -> None:
     digest = hashlib.sha256(b"fc_key").hexdigest()
-    by = ApiKeyJudge(
+    by = ApiKeyVerifier(
         ApiKeys(header="X-API-Key", keys=[{"sha256": digest.upper(), "subject": "bob", "scopes": "read,write"}])
     )
-    found = by.judge(b"fc_key", NOW)
+    found = by.verify(b"fc_key", NOW)
     assert (found.subject, found.scopes, dict(found.claims)) == (
         "bob", {"read", "write"}, {"sub": "bob", "scope": "read write"},
     )  # fmt: skip
     for wrong in (b"", b"fc_kez", b"FC_KEY", b"fc_key ", digest.encode(), bytes.fromhex(digest)):
         with pytest.raises(CredentialError) as refused:
-            by.judge(wrong, NOW)
+            by.verify(wrong, NOW)
         assert refused.value.reason == "unknown"

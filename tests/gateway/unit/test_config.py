@@ -88,15 +88,15 @@ routes:
         "6:10: limits.headers: expected a whole number, not 1.5",
         "6:24: limits.body_bytes: '10XB' is not a valid size",
         "6:42: limits.headers: duplicate key",
-        "7:19: trusted_proxies[0]: '10.0.0.0/99' is no network",
+        "7:19: trusted_proxies[0]: invalid network '10.0.0.0/99'",
         "9:40: upstreams.hello.targets[1].address: 'http://x:80' is a URL",
         "9:64: upstreams.hello.targets[1].weight: must be at least 0, not -1",
         "9:78: upstreams.hello.balance: 'rond_robin' is not one of",
         "10:11: upstreams.empty.targets: the number of items must be at least 1",
-        "12:17: routes[0].upstream: no upstream is called 'helo'; did you mean hello?",
-        "13:6: routes[1].path: 'x': a path starts with /",
-        "13:15: routes[1].exact: path already says which paths match",
-        "14:6: routes[2].template: '{b}c': a parameter is a whole segment",
+        "12:17: routes[0].upstream: unknown upstream 'helo'; did you mean hello?",
+        "13:6: routes[1].path: path 'x' must start with /",
+        "13:15: routes[1].exact: exact conflicts with path",
+        "14:6: routes[2].template: '{b}c': a parameter must be a whole segment",
         "14:44: routes[2].metods: unknown key; did you mean methods?",
         "15:5: routes[3]: expected a mapping",
     ]
@@ -111,45 +111,57 @@ routes:
         ("{upstream: hello}", "3:5: routes[0]: a route needs one of path, exact, template, regex"),
         ("{path: /}", "3:5: routes[0]: a route needs one of upstream, split, redirect, respond"),
         ("{path: /, upstream: 5}", "3:15: routes[0].upstream: expected a string; write the value in quotes"),
-        ("{path: /a b, upstream: hello}", "3:6: routes[0].path: '/a b': a path has no spaces"),
+        ("{path: /a b, upstream: hello}", "3:6: routes[0].path: path '/a b' must not contain spaces"),
         (
             "{path: /, upstream: hello, methods: get}",
             "3:32: routes[0].methods[0]: methods are case-sensitive: did you mean GET?",
         ),
         (
             "{path: /, upstream: hello, host: 'x.com:80'}",
-            "3:32: routes[0].host: 'x.com:80': a host stands without its port",
+            "3:32: routes[0].host: host 'x.com:80' must not include a port",
         ),
-        ("{path: /, upstream: hello, host: a.com, hosts: [b.com]}", "3:45: routes[0].hosts: host and hosts exclude"),
-        ("{template: '/{a}/{a}', upstream: hello}", "3:6: routes[0].template: parameter 'a' stands twice"),
+        (
+            "{path: /, upstream: hello, host: a.com, hosts: [b.com]}",
+            "3:45: routes[0].hosts: host and hosts are mutually exclusive",
+        ),
+        ("{template: '/{a}/{a}', upstream: hello}", "3:6: routes[0].template: parameter 'a' appears twice"),
         ("{template: '/{a*}/b', upstream: hello}", "3:6: routes[0].template: '{a*}' takes the rest"),
-        ("{template: '/{1}', upstream: hello}", "3:6: routes[0].template: '1' is no parameter name"),
+        ("{template: '/{1}', upstream: hello}", "3:6: routes[0].template: invalid parameter name '1'"),
         ("{regex: '/(', upstream: hello}", "3:6: routes[0].regex: missing ), unterminated subpattern at position 1"),
         ("{regex: '/(?=a)', upstream: hello}", "3:6: routes[0].regex: lookaround is not supported at position 1"),
         ("{regex: '/(a)\\1', upstream: hello}", "3:6: routes[0].regex: backreferences are not supported at position 4"),
-        ("{path: /, upstream: hello, rewrite: {path: '/{id}'}}", "3:42: routes[0].rewrite.path: {id} is no parameter"),
+        (
+            "{path: /, upstream: hello, rewrite: {path: '/{id}'}}",
+            "3:42: routes[0].rewrite.path: {id} is not a parameter",
+        ),
         (
             "{template: '/{id}', upstream: hello, rewrite: {path: '/{di}'}}",
-            "3:52: routes[0].rewrite.path: {di} is no parameter of this route (known: id)",
+            "3:52: routes[0].rewrite.path: {di} is not a parameter of this route (known: id)",
         ),
         (
             "{path: /, upstream: hello, rewrite: {path: '/{'}}",
-            "3:42: routes[0].rewrite.path: '/{': a brace has no partner",
+            "3:42: routes[0].rewrite.path: unmatched brace in '/{'",
         ),
         (
             "{path: /, upstream: hello, rewrite: {path: /x, add_prefix: /y}}",
-            "3:42: routes[0].rewrite.path: path and strip_prefix",
+            "3:42: routes[0].rewrite.path: path cannot be combined with strip_prefix",
         ),
         (
             "{path: /a, upstream: hello, rewrite: {strip_prefix: /b}}",
             "3:43: routes[0].rewrite.strip_prefix: paths of this",
         ),
-        ("{path: /, upstream: hello, rewrite: {host: 'a b'}}", "3:42: routes[0].rewrite.host: 'a b': write preserve"),
+        (
+            "{path: /, upstream: hello, rewrite: {host: 'a b'}}",
+            "3:42: routes[0].rewrite.host: invalid host 'a b': must be preserve",
+        ),
         (
             "{path: /, upstream: hello, headers: {'a b': x}}",
             "3:42: routes[0].headers['a b']: 'a b' must be an HTTP token",
         ),
-        ("{path: /, upstream: hello, headers: {a: {}}}", "3:42: routes[0].headers.a: a condition is a string, or has"),
+        (
+            "{path: /, upstream: hello, headers: {a: {}}}",
+            "3:42: routes[0].headers.a: a condition must be a string, or have",
+        ),
         ("{path: /, upstream: hello, query: {a: {equals: x, prefix: y}}}", "3:40: routes[0].query.a: a condition"),
         (
             "{path: /, upstream: hello, access_log: maybe}",
@@ -181,9 +193,12 @@ def test_a_right_route(route: str) -> None:
     [
         ("{targets: [a:1], balance: consistent_hash}", "balance: consistent_hash needs hash_on"),
         ("{targets: [a:1], hash_on: path}", "hash_on: hash_on has no effect with balance round_robin"),
-        ("{targets: [a:1], balance: consistent_hash, hash_on: header}", "hash_on: 'header': name the header"),
+        (
+            "{targets: [a:1], balance: consistent_hash, hash_on: header}",
+            "hash_on: 'header' must include the header name",
+        ),
         ("{targets: [{address: a:1, weight: 0}]}", "targets: every target has weight 0"),
-        ("{targets: [a:1, a:1]}", "targets[1]: a:1 stands here twice"),
+        ("{targets: [a:1, a:1]}", "targets[1]: a:1 is listed twice"),
         ("{targets: [{adress: a:1}]}", "targets[0].adress: unknown key; did you mean address?"),
     ],
 )
@@ -198,8 +213,11 @@ def test_a_wrong_upstream(upstream: str, expected: str) -> None:
         ("listen: [':8081']", "control: 127.0.0.1:8081 is also a listen address"),
         ("listen: ['127.0.0.1:1', '127.0.0.1:1']", "listen[1]: 127.0.0.1:1 collides with another listen address"),
         ("listen: ['127.0.0.1:1', ':1']", "listen[1]: 0.0.0.0:1 collides with another listen address"),
-        ("control_token: ''", "control_token: an empty token protects nothing"),
-        ("control_token: x\ncontrol_token_file: y", "control_token_file: control_token and control_token_file exclude"),
+        ("control_token: ''", "control_token: control_token must not be empty"),
+        (
+            "control_token: x\ncontrol_token_file: y",
+            "control_token_file: control_token and control_token_file are mutually exclusive",
+        ),
         ("control_token_file: /nonexistent/token", "control_token_file: /nonexistent/token: No such file"),
         ("[1, 2]", "the file must be a mapping of settings"),
         ("upstreams:", "upstreams: expected a mapping, but the value is empty"),
@@ -212,7 +230,7 @@ def test_wrong_together(text: str, expected: str) -> None:
 
 def test_names_are_unique() -> None:
     text = SMALLEST + "  - {name: a, path: /a, upstream: hello}\n  - {name: a, path: /b, upstream: hello}\n"
-    assert problems(text) == ["g.yaml:9:6: routes[2].name: routes[1] is called 'a' already"]
+    assert problems(text) == ["g.yaml:9:6: routes[2].name: route name 'a' is already used by routes[1]"]
 
 
 def test_a_token_off_loopback_is_enough(tmp_path: Path) -> None:

@@ -4,10 +4,10 @@ import pytest
 
 from fastcore.proxy.resilience import Breaker, Health, Outlier, Retry, RetryBudget
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config.health import numbers
+from fastcore_services.gateway.config.health import status_codes
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.data.routing import Parts, RouteMaker
-from fastcore_services.gateway.reload.compiled import no_turn
+from fastcore_services.gateway.data.routing import RouteDependencies, RouteFactory
+from fastcore_services.gateway.reload.compiled import no_yield
 from fastcore_services.gateway.upstreams.health import engine_health
 
 
@@ -23,7 +23,7 @@ def settings(upstream: str, route: str = "{path: /, upstream: u}") -> Gateway:
 
 
 def engine_route(gateway: Gateway):
-    (route,) = RouteMaker().make(gateway, Parts(lambda name: None), turn=no_turn)
+    (route,) = RouteFactory().make(gateway, RouteDependencies(lambda name: None), maybe_yield=no_yield)
     return route
 
 
@@ -39,7 +39,7 @@ def test_everything() -> None:
         """\
 health_check: {path: "/h?full=1", statuses: [200, 3xx], interval: 1s, timeout: 500ms, healthy: 4, unhealthy: 5}
     outlier: {failures: 6, percent: 7, min_requests: 8, interval: 9s, ejection: 10s, max_ejection: 11s, max_percent: 12}
-    breaker: {failures: 13, percent: 14, min_requests: 15, window: 16s, open: 17s, trials: 18, trial_timeout: 19s}
+    breaker: {failures: 13, percent: 14, min_requests: 15, window: 16s, open: 17s, half_open_requests: 18, half_open_timeout: 19s}
     target_breaker: {failures: 20}
     failure_statuses: [503, 504]
     retries: {attempts: 3, on: [timeout, 502, 503], per_try_timeout: 1500ms, budget: {percent: 21, per_second: 22, burst: 23}}
@@ -76,28 +76,40 @@ def test_a_route_may_wait_longer_than_the_rest() -> None:
 
 
 def test_numbers() -> None:
-    assert numbers(["503", "2xx", "503"]) == (*range(200, 300), 503)
-    assert numbers([]) == ()
+    assert status_codes(["503", "2xx", "503"]) == (*range(200, 300), 503)
+    assert status_codes([]) == ()
 
 
 @pytest.mark.parametrize(
     ("upstream", "problem"),
     [
-        ("failure_statuses: [600]", "4:24: upstreams.u.failure_statuses[0]: 600 is no status"),
-        ("failure_statuses: 5x", "upstreams.u.failure_statuses[0]: '5x' is no status: write 503, or 5xx"),
-        ("retries: {on: [bad]}", "4:20: upstreams.u.retries.on[0]: 'bad' is no condition: write reset, timeout, or a"),
-        ("retries: {per_try_timeout: 1s}", "4:15: upstreams.u.retries.per_try_timeout: has no retry to lead to"),
+        ("failure_statuses: [600]", "4:24: upstreams.u.failure_statuses[0]: invalid status 600"),
+        (
+            "failure_statuses: 5x",
+            "upstreams.u.failure_statuses[0]: invalid status '5x': must be a code such as 503 or a class such as 5xx",
+        ),
+        (
+            "retries: {on: [bad]}",
+            "4:20: upstreams.u.retries.on[0]: invalid retry condition 'bad': must be reset, timeout, or a",
+        ),
+        (
+            "retries: {per_try_timeout: 1s}",
+            "4:15: upstreams.u.retries.per_try_timeout: per_try_timeout requires `timeout`",
+        ),
         (
             "retries: {budget: {percent: 0, per_second: 0}}",
             "4:15: upstreams.u.retries.budget: percent and per_second are",
         ),
         ("retries: {budget: {percent: 101}}", "4:24: upstreams.u.retries.budget.percent: "),
         ("retries: {budget: {burst: 0}}", "4:24: upstreams.u.retries.budget.burst: "),
-        ("health_check: {path: health}", "4:20: upstreams.u.health_check.path: a path starts with /"),
+        ("health_check: {path: health}", "4:20: upstreams.u.health_check.path: the path must start with /"),
         ("health_check: {path: '/a b'}", "4:20: upstreams.u.health_check.path: "),
         ('health_check: {path: "/a\\r\\nX: 1"}', "4:20: upstreams.u.health_check.path: "),
         ('health_check: {host: "a\\r\\nX: 1"}', "4:20: upstreams.u.health_check.host: "),
-        ("health_check: {interval: 1s, timeout: 2s}", "4:34: upstreams.u.health_check.timeout: a check must be over"),
+        (
+            "health_check: {interval: 1s, timeout: 2s}",
+            "4:34: upstreams.u.health_check.timeout: the health check timeout must not exceed",
+        ),
         (
             "health_check: {type: tcp, path: /x}",
             "4:31: upstreams.u.health_check.path: path has no effect with type tcp",
@@ -108,15 +120,15 @@ def test_numbers() -> None:
         ("outlier: {failures: 0}", "4:5: upstreams.u.outlier: failures and percent are both 0"),
         (
             "outlier: {ejection: 1h, max_ejection: 1m}",
-            "upstreams.u.outlier.max_ejection: max_ejection is shorter than ejection",
+            "upstreams.u.outlier.max_ejection: max_ejection must not be shorter than ejection",
         ),
         ("outlier: {max_percent: 101}", "4:15: upstreams.u.outlier.max_percent: "),
         ("outlier: {falures: 1}", "upstreams.u.outlier.falures: "),
         ("breaker: {failures: 0}", "4:5: upstreams.u.breaker: failures and percent are both 0"),
         ("target_breaker: {failures: 0}", "4:5: upstreams.u.target_breaker: failures and percent are both 0"),
-        ("breaker: {window: 99ms}", "4:15: upstreams.u.breaker.window: a window is 100ms to 1h"),
+        ("breaker: {window: 99ms}", "4:15: upstreams.u.breaker.window: the window must be between 100ms and 1h"),
         ("breaker: {open: 0}", "4:15: upstreams.u.breaker.open: "),
-        ("breaker: {trials: 0}", "4:15: upstreams.u.breaker.trials: "),
+        ("breaker: {half_open_requests: 0}", "4:15: upstreams.u.breaker.half_open_requests: "),
         ("panic_percent: -1", "4:5: upstreams.u.panic_percent: "),
     ],
 )

@@ -273,10 +273,10 @@ def test_what_cannot_be_revoked_is_said(document: Any) -> None:
 
 
 def test_revoking_has_its_failures() -> None:
-    from fastcore_services.gateway.auth.revocations import Busy, Full
+    from fastcore_services.gateway.auth.revocations import TableBusyError, TableFullError
 
     running = Revoking()
-    for error, status in ((Full(), 507), (Busy(), 503), (KeyError("p"), 400)):
+    for error, status in ((TableFullError(), 507), (TableBusyError(), 503), (KeyError("p"), 400)):
         running.error = error
         assert revoked(running, {"jti": "1"}).status_code == status
     assert revoked(service(), {"jti": "1"}).status_code == 409

@@ -11,9 +11,9 @@ import pytest
 
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.config.restart_required import at_start_only
-from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_turn
-from fastcore_services.gateway.reload.compiler import answer
+from fastcore_services.gateway.config.restart_required import changes_needing_new_workers
+from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield
+from fastcore_services.gateway.reload.compiler import handle_request
 from fastcore_services.gateway.reload.history import History
 from tests.support.forks import forked
 
@@ -36,7 +36,7 @@ def compiled(more: str = "") -> Compiled:
 
 
 def settings(text: str) -> Gateway:
-    return compile_text(text, "g.yaml").settings({}, no_turn)[0]
+    return compile_text(text, "g.yaml").settings({}, no_yield)[0]
 
 
 def test_the_last_is_in_force(history: History) -> None:
@@ -50,43 +50,43 @@ def test_the_last_is_in_force(history: History) -> None:
     assert history.load(2).text.endswith("/c, upstream: u}\n")
     with pytest.raises(KeyError):
         history.load(1)
-    assert History(history.folder).entries() == [second, third]
+    assert History(history.directory).entries() == [second, third]
 
 
 def test_who_runs_what(history: History) -> None:
-    history.runs(3)
+    history.record_running(3)
     assert history.running() == {os.getpid(): 3}
-    assert forked(lambda: history.runs(2)) == 0
-    assert len(list(history.folder.glob("running-*"))) == 2
+    assert forked(lambda: history.record_running(2)) == 0
+    assert len(list(history.directory.glob("running-*"))) == 2
     assert history.running() == {os.getpid(): 3}  # the other is dead, and swept away
-    assert len(list(history.folder.glob("running-*"))) == 1
-    history.stopped()
-    history.stopped()
+    assert len(list(history.directory.glob("running-*"))) == 1
+    history.record_stopped()
+    history.record_stopped()
     assert history.running() == {}
 
 
 def test_a_worker_from_before_a_crash_is_not_confused_with_a_process_that_has_its_id(history: History) -> None:
-    history.runs(1)
-    (history.folder / f"running-{os.getpid()}").rename(history.folder / "running-1")
-    history.runs(2)
+    history.record_running(1)
+    (history.directory / f"running-{os.getpid()}").rename(history.directory / "running-1")
+    history.record_running(2)
     assert history.running() == {os.getpid(): 2}
 
 
 def test_a_folder_others_can_read_is_refused(tmp_path: Path) -> None:
     open_folder = tmp_path / "open"
     open_folder.mkdir(mode=0o755)
-    with pytest.raises(PermissionError, match="closed to everybody else"):
+    with pytest.raises(PermissionError, match="have mode 0700"):
         History(open_folder)
 
 
 def test_one_change_at_a_time(history: History) -> None:
     """A second process waits until the first has let go."""
-    lock = history.change()
+    lock = history.lock_changes()
     read, write = os.pipe()
     pid = os.fork()
     if pid == 0:
         lock.close()  # inherited, and as good as the other
-        history.change()
+        history.lock_changes()
         os.write(write, b"mine")
         os._exit(0)
     os.set_blocking(read, False)
@@ -119,8 +119,8 @@ def test_equal_settings_are_equal_bytes_in_every_process() -> None:
 
 
 def test_a_start_without_config_file_is_described_by_a_gateway_that_has_one() -> None:
-    described = answer("describe", "", "g.yaml", None)
-    assert described and described == answer("describe", "", None, None)
+    described = handle_request("describe", "", "g.yaml", None)
+    assert described and described == handle_request("describe", "", None, None)
 
 
 def test_the_same_in_other_words() -> None:
@@ -129,7 +129,7 @@ def test_the_same_in_other_words() -> None:
 
 
 def test_routes_that_did_not_change_are_the_same_objects() -> None:
-    before, known = compiled().settings({}, no_turn)
+    before, known = compiled().settings({}, no_yield)
     turns: list[int] = []
     after, _ = compiled("  - {path: /c, upstream: u}\n").settings(known, lambda: turns.append(1))
     assert [new is old for new, old in zip(after.routes, before.routes, strict=False)] == [True, True]
@@ -138,9 +138,7 @@ def test_routes_that_did_not_change_are_the_same_objects() -> None:
 
 
 def test_what_is_wrong_is_told_with_its_place() -> None:
-    with pytest.raises(
-        InvalidSettingsError, match=r"g.yaml:6:16: routes\[2\].upstream: no upstream is called 'nobody'"
-    ):
+    with pytest.raises(InvalidSettingsError, match=r"g.yaml:6:16: routes\[2\].upstream: unknown upstream 'nobody'"):
         compiled("  - {path: /c, upstream: nobody}\n")
     many = "".join(f"  - {{path: /c{n}, upstream: nobody}}\n" for n in range(150))
     with pytest.raises(InvalidSettingsError, match=r"and 50 more$"):
@@ -164,13 +162,13 @@ def test_what_is_wrong_is_told_with_its_place() -> None:
     ],
 )
 def test_settings_that_need_new_workers(more: str, names: list[str]) -> None:
-    assert at_start_only(settings(TEXT), settings(more + TEXT.replace("/b", "/other"))) == names
+    assert changes_needing_new_workers(settings(TEXT), settings(more + TEXT.replace("/b", "/other"))) == names
 
 
 def test_empty_index_names_itself_and_can_be_deleted(tmp_path: Path) -> None:
     history = History(tmp_path / "history")
-    (history.folder / "index.json").touch()
+    (history.directory / "index.json").touch()
     with pytest.raises(OSError, match=r"delete it .*index\.json"):
         history.entries()
-    (history.folder / "index.json").unlink()
+    (history.directory / "index.json").unlink()
     assert history.entries() == []

@@ -27,7 +27,7 @@ def asked(answer: Any, **settings: Any) -> Introspector:
 
 def reason(answer: Any, **settings: Any) -> str:
     try:
-        asked(answer, **settings).judge(b"to+k/en==", NOW)
+        asked(answer, **settings).verify(b"to+k/en==", NOW)
     except CredentialError as refused:
         return refused.reason
     return "ok"
@@ -37,11 +37,11 @@ GOOD = {"active": True, "sub": "alice", "scope": "read write", "jti": "1", "iat"
 
 
 def test_an_active_token() -> None:
-    found = asked(GOOD).judge(b"to+k/en==", NOW)
+    found = asked(GOOD).verify(b"to+k/en==", NOW)
     assert (found.subject, found.scopes, found.jti, found.issued) == ("alice", {"read", "write"}, "1", NOW - 5)
     assert found.expires == NOW + 60
-    assert asked({**GOOD, "exp": NOW + 5}).judge(b"to+k/en==", NOW).expires == NOW + 5
-    assert asked({**GOOD, "exp": NOW + 500}, remember="1s").judge(b"to+k/en==", NOW).expires == NOW + 1
+    assert asked({**GOOD, "exp": NOW + 5}).verify(b"to+k/en==", NOW).expires == NOW + 5
+    assert asked({**GOOD, "exp": NOW + 500}, cache_ttl="1s").verify(b"to+k/en==", NOW).expires == NOW + 1
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_questions_at_one_time_are_bounded() -> None:
         return json.dumps(GOOD).encode()
 
     by = Introspector(Introspection(url="https://as.test/i", client_id="gw", connections=3), ask)
-    judging: Callable[[], Any] = lambda: by.judge(b"t", NOW)  # noqa: E731
+    judging: Callable[[], Any] = lambda: by.verify(b"t", NOW)  # noqa: E731
     waiting = [gevent.spawn(judging) for _ in range(10)]
     gevent.sleep(0)
     go.set()

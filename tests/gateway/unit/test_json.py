@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from fastcore.hooks import Request, Response
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config.json_transforms import JsonChanges
+from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.data.json_body import JsonEditor
 from fastcore_services.gateway.data.json_threads import JsonThreads
 from tests.support.waiting import SECONDS
@@ -25,14 +25,14 @@ def edited(value: Any, **changes: Any) -> Any:
 
 def transformed(document: bytes, **changes: Any) -> bytes:
     response = Response(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n", document)
-    JsonEditor(JsonChanges.model_validate(changes)).response(response)
+    JsonEditor(JsonTransforms.model_validate(changes)).response(response)
     return response.body
 
 
 def forwarded(document: str, **changes: Any) -> str | int:
     """Return the transformed request body, or the status that refuses it."""
     request = packed_request(document.encode(), "identity")
-    refusal = JsonEditor(JsonChanges.model_validate(changes)).request(request)
+    refusal = JsonEditor(JsonTransforms.model_validate(changes)).request(request)
     return request.body.decode() if refusal is None else refusal.status
 
 
@@ -290,7 +290,7 @@ def packed_request(body: bytes, coding: str) -> Request:
 @pytest.mark.parametrize("coding", ["gzip", "X-GZIP"])
 @pytest.mark.parametrize("at", [0, 4, 10])
 def test_gzip_is_unpacked(coding: str, at: int) -> None:
-    editor = JsonEditor(JsonChanges.model_validate({"remove": "/a"}))
+    editor = JsonEditor(JsonTransforms.model_validate({"remove": "/a"}))
     text = b'{"a":1,"b":2}'
     request = packed_request(gzip.compress(text[:at]) + gzip.compress(text[at:]), coding)
     assert editor.request(request) is None
@@ -318,23 +318,23 @@ def test_gzip_is_unpacked(coding: str, at: int) -> None:
     ids=["torn", "more behind it", "plain", "br", "twice", "large", "bomb", "large in two", "just fits"],
 )
 def test_what_is_not_unpacked(body: bytes, coding: str, status: int) -> None:
-    editor = JsonEditor(JsonChanges.model_validate({"set": {"/b": 1}, "max_bytes": 100}))
+    editor = JsonEditor(JsonTransforms.model_validate({"set": {"/b": 1}, "max_bytes": 100}))
     said = editor.request(packed_request(body, coding))
     assert (said.status if said else 0) == status
     head = f"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Encoding: {coding}\r\n\r\n".encode()
     if status:
-        with pytest.raises(ValueError, match=r"gzip|Content-Encoding|unfolds"):
+        with pytest.raises(ValueError, match=r"gzip|Content-Encoding|decompressed body must not exceed"):
             editor.response(Response(head, body))
 
 
 @pytest.mark.parametrize(
     ("route", "said"),
     [
-        ("request_json: {}", "changes nothing"),
-        ("request_json: {remove: a}", "is no JSON Pointer"),
-        ("request_json: {remove: /a~2}", "stands for itself as ~0"),
+        ("request_json: {}", "must have at least one of"),
+        ("request_json: {remove: a}", "must start with a slash"),
+        ("request_json: {remove: /a~2}", "use ~0 for ~"),
         ("request_json: {set: {/a: 1.0e+999}}", "must be a JSON value"),
-        ("response_json: {remove: /a}, cache: {default_ttl: 1m}", "cannot have both"),
+        ("response_json: {remove: /a}, cache: {default_ttl: 1m}", "cannot be combined with `cache`"),
     ],
 )
 def test_settings_that_are_refused(route: str, said: str) -> None:

@@ -14,7 +14,7 @@ from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.control.app import create_app
 from fastcore_services.gateway.data.routing import limits_of
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
-from fastcore_services.gateway.ratelimit.quota_client import pass_on
+from fastcore_services.gateway.ratelimit.quota_client import apply_reply
 from tests.support.gateway.control_stubs import ControlOnly, FixedConfiguration
 
 ROUTES = """\
@@ -58,10 +58,10 @@ def test_what_is_wrong_with_shared_limits() -> None:
     (missing,) = messages("  a: {rate: 1, shared: true}")
     assert "redis: {url: ...}" in missing
     redis = "redis: {url: redis://:secret@127.0.0.1/0}"
-    assert messages("  a: {rate: 1, shared: true, lease: 0, when_gone: refuse}", redis) == []
+    assert messages("  a: {rate: 1, shared: true, lease: 0, on_redis_error: refuse}", redis) == []
     (fast,) = messages("  a: {rate: 1000001, shared: true}", redis)
-    assert "at most 1,000,000 a second" in fast
-    lease, gone = messages("  a: {rate: 1, lease: 1s, when_gone: admit}", redis)
+    assert "at most 1,000,000 per second" in fast
+    lease, gone = messages("  a: {rate: 1, lease: 1s, on_redis_error: admit}", redis)
     assert "shared: true" in lease
     assert "shared: true" in gone
     (concurrent,) = messages("  a: {concurrent: 1, shared: true}", redis)
@@ -102,7 +102,7 @@ def test_a_lease_is_taken_off_the_burst(limit: Limit, burst: int, lease_ms: int)
 )
 def test_how_long_what_redis_said_holds(lease: int, reply: list[int], said: tuple) -> None:
     question = Mock(lease=lease)
-    pass_on(question, reply, 1000, 50)
+    apply_reply(question, reply, 1000, 50)
     ((name, arguments, _),) = question.method_calls
     assert (name, *arguments) == said
 
@@ -124,7 +124,7 @@ def test_every_error_with_its_line() -> None:
   useless: {rate: 1, by: [user], ipv6_prefix: 48}
   dear: {rate: 5, cost: 6}
   year: {rate: 5, period: 400d}
-  full: {rate: 5, when_full: wait}
+  full: {rate: 5, on_table_full: wait}
   "bad name": {rate: 5}""",
         """\
 default_rate_limits: [dear, deer]
@@ -135,28 +135,28 @@ routes:
     )
     expected = [
         "2:10: rate_limits.zero.rate: Input should be greater than 0",
-        "3:3: rate_limits.none: a limit has either rate or concurrent",
-        "4:3: rate_limits.both: a limit has either rate or concurrent",
+        "3:3: rate_limits.none: a limit must have either rate or concurrent",
+        "4:3: rate_limits.both: a limit must have either rate or concurrent",
         "5:24: rate_limits.odd.burst: burst has no effect with concurrent",
         "5:34: rate_limits.odd.period: period has no effect with concurrent",
         "5:46: rate_limits.odd.cost: cost has no effect with concurrent",
         "6:10: rate_limits.many.concurrent: must be at most 1024, not 1000000",
-        "7:30: rate_limits.source.by[1]: 'port': write ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
-        "8:23: rate_limits.nameless.by[0]: 'header:': name the header, as in header:user",
+        "7:30: rate_limits.source.by[1]: invalid rate limit key 'port': must be one of ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
+        "8:23: rate_limits.nameless.by[0]: 'header:' must include the header name, as in header:user",
         "9:20: rate_limits.named.by[0]: 'ip:x': write ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
         "10:20: rate_limits.token.by[0]: 'a b' must be an HTTP token: letters, digits and !#$%&'*+-.^_`|~ (RFC 9110, se",
-        "11:20: rate_limits.twice.by: header:a stands here twice",
-        "11:20: rate_limits.twice.by: ip stands here twice",
+        "11:20: rate_limits.twice.by: header:a is listed twice",
+        "11:20: rate_limits.twice.by: ip is listed twice",
         "12:31: rate_limits.prefix.ipv4_prefix: must be at most 32, not 33",
         "13:34: rate_limits.useless.ipv6_prefix: ipv6_prefix has no effect without `by: [ip]`",
-        "14:19: rate_limits.dear.cost: a request of cost 6 would never fit into a burst of 5",
+        "14:19: rate_limits.dear.cost: cost 6 must not exceed the burst of 5",
         "15:19: rate_limits.year.period: '400d' must not be longer than a year",
-        "16:19: rate_limits.full.when_full: 'wait' is not one of admit, refuse; did you mean admit?",
+        "16:19: rate_limits.full.on_table_full: 'wait' is not one of admit, refuse; did you mean admit?",
         "17:3: rate_limits['bad name']: 'bad name' is not a valid name: it must have 1 to 64 letters, digits, '_', '-' or '.', and start",
-        "18:29: default_rate_limits[1]: no limit of rate_limits is called 'deer'; did you mean dear?",
+        "18:29: default_rate_limits[1]: unknown rate limit 'deer'; did you mean dear?",
         "19:1: rate_limit_keys: must be at least 1024, not 1",
-        "22:56: routes[0].rate_limits[2]: dear stands here twice",
-        "22:62: routes[0].rate_limits[3]: no limit of rate_limits is called 'zzz'",
+        "22:56: routes[0].rate_limits[2]: dear is listed twice",
+        "22:62: routes[0].rate_limits[3]: unknown rate limit 'zzz'",
     ]
     assert len(found) == len(expected), found
     for line, text in zip(found, expected, strict=True):
@@ -276,7 +276,7 @@ def test_who_may_reset() -> None:
     assert asking.simulate_post("/limits/reset", json=body).status_code == 401
     token = {"Authorization": "Bearer s3cret", "Host": "localhost"}
     answer = asking.simulate_post("/limits/reset", json=body, headers=token)
-    assert (answer.status_code, answer.json) == (200, {**body, "had_used": False})
+    assert (answer.status_code, answer.json) == (200, {**body, "had_usage": False})
     assert client().simulate_post("/limits/reset", body=b'{"name": "one"}').status_code == 415
     form = {"Host": "localhost", "Content-Type": "text/plain"}
     assert client().simulate_post("/limits/reset", body=b'{"name": "one"}', headers=form).status_code == 415

@@ -13,7 +13,7 @@ import pytest
 from fastcore import durable
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.gateway.auth import revocation_file
-from fastcore_services.gateway.auth.revocation_file import Line, RevocationFile
+from fastcore_services.gateway.auth.revocation_file import RevocationFile, RevocationRecord
 from fastcore_services.gateway.reload.compiled import compile_text
 
 
@@ -27,7 +27,7 @@ def test_what_is_not_over_comes_back(path: Path) -> None:
     assert file.load(0) == []
     file.append(b"\x01", 10, 20)
     file.append(b"\x02", 11, 30)
-    assert RevocationFile(str(path)).load(20) == [Line("02", 11, 30)]
+    assert RevocationFile(str(path)).load(20) == [RevocationRecord("02", 11, 30)]
     assert path.stat().st_mode & 0o777 == 0o600
 
 
@@ -39,7 +39,7 @@ def test_a_line_that_was_cut_spoils_no_other(path: Path, caplog: pytest.LogCaptu
     file.append(b"\x03", 10, 20)
     with caplog.at_level(logging.ERROR):
         assert [line.mark for line in file.load(0)] == ["01", "03"]
-    assert f"{path}:2: no revocation" in caplog.text
+    assert f"{path}:2: invalid revocation record" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -52,13 +52,13 @@ def test_what_is_no_revocation(path: Path, text: str) -> None:
 
 
 def test_what_is_over_goes_once_it_is_much(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(revocation_file, "OVER_MAX", 10)
+    monkeypatch.setattr(revocation_file, "EXPIRED_LINES_MAX", 10)
     file = RevocationFile(str(path))
     for number in range(12):
         file.append(bytes([number]), 0, 1 if number < 11 else 9)
     assert file.load(0.5) != []
     assert len(path.read_text().splitlines()) == 12
-    assert file.load(5) == [Line("0b", 0, 9)]
+    assert file.load(5) == [RevocationRecord("0b", 0, 9)]
     assert len(path.read_text().splitlines()) == 1
     assert path.stat().st_mode & 0o777 == 0o600
 
@@ -85,22 +85,22 @@ def test_append_during_compaction_is_kept(path: Path, monkeypatch: pytest.Monkey
 
     appender = threading.Thread(target=append)  # Like a process, it opens the lock file itself.
     file.append(b"\x01", 0, 1)
-    monkeypatch.setattr(revocation_file, "OVER_MAX", 0)
+    monkeypatch.setattr(revocation_file, "EXPIRED_LINES_MAX", 0)
     monkeypatch.setattr(fcntl, "flock", observed_flock)
     monkeypatch.setattr(durable, "write", write_after_append)
     assert file.load(5) == []
     appender.join()
-    assert file.load(0) == [Line("02", 0, 9)]
+    assert file.load(0) == [RevocationRecord("02", 0, 9)]
 
 
 def test_torn_line_does_not_prevent_compaction(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(revocation_file, "OVER_MAX", 0)
+    monkeypatch.setattr(revocation_file, "EXPIRED_LINES_MAX", 0)
     path.write_bytes(b"torn\xff")
     file = RevocationFile(str(path))
     for number, until in enumerate((1, 1, 9)):
         file.append(bytes([number]), 0, until)
     file.load(5)
-    assert file.load(0) == [Line("02", 0, 9)] and path.read_bytes().startswith(b"torn\xff\n")
+    assert file.load(0) == [RevocationRecord("02", 0, 9)] and path.read_bytes().startswith(b"torn\xff\n")
 
 
 def test_revocations_are_loaded_when_the_file_cannot_be_compacted(
@@ -109,12 +109,12 @@ def test_revocations_are_loaded_when_the_file_cannot_be_compacted(
     def fail(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
 
-    monkeypatch.setattr(revocation_file, "OVER_MAX", 0)
+    monkeypatch.setattr(revocation_file, "EXPIRED_LINES_MAX", 0)
     file = RevocationFile(str(path))
     for number, until in enumerate((1, 1, 9)):
         file.append(bytes([number]), 0, until)
     monkeypatch.setattr(durable, "write", fail)
-    assert file.load(5) == [Line("02", 0, 9)]
+    assert file.load(5) == [RevocationRecord("02", 0, 9)]
     assert "No space left on device" in caplog.text
 
 
@@ -123,15 +123,15 @@ def test_revocations_are_loaded_when_the_lock_file_cannot_be_written(path: Path)
     file.append(b"\x01", 10, 20)
     lock.unlink()
     lock.mkdir()
-    assert file.load(0) == [Line("01", 10, 20)]
+    assert file.load(0) == [RevocationRecord("01", 10, 20)]
 
 
 def test_a_line_that_is_not_text_spoils_no_other(path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path.write_bytes(b"\0\xff\xfe")
     file = RevocationFile(str(path))
     file.append(b"\x01", 10, 20)
-    assert file.load(0) == [Line("01", 10, 20)]
-    assert f"{path}:1: no revocation" in caplog.text
+    assert file.load(0) == [RevocationRecord("01", 10, 20)]
+    assert f"{path}:1: invalid revocation record" in caplog.text
 
 
 def test_settings_are_refused_if_the_file_exists_but_cannot_be_read(tmp_path: Path) -> None:

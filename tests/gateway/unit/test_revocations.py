@@ -4,7 +4,7 @@ import pytest
 
 from fastcore.sharedcache import SharedCache
 from fastcore_services.gateway.auth import revocations
-from fastcore_services.gateway.auth.revocations import Full, Revocations, tag, token_tag
+from fastcore_services.gateway.auth.revocations import Revocations, TableFullError, tag, token_tag
 from tests.support.gateway.locked_table import LockedTable
 from tests.support.tokens import b64, private, token
 
@@ -40,14 +40,14 @@ def test_another_signature_does_not_make_another_token() -> None:
     """(r, n - s) is as valid as (r, s): the holder of a revoked token could go on with it."""
     from fastcore_services.common.jwt import jwk
     from fastcore_services.common.jwt.jws import parse
-    from tests.support.gateway.verifiers import judge, reason
+    from tests.support.gateway.verifiers import jwt_verifier, reason
 
     first = token("ES256")
     signature = parse(first).signature
     order = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
     s = order - int.from_bytes(signature[32:], "big")
     second = first.rpartition(b".")[0] + b"." + b64(signature[:32] + s.to_bytes(32, "big"))
-    by = judge(jwk.from_public(private("ES256").public_key(), "ES256"))
+    by = jwt_verifier(jwk.from_public(private("ES256").public_key(), "ES256"))
     assert first != second and reason(first, by) == reason(second, by) == "ok"
     assert token_tag(first) == token_tag(second) != token_tag(token("ES256", sub="bob"))
 
@@ -56,7 +56,7 @@ def test_nothing_goes_before_its_time() -> None:
     revoked = made(1 << 16)
     marks = [tag("jti", "p", str(number)) for number in range(1000)]
     added = []
-    with pytest.raises(Full):
+    with pytest.raises(TableFullError):
         for mark in marks:
             revoked.add(mark, 60)
             added.append(mark)
@@ -73,7 +73,7 @@ def test_room_of_what_has_expired_is_used_again() -> None:
 
 def test_revocation_can_be_extended_while_the_table_is_full() -> None:
     revoked = made()
-    with pytest.raises(Full):
+    with pytest.raises(TableFullError):
         for number in range(1000):
             revoked.add(b"%d" % number, 60, now=1000.0)
     revoked.add(b"0", 60, now=2000.0)
@@ -86,6 +86,6 @@ def test_locked_table_is_an_error_and_keeps_the_earlier_revocation(monkeypatch: 
     revoked.add(b"earlier", 60)
     revoked._table = LockedTable(revoked._table)  # type: ignore[assignment]
     for mark in (b"earlier", b"new"):
-        with pytest.raises(revocations.Busy):
+        with pytest.raises(revocations.TableBusyError):
             revoked.add(mark, 60)
     assert revoked.covers([b"earlier"], b"", None)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from fastcore_services.common.jwt import jwk as keys
 from fastcore_services.common.jwt.jwk import ALGORITHMS
-from tests.support.gateway.verifiers import accepted, judge, reason
+from tests.support.gateway.verifiers import accepted, jwt_verifier, reason
 from tests.support.tokens import SECRET, b64, claims, pem, private, raw, sign, token
 
 # --- what is accepted -------------------------------------------------------------------------------------------------
@@ -21,11 +21,11 @@ from tests.support.tokens import SECRET, b64, claims, pem, private, raw, sign, t
 @pytest.mark.parametrize("alg", ALGORITHMS)
 def test_every_algorithm_verifies(alg: str) -> None:
     key = keys.from_secret(SECRET, alg) if alg.startswith("HS") else keys.from_pem(pem(private(alg)), alg)
-    found = accepted(token(alg, scope="read write", jti="1"), judge(key))
+    found = accepted(token(alg, scope="read write", jti="1"), jwt_verifier(key))
     assert (found.subject, found.scopes, found.jti) == ("alice", {"read", "write"}, "1")
     damaged = token(alg)
     damaged = damaged[:-20] + (b"A" if damaged[-20:-19] != b"A" else b"B") + damaged[-19:]
-    assert reason(damaged, judge(key)) == "signature"
+    assert reason(damaged, jwt_verifier(key)) == "signature"
 
 
 # --- RFC 7515: the form -----------------------------------------------------------------------------------------------

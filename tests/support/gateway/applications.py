@@ -13,7 +13,7 @@ from typing import Any
 
 
 @dataclass(frozen=True)
-class Seen:
+class ParsedRequest:
     """A request as the framework presents it."""
 
     method: str
@@ -24,28 +24,28 @@ class Seen:
 
 
 #: Path patterns, with a function that says whether the handler does something protected for a request.
-HANDLERS: dict[str, Callable[[Seen], bool]] = {
-    "/admin/login": lambda seen: False,
-    "/admin/users": lambda seen: True,
-    "/admin/files/{rest*}": lambda seen: True,
-    "/secret": lambda seen: True,
-    "/v1/users:export": lambda seen: True,
-    "/users/@me": lambda seen: True,
-    "/users/{id}/keys": lambda seen: True,
-    "/users/{id}": lambda seen: False,
-    "/orders/{id}": lambda seen: True,
-    "/exports/{rest*}": lambda seen: True,
-    "/items": lambda seen: seen.method in ("GET", "HEAD", "DELETE"),
-    "/report": lambda seen: seen.query.get("view") != "public",
-    "/site": lambda seen: seen.host.lower().partition(":")[0].rstrip(".") == "private.test",
-    "/profile": lambda seen: seen.role is not None or "debug" in seen.query,
-    "/static/{rest*}": lambda seen: posixpath.normpath(f"/static/{seen.params['rest']}").startswith("/admin/users"),
+HANDLERS: dict[str, Callable[[ParsedRequest], bool]] = {
+    "/admin/login": lambda parsed: False,
+    "/admin/users": lambda parsed: True,
+    "/admin/files/{rest*}": lambda parsed: True,
+    "/secret": lambda parsed: True,
+    "/v1/users:export": lambda parsed: True,
+    "/users/@me": lambda parsed: True,
+    "/users/{id}/keys": lambda parsed: True,
+    "/users/{id}": lambda parsed: False,
+    "/orders/{id}": lambda parsed: True,
+    "/exports/{rest*}": lambda parsed: True,
+    "/items": lambda parsed: parsed.method in ("GET", "HEAD", "DELETE"),
+    "/report": lambda parsed: parsed.query.get("view") != "public",
+    "/site": lambda parsed: parsed.host.lower().partition(":")[0].rstrip(".") == "private.test",
+    "/profile": lambda parsed: parsed.role is not None or "debug" in parsed.query,
+    "/static/{rest*}": lambda parsed: posixpath.normpath(f"/static/{parsed.params['rest']}").startswith("/admin/users"),
 }
 METHODS = ["GET", "HEAD", "POST", "DELETE"]
 
 
-def _result(pattern: str, seen: Seen) -> dict[str, str]:
-    return {"X-Handler": "protected" if HANDLERS[pattern](seen) else "open"}
+def _result(pattern: str, parsed: ParsedRequest) -> dict[str, str]:
+    return {"X-Handler": "protected" if HANDLERS[pattern](parsed) else "open"}
 
 
 def _angle_brackets(pattern: str) -> str:
@@ -60,8 +60,10 @@ def _django() -> Any:
 
     def route(pattern: str) -> Any:
         def view(request: Any, **params: str) -> Any:
-            seen = Seen(request.method, request.get_host(), request.GET, request.headers.get("X-Role"), params)
-            return HttpResponse(headers=_result(pattern, seen))
+            parsed = ParsedRequest(
+                request.method, request.get_host(), request.GET, request.headers.get("X-Role"), params
+            )
+            return HttpResponse(headers=_result(pattern, parsed))
 
         return path(_angle_brackets(pattern)[1:], view)
 
@@ -80,8 +82,8 @@ def _flask() -> Any:
     app.url_map.strict_slashes = False
 
     def view(**params: str) -> Any:
-        seen = Seen(request.method, request.host, request.args, request.headers.get("X-Role"), params)
-        return "", _result(str(request.endpoint), seen)
+        parsed = ParsedRequest(request.method, request.host, request.args, request.headers.get("X-Role"), params)
+        return "", _result(str(request.endpoint), parsed)
 
     def with_method_override(environ: dict[str, Any], start_response: Any) -> Any:
         """Apply the recipe "Adding HTTP Method Overrides" from Flask's documentation, and ignore case like Express."""
@@ -102,8 +104,8 @@ def _falcon() -> Any:
     class Resource:
         def on_get(self, req: Any, resp: Any, **params: str) -> None:
             query = {name: req.get_param(name) for name in req.params}
-            seen = Seen(req.method, req.forwarded_host, query, req.get_header("X-Role"), params)
-            resp.set_headers(_result(req.uri_template.replace(":path", "*"), seen))
+            parsed = ParsedRequest(req.method, req.forwarded_host, query, req.get_header("X-Role"), params)
+            resp.set_headers(_result(req.uri_template.replace(":path", "*"), parsed))
 
         on_head = on_post = on_delete = on_get
 
@@ -127,10 +129,10 @@ def asgi() -> Any:
         @app.api_route(pattern.replace("*", ":path"), methods=METHODS)
         async def view(request: Request) -> Response:
             headers = request.headers
-            seen = Seen(
+            parsed = ParsedRequest(
                 request.method, headers["host"], request.query_params, headers.get("x-role"), request.path_params
             )
-            return Response(headers=_result(pattern, seen))
+            return Response(headers=_result(pattern, parsed))
 
     for pattern in HANDLERS:
         add(pattern)

@@ -43,7 +43,7 @@ routes:
   - {path: /background, upstream: a, cache: {stale_while_revalidate: 1h}}
   - {path: /wait, upstream: a, cache: {wait: 1h}}
   - {path: /id, upstream: a, cache: true, response_headers: {set: {X-Id: "{request.id}"}}}
-  - {path: /decompressed, upstream: a, cache: true, compress: {unpack: true}}
+  - {path: /decompressed, upstream: a, cache: true, compress: {decompress_responses: true}}
   - {path: /written, methods: [POST], upstream: a}
   - {path: /, upstream: a, cache: {max_body: 8MB}}
 """
@@ -68,7 +68,7 @@ class Origin:
 
     def settings(self, a: str = "a", routes: str = ROUTES) -> str:
         return (
-            f"trusted_proxies: [{PROXY}]\nhooks: {{folder: '{HOOKS_DIRECTORY}'}}\n{AUTH}{routes}upstreams:\n"
+            f"trusted_proxies: [{PROXY}]\nhooks: {{directory: '{HOOKS_DIRECTORY}'}}\n{AUTH}{routes}upstreams:\n"
             f"  a: {{targets: ['{self.servers[a].address}']}}\n  b: {{targets: ['{self.servers['b'].address}']}}\n"
         )
 
@@ -99,8 +99,8 @@ class Site:
         assert second.body == first.body
         return json.loads(first.body)
 
-    def purge(self, **what: Any) -> None:
-        status, reply = post(self.gateway, "/cache/purge", **what)
+    def purge(self, **selector: Any) -> None:
+        status, reply = post(self.gateway, "/cache/purge", **selector)
         assert status == 200, reply
 
 

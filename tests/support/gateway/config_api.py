@@ -16,8 +16,8 @@ def control(gateway: Gateway, method: str, path: str, body: str = "", **fields: 
     headers.setdefault("Content-Type", "application/yaml")
     with contextlib.closing(connection):
         connection.request(method, path, body=body.encode() or None, headers=headers)
-        got = connection.getresponse()
-        return got.status, json.loads(got.read()), got.getheader("etag") or ""
+        response = connection.getresponse()
+        return response.status, json.loads(response.read()), response.getheader("etag") or ""
 
 
 def put(gateway: Gateway, settings: str, query: str = "", **fields: str) -> tuple[int, Any]:

@@ -9,8 +9,8 @@ from fastcore import __version__
 from fastcore.metrics import Metrics
 from fastcore_services.common.config.loader import Loaded, describe_settings
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.data.routing import plain_routes
-from fastcore_services.gateway.ratelimit.limits import plain_limits
+from fastcore_services.gateway.data.routing import describe_routes
+from fastcore_services.gateway.ratelimit.limits import describe_limits
 from fastcore_services.gateway.reload.history import Entry
 
 
@@ -28,7 +28,7 @@ class ControlOnly:
         return {"workers": [{"pid": os.getpid(), "draining": False}]}
 
     def routes(self) -> list[dict[str, Any]]:
-        return plain_routes(self.settings)
+        return describe_routes(self.settings)
 
     def upstreams(self) -> list[dict[str, Any]]:
         return [
@@ -43,7 +43,7 @@ class ControlOnly:
         ]
 
     def limits(self) -> dict[str, Any]:
-        return {"limits": plain_limits(self.settings), "table": None}
+        return {"limits": describe_limits(self.settings), "table": None}
 
     def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
         return False
@@ -51,13 +51,13 @@ class ControlOnly:
     def cache_statistics(self) -> dict[str, Any] | None:
         return None
 
-    def purge_cache(self, what: dict[str, str], soft: bool) -> bool:
+    def purge_cache(self, selector: dict[str, str], soft: bool) -> bool:
         return False
 
     def auth_providers(self) -> list[dict[str, Any]]:
         return [{"name": name} for name in self.settings.auth.providers]
 
-    def revoke(self, what: dict[str, str], seconds: float | None) -> float | None:
+    def revoke(self, selector: dict[str, str], seconds: float | None) -> float | None:
         return None
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:

@@ -1,7 +1,8 @@
-"""gRPC by grpcio, server and client in a process of their own (grpc's threads and forks do not mix): calls.py says on its
-first line where its server listens, reads a line with the address to call, and says as JSON what came of each call.
+"""A grpcio server and client, run as a separate process because gRPC's threads are not fork-safe.
 
-Nothing of Protocol Buffers: messages are bytes."""
+The process prints its server's port. For each address on standard input, it makes the test calls and prints their
+results as JSON. Messages are raw bytes, not Protocol Buffers.
+"""
 
 import json
 import queue
@@ -46,8 +47,8 @@ def refuse(message: bytes, context: grpc.ServicerContext) -> bytes:
     raise AssertionError
 
 
-def stand(message: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
-    """One message, then nothing, until the call ends."""
+def stall(message: bytes, context: grpc.ServicerContext) -> Iterator[bytes]:
+    """Send one message, and then block until the call ends."""
     ended = threading.Event()
     context.add_callback(ended.set)
     yield b"first"
@@ -61,18 +62,18 @@ METHODS: dict[str, tuple[Callable[..., Any], Callable[..., Any]]] = {
     "Total": (grpc.stream_unary_rpc_method_handler, total),
     "Twice": (grpc.stream_stream_rpc_method_handler, twice),
     "Refuse": (grpc.unary_unary_rpc_method_handler, refuse),
-    "Stand": (grpc.unary_stream_rpc_method_handler, stand),
+    "Stall": (grpc.unary_stream_rpc_method_handler, stall),
 }
 
 
 class Service(grpc.GenericRpcHandler):
     def service(self, details: grpc.HandlerCallDetails) -> Any:
-        found = METHODS.get(details.method.removeprefix("/test.Calls/"))
-        return found[0](found[1]) if found else None
+        method = METHODS.get(details.method.removeprefix("/test.Calls/"))
+        return method[0](method[1]) if method else None
 
 
 def outcome(call: Callable[[], Any]) -> dict[str, Any]:
-    began = time.monotonic()
+    started = time.monotonic()
     try:
         call()
     except grpc.RpcError as error:
@@ -80,47 +81,47 @@ def outcome(call: Callable[[], Any]) -> dict[str, Any]:
             "code": error.code().name,
             "details": error.details(),
             "trailing": {str(key): str(value) for key, value in error.trailing_metadata() or ()},
-            "seconds": time.monotonic() - began,
+            "seconds": time.monotonic() - started,
         }
     return {"code": "OK"}
 
 
 def bidirectional(channel: grpc.Channel) -> list[str]:
-    """Each message is answered before the next one is sent."""
-    waiting: queue.Queue[bytes | None] = queue.Queue()
-    call = channel.stream_stream("/test.Calls/Twice")(iter(waiting.get, None), timeout=SECONDS)
-    got = []
+    """Make a bidirectional streaming call that waits for each reply before sending the next message."""
+    outgoing: queue.Queue[bytes | None] = queue.Queue()
+    call = channel.stream_stream("/test.Calls/Twice")(iter(outgoing.get, None), timeout=SECONDS)
+    replies = []
     for number in range(50):
-        waiting.put(b"%d" % number)
-        got.append(next(call).decode())
-    waiting.put(None)
-    return got + [message.decode() for message in call]
+        outgoing.put(b"%d" % number)
+        replies.append(next(call).decode())
+    outgoing.put(None)
+    return replies + [message.decode() for message in call]
 
 
 def calls(channel: grpc.Channel) -> dict[str, Any]:
-    def one(name: str, message: bytes = b"", seconds: float = SECONDS) -> bytes:
+    def call_unary(name: str, message: bytes = b"", seconds: float = SECONDS) -> bytes:
         return bytes(channel.unary_unary(f"/test.Calls/{name}")(message, timeout=seconds))
 
     reply, call = channel.unary_unary("/test.Calls/Unary").with_call(b"hello", timeout=SECONDS)
     large = bytes(range(256)) * (MEGABYTES << 12)
-    standing = channel.unary_stream("/test.Calls/Stand")(b"", timeout=SECONDS)
-    first = next(standing)
-    standing.cancel()
+    stalled = channel.unary_stream("/test.Calls/Stall")(b"", timeout=SECONDS)
+    first = next(stalled)
+    stalled.cancel()
     return {
         "unary": reply.decode(),
         "initial": dict(call.initial_metadata()).get("x-initial"),
         "trailing": {key: repr(value) for key, value in call.trailing_metadata()},
-        "empty": one("Unary").decode(),
-        "large": one("Unary", large) == large,
+        "empty": call_unary("Unary").decode(),
+        "large": call_unary("Unary", large) == large,
         "many": [message.decode() for message in channel.unary_stream("/test.Calls/Many")(b"300", timeout=SECONDS)],
         "none": list(channel.unary_stream("/test.Calls/Many")(b"0", timeout=SECONDS)),
         "total": channel.stream_unary("/test.Calls/Total")(iter([b"abc"] * 1000), timeout=SECONDS).decode(),
         "twice": bidirectional(channel),
-        "refused": outcome(lambda: one("Refuse")),
-        "deadline": outcome(lambda: list(channel.unary_stream("/test.Calls/Stand")(b"", timeout=0.3))),
+        "refused": outcome(lambda: call_unary("Refuse")),
+        "deadline": outcome(lambda: list(channel.unary_stream("/test.Calls/Stall")(b"", timeout=0.3))),
         "first": first.decode(),
         "cancelled": cancelled.wait(SECONDS),
-        "unknown": outcome(lambda: one("Nothing")),
+        "unknown": outcome(lambda: call_unary("Nothing")),
         "unrouted": outcome(lambda: channel.unary_unary("/test.Other/Nothing")(b"", timeout=SECONDS)),
     }
 
@@ -133,11 +134,11 @@ def main() -> None:
     for line in sys.stdin:
         address, *paths = line.split()
         with grpc.insecure_channel(address, options=OPTIONS) as channel:
-            if paths:  # only what becomes of calls there
-                found: Any = [outcome(lambda p=path: channel.unary_unary(p)(b"", timeout=SECONDS)) for path in paths]  # type: ignore[misc]
+            if paths:  # Call only the given methods.
+                results: Any = [outcome(lambda p=path: channel.unary_unary(p)(b"", timeout=SECONDS)) for path in paths]  # type: ignore[misc]
             else:
-                found = calls(channel)
-        print(json.dumps(found), flush=True)
+                results = calls(channel)
+        print(json.dumps(results), flush=True)
     server.stop(0).wait()
 
 

@@ -1,4 +1,4 @@
-"""Functions that test_hooks.py puts on the way of requests and answers."""
+"""Request and response hooks for the gateway's tests."""
 
 from typing import Any
 
@@ -27,8 +27,8 @@ def move_to_query(request: Request) -> None:
     request.path, request.query = f"/files/{request.query}", None
 
 
-def look(request: Request) -> None:
-    """Changes nothing."""
+def noop(request: Request) -> None:
+    """Leave the request unchanged."""
 
 
 def refuse(request: Request) -> Answer | None:
@@ -37,7 +37,7 @@ def refuse(request: Request) -> Answer | None:
     return Answer(204) if request.path == "/empty" else None
 
 
-def shout(request: Request) -> None:
+def uppercase_body(request: Request) -> None:
     request.body = request.body.upper()
 
 
@@ -67,17 +67,17 @@ def fail(message: Any) -> None:
 
 
 def wait(message: Any) -> None:
-    """For what never comes."""
+    """Block forever."""
     event.Event().wait()
 
 
 def pause(message: Any) -> None:
-    """Until the test, which listens at X-Gate, closes the connection."""
+    """Connect to the port in the X-Gate header, and block until the test closes the connection."""
     with socket.create_connection(("127.0.0.1", int(message.headers["X-Gate"]))) as gate:
         gate.recv(1)
 
 
-def ask_for_body(message: Any) -> None:
+def read_body(message: Any) -> None:
     message.body  # noqa: B018
 
 

@@ -1,4 +1,4 @@
-"""HTTP/2 frame by frame, right ones and wrong ones: a client that says exactly what a test wants said (RFC 9113)."""
+"""A frame-level HTTP/2 client (RFC 9113) that can also send invalid frames."""
 
 import collections
 import struct
@@ -39,7 +39,7 @@ class Frame:
 
     @property
     def code(self) -> int:
-        """Of RST_STREAM and GOAWAY."""
+        """The error code of an RST_STREAM or GOAWAY frame."""
         start = 4 if self.type == GOAWAY else 0
         return int.from_bytes(self.payload[start : start + 4], "big")
 
@@ -49,8 +49,8 @@ class Frame:
 
 
 @dataclass
-class Answer:
-    """What came on one stream, to its end."""
+class Response:
+    """Everything received on one stream."""
 
     heads: list[dict[str, str]] = field(default_factory=list)
     body: bytes = b""
@@ -66,14 +66,14 @@ class Answer:
 
 
 class Client:
-    """Windows are opened as bytes come, unless `opens` is False; SETTINGS and PING are answered."""
+    """An HTTP/2 client that acknowledges SETTINGS and PING, and sends WINDOW_UPDATE unless `auto_window` is false."""
 
-    def __init__(self, wire: Wire, *, opens: bool = True, settings: dict[int, int] | None = None):
-        self.wire, self.opens = wire, opens
-        self.settings: dict[int, int] = {}  # of the server
+    def __init__(self, wire: Wire, *, auto_window: bool = True, settings: dict[int, int] | None = None):
+        self.wire, self.auto_window = wire, auto_window
+        self.settings: dict[int, int] = {}  # The server's SETTINGS.
         self._out, self._in = hpack.Encoder(), hpack.Decoder()
         self._ids = iter(range(1, 1 << 31, 2))
-        self._kept: list[Frame] = []
+        self._skipped: list[Frame] = []
         self._granted: collections.Counter[int] = collections.Counter()
         self._sent: collections.Counter[int] = collections.Counter()
         payload = b"".join(struct.pack(">HL", *item) for item in (settings or {}).items())
@@ -87,7 +87,7 @@ class Client:
         self.wire.send(self.bytes_of(kind, flags, stream, payload))
 
     def block(self, fields: FieldList) -> bytes:
-        """Never indexed, so that blocks may be sent in any order."""
+        """Encode a header block without HPACK indexing, so that blocks can be sent in any order."""
         return bytes(self._out.encode([hpack.NeverIndexedHeaderTuple(*item) for item in fields], huffman=False))
 
     def head(self, stream: int, fields: FieldList, *, ends: bool = True) -> bytes:
@@ -96,8 +96,8 @@ class Client:
     def new_stream(self) -> int:
         return next(self._ids)
 
-    def ask(self, fields: FieldList, *, ends: bool = True) -> int:
-        """The stream on which the request was sent."""
+    def send_request(self, fields: FieldList, *, ends: bool = True) -> int:
+        """Send request headers on a new stream, and return its ID."""
         stream = self.new_stream()
         self.wire.send(self.head(stream, fields, ends=ends))
         return stream
@@ -107,33 +107,33 @@ class Client:
         self._sent[stream] += len(payload)
         self.send(DATA, END_STREAM if ends else 0, stream, payload)
 
-    def room(self, stream: int) -> int:
-        """Bytes the server has granted: on the whole connection for stream 0, otherwise on both."""
+    def send_window(self, stream: int) -> int:
+        """Return the bytes that flow control allows on `stream`, or on the connection for stream 0."""
         connection = 65_535 + self._granted[0] - self._sent[0]
         own = self.settings.get(INITIAL_WINDOW_SIZE, 65_535) + self._granted[stream] - self._sent[stream]
         return min(connection, own) if stream else connection
 
     def body(self, stream: int, body: bytes) -> None:
-        """All of it, to the end of the stream, as windows allow."""
-        at = 0
-        while at < len(body):
-            if piece := body[at : at + min(self.room(stream), 16_384)]:
-                at += len(piece)
-                self.data(stream, piece, ends=at == len(body))
+        """Send `body` and end the stream, waiting for flow-control credit as needed."""
+        offset = 0
+        while offset < len(body):
+            if chunk := body[offset : offset + min(self.send_window(stream), 16_384)]:
+                offset += len(chunk)
+                self.data(stream, chunk, ends=offset == len(body))
             else:
                 self.until(lambda frame: frame.type == WINDOW_UPDATE)
         if not body:
             self.data(stream, b"", ends=True)
 
-    # --- what comes ---
+    # --- Receiving ---
 
     def _read(self) -> Frame:
         head = self.wire.read(9)
         length, stream = int.from_bytes(head[:3], "big"), int.from_bytes(head[5:], "big") & 0x7FFFFFFF
         frame = Frame(head[3], head[4], stream, self.wire.read(length))
         if frame.type == SETTINGS and not frame.flags & ACK:
-            for at in range(0, length, 6):
-                key, value = struct.unpack(">HL", frame.payload[at : at + 6])
+            for offset in range(0, length, 6):
+                key, value = struct.unpack(">HL", frame.payload[offset : offset + 6])
                 self.settings[key] = value
             self.send(SETTINGS, ACK)
         elif frame.type == HEADERS:
@@ -143,48 +143,48 @@ class Client:
             self._granted[stream] += int.from_bytes(frame.payload, "big")
         elif frame.type == PING and not frame.flags & ACK:
             self.send(PING, ACK, 0, frame.payload)
-        elif frame.type == DATA and frame.payload and self.opens:
+        elif frame.type == DATA and frame.payload and self.auto_window:
             opened = struct.pack(">L", length)
             self.wire.send(self.bytes_of(WINDOW_UPDATE, 0, 0, opened) + self.bytes_of(WINDOW_UPDATE, 0, stream, opened))
         return frame
 
-    def until(self, wanted: Callable[[Frame], bool]) -> Frame:
-        """The first frame that is wanted, of those that were passed over before and of new ones."""
-        for frame in self._kept:
-            if wanted(frame):
-                self._kept.remove(frame)
+    def until(self, predicate: Callable[[Frame], bool]) -> Frame:
+        """Return the first frame that matches `predicate`, including frames that earlier calls skipped."""
+        for frame in self._skipped:
+            if predicate(frame):
+                self._skipped.remove(frame)
                 return frame
-        while not wanted(frame := self._read()):
+        while not predicate(frame := self._read()):
             if frame.type in (DATA, HEADERS, RST_STREAM, GOAWAY):
-                self._kept.append(frame)
+                self._skipped.append(frame)
         return frame
 
-    def answer(self, stream: int) -> Answer:
-        """Everything on the stream up to its end or reset."""
-        answer = Answer()
+    def read_response(self, stream: int) -> Response:
+        """Read the response on `stream` until it ends or is reset."""
+        response = Response()
         while True:
             frame = self.until(lambda f: f.stream == stream and f.type in (DATA, HEADERS, RST_STREAM))
             if frame.type == RST_STREAM:
-                answer.reset = frame.code
-                return answer
+                response.reset = frame.code
+                return response
             if frame.type == DATA:
-                answer.body += frame.payload
-            elif answer.heads and answer.status >= 200:
-                answer.trailers = dict(frame.fields)
+                response.body += frame.payload
+            elif response.heads and response.status >= 200:
+                response.trailers = dict(frame.fields)
             else:
-                answer.heads.append(dict(frame.fields))
+                response.heads.append(dict(frame.fields))
             if frame.ends:
-                return answer
+                return response
 
-    def get(self, path: str = "/", *more: tuple[str, str]) -> Answer:
-        return self.answer(self.ask(request(path, *more)))
+    def get(self, path: str = "/", *more: tuple[str, str]) -> Response:
+        return self.read_response(self.send_request(request(path, *more)))
 
-    def farewell(self) -> Frame:
-        """GOAWAY; after it nothing but the end may come."""
+    def read_goaway(self) -> Frame:
+        """Wait for a GOAWAY frame and return it."""
         return self.until(lambda f: f.type == GOAWAY)
 
     def ended(self) -> bool:
-        """Waits for the end of the connection."""
+        """Read until the server closes the connection, and return True."""
         try:
             while True:
                 self._read()

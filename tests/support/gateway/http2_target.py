@@ -1,4 +1,4 @@
-"""A target that speaks HTTP/2, by another implementation than ours: hyper's h2."""
+"""An HTTP/2 upstream server built on h2, which is independent of the gateway's implementation."""
 
 import socket
 import ssl
@@ -16,8 +16,8 @@ from tests.support.upstream import RawUpstream
 
 
 @dataclass
-class Asked:
-    """A request, complete, and how to answer it."""
+class ReceivedRequest:
+    """A fully received request, with methods to respond to it."""
 
     session: "Session"
     stream: int
@@ -33,22 +33,22 @@ class Asked:
         self.session.flush()
 
     def data(self, data: bytes, *, ends: bool = False) -> None:
-        """Within the windows, which are waited for."""
-        at = 0
+        """Send `data`, waiting for flow-control credit as needed."""
+        offset = 0
         while True:
-            room = self.session.h2.local_flow_control_window(self.stream)
-            piece = data[at : at + min(room, 16_384)]
-            at += len(piece)
-            last = at == len(data)
-            if piece or last:
-                self.session.h2.send_data(self.stream, piece, end_stream=ends and last)
+            window = self.session.h2.local_flow_control_window(self.stream)
+            chunk = data[offset : offset + min(window, 16_384)]
+            offset += len(chunk)
+            last = offset == len(data)
+            if chunk or last:
+                self.session.h2.send_data(self.stream, chunk, end_stream=ends and last)
                 self.session.flush()
             if last:
                 return
-            if not piece:
+            if not chunk:
                 self.session.receive()
 
-    def answer(self, body: bytes = b"ok", *more: tuple[str, str], status: int = 200) -> None:
+    def respond(self, body: bytes = b"ok", *more: tuple[str, str], status: int = 200) -> None:
         self.head(("content-length", str(len(body))), *more, status=status, ends=not body)
         if body:
             self.data(body, ends=True)
@@ -64,9 +64,9 @@ class Session:
         self.h2 = h2.connection.H2Connection(
             h2.config.H2Configuration(client_side=False, header_encoding="utf-8", validate_outbound_headers=False)
         )
-        self.requests: dict[int, Asked] = {}
+        self.requests: dict[int, ReceivedRequest] = {}
         self.resets: dict[int, int] = {}
-        self.complete: list[Asked] = []
+        self.complete: list[ReceivedRequest] = []
         self.h2.initiate_connection()
         if settings:
             self.h2.update_settings(settings)
@@ -76,11 +76,11 @@ class Session:
         self.wire.send(self.h2.data_to_send())
 
     def receive(self) -> bool:
-        """False at the end of the connection."""
+        """Read and process incoming frames. Return False if the connection has closed."""
         data = self.wire.sock.recv(1 << 16)
         for event in self.h2.receive_data(data) if data else ():
             if isinstance(event, h2.events.RequestReceived):
-                self.requests[event.stream_id] = Asked(self, event.stream_id, list(event.headers))
+                self.requests[event.stream_id] = ReceivedRequest(self, event.stream_id, list(event.headers))
             elif isinstance(event, h2.events.DataReceived):
                 self.requests[event.stream_id].body += event.data
                 self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
@@ -93,8 +93,8 @@ class Session:
         self.flush()
         return bool(data)
 
-    def next(self) -> Asked | None:
-        """The next request that is complete; None at the end of the connection."""
+    def next(self) -> ReceivedRequest | None:
+        """Return the next complete request, or None if the connection has closed."""
         while not self.complete:
             if not self.receive():
                 return None
@@ -102,27 +102,27 @@ class Session:
 
 
 class Http2Target:
-    """Runs `handler(asked)` for each request, one after the other on a connection, each connection in a thread."""
+    """Calls `handler(request)` for each request. Each connection has a thread that handles its requests in order."""
 
     def __init__(
         self,
-        handler: Callable[[Asked], None],
+        handler: Callable[[ReceivedRequest], None],
         *,
         settings: dict[int, int] | None = None,
         tls: ssl.SSLContext | None = None,
     ):
         self.sessions: list[Session] = []
-        self.seen: list[Asked] = []
+        self.seen: list[ReceivedRequest] = []
         self._lock = threading.Lock()
 
         def serve(wire: Wire) -> None:
             session = Session(wire, settings or {})
             with self._lock:
                 self.sessions.append(session)
-            while (asked := session.next()) is not None:
+            while (request := session.next()) is not None:
                 with self._lock:
-                    self.seen.append(asked)
-                handler(asked)
+                    self.seen.append(request)
+                handler(request)
 
         self._raw = RawUpstream(tls=tls).serve(serve)
         self.address = self._raw.address

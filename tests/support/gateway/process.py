@@ -25,7 +25,7 @@ from tests.support.waiting import SECONDS, eventually
 
 ASAN = os.environ.get("FASTCORE_TEST_ASAN") == "1"
 HOOKS_DIRECTORY = Path(__file__).parent
-"""The value of `hooks.folder` under which a gateway finds the module hook_functions."""
+"""The value of `hooks.directory` under which a gateway finds the module hook_functions."""
 
 
 def _environment() -> dict[str, str]:
@@ -49,14 +49,14 @@ def _environment() -> dict[str, str]:
 
 
 class Gateway:
-    """A gateway process. `settings` is YAML without listen and control, which are chosen here.
+    """A gateway process. `settings` is YAML without `listen` and `control`, which are set to free ports.
 
-    Its output is read as it comes: `log` are its own lines, `access` the access log's objects when that goes to "-".
+    `log` collects the server's log lines. `access` collects the parsed access log entries if `access_log` is "-".
     """
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         settings: str,
         *,
         workers: int = 1,
@@ -64,7 +64,7 @@ class Gateway:
         limit: Callable[[], None] | None = None,
     ):
         self.port, self.control = free_ports(2)
-        self.file = folder / f"gateway-{self.port}.yaml"
+        self.file = directory / f"gateway-{self.port}.yaml"
         self.workers = workers
         self.write(settings)
         self.log: list[str] = []
@@ -89,7 +89,7 @@ class Gateway:
                 raise
 
     def text(self, settings: str) -> str:
-        """The whole file."""
+        """Return the complete config file for `settings`."""
         return (
             f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{self.control}'\n"
             f"workers: {self.workers}\n{settings}"
@@ -118,16 +118,16 @@ class Gateway:
                 lambda: sum(text in line for line in self.log) >= times or self.process.poll() is not None, SECONDS
             )
             found = found and sum(text in line for line in self.log) >= times
-            assert found, f"{text!r} never came:\n" + "".join(self.log)
+            assert found, f"{text!r} did not appear in the log:\n" + "".join(self.log)
 
     def next_access(self) -> dict[str, Any]:
-        """The oldest line of the access log not taken yet."""
+        """Wait for the next access log entry and return it."""
         with self._changed:
             assert self._changed.wait_for(lambda: self.access, SECONDS), "no line in the access log"
             return self.access.pop(0)
 
     def access_of(self, path: str) -> dict[str, Any]:
-        """The line for a path; those before it are dropped."""
+        """Return the next access log entry for `path`, discarding earlier entries."""
         while (line := self.next_access())["path"] != path:
             pass
         return line
@@ -138,27 +138,27 @@ class Gateway:
         connection = http.client.HTTPConnection("127.0.0.1", self.control, timeout=SECONDS)
         with contextlib.closing(connection):
             connection.request("GET", path, headers=headers)
-            answer = connection.getresponse()
-            body = answer.read().decode()
-            is_json = "json" in (answer.getheader("content-type") or "")
-            return answer.status, json.loads(body) if is_json else body
+            response = connection.getresponse()
+            body = response.read().decode()
+            is_json = "json" in (response.getheader("content-type") or "")
+            return response.status, json.loads(body) if is_json else body
 
-    def figures(self) -> dict[str, float]:
-        """Every sample of /metrics by its name with labels; sums over labels stand under the bare name."""
-        figures: dict[str, float] = collections.defaultdict(float)
+    def metrics(self) -> dict[str, float]:
+        """Return the samples of /metrics, keyed by name with labels. The bare name holds the sum over all labels."""
+        metrics: dict[str, float] = collections.defaultdict(float)
         for line in self.get("/metrics")[1].splitlines():
             if not line.startswith("#"):
                 name, value = line.rsplit(" ", 1)
-                figures[name.removeprefix("fastcore_gateway_")] += float(value)
+                metrics[name.removeprefix("fastcore_gateway_")] += float(value)
                 if "{" in name:
-                    figures[name.partition("{")[0].removeprefix("fastcore_gateway_")] += float(value)
-        return figures
+                    metrics[name.partition("{")[0].removeprefix("fastcore_gateway_")] += float(value)
+        return metrics
 
-    def quiet(self) -> None:
-        """Waits until no exchange is under way and nobody waits."""
+    def wait_idle(self) -> None:
+        """Wait until no requests are in flight or queued."""
         eventually(
-            lambda: (figures := self.figures())["active_requests"] == 0 and figures["waiting_requests"] == 0,
-            "all exchanges over",
+            lambda: (metrics := self.metrics())["active_requests"] == 0 and metrics["waiting_requests"] == 0,
+            "all requests have completed",
         )
 
     @property
@@ -166,14 +166,14 @@ class Gateway:
         return int(self.get("/status")[1]["workers"][0]["pid"])
 
     def resident(self, pid: int) -> int:
-        """Resident memory of a worker in bytes, without pages of files."""
+        """Return the anonymous resident memory of a process in bytes."""
         text = Path(f"/proc/{pid}/status").read_text()
         return int(re.findall(r"RssAnon:\s+(\d+) kB", text)[0]) * 1024
 
     # --- data plane ---
 
     def connect(self, source: str = "", receive_buffer: int = 0) -> Wire:
-        """A connection; from another loopback address than 127.0.0.1 if `source` says so."""
+        """Connect to the data plane, optionally from the loopback address `source`."""
         sock = socket.socket()
         if source:
             sock.bind((source, 0))
@@ -183,8 +183,8 @@ class Gateway:
         sock.connect(("127.0.0.1", self.port))
         return Wire(sock)
 
-    def ask(self, request: bytes, method: str = "GET") -> Message:
-        """One request on a connection of its own."""
+    def request(self, request: bytes, method: str = "GET") -> Message:
+        """Send one request on a new connection and return the response."""
         with self.connect() as client:
             client.send(request)
             return client.read_response(method)
@@ -197,13 +197,20 @@ class Gateway:
         except subprocess.TimeoutExpired:
             raise AssertionError("the gateway did not stop:\n" + "".join(self.log)) from None
         finally:
-            # Whoever is left (an upgraded master, workers of a killed one) holds the pipe, and the reader would never end.
+            # Leftover processes, such as an upgraded master or orphaned workers, would keep the log pipe open.
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.process.pid, signal.SIGKILL)
             self._reader.join(SECONDS)
             assert self.process.stdout is not None
             self.process.stdout.close()
-        words = ("Sanitizer", "runtime error", "Traceback", "was sent SIGSEGV", "was sent SIGABRT", "Exception ignored")
-        assert not any(word in line for line in self.log for word in words), "".join(self.log)
-        assert status == 0, f"ended with {status}:\n" + "".join(self.log)
+        crash_markers = (
+            "Sanitizer",
+            "runtime error",
+            "Traceback",
+            "was sent SIGSEGV",
+            "was sent SIGABRT",
+            "Exception ignored",
+        )
+        assert not any(word in line for line in self.log for word in crash_markers), "".join(self.log)
+        assert status == 0, f"the gateway exited with status {status}:\n" + "".join(self.log)
         return status

@@ -13,7 +13,7 @@ from tests.support.waiting import SECONDS
 
 
 def parsed(message: Message, name: str) -> dict[str, dict[str, Any]]:
-    """Policies by name, read by an independent parser of RFC 9651."""
+    """Parse a RateLimit header with an independent RFC 9651 parser, and return the parameters by policy name."""
     lines = message.fields.all(name)
     assert lines, message.fields
     items = http_sf.parse(", ".join(lines).encode(), tltype="list")
@@ -26,21 +26,21 @@ def post_control(gateway: Gateway, path: str, body: Any, kind: str = "applicatio
     connection = http.client.HTTPConnection("127.0.0.1", gateway.control, timeout=SECONDS)
     with contextlib.closing(connection):
         connection.request("POST", path, body=json.dumps(body), headers={"Content-Type": kind})
-        answer = connection.getresponse()
-        return answer.status, json.loads(answer.read())
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())
 
 
 def count(gateway: Gateway, limit: str, outcome: str) -> float:
-    return gateway.figures()[f'limit_requests_total{{limit="{limit}",outcome="{outcome}"}}']
+    return gateway.metrics()[f'limit_requests_total{{limit="{limit}",outcome="{outcome}"}}']
 
 
 def statuses(gateway: Gateway, *requests: bytes, source: str = "") -> list[int]:
     with gateway.connect(source) as client:
-        found = []
+        codes = []
         for request in requests:
             client.send(request)
-            found.append(client.read_response().status)
-        return found
+            codes.append(client.read_response().status)
+        return codes
 
 
 def check_bound(admitted: list[tuple[int, int]], rate: int, burst: int) -> None:
@@ -48,9 +48,9 @@ def check_bound(admitted: list[tuple[int, int]], rate: int, burst: int) -> None:
 
     `admitted` holds the times, in nanoseconds, at which each admitted request was sent and its response arrived.
     """
-    begins = sorted(sent for sent, _ in admitted)
-    for first in begins[:: max(1, len(begins) // 50)]:
-        inside = sorted(came for sent, came in admitted if sent >= first)
+    send_times = sorted(sent for sent, _ in admitted)
+    for first in send_times[:: max(1, len(send_times) // 50)]:
+        inside = sorted(received for sent, received in admitted if sent >= first)
         for n, last in enumerate(inside, 1):
             bound = burst + (last - first) * rate / 1e9
             assert n < bound + 1, f"{n} admitted in {(last - first) / 1e9:.3f} s: the bound is {bound:.1f}"

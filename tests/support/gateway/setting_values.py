@@ -21,7 +21,7 @@ BASE: dict[str, Any] = {
     "control": "$control",
     "control_token": "first-token",
     "workers": 1,
-    "hooks": {"folder": "$hooks"},
+    "hooks": {"directory": "$hooks"},
     "redis": {"url": "redis://$closed"},
     "rate_limits": {"wide": {"rate": 1_000_000}},
     "auth": {"providers": {"keys": {"api_keys": {"header": "X-Key", "keys": [API_KEY]}}}},
@@ -165,24 +165,24 @@ changes(
     ipv6_prefix=48,
     cost=2,
     dry_run=True,
-    fields="always",
-    when_full="refuse",
+    send_headers="always",
+    on_table_full="refuse",
     shared=True,
     lease=Also("200ms", shared=True),
-    when_gone=Also("admit", shared=True),
+    on_redis_error=Also("admit", shared=True),
 )
 changes(
     "redis",
     url="redis://$closed/1",
     ca_file=Also("$dir/ca.pem", url="rediss://$closed"),
     timeout="1s",
-    retry="2s",
+    retry_interval="2s",
     prefix="other:",
-    waiting=10,
+    max_pending=10,
 )
-changes("auth", memory="32MB", revocations="$own/revocations", pending=10)
+changes("auth", memory="32MB", revocations="$own/revocations", max_pending=10)
 PROTECTED = {"routes.0.auth": "keys"}
-changes("auth.providers.keys", PROTECTED, forward=True, remember="1m", refused_for="1s")
+changes("auth.providers.keys", PROTECTED, forward=True, cache_ttl="1m", negative_cache_ttl="1s")
 changes(
     "auth.providers.keys.api_keys",
     PROTECTED,
@@ -241,7 +241,7 @@ changes(
     ca_file="$dir/ca.pem",
     timeout="1s",
     connections=2,
-    remember="1s",
+    cache_ttl="1s",
     issuer=["a"],
     audience=["a"],
     subject="mail",
@@ -259,10 +259,10 @@ changes(
     "tracing",
     {"tracing.export": "http://$closed/v1/traces"},
     export_headers={"X-Key": "a"},
-    export_every="2s",
+    export_interval="2s",
     export_timeout="1s",
 )
-changes("statsd", {"statsd.address": "$closed"}, address="$closed", prefix="other", every="1s")
+changes("statsd", {"statsd.address": "$closed"}, address="$closed", prefix="other", interval="1s")
 changes("reload", watch=False, keep=3, directory="$own/history")
 changes(
     "security_headers",
@@ -274,8 +274,17 @@ changes(
     content_security_policy="default-src 'none'",
     permissions_policy="camera=()",
 )
-changes("compress", enabled=False, types=["text/"], min_bytes=1, gzip=1, br=1, unpack=False, unpack_requests=True)
-changes("hooks", folder="$dir", waiting=10)
+changes(
+    "compress",
+    enabled=False,
+    types=["text/"],
+    min_bytes=1,
+    gzip=1,
+    br=1,
+    decompress_responses=False,
+    decompress_requests=True,
+)
+changes("hooks", directory="$dir", max_pending=10)
 
 changes(
     "upstreams.main",
@@ -284,7 +293,7 @@ changes(
     keepalive=0,
     max_connections=10,
     max_pending=Also(10, max_connections=10),
-    resolve_every="1m",
+    resolve_interval="1m",
     connect_timeout="20s",
     http2=Also(True, targets=["$http2_target"]),
     target_breaker={"failures": 3},
@@ -345,8 +354,8 @@ changes(
     min_requests=Also(10, percent=50),
     window=Also("1m", percent=50),
     open="1m",
-    trials=2,
-    trial_timeout="1m",
+    half_open_requests=2,
+    half_open_timeout="1m",
 )
 
 changes(
@@ -380,7 +389,7 @@ SPLIT = {
 changes("routes.0.split", SPLIT, by="client_ip")
 changes("routes.0.split.shares.0", SPLIT, weight=5)
 changes("routes.0.split.shares.1", {**SPLIT, "upstreams.third.targets": ["$target"]}, upstream="third")
-changes("routes.0.mirror", {"routes.0.mirror.upstream": "other"}, upstream="other", percent=50, at_once=10)
+changes("routes.0.mirror", {"routes.0.mirror.upstream": "other"}, upstream="other", percent=50, max_concurrent=10)
 changes(
     "routes.0.request_json",
     {"routes.0.request_json.remove": "/b"},

@@ -1,28 +1,29 @@
-"""Judges of tokens for tests, and their verdicts in one word."""
+"""Helpers for testing JWT verification."""
 
 from typing import Any
 
 from fastcore_services.common.jwt import jwk as keys
 from fastcore_services.common.jwt.jws import CredentialError
-from fastcore_services.gateway.auth.verifiers import Judgement, JwtJudge, KeysNeeded, StaticKeys
+from fastcore_services.gateway.auth.verifiers import Identity, JwtVerifier, KeysNeededError, StaticKeys
 from fastcore_services.gateway.config.auth import Jwt
 from tests.support.tokens import AUDIENCE, ISSUER, NOW, SECRET
 
 
-def judge(*known: keys.Key, **settings: Any) -> JwtJudge:
+def jwt_verifier(*known: keys.Key, **settings: Any) -> JwtVerifier:
     known = known or (keys.from_secret(SECRET, "HS256"),)
-    return JwtJudge(Jwt(issuer=ISSUER, **{"audience": AUDIENCE, **settings}), StaticKeys(keys.KeySet(known)))
+    return JwtVerifier(Jwt(issuer=ISSUER, **{"audience": AUDIENCE, **settings}), StaticKeys(keys.KeySet(known)))
 
 
-def reason(credential: bytes, by: JwtJudge | None = None, now: float = NOW) -> str:
+def reason(credential: bytes, by: JwtVerifier | None = None, now: float = NOW) -> str:
+    """Return "ok", "keys needed" or the reason why the token is rejected."""
     try:
-        (by or judge()).judge(credential, now)
+        (by or jwt_verifier()).verify(credential, now)
     except CredentialError as refused:
         return refused.reason
-    except KeysNeeded:
+    except KeysNeededError:
         return "keys needed"
     return "ok"
 
 
-def accepted(credential: bytes, by: JwtJudge | None = None) -> Judgement:
-    return (by or judge()).judge(credential, NOW)
+def accepted(credential: bytes, by: JwtVerifier | None = None) -> Identity:
+    return (by or jwt_verifier()).verify(credential, NOW)

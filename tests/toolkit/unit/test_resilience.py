@@ -53,11 +53,11 @@ def test_lead_of_a_dead_process_is_free_at_once() -> None:
         os._exit(0 if upstream(region).lead() else 1)
     assert os.waitpid(child, 0)[1] == 0
     watched = upstream(region)
-    assert watched.health()["checks_by"] == child
+    assert watched.health()["checker_pid"] == child
     assert watched.lead()
-    assert watched.health()["checks_by"] == os.getpid()
+    assert watched.health()["checker_pid"] == os.getpid()
     watched.resign()
-    assert watched.health()["checks_by"] == 0
+    assert watched.health()["checker_pid"] == 0
 
 
 def test_only_what_is_watched_is_shown() -> None:

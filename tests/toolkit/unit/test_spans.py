@@ -7,7 +7,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from fastcore.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region, RegionError
-from fastcore_services.gateway.telemetry.span_exporter import readable
+from fastcore_services.gateway.telemetry.span_exporter import to_otel_spans
 
 SPAN = Span(
     trace=0xABC,
@@ -52,7 +52,7 @@ def test_a_power_of_two(slots: int) -> None:
 
 
 def test_a_request_and_the_question_it_asked() -> None:
-    server, client = readable(SPAN, Resource.get_empty())
+    server, client = to_otel_spans(SPAN, Resource.get_empty())
     assert (server.kind, client.kind) == (SpanKind.SERVER, SpanKind.CLIENT)
     assert (server.context.span_id, server.parent.span_id, server.parent.is_remote) == (1, 2, True)
     assert (client.context.span_id, client.parent.span_id, client.parent.is_remote) == (3, 1, False)
@@ -70,15 +70,15 @@ def test_a_request_and_the_question_it_asked() -> None:
     ],
 )
 def test_what_counts_as_failed(change: dict[str, object], server: StatusCode, client: StatusCode | None) -> None:
-    found = list(readable(SPAN._replace(**change), Resource.get_empty()))
+    found = list(to_otel_spans(SPAN._replace(**change), Resource.get_empty()))
     assert found[0].status.status_code is server
     assert [span.status.status_code for span in found[1:]] == ([client] if client else [])
 
 
 def test_a_trace_that_begins_here_has_no_parent() -> None:
-    assert next(readable(SPAN._replace(parent=0), Resource.get_empty())).parent is None
+    assert next(to_otel_spans(SPAN._replace(parent=0), Resource.get_empty())).parent is None
 
 
 def test_a_unix_socket_has_no_port() -> None:
-    client = list(readable(SPAN._replace(endpoint="unix:/run/x.sock"), Resource.get_empty()))[1]
+    client = list(to_otel_spans(SPAN._replace(endpoint="unix:/run/x.sock"), Resource.get_empty()))[1]
     assert "server.port" not in client.attributes

@@ -1,4 +1,4 @@
-"""What one worker's engine counts, put into the metrics that all workers share, and said once when something fails."""
+"""Publishes the statistics of one worker's proxy engine to the metrics that all workers share."""
 
 import errno
 import logging
@@ -13,51 +13,54 @@ from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
 log = logging.getLogger("fastcore.gateway")
 
-#: Figures of an endpoint that go up only, and those that go up and down: key in Upstream.endpoints(), help.
+# Per-endpoint metrics. Each maps a key of Upstream.endpoints() to its help text.
 ENDPOINT_COUNTERS = {
     "requests": "Requests sent to an endpoint",
     "connects": "Connections opened to an endpoint",
     "reuses": "Requests sent to an endpoint over a pooled connection",
-    "connect_failures": "Connections to an endpoint that could not be made",
+    "connect_failures": "Failed connection attempts to an endpoint",
 }
 ENDPOINT_GAUGES = {
-    "up": "Workers that use the endpoint and could connect to it when they last tried",
-    "open": "Connections to an endpoint",
-    "in_use": "Connections to an endpoint with a request on them",
+    "up": "Workers whose last connection attempt to the endpoint succeeded",
+    "open": "Open connections to an endpoint",
+    "in_use": "Connections to an endpoint with a request in flight",
 }
-#: The same for what is watched (health_check, outlier, breakers). States are everybody's, so one worker tells them.
-WATCHED_COUNTERS = {
+# Metrics for health checks, outlier ejection and circuit breakers. Their state is shared, so only the leader worker
+# reports the gauges.
+HEALTH_COUNTERS = {
     "ejections": "Times an endpoint was ejected for its failures",
     "opened": "Times an endpoint's breaker opened",
 }
-WATCHED_GAUGES = {
-    "unhealthy": "1 while an endpoint's checks fail",
+HEALTH_GAUGES = {
+    "unhealthy": "1 while an endpoint fails its health checks",
     "ejected": "1 while an endpoint is ejected for its failures",
     "breaker_open": "1 while an endpoint's breaker is not closed",
 }
 UPSTREAM_COUNTERS = {
     "opened": "Times the upstream's breaker opened",
-    "stopped": "Requests answered at once because the upstream's breaker was open",
-    "denied": "Retries that the budget did not allow",
+    "stopped": "Requests rejected because the upstream's circuit breaker was open",
+    "denied": "Retries skipped because the retry budget was exhausted",
 }
-#: Of an adaptive upstream.
+# Metrics for upstreams with an adaptive concurrency limit.
 ADAPTIVE_GAUGES = {
-    "limit": "Requests the upstream can bear at once, as its latency shows",
-    "in_flight": "Requests that are at the upstream",
+    "limit": "Current adaptive concurrency limit of the upstream",
+    "in_flight": "Requests in flight to the upstream",
 }
+# Metric names of the counters that are not named after their key.
+COUNTER_NAMES = {"opened": "breaker_opened", "stopped": "breaker_rejections", "denied": "retry_budget_exhausted"}
 GAUGES = {
     "connections": "Open client connections",
     "idle_connections": "Client connections without a request",
-    "http2_streams": "Requests of HTTP/2 connections that are open",
-    "active_requests": "Exchanges under way",
+    "http2_streams": "Open HTTP/2 client streams",
+    "active_requests": "Requests in flight",
     "waiting_requests": "Requests that wait for a connection to an endpoint",
     "log_failing": "Workers whose last write to the access log failed",
     "accept_failing": "Workers that cannot accept connections (out of file descriptors)",
 }
 
 
-class Figures:
-    """Of one worker. `publish` puts gauges as they stand, and counters by what came since the last time."""
+class EngineMetrics:
+    """The proxy engine's metrics in one worker."""
 
     def __init__(self, proxy: Proxy, upstreams: UpstreamSet, metrics: Metrics, prefix: str):
         self._proxy, self._upstreams = proxy, upstreams
@@ -69,47 +72,48 @@ class Figures:
         self.gauges = {name: metrics.gauge(f"{prefix}_{name}", text) for name, text in GAUGES.items()}
         metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)
         self._http2 = {
-            "http2_sessions": metrics.counter(f"{prefix}_http2_sessions", "Client connections that speak HTTP/2"),
+            "http2_sessions": metrics.counter(f"{prefix}_http2_sessions", "HTTP/2 client connections"),
             "http2_failed": metrics.counter(
-                f"{prefix}_http2_failures", "Those of them that broke its rules, or a limit on what they may cost"
+                f"{prefix}_http2_failures", "HTTP/2 client connections closed for a protocol error or flooding"
             ),
         }
         self._lost = metrics.counter(f"{prefix}_log_lost", "Access log lines lost to a failing disk")
 
     def publish(self) -> None:
+        """Set the shared gauges, and add the increase since the last call to the shared counters."""
         stats = self._proxy.stats()
-        lines = self._proxy.log_stats()
+        log_stats = self._proxy.log_stats()
         values = {
             "connections": stats["open"],
             "idle_connections": stats["idle"],
             "http2_streams": stats["streams"],
             "active_requests": self._proxy.active,
             "waiting_requests": sum(member.engine.waiting for member in self._upstreams),
-            "log_failing": int(bool(lines and lines["last_errno"])),
+            "log_failing": int(bool(log_stats and log_stats["last_errno"])),
             "accept_failing": int(bool(stats["accept_errno"])),
         }
         for name, value in values.items():
             self.gauges[name].set(value)
         for name, counter in self._http2.items():
-            counter.inc(self._since(None, "http2", name, stats[name]))
-        if lines:
-            self._lost.inc(self._since(None, "log", "lost", lines["dropped_error"]))
-        leads = self._metrics.leads()
-        shown: set[tuple[str, str, str]] = set()
+            counter.inc(self._delta(None, "http2", name, stats[name]))
+        if log_stats:
+            self._lost.inc(self._delta(None, "log", "lost", log_stats["dropped_error"]))
+        is_leader = self._metrics.leads()
+        published: set[tuple[str, str, str]] = set()
         for member in self._upstreams:
-            self._publish_upstream(member.engine, leads, shown)
-        for gone in self._endpoint_gauges.keys() - shown:
-            self._endpoint_gauges.pop(gone).set(0)
+            self._publish_upstream(member.engine, is_leader, published)
+        for removed in self._endpoint_gauges.keys() - published:
+            self._endpoint_gauges.pop(removed).set(0)
 
-    def forget(self) -> None:
-        """Upstreams have changed: totals of engines that are no more are not needed."""
+    def prune(self) -> None:
+        """Drop the saved totals and counters of upstreams that a reload has removed."""
         engines = {member.engine for member in self._upstreams}
         self._totals = {key: total for key, total in self._totals.items() if key[0] is None or key[0] in engines}
         names = {engine.name for engine in engines}
         self._counters = {key: counter for key, counter in self._counters.items() if key[0] in names}
 
     def target(self, upstream: str, endpoint: dict[str, Any]) -> dict[str, Any]:
-        """An endpoint as the control plane shows it: sums over all workers but for what only this one knows."""
+        """Describe an endpoint for /upstreams. Counts are summed over all workers; health is this worker's view."""
         labels = {"upstream": upstream, "endpoint": endpoint["address"]}
         summed = {key: self._counter(key, labels).value for key in ENDPOINT_COUNTERS}
         summed |= {key: self._gauge(key, labels).value for key in ENDPOINT_GAUGES}
@@ -123,22 +127,22 @@ class Figures:
         }
 
     def report(self, settings: Gateway) -> None:
-        """Say it once when something begins or ceases to fail."""
+        """Log the state changes of upstreams and of the access log since the last call."""
         for member in self._upstreams:
             if member.reporter:
                 member.reporter.report()
-        lines = self._proxy.log_stats()
-        failing = bool(lines and lines["last_errno"])
+        log_stats = self._proxy.log_stats()
+        failing = bool(log_stats and log_stats["last_errno"])
         if failing != self._log_failed:
             self._log_failed = failing
             path = settings.access_log.path
-            if failing and lines:
-                log.error("access log %s: %s; lines are lost", path, os.strerror(lines["last_errno"]))
+            if failing and log_stats:
+                log.error("access log %s: %s; lines are lost", path, os.strerror(log_stats["last_errno"]))
             else:
                 log.warning("access log %s: writing again", path)
 
     def worker(self) -> dict[str, Any]:
-        """This worker, as /status shows it."""
+        """Describe this worker for the /status endpoint."""
         stats = self._proxy.stats()
         return {
             "pid": os.getpid(),
@@ -149,81 +153,83 @@ class Figures:
             "access_log": self._proxy.log_stats(),
         }
 
-    # --- inside ---
+    # --- Internals ---
 
-    def _publish_upstream(self, engine: Upstream, leads: bool, shown: set[tuple[str, str, str]]) -> None:
+    def _publish_upstream(self, engine: Upstream, is_leader: bool, published: set[tuple[str, str, str]]) -> None:
         for endpoint in engine.endpoints():
             labels = {"upstream": engine.name, "endpoint": endpoint["address"]}
             gauges = {key: int(endpoint[key]) for key in ENDPOINT_GAUGES}
             counters = [*ENDPOINT_COUNTERS]
             if engine.watched:
-                gauges |= {key: int(leads and state) for key, state in _states(endpoint).items()}
-                counters += WATCHED_COUNTERS
+                gauges |= {key: int(is_leader and state) for key, state in _states(endpoint).items()}
+                counters += HEALTH_COUNTERS
             for key in counters:
                 counter = self._counter(key, labels)
-                counter.inc(self._since(engine, endpoint["address"], key, endpoint[key]))
+                counter.inc(self._delta(engine, endpoint["address"], key, endpoint[key]))
             for key, value in gauges.items():
-                place = (engine.name, endpoint["address"], key)
-                shown.add(place)
-                if place not in self._endpoint_gauges:
-                    self._endpoint_gauges[place] = self._gauge(key, labels)
-                self._endpoint_gauges[place].set(value)
+                series = (engine.name, endpoint["address"], key)
+                published.add(series)
+                if series not in self._endpoint_gauges:
+                    self._endpoint_gauges[series] = self._gauge(key, labels)
+                self._endpoint_gauges[series].set(value)
         if (adaptive := engine.adaptive()) is not None:
-            self._publish_adaptive(engine, adaptive, shown)
+            self._publish_adaptive(engine, adaptive, published)
         if engine.watched:
-            self._publish_watched(engine, leads, shown)
+            self._publish_health(engine, is_leader, published)
 
-    def _publish_adaptive(self, engine: Upstream, found: dict[str, int], shown: set[tuple[str, str, str]]) -> None:
+    def _publish_adaptive(self, engine: Upstream, stats: dict[str, int], published: set[tuple[str, str, str]]) -> None:
         counter = self._metrics.counter(
             f"{self._prefix}_upstream_shed",
-            "Requests held back because the upstream could bear no more",
+            "Requests shed by the adaptive concurrency limit",
             upstream=engine.name,
         )
-        counter.inc(self._since(engine, "", "shed", found["shed"]))
+        counter.inc(self._delta(engine, "", "shed", stats["shed"]))
         for key, text in ADAPTIVE_GAUGES.items():
-            place = (engine.name, "", key)
-            shown.add(place)
-            gauge = self._endpoint_gauges[place] = self._metrics.gauge(
+            series = (engine.name, "", key)
+            published.add(series)
+            gauge = self._endpoint_gauges[series] = self._metrics.gauge(
                 f"{self._prefix}_upstream_{key}", text, upstream=engine.name
             )
-            gauge.set(found[key])
+            gauge.set(stats[key])
 
-    def _publish_watched(self, engine: Upstream, leads: bool, shown: set[tuple[str, str, str]]) -> None:
-        own = engine.health()
+    def _publish_health(self, engine: Upstream, is_leader: bool, published: set[tuple[str, str, str]]) -> None:
+        health = engine.health()
         for key, text in UPSTREAM_COUNTERS.items():
-            counter = self._metrics.counter(f"{self._prefix}_upstream_{key}", text, upstream=engine.name)
-            counter.inc(self._since(engine, "", key, own[key]))
-        if "breaker" in own:
-            place = (engine.name, "", "breaker_open")
-            shown.add(place)
-            gauge = self._endpoint_gauges[place] = self._metrics.gauge(
+            name = COUNTER_NAMES.get(key, key)
+            counter = self._metrics.counter(f"{self._prefix}_upstream_{name}", text, upstream=engine.name)
+            counter.inc(self._delta(engine, "", key, health[key]))
+        if "breaker" in health:
+            series = (engine.name, "", "breaker_open")
+            published.add(series)
+            gauge = self._endpoint_gauges[series] = self._metrics.gauge(
                 f"{self._prefix}_upstream_breaker_open",
                 "1 while the upstream's breaker is not closed",
                 upstream=engine.name,
             )
-            gauge.set(int(leads and own["breaker"] != "closed"))
+            gauge.set(int(is_leader and health["breaker"] != "closed"))
 
     def _counter(self, key: str, labels: dict[str, str]) -> Counter:
-        place = (labels["upstream"], labels["endpoint"], key)
-        if place not in self._counters:
-            text = ENDPOINT_COUNTERS.get(key) or WATCHED_COUNTERS[key]
-            self._counters[place] = self._metrics.counter(f"{self._prefix}_endpoint_{key}", text, **labels)
-        return self._counters[place]
+        series = (labels["upstream"], labels["endpoint"], key)
+        if series not in self._counters:
+            text = ENDPOINT_COUNTERS.get(key) or HEALTH_COUNTERS[key]
+            name = COUNTER_NAMES.get(key, key)
+            self._counters[series] = self._metrics.counter(f"{self._prefix}_endpoint_{name}", text, **labels)
+        return self._counters[series]
 
     def _gauge(self, key: str, labels: dict[str, str]) -> Gauge:
-        text = ENDPOINT_GAUGES.get(key) or WATCHED_GAUGES[key]
+        text = ENDPOINT_GAUGES.get(key) or HEALTH_GAUGES[key]
         return self._metrics.gauge(f"{self._prefix}_endpoint_{key}", text, **labels)
 
-    def _since(self, engine: Upstream | None, address: str, key: str, total: int) -> int:
-        """How much a counter of the engine grew since the last look; an endpoint that came back starts at 0 again."""
-        place = (engine, address, key)
-        before = self._totals.get(place, 0)
-        self._totals[place] = total
+    def _delta(self, engine: Upstream | None, address: str, key: str, total: int) -> int:
+        """Return a counter's increase since the last call. The counter restarts at 0 if its endpoint is re-added."""
+        series = (engine, address, key)
+        before = self._totals.get(series, 0)
+        self._totals[series] = total
         return total - before if total >= before else total
 
 
 def _states(endpoint: dict[str, Any]) -> dict[str, bool]:
-    """What keeps an endpoint from being used, as far as it is watched."""
+    """Return whether an endpoint is unhealthy, ejected or has an open circuit breaker."""
     return {
         "unhealthy": endpoint.get("check") == "unhealthy",
         "ejected": endpoint.get("ejected_for", 0) > 0,

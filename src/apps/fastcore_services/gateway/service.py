@@ -4,18 +4,17 @@ from collections.abc import Iterable
 from typing import Any
 
 from fastcore_services.gateway.control.app import create_app
-from fastcore_services.gateway.reload.source import Origin
+from fastcore_services.gateway.reload.source import ConfigSource
 
 
 class GatewayApp:
-    """What each worker loads. The worker starts `fastcore_service` before it serves the first request."""
+    """The application that each worker loads. The worker starts `fastcore_service` before it serves requests."""
 
-    def __init__(self, origin: Origin):
-        from fastcore_services.gateway.reload.reloadable_plane import (
-            LivePlane,  # Commands that only read settings do not need it.
-        )
+    def __init__(self, config_source: ConfigSource):
+        # Imported lazily, because commands that only read settings do not need it.
+        from fastcore_services.gateway.reload.reloadable_plane import ReloadablePlane
 
-        self.fastcore_service = LivePlane(origin, self._settings_changed)
+        self.fastcore_service = ReloadablePlane(config_source, self._settings_changed)
         self._app: Any = None
 
     def _settings_changed(self) -> None:

@@ -1,4 +1,4 @@
-"""How the API gateway is started, by the `fastcore` command or by stock gunicorn."""
+"""Starts the API gateway, from the `fastcore` command or from stock gunicorn."""
 
 import contextlib
 import functools
@@ -21,12 +21,12 @@ from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.hook_import import forget_imports
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY
-from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_turn, verify_revocations_move
+from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield, verify_revocations_move
 from fastcore_services.gateway.reload.history import History, private_history
-from fastcore_services.gateway.reload.source import Origin
+from fastcore_services.gateway.reload.source import ConfigSource
 from fastcore_services.gateway.service import GatewayApp
 
-SPAN_BYTES = 8 << 20  # for the queue of fastcore.proxy.spans
+SPAN_BYTES = 8 << 20  # Shared memory for the tracing span queue.
 
 CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 
@@ -49,7 +49,7 @@ def table_bytes(settings: Gateway) -> int:
 
 
 def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]] | None = None) -> Loaded[Gateway]:
-    """Settings without problems. Raises InvalidSettingsError with every problem on a line of its own, or FileError."""
+    """Load and validate the settings. Raises InvalidSettingsError with one error per line, or FileError."""
     loaded = load_settings(file, flags=flags)
     if loaded.problems:
         raise InvalidSettingsError.of(loaded.problems)
@@ -61,16 +61,16 @@ def plan(launch: Launch) -> Plan:
     file, flags = launch.file, launch.flags
     if launch.is_reload:
         forget_imports()
-    place = file_version(file) if file else ""
+    fingerprint = file_version(file) if file else ""
     compiled = compile_text(read_settings(file) if file else "", file, flags)
-    settings, known = compiled.settings({}, no_turn)
+    settings, route_cache = compiled.settings({}, no_yield)
     cpus = available_cpus()
     workers, source = (settings.workers, "configured") if settings.workers else (cpus.usable, "one per CPU")
     size_region(settings.workers or cpus.affinity, table_bytes(settings))  # The quota may be higher at a reload.
     directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
     with _history_errors():
         history = History(directory) if directory else _private_history()
-        history.saw(place)
+        history.record_fingerprint(fingerprint)
         # The workers of a reload start under the current entry. They follow the new one once it is committed.
         entry = history.current() if launch.is_reload else None
         if entry is None:
@@ -81,19 +81,19 @@ def plan(launch: Launch) -> Plan:
                 verify_revocations_move(history.load(entry.number).general_settings(), settings)
     return Plan(
         gunicorn_options(settings, workers),
-        functools.partial(GatewayApp, Origin(file, flags, history, entry, compiled, settings, known)),
+        functools.partial(GatewayApp, ConfigSource(file, flags, history, entry, compiled, settings, route_cache)),
         ResourceLimits(
             "gateway", cpus, workers, source, settings.limits, "connections", connection_limit(proxied=True)
         ).log,
         restart_only=values_of(settings, RESTART_ONLY),
-        on_commit=functools.partial(_record_reload, history, compiled, place),
+        on_commit=functools.partial(_record_reload, history, compiled, fingerprint),
         on_refusal=history.record_refusal,
     )
 
 
-def _record_reload(history: History, compiled: Compiled, place: str) -> None:
+def _record_reload(history: History, compiled: Compiled, fingerprint: str) -> None:
     with _history_errors():
-        history.saw(place)
+        history.record_fingerprint(fingerprint)
         history.activate(compiled, source="reload")
 
 

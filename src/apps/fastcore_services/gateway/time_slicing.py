@@ -1,4 +1,4 @@
-"""Long work on the hub, in pieces between which other events have their turn."""
+"""Cooperative time slicing for long-running work on the gevent hub."""
 
 import contextlib
 import time
@@ -6,21 +6,21 @@ import time
 import gevent.hub
 
 
-class Turns:
-    """Call it between two pieces: once `seconds` have passed it lets the hub look at sockets and timers."""
+class TimeSlicer:
+    """A callable that yields to the event loop once `seconds` have passed. Call it between steps of long work."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
         self._hub = gevent.get_hub()
-        self._began = time.perf_counter()
+        self._started = time.perf_counter()
 
     def begin(self) -> None:
-        """The work begins, or goes on after a wait of its own."""
-        self._began = time.perf_counter()
+        """Start a new time slice. Call it when the work starts or resumes after a wait."""
+        self._started = time.perf_counter()
 
     def __call__(self) -> None:
-        if time.perf_counter() - self._began > self._seconds:
-            # Not sleep(0): that comes back within the same round of the hub, before it has looked at sockets.
-            with contextlib.closing(self._hub.loop.timer(0)) as turn:
-                self._hub.wait(turn)
+        if time.perf_counter() - self._started > self._seconds:
+            # sleep(0) would resume in the same loop iteration, before the hub has polled its sockets.
+            with contextlib.closing(self._hub.loop.timer(0)) as timer:
+                self._hub.wait(timer)
             self.begin()

@@ -528,5 +528,5 @@ def test_slow_downloads_share_copies_and_overflow_to_upstream(site: Site, origin
         assert not is_hit(head)
         assert wires[-1].read_body(head, to_close=False).body == body
         assert site.hits("/small")
-    site.gateway.quiet()
+    site.gateway.wait_idle()
     assert site.hits("/x")

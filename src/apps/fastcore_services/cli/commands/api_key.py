@@ -1,4 +1,4 @@
-"""`fastcore api-key`: makes an API key, and what the gateway's file says about it."""
+"""`fastcore api-key`: generates an API key and its entry for the gateway's config file."""
 
 import argparse
 import hashlib
@@ -9,19 +9,18 @@ from fastcore_services.cli.commands.common import command
 from fastcore_services.common.runtime.exits import OK
 
 EXAMPLES = """\
-  fastcore api-key alice                     a new key for alice: give it to her, and put the line into the file
-  fastcore api-key alice --from-stdin        the line for a key that exists already"""
+  fastcore api-key alice                     print a new key for alice and its config entry
+  fastcore api-key alice --from-stdin        print the config entry for an existing key"""
 
-KEY_BYTES = (
-    32  # of randomness: nobody finds it by trying, so a plain SHA-256 protects it at rest as well as a slow hash
-)
+# 256 random bits cannot be brute-forced, so plain SHA-256 protects a stored key as well as a slow hash would.
+KEY_BYTES = 32
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "api-key", "Make an API key and its line for the gateway's file.", EXAMPLES)
-    parser.add_argument("subject", help="whose key it is")
-    parser.add_argument("--scope", action="append", default=[], help="what it may be used for; may be repeated")
-    parser.add_argument("--from-stdin", action="store_true", help="read the key instead of making one")
+    parser = command(subparsers, "api-key", "Generate an API key and its gateway config entry.", EXAMPLES)
+    parser.add_argument("subject", help="user or service that owns the key")
+    parser.add_argument("--scope", action="append", default=[], help="scope to grant; may be repeated")
+    parser.add_argument("--from-stdin", action="store_true", help="read an existing key from standard input")
     parser.set_defaults(run=run)
 
 

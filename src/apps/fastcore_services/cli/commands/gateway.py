@@ -1,4 +1,4 @@
-"""`fastcore gateway`: the API gateway in the foreground."""
+"""`fastcore gateway`: runs the API gateway in the foreground."""
 
 import argparse
 
@@ -7,12 +7,13 @@ from fastcore_services.cli.commands.service import run_service
 from fastcore_services.gateway.serving import CONFIG_VARIABLE, SERVICE
 
 EXAMPLES = """\
-  fastcore gateway -c gateway.yaml                 listen where the file says, or on 127.0.0.1:8080
+  fastcore gateway -c gateway.yaml                 use the configured addresses (default: 127.0.0.1:8080)
   fastcore gateway -c gateway.yaml --workers 4 --listen :80 --listen [::1]:8080
   FASTCORE_GATEWAY_TIMEOUTS_CONNECT=1s fastcore gateway -c gateway.yaml
 
-  kill -HUP <pid>   read the file again, new workers, no request lost     kill -TERM <pid>   finish and stop
-  kill -USR2 <pid>  start a new version beside the old one"""
+  kill -HUP <pid>   reload the config and replace the workers without dropping requests
+  kill -TERM <pid>  finish in-flight requests and stop
+  kill -USR2 <pid>  upgrade: start a new master alongside the old one"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:

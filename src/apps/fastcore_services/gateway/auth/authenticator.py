@@ -1,9 +1,8 @@
-"""Authentication in one worker: takes credentials the engine does not know, has them judged, remembers the verdicts.
+"""Verifies the credentials that miss the shared auth cache, in one worker.
 
-A request with a known credential never comes here. One with an unknown credential is parked in the engine; a greenlet
-takes the credential from the line and has it judged, the verdict goes into the table all workers share, and whoever
-waits is resumed. Tokens are judged in a thread of their own; one whose key must be fetched first, or that an
-authorization server judges, has a greenlet of its own.
+On a cache miss, the proxy engine parks the request and queues its credential. A greenlet takes the credential from the
+queue, verifies it, caches the result and resumes the waiting requests. JWTs are verified on a background thread. Each
+introspection request and JWKS fetch runs in its own greenlet.
 """
 
 import hashlib
@@ -32,159 +31,169 @@ from fastcore_services.common.jwt.jwks import RemoteKeys
 from fastcore_services.common.jwt.jws import CredentialError, json_object, numeric_date, parse
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.threads import in_thread
-from fastcore_services.gateway.auth.background_thread import Bystander
-from fastcore_services.gateway.auth.certificate_verifier import CertificateJudge
+from fastcore_services.gateway.auth.background_thread import BackgroundThread
+from fastcore_services.gateway.auth.certificate_verifier import CertificateVerifier
 from fastcore_services.gateway.auth.introspection import Introspector
-from fastcore_services.gateway.auth.result_cache import Verdict, Verdicts
+from fastcore_services.gateway.auth.result_cache import AuthResult, AuthResultCache
 from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
-from fastcore_services.gateway.auth.verifiers import Judge, Keys, KeysNeeded, StaticKeys, judge_for
+from fastcore_services.gateway.auth.verifiers import Keys, KeysNeededError, StaticKeys, Verifier, create_verifier
 from fastcore_services.gateway.config.auth import Jwt, Provider, RouteAuth
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.time_slicing import Turns
+from fastcore_services.gateway.time_slicing import TimeSlicer
 
 log = logging.getLogger("fastcore.gateway")
 
-#: Verdicts "refused" have a table of their own: made-up tokens must not push out those of real clients.
-REFUSED_SHARE = 4  # of `memory`
+# Rejections are cached separately, so that forged tokens cannot evict valid ones.
+NEGATIVE_CACHE_DIVISOR = 4  # The negative cache's size is `auth.memory` divided by this.
 TAG_SLOTS = 65_536
-TURN_SECONDS = 0.0005  # of judging, before other events of the worker have their turn
-REVOKED_SECONDS = 86_400.0  # where the time a token expires is not known
-RETRY_SECONDS = 1.0  # Between attempts to read the revocation file.
-LONGEST_SECONDS = 366 * 86_400.0
-FORMAT = 2  # of what the tables hold; part of every fingerprint
+TIME_SLICE_SECONDS = 0.0005  # Time spent verifying before yielding to the event loop.
+DEFAULT_REVOCATION_SECONDS = 86_400.0  # Default lifetime of a revocation by `jti` or `sub`.
+RETRY_SECONDS = 1.0  # Delay between attempts to read the revocation file.
+MAX_REVOCATION_SECONDS = 366 * 86_400.0
+FORMAT = 2  # Version of the cache entry format. It is part of every provider fingerprint.
 
 
 @dataclass(slots=True)
-class Known:
-    """A provider as it was configured at one time. Credentials that waited since then are judged by what they met."""
+class ProviderState:
+    """One version of a provider's configuration. A queued credential uses the version under which it arrived."""
 
     number: int
     name: str
     provider: Provider
     scopes: dict[str, int]
-    judge: Judge
+    verifier: Verifier
     remote: RemoteKeys | None
     credential: Credential
     verified: Counter
 
 
-#: A credential that waits: whose it is, its key in the tables, itself.
-Question = tuple[Known, bytes, bytes]
+# A credential awaiting verification: (provider, cache key, credential).
+PendingCredential = tuple[ProviderState, bytes, bytes]
 
 
 class AuthService:
-    """Everything of one worker. Credentials of routes come from `route`, the engine's half is `authenticator`."""
+    """The auth providers, result caches and revocations of one worker."""
 
     def __init__(self, settings: Gateway, region: Region, metrics: Metrics, prefix: str):
         self._metrics, self._prefix = metrics, prefix
-        self._pending = settings.auth.pending
+        self._max_pending = settings.auth.max_pending
         memory = settings.auth.memory
-        self.verified = _table(region, "gateway.auth.verified", memory)
-        self.refused = _table(region, "gateway.auth.refused", max(memory // REFUSED_SHARE, 1 << 18), tag_slots=1)
-        self.revocations = Revocations(
-            _table(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1),
-            _table(region, "gateway.auth.revoked.index", INDEX_MEMORY, tag_slots=1, shards=1),
+        self.verified = _open_cache(region, "gateway.auth.verified", memory)
+        self.refused = _open_cache(
+            region, "gateway.auth.refused", max(memory // NEGATIVE_CACHE_DIVISOR, 1 << 18), tag_slots=1
         )
-        self.verdicts = Verdicts(self.verified, self.refused, self.revocations)
+        self.revocations = Revocations(
+            _open_cache(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1),
+            _open_cache(region, "gateway.auth.revoked.index", INDEX_MEMORY, tag_slots=1, shards=1),
+        )
+        self.results = AuthResultCache(self.verified, self.refused, self.revocations)
         self._file = RevocationFile(settings.auth.revocations) if settings.auth.revocations else None
         self._load_revocations()
         self._numbers = itertools.count()
-        self._providers: dict[str, Known] = {}
-        self._by_number: dict[int, Known] = {}
+        self._providers: dict[str, ProviderState] = {}
+        self._by_number: dict[int, ProviderState] = {}
         self._started = False
-        self.follow(settings)
+        self.prepare(settings)
         self.commit()
         self._fetching = 0
-        self._line = gevent.event.Event()
+        self._wakeup = gevent.event.Event()
         self._greenlets: list[gevent.Greenlet[..., None]] = []
-        self._beside: Bystander[Question, Verdict | None] | None = None
+        self._thread: BackgroundThread[PendingCredential, AuthResult | None] | None = None
 
     def start(self, reactor: Reactor, proxy: Proxy) -> None:
-        self.authenticator = Authenticator(reactor, self.verified, self.refused, self._line.set, pending=self._pending)
+        """Attach to the proxy engine, and start verifying credentials and fetching keys."""
+        self.authenticator = Authenticator(
+            reactor, self.verified, self.refused, self._wakeup.set, pending=self._max_pending
+        )
         proxy.use_auth(self.authenticator)
-        self._beside = Bystander(self._verdict, self._heard)
+        self._thread = BackgroundThread(self._verify, self._complete)
         self._greenlets = [background.spawn_critical(self._run)]
         if self.revocations.problem:
             self._greenlets.append(background.spawn(self._retry_loading))
         self._started = True
-        for known in self._providers.values():
-            if known.remote:
-                known.remote.start()
+        for state in self._providers.values():
+            if state.remote:
+                state.remote.start()
 
     def stop(self) -> None:
         for greenlet in self._greenlets:
             greenlet.kill(block=False)
-        if self._beside is not None:
-            self._beside.stop()
-        for known in self._providers.values():
-            if known.remote:
-                known.remote.stop()
+        if self._thread is not None:
+            self._thread.stop()
+        for state in self._providers.values():
+            if state.remote:
+                state.remote.stop()
 
-    def follow(self, settings: Gateway) -> None:
-        """Judge by these settings, for a route table that is made now; then `commit` or `cancel`. A provider that did
-        not change keeps its keys, and what was judged by it stays remembered."""
-        self._before = self._providers, self._by_number
-        scopes = scope_numbers(settings)
+    def prepare(self, settings: Gateway) -> None:
+        """Stage the providers for a new route table. The caller must then call `commit` or `cancel`.
+
+        Unchanged providers keep their keys and cached results.
+        """
+        self._previous = self._providers, self._by_number
+        scopes = scope_bits(settings)
         before, self._providers = self._providers, {}
         for name, provider in settings.auth.providers.items():
-            self._providers[name] = self._know(name, provider, scopes, before.get(name))
-        # Credentials may still be in line under the numbers of the configuration before.
-        self._by_number = {known.number: known for known in (*before.values(), *self._providers.values())}
+            self._providers[name] = self._build_state(name, provider, scopes, before.get(name))
+        # Queued credentials may still refer to the provider numbers of the previous configuration.
+        self._by_number = {state.number: state for state in (*before.values(), *self._providers.values())}
 
     def commit(self) -> None:
-        """That table is in force."""
-        self._end_remotes(self._before[0], self._providers)
+        """Keep the staged providers, and stop refreshing the JWKS of those that were replaced."""
+        self._stop_unused_key_fetchers(self._previous[0], self._providers)
 
     def cancel(self) -> None:
-        """It will not be: credentials are judged as before, under the numbers of the table that stays."""
-        followed, (self._providers, self._by_number) = self._providers, self._before
-        self._end_remotes(followed, self._providers)
+        """Discard the staged providers and restore the previous ones."""
+        staged, (self._providers, self._by_number) = self._providers, self._previous
+        self._stop_unused_key_fetchers(staged, self._providers)
 
-    def _end_remotes(self, gone: dict[str, Known], kept: dict[str, Known]) -> None:
-        used = {id(known.remote) for known in kept.values()}
-        for known in gone.values():
-            if known.remote and id(known.remote) not in used:
-                known.remote.stop()
+    def _stop_unused_key_fetchers(self, replaced: dict[str, ProviderState], kept: dict[str, ProviderState]) -> None:
+        used = {id(state.remote) for state in kept.values()}
+        for state in replaced.values():
+            if state.remote and id(state.remote) not in used:
+                state.remote.stop()
 
-    def _know(self, name: str, provider: Provider, scopes: dict[str, int], old: Known | None) -> Known:
+    def _build_state(
+        self, name: str, provider: Provider, scopes: dict[str, int], old: ProviderState | None
+    ) -> ProviderState:
         if old is not None and old.provider == provider and old.scopes == scopes:
             return old
         number = next(self._numbers)
-        made = credential(number, name, provider, scopes)
+        source = credential(number, name, provider, scopes)
         if old is not None and old.provider == provider:
-            return Known(number, name, provider, scopes, old.judge, old.remote, made, old.verified)
-        judge, remote = self._judge_of(name, provider)
+            return ProviderState(number, name, provider, scopes, old.verifier, old.remote, source, old.verified)
+        verifier, remote = self._create_verifier(name, provider)
         if remote and self._started:
             remote.start()
         verified = self._metrics.counter(
-            f"{self._prefix}_auth_verified", "Credentials judged to be good", provider=name
+            f"{self._prefix}_auth_verified", "Credentials verified successfully", provider=name
         )
-        return Known(number, name, provider, scopes, judge, remote, made, verified)
+        return ProviderState(number, name, provider, scopes, verifier, remote, source, verified)
 
-    # --- what the route table needs ---
+    # --- Route table ---
 
-    def route(self, asked: RouteAuth) -> engine.RouteAuth:
+    def route(self, required: RouteAuth) -> engine.RouteAuth:
+        """Convert a route's auth settings to the proxy engine's representation."""
         return engine.RouteAuth(
-            credentials=tuple(self._providers[name].credential for name in asked.providers),
-            required=asked.required,
-            scopes=sum(1 << self._providers[asked.providers[0]].scopes[scope] for scope in set(asked.scopes)),
-            scope_text=" ".join(asked.scopes),
+            credentials=tuple(self._providers[name].credential for name in required.providers),
+            required=required.required,
+            scopes=sum(1 << self._providers[required.providers[0]].scopes[scope] for scope in set(required.scopes)),
+            scope_text=" ".join(required.scopes),
         )
 
     @property
     def claimed(self) -> list[str]:
-        """Fields that tell targets who asks, of all providers."""
-        return sorted({name for known in self._providers.values() for name in known.provider.headers})
+        """The headers in which any provider passes claims to upstreams."""
+        return sorted({name for state in self._providers.values() for name in state.provider.headers})
 
-    # --- for the control plane ---
+    # --- Control plane ---
 
     def status(self) -> list[dict[str, Any]]:
-        """Per provider: its kind, and for published keys how fetching them goes in this worker."""
-        found = []
-        for name, known in self._providers.items():
-            entry: dict[str, Any] = {"name": name, "kind": kind_of(known.provider)}
-            if remote := known.remote:
+        """Return the name and kind of each provider, and its JWKS fetch status in this worker."""
+        entries = []
+        for name, state in self._providers.items():
+            entry: dict[str, Any] = {"name": name, "kind": kind_of(state.provider)}
+            if remote := state.remote:
                 entry |= {
                     "keys": [
                         {"kid": key.kid, "alg": key.alg} for key in (remote.current.keys if remote.current else ())
@@ -194,8 +203,8 @@ class AuthService:
                     "error": remote.error,
                     "age_seconds": None if remote.fetched is None else round(time.monotonic() - remote.fetched, 1),
                 }
-            found.append(entry)
-        return found
+            entries.append(entry)
+        return entries
 
     def revoke(
         self, *, token: str = "", jti: str = "", sub: str = "", provider: str = "", seconds: float | None = None
@@ -204,7 +213,7 @@ class AuthService:
 
         Raises:
             KeyError: The provider does not exist.
-            Full, Busy: Nothing was revoked.
+            TableFullError, TableBusyError: Nothing was revoked.
             OSError: The revocation is enforced but could not be saved.
         """
         now = time.time()
@@ -215,7 +224,7 @@ class AuthService:
             seconds = seconds or self._time_left(token.encode(), now)
         else:
             mark = tag("jti" if jti else "sub", provider or ALL_PROVIDERS, jti or sub)
-        seconds = min(seconds or REVOKED_SECONDS, LONGEST_SECONDS)
+        seconds = min(seconds or DEFAULT_REVOCATION_SECONDS, MAX_REVOCATION_SECONDS)
         self.revocations.add(mark, seconds, now)
         self.verified.invalidate_tag(mark)
         if self._file is not None:
@@ -245,105 +254,106 @@ class AuthService:
         log.info("auth.revocations: the file has been read; credentials are accepted again")
 
     def _time_left(self, token: bytes, now: float) -> float:
-        """Until the token's own word for when it expires, which nobody has verified: within the bounds it only decides
-        how long we keep a note of it."""
-        jwts = [known.provider.jwt for known in self._providers.values()]
+        """Return the seconds until `token` expires. The unverified `exp` claim only sets the revocation's lifetime."""
+        jwts = [state.provider.jwt for state in self._providers.values()]
         leeway = max((jwt.leeway / 1000 for jwt in jwts if jwt), default=0.0)
         try:
             expires = numeric_date(json_object(parse(token).payload), "exp")
         except CredentialError:
             expires = None
-        return LONGEST_SECONDS if expires is None else max(1.0, expires + leeway - now)
+        return MAX_REVOCATION_SECONDS if expires is None else max(1.0, expires + leeway - now)
 
-    # --- judging ---
+    # --- Verification ---
 
     def _run(self) -> None:
-        turn = Turns(TURN_SECONDS)
+        maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
         while True:
-            self._line.wait()
-            self._line.clear()
-            turn.begin()
-            while (taken := self.authenticator.take()) is not None:
-                self._judge(*taken)
-                turn()
+            self._wakeup.wait()
+            self._wakeup.clear()
+            maybe_yield.begin()
+            while (queued := self.authenticator.take()) is not None:
+                self._dispatch(*queued)
+                maybe_yield()
 
-    def _judge(self, number: int, key: bytes, presented: bytes) -> None:
-        known = self._by_number.get(number)
-        if known is None:  # it waited in line while the settings changed twice
+    def _dispatch(self, number: int, key: bytes, presented: bytes) -> None:
+        state = self._by_number.get(number)
+        if state is None:  # The configuration changed twice while the credential was queued.
             self._refuse(None, key, "unavailable")
-        elif known.provider.introspection is not None:
-            gevent.spawn(self._ask, (known, key, presented))  # `pending` bounds these
-        elif known.provider.jwt is not None and self._beside is not None:
-            self._beside.ask((known, key, presented))
+        elif state.provider.introspection is not None:
+            gevent.spawn(
+                self._verify_and_complete, (state, key, presented)
+            )  # `auth.max_pending` limits these greenlets.
+        elif state.provider.jwt is not None and self._thread is not None:
+            self._thread.submit((state, key, presented))
         else:
-            self._ask((known, key, presented))
+            self._verify_and_complete((state, key, presented))
 
-    def _ask(self, question: Question) -> None:
-        self._heard(question, self._verdict(question))
+    def _verify_and_complete(self, pending: PendingCredential) -> None:
+        self._complete(pending, self._verify(pending))
 
-    def _verdict(self, question: Question) -> Verdict | None:
-        """None: keys must be fetched first."""
-        known, key, presented = question
+    def _verify(self, pending: PendingCredential) -> AuthResult | None:
+        """Verify a credential. Return None if the signing keys must be fetched first."""
+        state, key, presented = pending
         try:
-            return self.verdicts.judge(known.name, known.provider, known.scopes, known.judge, key, presented)
-        except KeysNeeded:
+            return self.results.verify(state.name, state.provider, state.scopes, state.verifier, key, presented)
+        except KeysNeededError:
             return None
 
-    def _heard(self, question: Question, verdict: Verdict | None) -> None:
-        known, key, _ = question
-        if verdict is None:
-            self._fetch(*question)
+    def _complete(self, pending: PendingCredential, result: AuthResult | None) -> None:
+        state, key, _ = pending
+        if result is None:
+            self._fetch(*pending)
             return
-        if verdict.trouble is not None:
-            log.error("auth provider %s: judging failed", known.name, exc_info=verdict.trouble)
-        if verdict.forgotten is not None:
-            log.warning("a verdict could not be remembered: %s", verdict.forgotten)
-        if verdict.good:
-            known.verified.inc()
-        self.authenticator.settle(key, verdict.packed)
+        if result.error is not None:
+            log.error("auth provider %s: unexpected error during verification", state.name, exc_info=result.error)
+        if result.cache_error is not None:
+            log.warning("failed to cache an auth result: %s", result.cache_error)
+        if result.accepted:
+            state.verified.inc()
+        self.authenticator.settle(key, result.packed)
 
-    def _fetch(self, known: Known, key: bytes, presented: bytes) -> None:
-        remote = known.remote
+    def _fetch(self, state: ProviderState, key: bytes, presented: bytes) -> None:
+        remote = state.remote
         if remote is None:
-            self._refuse(known, key, "unknown_key")
+            self._refuse(state, key, "unknown_key")
         elif not remote.would_fetch():
-            # They may have come since the thread looked.
-            verdict = self._verdict((known, key, presented))
-            if verdict is None:
-                self._refuse(known, key, "unavailable" if remote.error else "unknown_key")
+            # The keys may have arrived since the background thread tried to verify the token.
+            result = self._verify((state, key, presented))
+            if result is None:
+                self._refuse(state, key, "unavailable" if remote.error else "unknown_key")
             else:
-                self._heard((known, key, presented), verdict)
-        elif self._fetching * 4 > self._pending:
-            # Tokens that name made-up keys must not take all places while an issuer hangs.
-            self._refuse(known, key, "unavailable")
+                self._complete((state, key, presented), result)
+        elif self._fetching * 4 > self._max_pending:
+            # Tokens with forged key IDs must not fill the queue while the issuer is unresponsive.
+            self._refuse(state, key, "unavailable")
         else:
             self._fetching += 1
-            gevent.spawn(self._fetch_and_judge, known, remote, key, presented)
+            gevent.spawn(self._fetch_and_verify, state, remote, key, presented)
 
-    def _fetch_and_judge(self, known: Known, remote: RemoteKeys, key: bytes, presented: bytes) -> None:
+    def _fetch_and_verify(self, state: ProviderState, remote: RemoteKeys, key: bytes, presented: bytes) -> None:
         try:
             remote.fetch()
-            question = known, key, presented
-            verdict = self._verdict(question)
-            if verdict is None:
-                self._refuse(known, key, "unavailable" if remote.error else "unknown_key")
+            pending = state, key, presented
+            result = self._verify(pending)
+            if result is None:
+                self._refuse(state, key, "unavailable" if remote.error else "unknown_key")
             else:
-                self._heard(question, verdict)
+                self._complete(pending, result)
         finally:
             self._fetching -= 1
 
-    def _refuse(self, known: Known | None, key: bytes, reason: str) -> None:
-        seconds = known.provider.refused_for / 1000 if known else 0.0
-        self.authenticator.settle(key, self.verdicts.refuse(key, reason, seconds).packed)
+    def _refuse(self, state: ProviderState | None, key: bytes, reason: str) -> None:
+        seconds = state.provider.negative_cache_ttl / 1000 if state else 0.0
+        self.authenticator.settle(key, self.results.refuse(key, reason, seconds).packed)
 
-    def _judge_of(self, name: str, provider: Provider) -> tuple[Judge, RemoteKeys | None]:
+    def _create_verifier(self, name: str, provider: Provider) -> tuple[Verifier, RemoteKeys | None]:
         if provider.introspection is not None:
             return Introspector(provider.introspection), None
         if provider.certificates is not None:
-            return CertificateJudge(provider.certificates), None
+            return CertificateVerifier(provider.certificates), None
         keys = self._keys(name, provider.jwt)
-        judge = judge_for(provider.jwt, provider.api_keys, keys)
-        return judge, keys if isinstance(keys, RemoteKeys) else None
+        verifier = create_verifier(provider.jwt, provider.api_keys, keys)
+        return verifier, keys if isinstance(keys, RemoteKeys) else None
 
     def _keys(self, name: str, jwt: Jwt | None) -> Keys | None:
         if jwt is None:
@@ -355,52 +365,57 @@ class AuthService:
         return RemoteKeys(
             name,
             fetcher(jwt.jwks_url, jwt.jwks_timeout / 1000, jwt.jwks_ca_file),
-            lambda data: _with(static, jwk.parse_set(data, jwt.algorithms)),
+            lambda data: _with_static_keys(static, jwk.parse_set(data, jwt.algorithms)),
             refresh=jwt.jwks_refresh / 1000,
             interval=jwt.jwks_interval / 1000,
             withdrawn=lambda key: self.verified.invalidate_tag(tag("key", name, key.thumbprint)),
         )
 
 
-def _with(static: list[jwk.Key], found: tuple[list[jwk.Key], list[str]]) -> tuple[list[jwk.Key], list[str]]:
-    keys, skipped = found
+def _with_static_keys(
+    static: list[jwk.Key], entries: tuple[list[jwk.Key], list[str]]
+) -> tuple[list[jwk.Key], list[str]]:
+    keys, skipped = entries
     return ([*static, *keys] if keys else []), skipped
 
 
-def _table(region: Region, section: str, capacity: int, **options: int) -> SharedCache:
-    """The table of all workers. A reload keeps what an earlier start made."""
+def _open_cache(region: Region, section: str, capacity: int, **options: int) -> SharedCache:
+    """Create or attach to a cache in shared memory. An existing cache keeps its size across reloads."""
     options = {"tag_slots": TAG_SLOTS, **options}
     try:
         return SharedCache(region, section=section, capacity=capacity, **options)
     except ValueError:
         if section not in region.sections():
             raise
-        log.warning("auth.memory: the tables keep their size until the next start")
+        log.warning("auth.memory: the auth caches keep their size until the next restart")
         return SharedCache(region, section=section)
 
 
 def kind_of(provider: Provider) -> str:
+    """Return the provider's type: jwt, introspection, api_keys or certificates."""
     kinds = ("jwt", "introspection", "api_keys", "certificates")
     return next(kind for kind in kinds if getattr(provider, kind) is not None)
 
 
-def scope_numbers(settings: Gateway) -> dict[str, int]:
-    """A bit for each scope that some route asks for."""
-    asked: Iterable[str] = {scope for route in settings.routes if route.auth for scope in route.auth.scopes}
-    return {scope: number for number, scope in enumerate(sorted(asked))}
+def scope_bits(settings: Gateway) -> dict[str, int]:
+    """Assign a bit position to each scope that any route requires."""
+    required: Iterable[str] = {scope for route in settings.routes if route.auth for scope in route.auth.scopes}
+    return {scope: number for number, scope in enumerate(sorted(required))}
 
 
 def credential(number: int, name: str, provider: Provider, scopes: dict[str, int]) -> Credential:
-    """How the engine finds a provider's credential. The fingerprint is of all a verdict depends on: after a reload with
-    other settings nothing remembered fits."""
-    depends = {
+    """Describe to the proxy engine where a request carries this provider's credential.
+
+    The fingerprint covers every setting that affects verification, so changing one invalidates the cached results.
+    """
+    inputs = {
         "format": FORMAT,
         "name": name,
-        "settings": provider.model_dump(mode="json", exclude={"forward", "remember", "refused_for"}),
+        "settings": provider.model_dump(mode="json", exclude={"forward", "cache_ttl", "negative_cache_ttl"}),
         "keys": [key.thumbprint for key in static_keys(provider.jwt)] if provider.jwt else [],
         "scopes": sorted(scopes),
     }
-    fingerprint = hashlib.sha256(json.dumps(depends, sort_keys=True).encode()).digest()[:16]
+    fingerprint = hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).digest()[:16]
     if provider.certificates is not None:
         return Credential(number, fingerprint, "certificate")
     if provider.api_keys is None:

@@ -1,7 +1,6 @@
-"""A thread that works beside the greenlets of a worker and gives way to them.
+"""A low-priority thread for CPU work that releases the GIL, such as signature verification.
 
-For work that lets go of the interpreter's lock, as checking a signature does: on the hub 500 new tokens a second kept
-everybody else waiting for a tenth of the time.
+On the gevent hub, verifying 500 new tokens per second blocked all other requests for 10% of the time.
 """
 
 import contextlib
@@ -16,41 +15,46 @@ from gevent.monkey import get_original
 
 from fastcore_services.common.runtime import background
 
-Question = TypeVar("Question")
-Answer = TypeVar("Answer")
+Job = TypeVar("Job")
+Result = TypeVar("Result")
 
-NICE = 10  # more than the worker: it has a tenth of the processor when both want it, and all that is idle
+NICE = 10  # Added to the worker's nice value, which gives the thread about 10% of a contended CPU.
 
 
-class Bystander(Generic[Question, Answer]):
-    """answer: called in the thread, must raise nothing and touch nothing of gevent's. heard: called on the hub with
-    each question and its answer, must not wait."""
+class BackgroundThread(Generic[Job, Result]):
+    """Processes jobs in order on a native thread, and delivers the results on the gevent hub.
 
-    def __init__(self, answer: Callable[[Question], Answer], heard: Callable[[Question, Answer], None]):
-        self._answer, self._heard = answer, heard
-        self._questions = get_original("queue", "SimpleQueue")()
-        self._answers: deque[tuple[Question, Answer]] = deque()
-        self._rung = gevent.get_hub().loop.async_()
-        self._rung.start(self._deliver)
-        # Not threading.Thread: under gevent's patches starting it waits for a greenlet's event that nobody sets.
+    Args:
+        process: Called on the thread with each job. It must not raise or use gevent.
+        on_result: Called on the hub with each job and its result. It must not block.
+    """
+
+    def __init__(self, process: Callable[[Job], Result], on_result: Callable[[Job, Result], None]):
+        self._process, self._on_result = process, on_result
+        self._jobs = get_original("queue", "SimpleQueue")()
+        self._results: deque[tuple[Job, Result]] = deque()
+        self._wakeup = gevent.get_hub().loop.async_()
+        self._wakeup.start(self._deliver)
+        # With gevent's monkey patches, threading.Thread.start would wait for an event that is never set.
         get_original("_thread", "start_new_thread")(background.run_critical, (self._run,))
 
-    def ask(self, question: Question) -> None:
-        self._questions.put((question,))
+    def submit(self, job: Job) -> None:
+        """Queue `job` for the thread without blocking."""
+        self._jobs.put((job,))
 
     def stop(self) -> None:
-        """What has not been answered is not."""
-        self._questions.put(None)
-        self._rung.stop()  # not closed: the thread may be about to ring
+        """Stop delivering results. The thread exits after the jobs that are already queued."""
+        self._jobs.put(None)
+        self._wakeup.stop()  # Do not close the watcher: the thread may be about to signal it.
 
     def _run(self) -> None:
-        with contextlib.suppress(OSError):  # where threads have no priorities of their own
+        with contextlib.suppress(OSError):  # Some platforms have no per-thread priorities.
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), os.getpriority(os.PRIO_PROCESS, 0) + NICE)
-        while (taken := self._questions.get()) is not None:
-            (question,) = taken
-            self._answers.append((question, self._answer(question)))
-            self._rung.send()
+        while (queued := self._jobs.get()) is not None:
+            (job,) = queued
+            self._results.append((job, self._process(job)))
+            self._wakeup.send()
 
     def _deliver(self) -> None:
-        while self._answers:
-            self._heard(*self._answers.popleft())
+        while self._results:
+            self._on_result(*self._results.popleft())

@@ -1,32 +1,34 @@
-"""Who a client's certificate says it is. TLS has verified the certificate itself: signatures, dates, purpose."""
+"""Authentication by client certificate. The TLS handshake has already checked its chain, validity and purpose."""
 
 from typing import Any
 
 from fastcore_services.common.jwt.jws import CredentialError
-from fastcore_services.gateway.auth.verifiers import Judgement
+from fastcore_services.gateway.auth.verifiers import Identity
 from fastcore_services.gateway.config.tls import CertificateAuth
 
 
-class CertificateJudge:
+class CertificateVerifier:
+    """Identifies a client by its TLS certificate and checks the list of allowed subjects."""
+
     def __init__(self, settings: CertificateAuth):
         self._settings = settings
 
-    def judge(self, credential: bytes, now: float) -> Judgement:
-        """credential: the certificate in DER. Raises CredentialError."""
-        claims, expires = claims_of(credential)
-        if now >= expires:  # it was good when the connection began
+    def verify(self, credential: bytes, now: float) -> Identity:
+        """Return the identity in a DER certificate. Raises CredentialError if it is expired or not allowed."""
+        claims, expires = parse_certificate(credential)
+        if now >= expires:  # The certificate expired after the handshake.
             raise CredentialError("expired")
-        named = claims[self._settings.subject]
-        subject = named[0] if isinstance(named, list) and named else named
+        value = claims[self._settings.subject]
+        subject = value[0] if isinstance(value, list) and value else value
         if not isinstance(subject, str) or not subject:
             raise CredentialError("claim", self._settings.subject)
         if self._settings.allowed and subject not in self._settings.allowed:
             raise CredentialError("unknown")
-        return Judgement(subject, frozenset(), claims | {"sub": subject}, expires, jti=claims["fingerprint"])
+        return Identity(subject, frozenset(), claims | {"sub": subject}, expires, jti=claims["fingerprint"])
 
 
-def claims_of(der: bytes) -> tuple[dict[str, Any], float]:
-    """What can be told of a certificate, and when it ends (seconds since 1970). Raises CredentialError."""
+def parse_certificate(der: bytes) -> tuple[dict[str, Any], float]:
+    """Return a DER certificate's claims and its expiry in Unix time. Raises CredentialError if it is malformed."""
     from cryptography import x509
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.x509.oid import NameOID
@@ -35,14 +37,14 @@ def claims_of(der: bytes) -> tuple[dict[str, Any], float]:
         cert = x509.load_der_x509_certificate(der)
         names = [str(name.value) for name in cert.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
         try:
-            other = cert.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            alt_names = cert.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except x509.ExtensionNotFound:
-            other = x509.SubjectAlternativeName([])
+            alt_names = x509.SubjectAlternativeName([])
         claims = {
-            "cn": names[0] if len(names) == 1 else None,  # of several none is the one
-            "dns": other.get_values_for_type(x509.DNSName),
-            "uri": other.get_values_for_type(x509.UniformResourceIdentifier),
-            "email": other.get_values_for_type(x509.RFC822Name),
+            "cn": names[0] if len(names) == 1 else None,  # Several common names are ambiguous.
+            "dns": alt_names.get_values_for_type(x509.DNSName),
+            "uri": alt_names.get_values_for_type(x509.UniformResourceIdentifier),
+            "email": alt_names.get_values_for_type(x509.RFC822Name),
             "dn": cert.subject.rfc4514_string(),
             "issuer": cert.issuer.rfc4514_string(),
             "serial": f"{cert.serial_number:x}",

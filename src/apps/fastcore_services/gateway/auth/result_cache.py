@@ -1,7 +1,8 @@
-"""Verdicts on credentials as all workers remember them.
+"""The cache of authentication results, shared by all workers.
 
-Order matters where a revocation and a verdict meet: a verdict's tags are stamped, then revocations are looked up, then
-it is stored; a revocation is stored first, and then invalidates the tag. Whichever comes first, the token is out.
+A revocation can race with a verification, so order matters. Verification stamps the entry's tags, checks the
+revocations, and then stores the entry. Revocation stores its record and then invalidates the tag. No interleaving
+leaves a revoked token in the cache.
 """
 
 import time
@@ -12,47 +13,59 @@ from fastcore import proxy as engine
 from fastcore.sharedcache import SharedCache
 from fastcore_services.common.jwt.jws import CredentialError
 from fastcore_services.gateway.auth.revocations import ALL_PROVIDERS, Revocations, tag, token_tag
-from fastcore_services.gateway.auth.verifiers import Judge, Judgement, KeysNeeded, header_lines, subject_bytes
+from fastcore_services.gateway.auth.verifiers import Identity, KeysNeededError, Verifier, header_lines, subject_bytes
 from fastcore_services.gateway.config.auth import Provider
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class AuthResult:
+    """The outcome of verifying one credential."""
+
     packed: bytes
-    """As the engine takes it."""
-    good: bool
-    trouble: Exception | None = None
-    """What went wrong with judging: ours, not the credential's."""
-    forgotten: Exception | None = None
-    """Why it is not remembered: whoever waits hears it all the same; the next one costs a verification."""
+    """The result in the proxy engine's binary format."""
+    accepted: bool
+    error: Exception | None = None
+    """An internal error that prevented verification."""
+    cache_error: Exception | None = None
+    """The error that prevented caching. Waiting requests still receive the result."""
 
 
-class Verdicts:
-    """Makes them and remembers them: good ones and refusals in tables of their own. Any thread may ask for one."""
+class AuthResultCache:
+    """Verifies credentials, and caches successes and rejections in separate tables. Thread-safe."""
 
     def __init__(self, verified: SharedCache, refused: SharedCache, revocations: Revocations):
         self.verified, self.refused, self.revocations = verified, refused, revocations
 
-    def judge(
-        self, name: str, provider: Provider, scopes: Mapping[str, int], judge: Judge, key: bytes, presented: bytes
-    ) -> Verdict:
-        """name, provider, scopes (their bits): whose credential it is. Raises KeysNeeded, and then nothing happened."""
+    def verify(
+        self, name: str, provider: Provider, scopes: Mapping[str, int], verifier: Verifier, key: bytes, presented: bytes
+    ) -> AuthResult:
+        """Verify the credential `presented`, and cache the result under `key`.
+
+        Args:
+            name: The provider's name.
+            scopes: The bit position of each scope.
+
+        Raises:
+            KeysNeededError: The signing keys must be fetched first. Nothing was cached.
+        """
         now = time.time()
         try:
-            return self._accept(name, provider, scopes, key, presented, judge.judge(presented, now), now)
+            return self._accept(name, provider, scopes, key, presented, verifier.verify(presented, now), now)
         except CredentialError as refused:
-            return self.refuse(key, refused.reason, provider.refused_for / 1000)
-        except KeysNeeded:
+            return self.refuse(key, refused.reason, provider.negative_cache_ttl / 1000)
+        except KeysNeededError:
             raise
-        except Exception as error:  # the credential is a stranger's: what it did to us goes to the log, it does not
+        except Exception as error:
+            # Untrusted input must not crash the worker. The caller logs the error, but never the credential.
             return self.refuse(key, "unavailable", 0.0, error)
 
-    def refuse(self, key: bytes, reason: str, seconds: float, trouble: Exception | None = None) -> Verdict:
+    def refuse(self, key: bytes, reason: str, seconds: float, error: Exception | None = None) -> AuthResult:
+        """Return a rejection, and cache it for `seconds` unless the reason is "unavailable"."""
         packed = engine.pack_verdict(reason, expires=int(time.time() + seconds) + 1)
-        forgotten = None
-        if reason != "unavailable":  # that is our trouble, and may be over at once
-            forgotten = _failure(lambda: self.refused.set(key, packed, ttl=seconds))
-        return Verdict(packed, False, trouble, forgotten)
+        cache_error = None
+        if reason != "unavailable":  # Server-side failures may be transient, so they are not cached.
+            cache_error = _try_store(lambda: self.refused.set(key, packed, ttl=seconds))
+        return AuthResult(packed, False, error, cache_error)
 
     def _accept(
         self,
@@ -61,37 +74,39 @@ class Verdicts:
         scopes: Mapping[str, int],
         key: bytes,
         presented: bytes,
-        found: Judgement,
+        identity: Identity,
         now: float,
-    ) -> Verdict:
-        subject = subject_bytes(found.subject)
-        fields = header_lines(provider.headers, found.claims)
+    ) -> AuthResult:
+        subject = subject_bytes(identity.subject)
+        fields = header_lines(provider.headers, identity.claims)
         marks = [token_tag(presented)]
-        if found.jti is not None:
-            marks += [tag("jti", each, found.jti) for each in (name, ALL_PROVIDERS)]
-        subject_marks = [tag("sub", each, found.subject) for each in (name, ALL_PROVIDERS)]
-        stamp = self.verified.stamp([*marks, *subject_marks, *([tag("key", name, found.key)] if found.key else [])])
+        if identity.jti is not None:
+            marks += [tag("jti", each, identity.jti) for each in (name, ALL_PROVIDERS)]
+        subject_marks = [tag("sub", each, identity.subject) for each in (name, ALL_PROVIDERS)]
+        stamp = self.verified.stamp(
+            [*marks, *subject_marks, *([tag("key", name, identity.key)] if identity.key else [])]
+        )
         if self.revocations.problem:
             raise CredentialError("unavailable")
-        if any(self.revocations.covers(marks, each, found.issued) for each in subject_marks):
+        if any(self.revocations.covers(marks, each, identity.issued) for each in subject_marks):
             raise CredentialError("revoked")
         packed = engine.pack_verdict(
             "ok",
-            expires=int(found.expires),
-            scopes=sum(1 << scopes[scope] for scope in found.scopes if scope in scopes),
+            expires=int(identity.expires),
+            scopes=sum(1 << scopes[scope] for scope in identity.scopes if scope in scopes),
             subject=subject,
             fields=fields,
         )
-        seconds = min(int(found.expires) - now, provider.remember / 1000)
-        forgotten = None
+        seconds = min(int(identity.expires) - now, provider.cache_ttl / 1000)
+        cache_error = None
         if seconds > 0:
-            forgotten = _failure(lambda: self.verified.set(key, packed, ttl=seconds, stamp=stamp))
-        return Verdict(packed, True, forgotten=forgotten)
+            cache_error = _try_store(lambda: self.verified.set(key, packed, ttl=seconds, stamp=stamp))
+        return AuthResult(packed, True, cache_error=cache_error)
 
 
-def _failure(remember: Callable[[], object]) -> Exception | None:
+def _try_store(store: Callable[[], object]) -> Exception | None:
     try:
-        remember()
+        store()
     except (TimeoutError, ValueError) as error:
         return error
     return None

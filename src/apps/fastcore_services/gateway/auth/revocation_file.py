@@ -1,8 +1,8 @@
-"""Revocations on disk, so that a gateway that starts again does not accept what was revoked before.
+"""Persists revocations, so that revoked credentials stay invalid after a restart.
 
-One JSON object a line: {"mark": hexadecimal, "at": seconds since 1970, "until": seconds since 1970}. A mark is a hash
-(see `revocations.tag`): the file holds no credentials. Lines are appended and synced one by one;
-when most have expired, the file is replaced with a compacted copy.
+Each line is a JSON object: {"mark": hex string, "at": Unix time, "until": Unix time}. A mark is a hash (see
+`revocations.tag`), so the file contains no credentials. Each line is synced when it is appended. When most lines have
+expired, the file is replaced with a compacted copy.
 """
 
 import fcntl
@@ -19,19 +19,21 @@ from fastcore_services.common.config.referenced_files import describe_error, rea
 
 log = logging.getLogger("fastcore.gateway")
 
-OVER_MAX = 1000  # lines whose time is over that may stand in the file
+EXPIRED_LINES_MAX = 1000  # Number of expired lines to tolerate before compacting the file.
 EXPIRY_SLACK_SECONDS = 1.0  # The shared table uses another clock, so its expiry times differ slightly.
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class RevocationRecord:
+    """A saved revocation: the hash of the revoked item, and the Unix times of revocation and expiry."""
+
     mark: str
     at: float
     until: float
 
 
 class RevocationFile:
-    """Used by several processes at once. Raises OSError."""
+    """An append-only file of revocations that several processes can share. Methods raise OSError on I/O errors."""
 
     def __init__(self, path: str):
         self._path = Path(path)
@@ -40,9 +42,9 @@ class RevocationFile:
     def append(self, mark: bytes, at: float, until: float) -> None:
         """Append a revocation and sync it to disk."""
         with self._locked():
-            durable.append_line(self._path, _encode(Line(mark.hex(), at, until)))
+            durable.append_line(self._path, _encode(RevocationRecord(mark.hex(), at, until)))
 
-    def load(self, now: float, enforced: Iterable[Line] = ()) -> list[Line]:
+    def load(self, now: float, enforced: Iterable[RevocationRecord] = ()) -> list[RevocationRecord]:
         """Return the unexpired revocations, one per mark, even if the disk is full or read-only.
 
         An invalid line is logged and skipped, and stays in the file.
@@ -53,15 +55,15 @@ class RevocationFile:
         try:
             with self._locked():
                 lines = self._read_lines()
-                valid = dict(self._readable(lines))
+                valid = dict(self._parse_lines(lines))
                 live = _unexpired(valid.values(), now)
-                if len(valid) - len(live) > max(OVER_MAX, len(live)):
+                if len(valid) - len(live) > max(EXPIRED_LINES_MAX, len(live)):
                     invalid = [text for number, text in enumerate(lines, 1) if number not in valid]
                     durable.write(self._path, b"".join(text + b"\n" for text in [*invalid, *map(_encode, live)]))
                 if missing := _not_covered(enforced, live):
                     durable.append_line(self._path, b"\n".join(map(_encode, missing)))
         except OSError as error:
-            live = _unexpired((line for _, line in self._readable(self._read_lines())), now)
+            live = _unexpired((line for _, line in self._parse_lines(self._read_lines())), now)
             log.error("auth.revocations: %s; new revocations may not be saved", describe_error(error))
         return live
 
@@ -89,15 +91,15 @@ class RevocationFile:
     def _read_lines(self) -> list[bytes]:
         return self._read().splitlines()
 
-    def _readable(self, lines: list[bytes]) -> Iterator[tuple[int, Line]]:
+    def _parse_lines(self, lines: list[bytes]) -> Iterator[tuple[int, RevocationRecord]]:
         """Yield the valid lines with their numbers, and log the others."""
         for number, text in enumerate(lines, 1):
             try:
-                line = Line(**json.loads(text.decode()))
+                line = RevocationRecord(**json.loads(text.decode()))
                 bytes.fromhex(line.mark)
                 line.until - line.at
             except (ValueError, TypeError) as error:
-                log.error("%s:%d: no revocation: %s", self._path, number, error)
+                log.error("%s:%d: invalid revocation record: %s", self._path, number, error)
             else:
                 yield number, line
 
@@ -110,11 +112,11 @@ class RevocationFile:
             yield
 
 
-def _encode(line: Line) -> bytes:
+def _encode(line: RevocationRecord) -> bytes:
     return json.dumps(asdict(line)).encode()
 
 
-def _not_covered(lines: Iterable[Line], saved: list[Line]) -> list[Line]:
+def _not_covered(lines: Iterable[RevocationRecord], saved: list[RevocationRecord]) -> list[RevocationRecord]:
     by_mark = {line.mark: line for line in saved}
     return [
         line
@@ -123,11 +125,11 @@ def _not_covered(lines: Iterable[Line], saved: list[Line]) -> list[Line]:
     ]
 
 
-def _unexpired(lines: Iterable[Line], now: float) -> list[Line]:
+def _unexpired(lines: Iterable[RevocationRecord], now: float) -> list[RevocationRecord]:
     """Drop expired revocations, and merge those of the same mark into one that covers them all."""
-    merged: dict[str, Line] = {}
+    merged: dict[str, RevocationRecord] = {}
     for line in lines:
         if line.until > now:
             earlier = merged.get(line.mark, line)
-            merged[line.mark] = Line(line.mark, max(earlier.at, line.at), max(earlier.until, line.until))
+            merged[line.mark] = RevocationRecord(line.mark, max(earlier.at, line.at), max(earlier.until, line.until))
     return list(merged.values())

@@ -1,6 +1,6 @@
 """Revoked credentials, in a table that all workers share.
 
-The table is separate from the cache of verdicts, because clients can fill that cache and cause evictions. This table
+The table is separate from the auth result cache, because clients can fill that cache and cause evictions. This table
 never evicts: when it is full, further revocations are refused.
 """
 
@@ -14,14 +14,14 @@ from collections.abc import Iterable
 import gevent
 
 from fastcore.sharedcache import SharedCache
-from fastcore_services.gateway.auth.revocation_file import Line
+from fastcore_services.gateway.auth.revocation_file import RevocationRecord
 
 log = logging.getLogger("fastcore.gateway")
 
-MEMORY = 2 << 20  # 8,000 revocations
+MEMORY = 2 << 20  # Enough for 8,000 revocations.
 ENTRY_BYTES = 256
-ROOM_LEFT = 4 * ENTRY_BYTES  # workers that add at the same time
-INDEX_SLOTS = 16_000  # About twice as many as revocations, so that a free one is found quickly.
+RESERVED_BYTES = 4 * ENTRY_BYTES  # Space reserved for workers that add revocations concurrently.
+INDEX_SLOTS = 16_000  # About twice the revocation capacity, so that probing finds a free slot quickly.
 INDEX_MEMORY = 2 * MEMORY  # Holds all slots, so the index never evicts.
 LOCK_SECONDS = 5.0  # How long to wait for a worker that was descheduled while it held the table's lock.
 POLL_SECONDS = 0.01
@@ -30,28 +30,35 @@ ALL_PROVIDERS = ""  # In place of a provider's name in `tag`.
 _ISSUED = struct.Struct("<d")
 
 
-class Full(Exception):
-    """No room for a further revocation before others expire."""
+class TableFullError(Exception):
+    """The revocation table is full until some entries expire."""
 
 
-class Busy(Exception):
+class TableBusyError(Exception):
     """Another worker did not release the table's lock in time."""
 
 
 def tag(kind: str, provider: str, value: str | bytes) -> bytes:
-    """What a remembered verdict carries, and what a revocation is found by. kind: token, jti, sub or key."""
+    """Return the hash that identifies a revocation and tags the cached results that it invalidates.
+
+    `kind` is "token", "jti", "sub" or "key".
+    """
     data = value.encode("utf-8", "surrogatepass") if isinstance(value, str) else value
     return kind.encode() + hashlib.sha256(provider.encode() + b"\0" + data).digest()
 
 
 def token_tag(credential: bytes) -> bytes:
-    """The same for all providers: who revokes a token wants it gone. Of a JWT what is signed: from an ECDSA signature
-    anybody can make another that is valid as well."""
+    """Return the revocation tag of a credential, which is the same for all providers.
+
+    A JWT's signature is excluded, because ECDSA signatures are malleable: anyone can derive a second valid one.
+    """
     signed, _, _ = credential.rpartition(b".")
     return tag("token", ALL_PROVIDERS, signed if credential.count(b".") == 2 else credential)
 
 
 class Revocations:
+    """The set of revoked tokens, token IDs and subjects."""
+
     def __init__(self, table: SharedCache, index: SharedCache):
         """Both caches must have one shard: with more, one could be full before the others.
 
@@ -59,12 +66,12 @@ class Revocations:
             index: Holds the table's marks in numbered slots, because a SharedCache cannot list its keys.
         """
         self._table, self._index = table, index
-        self._saved: dict[bytes, Line] = {}
+        self._saved: dict[bytes, RevocationRecord] = {}
         self.problem: str | None = None
         """Why this worker could not load the saved revocations. While it is set, the table may be incomplete."""
 
     def add(self, mark: bytes, seconds: float, now: float | None = None) -> None:
-        """Revoke `mark` for `seconds`, or for longer if an earlier revocation says so. Raises Full or Busy.
+        """Revoke `mark` for `seconds`, never shortening an earlier revocation. Raises TableFullError or TableBusyError.
 
         Args:
             now: The wall-clock time of the revocation, which `covers` compares with the time a token was issued.
@@ -73,7 +80,7 @@ class Revocations:
         deadline = time.monotonic() + LOCK_SECONDS
         while True:
             if (earlier := self._table.find(mark)) is None:
-                self._require_room()
+                self._require_capacity()
                 is_stored = self._add_to_index(mark, seconds) and self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
             else:
                 now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
@@ -86,21 +93,21 @@ class Revocations:
             if is_stored:
                 return
             if time.monotonic() >= deadline:
-                raise Busy
+                raise TableBusyError
             gevent.sleep(POLL_SECONDS)
 
-    def in_table(self) -> list[Line]:
+    def in_table(self) -> list[RevocationRecord]:
         """Return the unexpired revocations in the shared table."""
         if not len(self._table):
             return []
         marks = set(self._index.get_many(b"%d" % slot for slot in range(INDEX_SLOTS)).values())
         return [
-            Line(mark.hex(), _ISSUED.unpack(entry.value)[0], time.time() + (entry.ttl or 0.0))
+            RevocationRecord(mark.hex(), _ISSUED.unpack(entry.value)[0], time.time() + (entry.ttl or 0.0))
             for mark in marks
             if (entry := self._table.find(mark)) is not None
         ]
 
-    def restore(self, lines: Iterable[Line]) -> list[bytes]:
+    def restore(self, lines: Iterable[RevocationRecord]) -> list[bytes]:
         """Enforce saved revocations in this worker, even if they do not fit the table. Return the new marks."""
         saved = {bytes.fromhex(line.mark): line for line in lines}
         new = [mark for mark, line in saved.items() if not self.covers([], mark, line.at)]
@@ -109,9 +116,9 @@ class Revocations:
             for mark in new:
                 if (seconds := saved[mark].until - time.time()) > 0:
                     self.add(mark, seconds, saved[mark].at)
-        except Full:
+        except TableFullError:
             log.warning("auth.revocations: all %d are enforced, but new ones are refused until some expire", len(saved))
-        except Busy:
+        except TableBusyError:
             pass  # Every worker reads the file itself.
         return new
 
@@ -139,14 +146,14 @@ class Revocations:
                 return self._index.add(slot, mark, ttl=seconds)
             if occupant == mark:
                 return self._index.touch(slot, seconds)
-        raise Full
+        raise TableFullError
 
-    def _require_room(self) -> None:
+    def _require_capacity(self) -> None:
         stats = self._table.stats()
-        if stats.bytes + ROOM_LEFT > stats.capacity:
+        if stats.bytes + RESERVED_BYTES > stats.capacity:
             self._table.expire()
-            if self._table.stats().bytes + ROOM_LEFT > stats.capacity:
-                raise Full
+            if self._table.stats().bytes + RESERVED_BYTES > stats.capacity:
+                raise TableFullError
 
     def __len__(self) -> int:
         return len(self._table)

@@ -1,6 +1,6 @@
-"""The settings of authentication: who vouches for clients, by which keys, and what routes ask for.
+"""Authentication settings: providers, their keys, and the requirements of routes.
 
-Key material is read once, while the settings are loaded, so that nothing later needs a file or its permissions.
+Key material is read once, when the settings are loaded, so workers need no access to the key files.
 """
 
 import re
@@ -15,11 +15,11 @@ from fastcore_services.common.config.units import Size, Timeout, Whole
 from fastcore_services.common.jwt.config import KeySources, issuer_url
 from fastcore_services.gateway.config.tls import CertificateAuth
 
-SCOPES_MAX = 64  # different ones that routes ask for: a verdict has one bit for each
+SCOPES_MAX = 64  # Maximum number of distinct scopes in all routes. An auth result has one bit per scope.
 
 _SCOPE = re.compile(r"[\x21\x23-\x5b\x5d-\x7e]{1,128}")
 _PARAMETER = re.compile(r"[A-Za-z0-9_.~-]{1,64}")
-#: Fields that say how a message is framed, routed or understood: no claim may be sent under these names.
+# Headers that affect the framing, routing or interpretation of a message. They must not carry claims.
 _RESERVED = re.compile(
     r"(?i)host|authorization|cookie|connection|keep-alive|te|trailer|upgrade|expect|via|forwarded|x-forwarded-.*|x-real-ip|"
     r"max-forwards|cdn-loop|content-.*|transfer-encoding|proxy-.*|x-request-id|traceparent|user-agent|referer|date|server"
@@ -28,134 +28,142 @@ _RESERVED = re.compile(
 
 def _scope(value: str) -> str:
     if not _SCOPE.fullmatch(value):
-        raise ValueError(f"{value!r} is no scope: visible characters but '\"' and '\\' (RFC 6749, section 3.3)")
+        raise ValueError(f"invalid scope {value!r}: must be 1 to 128 visible ASCII characters other than '\"' and '\\'")
     return value
 
 
-def _claim_field(value: str) -> str:
+def _claim_header(value: str) -> str:
     if _RESERVED.fullmatch(fold_header_name(value)):
-        raise ValueError(f"{value!r} has a meaning of its own; choose a name like X-User")
+        raise ValueError(f"{value!r} is a reserved header; choose a name like X-User")
     return value
 
 
 def _parameter(value: str) -> str:
     if not _PARAMETER.fullmatch(value):
-        raise ValueError(f"{value!r}: a parameter is 1 to 64 letters, digits, '_', '.', '~', '-'")
+        raise ValueError(f"parameter name {value!r} must be 1 to 64 letters, digits, '_', '.', '~' or '-'")
     return value
 
 
 def _digest(value: str) -> str:
     if not re.fullmatch(r"[0-9a-fA-F]{64}", value):
-        raise ValueError("a SHA-256 in 64 hex digits, as `fastcore api-key` prints it")
+        raise ValueError("must be a SHA-256 hash of 64 hex digits, as printed by `fastcore api-key`")
     return value.lower()
 
 
-def _accepted(value: Any) -> Any:
-    """null: the claim is there. One value stands for a list of one."""
+def _accepted_values(value: Any) -> Any:
+    """Convert a claim's accepted values to a sequence. null becomes the empty one, which accepts any value."""
     return () if value is None else value if isinstance(value, list | tuple) else (value,)
 
 
 Scope = Annotated[str, AfterValidator(_scope)]
-ClaimField = Annotated[FieldToken, AfterValidator(_claim_field)]
+ClaimHeader = Annotated[FieldToken, AfterValidator(_claim_header)]
 Parameter = Annotated[str, AfterValidator(_parameter)]
 Claim = Annotated[str, Field(min_length=1, max_length=256)]
 
 
 class Jwt(KeySources):
     issuer: Annotated[tuple[str, ...], Listed, Field(min_length=1)]
-    """Accepted values of `iss`, byte for byte."""
+    """Accepted values of the `iss` claim, compared exactly."""
     audience: Annotated[tuple[str, ...], Listed]
-    """Values of which `aud` must have one. `[]` accepts tokens for anybody, and must be said."""
+    """Accepted values of the `aud` claim. Set it to `[]` explicitly to accept any audience."""
     type: str | None = None
-    """What `typ` in the token's header must be, as in at+jwt (RFC 9068)."""
-    required_claims: dict[Claim, Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted)]] = {}
-    """Claims that must be there, and their accepted values (none: any)."""
+    """Required value of the token's `typ` header, such as at+jwt (RFC 9068)."""
+    required_claims: dict[Claim, Annotated[tuple[str | int | bool, ...], BeforeValidator(_accepted_values)]] = {}
+    """Claims that a token must have, each with its accepted values. null accepts any value."""
     subject: Claim = "sub"
-    """The claim that says who asks; a token without it is refused."""
+    """The claim that identifies the client. Tokens without it are rejected."""
     scopes: Claim = "scope"
-    """The claim with scopes: a string with spaces between them, or a list."""
+    """The claim that holds the scopes, as a space-separated string or a list."""
 
 
 class Introspection(Section):
-    renamed_keys = {"authorities": "ca_file"}
+    renamed_keys = {"authorities": "ca_file", "remember": "cache_ttl"}
 
     url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl]
-    """The authorization server's introspection endpoint. https; http on this machine only."""
+    """The authorization server's introspection endpoint. Must use https, except on localhost."""
     client_id: Annotated[str, Field(min_length=1)]
-    """Who we are to it (HTTP Basic, RFC 6749, section 2.3.1)."""
+    """The gateway's client ID at the authorization server (HTTP Basic, RFC 6749, section 2.3.1)."""
     client_secret_file: str | None = None
-    """File with our secret there (one newline at its end is cut)."""
+    """File that contains the client secret. Trailing newlines are removed."""
     client_secret_env: str | None = None
-    """Environment variable with the same."""
+    """Environment variable that contains the client secret."""
     ca_file: str | None = None
-    """Certificates to verify that server by, in PEM, instead of the system's."""
+    """PEM file with the CAs that may sign the server's certificate. The default is the system's trust store."""
     timeout: Timeout = 5_000
-    """How long one question may take in all."""
+    """Total timeout of one introspection request."""
     connections: Annotated[int, Field(ge=1, le=1024), Whole] = 16
-    """Questions per worker at one time; further tokens wait."""
-    remember: Timeout = 60_000
-    """Longest time an answer is remembered. A token the server revokes is accepted for so long (RFC 7662, 4)."""
+    """Maximum concurrent introspection requests per worker. Further tokens are queued."""
+    cache_ttl: Timeout = 60_000
+    """Maximum time for which an introspection response is cached. A token that the server has revoked can be accepted
+    for this long (RFC 7662, section 4).
+    """
     issuer: Annotated[tuple[str, ...], Listed] = ()
-    """If given, `iss` must be there and be one of these."""
+    """If set, the response's `iss` must be one of these values."""
     audience: Annotated[tuple[str, ...], Listed] = ()
-    """If given, `aud` must have one of these."""
+    """If set, the response's `aud` must contain one of these values."""
     subject: Claim = "sub"
-    """The member that says who asks; a token without it is refused."""
+    """The response member that identifies the client. Tokens without it are rejected."""
     scopes: Claim = "scope"
-    """The member with scopes."""
+    """The response member that holds the scopes."""
 
     _secret: str | None = PrivateAttr(None)
 
 
 class ApiKey(Section):
     sha256: Annotated[str, AfterValidator(_digest), masking.Secret]
-    """SHA-256 of the key in hex; `fastcore api-key` makes a key and this."""
+    """SHA-256 hash of the key, in hex. `fastcore api-key` generates a key and its hash."""
     subject: Annotated[str, Field(min_length=1, max_length=256)]
-    """Whose key it is."""
+    """The user or service that owns the key."""
     scopes: Annotated[tuple[Scope, ...], Listed] = ()
-    """What it may be used for."""
+    """Scopes granted to the key."""
 
 
 class ApiKeys(Section):
     header: FieldToken | None = None
-    """The field that carries the key, as in X-API-Key."""
+    """The request header that carries the key, such as X-API-Key."""
     query: Parameter | None = None
-    """The query parameter that carries it. Keys in URLs end up in histories and in other people's logs."""
+    """The query parameter that carries the key. Keys in URLs can leak into browser histories and third-party logs."""
     keys: Annotated[tuple[ApiKey, ...], Field(min_length=1, max_length=100_000)]
     """The keys that are accepted."""
 
 
 class Provider(Section):
+    renamed_keys = {"remember": "cache_ttl", "refused_for": "negative_cache_ttl"}
+
     jwt: Jwt | None = None
     """JSON Web Tokens (RFC 7519), as `Authorization: Bearer`."""
     introspection: Introspection | None = None
-    """Tokens of any form, as `Authorization: Bearer`, which the authorization server is asked about (RFC 7662)."""
+    """Opaque bearer tokens, which the authorization server validates (token introspection, RFC 7662)."""
     api_keys: ApiKeys | None = None
-    """Keys given out by you."""
+    """Static API keys."""
     certificates: CertificateAuth | None = None
-    """The client's certificate, which `tls.client_certificates` asks for and verifies."""
+    """TLS client certificates, requested and verified according to `tls.client_certificates`."""
     forward: bool = False
-    """Send the credential on to the target; otherwise it is removed."""
-    headers: dict[ClaimField, Claim] = {}
-    """Fields that tell the target who asks: name and claim, a path like `realm.roles` into nested ones (API keys have
-    sub and scope; certificates sub, cn, dns, uri, email, dn, issuer, serial and fingerprint). What clients send under
-    these names is deleted, on every route."""
-    remember: Timeout = 3_600_000
-    """Longest time a verdict is remembered; shorter when the token expires before."""
-    refused_for: Timeout = 5_000
-    """How long a refused credential is refused without looking at it again."""
+    """Forward the credential to the upstream. By default it is removed from the request."""
+    headers: dict[ClaimHeader, Claim] = {}
+    """Headers that pass claims to the upstream, as a mapping from header name to claim. A path such as `realm.roles`
+    selects a nested claim. API keys have the claims sub and scope; certificates have sub, cn, dns, uri, email, dn,
+    issuer, serial and fingerprint. Client-supplied headers with these names are removed on every route.
+    """
+    cache_ttl: Timeout = 3_600_000
+    """Maximum time for which a successful verification is cached. An entry never outlives its token."""
+    negative_cache_ttl: Timeout = 5_000
+    """How long a rejection is cached before the credential is verified again."""
 
 
 class Auth(Section):
+    renamed_keys = {"pending": "max_pending"}
+
     providers: Annotated[dict[Name, Provider], Field(max_length=1000)] = {}
-    """Who vouches for clients, by name; routes say whom they believe."""
+    """Authentication providers by name. A route selects providers with its `auth` key."""
     memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 16 << 20
-    """Shared memory for verdicts, from 512 bytes each. When it is full, those not used lately go. A new size needs a
-    restart."""
+    """Shared memory for cached auth results, which take at least 512 bytes each. When it is full, entries that were not
+    used recently are evicted. Changing it requires a restart.
+    """
     revocations: str | None = None
-    """File in which revocations outlive a start of the gateway. Without it they last until it stops."""
-    pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1024
-    """Credentials per worker that may wait for a verdict; requests with further ones are answered 503."""
+    """File that persists revocations across restarts. Without it, they are lost when the gateway stops."""
+    max_pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1024
+    """Maximum number of credentials awaiting verification per worker. Requests beyond that receive 503."""
 
     @property
     def key_parameters(self) -> list[str]:
@@ -166,15 +174,15 @@ class Auth(Section):
 
 class RouteAuth(Section):
     providers: Annotated[tuple[Name, ...], Listed, Field(min_length=1, max_length=16)]
-    """Names of the providers that are asked, in this order, until one knows the client. A plain string means this."""
+    """Providers to try in order until one accepts the credential. A string in place of the mapping sets this key."""
     required: bool = True
-    """false lets requests without any credential through, as nobody's. A bad credential is refused either way."""
+    """false admits requests without a credential as anonymous. Invalid credentials are always rejected."""
     scopes: Annotated[tuple[Scope, ...], Listed] = ()
-    """Scopes the credential must have, all of them."""
+    """Scopes that the credential must have. All of them are required."""
 
 
-def _short(value: Any) -> Any:
+def _expand_shorthand(value: Any) -> Any:
     return {"providers": value} if isinstance(value, str | list) else value
 
 
-RouteAuthOrName = Annotated[RouteAuth, BeforeValidator(_short)]
+RouteAuthOrName = Annotated[RouteAuth, BeforeValidator(_expand_shorthand)]

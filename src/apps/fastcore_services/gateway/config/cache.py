@@ -1,4 +1,4 @@
-"""Settings of the response cache: its memory, and what routes say about their answers."""
+"""Response cache settings: the memory size and the policy of each route."""
 
 from collections.abc import Iterator
 from typing import Annotated
@@ -13,8 +13,9 @@ from fastcore_services.common.config.yaml_source import Path
 
 class Cache(Section):
     memory: Annotated[Size, Field(ge=1 << 20, le=1 << 42)] = 64 << 20
-    """Shared memory for answers, of all workers together. When it is full, those not used lately go. A new size needs a
-    restart."""
+    """Size of the response cache, which all workers share. When it is full, entries that were not used recently are
+    evicted. Changing it requires a restart.
+    """
 
 
 class RouteCache(Section):
@@ -28,26 +29,28 @@ class RouteCache(Section):
     is fresh for a tenth of the time since its Last-Modified, up to this limit. Set it only on routes that do not
     personalize responses."""
     max_ttl: Duration = 0
-    """The most that any answer is fresh; 0: no bound."""
+    """Upper limit on the freshness lifetime of a response. 0 means no limit."""
     stale_while_revalidate: Duration = 0
-    """So long past its time an answer is used while one request brings a new one, unless the answer itself says how
-    long (RFC 5861)."""
+    """How long a stale response is served while one request refreshes it. The response's own directive takes precedence
+    (RFC 5861).
+    """
     stale_if_error: Duration = 0
-    """So long past its time an answer is used when the target fails, unless the answer itself says."""
+    """How long a stale response is served if the upstream fails. The response's own directive takes precedence."""
     keep: Duration = 600_000
-    """So long past its time an answer is kept to be validated (304 instead of the whole)."""
+    """How long a stale response is retained so that a conditional request can revalidate it."""
     max_body: Annotated[Size, Field(ge=0, le=256 << 20)] = 1 << 20
-    """Larger bodies are not stored. At most 256MB."""
+    """Maximum size of a cached response body, up to 256MB."""
     ignore_client: bool = False
-    """true: clients' `Cache-Control` and `Pragma` are not for this cache."""
+    """Ignore the `Cache-Control` and `Pragma` headers of requests."""
     store_set_cookie: bool = False
-    """true: also answers with Set-Cookie are stored; everybody gets that cookie then."""
+    """Also cache responses that have a Set-Cookie header. Every client then receives the same cookie."""
     collapse: bool = True
-    """One request fetches what is not there, and others wait for it."""
+    """On a cache miss, send one request to the upstream and make identical requests wait for its response."""
     wait: Duration = 5_000
-    """How long they wait before they ask the target themselves."""
+    """How long a collapsed request waits before it is sent to the upstream itself."""
 
     def policy(self, route_id: bytes) -> CachePolicy:
+        """Convert these settings to the proxy engine's cache policy."""
         return CachePolicy(
             route_id=route_id,
             default_ttl=self.default_ttl / 1000,
@@ -69,5 +72,6 @@ RouteCacheOrTrue = Annotated[RouteCache, BeforeValidator(lambda value: {} if val
 
 
 def check_cache(at: Path, cache: RouteCache | None, memory: int) -> Iterator[Finding]:
+    """Yield an error if the route's `max_body` is too large for a cache of `memory` bytes."""
     if cache is not None and cache.max_body > memory // 8:
-        yield at, f"max_body: an answer of {cache.max_body} bytes would take more than an eighth of cache.memory"
+        yield at, f"max_body ({cache.max_body} bytes) must not exceed an eighth of cache.memory"

@@ -1,4 +1,4 @@
-"""Settings of bodies that are compressed, or unpacked, on their way."""
+"""Settings for compressing and decompressing message bodies."""
 
 from collections.abc import Iterator
 from typing import Annotated
@@ -10,7 +10,7 @@ from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.units import Size, Whole
 from fastcore_services.common.config.yaml_source import Path
 
-#: What is text, and not small already.
+# Media types that compress well and are not already compressed.
 TYPES = (
     "text/",
     "application/json",
@@ -31,7 +31,7 @@ TYPES = (
 def _media_type(value: str) -> str:
     major, slash, minor = value.partition("/")
     if not major or not slash or any(c in value for c in " ;,*\t") or "/" in minor:
-        raise ValueError(f"{value!r} is no media type: write text/html, or text/ for all of text")
+        raise ValueError(f"invalid media type {value!r}: use a type such as text/html, or text/ for all subtypes")
     return value.lower()
 
 
@@ -39,26 +39,30 @@ MediaType = Annotated[str, AfterValidator(_media_type)]
 
 
 class Compress(Section):
-    enabled: bool = True
-    """A plain `true` or `false` instead of a mapping means this."""
-    types: Annotated[tuple[MediaType, ...], Listed, Field(min_length=1, max_length=200)] = TYPES
-    """Media types of answers worth it; `text/` stands for all of text."""
-    min_bytes: Size = 1024
-    """Shorter answers, where the target says how long they are, go as they are."""
-    gzip: Annotated[int, Field(ge=0, le=9), Whole] = 5
-    """Level of gzip, 1 (quick) to 9 (small); 0: no gzip."""
-    br: Annotated[int, Field(ge=-1, le=11), Whole] = 4
-    """Quality of Brotli, 0 (quick) to 11 (small, and far too slow for answers made on demand); -1: no Brotli."""
+    renamed_keys = {"unpack": "decompress_responses", "unpack_requests": "decompress_requests"}
 
-    unpack: bool = True
-    """Answers that come in gzip or br are unpacked for clients that do not take it, those that say nothing included."""
-    unpack_requests: bool = False
-    """Bodies of requests that come in gzip or br are unpacked for the target; `body_bytes` bounds what they make."""
+    enabled: bool = True
+    """Enable compression. `true` or `false` in place of the mapping sets this key."""
+    types: Annotated[tuple[MediaType, ...], Listed, Field(min_length=1, max_length=200)] = TYPES
+    """Media types of the responses to compress. `text/` matches all text subtypes."""
+    min_bytes: Size = 1024
+    """Responses with a smaller Content-Length are not compressed."""
+    gzip: Annotated[int, Field(ge=0, le=9), Whole] = 5
+    """gzip level, from 1 (fastest) to 9 (smallest). 0 disables gzip."""
+    br: Annotated[int, Field(ge=-1, le=11), Whole] = 4
+    """Brotli quality, from 0 (fastest) to 11 (smallest, but too slow for dynamic responses). -1 disables Brotli."""
+
+    decompress_responses: bool = True
+    """Decompress gzip and br responses for clients that do not accept the coding or send no Accept-Encoding."""
+    decompress_requests: bool = False
+    """Decompress gzip and br request bodies for the upstream. `body_bytes` limits the decompressed size."""
 
     def coding(self) -> Coding | None:
         if not self.enabled:
             return None
-        return Coding(self.types, self.min_bytes, self.gzip, self.br, self.unpack, self.unpack_requests)
+        return Coding(
+            self.types, self.min_bytes, self.gzip, self.br, self.decompress_responses, self.decompress_requests
+        )
 
 
 CompressOrSwitch = Annotated[
@@ -67,10 +71,11 @@ CompressOrSwitch = Annotated[
 
 
 def check_compress(at: Path, compress: Compress | None) -> Iterator[Finding]:
+    """Yield an error if compression is enabled but all of its features are disabled."""
     if (
         compress is not None
         and compress.enabled
-        and not (compress.gzip or compress.unpack or compress.unpack_requests)
+        and not (compress.gzip or compress.decompress_responses or compress.decompress_requests)
         and compress.br < 0
     ):
-        yield at, "neither gzip nor br, nor to unpack: write false for no compression"
+        yield at, "gzip, br and decompression are all disabled; use `compress: false` instead"

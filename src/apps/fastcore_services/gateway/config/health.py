@@ -1,7 +1,4 @@
-"""Settings of what keeps an upstream usable while parts of it fail: checks, ejection, breakers, retries, slow start.
-
-All of it is off unless the file says otherwise.
-"""
+"""Upstream resilience settings: health checks, outlier ejection, circuit breakers, retries and load shedding."""
 
 import re
 from collections.abc import Iterable, Iterator
@@ -16,14 +13,14 @@ from fastcore_services.common.config.units import Duration, Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
 
 _STATUS = re.compile(r"[1-5](xx|[0-9]{2})")
-_REQUEST_PATH = re.compile(r"/[\x21-\x22\x24-\x7e]*")  # visible characters, no fragment
+_REQUEST_PATH = re.compile(r"/[\x21-\x22\x24-\x7e]*")  # Visible ASCII characters, without a fragment.
 _HOST = re.compile(r"([A-Za-z0-9._-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?")
 
 
 def _status(value: Any) -> str:
     text = str(value) if isinstance(value, int) and not isinstance(value, bool) else value
     if not isinstance(text, str) or not _STATUS.fullmatch(text):
-        raise ValueError(f"{value!r} is no status: write 503, or 5xx for all of them")
+        raise ValueError(f"invalid status {value!r}: must be a code such as 503 or a class such as 5xx")
     return text
 
 
@@ -33,30 +30,32 @@ def _retry_condition(value: Any) -> str:
     try:
         return _status(value)
     except ValueError:
-        raise ValueError(f"{value!r} is no condition: write reset, timeout, or a status as in 503 or 5xx") from None
+        raise ValueError(
+            f"invalid retry condition {value!r}: must be reset, timeout, or a status such as 503 or 5xx"
+        ) from None
 
 
 def _window(value: int) -> int:
     if not 100 <= value <= 3_600_000:
-        raise ValueError("a window is 100ms to 1h")
+        raise ValueError("the window must be between 100ms and 1h")
     return value
 
 
 def _interval(value: int) -> int:
     if value < 100:
-        raise ValueError("checks are at least 100ms apart")
+        raise ValueError("the health check interval must be at least 100ms")
     return value
 
 
 def _check_path(value: str) -> str:
     if not isinstance(value, str) or not _REQUEST_PATH.fullmatch(value):
-        raise ValueError("a path starts with / and has no spaces and no '#'")
+        raise ValueError("the path must start with / and must not contain spaces or '#'")
     return value
 
 
 def _check_host(value: str) -> str:
     if not isinstance(value, str) or not _HOST.fullmatch(value):
-        raise ValueError(f"{value!r} is no host")
+        raise ValueError(f"invalid host {value!r}: must be a host name or IP address, with an optional port")
     return value
 
 
@@ -64,30 +63,30 @@ Status = Annotated[str, BeforeValidator(_status)]
 RetryCondition = Annotated[str, BeforeValidator(_retry_condition)]
 RequestPath = Annotated[str, BeforeValidator(_check_path), masking.SecretUrl]
 HostText = Annotated[str, BeforeValidator(_check_host)]
-Row = Annotated[int, Field(ge=0, le=1000), Whole]
-Results = Annotated[int, Field(ge=1, le=1000), Whole]
-Volume = Annotated[int, Field(ge=1, le=100_000), Whole]
+ConsecutiveFailures = Annotated[int, Field(ge=0, le=1000), Whole]
+ResultCount = Annotated[int, Field(ge=1, le=1000), Whole]
+RequestCount = Annotated[int, Field(ge=1, le=100_000), Whole]
 Percent = Annotated[int, Field(ge=0, le=100), Whole]
 
 
-def numbers(statuses: Iterable[str]) -> tuple[int, ...]:
-    """The codes that `503` and `5xx` stand for."""
-    found: set[int] = set()
+def status_codes(statuses: Iterable[str]) -> tuple[int, ...]:
+    """Expand patterns such as `503` and `5xx` to a sorted tuple of status codes."""
+    codes: set[int] = set()
     for status in statuses:
         first = int(status[0]) * 100
-        found |= set(range(first, first + 100)) if status.endswith("xx") else {int(status)}
-    return tuple(sorted(found))
+        codes |= set(range(first, first + 100)) if status.endswith("xx") else {int(status)}
+    return tuple(sorted(codes))
 
 
-def failure_numbers(statuses: Iterable[str]) -> tuple[int, ...]:
+def failure_status_codes(statuses: Iterable[str]) -> tuple[int, ...]:
     """Return the codes that count as upstream failures. 501 and 505 count only if they are listed by number, because
     any client can provoke them with an unknown method or protocol version."""
     listed = tuple(statuses)
-    return tuple(code for code in numbers(listed) if code not in (501, 505) or str(code) in listed)
+    return tuple(code for code in status_codes(listed) if code not in (501, 505) or str(code) in listed)
 
 
-#: Keys of a check that do not concern its type.
-WITHOUT_EFFECT = {
+# For each type of health check, the keys that do not apply to it.
+INAPPLICABLE_KEYS = {
     "http": ("service",),
     "tcp": ("path", "host", "statuses", "service"),
     "grpc": ("path", "statuses"),
@@ -96,132 +95,145 @@ WITHOUT_EFFECT = {
 
 class HealthCheck(Section):
     type: Literal["http", "tcp", "grpc"] = "http"
-    """`http` asks for a path and looks at the status, `grpc` calls `grpc.health.v1.Health/Check` (for upstreams with
-    `http2`); `tcp` only connects."""
+    """`http` sends a GET request and checks the status. `grpc` calls `grpc.health.v1.Health/Check` and requires
+    `http2`. `tcp` only opens a connection.
+    """
     path: RequestPath = "/"
-    """What is asked for with GET; may have a query."""
+    """Path of the health check request. It may include a query."""
     host: HostText | None = None
-    """Host of the request; the target's own unless given."""
+    """Host header of the health check request. The default is the target's address."""
     statuses: Annotated[tuple[Status, ...], Listed, Field(min_length=1)] = ("2xx",)
-    """Statuses that pass, as in 200 or 2xx."""
+    """Response statuses that count as healthy, such as 200 or 2xx."""
     service: Annotated[str, Field(max_length=100)] = ""
-    """With `grpc`: the service that is asked for; empty is the target as a whole."""
+    """The service name for a `grpc` check. An empty name checks the whole server."""
     interval: Annotated[Duration, AfterValidator(_interval)] = 5_000
-    """From one check of a target to the next, give or take a tenth. At least 100ms."""
+    """Time between two checks of a target, with 10% jitter. At least 100ms."""
     timeout: Timeout = 2_000
-    """A check that takes longer has failed."""
-    healthy: Results = 2
-    """Passes in a row that bring a target back. The very first result decides alone."""
-    unhealthy: Results = 3
-    """Failures in a row that take a target out."""
+    """Time after which a health check fails."""
+    healthy: ResultCount = 2
+    """Consecutive successful checks that mark a target healthy. The first check alone sets the initial state."""
+    unhealthy: ResultCount = 3
+    """Consecutive failed checks that mark a target unhealthy."""
 
 
 class Outlier(Section):
-    failures: Row = 5
-    """Failures in a row that eject a target; 0: these do not."""
+    failures: ConsecutiveFailures = 5
+    """Consecutive failures that eject a target. 0 disables this trigger."""
     percent: Percent = 0
-    """Share of failures within `interval` that ejects a target; 0: this does not."""
-    min_requests: Volume = 20
-    """Fewer requests than this to a target within `interval` tell nothing."""
+    """Percentage of failed requests within `interval` that ejects a target. 0 disables this trigger."""
+    min_requests: RequestCount = 20
+    """Minimum number of requests to a target within `interval` for `percent` to apply."""
     interval: Timeout = 10_000
-    """How often shares of failures are looked at."""
+    """How often the failure percentage is evaluated."""
     ejection: Timeout = 30_000
-    """How long the first ejection lasts; the next ones last twice as long each. One is forgotten for every such time
-    without."""
+    """Duration of the first ejection. It doubles with each further ejection, and halves again for each such period
+    without one.
+    """
     max_ejection: Timeout = 300_000
-    """No ejection lasts longer, but the first one as long as `ejection` says."""
+    """Upper limit on the duration of repeated ejections. The first one always lasts for `ejection`."""
     max_percent: Percent = 50
-    """At most this share of the targets is ejected at one time, rounded down: one of two at 50."""
+    """Maximum percentage of the targets that can be ejected at the same time, rounded down."""
 
 
 class Adaptive(Section):
     initial: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 20
-    """Requests at once to begin with, per worker."""
+    """Initial concurrency limit per worker."""
     minimum: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 3
-    """Never fewer."""
+    """Lower bound of the concurrency limit."""
     maximum: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1000
-    """Never more."""
+    """Upper bound of the concurrency limit."""
     tolerance: Annotated[float, Field(ge=1, le=10)] = 1.1
-    """How many times slower than at its best the upstream may be before less is sent to it."""
+    """Factor by which latency may exceed the upstream's baseline before the concurrency limit is reduced."""
     window: Annotated[Duration, Field(ge=10, le=60_000)] = 500
-    """How often the number is found anew; a window has ten answers at least."""
+    """How often the concurrency limit is recalculated. A window contains at least ten responses."""
     probe: Duration = 0
-    """How often its best is found anew, by `minimum` requests at once for one window; 0 never."""
+    """How often the baseline latency is measured again, by lowering the limit to `minimum` for one window. 0 means
+    never.
+    """
 
     def engine(self) -> EngineAdaptive:
+        """Convert these settings to the proxy engine's representation."""
         return EngineAdaptive(
             self.initial, self.minimum, self.maximum, self.tolerance, self.window / 1000, self.probe / 1000
         )
 
 
 class Breaker(Section):
-    failures: Row = 5
-    """Failures in a row that open it; 0: these do not."""
+    renamed_keys = {"trials": "half_open_requests", "trial_timeout": "half_open_timeout"}
+
+    failures: ConsecutiveFailures = 5
+    """Consecutive failures that open the circuit breaker. 0 disables this trigger."""
     percent: Percent = 0
-    """Share of failures within `window` that opens it; 0: this does not."""
-    min_requests: Volume = 20
-    """Fewer requests than this within `window` tell nothing."""
+    """Percentage of failed requests within `window` that opens the circuit breaker. 0 disables this trigger."""
+    min_requests: RequestCount = 20
+    """Minimum number of requests within `window` for `percent` to apply."""
     window: Annotated[Duration, AfterValidator(_window)] = 10_000
-    """Rolling window for `percent`; it moves by eighths. 100ms to 1h."""
+    """Rolling window for `percent`, from 100ms to 1h. It is divided into eight buckets."""
     open: Timeout = 10_000
-    """How long it stays open before requests are tried again."""
-    trials: Results = 1
-    """Requests that may be tried then; when so many have succeeded it closes, when one fails it opens again.
-    Each trial that is cancelled or expires doubles the number that may be in flight."""
-    trial_timeout: Timeout = 10_000
-    """A trial that nothing was heard of for this long, because its worker died, is given to another request."""
+    """How long the circuit breaker stays open before it becomes half-open."""
+    half_open_requests: ResultCount = 1
+    """Trial requests allowed while the breaker is half-open. It closes after this many successes and reopens on any
+    failure. Each trial that is cancelled or expires doubles the number that may be in flight.
+    """
+    half_open_timeout: Timeout = 10_000
+    """Time after which a trial request without a result expires, for example because its worker died."""
 
 
 class RetryBudget(Section):
     percent: Percent = 20
-    """Share of the requests that may be sent again."""
+    """Retries allowed, as a percentage of requests."""
     per_second: Annotated[int, Field(ge=0, le=4000), Whole] = 10
-    """Retries a second that may go besides, so that an upstream with little traffic has some."""
+    """Additional retries allowed per second, so that low-traffic upstreams can retry too."""
     burst: Annotated[int, Field(ge=1, le=4000), Whole] = 100
-    """Retries that can be saved up."""
+    """Maximum number of unused retries that the budget can accumulate."""
 
 
 class Retries(Section):
     attempts: Annotated[int, Field(ge=0, le=10), Whole] = 1
-    """Further tries after the first, only for idempotent requests or when nothing was sent, and before any answer."""
+    """Maximum retries per request. Only idempotent or unsent requests are retried, and only before the response
+    starts.
+    """
     on: Annotated[tuple[RetryCondition, ...], Listed] = ("reset",)
-    """When: `reset` (the connection ended before a byte of an answer), `timeout` (no first byte in time), and statuses
-    as in 503 or 5xx. A target that cannot be connected to is passed over in any case."""
+    """Conditions that trigger a retry: `reset` (the connection closed before the first response byte), `timeout` (the
+    first byte did not arrive in time), and statuses such as 503 or 5xx. After a connect failure, the next target is
+    always tried.
+    """
     per_try_timeout: Timeout | None = None
-    """From a try's last byte sent to the first byte of its answer, where that is less than `timeouts.first_byte`."""
+    """Time to wait for the first response byte in each attempt. Applies if it is less than `timeouts.first_byte`."""
     budget: RetryBudget | None = None
-    """Bound on the retries of all workers together; without it only `attempts` bounds them."""
+    """Limit on the retry rate, shared by all workers. Without it, only `attempts` limits retries."""
 
 
 def check_health(
     at: Path, check: HealthCheck | None, outlier: Outlier | None, breakers: dict[str, Breaker | None], http2: bool
 ) -> Iterator[Finding]:
-    """What needs more than one key of an upstream's health to decide."""
+    """Yield conflicts between an upstream's health check, outlier and circuit breaker settings."""
     if check is not None and check.timeout > check.interval:
         yield (
             (*at, "health_check", "timeout"),
-            "a check must be over when the next one is due: timeout is above interval",
+            "the health check timeout must not exceed its interval",
         )
     if check is not None and check.type == "grpc" and not http2:
-        yield (*at, "health_check", "type"), "gRPC needs HTTP/2: set http2 of the upstream"
+        yield (*at, "health_check", "type"), "a gRPC health check requires `http2: true` on the upstream"
     if check is not None:
-        for key in WITHOUT_EFFECT[check.type]:
+        for key in INAPPLICABLE_KEYS[check.type]:
             if key in check.model_fields_set:
                 yield (*at, "health_check", key), f"{key} has no effect with type {check.type}"
     if outlier is not None and not outlier.failures and not outlier.percent:
-        yield (*at, "outlier"), "failures and percent are both 0, so nothing would ever be ejected"
+        yield (*at, "outlier"), "failures and percent are both 0, so no target would ever be ejected"
     if outlier is not None and "max_ejection" in outlier.model_fields_set and outlier.max_ejection < outlier.ejection:
-        yield (*at, "outlier", "max_ejection"), "max_ejection is shorter than ejection"
+        yield (*at, "outlier", "max_ejection"), "max_ejection must not be shorter than ejection"
     for key, breaker in breakers.items():
         if breaker is not None and not breaker.failures and not breaker.percent:
-            yield (*at, key), "failures and percent are both 0, so it would never open"
+            yield (*at, key), "failures and percent are both 0, so the breaker would never open"
 
 
 def check_retries(at: Path, retries: Retries) -> Iterator[Finding]:
+    """Yield conflicts between an upstream's retry settings."""
     if retries.per_try_timeout is not None and "timeout" not in retries.on:
-        yield (*at, "retries", "per_try_timeout"), "has no retry to lead to: `on` needs timeout"
+        yield (*at, "retries", "per_try_timeout"), "per_try_timeout requires `timeout` in retries.on"
     if retries.budget is not None and not retries.budget.percent and not retries.budget.per_second:
-        yield (*at, "retries", "budget"), "percent and per_second are both 0, so nothing would ever be sent again"
+        yield (*at, "retries", "budget"), "percent and per_second are both 0, so no request would ever be retried"
 
 
 AdaptiveOrTrue = Annotated[Adaptive, BeforeValidator(lambda value: {} if value is True else value)]

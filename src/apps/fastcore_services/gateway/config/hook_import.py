@@ -17,34 +17,34 @@ from typing import Any
 from fastcore import logstream
 from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
 
-IMPORT_SECONDS = 20  # less than the 30 s that gunicorn gives a worker to start
+IMPORT_SECONDS = 20  # Less than the 30 s that gunicorn gives a worker to start.
 
 _importable: set[tuple[str, str | None]] = set()
-"""The names and folders that have passed. A start checks the settings several times, and imports can be slow."""
+"""Hooks that imported successfully. Start-up validates the settings several times, and imports can be slow."""
 
 
-def import_hook(name: str, folder: str | None) -> Callable[[Any], Any]:
-    """Return the function `module:function`, looking in `folder` first. Raises ValueError."""
+def import_hook(name: str, directory: str | None) -> Callable[[Any], Any]:
+    """Return the function `module:function`, looking in `directory` first. Raises ValueError."""
     module, _, attribute = name.partition(":")
-    if folder is not None and folder not in sys.path:
-        sys.path.insert(0, folder)
+    if directory is not None and directory not in sys.path:
+        sys.path.insert(0, directory)
     try:
-        found = getattr(importlib.import_module(module), attribute, None)
+        function = getattr(importlib.import_module(module), attribute, None)
     except ImportError as error:
         raise ValueError(f"{name}: {error}") from None
     except (Exception, SystemExit) as error:
         raise ValueError(f"{name}: importing {module} raised {type(error).__name__}: {error}") from error
-    if not callable(found):
+    if not callable(function):
         raise ValueError(f"{name}: {module} has no function {attribute}")
-    return found  # type: ignore[no-any-return]
+    return function  # type: ignore[no-any-return]
 
 
-def find_import_errors(names: Iterable[str], folder: str | None) -> dict[str, str]:
+def find_import_errors(names: Iterable[str], directory: str | None) -> dict[str, str]:
     """Return why hooks cannot be imported, by name. The names after one that hangs or crashes are not tried."""
-    untried = [name for name in dict.fromkeys(names) if (name, folder) not in _importable]
+    untried = [name for name in dict.fromkeys(names) if (name, directory) not in _importable]
     if not untried:
         return {}
-    request = json.dumps([untried, folder, list(map(str, sys.path))]).encode()
+    request = json.dumps([untried, directory, list(map(str, sys.path))]).encode()
     try:
         output, failure = _run_helper(request)
     except OSError as error:
@@ -52,7 +52,7 @@ def find_import_errors(names: Iterable[str], folder: str | None) -> dict[str, st
     results = dict(zip(untried, map(json.loads, output.splitlines()), strict=False))
     if stuck := next((name for name in untried if name not in results), None):
         results[stuck] = f"{stuck}: {failure}"
-    _importable.update((name, folder) for name, message in results.items() if not message)
+    _importable.update((name, directory) for name, message in results.items() if not message)
     return {name: message for name, message in results.items() if message}
 
 
@@ -88,20 +88,20 @@ def _run_helper(request: bytes) -> tuple[bytes, str]:
 
 def main() -> None:
     """Write one line for each name: its error, or an empty string."""
-    signal.alarm(2 * IMPORT_SECONDS)  # in case the parent is killed meanwhile
-    names, folder, sys.path[:] = json.load(sys.stdin)
+    signal.alarm(2 * IMPORT_SECONDS)  # Exit eventually even if the parent process is killed.
+    names, directory, sys.path[:] = json.load(sys.stdin)
     with os.fdopen(os.dup(1), "w") as results:
-        os.dup2(2, 1)  # A module may print.
+        os.dup2(2, 1)  # Keep the output of imported modules out of the results.
         logstream.install(helper=True)
         for name in names:
             message = ""
             try:
-                import_hook(name, folder)
+                import_hook(name, directory)
             except ValueError as error:
                 message = str(error)
             print(json.dumps(message), file=results, flush=True)
     logstream.drain()
-    os._exit(0)  # A module may have started threads.
+    os._exit(0)  # Do not wait for threads that an imported module may have started.
 
 
 if __name__ == "__main__":

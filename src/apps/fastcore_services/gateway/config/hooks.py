@@ -1,4 +1,4 @@
-"""The settings of hooks, which are the operator's own Python functions."""
+"""Settings for hooks: user-defined Python functions that inspect or modify requests and responses."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -11,44 +11,48 @@ from fastcore_services.common.config.units import Size, Timeout
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config.hook_import import find_import_errors
 
-_PLACE = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*")
+_FUNCTION_NAME = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*")
 BODY_MAX = 64 << 20
 
 
-def _place(value: str) -> str:
-    if not _PLACE.fullmatch(value):
-        raise ValueError(f"{value!r}: write module:function, as in shop.hooks:check")
+def _function_name(value: str) -> str:
+    if not _FUNCTION_NAME.fullmatch(value):
+        raise ValueError(f"hook {value!r} must have the form module:function, such as shop.hooks:check")
     return value
 
 
-FunctionName = Annotated[str, AfterValidator(_place)]
+FunctionName = Annotated[str, AfterValidator(_function_name)]
 
 
 class Hooks(Section):
     on_request: FunctionName | None = None
-    """`module:function`, called with each fastcore.hooks.Request that goes to a target. It may change it, or return an
-    Answer that is sent instead."""
+    """`module:function` to call with each fastcore.hooks.Request before it is forwarded. The hook may modify the
+    request, or return a response to send instead.
+    """
     on_response: FunctionName | None = None
-    """`module:function`, called with each target's answer (fastcore.hooks.Response), which it may change."""
+    """`module:function` to call with each upstream response (fastcore.hooks.Response). The hook may modify it."""
     timeout: Timeout = 1000
-    """A call that takes longer has failed. Only one that waits (for a socket, for sleep) can be stopped in time."""
+    """Time limit for one hook call. A hook can be interrupted only while it waits for I/O or sleeps."""
     on_failure: Literal["refuse", "pass"] = "refuse"
-    """A call that fails: `refuse` answers 500, `pass` goes on as if there was no function."""
+    """Action when a hook fails: `refuse` responds with 500, and `pass` skips the hook."""
     request_body: Annotated[Size, Field(le=BODY_MAX)] = 0
-    """Gather request bodies of up to so many bytes for on_request, which may change them; larger ones are answered 413.
-    0: it sees heads only, and bodies stream."""
+    """Buffer request bodies up to this size so that `on_request` can read and modify them. Larger requests receive 413.
+    With 0, bodies are streamed and the hook sees only the request line and headers.
+    """
     response_body: Annotated[Size, Field(le=BODY_MAX)] = 0
-    """The same of answers for on_response; larger ones are answered 500."""
+    """Buffer response bodies up to this size for `on_response`. Larger responses are replaced with 500."""
 
 
 class HookSettings(Section):
-    folder: str | None = None
-    """Where Python looks for modules first. They are imported once: changed files need new workers (HUP)."""
-    waiting: Annotated[int, Field(ge=1, le=1_000_000)] = 1024
-    """Calls a worker may have under way; beyond it requests are answered 503."""
+    renamed_keys = {"folder": "directory", "waiting": "max_pending"}
+
+    directory: str | None = None
+    """Directory that is searched first for hook modules. Modules are imported once, so send HUP after changing them."""
+    max_pending: Annotated[int, Field(ge=1, le=1_000_000)] = 1024
+    """Maximum number of queued and running hook calls per worker. Requests beyond that receive 503."""
 
 
-def check_imports(routes: Mapping[int, Hooks], folder: str | None) -> Iterator[Finding]:
+def check_imports(routes: Mapping[int, Hooks], directory: str | None) -> Iterator[Finding]:
     """Yield the hooks that cannot be imported. `routes` holds the hooks of each route, by its index."""
     names = {
         ("routes", index, "hooks", key): name
@@ -56,17 +60,18 @@ def check_imports(routes: Mapping[int, Hooks], folder: str | None) -> Iterator[F
         for key in ("on_request", "on_response")
         if (name := getattr(hooks, key)) is not None
     }
-    errors = find_import_errors(names.values(), folder)
+    errors = find_import_errors(names.values(), directory)
     yield from ((at, errors[name]) for at, name in names.items() if name in errors)
 
 
 def check_hooks(at: Path, hooks: Hooks | None, has_cache: bool) -> Iterator[Finding]:
+    """Yield errors for missing or conflicting hook settings of a route."""
     if hooks is None:
         return
     if hooks.on_request is None and hooks.on_response is None:
-        yield at, "names no function: on_request, on_response, or both"
+        yield at, "hooks must set on_request, on_response or both"
     for key, name in (("request_body", hooks.on_request), ("response_body", hooks.on_response)):
         if name is None and getattr(hooks, key):
-            yield (*at, key), "there is no function to gather it for"
+            yield (*at, key), f"{key} has no effect without the corresponding hook"
     if hooks.on_response is not None and has_cache:
-        yield (*at, "on_response"), "answers out of the cache come from no target: the route cannot have both"
+        yield (*at, "on_response"), "a response hook cannot be combined with `cache`, because cache hits bypass it"

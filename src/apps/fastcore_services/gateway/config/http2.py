@@ -1,4 +1,4 @@
-"""Settings of HTTP/2 towards clients (RFC 9113)."""
+"""Settings for HTTP/2 client connections (RFC 9113)."""
 
 from collections.abc import Iterator
 from typing import Annotated
@@ -13,22 +13,24 @@ WINDOW_MAX = (1 << 31) - 1  # RFC 9113, section 6.9.1
 
 class Http2(Section):
     enabled: bool = True
-    """Speak it with clients that ask: over TLS by ALPN, in the clear with prior knowledge (a connection that begins
-    with its preface). A plain `false` instead of a mapping means this."""
+    """Accept HTTP/2, through ALPN over TLS and with prior knowledge over cleartext. `false` in place of the mapping
+    sets this key.
+    """
     streams: Annotated[int, Field(ge=1, le=10_000), Whole] = 128
-    """Requests a client may have under way on one connection; more are refused, and it may send them again."""
+    """Maximum concurrent streams per connection. Further streams are refused, and the client may retry them."""
     stream_window: Annotated[Size, Field(ge=65_535, le=WINDOW_MAX)] = 256 * 1024
-    """Bytes of a request's body that may come before its target has taken them."""
+    """Flow-control window per stream: the request body bytes that may be buffered until the upstream reads them."""
     connection_window: Annotated[Size, Field(ge=65_535, le=WINDOW_MAX)] = 1 << 20
-    """The same for all requests of a connection together."""
+    """Flow-control window shared by all streams of a connection."""
     control_burst: Annotated[int, Field(ge=10, le=1_000_000), Whole] = 1000
-    """Frames that only make work (RST_STREAM, PING, SETTINGS, PRIORITY, empty DATA) a client may send at once; beyond
-    it the connection ends (ENHANCE_YOUR_CALM)."""
+    """Maximum burst of control frames (RST_STREAM, PING, SETTINGS, PRIORITY, empty DATA). A client that exceeds it is
+    disconnected with ENHANCE_YOUR_CALM.
+    """
     control_rate: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 100
-    """How many of them it may send per second in the long run."""
+    """Sustained number of control frames that a client may send per second."""
 
     def protocols(self) -> tuple[str, ...]:
-        """What is offered by ALPN, the preferred first."""
+        """Return the ALPN protocols in order of preference."""
         return ("h2", "http/1.1") if self.enabled else ("http/1.1",)
 
 
@@ -38,5 +40,6 @@ Http2OrSwitch = Annotated[
 
 
 def check_http2(settings: Http2) -> Iterator[Finding]:
+    """Yield an error if the flow-control windows conflict."""
     if settings.connection_window < settings.stream_window:
-        yield ("http2", "connection_window"), "smaller than stream_window: one request could never use its own"
+        yield ("http2", "connection_window"), "connection_window must not be smaller than stream_window"

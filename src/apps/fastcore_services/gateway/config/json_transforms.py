@@ -1,4 +1,4 @@
-"""Settings of changes to JSON bodies. Places are JSON Pointers (RFC 6901): `/user/name`, `/items/0`."""
+"""Settings for JSON body transforms. Members are selected with JSON Pointers (RFC 6901), such as `/user/name`."""
 
 import json
 from collections.abc import Iterator
@@ -15,10 +15,10 @@ from fastcore_services.gateway.config.hooks import BODY_MAX
 
 def _pointer(value: str) -> str:
     if not value.startswith("/"):
-        raise ValueError(f"{value!r} is no JSON Pointer: it begins with a slash, as in /user/name")
-    for at, character in enumerate(value):
-        if character == "~" and value[at + 1 : at + 2] not in ("0", "1"):
-            raise ValueError(f"{value!r}: ~ stands for itself as ~0, and for / as ~1")
+        raise ValueError(f"JSON Pointer {value!r} must start with a slash, as in /user/name")
+    for index, character in enumerate(value):
+        if character == "~" and value[index + 1 : index + 2] not in ("0", "1"):
+            raise ValueError(f"invalid escape in JSON Pointer {value!r}: use ~0 for ~ and ~1 for /")
     return value
 
 
@@ -33,22 +33,22 @@ def _json_value(value: Any) -> Any:
 Pointer = Annotated[str, AfterValidator(_pointer)]
 
 
-class JsonChanges(Section):
+class JsonTransforms(Section):
     """Applied in this order: project, remove, rename, set. In every pointer, an array stands for each of its elements
     (`/items/id`) unless an index follows (`/items/0/id`)."""
 
     project: Annotated[tuple[Pointer, ...], Listed, Field(max_length=1000)] = ()
     """Keep only these members."""
     remove: Annotated[tuple[Pointer, ...], Listed, Field(max_length=1000)] = ()
-    """These places go; one that is not there is none the less gone."""
+    """Members to remove. Missing members are ignored."""
     rename: Annotated[dict[Pointer, str], Field(max_length=1000)] = {}
-    """New names of members, as in `{/user/mail: email}`. One of that name is replaced."""
+    """Members to rename, as in `{/user/mail: email}`. An existing member with the new name is replaced."""
     set: Annotated[
         dict[Pointer, Annotated[Any, AfterValidator(_json_value), masking.Secret]], Field(max_length=1000)
     ] = {}
-    """Values of any kind. Objects on the way are made; `-` is behind the last member of an array."""
+    """Members to set, with any JSON value. Missing parent objects are created, and `-` appends to an array."""
     max_bytes: Annotated[Size, Field(ge=1, le=BODY_MAX)] = 1 << 20
-    """Bodies are gathered up to this; larger requests are answered 413, larger answers 500."""
+    """Maximum body size to buffer. Larger requests receive 413, and larger responses are replaced with 500."""
     other_types: Literal["refuse", "detect", "pass"] | None = None
     """What happens to a body whose Content-Type is absent or not JSON. `refuse`, the default for requests: 415 for a
     request, 500 for a response. `detect`, the default for responses: transform it if it is JSON, refuse it if it only
@@ -59,10 +59,11 @@ class JsonChanges(Section):
     the default for requests: 400 for a request, 500 for a response. `pass`, the default for responses: the member
     stays. Go and ASP.NET ignore letter case, so `pass` lets a client of such an upstream skip the transform."""
 
-    def anything(self) -> bool:
+    def has_operations(self) -> bool:
         return bool(self.project or self.remove or self.rename or self.set)
 
 
-def check_json(at: Path, changes: JsonChanges | None) -> Iterator[Finding]:
-    if changes is not None and not changes.anything():
-        yield at, "changes nothing: name places to project, remove, rename or set"
+def check_json(at: Path, transforms: JsonTransforms | None) -> Iterator[Finding]:
+    """Yield an error if a JSON transform has no operations."""
+    if transforms is not None and not transforms.has_operations():
+        yield at, "a JSON transform must have at least one of project, remove, rename, set"

@@ -1,6 +1,5 @@
-"""Settings of limits on requests, and what is wrong with them beyond a single key.
-
-The settings `limits` are bounds on one request; these here are over many, so they are called `rate_limits`.
+"""Settings and validation of `rate_limits`. The size limits of a single request are in the separate `limits`
+section.
 """
 
 import difflib
@@ -29,14 +28,14 @@ def _source(value: str) -> str:
     kind, colon, name = value.partition(":")
     if kind not in SOURCES or bool(colon) != SOURCES[kind]:
         choices = (f"{source}:NAME" if named else source for source, named in SOURCES.items())
-        raise ValueError(f"{value!r}: write {', '.join(choices)}")
+        raise ValueError(f"invalid rate limit key {value!r}: must be one of {', '.join(choices)}")
     if colon and not name:
-        raise ValueError(f"{value!r}: name the {kind}, as in {kind}:user")
+        raise ValueError(f"{value!r} must include the {kind} name, as in {kind}:user")
     if kind == "header":
         field_token(name)
         return f"header:{name.lower()}"
     if not name.isascii():
-        raise ValueError(f"{value!r}: a name has ASCII characters only")
+        raise ValueError(f"{value!r} must contain only ASCII characters")
     return value
 
 
@@ -45,42 +44,46 @@ Names = Annotated[tuple[str, ...], Listed, Field(max_length=LIMITS_MAX)]
 
 
 class RateLimit(Section):
+    renamed_keys = {"fields": "send_headers", "when_full": "on_table_full", "when_gone": "on_redis_error"}
+
     rate: Annotated[float, Field(gt=0, le=1e9)] | None = None
-    """Requests (or units of `cost`) in each `period`, spread evenly."""
+    """Requests (or units of `cost`) allowed per `period`, replenished evenly."""
     period: Annotated[Duration, Field(ge=1, le=366 * 86_400_000)] = 1000
-    """The time of `rate`; at most a year."""
+    """The period to which `rate` applies. At most one year."""
     burst: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] | None = None
-    """Most at once; without it the rate. In any time t at most burst + t * rate / period are admitted."""
+    """Maximum burst size; the default is `rate`. Any interval t admits at most burst + t * rate / period units."""
     concurrent: Annotated[int, Field(ge=1, le=AT_ONCE_MAX), Whole] | None = None
-    """Instead of a rate: requests in flight at one time."""
+    """Maximum number of requests in flight. Use it instead of `rate`."""
     by: Annotated[tuple[Source, ...], Listed, Field(max_length=PARTS_MAX)] = ()
-    """What is counted apart: `ip`, `user`, `route`, `host`, `header:NAME`, `query:NAME`, `cookie:NAME`, or several of
-    these together. Empty: one count for all. Requests without the value, or with several, are counted as one."""
+    """The rate limit key: one or more of `ip`, `user`, `route`, `host`, `header:NAME`, `query:NAME` and `cookie:NAME`.
+    If empty, all requests share one counter. Requests in which the value is missing or repeated share one counter too.
+    """
     ipv4_prefix: Annotated[int, Field(ge=0, le=32), Whole] = 32
-    """Bits of an IPv4 address that count with `ip`."""
+    """Prefix length by which `ip` groups IPv4 addresses."""
     ipv6_prefix: Annotated[int, Field(ge=0, le=128), Whole] = 64
-    """Bits of an IPv6 address that count with `ip`; a site has 64 bits to choose addresses from."""
+    """Prefix length by which `ip` groups IPv6 addresses. One client usually controls a whole /64."""
     cost: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 1
-    """Units a request costs."""
+    """Units that each request consumes."""
     dry_run: bool = False
-    """true: count and log what would be refused, and refuse nothing."""
-    fields: Literal["refused", "always"] = "refused"
-    """Which answers carry `RateLimit-Policy` and `RateLimit`: refused ones alone, or targets' answers too."""
-    when_full: Literal["admit", "refuse"] = "admit"
-    """What becomes of a new key when the table has no room (`rate_limit_keys`)."""
+    """Count and log the requests that exceed the limit, but do not reject them."""
+    send_headers: Literal["refused", "always"] = "refused"
+    """When to send the `RateLimit-Policy` and `RateLimit` headers: only on `refused` requests, or `always`."""
+    on_table_full: Literal["admit", "refuse"] = "admit"
+    """How to treat a request with a new key when the key table (`rate_limit_keys`) is full."""
     shared: bool = False
-    """true: a rate counted by all gateways with this `redis` together. A worker asks Redis for units to use for a
-    while."""
+    """Enforce the rate across all gateways that use the same `redis`. Workers lease units from Redis in batches."""
     lease: Annotated[Duration, Field(ge=0, le=60_000)] = 100
-    """With `shared`: how long such units may be used. The burst is less by what the rate brings in meanwhile, at most
-    by half, so that the bound holds. 0, or less than the time of one unit, or than 5ms: Redis is asked for each
-    request."""
-    when_gone: Literal["local", "admit", "refuse"] = "local"
-    """With `shared`, while Redis cannot be asked: this machine counts alone, or every request is admitted, or
-    refused."""
+    """With `shared`: how long leased units stay valid. To keep the overall bound, the burst is reduced by the units
+    that accrue during a lease, at most by half. If the lease is shorter than 5ms or than the interval between two
+    units, every request queries Redis.
+    """
+    on_redis_error: Literal["local", "admit", "refuse"] = "local"
+    """With `shared`: the policy while Redis is unreachable. `local` enforces the limit on each machine separately,
+    `admit` allows all requests, and `refuse` rejects them.
+    """
 
     def limit(self, name: str) -> Limit:
-        """As the engine takes it."""
+        """Convert these settings to the proxy engine's representation."""
         return Limit(
             name=name,
             rate=self.rate or 0,
@@ -91,12 +94,12 @@ class RateLimit(Section):
             ipv4_prefix=self.ipv4_prefix,
             ipv6_prefix=self.ipv6_prefix,
             dry_run=self.dry_run,
-            tells=self.fields == "always",
+            tells=self.send_headers == "always",
             cost=self.cost,
-            when_full=self.when_full,
+            when_full=self.on_table_full,
             shared=self.shared,
             lease=self.lease / 1000,
-            when_gone=self.when_gone,
+            when_gone=self.on_redis_error,
         )
 
 
@@ -105,21 +108,21 @@ DEFAULT_KEYS = CAPACITY
 
 
 def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Finding]:
-    """Keys that exclude each other, and limits no request would pass."""
+    """Yield errors for conflicting keys and for a limit that no request could pass."""
     at = ("rate_limits", name)
     given = limit.model_fields_set
     for source in sorted({source for source in limit.by if limit.by.count(source) > 1}):
-        yield (*at, "by"), f"{source} stands here twice"
+        yield (*at, "by"), f"{source} is listed twice"
     for key in ("ipv4_prefix", "ipv6_prefix"):
         if key in given and "ip" not in limit.by:
             yield (*at, key), f"{key} has no effect without `by: [ip]`"
-    for key in ("lease", "when_gone"):
+    for key in ("lease", "on_redis_error"):
         if key in given and not limit.shared:
             yield (*at, key), f"{key} has no effect without `shared: true`"
     if limit.shared and not has_redis:
-        yield (*at, "shared"), "a shared limit is counted in Redis: say where that is, in `redis: {url: ...}`"
+        yield (*at, "shared"), "a shared limit requires Redis; set `redis: {url: ...}`"
     if (limit.rate is None) == (limit.concurrent is None):
-        yield at, "a limit has either rate or concurrent"
+        yield at, "a limit must have either rate or concurrent, but not both"
         return
     if limit.concurrent is not None:
         for key in ("period", "burst", "cost", "shared"):
@@ -128,18 +131,18 @@ def check_limit(name: str, limit: RateLimit, has_redis: bool) -> Iterator[Findin
         return
     assert limit.rate is not None
     if limit.shared and limit.rate * 1000 > SHARED_RATE_MAX * limit.period:
-        yield (*at, "rate"), f"a shared limit has a rate of at most {SHARED_RATE_MAX:,} a second"
+        yield (*at, "rate"), f"the rate of a shared limit must be at most {SHARED_RATE_MAX:,} per second"
     burst = Quota(limit.rate, limit.period / 1000, limit.burst or 0).burst
     if limit.cost > burst:
-        yield (*at, "cost"), f"a request of cost {limit.cost} would never fit into a burst of {burst}"
+        yield (*at, "cost"), f"cost {limit.cost} must not exceed the burst of {burst}"
 
 
-def check_named(at: Path, names: Sequence[str], known: Collection[str]) -> Iterator[Finding]:
-    """The limits that a route names."""
+def check_limit_names(at: Path, names: Sequence[str], known: Collection[str]) -> Iterator[Finding]:
+    """Yield errors for unknown or duplicate names in a list of rate limits."""
     for index, name in enumerate(names):
         if name not in known:
             close = difflib.get_close_matches(name, known, 1)
             hint = f"; did you mean {close[0]}?" if close else ""
-            yield (*at, index), f"no limit of rate_limits is called {name!r}{hint}"
+            yield (*at, index), f"unknown rate limit {name!r}{hint}"
         elif name in names[:index]:
-            yield (*at, index), f"{name} stands here twice"
+            yield (*at, index), f"{name} is listed twice"

@@ -1,7 +1,6 @@
-"""Path templates and regular expressions of routes: whether they are well formed, and which parameters they bind.
+"""Validates path templates and regular expressions, and extracts their parameter names.
 
-This is the one place that judges a pattern before the route table is compiled; both functions raise ValueError with a
-sentence for the person who wrote it.
+All functions raise ValueError with a user-facing message if the pattern is invalid.
 """
 
 import re
@@ -13,33 +12,35 @@ _BRACES = re.compile(r"\{([^{}]*)\}")
 
 
 def template_parameters(template: str) -> frozenset[str]:
-    """Names bound by `/users/{id}` (one segment each) and `/files/{rest*}` (the rest of the path, last only)."""
+    """Return the parameter names of a path template such as `/users/{id}` or `/files/{rest*}`."""
     names: set[str] = set()
     segments = template.split("/")[1:]
-    for place, segment in enumerate(segments, 1):
+    for position, segment in enumerate(segments, 1):
         if "{" not in segment and "}" not in segment:
             continue
-        found = _BRACES.fullmatch(segment)
-        if not found:
-            raise ValueError(f"{segment!r}: a parameter is a whole segment, as in /users/{{id}}")
-        name = found[1].removesuffix("*")
-        if name != found[1] and place != len(segments):
+        match = _BRACES.fullmatch(segment)
+        if not match:
+            raise ValueError(f"{segment!r}: a parameter must be a whole segment, as in /users/{{id}}")
+        name = match[1].removesuffix("*")
+        if name != match[1] and position != len(segments):
             raise ValueError(f"{segment!r} takes the rest of the path, so it must be the last segment")
         if not _PARAMETER.fullmatch(name):
-            raise ValueError(f"{name!r} is no parameter name: letters, digits and '_', the first no digit")
+            raise ValueError(
+                f"invalid parameter name {name!r}: must consist of letters, digits and '_', and not start with a digit"
+            )
         if name in names:
-            raise ValueError(f"parameter {name!r} stands twice")
+            raise ValueError(f"parameter {name!r} appears twice")
         names.add(name)
     return frozenset(names)
 
 
 def regex_parameters(pattern: str) -> frozenset[str]:
-    """Names of the groups `(?P<name>...)`; refuses what cannot be matched in linear time, naming the place."""
+    """Return the names of the `(?P<name>...)` groups. Raises ValueError if linear-time matching is impossible."""
     return frozenset(name for name in regex.compile(pattern).names if name)
 
 
 def rewrite_parameters(path: str) -> frozenset[str]:
-    """Names a rewritten path inserts."""
+    """Return the parameter names that a rewrite path refers to."""
     if re.search(r"[{}]", _BRACES.sub("", path)):
-        raise ValueError(f"{path!r}: a brace has no partner")
+        raise ValueError(f"unmatched brace in {path!r}")
     return frozenset(_BRACES.findall(path))

@@ -15,9 +15,9 @@ from fastcore.proxy.router import VISIBLE, Router
 from fastcore_services.gateway.config.model import Condition, Route
 
 _WORD = "q7zx0probe"
-#: Differ enough that a regex matches all of them only if it matches nearly anything.
+# Probe segments, varied enough that only a catch-all regex matches all of them.
 _SEGMENTS = (_WORD, "7", quote(f"é \n{string.ascii_letters}{string.digits}-._~!$&'()*+,=:@"))
-#: The last is deeper than any template can be.
+# Path depths to probe. The last one exceeds the depth of any template.
 _DEPTHS = (1, 2, 3, 40)
 
 
@@ -64,7 +64,7 @@ def _hides(winner: Route, route: Route) -> bool:
         winner.headers.items() <= route.headers.items() and winner.query.items() <= route.query.items()
     ):
         return False
-    if route.regex is None and all(one.regex is None for one in (*route.headers.values(), *route.query.values())):
+    if route.regex is None and all(item.regex is None for item in (*route.headers.values(), *route.query.values())):
         return True
     # The probe need not match the route's own regexes, so the winner has not proved its precedence.
     if winner.priority != route.priority:
@@ -74,7 +74,7 @@ def _hides(winner: Route, route: Route) -> bool:
 
 def _kind(route: Route) -> int:
     """Return the precedence of the route's kind of path; 0 is the highest."""
-    return [one is not None for one in (route.exact, route.template, route.regex, route.path)].index(True)
+    return [item is not None for item in (route.exact, route.template, route.regex, route.path)].index(True)
 
 
 def _hosts(route: Route) -> tuple[str, ...]:
@@ -83,9 +83,9 @@ def _hosts(route: Route) -> tuple[str, ...]:
 
 def _values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
     return [
-        (name, one.equals if one.equals is not None else (one.prefix or "") + _WORD)
-        for name, one in conditions.items()
-        if one.present is not False
+        (name, item.equals if item.equals is not None else (item.prefix or "") + _WORD)
+        for name, item in conditions.items()
+        if item.present is not False
     ]
 
 

@@ -1,4 +1,4 @@
-"""Settings of how new settings come into force."""
+"""Settings for live reload and the configuration history."""
 
 from typing import Annotated
 
@@ -10,9 +10,10 @@ from fastcore_services.common.config.units import Whole
 
 class Reload(Section):
     watch: bool = True
-    """Follow the settings file: what is saved there is checked, and in force at once if it is right. false: on HUP and
-    `PUT /config` only."""
+    """Watch the config file and apply valid changes immediately. If false, only HUP and `PUT /config` apply changes."""
     keep: Annotated[int, Field(ge=1, le=1000), Whole] = 10
-    """How many configurations are remembered, to be compared and rolled back to."""
+    """Number of configurations to keep for comparison and rollback."""
     directory: str | None = None
-    """Where they are kept; only we may be able to read it. Without it in memory, until the gateway stops."""
+    """Directory of the configuration history, which must have mode 0700. By default the history is kept in memory and
+    lost when the gateway stops.
+    """

@@ -1,11 +1,11 @@
-"""Which settings running workers follow at once, and which they take at their start only."""
+"""Classifies settings by whether a change applies live, needs new workers, or needs a full restart."""
 
 from typing import Any
 
 from fastcore_services.common.config.base import Section
 from fastcore_services.gateway.config.model import Gateway
 
-#: What a worker puts in force while it serves. Whatever is not named here needs new workers, or a new start.
+# Settings that a running worker can apply. All others need new workers or a restart.
 LIVE = frozenset(
     {
         "routes",
@@ -38,17 +38,17 @@ LIVE = frozenset(
         "reload.keep",
     }
 )
-#: What only a restart can change: the sizes of the tables in shared memory, and the location of the config history.
+# Settings that need a full restart: the sizes of the shared-memory tables and the location of the config history.
 RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "reload.directory")
 
 
-def at_start_only(old: Gateway, new: Gateway) -> list[str]:
-    """Dotted names of the settings that differ and are none of LIVE."""
+def changes_needing_new_workers(old: Gateway, new: Gateway) -> list[str]:
+    """Return the dotted paths of the changed settings that running workers cannot apply."""
     return _differing(old, new, "")
 
 
 def _differing(old: Section, new: Section, prefix: str) -> list[str]:
-    found: list[str] = []
+    paths: list[str] = []
     for name in type(new).model_fields:
         path = prefix + name
         before: Any = getattr(old, name)
@@ -56,7 +56,7 @@ def _differing(old: Section, new: Section, prefix: str) -> list[str]:
         if before == after or path in LIVE:
             continue
         if isinstance(before, Section) and isinstance(after, Section) and any(n.startswith(f"{path}.") for n in LIVE):
-            found += _differing(before, after, f"{path}.")
+            paths += _differing(before, after, f"{path}.")
         else:
-            found.append(path)
-    return found
+            paths.append(path)
+    return paths

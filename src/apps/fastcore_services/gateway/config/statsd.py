@@ -1,4 +1,4 @@
-"""Settings of figures for statsd."""
+"""Settings for pushing metrics to statsd."""
 
 from typing import Annotated
 
@@ -10,14 +10,16 @@ from fastcore_services.common.config.units import Address, SocketAddress, Timeou
 
 def _port(value: Address) -> Address:
     if value.path or not value.host:
-        raise ValueError("statsd listens at host:port (UDP)")
+        raise ValueError("the statsd address must be a UDP host:port")
     return value
 
 
 class Statsd(Section):
+    renamed_keys = {"every": "interval"}
+
     address: Annotated[SocketAddress, AfterValidator(_port)]
-    """Where statsd listens, as in `127.0.0.1:8125`. A plain string instead of a mapping means this."""
+    """UDP address of statsd, such as `127.0.0.1:8125`. A string in place of the mapping sets this key."""
     prefix: Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]*$", max_length=100)] = "fastcore"
-    """Before each name."""
-    every: Timeout = 10_000
-    """How often figures are sent; the flush interval of statsd itself, or longer."""
+    """Prefix for all metric names."""
+    interval: Timeout = 10_000
+    """How often metrics are sent. Use at least the flush interval of the statsd server."""

@@ -19,12 +19,12 @@ class GatewayTls(Tls):
 
 def upstream_context(tls: ClientTls, http2: bool = False) -> ClientContext:
     """Return the context for connections to an upstream. Raises ValueError and OSError."""
-    shown = tls.certificate
+    client_certificate = tls.certificate
     return ClientContext(
         authorities=read(tls.ca_file) if tls.ca_file else None,
         verify=tls.verify,
         name=tls.server_name,
-        certificate=(read(shown.file), read(shown.key)) if shown else None,
+        certificate=(read(client_certificate.file), read(client_certificate.key)) if client_certificate else None,
         minimum=tls.minimum_version,
         ciphers=tls.ciphers,
         alpn=("h2",) if http2 else ("http/1.1",),
@@ -32,23 +32,26 @@ def upstream_context(tls: ClientTls, http2: bool = False) -> ClientContext:
 
 
 class CertificateAuth(Section):
-    """Part of `auth.providers`: the client is who its certificate says."""
+    """An auth provider that identifies clients by their TLS certificate."""
 
     subject: Literal["cn", "dns", "uri", "email", "dn"] = "cn"
-    """What of the certificate says who asks: the common name, the first DNS name, URI (as of SPIFFE) or address of its
-    subject alternative names, or the whole distinguished name."""
+    """The certificate attribute that identifies the client: the common name; the first DNS, URI (such as a SPIFFE ID)
+    or email subject alternative name; or the distinguished name.
+    """
     allowed: Annotated[tuple[str, ...], Listed] = ()
-    """Subjects that are accepted; empty is every one an authority has signed for."""
+    """Accepted subjects. An empty list accepts any certificate signed by a trusted CA."""
 
 
 def check_gateway_tls(tls: GatewayTls) -> Iterator[Finding]:
+    """Yield the errors in the TLS settings of the data plane's listeners."""
     if tls.listen:
         yield from check_tls(tls, ("tls",))
     elif tls.certificates or tls.certificate or tls.key or tls.client_auth():
-        yield ("tls", "listen"), "nobody listens: name addresses, as in 0.0.0.0:8443"
+        yield ("tls", "listen"), "TLS is configured, so tls.listen must have an address, such as 0.0.0.0:8443"
 
 
 def check_upstream_tls(name: str, tls: ClientTls) -> Iterator[Finding]:
+    """Yield the errors in an upstream's TLS settings and the files that they refer to."""
     yield from check_client_tls(tls, ("upstreams", name, "tls"))
     try:
         upstream_context(tls)

@@ -1,4 +1,4 @@
-"""Settings of tracing: whose context is taken, what is sampled, and where spans go."""
+"""Tracing settings: context propagation, sampling and span export."""
 
 import importlib.util
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ LIBRARY = "opentelemetry.exporter.otlp.proto.http"
 def _url(value: str) -> str:
     parts = split_url(value)
     if parts.scheme not in ("http", "https") or not parts.netloc or not parts.path.strip("/"):
-        raise ValueError("this is no OTLP/HTTP address: write http://127.0.0.1:4318/v1/traces")
+        raise ValueError("must be an OTLP/HTTP URL, such as http://127.0.0.1:4318/v1/traces")
     return value
 
 
@@ -29,24 +29,28 @@ def _header_value(value: SecretStr) -> SecretStr:
 
 
 class Tracing(Section):
+    renamed_keys = {"export_every": "export_interval"}
+
     export: Annotated[str, AfterValidator(_url), masking.SecretUrl] | None = None
-    """Where spans go, by OTLP over HTTP: `http://127.0.0.1:4318/v1/traces`. Without it the context is passed on, the
-    access log has the trace's id, and nothing else is kept."""
+    """OTLP/HTTP endpoint for spans, such as `http://127.0.0.1:4318/v1/traces`. Without it, the gateway only propagates
+    the trace context and logs the trace ID.
+    """
     export_headers: dict[FieldToken, Annotated[SecretStr, AfterValidator(_header_value)]] = {}
     """Headers of the exporter's requests, such as an API key. Values may contain `{env.NAME}` and `{file.PATH}`."""
-    export_every: Timeout = 1_000
-    """Longest time a finished span waits."""
+    export_interval: Timeout = 1_000
+    """Maximum delay before a finished span is exported."""
     export_timeout: Timeout = 10_000
-    """For the collector's answer."""
+    """Timeout of a request to the collector."""
     service_name: Annotated[str, Field(min_length=1, max_length=255)] = "fastcore-gateway"
     """Name of this service in traces."""
     sample: Annotated[float, Field(ge=0, le=1)] = 0.01
-    """Share of the traces that begin here and are kept. Those that began elsewhere are kept if they are there."""
+    """Sampling rate for traces that start at the gateway. Incoming traces keep their parent's sampling decision."""
     trust: bool = True
-    """Take the context of every client; false: of `trusted_proxies` alone, everybody else's traces begin here."""
+    """Accept the trace context from any client. If false, only `trusted_proxies` can continue a trace."""
 
 
 def check_tracing(tracing: Tracing | None) -> Iterator[Finding]:
+    """Yield an error if span export is enabled but the OpenTelemetry exporter is not installed."""
     if tracing is None or tracing.export is None:
         return
     try:
@@ -54,4 +58,4 @@ def check_tracing(tracing: Tracing | None) -> Iterator[Finding]:
     except ModuleNotFoundError:
         found = False
     if not found:
-        yield ("tracing", "export"), "needs OpenTelemetry: pip install 'fastcore-services[otel]'"
+        yield ("tracing", "export"), "exporting spans requires OpenTelemetry: pip install 'fastcore-services[otel]'"

@@ -1,5 +1,4 @@
-"""Settings of what a route changes on the way: header fields, query parameters, CORS, security fields; and answers
-without an upstream. Values are templates, compiled here into the engine's parts."""
+"""Route settings for header and query transforms, CORS, security headers, redirects and static responses."""
 
 import json
 import re
@@ -20,54 +19,54 @@ from fastcore_services.common.config.yaml_source import Path
 
 EDITS_MAX = 64
 BODY_BYTES_MAX = 256 * 1024
-#: What frames, routes or accounts for a message: fields that are written by the gateway alone.
-_OURS = re.compile(
+# Framing, routing and request ID headers, which only the gateway may set.
+_RESERVED_HEADERS = re.compile(
     r"(?i)connection|content-length|transfer-encoding|te|trailer|upgrade|keep-alive|proxy-connection|via|host|expect|"
     r"x-request-id|max-forwards"
 )
 #: The gateway writes these unless a route sets or removes them. Any other transform would duplicate them.
 _FORWARDING = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 _NAMED = ("param", "query", "header", "cookie", "claim")
-_PLACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
+_PLACEHOLDERS = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
 _PLACEHOLDER_TYPO = re.compile(r"[a-z_.]{0,24}")
 _ORIGIN = re.compile(r"[a-z][a-z0-9+.-]*://(?:\*\.)?[a-z0-9.-]+(?::[0-9]{1,5})?|null")
 
 
-def parts_of(text: str) -> tuple[Part, ...]:
-    """Literals and what stands in braces. Raises ValueError."""
+def parse_template(text: str) -> tuple[Part, ...]:
+    """Parse a template into literals and placeholders. Raises ValueError if it is invalid."""
     if any((ord(c) < 32 and c != "\t") or ord(c) == 127 for c in text):
-        raise ValueError("control characters cannot stand in a field")
+        raise ValueError("the value must not contain control characters")
     parts: list[Part] = []
     literal, last = "", 0
-    for found in _PLACES.finditer(text):
-        literal += text[last : found.start()]
-        last = found.end()
-        if found[0] in ("{{", "}}"):
-            literal += found[0][0]
-        elif found[1] is None:
-            raise ValueError("a brace has no partner; {{ and }} stand for themselves")
+    for match in _PLACEHOLDERS.finditer(text):
+        literal += text[last : match.start()]
+        last = match.end()
+        if match[0] in ("{{", "}}"):
+            literal += match[0][0]
+        elif match[1] is None:
+            raise ValueError("unmatched brace; use {{ and }} for literal braces")
         else:
             if literal:
                 parts.append(Part("literal", literal))
             literal = ""
-            parts.append(_place(found[1]))
+            parts.append(_parse_placeholder(match[1]))
     literal += text[last:]
     return (*parts, Part("literal", literal)) if literal or not parts else tuple(parts)
 
 
-def _place(name: str) -> Part:
+def _parse_placeholder(name: str) -> Part:
     kind, dot, rest = name.partition(".")
     if kind in _NAMED and dot and rest:
         return Part(kind, rest)
     if name in VALUE_PARTS and name not in ("literal", *_NAMED):
         return Part(name)
-    known = [*(one for one in VALUE_PARTS if one not in ("literal", *_NAMED)), *(f"{one}.NAME" for one in _NAMED)]
+    known = [*(item for item in VALUE_PARTS if item not in ("literal", *_NAMED)), *(f"{item}.NAME" for item in _NAMED)]
     shown = name if _PLACEHOLDER_TYPO.fullmatch(name) else "..."  # The braces may be part of a secret.
-    raise ValueError(f"{{{shown}}} is nothing that can be inserted; known: {', '.join(known)}")
+    raise ValueError(f"unknown placeholder {{{shown}}}; known: {', '.join(known)}")
 
 
 def _template(value: str) -> str:
-    parts_of(value)
+    parse_template(value)
     return value
 
 
@@ -77,18 +76,20 @@ def _with_references(value: str) -> str:
 
 def _mask_literals(value: str) -> str:
     """Return a template that only has placeholders, such as `{user}`, as it is. Any other text may be a secret."""
-    return masking.MASK if any(part.kind == "literal" and part.text for part in parts_of(value)) else value
+    return masking.MASK if any(part.kind == "literal" and part.text for part in parse_template(value)) else value
 
 
 def _changeable(value: str) -> str:
-    if _OURS.fullmatch(fold_header_name(value)):
-        raise ValueError(f"{value}: the gateway itself writes this field")
+    if _RESERVED_HEADERS.fullmatch(fold_header_name(value)):
+        raise ValueError(f"header {value} is managed by the gateway and cannot be changed")
     return value
 
 
 def _origin(value: str) -> str:
     if value != "*" and not _ORIGIN.fullmatch(value):
-        raise ValueError(f"{value!r} is no origin: write https://a.example, https://*.a.example or *, in lower case")
+        raise ValueError(
+            f"invalid origin {value!r}: must be *, or lower case in the form https://a.example or https://*.a.example"
+        )
     return value
 
 
@@ -96,50 +97,50 @@ Template = Annotated[str, Field(max_length=4096), AfterValidator(_template)]
 SecretTemplate = Annotated[
     str, Field(max_length=4096), AfterValidator(_with_references), masking.masked_by(_mask_literals)
 ]
-FieldName = Annotated[FieldToken, AfterValidator(_changeable)]
+HeaderName = Annotated[FieldToken, AfterValidator(_changeable)]
 ParameterName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.~\[\]-]{1,64}$")]
 Origin = Annotated[str, AfterValidator(_origin)]
 
 
-class FieldChanges(Section):
-    set: dict[FieldName, SecretTemplate] = {}
-    """Fields that stand instead of all that came under their name. One whose value comes out empty is left out."""
-    add: dict[FieldName, SecretTemplate] = {}
-    """Fields beside those that came."""
-    default: dict[FieldName, SecretTemplate] = {}
-    """Fields for messages that have none of their name."""
-    remove: Annotated[tuple[FieldName, ...], Listed] = ()
-    """Fields that go no further."""
-    rename: dict[FieldName, FieldName] = {}
-    """Old name to new name; the values stay."""
+class HeaderTransforms(Section):
+    set: dict[HeaderName, SecretTemplate] = {}
+    """Headers to set, replacing any existing values. A header is omitted if its template expands to an empty string."""
+    add: dict[HeaderName, SecretTemplate] = {}
+    """Headers to add, keeping any existing values."""
+    default: dict[HeaderName, SecretTemplate] = {}
+    """Headers to add only if they are missing."""
+    remove: Annotated[tuple[HeaderName, ...], Listed] = ()
+    """Headers to remove."""
+    rename: dict[HeaderName, HeaderName] = {}
+    """Headers to rename, as a mapping from old name to new name."""
 
 
-class ParameterChanges(Section):
+class QueryTransforms(Section):
     set: dict[ParameterName, SecretTemplate] = {}
-    """Parameters that stand instead of all that came under their name. What is inserted is percent-encoded."""
+    """Parameters to set, replacing any existing values. Inserted values are percent-encoded."""
     add: dict[ParameterName, SecretTemplate] = {}
-    """Parameters beside those that came."""
+    """Parameters to add, keeping any existing values."""
     default: dict[ParameterName, SecretTemplate] = {}
-    """Parameters for queries that have none of their name."""
+    """Parameters to add only if they are missing."""
     remove: Annotated[tuple[ParameterName, ...], Listed] = ()
-    """Parameters that go no further."""
+    """Parameters to remove."""
     rename: dict[ParameterName, ParameterName] = {}
-    """Old name to new name."""
+    """Parameters to rename, as a mapping from old name to new name."""
 
 
 class Cors(Section):
     origins: Annotated[tuple[Origin, ...], Listed, Field(min_length=1, max_length=256)]
-    """Origins whose pages may read answers: `https://example.com`, `https://*.example.com`, or `*`."""
+    """Allowed origins: `https://example.com`, `https://*.example.com`, or `*`."""
     methods: Annotated[tuple[str, ...], Listed] | None = None
-    """Methods that may be used; without it the one that is asked for, as routes decide about methods anyway."""
+    """Allowed methods. By default, any method that the route matches is allowed."""
     headers: Annotated[tuple[FieldToken, ...], Listed] | None = None
-    """Fields that may be sent; without it those that are asked for."""
+    """Allowed request headers. By default, all headers that the preflight requests are allowed."""
     expose: Annotated[tuple[FieldToken, ...], Listed] = ()
-    """Fields of answers that pages may read, beyond the few that browsers allow."""
+    """Response headers that scripts may read, in addition to the CORS-safelisted ones."""
     credentials: bool = False
-    """true: with cookies and other credentials. Not with the origin `*`."""
+    """Allow cookies and other credentials. Cannot be combined with the origin `*`."""
     max_age: Duration = 600_000
-    """How long browsers remember what a preflight said."""
+    """How long browsers may cache a preflight response."""
 
     def engine(self) -> engine.Cors:
         return engine.Cors(
@@ -149,24 +150,24 @@ class Cors(Section):
 
 class SecurityHeaders(Section):
     hsts: Duration = 365 * 86_400_000
-    """Over TLS: how long browsers use https only (`Strict-Transport-Security`); 0 leaves it out."""
+    """`max-age` of the `Strict-Transport-Security` header, which is sent only over TLS. 0 omits the header."""
     hsts_subdomains: bool = False
-    """true: so do they for all subdomains."""
+    """Add `includeSubDomains` to the `Strict-Transport-Security` header."""
     content_type_options: bool = True
-    """`X-Content-Type-Options: nosniff`."""
+    """Send `X-Content-Type-Options: nosniff`."""
     frame_options: Literal["deny", "sameorigin", "off"] = "deny"
-    """Who may show pages in a frame (`X-Frame-Options`)."""
+    """Value of the `X-Frame-Options` header. `off` omits the header."""
     referrer_policy: str = "strict-origin-when-cross-origin"
-    """What pages tell where their visitors come from; empty leaves it out."""
+    """Value of the `Referrer-Policy` header. An empty string omits the header."""
     content_security_policy: Template = ""
-    """`Content-Security-Policy`, as you write it."""
+    """Value of the `Content-Security-Policy` header."""
     permissions_policy: Template = ""
-    """`Permissions-Policy`, as you write it."""
+    """Value of the `Permissions-Policy` header."""
 
     def edits(self) -> list[Edit]:
-        """Fields for answers that have none of their own: an application that knows better is left alone."""
+        """Return transforms that add each security header unless the upstream has already set it."""
         subdomains = "; includeSubDomains" if self.hsts_subdomains else ""
-        fields = {
+        headers = {
             "Strict-Transport-Security": f"max-age={self.hsts // 1000}{subdomains}" if self.hsts else "",
             "X-Content-Type-Options": "nosniff" if self.content_type_options else "",
             "X-Frame-Options": "" if self.frame_options == "off" else self.frame_options.upper(),
@@ -175,22 +176,22 @@ class SecurityHeaders(Section):
             "Permissions-Policy": self.permissions_policy,
         }
         return [
-            Edit("default", name, parts_of(value), secure_only=name == "Strict-Transport-Security")
-            for name, value in fields.items()
+            Edit("default", name, parse_template(value), secure_only=name == "Strict-Transport-Security")
+            for name, value in headers.items()
             if value
         ]
 
 
 class Redirect(Section):
     to: Template
-    """Where, as in `https://{request.host}{request.path}`. A plain string instead of a mapping means this."""
+    """Redirect URL, such as `https://{request.host}{request.path}`. A string in place of the mapping sets this key."""
     status: Literal[301, 302, 303, 307, 308] = 302
-    """301 and 308 are remembered by browsers; 307 and 308 keep the method."""
+    """Redirect status. 301 and 308 are permanent; 307 and 308 preserve the method."""
     query: bool = True
-    """Append the request's query, where `to` has none of its own."""
+    """Append the request's query string, unless `to` has its own."""
 
     def fixed(self) -> Fixed:
-        location = parts_of(self.to)
+        location = parse_template(self.to)
         if self.query and "?" not in self.to and not any(part.kind.startswith("request.query") for part in location):
             location = (*location, Part("request.query_tail"))
         return Fixed(self.status, location=location)
@@ -198,20 +199,22 @@ class Redirect(Section):
 
 class Respond(Section):
     status: Annotated[int, Field(ge=200, le=599), Whole] = 200
-    """Status of the answer."""
+    """Status code of the response."""
     body: str | None = None
-    """Text of the answer."""
+    """Response body as text."""
     json_body: Annotated[Any, Field(alias="json")] = None
-    """Or what becomes JSON."""
+    """A value to serialize as the JSON response body."""
     file: str | None = None
-    """Or a file that is read when the settings are; up to 256KB."""
+    """File with the response body, up to 256KB. It is read when the settings are loaded."""
     content_type: str | None = None
-    """Without it text/plain, application/json for `json`, and by its name for a file."""
+    """Content-Type of the response. The default is text/plain for `body`, application/json for `json`, and is guessed
+    from the extension for `file`.
+    """
 
     _content: bytes | None = PrivateAttr(None)
 
     def content(self) -> bytes:
-        """Raises OSError and ValueError."""
+        """Return the response body. Raises OSError if its file is unreadable, and ValueError if it is too large."""
         if self._content is None:
             if self.file is not None:
                 self._content = read(self.file, allow_empty=True)
@@ -220,7 +223,7 @@ class Respond(Section):
             else:
                 self._content = (self.body or "").encode()
             if len(self._content) > BODY_BYTES_MAX:
-                raise ValueError(f"{len(self._content)} bytes; an answer of the settings has at most 256KB")
+                raise ValueError(f"a static response must be at most 256KB, not {len(self._content)} bytes")
         return self._content
 
     def fixed(self) -> Fixed:
@@ -247,71 +250,91 @@ SecurityOrSwitch = Annotated[
 ]
 
 
-def edits_of(changes: FieldChanges | ParameterChanges | None) -> list[Edit]:
-    """As the engine takes them."""
-    if changes is None:
+def edits_of(transforms: HeaderTransforms | QueryTransforms | None) -> list[Edit]:
+    """Convert header or query transforms to the proxy engine's representation."""
+    if transforms is None:
         return []
-    made = [Edit("remove", name) for name in changes.remove]
-    made += [Edit("rename", old, (Part("literal", new),)) for old, new in changes.rename.items()]
+    edits = [Edit("remove", name) for name in transforms.remove]
+    edits += [Edit("rename", old, (Part("literal", new),)) for old, new in transforms.rename.items()]
     kinds: tuple[tuple[str, Mapping[str, str]], ...] = (
-        ("set", changes.set),
-        ("add", changes.add),
-        ("default", changes.default),
+        ("set", transforms.set),
+        ("add", transforms.add),
+        ("default", transforms.default),
     )
     for kind, values in kinds:
-        made += [Edit(kind, name, parts_of(value)) for name, value in values.items()]
-    return made
+        edits += [Edit(kind, name, parse_template(value)) for name, value in values.items()]
+    return edits
 
 
-def check_changes(
-    at: Path, changes: FieldChanges | ParameterChanges | None, in_answer: bool, usable: Callable[[Part], str | None]
+def check_transforms(
+    at: Path,
+    transforms: HeaderTransforms | QueryTransforms | None,
+    in_response: bool,
+    placeholder_error: Callable[[Part], str | None],
 ) -> Iterator[Finding]:
-    """usable: why a part cannot be inserted on this route; None: it can."""
-    if changes is None:
+    """Yield the errors in a set of header or query transforms.
+
+    Args:
+        placeholder_error: Returns why a placeholder is unavailable on this route, or None if it is available.
+    """
+    if transforms is None:
         return
-    fold: Callable[[str], str] = str.lower if isinstance(changes, FieldChanges) else str
+    fold: Callable[[str], str] = str.lower if isinstance(transforms, HeaderTransforms) else str
     first: dict[str, str] = {}
     for key in ("remove", "rename", "set", "add", "default"):
-        for name in getattr(changes, key):
+        for name in getattr(transforms, key):
             other = first.setdefault(fold(name), key)
             if other != key:
-                yield (*at, key), f"{name} stands under {other}, too"
+                yield (*at, key), f"{name} is already listed under {other}"
     for key in ("set", "add", "default"):
-        values: dict[str, str] = getattr(changes, key)
+        values: dict[str, str] = getattr(transforms, key)
         for name, value in values.items():
-            yield from check_parts((*at, key, name), parts_of(value), in_answer, usable)
-    if isinstance(changes, FieldChanges) and not in_answer:
-        others = {"add": changes.add, "default": changes.default, "rename": (*changes.rename, *changes.rename.values())}
+            yield from check_parts((*at, key, name), parse_template(value), in_response, placeholder_error)
+    if isinstance(transforms, HeaderTransforms) and not in_response:
+        others = {
+            "add": transforms.add,
+            "default": transforms.default,
+            "rename": (*transforms.rename, *transforms.rename.values()),
+        }
         for key, names in others.items():
             for name in names:
                 if fold_header_name(name) in _FORWARDING:
                     yield (*at, key), f"{name} is written by the gateway and must be changed with set or remove"
-    if len(edits_of(changes)) > EDITS_MAX:
-        yield at, f"more than {EDITS_MAX} changes"
+    if len(edits_of(transforms)) > EDITS_MAX:
+        yield at, f"at most {EDITS_MAX} transforms are allowed"
 
 
 def check_parts(
-    at: Path, parts: Iterable[Part], in_answer: bool, usable: Callable[[Part], str | None]
+    at: Path, parts: Iterable[Part], in_response: bool, placeholder_error: Callable[[Part], str | None]
 ) -> Iterator[Finding]:
+    """Yield an error for each placeholder that is unavailable where the template is used."""
     for part in parts:
-        if in_answer and part.kind == "param":
-            yield at, f"{{param.{part.text}}}: parameters of the path are known in requests and redirects only"
-        elif not in_answer and part.kind in ("status", "target"):
-            yield at, f"{{{part.kind}}} is known in answers only"
-        elif (reason := usable(part)) is not None:
+        if in_response and part.kind == "param":
+            yield at, f"{{param.{part.text}}}: path parameters are available in requests and redirects only"
+        elif not in_response and part.kind in ("status", "target"):
+            yield at, f"{{{part.kind}}} is available in responses only"
+        elif (reason := placeholder_error(part)) is not None:
             yield at, reason
 
 
 def check_cors(at: Path, cors: Cors | None) -> Iterator[Finding]:
+    """Yield an error if credentials are allowed for every origin."""
     if cors is not None and cors.credentials and "*" in cors.origins:
-        yield (*at, "credentials"), "every page of the world could act as its visitor: name the origins"
+        yield (
+            (*at, "credentials"),
+            (
+                "credentials cannot be combined with the origin *, which would let any site act as the user; list "
+                "the origins"
+            ),
+        )
 
 
 def check_respond(at: Path, respond: Respond | None) -> Iterator[Finding]:
+    """Load the body of a static response, and yield the errors in its settings."""
     if respond is None:
         return
-    if sum(one is not None for one in (respond.body, respond.json_body, respond.file)) > 1:
-        yield at, "body, json and file exclude each other"
+    if sum(item is not None for item in (respond.body, respond.json_body, respond.file)) > 1:
+        yield at, "body, json and file are mutually exclusive"
     try:
         respond.content()
     except (OSError, ValueError) as error:

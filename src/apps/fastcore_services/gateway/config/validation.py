@@ -1,7 +1,7 @@
-"""What no single key can tell: names that must exist, keys that exclude each other, addresses that collide.
+"""Validation across keys: references to undefined names, mutually exclusive keys and duplicates.
 
-Each check takes the merged plain data and what could be validated of it, so that one broken route does not hide what
-is wrong with the others. Problems come back as (path, message); the caller knows the lines.
+Routes and upstreams are checked one at a time, so an invalid one does not hide errors in the others. Each check yields
+(path, message) pairs, to which the caller adds line numbers.
 """
 
 import difflib
@@ -20,11 +20,17 @@ from fastcore_services.gateway.config.json_transforms import check_json
 from fastcore_services.gateway.config.model import Condition, Route, Upstream
 from fastcore_services.gateway.config.patterns import regex_parameters, rewrite_parameters, template_parameters
 from fastcore_services.gateway.config.tls import check_upstream_tls
-from fastcore_services.gateway.config.transforms import check_changes, check_cors, check_parts, check_respond, parts_of
+from fastcore_services.gateway.config.transforms import (
+    check_cors,
+    check_parts,
+    check_respond,
+    check_transforms,
+    parse_template,
+)
 
 MATCHERS = ("path", "exact", "template", "regex")
-#: What happens on the way to an upstream and back.
-FOR_UPSTREAMS = (
+# Route keys that apply only if the route forwards to an upstream.
+UPSTREAM_ONLY_KEYS = (
     "rewrite",
     "request_headers",
     "request_query",
@@ -36,10 +42,11 @@ FOR_UPSTREAMS = (
     "compress",
     "hooks",
 )
-ANSWERS = ("upstream", "split", "redirect", "respond")
+ACTIONS = ("upstream", "split", "redirect", "respond")
 
 
 def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
+    """Yield the errors that involve several keys of an upstream."""
     at = ("upstreams", name)
     if upstream.balance == "consistent_hash" and upstream.hash_on is None:
         yield (*at, "balance"), "consistent_hash needs hash_on, as in `hash_on: client_ip`"
@@ -49,11 +56,11 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
         yield (*at, "targets"), "every target has weight 0, so none would take a request"
     adaptive = upstream.adaptive
     if adaptive is not None and not adaptive.minimum <= adaptive.initial <= adaptive.maximum:
-        yield (*at, "adaptive"), "must hold: minimum <= initial <= maximum"
+        yield (*at, "adaptive"), "the limits must satisfy minimum <= initial <= maximum"
     seen: set[Address] = set()
     for index, target in enumerate(upstream.targets):
         if target.address in seen:
-            yield (*at, "targets", index), f"{target.address} stands here twice; use weight for a larger share"
+            yield (*at, "targets", index), f"{target.address} is listed twice; use weight for a larger share"
         seen.add(target.address)
     breakers = {"breaker": upstream.breaker, "target_breaker": upstream.target_breaker}
     yield from check_health(at, upstream.health_check, upstream.outlier, breakers, upstream.http2)
@@ -63,74 +70,77 @@ def check_upstream(name: str, upstream: Upstream) -> Iterator[Finding]:
 
 
 def check_route_shape(index: int, raw: Mapping[str, Any]) -> Iterator[Finding]:
-    """Which keys stand together, decided by their names alone."""
+    """Yield errors for missing or mutually exclusive keys in an unvalidated route."""
     at = ("routes", index)
     matchers = [key for key in MATCHERS if raw.get(key) is not None]
     if not matchers:
         yield at, f"a route needs one of {', '.join(MATCHERS)}"
     for extra in matchers[1:]:
-        yield (*at, extra), f"{matchers[0]} already says which paths match; a route has one of {', '.join(MATCHERS)}"
-    answers = [key for key in ANSWERS if raw.get(key) is not None]
-    if not answers:
-        yield at, f"a route needs one of {', '.join(ANSWERS)}"
-    for extra in answers[1:]:
-        yield (*at, extra), f"{answers[0]} already answers; a route has one of {', '.join(ANSWERS)}"
+        yield (*at, extra), f"{extra} conflicts with {matchers[0]}; a route must have only one of {', '.join(MATCHERS)}"
+    actions = [key for key in ACTIONS if raw.get(key) is not None]
+    if not actions:
+        yield at, f"a route needs one of {', '.join(ACTIONS)}"
+    for extra in actions[1:]:
+        yield (*at, extra), f"{extra} conflicts with {actions[0]}; a route must have only one of {', '.join(ACTIONS)}"
     if raw.get("host") is not None and raw.get("hosts"):
-        yield (*at, "hosts"), "host and hosts exclude each other"
+        yield (*at, "hosts"), "host and hosts are mutually exclusive"
 
 
-def check_route_changes(index: int, route: Route, providers: Mapping[str, Provider]) -> Iterator[Finding]:
-    """What the route changes in heads, and what its values are made of."""
+def check_route_transforms(index: int, route: Route, providers: Mapping[str, Provider]) -> Iterator[Finding]:
+    """Yield the errors in a route's transforms and their template placeholders."""
     at = ("routes", index)
     parameters = template_parameters(route.template) if route.template else frozenset[str]()
     parameters |= regex_parameters(route.regex) if route.regex else frozenset()
-    asked = route.auth.providers if route.auth else ()
-    claims = {field.lower() for name in asked if name in providers for field in providers[name].headers}
+    provider_names = route.auth.providers if route.auth else ()
+    claims = {field.lower() for name in provider_names if name in providers for field in providers[name].headers}
 
-    def usable(part: Part) -> str | None:
+    def placeholder_error(part: Part) -> str | None:
         if part.kind == "param" and part.text not in parameters:
             known = f"known: {', '.join(sorted(parameters))}" if parameters else "this route has no parameters"
-            return f"{{param.{part.text}}} is no parameter of this route ({known})"
-        if part.kind in ("user", "claim") and not asked:
-            return f"{{{part.kind}}}: this route asks nobody who he is (auth)"
+            return f"{{param.{part.text}}} is not a parameter of this route ({known})"
+        if part.kind in ("user", "claim") and not provider_names:
+            return f"{{{part.kind}}} requires `auth` on this route"
         if part.kind == "claim" and part.text.lower() not in claims:
-            return f"{{claim.{part.text}}}: no provider of this route sends a claim as {part.text} (headers)"
+            return f"{{claim.{part.text}}}: no provider of this route lists {part.text} in its `headers`"
         return None
 
-    yield from check_changes((*at, "request_headers"), route.request_headers, False, usable)
-    yield from check_changes((*at, "request_query"), route.request_query, False, usable)
-    yield from check_changes((*at, "response_headers"), route.response_headers, True, usable)
+    yield from check_transforms((*at, "request_headers"), route.request_headers, False, placeholder_error)
+    yield from check_transforms((*at, "request_query"), route.request_query, False, placeholder_error)
+    yield from check_transforms((*at, "response_headers"), route.response_headers, True, placeholder_error)
     yield from check_cors((*at, "cors"), route.cors)
     yield from check_compress((*at, "compress"), route.compress)
     yield from check_json((*at, "request_json"), route.request_json)
     yield from check_json((*at, "response_json"), route.response_json)
     if route.response_json is not None and route.cache is not None:
-        yield (*at, "response_json"), "answers out of the cache come from no target: the route cannot have both"
+        yield (*at, "response_json"), "response_json cannot be combined with `cache`, because cache hits bypass it"
     yield from check_respond((*at, "respond"), route.respond)
     if route.redirect is not None:
-        yield from check_parts((*at, "redirect", "to"), parts_of(route.redirect.to), False, usable)
+        yield from check_parts((*at, "redirect", "to"), parse_template(route.redirect.to), False, placeholder_error)
     if route.upstream is None and route.split is None:
-        for key in FOR_UPSTREAMS:
+        for key in UPSTREAM_ONLY_KEYS:
             if key in route.model_fields_set:
                 yield (*at, key), f"{key} has no effect without an upstream"
 
 
 def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Finding]:
-    """The meaning of one valid route: its upstream, its rewrite, its conditions."""
+    """Yield the errors in a route's upstream references, rewrite and match conditions."""
     at = ("routes", index)
     if route.upstream is not None:
-        yield from _check_named((*at, "upstream"), route.upstream, upstreams)
+        yield from _check_upstream_name((*at, "upstream"), route.upstream, upstreams)
     if route.mirror is not None:
-        yield from _check_named((*at, "mirror", "upstream"), route.mirror.upstream, upstreams)
+        yield from _check_upstream_name((*at, "mirror", "upstream"), route.mirror.upstream, upstreams)
     if route.split is not None:
         for number, share in enumerate(route.split.shares):
-            yield from _check_named((*at, "split", "shares", number, "upstream"), share.upstream, upstreams)
+            yield from _check_upstream_name((*at, "split", "shares", number, "upstream"), share.upstream, upstreams)
         if not any(share.weight for share in route.split.shares):
-            yield (*at, "split"), "all weights are 0: nobody would answer"
+            yield (*at, "split"), "at least one weight must be greater than 0"
         if route.split.by == "user" and route.auth is None:
-            yield (*at, "split", "by"), "this route asks nobody who he is (auth)"
+            yield (*at, "split", "by"), "splitting by user requires `auth` on this route"
         if route.split.by == "path":
-            yield (*at, "split", "by"), "write random, client_ip, user, header:NAME, cookie:NAME or query:NAME"
+            yield (
+                (*at, "split", "by"),
+                ("split.by must be random, client_ip, user, header:NAME, cookie:NAME or query:NAME"),
+            )
     if route.regex is not None and (escape := re.search(r"%[0-9A-Fa-f]{2}", route.regex)):
         yield (
             (*at, "regex"),
@@ -142,13 +152,17 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
             yield (*at, "rewrite", key), "a rewritten path must not contain a dot segment"
     if rewrite.path is not None:
         if rewrite.strip_prefix is not None or rewrite.add_prefix is not None:
-            yield (*at, "rewrite", "path"), "path and strip_prefix or add_prefix exclude each other"
+            yield (*at, "rewrite", "path"), "path cannot be combined with strip_prefix or add_prefix"
         parameters = template_parameters(route.template) if route.template else frozenset[str]()
         parameters |= regex_parameters(route.regex) if route.regex else frozenset()
         for name in sorted(rewrite_parameters(rewrite.path) - parameters):
             known = f"known: {', '.join(sorted(parameters))}" if parameters else "this route has no parameters"
-            yield (*at, "rewrite", "path"), f"{{{name}}} is no parameter of this route ({known})"
-    if rewrite.strip_prefix is not None and route.path is not None and not _below(route.path, rewrite.strip_prefix):
+            yield (*at, "rewrite", "path"), f"{{{name}}} is not a parameter of this route ({known})"
+    if (
+        rewrite.strip_prefix is not None
+        and route.path is not None
+        and not _has_prefix(route.path, rewrite.strip_prefix)
+    ):
         yield (
             (*at, "rewrite", "strip_prefix"),
             f"paths of this route start with {route.path}, not {rewrite.strip_prefix}",
@@ -159,25 +173,25 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
             yield from _check_condition((*at, group, name), condition)
 
 
-def _check_named(at: Path, name: str, upstreams: set[str]) -> Iterator[Finding]:
+def _check_upstream_name(at: Path, name: str, upstreams: set[str]) -> Iterator[Finding]:
     if name not in upstreams:
         close = difflib.get_close_matches(name, upstreams, 1)
-        yield at, f"no upstream is called {name!r}" + (f"; did you mean {close[0]}?" if close else "")
+        yield at, f"unknown upstream {name!r}" + (f"; did you mean {close[0]}?" if close else "")
 
 
-def _below(path: str, prefix: str) -> bool:
+def _has_prefix(path: str, prefix: str) -> bool:
     return path == prefix or path.startswith(prefix.rstrip("/") + "/")
 
 
 def _check_condition(at: Path, condition: Condition) -> Iterator[Finding]:
     given = [key for key in ("equals", "prefix", "regex", "present") if getattr(condition, key) is not None]
     if len(given) != 1:
-        yield at, "a condition is a string, or has exactly one of equals, prefix, regex, present"
+        yield at, "a condition must be a string, or have exactly one of equals, prefix, regex, present"
 
 
 def check_names(routes: Mapping[int, Route]) -> Iterator[Finding]:
-    """No two routes have one name, or their figures and log lines would be one."""
+    """Yield errors for duplicate route names, which would make metrics and logs ambiguous."""
     first: dict[str, int] = {}
     for index, route in routes.items():
         if route.name is not None and first.setdefault(route.name, index) != index:
-            yield ("routes", index, "name"), f"routes[{first[route.name]}] is called {route.name!r} already"
+            yield ("routes", index, "name"), f"route name {route.name!r} is already used by routes[{first[route.name]}]"

@@ -1,7 +1,7 @@
-"""The gateway's control plane: health, figures, settings and a status page, for people and for their tools.
+"""The gateway's admin API and status page.
 
-It asks a `Service` for plain data and knows nothing of workers, sockets or shared memory. Every worker serves it, so
-what a Service answers must be the sum over all of them.
+The handlers get plain data from a `Service`. Any worker may handle a request, so a `Service` must aggregate its data
+over all workers.
 """
 
 import base64
@@ -18,83 +18,86 @@ from fastcore_services.common.control.audit import AuditTrail, details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.control.auth import AuthViews, Revoker
-from fastcore_services.gateway.control.cache import CacheViews, Store
+from fastcore_services.gateway.control.cache import CacheService, CacheViews
 from fastcore_services.gateway.control.config import Configuration, ConfigViews
 
-RESET = {
+RESET_SCHEMA = {
     "type": "object",
     "required": ["name"],
     "properties": {
-        "name": {"type": "string", "description": "of the limit"},
+        "name": {"type": "string", "description": "name of the rate limit"},
         "key": {
             "type": "object",
             "additionalProperties": {"type": "string"},
-            "description": "what the limit counts by, to its value; what is left out counts as absent",
+            "description": "the value of each `by` component of the limit; omitted components count as absent",
         },
     },
 }
 
-DRAIN = {
+DRAIN_SCHEMA = {
     "type": "object",
-    "properties": {"on": {"type": "boolean", "description": "false: traffic may come again (true)"}},
+    "properties": {"on": {"type": "boolean", "description": "true (the default) starts draining; false stops it"}},
     "additionalProperties": False,
 }
 
 
-class Service(Revoker, Store, Protocol):
-    """What the control plane needs to know. All answers are quick: they are made on the worker's event loop."""
+class Service(Revoker, CacheService, Protocol):
+    """The control plane's view of the data plane. Methods run on the worker's event loop and must not block it."""
 
     settings: Gateway
     started: float
     """Wall-clock time the service started, in seconds."""
 
     def not_ready(self) -> list[str]:
-        """Why no traffic should come here (draining, an upstream without an address); empty when it may."""
+        """Return the reasons why the gateway is not ready for traffic, or an empty list if it is ready."""
         ...
 
     def status(self) -> dict[str, Any]:
-        """{"workers": [{"pid", "draining", "connections"?}]}: one entry a worker."""
+        """Return the data for /status, with a list of `workers` and their pid, drain state and connections."""
         ...
 
     def routes(self) -> list[dict[str, Any]]:
-        """In the order they are tried: {"name", matcher, "upstream", ...}."""
+        """Return the name and the non-default settings of each route, in file order."""
         ...
 
     def upstreams(self) -> list[dict[str, Any]]:
-        """{"name", "balance", "targets": [{"address", "weight", "health": up|down|unknown, "connections"?}]}.
+        """Return each upstream with the address, weight, health and connection count of its targets.
 
-        Of what is watched also "breaker" and "checks_by" (pid), and of targets "check", "ejected_for" (s), "breaker".
+        Health check, ejection and circuit breaker states are included where those features are enabled.
         """
         ...
 
     def limits(self) -> dict[str, Any]:
-        """{"limits": [{"name", "routes", settings, counts?}], "table": {"capacity", "live", "in_flight"} or None}."""
+        """Return the settings, routes and counters of each rate limit, and the usage of the key table."""
         ...
 
     def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
-        """True if that key had used something. KeyError: no such limit. ValueError: the key is none of this limit.
-        OSError: forgotten here, but Redis, where it is counted, cannot be asked."""
+        """Reset one key of a rate limit, and return whether it had any usage.
+
+        Raises:
+            KeyError: The limit does not exist.
+            ValueError: `key` does not match the limit's `by` setting.
+            OSError: Redis is unreachable, so the key was reset on this machine only.
+        """
         ...
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
-        """Content type and text of the figures, summed over workers.
-
-        The status page draws rates from the counter fastcore_gateway_requests_total{route,code}.
-        """
+        """Return the content type and body of the /metrics response, summed over all workers."""
         ...
 
 
 def create_app(service: Service, configuration: Configuration) -> "falcon.App[Any, Any]":
+    """Create the control plane's WSGI application."""
     return create_control_app(
         "fastcore gateway: control plane",
-        Plane(service, configuration),
+        DrainableService(service, configuration),
         _Control(service, configuration).endpoints,
         outer=[AuditTrail(service.settings.audit_log)],
     )
 
 
-class Plane:
-    """`control_plane.Plane`: the service, with what /drain has asked for."""
+class DrainableService:
+    """Adapts a `Service` for the common control endpoints, and reports it as not ready after POST /drain."""
 
     def __init__(self, service: Service, configuration: Configuration):
         self._service, self._configuration = service, configuration
@@ -102,8 +105,8 @@ class Plane:
         self.status, self.exposition = service.status, service.exposition
 
     def not_ready(self) -> list[str]:
-        asked = ["draining: POST /drain has asked for it"] if self._configuration.draining else []
-        return [*asked, *self._service.not_ready()]
+        reasons = ["draining: requested by POST /drain"] if self._configuration.draining else []
+        return [*reasons, *self._service.not_ready()]
 
 
 class _Control:
@@ -112,36 +115,36 @@ class _Control:
         self._configuration = configuration
         self._page, self._page_policy = _page()
         self.endpoints = (
-            Endpoint("/routes", "Routes as they are tried.", self.routes, schema={"type": "array"}),
-            Endpoint("/upstreams", "Upstreams, targets and their health.", self.upstreams, schema={"type": "array"}),
-            Endpoint("/limits", "Limits on requests, what they counted, and how full their table is.", self.limits),
+            Endpoint("/routes", "List the routes.", self.routes, schema={"type": "array"}),
+            Endpoint("/upstreams", "List upstreams and target health.", self.upstreams, schema={"type": "array"}),
+            Endpoint("/limits", "List the rate limits, their counters and the usage of the key table.", self.limits),
             Endpoint(
                 "/limits/reset",
-                "Forgets what one key of a limit has used.",
+                "Reset the usage of one key of a rate limit.",
                 self.reset_limit,
                 responses={
                     200: "done",
-                    400: "the key is none of this limit",
+                    400: "the key does not match the limit's `by` setting",
                     404: "no such limit",
-                    503: "no data plane, or no Redis",
+                    503: "the data plane or Redis is unavailable",
                 },
                 method="POST",
-                body=RESET,
+                body=RESET_SCHEMA,
             ),
             *AuthViews(service).endpoints,
             *CacheViews(service).endpoints,
             *ConfigViews(configuration).endpoints,
             Endpoint(
                 "/drain",
-                "Say on /readyz that no more traffic is to come, and go on serving what does; or take that back.",
+                "Start or stop draining. While draining, /readyz fails but requests are still served.",
                 self.drain,
-                responses={200: "done, in all workers", 409: "no data plane"},
+                responses={200: "applied in all workers", 409: "the data plane is not running"},
                 method="POST",
-                body=DRAIN,
+                body=DRAIN_SCHEMA,
             ),
             Endpoint(
                 "/",
-                "The status page; it asks for the token itself.",
+                "Show the status page, which prompts for the token.",
                 self.page,
                 "text/html",
                 {"type": "string"},
@@ -159,27 +162,31 @@ class _Control:
         resp.media = self._service.limits()
 
     def reset_limit(self, req: falcon.Request, resp: falcon.Response) -> None:
-        asked = req.get_media()
-        name, key = (asked.get("name"), asked.get("key", {})) if isinstance(asked, dict) else (None, None)
+        body = req.get_media()
+        name, key = (body.get("name"), body.get("key", {})) if isinstance(body, dict) else (None, None)
         if not isinstance(name, str) or not isinstance(key, dict) or not all(isinstance(v, str) for v in key.values()):
-            raise falcon.HTTPBadRequest(description='send {"name": "per_ip", "key": {"ip": "192.0.2.7"}}')
+            raise falcon.HTTPBadRequest(
+                description='the body must have the form {"name": "per_ip", "key": {"ip": "192.0.2.7"}}'
+            )
         try:
             details(req).update(limit=name, key=key)
-            had_used = self._service.reset_limit(name, key)
+            had_usage = self._service.reset_limit(name, key)
         except KeyError:
-            raise falcon.HTTPNotFound(description=f"no limit is called {name!r}") from None
+            raise falcon.HTTPNotFound(description=f"unknown rate limit {name!r}") from None
         except ValueError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         except OSError as error:
-            raise falcon.HTTPServiceUnavailable(description=f"forgotten by this machine only: {error}") from None
-        resp.media = {"name": name, "key": key, "had_used": had_used}
+            raise falcon.HTTPServiceUnavailable(
+                description=f"the key was reset on this machine only: {error}"
+            ) from None
+        resp.media = {"name": name, "key": key, "had_usage": had_usage}
 
     def drain(self, req: falcon.Request, resp: falcon.Response) -> None:
-        asked = req.get_media()
-        if not isinstance(asked, dict) or set(asked) - {"on"} or type(asked.get("on", True)) is not bool:
-            raise falcon.HTTPBadRequest(description='send {"on": true} or {"on": false}')
-        details(req).update(on=asked.get("on", True))
-        self._configuration.drain(asked.get("on", True))
+        body = req.get_media()
+        if not isinstance(body, dict) or set(body) - {"on"} or type(body.get("on", True)) is not bool:
+            raise falcon.HTTPBadRequest(description='the body must be {"on": true} or {"on": false}')
+        details(req).update(on=body.get("on", True))
+        self._configuration.drain(body.get("on", True))
         resp.media = {"draining": self._configuration.draining}
 
     def page(self, req: falcon.Request, resp: falcon.Response) -> None:
@@ -189,7 +196,7 @@ class _Control:
 
 
 def _page() -> tuple[bytes, str]:
-    """The status page and the policy that lets exactly its own script and style run."""
+    """Return the status page and a Content-Security-Policy that allows only its inline script and style."""
     text = resources.files("fastcore_services.gateway.control").joinpath("ui/index.html").read_text()
     policy = [
         "default-src 'none'",

@@ -1,4 +1,4 @@
-"""The control plane's view of authentication: providers and their keys, and revoking credentials."""
+"""Control plane endpoints that list auth providers and revoke credentials."""
 
 from datetime import UTC, datetime
 from typing import Any, Protocol
@@ -8,46 +8,58 @@ import falcon
 from fastcore_services.common.config.units import parse_duration
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.gateway.auth.revocations import Busy, Full
+from fastcore_services.gateway.auth.revocations import TableBusyError, TableFullError
 
-LONGEST = 16_384  # of a token, as in requests
+VALUE_LENGTH_MAX = 16_384  # Maximum length of a token, token ID or subject.
 
-REVOCATION = {
+REVOCATION_SCHEMA = {
     "type": "object",
     "properties": {
-        "token": {"type": "string", "description": "the credential itself, a token or an API key"},
-        "jti": {"type": "string", "description": "id of a token"},
-        "sub": {"type": "string", "description": "everything issued to this subject until now"},
-        "provider": {"type": "string", "description": "with jti and sub: of this provider only"},
-        "for": {"type": "string", "description": "how long to keep it, as in 12h; a token's own expiry if it has one"},
+        "token": {"type": "string", "description": "the token or API key to revoke"},
+        "jti": {"type": "string", "description": "the ID of the token to revoke"},
+        "sub": {"type": "string", "description": "revoke all credentials issued to this subject so far"},
+        "provider": {"type": "string", "description": "restrict jti or sub to this provider"},
+        "for": {"type": "string", "description": "duration, such as 12h; defaults to a token's own expiry"},
     },
     "additionalProperties": False,
 }
 
 
 class Revoker(Protocol):
+    """The data plane operations that the auth endpoints need."""
+
     def auth_providers(self) -> list[dict[str, Any]]:
-        """{"name", "kind", "keys"?, "error"?}: one entry a provider; of published keys, as this worker has them."""
+        """Return the name and kind of each provider, and its JWKS fetch status in this worker."""
         ...
 
-    def revoke(self, what: dict[str, str], seconds: float | None) -> float | None:
-        """what: one of token, jti, sub, and maybe provider. Until when it is kept, in seconds since 1970; None when no
-        provider is configured. Raises KeyError for an unknown provider, and Full or Busy if nothing was revoked."""
+    def revoke(self, selector: dict[str, str], seconds: float | None) -> float | None:
+        """Revoke a credential. Return the revocation's expiry in Unix time, or None if auth is not configured.
+
+        Args:
+            selector: One of the keys "token", "jti" and "sub", and optionally "provider".
+            seconds: Duration of the revocation, or None for the default.
+
+        Raises:
+            KeyError: The provider does not exist.
+            TableFullError, TableBusyError: Nothing was revoked.
+        """
         ...
 
 
 class AuthViews:
+    """Handlers for /auth and /tokens/revoke."""
+
     def __init__(self, service: Revoker):
         self._service = service
         self.endpoints = (
-            Endpoint("/auth", "Who vouches for clients, and their keys.", self.providers, schema={"type": "array"}),
+            Endpoint("/auth", "List the auth providers and their keys.", self.providers, schema={"type": "array"}),
             Endpoint(
                 "/tokens/revoke",
-                "Accept a credential no more, in all workers, from the moment this is answered.",
+                "Revoke a credential. All workers reject it by the time the response is sent.",
                 self.revoke,
-                responses={200: "revoked; until when that is kept"},
+                responses={200: "revoked; `until` is the expiry of the revocation"},
                 method="POST",
-                body=REVOCATION,
+                body=REVOCATION_SCHEMA,
             ),
         )
 
@@ -57,30 +69,33 @@ class AuthViews:
     def revoke(self, req: falcon.Request, resp: falcon.Response) -> None:
         document = req.get_media()
         if not isinstance(document, dict) or not all(isinstance(value, str) for value in document.values()):
-            raise falcon.HTTPBadRequest(description="send an object whose values are strings")
-        unknown = set(document) - set(REVOCATION["properties"])  # type: ignore[call-overload]
+            raise falcon.HTTPBadRequest(description="the body must be an object whose values are strings")
+        unknown = set(document) - set(REVOCATION_SCHEMA["properties"])  # type: ignore[call-overload]
         kinds = [kind for kind in ("token", "jti", "sub") if document.get(kind)]
         if unknown or len(kinds) != 1:
-            raise falcon.HTTPBadRequest(description="send one of token, jti, sub, and maybe provider and for")
-        what = {key: document[key] for key in (*kinds, "provider") if key in document}
-        if len(what[kinds[0]]) > LONGEST:
-            raise falcon.HTTPBadRequest(description=f"{kinds[0]} has at most {LONGEST} characters")
-        told = {key: value for key, value in what.items() if key != "token"}  # which is a secret
-        details(req).update(revoked=kinds[0], **told)
+            raise falcon.HTTPBadRequest(
+                description="the body must have exactly one of token, jti, sub, and optionally `provider` and `for`"
+            )
+        selector = {key: document[key] for key in (*kinds, "provider") if key in document}
+        if len(selector[kinds[0]]) > VALUE_LENGTH_MAX:
+            raise falcon.HTTPBadRequest(description=f"{kinds[0]} must have at most {VALUE_LENGTH_MAX} characters")
+        audited = {key: value for key, value in selector.items() if key != "token"}  # The token is a secret.
+        details(req).update(revoked=kinds[0], **audited)
         try:
             seconds = parse_duration(document["for"]) / 1000 if "for" in document else None
-            until = self._service.revoke(what, seconds)
+            until = self._service.revoke(selector, seconds)
         except ValueError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         except KeyError:
-            raise falcon.HTTPBadRequest(description="no auth provider has this name") from None
-        except Full:
-            raise falcon.HTTPError(507, description="no room for a further revocation before others expire") from None
-        except Busy:
+            raise falcon.HTTPBadRequest(description="unknown auth provider") from None
+        except TableFullError:
+            raise falcon.HTTPError(507, description="the revocation table is full until some entries expire") from None
+        except TableBusyError:
             raise falcon.HTTPServiceUnavailable(description="not revoked: a worker is stalled; try again") from None
         except OSError as error:
             raise falcon.HTTPInternalServerError(
-                description=f"revoked until the next start, and not saved: {error.filename}: {error.strerror}"
+                description=f"the revocation was not saved and lasts only until a restart: {error.filename}: "
+                f"{error.strerror}"
             ) from None
         if until is None:
             raise falcon.HTTPConflict(description="no auth provider is configured")

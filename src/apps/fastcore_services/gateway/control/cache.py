@@ -1,4 +1,4 @@
-"""The control plane's view of the response cache: what it holds, and purging."""
+"""Control plane endpoints for response cache statistics and purging."""
 
 from typing import Any, Protocol
 
@@ -7,41 +7,52 @@ import falcon
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
 
-PURGE = {
+PURGE_SCHEMA = {
     "type": "object",
     "properties": {
-        "url": {"type": "string", "description": "this URL, all its variants: https://example.com/a?b"},
-        "prefix": {"type": "string", "description": "everything below this URL, which ends with /"},
-        "tag": {"type": "string", "description": "everything whose target gave it this tag (Cache-Tag)"},
-        "all": {"type": "boolean", "description": "everything"},
-        "soft": {"type": "boolean", "description": "stale instead of gone: used where stale answers may be"},
+        "url": {"type": "string", "description": "purge all variants of this URL: https://example.com/a?b"},
+        "prefix": {"type": "string", "description": "purge all URLs with this prefix, which must end with /"},
+        "tag": {"type": "string", "description": "purge all responses with this tag in their Cache-Tag header"},
+        "all": {"type": "boolean", "description": "purge the whole cache"},
+        "soft": {"type": "boolean", "description": "mark the entries as stale instead of removing them"},
     },
     "additionalProperties": False,
 }
 
 
-class Store(Protocol):
+class CacheService(Protocol):
+    """The data plane operations that the cache endpoints need."""
+
     def cache_statistics(self) -> dict[str, Any] | None:
-        """Counts and bytes; None when no route has a cache."""
+        """Return the response cache's counters and size, or None if no route uses the cache."""
         ...
 
-    def purge_cache(self, what: dict[str, str], soft: bool) -> bool:
-        """what: one of url, prefix, tag; empty: everything. False when no route has a cache. Raises ValueError."""
+    def purge_cache(self, selector: dict[str, str], soft: bool) -> bool:
+        """Purge cached responses, or mark them stale if `soft` is set. Return False if no route uses the cache.
+
+        Args:
+            selector: One of the keys "url", "prefix" and "tag" with its value. Empty selects everything.
+
+        Raises:
+            ValueError: The selector is invalid.
+        """
         ...
 
 
 class CacheViews:
-    def __init__(self, service: Store):
+    """Handlers for /cache and /cache/purge."""
+
+    def __init__(self, service: CacheService):
         self._service = service
         self.endpoints = (
-            Endpoint("/cache", "What the response cache holds.", self.statistics),
+            Endpoint("/cache", "Show response cache statistics.", self.statistics),
             Endpoint(
                 "/cache/purge",
-                "Answer with it no more, in all workers, from the moment this is answered.",
+                "Purge cached responses. This applies to all workers by the time the response is sent.",
                 self.purge,
                 responses={200: "purged"},
                 method="POST",
-                body=PURGE,
+                body=PURGE_SCHEMA,
             ),
         )
 
@@ -50,18 +61,26 @@ class CacheViews:
 
     def purge(self, req: falcon.Request, resp: falcon.Response) -> None:
         document = req.get_media()
-        if not isinstance(document, dict) or set(document) - set(PURGE["properties"]):  # type: ignore[call-overload]
-            raise falcon.HTTPBadRequest(description="send an object with one of url, prefix, tag, all, and maybe soft")
+        if not isinstance(document, dict) or set(document) - set(PURGE_SCHEMA["properties"]):  # type: ignore[call-overload]
+            raise falcon.HTTPBadRequest(
+                description="the body must have exactly one of url, prefix, tag, all, and optionally soft"
+            )
         soft = document.pop("soft", False)
         kinds = [kind for kind, value in document.items() if value]
-        what = {kind: document[kind] for kind in kinds if kind != "all"}
-        if len(kinds) != 1 or not all(isinstance(value, str) for value in what.values()) or not isinstance(soft, bool):
-            raise falcon.HTTPBadRequest(description="send an object with one of url, prefix, tag, all, and maybe soft")
-        details(req).update(what or {"all": True}, soft=soft)
+        selector = {kind: document[kind] for kind in kinds if kind != "all"}
+        if (
+            len(kinds) != 1
+            or not all(isinstance(value, str) for value in selector.values())
+            or not isinstance(soft, bool)
+        ):
+            raise falcon.HTTPBadRequest(
+                description="the body must have exactly one of url, prefix, tag, all, and optionally soft"
+            )
+        details(req).update(selector or {"all": True}, soft=soft)
         try:
-            done = self._service.purge_cache(what, soft)
+            done = self._service.purge_cache(selector, soft)
         except ValueError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         if not done:
-            raise falcon.HTTPConflict(description="no route has a cache")
+            raise falcon.HTTPConflict(description="cannot purge: no route has a cache")
         resp.media = {"purged": kinds[0], "soft": soft}

@@ -1,5 +1,4 @@
-"""The control plane's view of the settings: what is in force and where it comes from, putting others there, the
-configurations before, comparing and going back."""
+"""Control plane endpoints that show, replace, compare and roll back the configuration."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -12,32 +11,32 @@ from fastcore_services.common.config.yaml_source import Bounds
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.config.privileged import TokenRequiredError
-from fastcore_services.gateway.reload.history import Entry, NeedsReloadError, Overtaken
+from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError
 
 YAML_TYPES = ("application/yaml", "application/x-yaml", "text/yaml", falcon.MEDIA_JSON)
-ROLLBACK = {
+ROLLBACK_SCHEMA = {
     "type": "object",
     "required": ["number"],
     "properties": {
-        "number": {"type": "integer", "description": "of an earlier configuration"},
-        "save": {"type": "boolean", "description": "also in the settings file (true)"},
+        "number": {"type": "integer", "description": "number of the configuration to restore"},
+        "save": {"type": "boolean", "description": "also write it to the config file (default: true)"},
     },
     "additionalProperties": False,
 }
-CHANGED = {
+CHANGE_RESPONSES = {
     200: "active in all workers",
     202: "not yet active in all workers, so the outcome is unknown; see /config/history",
     403: "the change involves files, the environment or code, and no control_token is set",
-    409: "it needs new workers and no file was to be saved, or settings cannot change in this process",
-    412: "another configuration is in force than If-Match names",
-    422: "refused; every problem stands in detail, and nothing has changed",
+    409: "the change needs new workers, but is not saved to a file or the master cannot be signalled",
+    412: "If-Match does not match the active configuration",
+    422: "invalid configuration; `detail` lists the errors, and nothing has changed",
 }
 
 T = TypeVar("T")
 
 
 class Configuration(Protocol):
-    """What runs, what ran, and how that changes (see `reloader`)."""
+    """Access to the active configuration and its history. `Reloader` implements it."""
 
     @property
     def number(self) -> int: ...
@@ -53,57 +52,63 @@ class Configuration(Protocol):
 
 
 class ConfigViews:
+    """Handlers for /config and its sub-paths."""
+
     def __init__(self, configuration: Configuration):
         self._configuration = configuration
         self.endpoints = (
             Endpoint(
                 "/config",
-                "Settings in force, secrets masked, with the origin of each. ETag is the configuration's number.",
+                "Show the active settings and their sources, with secrets masked. The ETag is the configuration "
+                "number.",
                 self.show,
-                query={"number": "of an earlier configuration"},
-                responses={200: "by dotted path", 404: "not remembered"},
+                query={"number": "number of an earlier configuration to show"},
+                responses={200: "settings by dotted path", 404: "the configuration is not in the history"},
             ),
             Endpoint(
                 "/config",
-                "Put these settings in force instead, in all workers, without interrupting anything.",
+                "Replace the configuration in all workers without interrupting requests.",
                 self.put,
                 method="PUT",
                 body={"type": "object", "description": "a settings file, as YAML or as JSON"},
                 body_types=YAML_TYPES,
                 body_bytes=Bounds().file_bytes,
-                query={"save": "false: until the next start only; otherwise the settings file is replaced as well"},
-                responses=CHANGED,
+                query={"save": "false leaves the config file unchanged, so the change lasts only until a restart"},
+                responses=CHANGE_RESPONSES,
             ),
             Endpoint(
                 "/config/history",
-                "The configurations that were in force, the last one now, and the one each worker runs.",
+                "List the configurations, oldest first, and the one that each worker runs.",
                 self.history,
             ),
             Endpoint(
                 "/config/compare",
-                "Settings that differ between two configurations; what is secret is not told.",
+                "Show the settings that differ between two configurations, with secrets masked.",
                 self.compare,
-                query={"from": "a number; without it the one before", "to": "a number; without it the one in force"},
-                responses={200: "by dotted path", 404: "not remembered"},
+                query={
+                    "from": "configuration number (default: the one before `to`)",
+                    "to": "configuration number (default: the active one)",
+                },
+                responses={200: "differences by dotted path", 404: "the configuration is not in the history"},
             ),
             Endpoint(
                 "/config/rollback",
-                "Put an earlier configuration in force again.",
+                "Roll back to an earlier configuration.",
                 self.roll_back,
                 method="POST",
-                body=ROLLBACK,
-                responses={**CHANGED, 404: "not remembered"},
+                body=ROLLBACK_SCHEMA,
+                responses={**CHANGE_RESPONSES, 404: "the configuration is not in the history"},
             ),
         )
 
     def show(self, req: falcon.Request, resp: falcon.Response) -> None:
         number = req.get_param_as_int("number", default=self._configuration.number)
-        resp.media = _told(lambda: self._configuration.describe(number))
+        resp.media = _with_http_errors(lambda: self._configuration.describe(number))
         resp.etag = str(number)
 
     def history(self, req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = {
-            "in_force": self._configuration.number,
+            "active": self._configuration.number,
             "workers": {str(pid): number for pid, number in self._configuration.running().items()},
             "configurations": [
                 {
@@ -125,57 +130,57 @@ class ConfigViews:
         resp.media = {
             "from": before,
             "to": after,
-            "settings": _told(lambda: self._configuration.compare(before, after)),
+            "settings": _with_http_errors(lambda: self._configuration.compare(before, after)),
         }
 
     def put(self, req: falcon.Request, resp: falcon.Response) -> None:
         try:
             text = req.bounded_stream.read(Bounds().file_bytes + 1).decode()
         except UnicodeDecodeError as error:
-            raise falcon.HTTPBadRequest(description=f"not UTF-8 at byte {error.start}") from None
+            raise falcon.HTTPBadRequest(description=f"the body is not UTF-8 at byte {error.start}") from None
         save = req.get_param_as_bool("save", default=True)
         by = req.env.get("REMOTE_ADDR", "?")
-        expect = _expected(req)
+        expect = _expected_number(req)
         details(req).update(save=save, before=self._configuration.number)
         _respond_to_change(req, resp, lambda: self._configuration.put(text, by=by, save=save, expect=expect))
 
     def roll_back(self, req: falcon.Request, resp: falcon.Response) -> None:
-        asked = req.get_media()
-        number, save = (asked.get("number"), asked.get("save", True)) if isinstance(asked, dict) else (None, None)
-        if type(number) is not int or type(save) is not bool or set(asked) - {"number", "save"}:
-            raise falcon.HTTPBadRequest(description='send {"number": 12}')
+        body = req.get_media()
+        number, save = (body.get("number"), body.get("save", True)) if isinstance(body, dict) else (None, None)
+        if type(number) is not int or type(save) is not bool or set(body) - {"number", "save"}:
+            raise falcon.HTTPBadRequest(description='the body must have the form {"number": 12}')
         by = req.env.get("REMOTE_ADDR", "?")
         details(req).update(to=number, save=save, before=self._configuration.number)
         _respond_to_change(req, resp, lambda: self._configuration.roll_back(number, by=by, save=save))
 
 
 def _respond_to_change(req: falcon.Request, resp: falcon.Response, change: Callable[[], dict[str, Any]]) -> None:
-    result = _told(change)
+    result = _with_http_errors(change)
     resp.media = result
-    resp.status = falcon.HTTP_OK if result["in_force"] else falcon.HTTP_ACCEPTED
-    details(req).update({key: result[key] for key in ("number", "new_workers_for") if key in result})
+    resp.status = falcon.HTTP_OK if result["active"] else falcon.HTTP_ACCEPTED
+    details(req).update({key: result[key] for key in ("number", "worker_restart_keys") if key in result})
 
 
-def _expected(req: falcon.Request) -> int | None:
+def _expected_number(req: falcon.Request) -> int | None:
     tags = req.if_match
     if not tags or tags == ["*"]:
         return None
     if len(tags) != 1 or not tags[0].isdigit():
-        raise falcon.HTTPPreconditionFailed(description="If-Match takes the ETag that GET /config gave")
+        raise falcon.HTTPPreconditionFailed(description="If-Match must be an ETag from GET /config")
     return int(tags[0])
 
 
-def _told(ask: Callable[[], T]) -> T:
-    """What was asked, or why not as an HTTP error."""
+def _with_http_errors(operation: Callable[[], T]) -> T:
+    """Call `operation`, and translate its exceptions to HTTP errors."""
     try:
-        return ask()
+        return operation()
     except KeyError as error:
-        raise falcon.HTTPNotFound(description=f"configuration {error.args[0]} is not remembered") from None
+        raise falcon.HTTPNotFound(description=f"configuration {error.args[0]} is not in the history") from None
     except TokenRequiredError as error:
         raise falcon.HTTPForbidden(description=str(error)) from None
     except InvalidSettingsError as error:
         raise falcon.HTTPUnprocessableEntity(description=str(error)) from None
-    except Overtaken as error:
+    except ConfigConflictError as error:
         raise falcon.HTTPPreconditionFailed(description=str(error)) from None
     except NeedsReloadError as error:
         raise falcon.HTTPConflict(description=str(error)) from None

@@ -17,8 +17,8 @@ from fastcore_services.gateway.config.model import Gateway, Route, Upstream
 log = logging.getLogger("fastcore.gateway")
 
 SECTION = "gateway.cache"
-TAG_SLOTS = 1 << 18  # 4 MB; tags that share a slot are purged together
-HEAD_BYTES = 64 << 10  # of an answer, beside its body
+TAG_SLOTS = 1 << 18  # Takes 4 MB. Tags that hash to the same slot are purged together.
+HEAD_BYTES = 64 << 10  # Space for the response headers in a cache entry.
 SHARDS = 16
 ITEM_MAX_BYTES = 1 << 30
 
@@ -29,7 +29,7 @@ NOT_IN_ROUTE_ID = frozenset(
 )
 
 
-def open_cache(settings: Gateway, region: Region, turn: Callable[[], None]) -> SharedCache | None:
+def open_cache(settings: Gateway, region: Region, maybe_yield: Callable[[], None]) -> SharedCache | None:
     """Return the cache that all workers share, or None if no route caches or shared memory has no space for it.
 
     Raises:
@@ -38,7 +38,7 @@ def open_cache(settings: Gateway, region: Region, turn: Callable[[], None]) -> S
     largest = 0
     for route in settings.routes:
         largest = max(largest, route.cache.max_body) if route.cache else largest
-        turn()
+        maybe_yield()
     if not largest:
         return None
     memory = settings.cache.memory
@@ -59,7 +59,7 @@ def open_cache(settings: Gateway, region: Region, turn: Callable[[], None]) -> S
             raise
         return SharedCache(region, section=SECTION)  # Another worker has just created it.
     except RegionError as error:
-        log.error("cache: %s; nothing is stored until the next start", error)
+        log.error("cache: %s; response caching is disabled until the next restart", error)
         return None
 
 
@@ -70,9 +70,9 @@ def route_id(route: Route, upstream: Upstream, key_parameters: list[str]) -> byt
     and TLS settings of its upstream. It also changes with `key_parameters`, the query parameters that hold API keys:
     purges ignore those, so they would miss entries that were tagged before the change.
     """
-    own = {name: value for name, value in route if name not in NOT_IN_ROUTE_ID}
+    route_settings = {name: value for name, value in route if name not in NOT_IN_ROUTE_ID}
     addresses = sorted(str(target.address) for target in upstream.targets)
-    text = json.dumps([own, addresses, upstream.tls, key_parameters], default=_unmasked, sort_keys=True)
+    text = json.dumps([route_settings, addresses, upstream.tls, key_parameters], default=_unmasked, sort_keys=True)
     return hashlib.blake2b(text.encode(), digest_size=16).digest()
 
 
@@ -83,21 +83,21 @@ def _unmasked(value: object) -> object:
     return dict(value) if isinstance(value, BaseModel) else str(value)
 
 
-def purge(proxy: Proxy, what: dict[str, str], soft: bool) -> None:
+def purge(proxy: Proxy, selector: dict[str, str], soft: bool) -> None:
     """Invalidate cached responses in all workers; `soft` marks them stale instead.
 
     Args:
-        what: One of the keys "url", "prefix" and "tag" with its value. Empty selects everything.
+        selector: One of the keys "url", "prefix" and "tag" with its value. Empty selects everything.
 
     Raises:
         ValueError: The value is malformed, or everything is to be purged softly.
     """
     assert proxy.cache is not None
-    for kind, text in what.items():
+    for kind, text in selector.items():
         if text != text.strip() or any(c in text for c in "\r\n"):  # It would match nothing, yet report success.
             raise ValueError(f"{kind} must not contain line breaks or begin or end with whitespace: {text!r}")
         proxy.purge_cache(kind, text if kind == "tag" else _with_ascii_host(text), soft=soft)
-    if not what:
+    if not selector:
         if soft:
             raise ValueError("soft purge is not supported for the whole cache; select entries or omit `soft`")
         proxy.cache.clear()
@@ -111,6 +111,7 @@ def _with_ascii_host(url: str) -> str:
 
 
 def statistics(cache: SharedCache) -> dict[str, Any]:
+    """Return the cache's counters and size for the /cache endpoint."""
     stats = cache.stats()
     names = ("hits", "misses", "stored", "evictions", "expirations", "entries", "bytes", "capacity")
     return {name: getattr(stats, name) for name in names}

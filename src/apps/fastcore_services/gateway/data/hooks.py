@@ -1,4 +1,4 @@
-"""Runs functions of the operator's own in one worker: each call in a greenlet, within its time."""
+"""Runs Python hooks and JSON transforms in one worker. Each call has its own greenlet."""
 
 import logging
 import traceback
@@ -20,7 +20,7 @@ from fastcore.reactor import Reactor
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config.hook_import import import_hook
 from fastcore_services.gateway.config.hooks import Hooks, HookSettings
-from fastcore_services.gateway.config.json_transforms import JsonChanges
+from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.config.model import Route
 from fastcore_services.gateway.data.json_body import JsonEditor
 from fastcore_services.gateway.data.json_threads import JsonThreads
@@ -33,8 +33,8 @@ Step = tuple[str, Callable[[Any], Any]]
 JSON_STEPS = ("request_json", "response_json")
 
 
-class TooLong(Exception):
-    """A call took longer than it may."""
+class HookTimeoutError(Exception):
+    """A hook call exceeded `hooks.timeout`."""
 
 
 class QueueTimeoutError(Exception):
@@ -42,32 +42,37 @@ class QueueTimeoutError(Exception):
 
 
 @dataclass(frozen=True)
-class Function:
+class Pipeline:
+    """The hook and JSON transform that run, in order, on a request or a response."""
+
     name: str
     seconds: float
     steps: list[Step]
-    fallback: "Function | None"
+    fallback: "Pipeline | None"
     """Runs on the original message if `steps` fail."""
 
 
 class HookRunner:
-    """Functions have numbers that stay for the life of the worker; routes name them by these."""
+    """Executes the hook calls that the proxy engine queues.
+
+    Routes refer to pipelines by number. The numbers stay valid for the lifetime of the worker.
+    """
 
     def __init__(self, settings: HookSettings, reactor: Reactor, proxy: Proxy, metrics: Metrics, prefix: str):
-        self._folder = settings.folder
-        self._functions: list[Function] = []
+        self._directory = settings.directory
+        self._pipelines: list[Pipeline] = []
         self._numbers: dict[tuple[object, ...], int] = {}
         self._editors: dict[str, JsonEditor] = {}
         self._json_threads = JsonThreads()
         self._failures = {
-            why: metrics.counter(f"{prefix}_hook_failures", "Calls of functions that failed", reason=why)
-            for why in ("raised", "timeout")
+            reason: metrics.counter(f"{prefix}_hook_failures", "Failed hook calls by reason", reason=reason)
+            for reason in ("raised", "timeout")
         }
         # Any call may open a socket, so the limit on open files bounds the running calls of each hook.
         permits = raise_file_limit() // 8
         self._permits: dict[str, gevent.lock.Semaphore] = defaultdict(lambda: gevent.lock.Semaphore(permits))
-        self._line = gevent.event.Event()
-        self._hooks = engine.Hooks(reactor, self._line.set, waiting=settings.waiting)
+        self._wakeup = gevent.event.Event()
+        self._hooks = engine.Hooks(reactor, self._wakeup.set, waiting=settings.max_pending)
         proxy.use_hooks(self._hooks)
         self._greenlet = background.spawn(self._run)
 
@@ -85,80 +90,83 @@ class HookRunner:
         # `on_failure: pass` skips a failed hook, but must never skip a JSON transform.
         falls_back = hooks.on_failure == "pass" and bool(requests or responses)
         return RouteHooks(
-            request=self._number(first, hooks.timeout, request_json if falls_back else None),
-            response=self._number(last, hooks.timeout, response_json if falls_back else None),
+            request=self._register(first, hooks.timeout, request_json if falls_back else None),
+            response=self._register(last, hooks.timeout, response_json if falls_back else None),
             request_body=max(hooks.request_body, requests.max_bytes if requests else 0),
             response_body=max(hooks.response_body, responses.max_bytes if responses else 0),
             passes=hooks.on_failure == "pass" and not falls_back,
         )
 
     def _steps(self, name: str | None) -> list[Step]:
-        return [(name, import_hook(name, self._folder))] if name is not None else []
+        return [(name, import_hook(name, self._directory))] if name is not None else []
 
-    def _editor(self, changes: JsonChanges) -> JsonEditor:
-        """The same for the same changes, whichever route and configuration they are of."""
-        return self._editors.setdefault(changes.model_dump_json(), JsonEditor(changes, self._json_threads.run))
+    def _editor(self, transforms: JsonTransforms) -> JsonEditor:
+        """Return the editor for `transforms`. Equal transforms share one editor across routes and reloads."""
+        return self._editors.setdefault(transforms.model_dump_json(), JsonEditor(transforms, self._json_threads.run))
 
-    def _number(self, steps: list[Step], timeout: int, fallback: list[Step] | None) -> int | None:
+    def _register(self, steps: list[Step], timeout: int, fallback: list[Step] | None) -> int | None:
         """Return the number under which the engine calls `steps`. Routes with the same steps share it."""
         if not steps:
             return None
         key = (tuple(steps), timeout, None if fallback is None else tuple(fallback))
         if key not in self._numbers:
 
-            def function(steps: list[Step], fallback: Function | None) -> Function:
+            def pipeline(steps: list[Step], fallback: Pipeline | None) -> Pipeline:
                 names = ", ".join(name for name, _ in steps)
-                return Function(names, timeout / 1000, steps, fallback)
+                return Pipeline(names, timeout / 1000, steps, fallback)
 
-            self._functions.append(function(steps, None if fallback is None else function(fallback, None)))
-            self._numbers[key] = len(self._functions) - 1
+            self._pipelines.append(pipeline(steps, None if fallback is None else pipeline(fallback, None)))
+            self._numbers[key] = len(self._pipelines) - 1
         return self._numbers[key]
 
     def _run(self) -> None:
         while True:
-            self._line.wait()
-            self._line.clear()
+            self._wakeup.wait()
+            self._wakeup.clear()
             while (call := self._hooks.take()) is not None:
                 gevent.spawn(self._call, call)
 
     def _call(self, call: HookCall) -> None:
-        function = self._functions[call.function]
-        if not self._try(function, call) and (function.fallback is None or not self._try(function.fallback, call)):
+        pipeline = self._pipelines[call.function]
+        if not self._try_execute(pipeline, call) and (
+            pipeline.fallback is None or not self._try_execute(pipeline.fallback, call)
+        ):
             call.fail()
 
-    def _try(self, function: Function, call: HookCall) -> bool:
+    def _try_execute(self, pipeline: Pipeline, call: HookCall) -> bool:
         """Run `function` and complete the call. Log a failure and return False instead."""
         try:
-            self._settle(function, call)
+            self._execute(pipeline, call)
             return True
         except QueueTimeoutError:
             self._failures["timeout"].inc()
-            log.warning("%s did not start within %g s: too many calls are running", function.name, function.seconds)
-        except TooLong:
+            log.warning("%s did not start within %g s: too many calls are running", pipeline.name, pipeline.seconds)
+        except HookTimeoutError:
             self._failures["timeout"].inc()
-            log.warning("%s took longer than %g s", function.name, function.seconds)
+            log.warning("hook %s took longer than %g s", pipeline.name, pipeline.seconds)
         except Exception as error:
             self._failures["raised"].inc()
-            place = traceback.extract_tb(error.__traceback__)[-1]  # a line each, for there may be one for each request
-            what = f"{type(error).__name__}: {error}"
-            log.error("%s failed at %s:%s: %s", function.name, place.filename, place.lineno, what)
+            # Log one line instead of a traceback, because every request may fail.
+            frame = traceback.extract_tb(error.__traceback__)[-1]
+            description = f"{type(error).__name__}: {error}"
+            log.error("%s failed at %s:%s: %s", pipeline.name, frame.filename, frame.lineno, description)
         return False
 
-    def _settle(self, function: Function, call: HookCall) -> None:
-        make = Response if call.response else Request
-        message = make(call.head, call.body, client=call.client, user=call.subject.decode("latin-1") or None)
-        for name, step in function.steps:
+    def _execute(self, pipeline: Pipeline, call: HookCall) -> None:
+        message_type = Response if call.response else Request
+        message = message_type(call.head, call.body, client=call.client, user=call.subject.decode("latin-1") or None)
+        for name, step in pipeline.steps:
             if name in JSON_STEPS:
                 returned = step(message)
             else:
                 # With one deadline for the wait and the call, an overload would leave no call enough time to finish.
-                if not self._permits[name].acquire(timeout=function.seconds):
+                if not self._permits[name].acquire(timeout=pipeline.seconds):
                     raise QueueTimeoutError
                 try:
                     if call.cancelled:
                         call.fail()
                         return
-                    with gevent.Timeout(function.seconds, TooLong):
+                    with gevent.Timeout(pipeline.seconds, HookTimeoutError):
                         returned = step(message)
                 finally:
                     self._permits[name].release()
@@ -166,7 +174,7 @@ class HookRunner:
                 call.answer(returned.text(), returned.body)
                 return
             if returned is not None:
-                raise TypeError(f"it returned {type(returned).__name__}; a function changes what it is given")
+                raise TypeError(f"the hook returned {type(returned).__name__}; it must modify its argument in place")
         if message.changed:
             call.change(message.text(), (call.body is not None and message.body) or b"")
         else:

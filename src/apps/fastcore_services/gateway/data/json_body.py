@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Callable
 
 from fastcore.hooks import Answer, Request, Response
-from fastcore_services.gateway.config.json_transforms import JsonChanges
+from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.data.json_transform import JsonTransform, TooLargeError, split_pointer
 
 GROWTH_FACTOR = 4  # `set` repeats its value for each element of an array. It may add this many times `max_bytes`.
@@ -28,14 +28,16 @@ ANY_MEMBER = re.compile(rb'"\s*:')
 class JsonEditor:
     """Applies one `request_json` or `response_json` setting. `run(transform, document)` executes each transform."""
 
-    def __init__(self, changes: JsonChanges, run: Callable[[Callable[[bytes], bytes], bytes], bytes] = operator.call):
+    def __init__(
+        self, transforms: JsonTransforms, run: Callable[[Callable[[bytes], bytes], bytes], bytes] = operator.call
+    ):
         self._run = run
-        self._projects = bool(changes.project)
-        self._request_transform = _compile(changes, changes.other_case or "refuse")
-        self._response_transform = _compile(changes, changes.other_case or "pass")
-        self._bytes_max = changes.max_bytes
-        self._other_types = changes.other_types
-        pointers = (*changes.project, *changes.remove, *changes.rename)
+        self._projects = bool(transforms.project)
+        self._request_transform = _compile(transforms, transforms.other_case or "refuse")
+        self._response_transform = _compile(transforms, transforms.other_case or "pass")
+        self._bytes_max = transforms.max_bytes
+        self._other_types = transforms.other_types
+        pointers = (*transforms.project, *transforms.remove, *transforms.rename)
         names = "|".join(re.escape(split_pointer(pointer)[-1]) for pointer in pointers) or "(?!)"
         self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({names})\1\s*:'.encode())
         self._any_name = re.compile(names.encode())
@@ -45,7 +47,9 @@ class JsonEditor:
         try:
             self._transform_body(request, self._request_transform, self._other_types or "refuse")
         except UnknownCodingError as error:
-            return Answer(415, f"{error}; send gzip, or none\n", {"Accept-Encoding": "gzip"})  # RFC 9110, 15.5.16
+            return Answer(
+                415, f"{error}; send gzip or an uncompressed body\n", {"Accept-Encoding": "gzip"}
+            )  # RFC 9110, 15.5.16
         except MediaTypeError as error:
             return Answer(415, f"{error}\n", {"Accept": "application/json"})
         except TooLargeError as error:
@@ -103,19 +107,19 @@ class MediaTypeError(ValueError):
 
 
 class UnknownCodingError(ValueError):
-    """A content coding that is not unpacked here."""
+    """The body's Content-Encoding is not supported."""
 
 
-def _compile(changes: JsonChanges, other_case: str) -> JsonTransform:
-    operations = (changes.project, changes.remove, changes.rename, changes.set)
+def _compile(transforms: JsonTransforms, other_case: str) -> JsonTransform:
+    operations = (transforms.project, transforms.remove, transforms.rename, transforms.set)
     return JsonTransform(
-        *operations, growth_max=GROWTH_FACTOR * changes.max_bytes, refuse_other_case=other_case == "refuse"
+        *operations, growth_max=GROWTH_FACTOR * transforms.max_bytes, refuse_other_case=other_case == "refuse"
     )
 
 
 def _decompressed(message: Request | Response, bytes_max: int) -> bytes:
     coding = message.headers.get("content-encoding", "identity").strip().lower()
-    if coding in ("gzip", "x-gzip"):  # RFC 9110, 8.4.1.3: the same
+    if coding in ("gzip", "x-gzip"):  # x-gzip is an alias of gzip (RFC 9110, section 8.4.1.3).
         return _gunzip(message.body, bytes_max)
     if coding != "identity":
         raise UnknownCodingError(f"the body's Content-Encoding is {coding}, which is not supported")
@@ -124,17 +128,17 @@ def _decompressed(message: Request | Response, bytes_max: int) -> bytes:
 
 def _gunzip(data: bytes, bytes_max: int) -> bytes:
     """Decompress all members (RFC 1952, 2.2), and at most one byte more than `bytes_max`."""
-    found = b""
+    output = b""
     for _ in range(GZIP_MEMBERS_MAX):
         member = zlib.decompressobj(wbits=31)
         try:
-            found += member.decompress(data, bytes_max + 1 - len(found))
+            output += member.decompress(data, bytes_max + 1 - len(output))
         except zlib.error as error:
-            raise ValueError(f"the body is no gzip: {error}") from None
-        if len(found) > bytes_max:
-            raise TooLargeError(f"the body unfolds to more than {bytes_max} bytes")
+            raise ValueError(f"the body is not valid gzip: {error}") from None
+        if len(output) > bytes_max:
+            raise TooLargeError(f"the decompressed body must not exceed {bytes_max} bytes")
         if not member.eof:
-            raise ValueError("the body is no whole gzip")
+            raise ValueError("the gzip body is truncated")
         if not (data := member.unused_data):
-            return found
+            return output
     raise ValueError(f"the body has more than {GZIP_MEMBERS_MAX} gzip members")

@@ -36,12 +36,12 @@ cdef extern from "fc/base/arena.h" nogil:
 cdef enum:
     DEPTH_MAX = 512
     NOT_AN_INDEX = -1
-    AFTER_LAST = -2  # the token `-`
+    AFTER_LAST = -2  # The JSON Pointer token `-`.
 
-cdef enum:  # Node.kind
+cdef enum:  # Values of Node.kind.
     SCALAR, NULL_VALUE, ARRAY, OBJECT
 
-cdef enum:  # bits of Node.projected
+cdef enum:  # Flags of Node.projected.
     ON_PATH = 1
     WHOLE = 2
 
@@ -50,7 +50,7 @@ cdef enum Action:
 
 
 cdef struct Text:
-    const uint32_t *start  # code points
+    const uint32_t *start  # Unicode code points.
     size_t length
 
 
@@ -60,7 +60,7 @@ cdef struct Name:
 
 
 cdef struct Node:
-    Text text  # of a scalar
+    Text text  # Source text of a scalar.
     const Name *name  # NULL unless the parent is an object
     Node *first
     Node *next
@@ -112,9 +112,10 @@ cdef class Tree:
     """Owns texts and the nodes that point into them."""
 
     cdef fc_arena arena
-    cdef const uint32_t *start  # of the text being parsed. It ends with NUL, which no rule of the grammar accepts.
+    # Start of the text being parsed. It ends with NUL, which no rule of the grammar accepts.
+    cdef const uint32_t *start
     cdef const uint32_t *at
-    cdef size_t length  # an upper bound of the serialized length
+    cdef size_t length  # Upper bound on the serialized length.
     cdef size_t length_max
 
     def __cinit__(self):

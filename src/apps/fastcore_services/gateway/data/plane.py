@@ -1,7 +1,6 @@
-"""The data plane of one worker: the proxy engine on the worker's reactor, set up from the settings and following them.
+"""The data plane of one worker: configures the proxy engine and applies configuration changes to it.
 
-`DataPlane` is what FastcoreWorker starts, drains and stops (fastcore.worker.Service); to the control plane it is the
-view of everything that runs. Requests never pass through this file: Python looks in once a second to publish figures.
+Requests do not pass through this module. It only polls the engine once per second to publish metrics.
 """
 
 import logging
@@ -25,30 +24,31 @@ from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.gateway.auth.authenticator import AuthService
 from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.route_table import router_of
 from fastcore_services.gateway.data.caching import open_cache, purge, statistics
 from fastcore_services.gateway.data.hooks import HookRunner
-from fastcore_services.gateway.data.routing import Parts, RouteMaker, plain_routes, router_of
-from fastcore_services.gateway.data.tls import ServerSide
-from fastcore_services.gateway.metrics import Figures
+from fastcore_services.gateway.data.routing import RouteDependencies, RouteFactory, describe_routes
+from fastcore_services.gateway.data.tls import ListenerTls
+from fastcore_services.gateway.metrics import EngineMetrics
 from fastcore_services.gateway.ratelimit.limits import RouteLimits
-from fastcore_services.gateway.reload.compiled import Turn, no_turn
+from fastcore_services.gateway.reload.compiled import YieldCallback, no_yield
 from fastcore_services.gateway.telemetry.statsd_push import StatsdPush
 from fastcore_services.gateway.telemetry.tracing import Tracer
 from fastcore_services.gateway.upstreams.health import engine_health
 from fastcore_services.gateway.upstreams.upstream_set import UpstreamSet
 
 if TYPE_CHECKING:
-    from fastcore_services.gateway.ratelimit.quota_client import QuotaKeeper
+    from fastcore_services.gateway.ratelimit.quota_client import QuotaClient
 
 log = logging.getLogger("fastcore.gateway")
 
 PREFIX = "fastcore_gateway"
 PUBLISH_SECONDS = 1.0
-NAMES_SECONDS = 5.0  # that new settings wait for names of new targets to be found
+RESOLVE_WAIT_SECONDS = 5.0  # How long a configuration change waits for DNS resolution of new targets.
 
 
 class DataPlane:
-    """One worker's proxy. Started by the worker after fork; knows nothing of gunicorn but its `Service` interface."""
+    """One worker's proxy. Implements `fastcore.worker.Service` and is started after the fork."""
 
     succeeds = False
 
@@ -58,15 +58,19 @@ class DataPlane:
         self.auth: AuthService | None = None
         self.cache: SharedCache | None = None
         self._hooks: HookRunner | None = None
-        self._quotas: QuotaKeeper | None = None
-        self._tls: ServerSide | None = None
+        self._quotas: QuotaClient | None = None
+        self._tls: ListenerTls | None = None
         self._tracer: Tracer | None = None
         self._statsd: StatsdPush | None = None
 
     # --- fastcore.worker.Service ---
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        """Takes the listeners at the addresses of `listen`. Raises OSError when the access log cannot be opened."""
+        """Start proxying, and return the listeners that the data plane has taken over.
+
+        Raises:
+            OSError: The access log cannot be opened.
+        """
         settings = self.settings
         assert worker.metrics is not None
         self.metrics_registry: Metrics = worker.metrics
@@ -84,7 +88,7 @@ class DataPlane:
             header_bytes=settings.limits.header_bytes,
             headers=settings.limits.headers,
             url_bytes=settings.limits.url_bytes,
-            body_bytes=0,  # each route has its own bound, which may be above the general one
+            body_bytes=0,  # Each route has its own limit, which may exceed the global one.
             requests_per_connection=settings.limits.requests_per_connection,
             connections=settings.limits.connections,
             buffer_bytes=settings.limits.buffer_bytes,
@@ -101,44 +105,48 @@ class DataPlane:
         self._shares_health = False
         self._is_starting = worker.generation == 1
         self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX)
-        self._routes = RouteMaker()
-        self._figures = Figures(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
+        self._routes = RouteFactory()
+        self._engine_metrics = EngineMetrics(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
         self._limits = RouteLimits(settings, self._region, self.metrics_registry, PREFIX)
-        self._put_in_force(settings, no_turn)
+        self._apply_settings(settings, no_yield)
         if settings.access_log.path != "off":
             self.proxy.open_log(settings.access_log.path)
         assigned = assign_addresses(listeners, settings.addresses())
-        taken = [sock for sock, address in assigned.items() if address != settings.control]
+        data_listeners = [sock for sock, address in assigned.items() if address != settings.control]
         worker.tls = control_context(settings.control_tls, self._region)
         if settings.tls.listen:
-            self._tls = ServerSide(
+            self._tls = ListenerTls(
                 settings.tls, settings.http2.protocols(), self._region, self.metrics_registry, PREFIX
             )
-        for sock in taken:
+        for sock in data_listeners:
             self.proxy.listen(sock, self._tls.context if self._tls and assigned[sock] in settings.tls.listen else None)
         self._publisher = background.spawn(self._publish_forever)
         if settings.statsd is not None:
             self._statsd = StatsdPush(settings.statsd, self.metrics_registry)
-        return taken
+        return data_listeners
 
-    def follow(self, settings: Gateway, turn: Turn) -> None:
-        """Put settings in force that differ from today's in what `config_live` names. Exchanges finish as they began.
+    def reconfigure(self, settings: Gateway, maybe_yield: YieldCallback) -> None:
+        """Apply changes to the settings in `restart_required.LIVE`. In-flight requests keep their old settings.
 
-        turn: called often while it takes its time, to let others do something. Raises OSError, ValueError, RegionError;
-        nothing has changed then.
+        Args:
+            maybe_yield: Called frequently, so that the event loop can serve requests in the meantime.
+
+        Raises:
+            OSError, ValueError, RegionError: The settings cannot be applied. Nothing has changed.
         """
         before = self.settings
         self._is_starting = False
         self._publish()
-        self._put_in_force(settings, turn)
+        self._apply_settings(settings, maybe_yield)
         self.settings = settings
-        self._figures.forget()
+        self._engine_metrics.prune()
         if self._tls is not None:
             self._tls.follow(settings.tls)
         if settings.access_log.path != before.access_log.path:
             self._move_log(settings.access_log.path)
 
     def drain(self) -> None:
+        """Stop accepting connections and running health checks. In-flight requests continue."""
         self._upstreams.stop_checks()
         self.proxy.drain()
 
@@ -146,6 +154,7 @@ class DataPlane:
         return not self.proxy.connections
 
     def stop(self) -> None:
+        """Stop the proxy and its background tasks, and close the access log."""
         self._publisher.kill(block=False)
         self._upstreams.stop()
         if self.auth is not None:
@@ -170,7 +179,7 @@ class DataPlane:
         except OSError as error:
             log.error("access log: %s: %s; the old file stays in use", self.settings.access_log.path, error.strerror)
 
-    # --- the control plane's view ---
+    # --- control.app.Service ---
 
     def not_ready(self) -> list[str]:
         """Return why this worker should get no traffic. A failed upstream is no reason: other routes still work."""
@@ -181,13 +190,13 @@ class DataPlane:
 
     def status(self) -> dict[str, Any]:
         return {
-            "workers": [self._figures.worker()],
-            "connections": self._figures.gauges["connections"].value,
-            "active_requests": self._figures.gauges["active_requests"].value,
+            "workers": [self._engine_metrics.worker()],
+            "connections": self._engine_metrics.gauges["connections"].value,
+            "active_requests": self._engine_metrics.gauges["active_requests"].value,
         }
 
     def routes(self) -> list[dict[str, Any]]:
-        return plain_routes(self.settings)
+        return describe_routes(self.settings)
 
     def upstreams(self) -> list[dict[str, Any]]:
         return [
@@ -195,10 +204,10 @@ class DataPlane:
                 "name": member.engine.name,
                 "balance": member.engine.balance,
                 "waiting": member.engine.waiting,
-                **{key: value for key, value in member.engine.health().items() if key in ("breaker", "checks_by")},
+                **{key: value for key, value in member.engine.health().items() if key in ("breaker", "checker_pid")},
                 **({"adaptive": adaptive} if (adaptive := member.engine.adaptive()) else {}),
                 "targets": [
-                    self._figures.target(member.engine.name, endpoint) for endpoint in member.engine.endpoints()
+                    self._engine_metrics.target(member.engine.name, endpoint) for endpoint in member.engine.endpoints()
                 ],
             }
             for member in self._upstreams
@@ -208,31 +217,31 @@ class DataPlane:
         return {**self._limits.view(), **({"redis": self._quotas.view} if self._quotas else {})}
 
     def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
-        """Raises OSError when the limit is shared and Redis cannot be asked; it has been reset here then."""
-        had_used, shared = self._limits.reset(name, key), self._limits.shared_key(name, key)
+        """Reset one key of a rate limit. Raises OSError, after resetting it locally, if Redis is unreachable."""
+        had_usage, shared = self._limits.reset(name, key), self._limits.shared_key(name, key)
         if shared is None or self._quotas is None:
-            return had_used
-        return self._quotas.forget(*shared) or had_used
+            return had_usage
+        return self._quotas.reset(*shared) or had_usage
 
     def cache_statistics(self) -> dict[str, Any] | None:
         return statistics(self.cache) if self.cache is not None else None
 
-    def purge_cache(self, what: dict[str, str], soft: bool) -> bool:
+    def purge_cache(self, selector: dict[str, str], soft: bool) -> bool:
         if self.cache is not None:
-            purge(self.proxy, what, soft)
+            purge(self.proxy, selector, soft)
         return self.cache is not None
 
     def auth_providers(self) -> list[dict[str, Any]]:
         return self.auth.status() if self.auth else []
 
-    def revoke(self, what: dict[str, str], seconds: float | None) -> float | None:
-        return self.auth.revoke(**what, seconds=seconds) if self.auth else None
+    def revoke(self, selector: dict[str, str], seconds: float | None) -> float | None:
+        return self.auth.revoke(**selector, seconds=seconds) if self.auth else None
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._publish()
         return self.metrics_registry.exposition(accept)
 
-    # --- inside ---
+    # --- Internals ---
 
     def _pending_first_checks(self) -> list[str]:
         """Return the upstreams whose first health checks the gateway's start is waiting for. Reloads never wait."""
@@ -244,39 +253,39 @@ class DataPlane:
         self._is_starting = bool(pending)
         return pending
 
-    def _put_in_force(self, settings: Gateway, turn: Turn) -> None:
-        """Everything new is made first; what can fail comes before what cannot."""
+    def _apply_settings(self, settings: Gateway, maybe_yield: YieldCallback) -> None:
+        """Build and activate the routes and upstreams. All steps that can fail run before the commit."""
         if any(map(engine_health, settings.upstreams.values())):
             self._share_health()
-        if (cache := open_cache(settings, self._region, turn)) is not None and self.cache is None:
+        if (cache := open_cache(settings, self._region, maybe_yield)) is not None and self.cache is None:
             self.cache = cache
             self.proxy.use_cache(cache)
-        limits = self._limits.followed(settings)
+        limits = self._limits.with_settings(settings)
         if limits.shared:
-            self._keep_quotas(settings)
+            self._start_quota_client(settings)
         if settings.auth.providers or settings.auth.revocations or self.auth:
-            self._follow_auth(settings)
-        members = self._upstreams.prepare(settings, turn)
+            self._prepare_auth(settings)
+        members = self._upstreams.prepare(settings, maybe_yield)
         try:
-            self._upstreams.await_names(members, NAMES_SECONDS)
-            router = in_thread(router_of(settings, turn).build)
-            made = self._routes.make(
+            self._upstreams.wait_for_dns(members, RESOLVE_WAIT_SECONDS)
+            router = in_thread(router_of(settings, maybe_yield).build)
+            routes = self._routes.make(
                 settings,
-                Parts(
+                RouteDependencies(
                     lambda name: members[name].engine,
                     self.auth.route if self.auth else None,
                     lambda route: self._hook_runner(settings).route(route),
                 ),
                 has_cache=self.cache is not None,
-                turn=turn,
+                maybe_yield=maybe_yield,
             )
             self.proxy.set_routes(
                 router,
-                made,
+                routes,
                 limits.engine,
                 claimed=self.auth.claimed if self.auth else (),
                 secret_parameters=[*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
-                turn=turn,
+                turn=maybe_yield,
             )
         except BaseException:
             self._upstreams.cancel(members)
@@ -293,30 +302,29 @@ class DataPlane:
             self._shares_health = True
             try:
                 self.proxy.use_region(self._region)
-            except RegionError as error:  # of another version, after USR2
-                log.error("health: each worker for itself until all have been restarted: %s", error)
+            except RegionError as error:  # After an upgrade (USR2), the region may have another version's layout.
+                log.error("health: upstream state is not shared between workers until the next restart: %s", error)
 
-    def _keep_quotas(self, settings: Gateway) -> None:
-        """Made for the first limit that machines share; it stays for the worker's life."""
+    def _start_quota_client(self, settings: Gateway) -> None:
+        """Start the Redis quota client when the first shared limit appears. It runs until the worker exits."""
         if self._quotas is None:
-            from fastcore_services.gateway.ratelimit.quota_client import (
-                QuotaKeeper,  # needs a package that others need not have
-            )
+            # Imported lazily because the redis package is optional.
+            from fastcore_services.gateway.ratelimit.quota_client import QuotaClient
 
             assert settings.redis is not None
-            self._quotas = QuotaKeeper(
+            self._quotas = QuotaClient(
                 settings.redis, self._reactor, self._region, self.proxy, self.metrics_registry, PREFIX
             )
 
-    def _follow_auth(self, settings: Gateway) -> None:
+    def _prepare_auth(self, settings: Gateway) -> None:
         if self.auth is not None:
-            self.auth.follow(settings)
+            self.auth.prepare(settings)
         else:
             self.auth = AuthService(settings, self._region, self.metrics_registry, PREFIX)
             self.auth.start(self._reactor, self.proxy)
 
     def _hook_runner(self, settings: Gateway) -> HookRunner:
-        """Made for the first route with a function; it stays for the worker's life."""
+        """Return the hook runner, starting it on first use. It runs until the worker exits."""
         if self._hooks is None:
             self._hooks = HookRunner(settings.hooks, self._reactor, self.proxy, self.metrics_registry, PREFIX)
         return self._hooks
@@ -327,7 +335,7 @@ class DataPlane:
             return
         try:
             self.proxy.open_log(path)
-        except OSError as error:  # it could be opened when the settings were checked
+        except OSError as error:  # The file has become inaccessible since the settings were validated.
             log.error("access log: %s: %s; the old file stays in use", path, error.strerror)
 
     def _http2(self) -> Http2 | None:
@@ -344,11 +352,11 @@ class DataPlane:
             self._pending_first_checks()
             self.proxy.sweep()
             self._publish()
-            self._figures.report(self.settings)
+            self._engine_metrics.report(self.settings)
 
     def _publish(self) -> None:
-        """What the engine counts goes into this worker's row."""
+        """Copy the proxy engine's statistics to this worker's shared metrics."""
         self._limits.publish()
         if self._tls is not None:
             self._tls.publish()
-        self._figures.publish()
+        self._engine_metrics.publish()

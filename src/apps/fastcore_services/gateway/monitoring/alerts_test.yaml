@@ -1,20 +1,38 @@
-# Every alert fires where it should (instance g, route a ...) and is silent where it should not: promtool test rules FILE.
+# A firing and a non-firing case for every alert. Run with `promtool test rules alerts_test.yaml`.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
-  - name: GatewayGone fires without any gateway
+  - name: GatewayDown fires without any gateway
     interval: 1m
     input_series: []
     alert_rule_test:
-      - {eval_time: 1m, alertname: GatewayGone, exp_alerts: []}
-      - {eval_time: 3m, alertname: GatewayGone, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
-          summary: No gateway is scraped,
-          description: "Is the process running, and does Prometheus reach its control address with the token?"}}]}
-  - name: GatewayGone is silent with one
+      - {eval_time: 1m, alertname: GatewayDown, exp_alerts: []}
+      - {eval_time: 3m, alertname: GatewayDown, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
+          summary: No gateway is up,
+          description: "Check that the process is running, and that Prometheus can reach its control address with the token."}}]}
+  - name: GatewayDown fires only for the failed one of two gateways
+    interval: 1m
+    input_series:
+      - {series: 'up{job="edge",instance="g"}', values: '1x4 0x60'}
+      - {series: 'fastcore_build_info{job="edge",instance="g",version="1"}', values: '2x4 stale'}
+      - {series: 'up{job="edge",instance="h"}', values: '1x65'}
+      - {series: 'fastcore_build_info{job="edge",instance="h",version="1"}', values: '2x65'}
+      - {series: 'up{job="other-service",instance="i"}', values: '0x65'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: GatewayDown, exp_alerts: []}
+      - eval_time: 8m
+        alertname: GatewayDown
+        exp_alerts: &one_down
+          - exp_labels: {job: edge, instance: g, severity: page}
+            exp_annotations:
+              summary: Gateway g is down
+              description: Check that the process is running, and that Prometheus can reach its control address with the token.
+      - {eval_time: 1h, alertname: GatewayDown, exp_alerts: *one_down}
+  - name: GatewayDown does not fire while the only gateway is up
     interval: 1m
     input_series: [{series: 'fastcore_build_info{version="1"}', values: '2x20'}]
     alert_rule_test:
-      - {eval_time: 3m, alertname: GatewayGone, exp_alerts: []}
+      - {eval_time: 3m, alertname: GatewayDown, exp_alerts: []}
   - name: GatewayErrors
     interval: 1m
     input_series:
@@ -74,43 +92,43 @@ tests:
       - expr: ALERTS{alertname="GatewayEndpointEjected",alertstate="firing"}
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="GatewayEndpointEjected", alertstate="firing", endpoint="10.0.0.1:80", instance="g", severity="ticket", upstream="u"}', value: 1}]
-  - name: GatewayRetriesDenied
+  - name: GatewayRetryBudgetExhausted
     interval: 1m
     input_series:
-      - {series: 'fastcore_gateway_upstream_denied_total{instance="g",upstream="u"}', values: '0+120x30'}
-      - {series: 'fastcore_gateway_upstream_denied_total{instance="g",upstream="v"}', values: '0+6x30'}
+      - {series: 'fastcore_gateway_upstream_retry_budget_exhausted_total{instance="g",upstream="u"}', values: '0+120x30'}
+      - {series: 'fastcore_gateway_upstream_retry_budget_exhausted_total{instance="g",upstream="v"}', values: '0+6x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="GatewayRetriesDenied",alertstate="firing"}
+      - expr: ALERTS{alertname="GatewayRetryBudgetExhausted",alertstate="firing"}
         eval_time: 12m
-        exp_samples: [{labels: 'ALERTS{alertname="GatewayRetriesDenied", alertstate="firing", instance="g", severity="ticket", upstream="u"}', value: 1}]
-  - name: GatewaySettingsRejected
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayRetryBudgetExhausted", alertstate="firing", instance="g", severity="ticket", upstream="u"}', value: 1}]
+  - name: GatewayConfigRejected
     interval: 1m
     input_series:
       - {series: 'fastcore_gateway_config_rejected_total{instance="g"}', values: '0 0 1 1x20'}
       - {series: 'fastcore_gateway_config_rejected_total{instance="h"}', values: '4x20'}
     promql_expr_test:
-      - expr: ALERTS{alertname="GatewaySettingsRejected",alertstate="firing"}
+      - expr: ALERTS{alertname="GatewayConfigRejected",alertstate="firing"}
         eval_time: 5m
-        exp_samples: [{labels: 'ALERTS{alertname="GatewaySettingsRejected", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
-  - name: GatewaySettingsNotFollowed
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayConfigRejected", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
+  - name: GatewayConfigApplyFailed
     interval: 1m
     input_series:
       - {series: 'fastcore_gateway_config_failures_total{instance="g"}', values: '0 0 1 1x20'}
       - {series: 'fastcore_gateway_config_failures_total{instance="h"}', values: '4x20'}
     promql_expr_test:
-      - expr: ALERTS{alertname="GatewaySettingsNotFollowed",alertstate="firing"}
+      - expr: ALERTS{alertname="GatewayConfigApplyFailed",alertstate="firing"}
         eval_time: 5m
-        exp_samples: [{labels: 'ALERTS{alertname="GatewaySettingsNotFollowed", alertstate="firing", instance="g", severity="page"}', value: 1}]
-  - name: GatewayCertificateEnds
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayConfigApplyFailed", alertstate="firing", instance="g", severity="page"}', value: 1}]
+  - name: GatewayCertificateExpiring
     interval: 1m
     input_series:
       - {series: 'fastcore_gateway_tls_certificate_not_after_seconds{instance="g",file="/soon.pem"}', values: '1209600x200'}
       - {series: 'fastcore_gateway_tls_certificate_not_after_seconds{instance="g",file="/later.pem"}', values: '1300000x200'}
-      - {series: 'fastcore_gateway_tls_certificate_not_after_seconds{instance="g",file="/gone.pem"}', values: '0x200'}
+      - {series: 'fastcore_gateway_tls_certificate_not_after_seconds{instance="g",file="/removed.pem"}', values: '0x200'}
     promql_expr_test:
-      - expr: ALERTS{alertname="GatewayCertificateEnds",alertstate="firing"}
+      - expr: ALERTS{alertname="GatewayCertificateExpiring",alertstate="firing"}
         eval_time: 2h
-        exp_samples: [{labels: 'ALERTS{alertname="GatewayCertificateEnds", alertstate="firing", file="/soon.pem", instance="g", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayCertificateExpiring", alertstate="firing", file="/soon.pem", instance="g", severity="ticket"}', value: 1}]
   - name: GatewayCertificateUnreadable
     interval: 1m
     input_series:
@@ -120,16 +138,16 @@ tests:
       - expr: ALERTS{alertname="GatewayCertificateUnreadable",alertstate="firing"}
         eval_time: 7m
         exp_samples: [{labels: 'ALERTS{alertname="GatewayCertificateUnreadable", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
-  - name: GatewayNoDescriptors
+  - name: GatewayOutOfFileDescriptors
     interval: 1m
     input_series:
       - {series: 'fastcore_gateway_accept_failing{instance="g"}', values: '2x20'}
       - {series: 'fastcore_gateway_accept_failing{instance="h"}', values: '0x20'}
     promql_expr_test:
-      - expr: ALERTS{alertname="GatewayNoDescriptors",alertstate="firing"}
+      - expr: ALERTS{alertname="GatewayOutOfFileDescriptors",alertstate="firing"}
         eval_time: 3m
-        exp_samples: [{labels: 'ALERTS{alertname="GatewayNoDescriptors", alertstate="firing", instance="g", severity="page"}', value: 1}]
-  - name: GatewayLogLost
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayOutOfFileDescriptors", alertstate="firing", instance="g", severity="page"}', value: 1}]
+  - name: GatewayAccessLogLinesLost
     interval: 1m
     input_series:
       - {series: 'fastcore_gateway_log_lost_total{instance="g"}', values: '0x30'}
@@ -137,9 +155,9 @@ tests:
       - {series: 'fastcore_gateway_log_lost_total{instance="h"}', values: '5x30'}
       - {series: 'fastcore_gateway_log_dropped_lines_total{instance="h"}', values: '5x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="GatewayLogLost",alertstate="firing"}
+      - expr: ALERTS{alertname="GatewayAccessLogLinesLost",alertstate="firing"}
         eval_time: 12m
-        exp_samples: [{labels: 'ALERTS{alertname="GatewayLogLost", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayAccessLogLinesLost", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
   - name: GatewayLimitTableFull
     interval: 1m
     input_series:
@@ -149,15 +167,15 @@ tests:
       - expr: ALERTS{alertname="GatewayLimitTableFull",alertstate="firing"}
         eval_time: 12m
         exp_samples: [{labels: 'ALERTS{alertname="GatewayLimitTableFull", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
-  - name: GatewayLimitsWithoutRedis
+  - name: GatewayRateLimitRedisUnreachable
     interval: 1m
     input_series:
-      - {series: 'fastcore_gateway_limit_redis_gone{instance="g"}', values: '0x5 2x10'}
-      - {series: 'fastcore_gateway_limit_redis_gone{instance="h"}', values: '0x15'}
+      - {series: 'fastcore_gateway_limit_redis_unreachable{instance="g"}', values: '0x5 2x10'}
+      - {series: 'fastcore_gateway_limit_redis_unreachable{instance="h"}', values: '0x15'}
     promql_expr_test:
-      - expr: ALERTS{alertname="GatewayLimitsWithoutRedis",alertstate="firing"}
+      - expr: ALERTS{alertname="GatewayRateLimitRedisUnreachable",alertstate="firing"}
         eval_time: 10m
-        exp_samples: [{labels: 'ALERTS{alertname="GatewayLimitsWithoutRedis", alertstate="firing", instance="g", severity="page"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayRateLimitRedisUnreachable", alertstate="firing", instance="g", severity="page"}', value: 1}]
   - name: GatewaySpansLost
     interval: 1m
     input_series:
@@ -169,15 +187,15 @@ tests:
       - expr: ALERTS{alertname="GatewaySpansLost",alertstate="firing"}
         eval_time: 17m
         exp_samples: [{labels: 'ALERTS{alertname="GatewaySpansLost", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
-  - name: GatewayFunctionsFail
+  - name: GatewayHooksFailing
     interval: 1m
     input_series:
       - {series: 'fastcore_gateway_hook_failures_total{instance="g", reason="timeout"}', values: '0+3x30'}
       - {series: 'fastcore_gateway_hook_failures_total{instance="g", reason="raised"}', values: '7x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="GatewayFunctionsFail",alertstate="firing"}
+      - expr: ALERTS{alertname="GatewayHooksFailing",alertstate="firing"}
         eval_time: 12m
-        exp_samples: [{labels: 'ALERTS{alertname="GatewayFunctionsFail", alertstate="firing", instance="g", reason="timeout", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayHooksFailing", alertstate="firing", instance="g", reason="timeout", severity="ticket"}', value: 1}]
   - name: GatewayHttp2Floods
     interval: 1m
     input_series:

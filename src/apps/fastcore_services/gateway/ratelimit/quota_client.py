@@ -1,8 +1,8 @@
-"""Limits that machines share, in one worker: asks Redis for units for all requests that wait, in one round trip.
+"""Leases units of shared rate limits from Redis, with one round trip for all waiting requests of a worker.
 
-A key that is asked for again before its allowance is over gets twice as many units beyond those that requests wait for;
-one that lasts gets half. So a busy key costs a question a lease, and a quiet one takes from Redis what it uses. While
-Redis is gone nobody waits: each limit's policy decides (cext/include/fc/proxy/limit.h), and one greenlet tries.
+Each lease includes extra units. Their number doubles if a key needs more before its lease expires, and halves
+otherwise. A busy key therefore costs about one Redis call per lease, and a quiet key takes only the units that it uses.
+While Redis is unreachable, requests do not wait: `on_redis_error` applies, and one greenlet tries to reconnect.
 """
 
 import hashlib
@@ -26,139 +26,152 @@ from fastcore.reactor import Reactor
 from fastcore.shm import Region
 from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config.redis import Redis
-from fastcore_services.gateway.ratelimit.quota_script import NS, forget, grant
+from fastcore_services.gateway.ratelimit.quota_script import NS, grant, reset_key
 
 log = logging.getLogger("fastcore.gateway")
 
-KEYS_REMEMBERED = 65536
-UNITS_MAX = 1 << 18  # of an allowance
-REFUSAL_BELIEVED_NS = 1_000_000_000  # so long others' resets may go unnoticed
+TRACKED_KEYS_MAX = 65536
+UNITS_MAX = 1 << 18  # Maximum number of extra units in one lease.
+REJECTION_TTL_NS = 1_000_000_000  # Maximum time to cache a rejection, and thus to miss a reset by another gateway.
 
 
-class QuotaKeeper:
+class QuotaClient:
+    """Serves the proxy engine's queue of requests that are waiting for units of a shared rate limit."""
+
     def __init__(
         self, settings: Redis, reactor: Reactor, region: Region, proxy: Proxy, metrics: Metrics, prefix: str
     ) -> None:
         self._settings = settings
         self._timeout = settings.timeout / 1000
         self._client = _client(settings)
-        self._extra: LRUCache[tuple[bytes, bytes], tuple[int, int]] = LRUCache(KEYS_REMEMBERED)
-        """When a key's allowance ends, and units beyond those waited for."""
-        self._awake = gevent.event.Event()
-        self.line = QuotaLine(
+        self._extra: LRUCache[tuple[bytes, bytes], tuple[int, int]] = LRUCache(TRACKED_KEYS_MAX)
+        """The expiry time and the number of extra units of each key's last lease."""
+        self._wakeup = gevent.event.Event()
+        self.queue = QuotaLine(
             reactor,
             region,
-            self._awake.set,
-            waiting=settings.waiting,
-            retry=settings.retry / 1000,
+            self._wakeup.set,
+            waiting=settings.max_pending,
+            retry=settings.retry_interval / 1000,
             capacity=CAPACITY,
         )
-        proxy.use_quotas(self.line)
-        self._gone = metrics.gauge(f"{prefix}_limit_redis_gone", "Workers that cannot ask Redis for limits")
-        self._asked = metrics.counter(f"{prefix}_limit_redis_questions", "Keys that Redis was asked for")
-        self._failed = metrics.counter(f"{prefix}_limit_redis_failures", "Questions to Redis that failed")
+        proxy.use_quotas(self.queue)
+        self._unreachable = metrics.gauge(f"{prefix}_limit_redis_unreachable", "Workers that cannot reach Redis")
+        self._requested = metrics.counter(f"{prefix}_limit_redis_requests", "Quota requests sent to Redis, one per key")
+        self._failed = metrics.counter(f"{prefix}_limit_redis_failures", "Failed round trips to Redis")
         self._greenlet = background.spawn(self._run)
 
     def stop(self) -> None:
         self._greenlet.kill(block=False)
 
-    def forget(self, name: bytes, key: bytes, span: int) -> bool:
-        """Raises OSError when Redis cannot be asked."""
+    def reset(self, name: bytes, key: bytes, span: int) -> bool:
+        """Reset a key in Redis, and return whether it had any usage. Raises OSError if Redis is unreachable."""
         try:
-            return forget(self._client, self._key(name, key), span)
+            return reset_key(self._client, self._key(name, key), span)
         except GONE as error:
             raise OSError(f"Redis: {error}") from None
 
     @property
     def view(self) -> dict[str, Any]:
-        return {"gone": self.line.gone, "waiting": self.line.waiting}
+        return {"unreachable": self.queue.gone, "waiting": self.queue.waiting}
 
     def _run(self) -> None:
         while True:
-            self._awake.wait(self._settings.retry / 1000)  # another worker may have found that Redis is gone
-            self._awake.clear()
-            epoch = self.line.epoch  # before the keys' debts are looked at
-            batch = self.line.take()
+            # Wake up periodically, because another worker may have marked Redis unreachable.
+            self._wakeup.wait(self._settings.retry_interval / 1000)
+            self._wakeup.clear()
+            epoch = self.queue.epoch  # The epoch must be read before take() reads the usage of the keys.
+            batch = self.queue.take()
             try:
                 if batch.questions and not epoch & 1:
-                    self._ask(batch.questions, epoch)
+                    self._request_units(batch.questions, epoch)
             finally:
                 batch.done()
-            if self.line.gone:
-                self.line.take().done()  # who has come meanwhile; from now on nobody does
+            if self.queue.gone:
+                self.queue.take().done()  # Release the requests queued in the meantime. No more will be queued.
                 self._await_redis()
 
-    def _ask(self, questions: list[Question], epoch: int) -> None:
-        began = time.monotonic_ns()
-        self._asked.inc(len(questions))
-        keys = [self._key(question.name, question.key) for question in questions]
-        wanted = [self._wanted(question, began) for question in questions]
-        way = _pair(self._settings.timeout * 1_000_000)
+    def _request_units(self, requests: list[Question], epoch: int) -> None:
+        started = time.monotonic_ns()
+        self._requested.inc(len(requests))
+        keys = [self._key(request.name, request.key) for request in requests]
+        wanted = [self._units_to_request(request, started) for request in requests]
+        max_delay = _split_seconds(self._settings.timeout * 1_000_000)
         calls = [
             (
                 key,
-                [units, question.cost, *_pair(question.interval), *_pair(question.span), *_pair(question.debt), *way],
+                [
+                    units,
+                    request.cost,
+                    *_split_seconds(request.interval),
+                    *_split_seconds(request.span),
+                    *_split_seconds(request.debt),
+                    *max_delay,
+                ],
             )
-            for key, units, question in zip(keys, wanted, questions, strict=True)
+            for key, units, request in zip(keys, wanted, requests, strict=True)
         ]
         try:
-            with gevent.Timeout(self._timeout, redis.exceptions.TimeoutError(f"no answer in {self._timeout:g} s")):
+            with gevent.Timeout(self._timeout, redis.exceptions.TimeoutError(f"no reply within {self._timeout:g} s")):
                 replies = grant(self._client, calls)
-        except Exception as error:  # of sockets, TLS, RESP, Redis itself: whatever it is, requests wait
-            self._lose(error, epoch)
+        except Exception as error:  # Any socket, TLS, protocol or server error must release the waiting requests.
+            self._mark_unreachable(error, epoch)
             return
-        if self.line.epoch != epoch:
-            return  # this machine has counted alone meanwhile
-        for question, reply in zip(questions, replies, strict=True):
-            pass_on(question, reply, began, self._settings.timeout * 1_000_000)
+        if self.queue.epoch != epoch:
+            return  # The replies are stale: this machine fell back to local counting in the meantime.
+        for request, reply in zip(requests, replies, strict=True):
+            apply_reply(request, reply, started, self._settings.timeout * 1_000_000)
 
-    def _wanted(self, question: Question, now: int) -> int:
-        least = question.waiting * question.cost
-        if not question.lease:
-            return least
-        until, extra = self._extra.get((question.name, question.key), (0, 0))
-        # Never more than a share of the burst at once: other machines want some, too.
-        most = min(UNITS_MAX, question.burst // 4) // question.cost * question.cost
-        extra = min(2 * extra + least, most) if now < until else extra // 2 // question.cost * question.cost
-        self._extra[question.name, question.key] = (now + question.lease, extra)
-        return least + extra
+    def _units_to_request(self, request: Question, now: int) -> int:
+        needed = request.waiting * request.cost
+        if not request.lease:
+            return needed
+        until, extra = self._extra.get((request.name, request.key), (0, 0))
+        # Lease at most a quarter of the burst in advance, to leave units for other machines.
+        max_extra = min(UNITS_MAX, request.burst // 4) // request.cost * request.cost
+        extra = min(2 * extra + needed, max_extra) if now < until else extra // 2 // request.cost * request.cost
+        self._extra[request.name, request.key] = (now + request.lease, extra)
+        return needed + extra
 
     def _key(self, name: bytes, key: bytes) -> bytes:
-        """Values are hashed: they are as long as requests allow, and may be secrets."""
+        """Return the Redis key. The value is hashed because it can be long and may be a secret."""
         return b"%b%b:%b" % (self._settings.prefix.encode(), name, hashlib.sha256(key).hexdigest()[:32].encode())
 
-    def _lose(self, error: BaseException, epoch: int) -> None:
-        what = f"{type(error).__name__}: {error}"
-        log.warning("limits: Redis is gone: %s; each limit goes on as its when_gone says", what)
+    def _mark_unreachable(self, error: BaseException, epoch: int) -> None:
+        description = f"{type(error).__name__}: {error}"
+        log.warning("rate limits: Redis is unreachable: %s; applying each limit's on_redis_error policy", description)
         self._failed.inc()
-        self.line.lose(epoch)
+        self.queue.lose(epoch)
         self._client.connection_pool.disconnect()
 
     def _await_redis(self) -> None:
-        self._gone.set(1)
-        while self.line.gone:
-            epoch = self.line.epoch
-            gevent.sleep(self._settings.retry / 1000)
+        self._unreachable.set(1)
+        while self.queue.gone:
+            epoch = self.queue.epoch
+            gevent.sleep(self._settings.retry_interval / 1000)
             try:
-                with gevent.Timeout(self._timeout, redis.exceptions.TimeoutError("no answer")):
+                with gevent.Timeout(self._timeout, redis.exceptions.TimeoutError("no reply to PING")):
                     self._client.ping()
-            except Exception:  # as above
+            except Exception:  # Any error means that Redis is still unusable.
                 self._client.connection_pool.disconnect()
                 continue
-            self.line.find(epoch)
-        self._gone.set(0)
-        log.info("limits: Redis answers again")
+            self.queue.find(epoch)
+        self._unreachable.set(0)
+        log.info("rate limits: Redis is reachable again")
 
 
-def pass_on(question: Question, reply: list[int], began: int, timeout: int) -> None:
-    """What Redis said to a question that `began` then; all in ns. Units last from then: Redis charged later, so they
-    are used within a lease of that."""
+def apply_reply(request: Question, reply: list[int], started: int, timeout: int) -> None:
+    """Grant or refuse a quota request according to Redis's reply. All times are in nanoseconds.
+
+    The lease counts from `started`, when the request was sent. Redis charged the units later, so they are always used
+    within one lease period of being charged.
+    """
     units, debt_s, debt_n, wait_s, wait_n = reply
     debt = debt_s * NS + debt_n
     if units:
-        question.grant(units, began + (question.lease or timeout), debt)
+        request.grant(units, started + (request.lease or timeout), debt)
     else:
-        question.refuse(began + min(wait_s * NS + wait_n, REFUSAL_BELIEVED_NS), debt)
+        request.refuse(started + min(wait_s * NS + wait_n, REJECTION_TTL_NS), debt)
 
 
 def _client(settings: Redis) -> redis.Redis:
@@ -172,5 +185,5 @@ def _client(settings: Redis) -> redis.Redis:
     )
 
 
-def _pair(ns: int) -> tuple[int, int]:
+def _split_seconds(ns: int) -> tuple[int, int]:
     return divmod(ns, NS)

@@ -1,12 +1,12 @@
-"""The script by which Redis counts limits that machines share: one key a call, many units at once.
+"""The Redis script for shared rate limits. One call grants a batch of units for one key.
 
-It is a GCRA (cext/include/fc/shm/gcra.h) in Redis's own time. The state of a key is "seconds:nanoseconds", the time at
-which nothing is used any more, and expires then. Times are pairs, as in fastcore.limiter.redis: Lua has only doubles.
-An "r" behind them says that somebody has reset the key: what machines remember of before does not count then.
+The script implements GCRA on Redis's clock. A key holds its theoretical arrival time as "seconds:nanoseconds" and
+expires shortly after that time. Times are pairs because Lua has only doubles. The suffix "r" marks a key that was
+reset, for which the usage that gateways report is ignored.
 
-A machine tells what it last knew the key had used. A Redis that has lost its memory goes on from there, and one that
-was out of reach while a machine counted alone learns of it. Where the state is there, what is told counts less the time
-for which an answer may have been on its way: else each question would move the state by a round trip.
+Each call reports the key's usage as last known to the gateway. This restores the state after Redis loses its data, and
+adds the usage that was counted locally during an outage. If the key exists, the maximum reply delay is subtracted from
+the reported usage. Otherwise every call would advance the state by one round trip.
 """
 
 import hashlib
@@ -14,8 +14,9 @@ from typing import Any
 
 from redis.exceptions import NoScriptError
 
-#: ARGV: units wanted, and of which a multiple; ns of a unit, of the whole burst, of what the machine knew, and of an
-#: answer's way: seconds and ns each. Reply: units granted; what is used now and until one request fits: seconds and ns.
+# ARGV: the units requested, the cost of a request, and then four (seconds, ns) pairs: the interval per unit, the burst
+# duration, the reported usage and the maximum reply delay.
+# Reply: the units granted, and then two pairs: the current usage and the time until one request would be admitted.
 GRANT = """
 local function arg(i) return tonumber(ARGV[i]), tonumber(ARGV[i + 1]) end
 local function pair(s, n)
@@ -28,8 +29,8 @@ end
 local want, cost = tonumber(ARGV[1]), tonumber(ARGV[2])
 local unit_s, unit_n = arg(3)
 local span_s, span_n = arg(5)
-local told_s, told_n = arg(7)
-local way_s, way_n = arg(9)
+local reported_s, reported_n = arg(7)
+local delay_s, delay_n = arg(9)
 local now = redis.call('TIME')
 local now_s, now_n = tonumber(now[1]), tonumber(now[2]) * 1000
 local s, n, mark = 0, 0, ''
@@ -40,15 +41,15 @@ if found then
   if s < 0 then s, n = 0, 0 end
   mark = reset
   if above(s, n, span_s + 60, span_n) then s, n = span_s, span_n end
-  told_s, told_n = pair(told_s - way_s, told_n - way_n)
+  reported_s, reported_n = pair(reported_s - delay_s, reported_n - delay_n)
 end
-if mark == '' and above(told_s, told_n, s, n) then
-  s, n = told_s, told_n
+if mark == '' and above(reported_s, reported_n, s, n) then
+  s, n = reported_s, reported_n
   if above(s, n, span_s, span_n) then s, n = span_s, span_n end
 end
 local function after(units) return pair(s + units * unit_s, n + units * unit_n) end
-local room = ((span_s - s) * 1e9 + (span_n - n)) / (unit_s * 1e9 + unit_n)
-local units = math.floor(math.max(0, math.min(want, room + 1)) / cost) * cost
+local available = ((span_s - s) * 1e9 + (span_n - n)) / (unit_s * 1e9 + unit_n)
+local units = math.floor(math.max(0, math.min(want, available + 1)) / cost) * cost
 while units > 0 do
   local end_s, end_n = after(units)
   if not above(end_s, end_n, span_s, span_n) then break end
@@ -74,13 +75,16 @@ NS = 1_000_000_000
 
 
 def grant(client: Any, calls: list[tuple[bytes, list[int]]]) -> list[Any]:
-    """Replies for (key, arguments) in their order, in one round trip; two more when Redis does not know the script."""
+    """Run the script for each (key, arguments) pair, and return the replies in order.
+
+    This takes one round trip, or three if Redis has to load the script first.
+    """
     replies = _pipeline(client, calls)
     if any(isinstance(reply, NoScriptError) for reply in replies):
         client.script_load(GRANT)
-        missing = [at for at, reply in enumerate(replies) if isinstance(reply, NoScriptError)]
-        for at, reply in zip(missing, _pipeline(client, [calls[at] for at in missing]), strict=True):
-            replies[at] = reply
+        missing = [index for index, reply in enumerate(replies) if isinstance(reply, NoScriptError)]
+        for index, reply in zip(missing, _pipeline(client, [calls[index] for index in missing]), strict=True):
+            replies[index] = reply
     for reply in replies:
         if isinstance(reply, Exception):
             raise reply
@@ -94,7 +98,7 @@ def _pipeline(client: Any, calls: list[tuple[bytes, list[int]]]) -> list[Any]:
     return list(pipeline.execute(raise_on_error=False))
 
 
-def forget(client: Any, key: bytes, span_ns: int) -> bool:
-    """Resets a key for all machines, whatever they remember. True if it had used something."""
+def reset_key(client: Any, key: bytes, span_ns: int) -> bool:
+    """Reset a key for all gateways, overriding the usage that they report. Return whether it had any usage."""
     before = client.set(key, b"0:0r", ex=span_ns // NS + 2, get=True)
     return before not in (None, b"0:0r")

@@ -1,8 +1,7 @@
-"""Checked settings as they travel from the process that checked them to the workers that run them.
+"""Validated settings, serialized for transfer from the validating process to the workers.
 
-Checking 5,000 routes takes a second, and a worker has requests to move meanwhile. So it is done once and elsewhere, and
-what workers read is this: everything but the routes in one piece, and each route by itself, so that one that did not
-change is known by its bytes and costs nothing.
+Validating 5,000 routes takes a second, so it is done once, outside the workers. Each route is pickled separately, which
+lets a worker recognize unchanged routes by their bytes and skip them.
 """
 
 import hashlib
@@ -23,19 +22,24 @@ from fastcore_services.gateway.config.model import Gateway, Route
 PROTOCOL = 5
 
 Flags = Mapping[Path, tuple[str, Any]]
-#: Called between two pieces of long work, to let others do something.
-Turn = Callable[[], None]
+# A callback that long-running work calls between steps, so that the event loop can run.
+YieldCallback = Callable[[], None]
 
 
-def no_turn() -> None:
-    """Nobody waits."""
+def no_yield() -> None:
+    """Do nothing. Use it as the yield callback when no requests are being served."""
 
 
 @dataclass(frozen=True, slots=True)
 class Compiled:
-    """text: the file as it was. general: pickled, without routes; routes: each pickled. digest: the same for settings
-    that say the same, however they are written. Unpickled by none but processes of the user who made it (see
-    `history`)."""
+    """A validated, pickled configuration. Only processes of the user that created it may unpickle it.
+
+    Attributes:
+        text: The original text of the config file.
+        general: The pickled settings, without routes.
+        routes: The individually pickled routes.
+        digest: A hash of the settings that does not depend on the formatting of `text`.
+    """
 
     text: str
     general: bytes
@@ -44,31 +48,44 @@ class Compiled:
     warnings: tuple[str, ...] = ()
 
     def general_settings(self) -> Gateway:
-        """Without routes: quick, whatever the size of the file."""
-        made: Gateway = pickle.loads(self.general)  # noqa: S301
-        return made
+        """Return the settings without routes. The cost does not depend on the number of routes."""
+        settings: Gateway = pickle.loads(self.general)  # noqa: S301
+        return settings
 
-    def settings(self, known: Mapping[bytes, Route], turn: Turn) -> tuple[Gateway, dict[bytes, Route]]:
-        """And its routes by their bytes. known: those that are at hand. turn: called between two routes."""
+    def settings(
+        self, route_cache: Mapping[bytes, Route], maybe_yield: YieldCallback
+    ) -> tuple[Gateway, dict[bytes, Route]]:
+        """Return the full settings, and a route cache for the next call.
+
+        Args:
+            route_cache: Already unpickled routes, keyed by their pickled bytes.
+            maybe_yield: Called after each route.
+        """
         routes = []
         by_bytes = {}
         for data in self.routes:
-            route = known.get(data)
+            route = route_cache.get(data)
             by_bytes[data] = route = pickle.loads(data) if route is None else route  # noqa: S301
             routes.append(route)
-            turn()
+            maybe_yield()
         return self.general_settings().model_copy(update={"routes": tuple(routes)}), by_bytes
 
 
 @syncing_reads()
 def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Compiled:
-    """The settings in `text`, under the flags and this process's environment. file: what errors call it. Raises
-    InvalidSettingsError, also where they cannot be followed on this machine."""
+    """Validate and serialize the settings in `text`, with `flags` and the environment applied.
+
+    Args:
+        file: The file name to show in error messages.
+
+    Raises:
+        InvalidSettingsError: The settings are invalid or refer to files that cannot be used.
+    """
     loaded = load_settings(file, text=text, flags=flags)
     if loaded.problems:
         raise InvalidSettingsError.of(loaded.problems)
     assert loaded.settings is not None
-    _try_log(loaded.settings.access_log.path)
+    _check_access_log(loaded.settings.access_log.path)
     if loaded.settings.auth.revocations:
         _check_revocations(loaded.settings.auth.revocations, loaded.settings.reload.directory)
     general = pickle.dumps(loaded.settings.model_copy(update={"routes": ()}), PROTOCOL)
@@ -107,8 +124,8 @@ def verify_revocations_move(old: Gateway, new: Gateway) -> None:
             raise InvalidSettingsError(f"auth.revocations: cannot write {path}: {error.strerror}") from None
 
 
-def _try_log(path: str) -> None:
-    """An access log that cannot be opened is a refused start or reload; found by a worker, it would end the service."""
+def _check_access_log(path: str) -> None:
+    """Check that the access log can be opened. The same failure in a starting worker would stop the service."""
     if path in ("off", "-", "/dev/stdout"):
         return
     try:

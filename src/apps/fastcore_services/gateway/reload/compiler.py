@@ -1,8 +1,7 @@
-"""A process beside a worker that checks settings for it: started when there is something to check, ended when there has
-been nothing for a while. A worker that checked 5,000 routes by itself would let its connections wait for a second.
+"""Validates settings in a helper process, because 5,000 routes would block a worker for a second.
 
-Run as a program it reads questions from standard input and writes answers to standard output, both pickled; it ends
-with its input, that is with its worker.
+The helper starts on demand and is stopped when idle. It reads pickled requests from standard input and writes pickled
+responses to standard output. It exits when its input closes, so it never outlives its worker.
 """
 
 import contextlib
@@ -25,57 +24,64 @@ from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.privileged import check_unprivileged
 from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, Flags, compile_text
 
-ANSWER_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 IDLE_SECONDS = 30.0
-NICE = 19  # requests come first
+NICE = 19  # The lowest priority, so that validation does not slow down requests.
 
 
 class Compiler:
-    """For the greenlets of one worker; questions are answered one after the other."""
+    """A worker's client for the validation process. Calls from several greenlets are serialized."""
 
     def __init__(self, file: str | None, flags: Flags | None = None):
         self._file, self._flags = file, flags
         self._process: Any = None
-        self._line = gevent.lock.RLock()
-        self._end: Any = None
+        self._lock = gevent.lock.RLock()
+        self._idle_timer: Any = None
 
     def compile(self, text: str) -> Compiled:
-        """Raises InvalidSettingsError, and OSError when the process died or took too long."""
-        made: Compiled = self._ask("compile", text)
-        return made
+        """Validate and serialize the settings in `text`.
+
+        Raises:
+            InvalidSettingsError: The settings are invalid.
+            OSError: The helper process died or timed out.
+        """
+        compiled: Compiled = self._call("compile", text)
+        return compiled
 
     def check_unprivileged(self, text: str, active_text: str) -> None:
         """Raise TokenRequiredError if replacing `active_text` by `text` needs a token, and otherwise as `compile`."""
-        self._ask("check_unprivileged", (text, active_text))
+        self._call("check_unprivileged", (text, active_text))
 
     def describe(self, text: str) -> dict[str, Any]:
-        """What stands at each path, secrets masked, and where it comes from. Raises as `compile`."""
-        found: dict[str, Any] = self._ask("describe", text)
-        return found
+        """Return the value and source of each setting, with secrets masked. Raises like `compile`."""
+        description: dict[str, Any] = self._call("describe", text)
+        return description
 
     def stop(self) -> None:
-        """Whoever still waits for an answer gets an OSError."""
-        if self._end is not None:
-            self._end.kill(block=False)
+        """Kill the helper process. A call in progress raises OSError."""
+        if self._idle_timer is not None:
+            self._idle_timer.kill(block=False)
         if self._process is not None:
             self._process.kill()
 
-    def _ask(self, what: str, text: Any) -> Any:
-        with self._line:
-            if self._end is not None:
-                self._end.kill(block=False)
+    def _call(self, operation: str, text: Any) -> Any:
+        with self._lock:
+            if self._idle_timer is not None:
+                self._idle_timer.kill(block=False)
             try:
-                with gevent.Timeout(ANSWER_SECONDS, TimeoutError(f"no answer within {ANSWER_SECONDS:g} s")):
-                    answer = self._exchange((what, text, self._file, self._flags))
+                with gevent.Timeout(
+                    TIMEOUT_SECONDS, TimeoutError(f"config validation timed out after {TIMEOUT_SECONDS:g} s")
+                ):
+                    response = self._exchange((operation, text, self._file, self._flags))
             except BaseException:
-                self._end_process()  # half an answer may be under way
+                self._kill_process()  # The pipe may contain a partial response.
                 raise
-            self._end = gevent.spawn_later(IDLE_SECONDS, self._end_process)
-        if isinstance(answer, InvalidSettingsError):
-            raise answer
-        return answer
+            self._idle_timer = gevent.spawn_later(IDLE_SECONDS, self._kill_process)
+        if isinstance(response, InvalidSettingsError):
+            raise response
+        return response
 
-    def _exchange(self, question: object) -> Any:
+    def _exchange(self, request: object) -> Any:
         if self._process is None or self._process.poll() is not None:
             self._process = subprocess.Popen(
                 helper_command("fastcore_services.gateway.reload.compiler", *sys.path),
@@ -84,13 +90,14 @@ class Compiler:
                 stdout=subprocess.PIPE,
             )
         try:
-            pickle.dump(question, self._process.stdin, PROTOCOL)
+            pickle.dump(request, self._process.stdin, PROTOCOL)
             self._process.stdin.flush()
-            return pickle.load(self._process.stdout)  # noqa: S301 (our own child's)
+            # The data comes from this worker's child process, so it is safe to unpickle.
+            return pickle.load(self._process.stdout)  # noqa: S301
         except EOFError:
-            raise OSError("the process that checks settings died; its last words are in the log") from None
+            raise OSError("the config validation process died; see the server log for the cause") from None
 
-    def _end_process(self) -> None:
+    def _kill_process(self) -> None:
         process, self._process = self._process, None
         if process is not None:
             process.kill()
@@ -99,17 +106,18 @@ class Compiler:
             process.wait()
 
 
-def answer(what: str, text: Any, file: str | None, flags: Flags | None) -> object:
+def handle_request(operation: str, text: Any, file: str | None, flags: Flags | None) -> object:
+    """Execute one request in the helper process. A validation error is returned instead of raised."""
     try:
-        if what == "check_unprivileged":
+        if operation == "check_unprivileged":
             check_unprivileged(*text)
             return None
-        if what == "compile":
+        if operation == "compile":
             return compile_text(text, file, flags)
         # The history has an empty text for a start without a config file.
         return describe_settings(load_settings(file, text="{}" if is_empty(text) else text, flags=flags))
-    except InvalidSettingsError as refused:
-        return refused
+    except InvalidSettingsError as error:
+        return error
 
 
 def main() -> None:
@@ -117,13 +125,14 @@ def main() -> None:
     sys.path[:] = sys.argv[1:]
     masking.mask_logs()
     os.nice(NICE)
-    questions, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Standard output becomes a log stream, which may drop data.
     logstream.install(helper=True)
     with contextlib.suppress(EOFError, KeyboardInterrupt):
         while True:
-            pickle.dump(answer(*pickle.load(questions)), answers, PROTOCOL)  # noqa: S301 (our own worker's)
-            answers.flush()
+            # The data comes from the parent worker, so it is safe to unpickle.
+            pickle.dump(handle_request(*pickle.load(requests)), responses, PROTOCOL)  # noqa: S301
+            responses.flush()
 
 
 if __name__ == "__main__":

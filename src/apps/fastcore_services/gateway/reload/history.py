@@ -1,14 +1,14 @@
-"""The configurations that were in force, in a folder that the workers of one gateway share: what runs, and what ran.
+"""The configuration history, stored in a directory that all workers of a gateway share.
 
-    <folder>/index.json     their list, the last one in force; replaced whole, which is what workers watch for
-    <folder>/12.settings    number 12, compiled
-    <folder>/running-4711   the number that worker 4711 runs, and when that worker started
-    <folder>/draining       there while no more traffic is to come
-    <folder>/seen           what tells the settings file as it was last read from a changed one
-    <folder>/refusal        why the master refused the last reload
+    index.json     The list of configurations; the last is active. Workers watch for its replacement.
+    12.settings    Compiled configuration number 12.
+    running-4711   The configuration number and start time of worker 4711.
+    draining       Exists while the gateway is draining.
+    seen           The fingerprint of the config file when it was last read.
+    refusal        The reason why the master refused the last reload.
 
-The folder is ours alone (0700), because settings hold secrets and because compiled ones are unpickled. All calls touch
-files: they belong into a thread where the folder may lie on a disk.
+The directory must have mode 0700, because the settings contain secrets and are unpickled. All methods do blocking file
+I/O, so call them in a thread if the directory may be on a disk.
 """
 
 import atexit
@@ -46,8 +46,8 @@ RUNNING = "running-"
 PREFIX = "fastcore-gateway-"
 
 
-class Overtaken(Exception):
-    """Somebody else changed the settings meanwhile."""
+class ConfigConflictError(Exception):
+    """The active configuration is not the expected one, because of a concurrent change."""
 
 
 class NeedsReloadError(Exception):
@@ -56,7 +56,13 @@ class NeedsReloadError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One configuration. at: seconds since 1970. source: start, file, put or rollback; by: whose doing, if known."""
+    """The metadata of one configuration in the history.
+
+    Attributes:
+        at: Unix time of activation.
+        source: "start", "reload", "file", "put" or "rollback to N".
+        by: Address of the client that made the change, if known.
+    """
 
     number: int
     at: float
@@ -67,36 +73,36 @@ class Entry:
 
 
 class History:
-    """Raises OSError when the folder cannot be made or belongs to somebody else."""
+    """A directory of numbered configurations. Raises OSError if it cannot be created or is not private."""
 
-    def __init__(self, folder: Path):
-        durable.make_directory(folder)
-        found = folder.stat()
-        if found.st_uid != os.geteuid() or stat.S_IMODE(found.st_mode) & 0o077:
-            raise PermissionError(1, "must be ours, and closed to everybody else (mode 0700)", str(folder))
-        self.folder = folder
-        self._parts = itertools.count()
+    def __init__(self, directory: Path):
+        durable.make_directory(directory)
+        info = directory.stat()
+        if info.st_uid != os.geteuid() or stat.S_IMODE(info.st_mode) & 0o077:
+            raise PermissionError(1, "the directory must be owned by this user and have mode 0700", str(directory))
+        self.directory = directory
+        self._temp_ids = itertools.count()
 
     def __reduce__(self) -> tuple[type["History"], tuple[Path]]:
-        return History, (self.folder,)
+        return History, (self.directory,)
 
     def add(self, compiled: Compiled, *, source: str, by: str = "", keep: int) -> Entry:
-        """Puts it in force, in all workers that watch."""
+        """Append `compiled` as the active configuration, and retain only the newest `keep` entries."""
         with self._lock("index"):
             entries = self.entries()
             last = entries[-1].number if entries else 0
             entry = Entry(last + 1, time.time(), source, by, len(compiled.routes), compiled.digest)
-            durable.write(self.folder / f"{entry.number}.settings", pickle.dumps(compiled, PROTOCOL))
+            durable.write(self.directory / f"{entry.number}.settings", pickle.dumps(compiled, PROTOCOL))
             kept = [*entries, entry][-keep:]
             try:
-                durable.write(self.folder / INDEX, json.dumps([asdict(each) for each in kept]).encode())
+                durable.write(self.directory / INDEX, json.dumps([asdict(each) for each in kept]).encode())
             except OSError as error:
                 if self.current() != entry:
                     raise
                 # The workers follow the new index already, and a restart reads the config file, not the history.
                 log.error("reload.directory: %s; a power cut may remove number %d from it", error, entry.number)
-            for gone in {each.number for each in entries} - {each.number for each in kept}:
-                (self.folder / f"{gone}.settings").unlink(missing_ok=True)
+            for expired in {each.number for each in entries} - {each.number for each in kept}:
+                (self.directory / f"{expired}.settings").unlink(missing_ok=True)
         return entry
 
     def activate(self, compiled: Compiled, *, source: str, by: str = "") -> Entry:
@@ -106,43 +112,46 @@ class History:
             return current
         return self.add(compiled, source=source, by=by, keep=compiled.general_settings().reload.keep)
 
-    def change(self) -> IO[bytes]:
-        """Nobody else brings new settings, from when this returns until the answer is closed."""
+    def lock_changes(self) -> IO[bytes]:
+        """Acquire the lock that serializes configuration changes. Close the returned file to release it."""
         return self._lock("change")
 
     def entries(self) -> list[Entry]:
-        """The oldest first; the last is in force."""
+        """Return all entries, oldest first. The last one is active."""
         try:
-            return [Entry(**each) for each in json.loads((self.folder / INDEX).read_bytes())]
+            return [Entry(**each) for each in json.loads((self.directory / INDEX).read_bytes())]
         except FileNotFoundError:
             return []
         except ValueError:
             reason = "the file is damaged; delete it to start without earlier configurations"
-            raise OSError(errno.EBADMSG, reason, str(self.folder / INDEX)) from None
+            raise OSError(errno.EBADMSG, reason, str(self.directory / INDEX)) from None
 
     def current(self) -> Entry | None:
+        """Return the active entry, or None if the history is empty."""
         entries = self.entries()
         return entries[-1] if entries else None
 
     def load(self, number: int) -> Compiled:
-        """Raises KeyError for one that is not remembered."""
+        """Return configuration `number`. Raises KeyError if it is missing or unreadable."""
         try:
-            data = (self.folder / f"{number:d}.settings").read_bytes()
+            data = (self.directory / f"{number:d}.settings").read_bytes()
         except FileNotFoundError:
             raise KeyError(number) from None
         try:
-            made: Compiled = pickle.loads(data)  # noqa: S301
-        except (ImportError, AttributeError, EOFError, pickle.UnpicklingError):  # From another release, or damaged.
+            compiled: Compiled = pickle.loads(data)  # noqa: S301
+        except (ImportError, AttributeError, EOFError, pickle.UnpicklingError):
+            # The file is damaged or from another release.
             raise KeyError(number) from None
-        return made
+        return compiled
 
-    def saw(self, place: str) -> None:
-        """The settings file has been read, as it stood there."""
-        self._write(SEEN, place.encode())
+    def record_fingerprint(self, fingerprint: str) -> None:
+        """Record the fingerprint of the config file that has just been read."""
+        self._write(SEEN, fingerprint.encode())
 
-    def seen(self) -> str:
+    def last_fingerprint(self) -> str:
+        """Return the config file's last recorded fingerprint, or an empty string."""
         try:
-            return (self.folder / SEEN).read_text()
+            return (self.directory / SEEN).read_text()
         except FileNotFoundError:
             return ""
 
@@ -154,39 +163,39 @@ class History:
     def take_refusal(self) -> str | None:
         """Return and delete the recorded reason, if there is one."""
         try:
-            reason = (self.folder / REFUSAL).read_text()
+            reason = (self.directory / REFUSAL).read_text()
         except FileNotFoundError:
             return None
-        (self.folder / REFUSAL).unlink()
+        (self.directory / REFUSAL).unlink()
         return reason
 
-    # --- no more traffic ---
+    # --- Draining ---
 
     def drain(self, on: bool) -> None:
-        """All workers say that no more traffic is to come, or that it may."""
+        """Set or clear the marker that makes /readyz fail in all workers."""
         if on:
             self._write(DRAINING, b"")
         else:
-            (self.folder / DRAINING).unlink(missing_ok=True)
+            (self.directory / DRAINING).unlink(missing_ok=True)
 
     @property
     def draining(self) -> bool:
-        return (self.folder / DRAINING).exists()
+        return (self.directory / DRAINING).exists()
 
-    # --- who runs what ---
+    # --- Worker state ---
 
-    def runs(self, number: int) -> None:
-        """This worker runs it now."""
+    def record_running(self, number: int) -> None:
+        """Record that this worker now runs configuration `number`."""
         self._write(f"{RUNNING}{os.getpid()}", f"{number} {start_ticks(os.getpid())}".encode())
 
-    def stopped(self) -> None:
-        """This worker runs no more."""
-        (self.folder / f"{RUNNING}{os.getpid()}").unlink(missing_ok=True)
+    def record_stopped(self) -> None:
+        """Remove this worker from the list of running workers."""
+        (self.directory / f"{RUNNING}{os.getpid()}").unlink(missing_ok=True)
 
     def running(self) -> dict[int, int]:
         """Return the configuration number of each live worker, by process ID."""
-        found = {}
-        for file in self.folder.glob(f"{RUNNING}*"):
+        numbers = {}
+        for file in self.directory.glob(f"{RUNNING}*"):
             with contextlib.suppress(OSError, ValueError):
                 pid = int(file.name.removeprefix(RUNNING))
                 if not is_alive(pid):
@@ -194,13 +203,13 @@ class History:
                     continue
                 number, started = map(int, file.read_bytes().split())
                 if started == start_ticks(pid):  # After a reboot or a container restart, another process has the ID.
-                    found[pid] = number
-        return found
+                    numbers[pid] = number
+        return numbers
 
-    # --- inside ---
+    # --- Internals ---
 
     def _lock(self, name: str) -> IO[bytes]:
-        path = self.folder / f"{name}.lock"
+        path = self.directory / f"{name}.lock"
         path.touch(0o600)  # Not durable: a lock file.
         lock = path.open("wb")
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -209,20 +218,20 @@ class History:
     def _write(self, name: str, data: bytes) -> None:
         """Replace a file atomically."""
         # Not durable: the state of running processes, which every start writes again.
-        part = self.folder / f".{name}.{os.getpid()}.{next(self._parts)}"
-        part.touch(0o600)
-        part.write_bytes(data)
-        part.replace(self.folder / name)
+        temporary = self.directory / f".{name}.{os.getpid()}.{next(self._temp_ids)}"
+        temporary.touch(0o600)
+        temporary.write_bytes(data)
+        temporary.replace(self.directory / name)
 
 
 def private_history() -> History:
-    """In memory, for as long as this process lives; what killed ones have left is taken away."""
+    """Create an in-memory history that is deleted on exit, and remove those left by killed processes."""
     owner = os.getpid()
     history = History(create_process_directory(PREFIX, memory_directory()))
 
     def remove() -> None:
-        if os.getpid() == owner:  # workers inherit what is registered, and end before their master
-            shutil.rmtree(history.folder, ignore_errors=True)
+        if os.getpid() == owner:  # Workers inherit this exit handler, but only the master may delete the directory.
+            shutil.rmtree(history.directory, ignore_errors=True)
 
     atexit.register(remove)
     return history

@@ -1,4 +1,4 @@
-"""The data plane with settings that change under it: what a worker serves, and its reloader beside it."""
+"""Combines a worker's data plane with the reloader that updates its configuration."""
 
 import socket
 from collections.abc import Callable
@@ -7,25 +7,28 @@ from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker
 from fastcore_services.gateway.data.plane import DataPlane
 from fastcore_services.gateway.reload.reloader import Reloader
-from fastcore_services.gateway.reload.source import Origin
+from fastcore_services.gateway.reload.source import ConfigSource
 
 
-class LivePlane:
-    """Started, drained and stopped by the worker (fastcore.worker.Service). changed: called after other settings
-    of the control plane have come into force."""
+class ReloadablePlane:
+    """A `fastcore.worker.Service` that runs the data plane and its reloader.
+
+    Args:
+        on_control_change: Called after a change to the control plane's settings has been applied.
+    """
 
     succeeds = False
 
-    def __init__(self, origin: Origin, changed: Callable[[], None]):
-        self._origin, self._changed = origin.newest(), changed
-        self.plane = DataPlane(self._origin.settings)
+    def __init__(self, config_source: ConfigSource, on_control_change: Callable[[], None]):
+        self._config_source, self._on_control_change = config_source.newest(), on_control_change
+        self.plane = DataPlane(self._config_source.settings)
         self.reloader: Reloader | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        taken = self.plane.start(worker, reactor, listeners)
-        self.reloader = Reloader(self._origin, self.plane, worker.metrics, self._changed)
+        data_listeners = self.plane.start(worker, reactor, listeners)
+        self.reloader = Reloader(self._config_source, self.plane, worker.metrics, self._on_control_change)
         self.reloader.start()
-        return taken
+        return data_listeners
 
     def drain(self) -> None:
         assert self.reloader is not None

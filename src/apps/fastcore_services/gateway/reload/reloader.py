@@ -33,75 +33,91 @@ from fastcore_services.common.runtime.exits import CommandError
 from fastcore_services.common.runtime.plan import values_of, verify_unchanged
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.config.model import Route
-from fastcore_services.gateway.config.restart_required import RESTART_ONLY, at_start_only
+from fastcore_services.gateway.config.restart_required import RESTART_ONLY, changes_needing_new_workers
 from fastcore_services.gateway.data.plane import PREFIX, DataPlane
 from fastcore_services.gateway.reload.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.reload.compiler import Compiler
-from fastcore_services.gateway.reload.history import Entry, NeedsReloadError, Overtaken
-from fastcore_services.gateway.reload.source import Origin
-from fastcore_services.gateway.time_slicing import Turns
+from fastcore_services.gateway.reload.history import ConfigConflictError, Entry, NeedsReloadError
+from fastcore_services.gateway.reload.source import ConfigSource
+from fastcore_services.gateway.time_slicing import TimeSlicer
 
 log = logging.getLogger("fastcore.gateway")
 
-FOLLOW_SECONDS = 5.0  # that a change waits for all workers before it is answered
+PROPAGATION_SECONDS = 5.0  # How long a change waits for all workers to apply it before responding.
 RELOAD_SECONDS = 60.0  # How long a change waits for the master to commit or refuse a reload.
-LOOK_SECONDS = 5.0  # between looks at the file where the kernel tells nothing, as on a network's file system
+POLL_SECONDS = 5.0  # Polling interval for file systems without change notifications, such as NFS.
 RETRY_SECONDS = 1.0
-CONTROL = ("control_token", "control_hosts", "audit_log")  # what the control plane is made of
-PASSING = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
-RUNNING_POLL = 0.005
-TURN_SECONDS = (
-    0.0001  # of putting in force 5,000 routes, which takes 50 ms: requests meanwhile wait no longer than this
-)
+CONTROL_SETTINGS = ("control_token", "control_hosts", "audit_log")  # Changing these rebuilds the control plane.
+TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+WORKER_POLL_SECONDS = 0.005
+TIME_SLICE_SECONDS = 0.0001  # Maximum delay for requests during a reload. Applying 5,000 routes takes 50 ms in total.
 
 
 class Reloader:
-    """Of one worker. changed: called after other settings of the control plane have come into force."""
+    """Keeps one worker's configuration up to date.
 
-    def __init__(self, origin: Origin, plane: DataPlane, metrics: Metrics, changed: Callable[[], None]):
-        self._origin, self._plane, self._metrics, self._changed = origin, plane, metrics, changed
-        self._history = origin.history
-        self._compiler = Compiler(origin.file, origin.flags)
-        self.number = origin.entry.number
-        self._tried = self.number
-        self._known: dict[bytes, Route] = origin.known
+    Args:
+        on_control_change: Called after a change to the control plane's settings has been applied.
+    """
+
+    def __init__(
+        self, config_source: ConfigSource, plane: DataPlane, metrics: Metrics, on_control_change: Callable[[], None]
+    ):
+        self._config_source, self._plane, self._metrics, self._on_control_change = (
+            config_source,
+            plane,
+            metrics,
+            on_control_change,
+        )
+        self._history = config_source.history
+        self._compiler = Compiler(config_source.file, config_source.flags)
+        self.number = config_source.entry.number
+        self._last_attempted = self.number
+        self._route_cache: dict[bytes, Route] = config_source.route_cache
         self._greenlets: list[Any] = []
         self._applying = gevent.lock.RLock()
         self._is_following = False
-        self._changes = metrics.counter(f"{PREFIX}_config_changes", "Configurations this worker put in force")
-        self._failures = metrics.counter(f"{PREFIX}_config_failures", "Configurations a worker could not put in force")
-        self._rejected = metrics.counter(
-            f"{PREFIX}_config_rejected", "Settings that were refused for what is wrong in them"
-        )
-        self._number = metrics.gauge(f"{PREFIX}_config_number", "The configuration in force, as one worker runs it")
+        self._changes = metrics.counter(f"{PREFIX}_config_changes", "Configuration changes applied by workers")
+        self._failures = metrics.counter(f"{PREFIX}_config_failures", "Configurations that a worker failed to apply")
+        self._rejected = metrics.counter(f"{PREFIX}_config_rejected", "Configurations rejected as invalid")
+        self._number = metrics.gauge(f"{PREFIX}_config_number", "Number of the leader worker's active configuration")
 
     def start(self) -> None:
-        watch = FolderWatch(self._history.folder)
-        self._history.runs(self.number)
-        _settle()
+        """Start watching the history and, if `reload.watch` is set, the config file."""
+        watch = FolderWatch(self._history.directory)
+        self._history.record_running(self.number)
+        _freeze_gc()
         self._is_following = True
-        self._greenlets = [background.spawn(self._follow, watch)]
-        if self._origin.file is not None and self._plane.settings.reload.watch:
-            self._greenlets.append(background.spawn(self._watch_file, Path(self._origin.file)))
+        self._greenlets = [background.spawn(self._watch_history, watch)]
+        if self._config_source.file is not None and self._plane.settings.reload.watch:
+            self._greenlets.append(background.spawn(self._watch_file, Path(self._config_source.file)))
 
     def stop_following(self) -> None:
         """Apply no more changes. Control requests in flight still need the compiler."""
         self._is_following = False
         for greenlet in self._greenlets:
             greenlet.kill(block=False)
-        self._history.stopped()
+        self._history.record_stopped()
 
     def stop(self) -> None:
         self.stop_following()
         self._compiler.stop()
 
-    # --- for the control plane ---
+    # --- Control plane ---
 
     def put(self, text: str, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]:
-        """Check it, save it in the settings file, put it in force in all workers.
+        """Validate the settings in `text` and apply them in all workers. After an error, nothing has changed.
 
-        Raises InvalidSettingsError, Overtaken, NeedsReloadError, or OSError if a write or the check failed. Nothing has
-        changed after an error.
+        Args:
+            by: The client's address, for the history.
+            save: Also write `text` to the config file.
+            expect: Apply the change only if this configuration number is active.
+
+        Raises:
+            InvalidSettingsError: The settings are invalid.
+            ConfigConflictError: The active configuration is not `expect`.
+            NeedsReloadError: The change needs new workers, which cannot be started.
+            OSError: A write or the validation process failed.
         """
         return self._change(text, "put", by, save, expect)
 
@@ -126,61 +142,71 @@ class Reloader:
         in_thread(self._history.drain, on)
 
     def describe(self, number: int | None = None) -> dict[str, Any]:
-        """Every setting of a configuration with its origin, secrets masked; of what runs here if none is named. Raises
-        KeyError."""
+        """Return the value and source of each setting, with secrets masked.
+
+        `number` defaults to this worker's configuration. Raises KeyError if it is not in the history.
+        """
         compiled: Compiled = in_thread(self._history.load, self.number if number is None else number)
         return self._compiler.describe(compiled.text)
 
     def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]:
-        """Settings that differ: {path: {"from", "to"}}; None for what is not there. Raises KeyError."""
-        old, new = self.describe(before), self.describe(after)
-        none: dict[str, Any] = {"value": None}
-        found = {
-            path: {"from": old.get(path, none)["value"], "to": new.get(path, none)["value"]} for path in {**old, **new}
-        }
-        return {path: change for path, change in found.items() if change["from"] != change["to"]}
+        """Return {path: {"from": old, "to": new}} for the settings that differ, with None for an absent setting.
 
-    # --- new settings ---
+        Raises KeyError if either configuration is not in the history.
+        """
+        old, new = self.describe(before), self.describe(after)
+        absent: dict[str, Any] = {"value": None}
+        changes = {
+            path: {"from": old.get(path, absent)["value"], "to": new.get(path, absent)["value"]}
+            for path in {**old, **new}
+        }
+        return {path: change for path, change in changes.items() if change["from"] != change["to"]}
+
+    # --- Making changes ---
 
     def _change(self, text: str, source: str, by: str, save: bool, expect: int | None) -> dict[str, Any]:
-        began = time.monotonic()
-        file = Path(self._origin.file).resolve() if save and self._origin.file is not None else None
+        started = time.monotonic()
+        file = Path(self._config_source.file).resolve() if save and self._config_source.file is not None else None
         try:
             if is_empty(text):  # A failed template or download would otherwise remove every route.
                 raise InvalidSettingsError("the settings must not be empty; send {} to use the defaults")
             if self._plane.settings.control_token is None:
                 self._compiler.check_unprivileged(text, self._active().text)
             compiled = self._compiler.compile(text)
-            with in_thread(self._history.change):
+            with in_thread(self._history.lock_changes):
                 current = self._history.current()
                 if expect is not None and current and expect != current.number:
-                    raise Overtaken(f"number {current.number} is in force, not {expect}")
-                needs = self._verify_change(compiled, has_file=file is not None)
+                    raise ConfigConflictError(f"the active configuration is number {current.number}, not {expect}")
+                restart_keys = self._verify_change(compiled, has_file=file is not None)
                 with self._saved(file, text):
-                    entry = self._reload_master(compiled, needs) if needs else self._apply(compiled, source, by)
+                    entry = (
+                        self._reload_master(compiled, restart_keys)
+                        if restart_keys
+                        else self._apply(compiled, source, by)
+                    )
         except InvalidSettingsError:
             self._rejected.inc()
             raise
-        result = {"saved": file is not None, **({"new_workers_for": needs} if needs else {})}
+        result = {"saved": file is not None, **({"worker_restart_keys": restart_keys} if restart_keys else {})}
         if entry is None:
-            return {"in_force": False, **result}
-        decided = time.monotonic()
+            return {"active": False, **result}
+        committed = time.monotonic()
         running = self._await_workers(entry.number)
         return {
-            "in_force": all(number >= entry.number for number in running.values()),
+            "active": all(number >= entry.number for number in running.values()),
             "number": entry.number,
             **result,
             "workers": {str(pid): number for pid, number in running.items()},
-            "checked_ms": round((decided - began) * 1000, 1),
-            "spread_ms": round((time.monotonic() - decided) * 1000, 1),
+            "validation_ms": round((committed - started) * 1000, 1),
+            "propagation_ms": round((time.monotonic() - committed) * 1000, 1),
         }
 
     def _active(self) -> Compiled:
         """Return the active configuration. This worker may still run an older one."""
         try:
-            return in_thread(self._history.load, (self._history.current() or self._origin.entry).number)
+            return in_thread(self._history.load, (self._history.current() or self._config_source.entry).number)
         except KeyError:  # Another release wrote the entry.
-            return self._origin.compiled
+            return self._config_source.compiled
 
     def _verify_change(self, compiled: Compiled, *, has_file: bool) -> list[str]:
         """Return the changed settings that need new workers. Raises InvalidSettingsError or NeedsReloadError.
@@ -188,20 +214,20 @@ class Reloader:
         The master would refuse the same changes, but a refusal can keep a stock gunicorn master busy for a long time.
         """
         old, new = self._active().general_settings(), compiled.general_settings()
-        needs = at_start_only(old, new)
-        if needs:
+        restart_keys = changes_needing_new_workers(old, new)
+        if restart_keys:
             verify_unchanged(values_of(old, RESTART_ONLY), values_of(new, RESTART_ONLY))
             in_thread(verify_revocations_move, old, new)
             if not has_file:
                 raise NeedsReloadError(
-                    f"new workers are needed for {', '.join(needs)}, and they read the settings file"
+                    f"changing {', '.join(restart_keys)} needs new workers, so it must be saved to a config file"
                 )
-            _verify_master_can_be_signalled(needs)
+            _verify_master_can_be_signalled(restart_keys)
             try:
                 listeners.probe_added(new.addresses(), old.addresses())
             except CommandError as error:
                 raise InvalidSettingsError(str(error)) from None
-        return needs
+        return restart_keys
 
     @contextlib.contextmanager
     def _saved(self, file: Path | None, text: str) -> Iterator[None]:
@@ -219,14 +245,14 @@ class Reloader:
                 try:
                     in_thread(durable.write, file, previous)
                 finally:
-                    in_thread(self._history.saw, file_version(str(file)))
+                    in_thread(self._history.record_fingerprint, file_version(str(file)))
             raise
 
     def _apply(self, compiled: Compiled, source: str, by: str) -> Entry:
         """Apply a change in this worker, and then publish it to the others. The caller holds the history's change lock.
 
         Raises:
-            InvalidSettingsError, OSError: The change cannot be applied or recorded. The previous settings stay.
+            InvalidSettingsError, OSError: The change cannot be applied or recorded. The old settings stay.
         """
         with self._applying:
             previous = self._active()
@@ -237,25 +263,25 @@ class Reloader:
                 except (ValueError, RegionError) as error:
                     raise InvalidSettingsError(str(error)) from None
             try:
-                if self._origin.file is not None:
-                    in_thread(self._history.saw, file_version(self._origin.file))
+                if self._config_source.file is not None:
+                    in_thread(self._history.record_fingerprint, file_version(self._config_source.file))
                 entry = in_thread(self._history.activate, compiled, source=source, by=by)
             except OSError:
                 if is_applied:
                     self._switch_to(previous)
                 raise
             if is_applied:
-                self._now_running(entry)
+                self._record_applied(entry)
         if previous.digest != compiled.digest:
             for warning in compiled.warnings:
                 log.warning("%s", warning)
         return entry
 
-    def _start_workers(self, needs: list[str]) -> None:
-        log.info("settings: new workers start for %s", ", ".join(needs))
+    def _start_workers(self, restart_keys: list[str]) -> None:
+        log.info("settings: starting new workers to apply %s", ", ".join(restart_keys))
         os.kill(os.getppid(), signal.SIGHUP)
 
-    def _reload_master(self, compiled: Compiled, needs: list[str]) -> Entry | None:
+    def _reload_master(self, compiled: Compiled, restart_keys: list[str]) -> Entry | None:
         """Have the master reload the config file. Return the new entry, or None if the outcome is not known in time.
 
         Raises:
@@ -263,10 +289,10 @@ class Reloader:
         """
         checked = self._history.current()
         self._history.take_refusal()
-        self._start_workers(needs)
-        until = time.monotonic() + RELOAD_SECONDS
-        while time.monotonic() < until:
-            gevent.sleep(RUNNING_POLL)
+        self._start_workers(restart_keys)
+        deadline = time.monotonic() + RELOAD_SECONDS
+        while time.monotonic() < deadline:
+            gevent.sleep(WORKER_POLL_SECONDS)
             if (reason := self._history.take_refusal()) is not None:
                 raise InvalidSettingsError(reason)
             if (entry := self._history.current()) != checked:
@@ -276,15 +302,15 @@ class Reloader:
         return None
 
     def _await_workers(self, number: int) -> dict[int, int]:
-        """What each worker runs, once all run this; or after FOLLOW_SECONDS."""
-        until = time.monotonic() + FOLLOW_SECONDS
+        """Wait up to PROPAGATION_SECONDS for all workers to apply `number`. Return each worker's configuration number."""
+        deadline = time.monotonic() + PROPAGATION_SECONDS
         while True:
             running = self._history.running()
-            if all(runs >= number for runs in running.values()) or time.monotonic() > until:
+            if all(applied >= number for applied in running.values()) or time.monotonic() > deadline:
                 return running
-            gevent.sleep(RUNNING_POLL)
+            gevent.sleep(WORKER_POLL_SECONDS)
 
-    # --- the settings file ---
+    # --- Watching the config file ---
 
     def _watch_file(self, file: Path) -> None:
         watch: FolderWatch | None = None
@@ -294,120 +320,124 @@ class Reloader:
                 if watch.read() is None:
                     watch = None
                 if self._metrics.leads():
-                    self._look(file)
-            except OSError as error:  # no descriptors left, perhaps: it is looked at again
-                log.error("settings file: %s", error)
+                    self._check_file(file)
+            except OSError as error:  # The error may be transient, such as EMFILE, so retry later.
+                log.error("cannot watch the config file: %s", error)
                 watch = None
             if watch is None:
-                gevent.sleep(LOOK_SECONDS)
+                gevent.sleep(POLL_SECONDS)
             else:
                 with contextlib.suppress(TimeoutError):
-                    wait_read(watch.fileno(), timeout=LOOK_SECONDS)
+                    wait_read(watch.fileno(), timeout=POLL_SECONDS)
 
-    def _look(self, file: Path) -> None:
-        """One worker does it for all; the history says what was seen, so that another can take over."""
-        with in_thread(self._history.change):
-            place = file_version(str(file))
-            if place and place != self._history.seen():
-                self._take(file, place)
-                in_thread(self._history.saw, place)
+    def _check_file(self, file: Path) -> None:
+        """Reload the config file if it has changed. Its fingerprint is shared, so that a new leader can take over."""
+        with in_thread(self._history.lock_changes):
+            fingerprint = file_version(str(file))
+            if fingerprint and fingerprint != self._history.last_fingerprint():
+                self._reload_file(file, fingerprint)
+                in_thread(self._history.record_fingerprint, fingerprint)
 
-    def _take(self, file: Path, place: str) -> None:
+    def _reload_file(self, file: Path, fingerprint: str) -> None:
         try:
             text = in_thread(read_settings, str(file))
             if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
-                log.error("settings refused, the running ones stay:\n%s: %s", file, EMPTY_CONFIG)
+                log.error("settings refused; keeping the active configuration:\n%s: %s", file, EMPTY_CONFIG)
                 return
             in_thread(sync_files, [str(file)])
             compiled = self._compiler.compile(text)
-            if self._history.seen() == place:  # A HUP has made the master read the same file in the meantime.
+            if self._history.last_fingerprint() == fingerprint:  # The master has just read the same file after a HUP.
                 return
-            if needs := self._verify_change(compiled, has_file=True):
-                self._start_workers(needs)
+            if restart_keys := self._verify_change(compiled, has_file=True):
+                self._start_workers(restart_keys)
             else:
                 self._apply(compiled, "file", "")
         except (InvalidSettingsError, FileError, NeedsReloadError) as error:
             self._rejected.inc()
-            log.error("settings refused, the running ones stay:\n%s", error)
+            log.error("settings refused; keeping the active configuration:\n%s", error)
         except OSError as error:
-            log.error("settings: %s; the running ones stay", error)
+            log.error("settings: %s; keeping the active configuration", error)
 
-    # --- what the history says ---
+    # --- Applying changes from the history ---
 
-    def _follow(self, watch: FolderWatch) -> None:
+    def _watch_history(self, watch: FolderWatch) -> None:
         while True:
             try:
                 with self._applying:
                     if self._catch_up():
                         continue
             except OSError as error:
-                log.error("settings: %s; tried again", error)
+                log.error("settings: %s; retrying", error)
                 gevent.sleep(RETRY_SECONDS)
                 continue
             self._number.set(self.number if self._metrics.leads() else 0)
-            with contextlib.suppress(TimeoutError):  # now and then without a reason: another worker may lead
-                wait_read(watch.fileno(), timeout=LOOK_SECONDS)
-            if watch.read() is None:  # the folder is gone, and the gateway with it
+            with contextlib.suppress(TimeoutError):  # Wake up periodically, because the leader may have changed.
+                wait_read(watch.fileno(), timeout=POLL_SECONDS)
+            if watch.read() is None:  # The history directory was deleted, so the gateway is shutting down.
                 return
 
     def _catch_up(self) -> bool:
-        """Put in force what the history says; false if it is. Raises OSError for what may be over in a moment."""
+        """Try to apply the newest history entry. Return False if there is no new one. Raises transient OSErrors."""
         entry = self._history.current()
-        if entry is None or entry.number <= self._tried:
+        if entry is None or entry.number <= self._last_attempted:
             return False
         try:
-            self._put_in_force(entry)
+            self._apply_entry(entry)
         except Exception as error:
-            if isinstance(error, OSError) and error.errno in PASSING:
+            if isinstance(error, OSError) and error.errno in TRANSIENT_ERRNOS:
                 raise
             self._failures.inc()
-            log.exception("settings: number %d cannot be put in force; this worker runs %d", entry.number, self.number)
-        self._tried = entry.number
+            log.exception(
+                "settings: failed to apply configuration %d; this worker still runs %d", entry.number, self.number
+            )
+        self._last_attempted = entry.number
         return True
 
-    def _put_in_force(self, entry: Entry) -> None:
+    def _apply_entry(self, entry: Entry) -> None:
         if self._switch_to(in_thread(self._history.load, entry.number)):
-            self._now_running(entry)
+            self._record_applied(entry)
         else:
-            log.info("settings: number %d is for new workers", entry.number)
+            log.info("settings: configuration %d needs new workers", entry.number)
 
     def _switch_to(self, compiled: Compiled) -> bool:
         """Serve with `compiled`. Return False, and change nothing, if that needs a new worker."""
-        turn = Turns(TURN_SECONDS)
-        turn.begin()
-        settings, known = compiled.settings(self._known, turn)
+        maybe_yield = TimeSlicer(TIME_SLICE_SECONDS)
+        maybe_yield.begin()
+        settings, route_cache = compiled.settings(self._route_cache, maybe_yield)
         before = self._plane.settings
-        if at_start_only(before, settings):
+        if changes_needing_new_workers(before, settings):
             return False
-        self._plane.follow(settings, turn)
-        self._known = known
-        _settle()
-        if any(getattr(before, name) != getattr(settings, name) for name in CONTROL):
-            self._changed()
+        self._plane.reconfigure(settings, maybe_yield)
+        self._route_cache = route_cache
+        _freeze_gc()
+        if any(getattr(before, name) != getattr(settings, name) for name in CONTROL_SETTINGS):
+            self._on_control_change()
         return True
 
-    def _now_running(self, entry: Entry) -> None:
-        self.number = self._tried = entry.number
+    def _record_applied(self, entry: Entry) -> None:
+        self.number = self._last_attempted = entry.number
         self._changes.inc()
         if self._is_following:
-            self._history.runs(entry.number)
-        log.info("settings: number %d in force (%s)", entry.number, entry.source)
+            self._history.record_running(entry.number)
+        log.info("settings: configuration %d is active (%s)", entry.number, entry.source)
 
 
-def _verify_master_can_be_signalled(needs: list[str]) -> None:
+def _verify_master_can_be_signalled(restart_keys: list[str]) -> None:
     """Raise NeedsReloadError if the master runs as another user, as it does under `gunicorn --user`."""
     try:
         os.kill(os.getppid(), 0)
     except PermissionError:
         raise NeedsReloadError(
-            f"changing {', '.join(needs)} needs new workers, and the master runs as another user; "
+            f"changing {', '.join(restart_keys)} needs new workers, and the master runs as another user; "
             f"make the change in the config file and send HUP to process {os.getppid()}"
         ) from None
 
 
-def _settle() -> None:
-    """What is there now is there to stay: the garbage collector need not look through thousands of routes again and
-    again (60 ms for 5,000, in which no request moves). Reference counts free them all the same when they go."""
+def _freeze_gc() -> None:
+    """Exclude all live objects from future garbage collections. Reference counting still frees them.
+
+    Scanning 5,000 routes would otherwise block requests for 60 ms in every full collection.
+    """
     gc.collect()
     gc.freeze()
 

@@ -1,16 +1,16 @@
-"""Where a gateway's settings come from, and what was in force when its workers were started."""
+"""The configuration state that the master passes to new workers."""
 
 from dataclasses import dataclass, replace
 
 from fastcore_services.gateway.config.model import Gateway, Route
-from fastcore_services.gateway.config.restart_required import at_start_only
-from fastcore_services.gateway.reload.compiled import Compiled, Flags, no_turn
+from fastcore_services.gateway.config.restart_required import changes_needing_new_workers
+from fastcore_services.gateway.reload.compiled import Compiled, Flags, no_yield
 from fastcore_services.gateway.reload.history import Entry, History
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
-    """Where settings come from, and the configuration a worker was started with."""
+class ConfigSource:
+    """The config file, flags and history, and the configuration that a worker starts with."""
 
     file: str | None
     flags: Flags | None
@@ -18,16 +18,16 @@ class Origin:
     entry: Entry
     compiled: Compiled
     settings: Gateway
-    known: dict[bytes, Route]
-    """Routes by their bytes."""
+    route_cache: dict[bytes, Route]
+    """Unpickled routes, keyed by their pickled bytes."""
 
-    def newest(self) -> "Origin":
-        """With what has come into force since, so that a worker that replaces a dead one does not serve the past."""
+    def newest(self) -> "ConfigSource":
+        """Return a copy with the active configuration, so that a respawned worker does not start with a stale one."""
         entry = self.history.current()
         if entry is None or entry.number == self.entry.number:
             return self
         compiled = self.history.load(entry.number)
-        settings, known = compiled.settings(self.known, no_turn)
-        if at_start_only(self.settings, settings):  # the master that knows them is about to replace us
+        settings, route_cache = compiled.settings(self.route_cache, no_yield)
+        if changes_needing_new_workers(self.settings, settings):  # The master is about to replace this worker.
             return self
-        return replace(self, entry=entry, compiled=compiled, settings=settings, known=known)
+        return replace(self, entry=entry, compiled=compiled, settings=settings, route_cache=route_cache)

@@ -1,8 +1,7 @@
-"""The program that sends spans to a collector (OTLP over HTTP, by the OpenTelemetry SDK): one process beside the
-workers, which never wait for it. See `tracing`, which starts it.
+"""A helper process that exports spans over OTLP/HTTP with the OpenTelemetry SDK, so that workers never block on it.
 
-Its first line of input are its settings. It takes spans from the shared region until its input ends, then sends what is
-left and ends. Each line of output says what became of a batch: {"sent": 512, "lost": 0}.
+The first line of standard input holds the settings as JSON. The process exports spans from shared memory until its
+input closes, then flushes the rest and exits. It reports each batch on standard output: {"sent": 512, "lost": 0}.
 """
 
 import json
@@ -26,20 +25,22 @@ from fastcore.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region
 from fastcore_services.common.config import masking
 
-BATCH = 512
+BATCH_SIZE = 512
 SCOPE = InstrumentationScope("fastcore.gateway", __version__)
 
 
-def readable(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
-    """The request as the client saw it and, below it, what we asked an upstream. Names of attributes are those of
-    OpenTelemetry's semantic conventions for HTTP."""
+def to_otel_spans(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
+    """Yield a request's server span and, if it was forwarded, a child client span.
+
+    Attribute names follow OpenTelemetry's semantic conventions for HTTP.
+    """
     failed = bool(span.error) or span.status >= 500
     yield ReadableSpan(
         name=f"{span.method} {span.route}".strip() or "HTTP",
         context=_context(span.trace, span.span),
         parent=_context(span.trace, span.parent, remote=True) if span.parent else None,
         resource=resource,
-        attributes=_present(
+        attributes=_without_empty(
             {
                 "http.request.method": span.method,
                 "url.scheme": span.scheme,
@@ -62,27 +63,27 @@ def readable(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
     )
     if span.client:
         address, _, port = span.endpoint.rpartition(":")
-        # A client's 404 is the target's answer and no failure of ours; 4xx fail for who asked (conventions, "Status").
-        wrong = failed or span.status >= 400
+        # The semantic conventions treat 4xx as an error in client spans, but not in server spans.
+        client_failed = failed or span.status >= 400
         yield ReadableSpan(
             name=span.method,
             context=_context(span.trace, span.client),
             parent=_context(span.trace, span.span),
             resource=resource,
-            attributes=_present(
+            attributes=_without_empty(
                 {
                     "http.request.method": span.method,
                     "server.address": address.strip("[]") or span.endpoint,
                     "server.port": int(port) if port.isdigit() else 0,
                     "http.response.status_code": span.status if span.answered else 0,
                     "http.request.resend_count": max(0, span.tries - 1),
-                    "error.type": span.error or (str(span.status) if wrong else ""),
+                    "error.type": span.error or (str(span.status) if client_failed else ""),
                     "fastcore.upstream": span.upstream,
                 }
             ),
             kind=SpanKind.CLIENT,
             instrumentation_scope=SCOPE,
-            status=Status(StatusCode.ERROR if wrong else StatusCode.UNSET),
+            status=Status(StatusCode.ERROR if client_failed else StatusCode.UNSET),
             start_time=span.asked or span.start,
             end_time=span.end,
         )
@@ -92,13 +93,12 @@ def _context(trace: int, span: int, *, remote: bool = False) -> SpanContext:
     return SpanContext(trace, span, is_remote=remote, trace_flags=TraceFlags(TraceFlags.SAMPLED))
 
 
-def _present(attributes: dict[str, Any]) -> dict[str, Any]:
+def _without_empty(attributes: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in attributes.items() if value}
 
 
-def _line() -> bytes:
-    """The first line of input, and not a byte more: what follows is waited for without a buffer in between. Empty when
-    the input ends before the line does."""
+def _read_line() -> bytes:
+    """Read one line from standard input, unbuffered so that select() works afterwards. Return b"" at EOF."""
     line = b""
     while not line.endswith(b"\n"):
         if not (byte := os.read(0, 1)):
@@ -108,31 +108,31 @@ def _line() -> bytes:
 
 
 def main() -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # of a terminal: the workers tell us when it is over
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ignore Ctrl-C; the worker stops this process by closing stdin.
     masking.mask_logs()
     logstream.install(helper=True)
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s spans: %(message)s")
-    if not (line := _line()):
-        return  # the worker was stopped or killed before it said what to do
+    if not (line := _read_line()):
+        return  # The worker exited before it sent the settings.
     settings = json.loads(line)
     queue = SpanQueue(Region.attach(settings["region"]))
     exporter = OTLPSpanExporter(endpoint=settings["export"], headers=settings["headers"], timeout=settings["timeout"])
     resource = Resource.create({"service.name": settings["service_name"], "service.version": __version__})
     input_closed = False
     while True:
-        taken = queue.take(BATCH)
-        if taken:
-            sent = exporter.export([each for span in taken for each in readable(span, resource)])
-            lost = 0 if sent is SpanExportResult.SUCCESS else len(taken)
+        batch = queue.take(BATCH_SIZE)
+        if batch:
+            sent = exporter.export([each for span in batch for each in to_otel_spans(span, resource)])
+            lost = 0 if sent is SpanExportResult.SUCCESS else len(batch)
             try:
-                os.write(1, json.dumps({"sent": len(taken) - lost, "lost": lost}).encode() + b"\n")
+                os.write(1, json.dumps({"sent": len(batch) - lost, "lost": lost}).encode() + b"\n")
             except BrokenPipeError:  # The worker has exited. Its successor's exporter sends the remaining spans.
                 return
-        if len(taken) == BATCH:
+        if len(batch) == BATCH_SIZE:
             continue
         if input_closed:  # Other workers may still add spans, so the queue need not ever be empty.
             return
-        if select.select([sys.stdin], [], [], settings["every"])[0]:
+        if select.select([sys.stdin], [], [], settings["interval"])[0]:
             input_closed = not os.read(0, 1)
 
 

@@ -1,4 +1,4 @@
-"""Figures of all workers to statsd, sent by the worker that leads."""
+"""Pushes the metrics of all workers to statsd."""
 
 import logging
 
@@ -14,9 +14,11 @@ log = logging.getLogger("fastcore.gateway")
 
 
 class StatsdPush:
+    """Flushes metrics to statsd periodically. Only the leader worker sends them."""
+
     def __init__(self, settings: Statsd, metrics: Metrics):
         address = settings.address
-        self._seconds = settings.every / 1000
+        self._seconds = settings.interval / 1000
         self._flusher = Flusher(
             metrics, host=address.host, port=address.port, prefix=settings.prefix, ipv6=":" in address.host
         )
@@ -35,5 +37,5 @@ class StatsdPush:
             except OSError as error:
                 failed = error.strerror or str(error)
             if failed and failed != self._failed:
-                log.error("statsd: %s; figures are not sent", failed)
+                log.error("statsd: failed to send metrics: %s", failed)
             self._failed = failed

@@ -31,14 +31,14 @@ class Tracer:
         self._process: Any = None
         self._reader: Any = None
         self._greenlet: Any = None
-        self._sent = metrics.counter(f"{prefix}_spans_sent", "Sampled requests the collector took")
-        self._lost = metrics.counter(f"{prefix}_spans_lost", "Sampled requests the collector did not take")
+        self._sent = metrics.counter(f"{prefix}_spans_sent", "Sampled requests exported to the collector")
+        self._lost = metrics.counter(f"{prefix}_spans_lost", "Sampled requests whose export failed")
         queue: SpanQueue | None = None
         if settings.export is not None:
             try:
                 queue = SpanQueue(region)
             except RegionError as error:
-                log.error("tracing: %s; nothing is exported until the next start", error)
+                log.error("tracing: %s; span export is disabled until the next restart", error)
         proxy.use_tracing(queue, sample=settings.sample, trust=settings.trust)
         if queue is not None:
             self._greenlet = background.spawn(self._supervise_exporter)
@@ -83,12 +83,12 @@ class Tracer:
     def _start(self) -> None:
         """Start an exporter. `stop` may interrupt this, so `_process` is set only after the settings were sent."""
         settings = self._settings
-        given = {
+        options = {
             "region": self._region.fd,
             "export": settings.export,
             "headers": {name: value.get_secret_value() for name, value in settings.export_headers.items()},
             "timeout": settings.export_timeout / 1000,
-            "every": settings.export_every / 1000,
+            "interval": settings.export_interval / 1000,
             "service_name": settings.service_name,
         }
         process: Any = subprocess.Popen(
@@ -98,7 +98,7 @@ class Tracer:
             stdout=subprocess.PIPE,
             pass_fds=[self._region.fd],
         )
-        process.stdin.write(json.dumps(given).encode() + b"\n")
+        process.stdin.write(json.dumps(options).encode() + b"\n")
         process.stdin.flush()
         self._process = process
         # The reader has its own greenlet so that `stop` never interrupts it, which would lose a partly read line.

@@ -1,4 +1,4 @@
-"""One look at one target: is it well? Over TLS and HTTP/2 where the upstream speaks them: these may be what is ill."""
+"""Runs one health check against one target, with the same TLS and HTTP version as real requests."""
 
 import errno
 from typing import Any
@@ -8,26 +8,24 @@ from gevent import socket
 
 from fastcore.proxy import Endpoint
 from fastcore_services.gateway.config import health as model
-from fastcore_services.gateway.data.tls import Client
+from fastcore_services.gateway.data.tls import HealthCheckTls
+from fastcore_services.gateway.upstreams.probe_common import USER_AGENT, CheckFailedError, check_status
 
-AGENT = "fastcore-health-check"
 STATUS_LINE_MAX = 4096
 LOCAL_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 
 
-class CheckFailed(Exception):
-    """Why a target did not pass."""
-
-
-def look(endpoint: Endpoint, check: model.HealthCheck, tls: Client | None = None, http2: bool = False) -> None:
+def probe_target(
+    endpoint: Endpoint, check: model.HealthCheck, tls: HealthCheckTls | None = None, http2: bool = False
+) -> None:
     """Run one health check.
 
     Raises:
-        CheckFailed: The target failed the check or did not respond within `check.timeout`.
+        CheckFailedError: The target failed the check or did not respond within `check.timeout`.
         OSError: This process lacks descriptors or memory, so the target's health is unknown.
     """
     try:
-        with gevent.Timeout(check.timeout / 1000, CheckFailed("no answer in time")):
+        with gevent.Timeout(check.timeout / 1000, CheckFailedError("the health check timed out")):
             family = socket.AF_UNIX if isinstance(endpoint.address, str) else _family(endpoint.address[0])
             with socket.socket(family) as sock:
                 sock.connect(endpoint.address)
@@ -35,38 +33,33 @@ def look(endpoint: Endpoint, check: model.HealthCheck, tls: Client | None = None
                 if check.type == "tcp":
                     return
                 if http2:
-                    # Here, because h2 takes 60 ms to import, and most gateways need none.
-                    from fastcore_services.gateway.upstreams.probe_http2 import ask_http2
+                    # Importing h2 takes 60 ms, and most gateways do not need it.
+                    from fastcore_services.gateway.upstreams.probe_http2 import probe_http2
 
-                    ask_http2(stream, endpoint, check, secure=tls is not None)
+                    probe_http2(stream, endpoint, check, secure=tls is not None)
                 else:
-                    _ask_http1(stream, endpoint, check)
+                    _probe_http1(stream, endpoint, check)
     except OSError as error:
         if error.errno in LOCAL_SHORTAGES:
             raise
-        raise CheckFailed(error.strerror or str(error)) from None
+        raise CheckFailedError(error.strerror or str(error)) from None
 
 
 def _family(host: str) -> int:
     return int(socket.AF_INET6 if ":" in host else socket.AF_INET)
 
 
-def judge(status: int, check: model.HealthCheck) -> None:
-    if status not in model.numbers(check.statuses):
-        raise CheckFailed(f"status {status}")
-
-
-def _ask_http1(sock: Any, endpoint: Endpoint, check: model.HealthCheck) -> None:
+def _probe_http1(sock: Any, endpoint: Endpoint, check: model.HealthCheck) -> None:
     host = check.host or endpoint.host_name()
-    lines = [f"GET {check.path} HTTP/1.1", f"Host: {host}", f"User-Agent: {AGENT}", "Connection: close"]
+    lines = [f"GET {check.path} HTTP/1.1", f"Host: {host}", f"User-Agent: {USER_AGENT}", "Connection: close"]
     sock.sendall("".join(f"{line}\r\n" for line in [*lines, ""]).encode())
     line = b""
     while b"\n" not in line and len(line) < STATUS_LINE_MAX:
-        piece = sock.recv(STATUS_LINE_MAX)
-        if not piece:
+        chunk = sock.recv(STATUS_LINE_MAX)
+        if not chunk:
             break
-        line += piece
+        line += chunk
     words = line.split(b"\n", 1)[0].split()
     if len(words) < 2 or not words[0].startswith(b"HTTP/1.") or not words[1].isdigit():
-        raise CheckFailed("no HTTP answer")
-    judge(int(words[1]), check)
+        raise CheckFailedError("the response is not valid HTTP/1")
+    check_status(int(words[1]), check)

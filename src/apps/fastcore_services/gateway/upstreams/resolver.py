@@ -1,7 +1,7 @@
-"""Names of targets to addresses, again and again, without ever stopping traffic.
+"""Resolves the host names of targets periodically, in one greenlet per upstream.
 
-One greenlet per upstream that has names. A look-up that fails leaves the last good answer in force; until the first
-good one the upstream has no endpoints and the gateway responds with 503 on its routes.
+A failed lookup keeps the previous addresses. Until the first lookup succeeds, the upstream has no endpoints and its
+routes respond with 503.
 """
 
 import logging
@@ -20,11 +20,11 @@ from fastcore_services.gateway.config.model import Upstream
 log = logging.getLogger("fastcore.gateway")
 
 FIRST_RETRY_SECONDS = 0.5
-LAST_RETRY_SECONDS = 10.0
+MAX_RETRY_SECONDS = 10.0
 
 
 def is_numeric(address: Address) -> bool:
-    """True when there is nothing to look up."""
+    """Return whether `address` is an IP address or a Unix socket, and so needs no DNS lookup."""
     if address.path:
         return True
     for family in (socket.AF_INET, socket.AF_INET6):
@@ -36,14 +36,19 @@ def is_numeric(address: Address) -> bool:
     return False
 
 
-def look_up(address: Address) -> list[tuple[str, int]]:
-    """Numeric addresses of a name, in a stable order. Blocks the greenlet only. Raises OSError."""
-    found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    return sorted({(str(entry[4][0]), int(entry[4][1])) for entry in found})
+def resolve(address: Address) -> list[tuple[str, int]]:
+    """Resolve a host name to sorted (IP, port) pairs, blocking only the greenlet. Raises OSError on failure."""
+    entries = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    return sorted({(str(entry[4][0]), int(entry[4][1])) for entry in entries})
 
 
 class Resolver:
-    """Keeps one upstream's endpoints current. apply is called with the endpoints whenever they change."""
+    """Keeps one upstream's endpoints up to date with DNS.
+
+    Args:
+        apply: Called with the list of endpoints whenever it changes.
+        known: Addresses already found by the resolver that this one replaces.
+    """
 
     def __init__(
         self,
@@ -52,11 +57,10 @@ class Resolver:
         apply: Callable[[list[Endpoint]], None],
         known: Mapping[Address, list[tuple[str, int]]] | None = None,
     ):
-        """known: addresses of names that a resolver before this one had found."""
         self.name = name
         self.errors: dict[str, str] = {}
         self.settled = gevent.event.Event()
-        """Set once every name has been asked for."""
+        """Set once a lookup has been attempted for every host name."""
         self._upstream = upstream
         self._apply = apply
         self._replaces = known is not None
@@ -65,8 +69,10 @@ class Resolver:
         self._greenlet: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
-        """Numeric targets are in force when this returns; names follow as they are found. Endpoints that another
-        resolver has set stay until it is known what replaces them."""
+        """Publish the known addresses and start resolving host names in the background.
+
+        If this resolver replaces another, the old endpoints stay in use until the new names have been looked up.
+        """
         if not self.unresolved:
             self.settled.set()
         if self.settled.is_set() or not self._replaces:
@@ -80,7 +86,7 @@ class Resolver:
 
     @property
     def unresolved(self) -> list[str]:
-        """Names that have never been found."""
+        """The host names that have never been resolved."""
         return [
             str(target.address)
             for target in self._upstream.targets
@@ -93,13 +99,13 @@ class Resolver:
             complete = self._refresh()
             if complete:
                 retry = FIRST_RETRY_SECONDS
-                if not self._upstream.resolve_every:
+                if not self._upstream.resolve_interval:
                     return
-                # Workers and upstreams must not ask the name server all at once.
-                gevent.sleep(self._upstream.resolve_every / 1000 * random.uniform(0.9, 1.1))  # noqa: S311
+                # Jitter keeps workers and upstreams from querying the DNS server simultaneously.
+                gevent.sleep(self._upstream.resolve_interval / 1000 * random.uniform(0.9, 1.1))  # noqa: S311
             else:
                 gevent.sleep(retry)
-                retry = min(retry * 2, LAST_RETRY_SECONDS)
+                retry = min(retry * 2, MAX_RETRY_SECONDS)
 
     def _refresh(self) -> bool:
         complete = True
@@ -108,12 +114,12 @@ class Resolver:
                 continue
             name = str(target.address)
             try:
-                self.known[target.address] = look_up(target.address)
+                self.known[target.address] = resolve(target.address)
             except OSError as error:
                 complete = False
                 reason = error.strerror or str(error)
                 if self.errors.get(name) != reason:
-                    log.warning("upstream %s: %s: %s", self.name, name, reason)
+                    log.warning("upstream %s: cannot resolve %s: %s", self.name, name, reason)
                 self.errors[name] = reason
             else:
                 self.errors.pop(name, None)
@@ -125,16 +131,16 @@ class Resolver:
         endpoints: dict[tuple[str, int] | str, Endpoint] = {}
         for target in self._upstream.targets:
             address = target.address
-            places: list[tuple[str, int] | str]
+            socket_addresses: list[tuple[str, int] | str]
             if address.path:
-                places = [address.path]
+                socket_addresses = [address.path]
             elif is_numeric(address):
-                places = [(address.host, address.port)]
+                socket_addresses = [(address.host, address.port)]
             else:
-                places = list(self.known.get(address, ()))
-            for place in places:
+                socket_addresses = list(self.known.get(address, ()))
+            for socket_address in socket_addresses:
                 host = "" if address.path else str(address)
-                endpoints.setdefault(place, Endpoint(place, weight=target.weight, host=host))
+                endpoints.setdefault(socket_address, Endpoint(socket_address, weight=target.weight, host=host))
         current = list(endpoints.values())
         if current != self._current:
             self._apply(current)

@@ -1,8 +1,8 @@
-"""The upstreams of one worker: made from the settings, followed as names and health go, and exchanged while they serve.
+"""Creates the upstreams of one worker and replaces them on reload.
 
-An upstream whose settings did not change stays the object it is, with its pools, breakers and what it knows of its
-targets. One of which only the targets changed stays as well, and keeps its connections to those that are left. Any
-other is made anew beside the old one, which ends with the last exchange that is on it.
+An unchanged upstream keeps its connection pools, circuit breakers and health state. If only its targets change, it
+keeps the connections to the remaining ones. Any other change creates a new upstream, and the old one is freed when its
+last request completes.
 """
 
 import weakref
@@ -16,24 +16,24 @@ from fastcore.proxy import Endpoint, Proxy, Upstream
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.model import Upstream as UpstreamModel
 from fastcore_services.gateway.config.tls import upstream_context
-from fastcore_services.gateway.data.tls import Client
-from fastcore_services.gateway.reload.compiled import Turn
-from fastcore_services.gateway.upstreams.health import Checker, Reporter, engine_health
+from fastcore_services.gateway.data.tls import HealthCheckTls
+from fastcore_services.gateway.reload.compiled import YieldCallback
+from fastcore_services.gateway.upstreams.health import HealthChecker, HealthReporter, engine_health
 from fastcore_services.gateway.upstreams.resolver import Resolver
 
-FOLLOWED = ("targets", "resolve_every")  # what a resolver follows; everything else is the upstream's own
+RESOLVER_SETTINGS = ("targets", "resolve_interval")  # Changing only these settings replaces just the resolver.
 
 
 @dataclass(slots=True)
-class Member:
-    """One upstream and who looks after it."""
+class ManagedUpstream:
+    """An upstream with its resolver, health checker and reporter."""
 
     model: UpstreamModel
-    general: tuple[int, ...]
+    global_settings: tuple[int, ...]
     engine: Upstream
     resolver: Resolver
-    checker: Checker | None
-    reporter: Reporter | None
+    checker: HealthChecker | None
+    reporter: HealthReporter | None
 
     def stop(self) -> None:
         self.resolver.stop()
@@ -42,57 +42,56 @@ class Member:
 
 
 class UpstreamSet:
-    """Of one worker. `prepare` and `commit` are a change: between them the new engines are there, and the old ones
-    still serve."""
+    """The upstreams of one worker. To change them, call `prepare` and then `commit` or `cancel`."""
 
     def __init__(self, proxy: Proxy, metrics: Metrics, prefix: str):
         self._proxy, self._metrics, self._prefix = proxy, metrics, prefix
-        self._members: dict[str, Member] = {}
-        self._leaving: weakref.WeakSet[Upstream] = weakref.WeakSet()  # exchanges may still be on them
+        self._members: dict[str, ManagedUpstream] = {}
+        # Replaced upstreams that may still have requests in flight.
+        self._retired: weakref.WeakSet[Upstream] = weakref.WeakSet()
 
-    def __iter__(self) -> Iterator[Member]:
+    def __iter__(self) -> Iterator[ManagedUpstream]:
         return iter(self._members.values())
 
     def engine(self, name: str) -> Upstream:
         return self._members[name].engine
 
-    def prepare(self, settings: Gateway, turn: Turn) -> dict[str, Member]:
-        """The members under these settings. Those that are new look for their targets already."""
+    def prepare(self, settings: Gateway, maybe_yield: YieldCallback) -> dict[str, ManagedUpstream]:
+        """Return the upstreams for `settings`, and start resolving new ones. The current upstreams keep serving."""
         members = {}
         for name, model in settings.upstreams.items():
             members[name] = self._member(settings, name, model)
-            turn()
+            maybe_yield()
         return members
 
-    def await_names(self, prepared: Mapping[str, Member], seconds: float) -> None:
-        """Until the names of all new ones have been asked for: nobody is to meet an upstream without targets only
-        because its settings are new."""
+    def wait_for_dns(self, prepared: Mapping[str, ManagedUpstream], seconds: float) -> None:
+        """Wait up to `seconds` for the first DNS lookups of new upstreams, so that a reload causes no 503s."""
         kept = {id(member.engine) for member in self}
         gevent.wait([m.resolver.settled for m in prepared.values() if id(m.engine) not in kept], timeout=seconds)
 
-    def commit(self, prepared: dict[str, Member]) -> None:
-        """They are in force: what is no more ends."""
+    def commit(self, prepared: dict[str, ManagedUpstream]) -> None:
+        """Activate the prepared upstreams, and stop those that were replaced or removed."""
         before, self._members = self._members, prepared
         resolvers = {id(member.resolver) for member in prepared.values()}
         for name, member in before.items():
-            now = prepared.get(name)
-            if now is None or now.engine is not member.engine:
+            replacement = prepared.get(name)
+            if replacement is None or replacement.engine is not member.engine:
                 member.stop()
-                self._leaving.add(member.engine)
+                self._retired.add(member.engine)
             elif id(member.resolver) not in resolvers:
                 member.resolver.stop()
-                now.resolver.start()  # targets change when the routes do, not before
+                replacement.resolver.start()  # Started only now, so that targets change together with the routes.
 
-    def cancel(self, prepared: Mapping[str, Member]) -> None:
-        """They will not be: what was made for them ends."""
+    def cancel(self, prepared: Mapping[str, ManagedUpstream]) -> None:
+        """Discard the prepared upstreams, and stop those that `prepare` created."""
         kept = {id(member.engine) for member in self}
         for member in prepared.values():
             if id(member.engine) not in kept:
                 member.stop()
 
     def touch(self) -> None:
-        """What they share with other workers stays in use."""
-        for engine in (*(member.engine for member in self), *self._leaving):
+        """Mark the upstreams' shared health state as in use, so that it is not reclaimed."""
+        for engine in (*(member.engine for member in self), *self._retired):
             engine.touch()
 
     def stop_checks(self) -> None:
@@ -104,18 +103,22 @@ class UpstreamSet:
         for member in self:
             member.stop()
 
-    # --- inside ---
+    # --- Internals ---
 
-    def _member(self, settings: Gateway, name: str, model: UpstreamModel) -> Member:
+    def _member(self, settings: Gateway, name: str, model: UpstreamModel) -> ManagedUpstream:
         timeouts = settings.timeouts
         connect = timeouts.connect if model.connect_timeout is None else model.connect_timeout
-        general = (connect, timeouts.upstream_idle, settings.limits.buffer_bytes)
+        global_settings = (connect, timeouts.upstream_idle, settings.limits.buffer_bytes)
         old = self._members.get(name)
-        if old is not None and old.general == general and old.model == model:
+        if old is not None and old.global_settings == global_settings and old.model == model:
             return old
-        if old is not None and old.general == general and _own(old.model) == _own(model):
+        if (
+            old is not None
+            and old.global_settings == global_settings
+            and _without_resolver_settings(old.model) == _without_resolver_settings(model)
+        ):
             resolver = Resolver(name, model, self._applier(old.engine, old.checker), known=old.resolver.known)
-            return Member(model, general, old.engine, resolver, old.checker, old.reporter)
+            return ManagedUpstream(model, global_settings, old.engine, resolver, old.checker, old.reporter)
         engine = self._proxy.upstream(
             name,
             balance=model.balance,
@@ -135,9 +138,11 @@ class UpstreamSet:
         resolver.start()
         if checker:
             checker.start()
-        return Member(model, general, engine, resolver, checker, Reporter(engine) if engine.watched else None)
+        return ManagedUpstream(
+            model, global_settings, engine, resolver, checker, HealthReporter(engine) if engine.watched else None
+        )
 
-    def _applier(self, engine: Upstream, checker: Checker | None) -> Callable[[list[Endpoint]], None]:
+    def _applier(self, engine: Upstream, checker: HealthChecker | None) -> Callable[[list[Endpoint]], None]:
         def apply(endpoints: list[Endpoint]) -> None:
             engine.set_endpoints(endpoints)
             if checker:
@@ -145,21 +150,21 @@ class UpstreamSet:
 
         return apply
 
-    def _checker(self, engine: Upstream, model: UpstreamModel) -> Checker:
+    def _checker(self, engine: Upstream, model: UpstreamModel) -> HealthChecker:
         def count(target: str, passed: bool) -> None:
             self._metrics.counter(
                 f"{self._prefix}_health_checks",
-                "Checks of an endpoint by result",
+                "Health checks of an endpoint by result",
                 upstream=engine.name,
                 endpoint=target,
                 result="passed" if passed else "failed",
             ).inc()
 
         assert model.health_check is not None
-        tls = Client(model.tls, model.http2) if model.tls else None
-        return Checker(engine, model.health_check, count, tls, model.http2)
+        tls = HealthCheckTls(model.tls, model.http2) if model.tls else None
+        return HealthChecker(engine, model.health_check, count, tls, model.http2)
 
 
-def _own(model: UpstreamModel) -> UpstreamModel:
-    """Without what a resolver follows."""
-    return model.model_copy(update=dict.fromkeys(FOLLOWED))
+def _without_resolver_settings(model: UpstreamModel) -> UpstreamModel:
+    """Return the upstream's settings without those that only affect its resolver."""
+    return model.model_copy(update=dict.fromkeys(RESOLVER_SETTINGS))

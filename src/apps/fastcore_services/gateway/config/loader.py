@@ -1,0 +1,220 @@
+"""Loads the gateway's settings and runs all validation checks."""
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from pydantic import ValidationError
+
+from fastcore_services.common.config.addresses import check_addresses
+from fastcore_services.common.config.base import NULL_SECRET, Finding, Section, listed
+from fastcore_services.common.config.loader import Loaded, load
+from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.tls import check_control_tls
+from fastcore_services.common.config.units import Address, parse_address
+from fastcore_services.common.config.yaml_source import Path, Problem
+from fastcore_services.gateway.config import provider_keys, validation
+from fastcore_services.gateway.config.auth import Auth, Provider
+from fastcore_services.gateway.config.cache import check_cache
+from fastcore_services.gateway.config.compression import check_compress
+from fastcore_services.gateway.config.hooks import check_hooks, check_imports
+from fastcore_services.gateway.config.http2 import check_http2
+from fastcore_services.gateway.config.limits import RateLimit, check_limit, check_limit_names
+from fastcore_services.gateway.config.model import Gateway, Route, Upstream
+from fastcore_services.gateway.config.route_table import check_table
+from fastcore_services.gateway.config.tls import GatewayTls, check_gateway_tls
+from fastcore_services.gateway.config.tracing import check_tracing
+
+Kind = TypeVar("Kind", bound=Section)
+
+PREFIX = "FASTCORE_GATEWAY_"
+
+
+def load_settings(
+    file: str | None = None,
+    *,
+    text: str | None = None,
+    environ: Mapping[str, str] | None = None,
+    flags: Mapping[Path, tuple[str, Any]] | None = None,
+) -> Loaded[Gateway]:
+    """Load the settings from a file, the environment and flags, and validate them.
+
+    Args:
+        file: Path of a YAML file, or None to use only the other sources.
+        text: The file's content, if the caller has already read it.
+        environ: Environment variables. The default is `os.environ`.
+        flags: Maps the path of a setting to the name and value of the command-line flag that overrides it.
+
+    Returns:
+        A result with either the frozen `settings` or a non-empty list of `problems`.
+
+    Raises:
+        FileError: The file cannot be read.
+    """
+    if text is None:
+        text = read_settings(file) if file else ""
+    loaded = load(
+        Gateway,
+        PREFIX,
+        text=text,
+        file=file or ("<text>" if text else ""),
+        environ=os.environ if environ is None else environ,
+        flags=flags,
+    )
+    for path, message in _findings(loaded, os.environ if environ is None else environ):
+        loaded.problems.append(loaded.problem(path, message))
+    if loaded.settings and not loaded.problems and loaded.settings.control_token_file is not None:
+        token = read_token(loaded, loaded.settings.control_token_file)
+        loaded.settings = loaded.settings.model_copy(update={"control_token": token})
+    if loaded.problems:
+        loaded.settings = None
+        loaded.problems.sort(key=_position)
+    return loaded
+
+
+def _position(problem: Problem) -> tuple[int, int]:
+    return (problem.position.line, problem.position.column) if problem.position else (0, 0)
+
+
+def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[Finding]:
+    """Cross-check the valid sections. Invalid sections have already been reported."""
+    data = loaded.data
+    upstreams = _valid_upstreams(loaded)
+    routes = _valid_routes(loaded)
+    listen, control = _addresses(loaded)
+    tls = _tls(loaded)
+    if control is not None:
+        has_token = data.get("control_token") is not None or data.get("control_token_file") is not None
+        yield from check_addresses(listen, tls.listen, control, has_token)
+    yield from check_gateway_tls(tls)
+    if loaded.settings:
+        yield from check_control_tls(loaded.settings.control_tls, loaded.settings.control)
+        yield from check_tracing(loaded.settings.tracing)
+        yield from check_http2(loaded.settings.http2)
+        yield from check_compress(("compress",), loaded.settings.compress)
+    if data.get("control_token") is not None and data.get("control_token_file") is not None:
+        yield ("control_token_file",), "control_token and control_token_file are mutually exclusive"
+    if data.get("control_token") == "":
+        yield ("control_token",), "control_token must not be empty"
+    if data.get("control_token", "") is None and data.get("control_token_file") is None:
+        yield ("control_token",), NULL_SECRET
+    for name, upstream in upstreams.items():
+        yield from validation.check_upstream(name, upstream)
+    for index, raw in enumerate(_as_list(data.get("routes"))):
+        if isinstance(raw, dict):
+            yield from validation.check_route_shape(index, raw)
+    defined = set(data["upstreams"]) if isinstance(data.get("upstreams"), dict) else set()
+    providers = _valid_providers(loaded)
+    for index, route in routes.items():
+        yield from validation.check_route(index, route, defined)
+        yield from validation.check_route_transforms(index, route, providers)
+        if loaded.settings:
+            yield from check_cache(("routes", index, "cache"), route.cache, loaded.settings.cache.memory)
+            yield from check_hooks(("routes", index, "hooks"), route.hooks, route.cache is not None)
+    if loaded.settings:
+        hooks = {index: route.hooks for index, route in routes.items() if route.hooks is not None}
+        yield from check_imports(hooks, loaded.settings.hooks.directory)
+    yield from validation.check_names(routes)
+    yield from _limit_findings(loaded, routes)
+    yield from _auth_findings(loaded, routes, environ)
+    default_limits = loaded.settings.default_rate_limits if loaded.settings else ()
+    yield from check_table(
+        routes, default_limits, lambda at, text: loaded.warnings.append(str(loaded.problem(at, text)))
+    )
+
+
+def _auth_findings(
+    loaded: Loaded[Gateway], routes: Mapping[int, Route], environ: Mapping[str, str]
+) -> Iterator[Finding]:
+    defined = _raw_providers(loaded)
+    valid = _valid_providers(loaded)
+    for name, provider in valid.items():
+        yield from provider_keys.check_provider(name, provider, environ)
+    yield from provider_keys.check_claim_headers(Auth.model_construct(providers=valid))
+    for index, route in routes.items():
+        if route.auth is not None:
+            yield from provider_keys.check_route_auth(("routes", index, "auth"), route.auth, set(defined))
+    yield from provider_keys.check_scopes(route.auth for route in routes.values() if route.auth)
+
+
+def _raw_providers(loaded: Loaded[Gateway]) -> dict[str, Any]:
+    raw = loaded.data.get("auth")
+    raw = raw.get("providers") if isinstance(raw, dict) else None
+    return raw if isinstance(raw, dict) else {}
+
+
+def _valid_providers(loaded: Loaded[Gateway]) -> dict[str, Provider]:
+    """Return the valid providers. Reuse the loaded objects if possible, because they cache key material."""
+    return (
+        dict(loaded.settings.auth.providers)
+        if loaded.settings
+        else _valid_sections(Provider, _raw_providers(loaded).items())
+    )
+
+
+def _limit_findings(loaded: Loaded[Gateway], routes: Mapping[int, Route]) -> Iterator[Finding]:
+    raw = loaded.data.get("rate_limits")
+    for name, limit in _valid_sections(RateLimit, raw.items() if isinstance(raw, dict) else ()).items():
+        yield from check_limit(name, limit, has_redis=loaded.data.get("redis") is not None)
+    known = list(raw) if isinstance(raw, dict) else []
+    defaults = listed(loaded.data.get("default_rate_limits"))
+    yield from check_limit_names(
+        ("default_rate_limits",), [name for name in _as_list(defaults) if isinstance(name, str)], known
+    )
+    for index, route in routes.items():
+        yield from check_limit_names(("routes", index, "rate_limits"), route.rate_limits or (), known)
+
+
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else []
+
+
+def _tls(loaded: Loaded[Gateway]) -> GatewayTls:
+    if loaded.settings:
+        return loaded.settings.tls
+    sections: dict[str, GatewayTls] = _valid_sections(GatewayTls, [("tls", loaded.data.get("tls", {}))])
+    return sections.get("tls", GatewayTls())
+
+
+def _valid_upstreams(loaded: Loaded[Gateway]) -> dict[str, Upstream]:
+    if loaded.settings:
+        return dict(loaded.settings.upstreams)
+    raw = loaded.data.get("upstreams")
+    return _valid_sections(Upstream, raw.items() if isinstance(raw, dict) else ())
+
+
+def _valid_routes(loaded: Loaded[Gateway]) -> dict[int, Route]:
+    if loaded.settings:
+        return dict(enumerate(loaded.settings.routes))
+    return _valid_sections(Route, enumerate(_as_list(loaded.data.get("routes"))))
+
+
+def _valid_sections(kind: type[Kind], items: Iterable[tuple[Any, Any]]) -> dict[Any, Kind]:
+    sections = {}
+    for key, raw in items:
+        try:
+            sections[key] = kind.model_validate(raw)
+        except ValidationError:
+            continue
+    return sections
+
+
+def _addresses(loaded: Loaded[Gateway]) -> tuple[tuple[Address, ...], Address | None]:
+    if loaded.settings:
+        return loaded.settings.listen, loaded.settings.control
+    defaults = Gateway()
+    raw = loaded.data.get("listen")
+    listen = []
+    for text in raw.split(",") if isinstance(raw, str) else _as_list(raw):
+        address = _address(text)
+        if address:
+            listen.append(address)
+    control = _address(loaded.data["control"]) if "control" in loaded.data else defaults.control
+    return tuple(listen) if raw is not None else defaults.listen, control
+
+
+def _address(text: Any) -> Address | None:
+    try:
+        return parse_address(text.strip() if isinstance(text, str) else text)
+    except ValueError:
+        return None

@@ -1,0 +1,128 @@
+"""Compiles the match rules of routes for the router, and validates the route table as a whole."""
+
+import re
+from collections.abc import Callable, Hashable, Iterator, Mapping
+
+from fastcore._internal import regex
+from fastcore.proxy.router import RouterBuilder
+from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.gateway.config.model import Condition, Gateway, Route
+from fastcore_services.gateway.config.reachability import find_shadows
+from fastcore_services.gateway.config.transforms import edits_of
+
+
+def route_name(index: int, route: Route) -> str:
+    """Return the route's name in logs and metrics."""
+    return route.name or f"#{index}"
+
+
+def router_of(settings: Gateway, maybe_yield: Callable[[], None]) -> RouterBuilder:
+    """Return a router builder that contains every route, indexed by its position in the file.
+
+    Calls `maybe_yield` after each route. Raises ValueError if a route is invalid.
+    """
+    builder = RouterBuilder()
+    for index, route in enumerate(settings.routes):
+        add_rule(builder, index, route, guards_of(route, settings.default_rate_limits))
+        maybe_yield()
+    return builder
+
+
+def access_guards_of(route: Route) -> set[Hashable]:
+    """Return the protections with which the route can deny access."""
+    guards: set[Hashable] = set()
+    if route.auth is not None:
+        guards.add(("auth", frozenset(route.auth.providers)))
+        guards.update(("scope", scope) for scope in route.auth.scopes)
+        if route.auth.required:
+            guards.add("auth_required")
+    if route.hooks is not None and route.hooks.on_request is not None:
+        guards.add(("on_request", route.hooks.on_request, route.hooks.on_failure))
+    if route.respond is not None and route.respond.status >= 400:
+        guards.add("denied")
+    return guards
+
+
+def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
+    """Return the route's protections. A request that an upstream could read as one for this route may use another route
+    only if that has all of them."""
+    limits = default_limits if route.rate_limits is None else route.rate_limits
+    guards = access_guards_of(route) | {("rate_limit", name) for name in limits}
+    if route.limits.body_bytes:
+        guards.add(("body_bytes", route.limits.body_bytes))
+    for key in ("respond", "redirect", "hooks", "request_json", "response_json"):
+        if (section := getattr(route, key)) is not None:
+            guards.add((key, section.model_dump_json()))
+    for key in ("request_headers", "request_query", "response_headers"):
+        kinds = ("remove",) if key == "response_headers" else ("remove", "rename", "set")
+        guards.update((key, edit) for edit in edits_of(getattr(route, key)) if edit.kind in kinds)
+    return guards
+
+
+def check_table(
+    routes: Mapping[int, Route], default_limits: tuple[str, ...], warn: Callable[[Path, str], None]
+) -> Iterator[tuple[Path, str]]:
+    """Yield the errors that only the whole table shows: rules that the router refuses, duplicates, and unreachable
+    routes whose protection is lost. Other hidden routes are passed to `warn`."""
+    builder = RouterBuilder()
+    added = {}
+    for index, route in routes.items():
+        if sum(matcher is not None for matcher in (route.path, route.exact, route.template, route.regex)) != 1:
+            continue  # check_route_shape reports this error.
+        try:
+            add_rule(builder, index, route, set())
+            added[index] = route
+        except ValueError as error:
+            yield ("routes", index), str(error)
+    try:
+        router = builder.build()
+    except ValueError as error:
+        yield ("routes",), str(error)
+        return
+    for shadow in find_shadows(added, router):
+        at, route = ("routes", shadow.index), routes[shadow.index]
+        guards = guards_of(route, default_limits)
+        unprotected = any(not guards <= guards_of(routes[index], default_limits) for index in shadow.winners)
+        winners = " or ".join(f"routes[{index}]" for index in sorted(shadow.winners))
+        advice = "give this route a higher priority"
+        if shadow.complete and unprotected:
+            yield at, f"unreachable: its requests go to {winners}, without this route's protection; {advice}"
+        elif shadow.complete:
+            warn(at, f"unreachable: its requests go to {winners}; {advice} or remove it")
+        elif unprotected:
+            warn(at, f"requests for {route.path} itself go to {winners}, without this route's protection; {advice}")
+
+
+def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hashable]) -> None:
+    """Add the route to the builder. Raises ValueError if the router refuses it."""
+    builder.add(
+        index=index,
+        hosts=(route.host,) if route.host else route.hosts,
+        path=route.exact,
+        prefix=route.path,
+        template=route.template,
+        regex=route.regex,
+        methods=route.methods,
+        headers=conditions(route.headers),
+        query=conditions(route.query),
+        priority=route.priority,
+        guards=guards,
+        access_guards=access_guards_of(route),
+        forwards=route.respond is None and route.redirect is None,
+        name=route_name(index, route),
+    )
+
+
+def conditions(settings: Mapping[str, Condition]) -> dict[str, str | bytes | bool | regex.Regex]:
+    """Convert match conditions for the router: a string tests equality, a bool presence, and a Regex a full match."""
+    converted: dict[str, str | bytes | bool | regex.Regex] = {}
+    for name, condition in settings.items():
+        if condition.equals is not None:
+            converted[name] = condition.equals
+        elif condition.prefix is not None:
+            converted[name] = regex.compile(f"(?s:{re.escape(condition.prefix)}.*)")
+        elif condition.regex is not None:
+            converted[name] = regex.compile(condition.regex)
+        else:
+            converted[name] = bool(condition.present)
+    return converted
