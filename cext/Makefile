@@ -53,7 +53,7 @@ endif
 # A test program is named after its file, so the file names must be unique across the directories of test/.
 TESTS := $(basename $(notdir $(TEST_SOURCES)))
 # These simulate clusters, crashes or concurrent processes, and take seconds each. check-unit leaves them out.
-SIMULATIONS := test_available_sim test_crdt_replicas test_fanout_model test_kvserver_cluster test_raft_host% \
+SIMULATIONS := test_leaderless_sim test_crdt_replicas test_fanout_model test_kvserver_cluster test_raft_host% \
     test_raft_sim test_sharedcache_many test_store_crash test_store_kill test_store_repair
 FUZZERS := $(patsubst fuzz/%.c,%,$(wildcard fuzz/fuzz_*.c))
 REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))

@@ -1,7 +1,7 @@
-/* What a peer sends as a state is refused, or is one: it can be read and changed, and merges with others by the laws,
- * so that not even a broken peer keeps replicas apart. Also what a client gives back as seen.
+/* Fuzzes CRDT states from peers and causal contexts from clients. Any state that passes validation must be readable and
+ * updatable, and must obey the merge laws, so that replicas converge even with a faulty peer.
  *
- * Byte 0 chooses the kind; then three times a length and so many bytes. */
+ * Byte 0 selects the CRDT kind. Three length-prefixed states follow. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -11,9 +11,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 #define LATEST (UINT64_MAX / 2)
 
-static void must(bool what)
+static void must(bool condition)
 {
-    if (!what)
+    if (!condition)
         abort();
 }
 
@@ -30,7 +30,7 @@ static fc_grow merge(fc_slice a, uint64_t a_horizon, fc_slice b, fc_crdt_kind ki
     return out;
 }
 
-static void laws(const fc_slice *s, fc_crdt_kind kind)
+static void check_merge_laws(const fc_slice *s, fc_crdt_kind kind)
 {
     fc_grow same_one = merge(s[0], 0, s[0], kind);
     must(same(bytes(&same_one), s[0]));
@@ -38,14 +38,14 @@ static void laws(const fc_slice *s, fc_crdt_kind kind)
     must(same(bytes(&ab), bytes(&ba)));
     fc_grow ab_c = merge(bytes(&ab), 0, s[2], kind), a_bc = merge(s[0], 0, bytes(&bc), kind);
     must(same(bytes(&ab_c), bytes(&a_bc)));
-    fc_grow forgotten = merge((fc_slice){0}, LATEST, bytes(&ab_c), kind);
-    must(forgotten.len == 0 || fc_crdt_forgettable(bytes(&forgotten), LATEST));
-    fc_grow *const all[] = {&same_one, &ab, &ba, &bc, &ab_c, &a_bc, &forgotten};
+    fc_grow purged = merge((fc_slice){0}, LATEST, bytes(&ab_c), kind);
+    must(purged.len == 0 || fc_crdt_purgeable(bytes(&purged), LATEST));
+    fc_grow *const all[] = {&same_one, &ab, &ba, &bc, &ab_c, &a_bc, &purged};
     for (size_t i = 0; i < FC_ARRAY_LEN(all); i++)
         fc_grow_reset(all[i], 0);
 }
 
-/* Every change makes a sound delta, and deleting leaves nothing. */
+/* Check that each update produces a valid delta, and that a deletion removes the value. */
 static void change(fc_slice state, fc_slice seen, fc_crdt_kind kind)
 {
     const fc_stamp stamp = {LATEST - 9, 1};
@@ -98,10 +98,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         if (fc_crdt_check(raw, kind, LATEST) == 0)
             states[i] = raw;
     }
-    laws(states, kind);
+    check_merge_laws(states, kind);
     for (int i = 0; i < 3; i++) {
         read_all(states[i], kind);
-        change(states[i], i % 2 ? raw : fc_siblings_seen(states[0]), kind);
+        change(states[i], i % 2 ? raw : fc_siblings_context(states[0]), kind);
     }
     return 0;
 }

@@ -1,9 +1,9 @@
-/* What other nodes say to a host: whoever has the secret and lost his mind may confuse groups, but not the process, and
- * the owner still gets entries in order and copies without holes.
+/* Fuzzes a Raft host with frames from authenticated peers. Groups may become inconsistent, but the process must not
+ * crash, entries must be applied in order, and snapshots must arrive without gaps.
  *
- * The input is a list of frames: kind (3 bits), whether time passes then (3 bits, all 0), who says it (highest bit);
- * length (1 byte), after an even one there is a turn of the loop; content. The same bytes are also read as they would
- * come from a socket. */
+ * The input is a sequence of (header, length, payload). In the header byte, bits 0-2 are the frame kind, bits 3-5
+ * trigger a tick if all zero, and bit 7 selects the sender. The event loop runs after each frame of even length. The
+ * raw input is also passed to the frame parser. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -22,90 +22,90 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 typedef struct owner {
     fc_raft_group *g;
-    fc_raft_copy copy;
-    uint64_t decided, taken;
-    bool takes;
+    fc_raft_snapshot_meta snapshot;
+    uint64_t last_applied, received;
+    bool receiving;
 } owner;
 
-static void on_decided(void *self, const fc_raft_decided *e)
+static void on_apply(void *self, const fc_raft_committed_entry *e)
 {
     owner *o = self;
-    REQUIRE(e->index > o->decided);
-    o->decided = e->index;
+    REQUIRE(e->index > o->last_applied);
+    o->last_applied = e->index;
 }
 
-static void on_led_by(void *self, uint64_t leader) { (void)self, (void)leader; }
+static void on_leader_changed(void *self, uint64_t leader) { (void)self, (void)leader; }
 static void on_failed(void *self, int error) { (void)self, (void)error; }
 
-static void *copy_open(void *self, fc_raft_copy *copy)
+static void *snapshot_open(void *self, fc_raft_snapshot_meta *snapshot)
 {
-    *copy = fc_raft_group_place(((owner *)self)->g);
+    *snapshot = fc_raft_group_snapshot_meta(((owner *)self)->g);
     return malloc(1);
 }
 
-static int64_t copy_read(void *self, void *reading, uint64_t offset, char *p, size_t n)
+static int64_t snapshot_read(void *self, void *reader, uint64_t offset, char *p, size_t n)
 {
-    (void)self, (void)reading;
+    (void)self, (void)reader;
     n = offset >= 1000 ? 0 : n < 300 ? n : 300;
     memset(p, 'c', n);
     return (int64_t)n;
 }
 
-static void copy_close(void *self, void *reading)
+static void snapshot_close(void *self, void *reader)
 {
     (void)self;
-    free(reading);
+    free(reader);
 }
 
-static int take_begin(void *self, const fc_raft_copy *copy)
+static int receive_begin(void *self, const fc_raft_snapshot_meta *snapshot)
 {
     owner *o = self;
-    REQUIRE(copy->index > 0);
-    o->copy = *copy;
-    o->taken = 0;
-    o->takes = true;
+    REQUIRE(snapshot->index > 0);
+    o->snapshot = *snapshot;
+    o->received = 0;
+    o->receiving = true;
     return 0;
 }
 
-static int take(void *self, uint64_t offset, const char *p, size_t n, bool last)
+static int receive_chunk(void *self, uint64_t offset, const char *p, size_t n, bool last)
 {
     owner *o = self;
-    REQUIRE(o->takes && offset == o->taken);
+    REQUIRE(o->receiving && offset == o->received);
     for (size_t i = 0; i < n; i++)
-        o->taken += 1 + (p[i] & 0); /* all of it can be read */
-    fc_raft_group_taken(o->g, o->taken);
+        o->received += 1 + (p[i] & 0); /* Touch every byte of the chunk. */
+    fc_raft_group_snapshot_ack(o->g, o->received);
     if (last) {
-        o->takes = false;
-        if (fc_raft_group_restore(o->g, &o->copy) == 0)
-            o->decided = fc_raft_group_status_of(o->g).decided;
+        o->receiving = false;
+        if (fc_raft_group_restore(o->g, &o->snapshot) == 0)
+            o->last_applied = fc_raft_group_status_of(o->g).last_applied;
     }
     return 0;
 }
 
-static const fc_raft_group_ops group_ops = {.decided = on_decided,
-                                            .led_by = on_led_by,
+static const fc_raft_group_ops group_ops = {.apply = on_apply,
+                                            .leader_changed = on_leader_changed,
                                             .failed = on_failed,
-                                            .copy_open = copy_open,
-                                            .copy_read = copy_read,
-                                            .copy_close = copy_close,
-                                            .take_begin = take_begin,
-                                            .take = take};
+                                            .snapshot_open = snapshot_open,
+                                            .snapshot_read = snapshot_read,
+                                            .snapshot_close = snapshot_close,
+                                            .receive_begin = receive_begin,
+                                            .receive_chunk = receive_chunk};
 
 static fc_loop *loop;
 
 static int connect_peer(host *h, uint64_t id)
 {
     int fds[2];
-    REQUIRE(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds) == 0 && link_accept(h, fds[0]) == 0);
+    REQUIRE(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds) == 0 && raft_link_accept(h, fds[0]) == 0);
     link_t *l = h->links;
-    l->peer = peer_known(h, id);
-    l->stage = LINK_STANDS;
-    h->strangers--;
-    peer_stands(l->peer, l);
+    l->peer = raft_peer_get_or_create(h, id);
+    l->stage = LINK_ESTABLISHED;
+    h->unauthenticated--;
+    raft_peer_connected(l->peer, l);
     return fds[1];
 }
 
-static void turn(host *h)
+static void run_loop(host *h)
 {
     fc_loop_run(loop, 0, 0);
     while (fc_wal_step(h->journal.wal) > 0)
@@ -119,7 +119,7 @@ static void read_raw(const uint8_t *data, size_t size)
     uint8_t kind;
     fc_slice content;
     memcpy(p, data, size);
-    int64_t used = frame_read(p, size, &kind, &content);
+    int64_t used = raft_frame_read(p, size, &kind, &content);
     REQUIRE(used <= (int64_t)size);
     free(p);
 }
@@ -140,7 +140,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     REQUIRE(fc_raft_host_open(disk, &options, &h) == 0 && fc_raft_host_start(h, loop) == 0);
     int fds[] = {connect_peer(h, 2), connect_peer(h, 3)};
     owner owners[2] = {0};
-    for (uint64_t i = 0; i < 2; i++) { /* one group has members, another will learn them */
+    for (uint64_t i = 0; i < 2; i++) { /* The first group is bootstrapped; the second starts without a configuration. */
         fc_raft_group_options o = {.ops = &group_ops, .owner = &owners[i]};
         if (i == 0)
             o.members = (fc_raft_members){3, {{1, FC_RAFT_VOTER}, {2, FC_RAFT_VOTER}, {3, FC_RAFT_VOTER}}};
@@ -152,16 +152,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         n = n < size - at ? n : (uint8_t)(size - at);
         char *p = malloc(n + 1u);
         memcpy(p, data + at, n);
-        peer *from = directory_find(&h->peers, 2 + (head >> 7));
-        frame_heed(from, head & 7, (fc_slice){p, n});
+        peer *from = raft_id_map_find(&h->peers, 2 + (head >> 7));
+        raft_frame_dispatch(from, head & 7, (fc_slice){p, n});
         free(p);
         at += n;
         if ((head >> 3 & 7) == 0)
             h->tick.fn(&h->tick, loop);
         if (n % 2 == 0)
-            turn(h);
+            run_loop(h);
     }
-    turn(h);
+    run_loop(h);
     fc_raft_host_stop(h);
     close(fds[0]);
     close(fds[1]);

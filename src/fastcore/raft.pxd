@@ -1,4 +1,4 @@
-# One member of a replicated log, for other compiled modules: `member.r` is the fc_raft of cext/include/fc/raft/raft.h.
+# Cython interface of fastcore.raft. `Member.r` is the underlying fc_raft (cext/include/fc/raft/raft.h).
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
@@ -28,7 +28,7 @@ cdef extern from "fc/raft/raft.h" nogil:
         FC_RAFT_EMEMBERS
         FC_RAFT_EFORMAT
         FC_RAFT_EUNKNOWN
-        FC_RAFT_SNAPSHOT
+        FC_RAFT_INSTALL_SNAPSHOT
         FC_RAFT_MEMBERSHIP
     ctypedef struct fc_raft:
         pass
@@ -44,15 +44,15 @@ cdef extern from "fc/raft/raft.h" nogil:
         uint32_t len
         fc_raft_member *all
     ctypedef struct fc_raft_state:
-        uint64_t term
-        uint64_t vote
-        uint64_t commit
-        uint64_t base
-        uint64_t base_term
+        uint64_t current_term
+        uint64_t voted_for
+        uint64_t commit_index
+        uint64_t snapshot_index
+        uint64_t snapshot_term
         fc_raft_members members
-        uint64_t boot
-        uint64_t losses
-        bint recovers
+        uint64_t boot_id
+        uint64_t loss_count
+        bint recovering
         uint32_t promise_ms
     ctypedef struct fc_raft_options:
         uint64_t id
@@ -63,8 +63,8 @@ cdef extern from "fc/raft/raft.h" nogil:
         uint64_t inflight_bytes
         uint64_t uncommitted_max
         bint lease
-        uint64_t boot
-        uint32_t patience_ms
+        uint64_t boot_id
+        uint32_t recovery_timeout_ms
         uint64_t seed
     ctypedef struct fc_raft_message:
         uint64_t to
@@ -75,18 +75,18 @@ cdef extern from "fc/raft/raft.h" nogil:
         uint64_t id
         uint64_t term
         uint64_t leader
-        uint64_t commit
-        uint64_t last
-        uint64_t base
-        uint64_t durable
+        uint64_t commit_index
+        uint64_t last_log_index
+        uint64_t snapshot_index
+        uint64_t durable_index
         int role
     ctypedef struct fc_raft_peer:
         uint64_t id
-        uint64_t match
-        uint64_t next
-        uint64_t silent_ms
+        uint64_t match_index
+        uint64_t next_index
+        uint64_t since_contact_ms
         bint needs_snapshot
-    ctypedef struct fc_raft_ticket:
+    ctypedef struct fc_raft_read_request:
         uint64_t term
         uint64_t round
         uint64_t index
@@ -103,12 +103,12 @@ cdef extern from "fc/raft/raft.h" nogil:
     void fc_raft_flush(fc_raft *r)
     fc_raft_status fc_raft_status_of(const fc_raft *r)
     int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bint unflushed)
-    int fc_raft_read(fc_raft *r, fc_raft_ticket *ticket)
-    int fc_raft_readable(const fc_raft *r, const fc_raft_ticket *ticket)
+    int fc_raft_read_index(fc_raft *r, fc_raft_read_request *request)
+    int fc_raft_read_ready(const fc_raft *r, const fc_raft_read_request *request)
     bint fc_raft_has_lease(const fc_raft *r, uint64_t now_ms)
-    int fc_raft_change(fc_raft *r, const fc_raft_members *wanted)
+    int fc_raft_change_membership(fc_raft *r, const fc_raft_members *wanted)
     const fc_raft_members *fc_raft_members_of(const fc_raft *r)
-    int fc_raft_transfer(fc_raft *r, uint64_t to)
+    int fc_raft_transfer_leadership(fc_raft *r, uint64_t to)
     bint fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer)
     void fc_raft_unreachable(fc_raft *r, uint64_t id)
     const fc_raft_message *fc_raft_outgoing(fc_raft *r)
@@ -118,8 +118,8 @@ cdef extern from "fc/raft/raft.h" nogil:
     void fc_raft_saved(fc_raft *r, uint64_t number)
     fc_raft_entry fc_raft_entry_at(const fc_raft *r, uint64_t index)
     void fc_raft_compact(fc_raft *r, uint64_t index)
-    void fc_raft_place(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members)
-    bint fc_raft_wants(const fc_raft *r, uint64_t index)
+    void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members)
+    bint fc_raft_needs_snapshot(const fc_raft *r, uint64_t index)
     int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members)
     void fc_raft_snapshot_done(fc_raft *r, uint64_t id, uint64_t index)
 

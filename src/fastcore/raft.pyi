@@ -7,18 +7,18 @@ __all__ = [
     "LEARNER",
     "OLD_VOTER",
     "VOTER",
-    "Busy",
+    "BusyError",
     "Entry",
-    "Full",
+    "FullError",
     "Member",
-    "NotLeader",
+    "NotLeaderError",
     "Peer",
     "RaftError",
+    "ReadIndex",
     "Save",
     "Snapshot",
     "State",
     "Status",
-    "Ticket",
 ]
 
 VOTER: Final[int]
@@ -32,11 +32,11 @@ class Entry(NamedTuple):
     data: bytes
 
 class State(NamedTuple):
-    term: int
-    vote: int | None
-    commit: int
-    base: int
-    base_term: int
+    current_term: int
+    voted_for: int | None
+    commit_index: int
+    snapshot_index: int
+    snapshot_term: int
     members: dict[int, int]
     promise_ms: int = 0
 
@@ -54,30 +54,30 @@ class Status(NamedTuple):
     role: Literal["leader", "candidate", "follower"]
     term: int
     leader: int | None
-    commit: int
-    last: int
-    base: int
-    durable: int
+    commit_index: int
+    last_log_index: int
+    snapshot_index: int
+    durable_index: int
 
 class Peer(NamedTuple):
-    match: int
-    next: int
-    silent: float
+    match_index: int
+    next_index: int
+    since_contact: float
     needs_snapshot: bool
 
-class Ticket(NamedTuple):
+class ReadIndex(NamedTuple):
     term: int
     round: int
     index: int  # type: ignore[assignment]  # hides tuple.index
 
 class RaftError(Exception): ...
 
-class NotLeader(RaftError):
+class NotLeaderError(RaftError):
     leader: int | None
     def __init__(self, leader: int | None) -> None: ...
 
-class Busy(RaftError): ...
-class Full(RaftError): ...
+class BusyError(RaftError): ...
+class FullError(RaftError): ...
 
 @final
 class Member:
@@ -102,13 +102,13 @@ class Member:
     def flush(self) -> None: ...
     def messages(self) -> list[tuple[int, bytes | Snapshot]]: ...
     def propose(self, data: Buffer) -> int: ...
-    def read(self) -> Ticket: ...
-    def readable(self, ticket: Ticket) -> bool: ...
+    def read_index(self) -> ReadIndex: ...
+    def read_ready(self, request: ReadIndex) -> bool: ...
     def has_lease(self, now: float) -> bool: ...
-    def change(self, members: Mapping[int, int]) -> None: ...
+    def change_membership(self, members: Mapping[int, int]) -> None: ...
     @property
     def members(self) -> dict[int, int]: ...
-    def transfer(self, to: int) -> None: ...
+    def transfer_leadership(self, to: int) -> None: ...
     def peer(self, id: int) -> Peer | None: ...
     def unreachable(self, id: int) -> None: ...
     def status(self) -> Status: ...
@@ -116,7 +116,7 @@ class Member:
     def saved(self, number: int) -> None: ...
     def entries(self, first: int, last: int) -> list[Entry]: ...
     def compact(self, index: int) -> None: ...
-    def place(self, index: int) -> tuple[int, dict[int, int]]: ...
-    def wants(self, index: int) -> bool: ...
+    def snapshot_meta(self, index: int) -> tuple[int, dict[int, int]]: ...
+    def needs_snapshot(self, index: int) -> bool: ...
     def restore(self, index: int, term: int, members: Mapping[int, int]) -> None: ...
     def snapshot_done(self, id: int, index: int) -> None: ...

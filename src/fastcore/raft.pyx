@@ -1,16 +1,16 @@
-"""Raft without sockets, files or clocks: one member of a group that keeps the same log (see cext/include/fc/raft/raft.h).
+"""The Raft consensus algorithm as a state machine without sockets, files or clocks.
 
     member = Member(1, members={1: VOTER, 2: VOTER, 3: VOTER}, now=time.monotonic())
 
-    member.tick(now)                          # ten times a second
-    member.step(now, message)                 # each that came
-    index = member.propose(b"x = 1")          # NotLeader says who is
+    member.tick(now)                          # at least once per heartbeat interval
+    member.step(now, message)                 # for each received message
+    index = member.propose(b"x = 1")          # raises NotLeaderError on a follower
     member.flush()
-    while save := member.to_save(): ...       # write it; then member.saved(save.number)
+    while save := member.to_save(): ...       # persist it, then call member.saved(save.number)
     for to, message in member.messages(): ... # send it
-    member.entries(applied + 1, member.status().commit)   # carry them out
+    member.entries(applied + 1, member.status().commit_index)  # apply these
 
-Whoever owns it decides what time it is and what a disk is, so the same member runs in a server and in a simulation.
+The caller supplies the time, storage and transport, so the same code runs in a server and in a simulation.
 """
 
 from collections import namedtuple
@@ -21,60 +21,65 @@ from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 
 __all__ = [
-    "LEARNER", "OLD_VOTER", "VOTER", "Busy", "Entry", "Full", "Member", "NotLeader", "Peer", "RaftError", "Save",
-    "Snapshot", "State", "Status", "Ticket",
+    "LEARNER", "OLD_VOTER", "VOTER", "BusyError", "Entry", "FullError", "Member", "NotLeaderError", "Peer", "RaftError",
+    "ReadIndex", "Save", "Snapshot", "State", "Status",
 ]
 
-VOTER = FC_RAFT_VOTER          #: has a say
-OLD_VOTER = FC_RAFT_OLD_VOTER  #: of the set that is being replaced; both sets must agree until it is
-LEARNER = FC_RAFT_LEARNER      #: gets the log and has no say
+VOTER = FC_RAFT_VOTER          # Votes in elections and counts towards quorums.
+OLD_VOTER = FC_RAFT_OLD_VOTER  # Voter in the outgoing configuration during joint consensus.
+LEARNER = FC_RAFT_LEARNER      # Receives the log but does not vote.
 
 ROLES = ("follower", "follower", "candidate", "leader")
 
 Entry = namedtuple("Entry", ["index", "term", "kind", "data"])
-Entry.__doc__ = """One of the log. kind: 0 what was proposed; 1 a new leader's first, empty; 2 a change of members."""
+Entry.__doc__ = """A log entry. `kind` is 0 for proposed data, 1 for a leader's no-op, or 2 for a configuration."""
 
-State = namedtuple("State", ["term", "vote", "commit", "base", "base_term", "members", "promise_ms"], defaults=[0])
-State.__doc__ = """What the disk must hold besides the entries behind `base`. members: role by id, as of `base`.
-promise_ms: how long the member must withhold its vote after a restart, because a leader's lease may depend on it."""
+State = namedtuple("State", ["current_term", "voted_for", "commit_index", "snapshot_index", "snapshot_term",
+                             "members", "promise_ms"], defaults=[0])
+State.__doc__ = """A member's persistent state, other than its log entries. Save every field.
+
+`members` maps IDs to roles as of `snapshot_index`. `promise_ms` is how long the member must withhold its vote after a
+restart, because a leader's lease may depend on it."""
 
 Save = namedtuple("Save", ["number", "state", "first", "entries"])
-Save.__doc__ = """To be written: the log is `entries` from index `first` on, and what stood there is gone."""
+Save.__doc__ = """A change to persist: store `state`, and replace the log from index `first` onwards with `entries`."""
 
 Snapshot = namedtuple("Snapshot", ["index"])
-Snapshot.__doc__ = """In place of a message: what this member lacks has been given up. Send him all that entries up to
-an index did, this one or a later one, with `Member.place` of it; then tell `snapshot_done`."""
+Snapshot.__doc__ = """A request to send a snapshot, because the recipient needs compacted entries.
 
-Status = namedtuple("Status", ["id", "role", "term", "leader", "commit", "last", "base", "durable"])
-Status.__doc__ = """role: "leader", "candidate" or "follower"; leader: an id, or None. durable: how far this member has
-saved its log: effects that outlive the process must not be of more."""
+Send a snapshot taken at `index` or later with its `Member.snapshot_meta`, then call `Member.snapshot_done`."""
 
-Peer = namedtuple("Peer", ["match", "next", "silent", "needs_snapshot"])
-Peer.__doc__ = """What a leader knows of a member: up to where he has the log, what he is sent next, and for how many
-seconds he has not been heard."""
+Status = namedtuple("Status", ["id", "role", "term", "leader", "commit_index", "last_log_index", "snapshot_index",
+                               "durable_index"])
+Status.__doc__ = """A member's role ("leader", "candidate" or "follower"), term, known leader and log indexes.
 
-Ticket = namedtuple("Ticket", ["term", "round", "index"])
-Ticket.__doc__ = """Of reads that wait until leadership is confirmed; what was applied up to `index` answers them."""
+`durable_index` is the last index synced to the local disk. Do not persist applied state beyond it."""
+
+Peer = namedtuple("Peer", ["match_index", "next_index", "since_contact", "needs_snapshot"])
+Peer.__doc__ = """A follower's replication progress. `since_contact` is the number of seconds since its last message."""
+
+ReadIndex = namedtuple("ReadIndex", ["term", "round", "index"])
+ReadIndex.__doc__ = """A pending linearizable read. Once confirmed, it can be served when `index` has been applied."""
 
 
 class RaftError(Exception):
-    """The group cannot do this now."""
+    """Base class for requests that a Raft member cannot accept in its current state."""
 
 
-class NotLeader(RaftError):
-    """leader: who is, or None."""
+class NotLeaderError(RaftError):
+    """This member is not the leader. `leader` is the leader's ID, or None if unknown."""
 
     def __init__(self, leader):
-        super().__init__(f"member {leader} leads" if leader else "nobody is known to lead")
+        super().__init__(f"not the leader; the leader is member {leader}" if leader else "no leader is known")
         self.leader = leader
 
 
-class Busy(RaftError):
-    """Another change, a transfer, or the beginning of the term is under way."""
+class BusyError(RaftError):
+    """A membership change or leadership transfer is in progress, or the new leader has not committed an entry yet."""
 
 
-class Full(RaftError):
-    """The others do not keep up: too much is uncommitted."""
+class FullError(RaftError):
+    """The leader's uncommitted entries exceed `uncommitted_bytes`. Retry when the followers have caught up."""
 
 
 cdef dict members_to(const fc_raft_members *m):
@@ -83,13 +88,16 @@ cdef dict members_to(const fc_raft_members *m):
 
 cdef int members_from(object members, fc_raft_members *m) except -1:
     if not isinstance(members, Mapping):
-        raise TypeError("members: a mapping of ids to roles")
+        raise TypeError("members must be a mapping of member IDs to roles")
     if len(members) > FC_RAFT_MEMBERS:
-        raise ValueError(f"{len(members)} members: at most {FC_RAFT_MEMBERS}")
+        raise ValueError(f"a group must have at most {FC_RAFT_MEMBERS} members, not {len(members)}")
     m.len = 0
     for number, role in members.items():
         if number <= 0 or not 0 < role < 8:
-            raise ValueError(f"member {number}: {role}: ids are above 0, roles VOTER or LEARNER")
+            raise ValueError(
+                f"invalid member {number} with role {role}: the ID must be positive and the role must be VOTER "
+                "or LEARNER"
+            )
         m.all[m.len].id = number
         m.all[m.len].role = role
         m.len += 1
@@ -97,19 +105,28 @@ cdef int members_from(object members, fc_raft_members *m) except -1:
 
 
 cdef state_to(const fc_raft_state *s):
-    return State(s.term, s.vote or None, s.commit, s.base, s.base_term, members_to(&s.members), s.promise_ms)
+    return State(s.current_term, s.voted_for or None, s.commit_index, s.snapshot_index, s.snapshot_term,
+                 members_to(&s.members), s.promise_ms)
 
 
 @cython.final
 cdef class Member:
-    """id: above 0, for ever his. state, entries: as saved last; without, a new member: `members` are the same for each
-    member of a new group, and empty for who joins one. now: seconds of a clock that never goes back.
+    """One member of a Raft group. Not thread-safe.
 
-    heartbeat, election: seconds; without a leader's word for `election` to twice as long, another is elected.
-    Members may use different values: a follower waits at least for the leader's `election`.
-    message_bytes: of entries in one message. inflight: how many entries, and bytes, are sent before an answer.
-    uncommitted_bytes: beyond it, proposals are refused. lease: has_lease may say yes; trusts others' clocks to run at
-    most a tenth faster.
+    Args:
+        id: Positive member ID, which must stay the same across restarts.
+        now: Current monotonic time in seconds.
+        members: Initial roles by member ID, identical on all members of a new group. Omit to join an existing group.
+        state: Last saved `State`, when restarting. It takes precedence over `members`.
+        entries: Saved log entries after `state.snapshot_index`, in order.
+        heartbeat: Heartbeat interval in seconds.
+        election: Election timeout in seconds, randomized up to twice this value. Members may use different values; a
+            follower waits at least for the leader's.
+        message_bytes: Maximum entry bytes per message. A larger entry is sent alone.
+        inflight: Maximum unacknowledged (entries, bytes) per follower.
+        uncommitted_bytes: Size of uncommitted entries above which `propose` raises `FullError`.
+        lease: Enable `has_lease`. This assumes that no clock runs more than 10% faster than the leader's.
+        seed: Random seed for election timeouts.
     """
 
     def __cinit__(self, uint64_t id, *, double now, members=None, state=None, entries=(), double heartbeat=0.1,
@@ -118,23 +135,26 @@ cdef class Member:
         cdef fc_raft_options o
         cdef fc_raft_state s
         if not id:
-            raise ValueError("an id is above 0")
+            raise ValueError("id must be positive, not 0")
         if not 0.001 <= heartbeat < election < 1e6:
-            raise ValueError(f"heartbeat={heartbeat}, election={election}: seconds, the first much below the second")
+            raise ValueError(
+                f"heartbeat={heartbeat} and election={election} must satisfy 0.001 <= heartbeat < election < "
+                "1e6 seconds"
+            )
         o.id = id
         o.heartbeat_ms, o.election_ms = <uint32_t>(heartbeat * 1000), <uint32_t>(election * 1000)
         o.message_bytes, o.uncommitted_max, o.lease, o.seed = message_bytes, uncommitted_bytes, lease, seed
         o.inflight_max, o.inflight_bytes = inflight
-        o.boot = o.patience_ms = 0  # each entry is flushed before it counts
+        o.boot_id = o.recovery_timeout_ms = 0  # Disable unsynced entries: every commit waits for fsync.
         if state is None:
             state = State(0, None, 0, 0, 0, members or {})
-        s.term, s.vote, s.commit = state.term, state.vote or 0, state.commit
-        s.base, s.base_term, s.promise_ms = state.base, state.base_term, state.promise_ms
-        s.boot = s.losses = s.recovers = 0
+        s.current_term, s.voted_for, s.commit_index = state.current_term, state.voted_for or 0, state.commit_index
+        s.snapshot_index, s.snapshot_term, s.promise_ms = state.snapshot_index, state.snapshot_term, state.promise_ms
+        s.boot_id = s.loss_count = s.recovering = 0
         members_from(state.members, &s.members)
         self.r = fc_raft_new(&o, &s, self.clock(now))
         if self.r is NULL:
-            raise MemoryError("no memory for a member")
+            raise MemoryError("cannot allocate a Raft member")
         for entry in entries:
             self.load(entry)
 
@@ -144,149 +164,191 @@ cdef class Member:
     cdef load(self, entry):
         cdef fc_raft_entry e
         cdef bytes data = entry.data
-        if entry.index != fc_raft_status_of(self.r).last + 1:
-            raise ValueError(f"entry {entry.index} follows {fc_raft_status_of(self.r).last}: the saved log has a gap")
+        if entry.index != fc_raft_status_of(self.r).last_log_index + 1:
+            raise ValueError(
+                f"the saved log has a gap: entry {entry.index} follows entry {fc_raft_status_of(self.r).last_log_index}"
+            )
         e.term, e.kind = entry.term, entry.kind
         e.p, e.n = PyBytes_AS_STRING(data), <uint32_t>PyBytes_GET_SIZE(data)
-        self.check(fc_raft_load(self.r, &e), "the saved log")
+        self.check(fc_raft_load(self.r, &e), "cannot load the saved log")
 
     cdef int check(self, int64_t rc, str subject) except -1:
         if rc >= 0:
             return 0
         if rc == FC_RAFT_ENOTLEADER:
-            raise NotLeader(fc_raft_status_of(self.r).leader or None)
+            raise NotLeaderError(fc_raft_status_of(self.r).leader or None)
         if rc == FC_RAFT_EBUSY:
-            raise Busy(f"{subject}: another change, a transfer or the beginning of the term is under way")
+            raise BusyError(
+                f"{subject}: a membership change or leadership transfer is in progress, or the leader has not "
+                "committed an entry in its term yet"
+            )
         if rc == FC_RAFT_EFULL:
-            raise Full(f"{subject}: too much is uncommitted")
+            raise FullError(f"{subject}: uncommitted entries exceed the uncommitted_bytes limit")
         if rc == FC_RAFT_ENOMEM:
             raise MemoryError(subject)
         raise ValueError(f"{subject}: " + {
-            FC_RAFT_EMEMBERS: "no voter, or too many members",
-            FC_RAFT_EFORMAT: "no message of a member",
-        }.get(rc, "no such voter"))
+            FC_RAFT_EMEMBERS: f"the configuration must have 1 to {FC_RAFT_MEMBERS} members, including a voter",
+            FC_RAFT_EFORMAT: "malformed Raft message",
+        }.get(rc, "a transfer target must be another voter, and a snapshot must be newer than the commit index"))
 
     cdef uint64_t clock(self, double now) except? 0:
         if not 0 <= now < 1e15:
-            raise ValueError(f"now={now}: seconds")
+            raise ValueError(f"now must be between 0 and 1e15 seconds, not {now}")
         return <uint64_t>(now * 1000)
 
     def tick(self, double now):
-        """Time has passed."""
+        """Advance the election and heartbeat timers to `now`, in monotonic seconds."""
         fc_raft_tick(self.r, self.clock(now))
 
     def step(self, double now, data):
-        """A message came. ValueError: its sender speaks something else, and is not to be trusted."""
+        """Process a message from another member, received at monotonic time `now`.
+
+        Raises:
+            ValueError: The message is malformed. Close the connection that it came from.
+        """
         cdef fc_raft_message m
         cdef Py_buffer buffer
         PyObject_GetBuffer(data, &buffer, PyBUF_SIMPLE)
         try:
-            self.check(fc_raft_message_read(&m, <const char *>buffer.buf, buffer.len), "message")
-            self.check(fc_raft_step(self.r, self.clock(now), &m), "message")
+            self.check(fc_raft_message_read(&m, <const char *>buffer.buf, buffer.len), "cannot decode message")
+            self.check(fc_raft_step(self.r, self.clock(now), &m), "cannot process message")
         finally:
             PyBuffer_Release(&buffer)
 
     def flush(self):
-        """What has been proposed and asked for since the last time goes into messages."""
+        """Generate the messages for all proposals and reads since the last call."""
         fc_raft_flush(self.r)
 
     def messages(self):
-        """What may leave now: (id, bytes), or (id, Snapshot)."""
+        """Remove and return the messages that are ready to send, as (recipient ID, bytes or `Snapshot`) pairs."""
         cdef const fc_raft_message *m
         cdef fc_grow out
         found = []
         fc_grow_init(&out, <size_t>-1)
         try:
             while (m := fc_raft_outgoing(self.r)) is not NULL:
-                if m.kind == FC_RAFT_SNAPSHOT:
+                if m.kind == FC_RAFT_INSTALL_SNAPSHOT:
                     found.append((m.to, Snapshot(m.index)))
                     continue
                 out.len = 0
-                self.check(fc_raft_message_write(self.r, m, &out), "message")
+                self.check(fc_raft_message_write(self.r, m, &out), "cannot encode message")
                 found.append((m.to, PyBytes_FromStringAndSize(out.p, out.len)))
         finally:
             fc_grow_reset(&out, 0)
         return found
 
     def propose(self, data):
-        """The entry's index. It stands when `commit` has reached it and the term is still the same. Raises NotLeader,
-        Busy, Full."""
+        """Append `data` to the leader's log and return the new entry's index.
+
+        The entry is committed once `status().commit_index` reaches that index within the same term.
+
+        Raises:
+            NotLeaderError: This member is not the leader.
+            BusyError: A leadership transfer is in progress.
+            FullError: Uncommitted entries exceed the configured limit.
+        """
         cdef Py_buffer buffer
         cdef int64_t index
         PyObject_GetBuffer(data, &buffer, PyBUF_SIMPLE)
         index = fc_raft_propose(self.r, <const char *>buffer.buf, buffer.len, False)
         PyBuffer_Release(&buffer)
-        self.check(index, "proposal")
+        self.check(index, "cannot propose entry")
         return index
 
-    def read(self):
-        """A Ticket for reads that have arrived by now. Raises NotLeader."""
-        cdef fc_raft_ticket t
-        self.check(fc_raft_read(self.r, &t), "read")
-        return Ticket(t.term, t.round, t.index)
+    def read_index(self):
+        """Start a linearizable read and return its `ReadIndex`, to be polled with `read_ready`.
 
-    def readable(self, ticket):
-        """Is what was applied up to ticket.index new enough? Raises NotLeader: that will never be known here."""
-        cdef fc_raft_ticket t
-        t.term, t.round, t.index = ticket
-        cdef int rc = fc_raft_readable(self.r, &t)
+        Raises:
+            NotLeaderError: This member is not the leader.
+        """
+        cdef fc_raft_read_request t
+        self.check(fc_raft_read_index(self.r, &t), "read")
+        return ReadIndex(t.term, t.round, t.index)
+
+    def read_ready(self, request):
+        """Return whether a quorum has confirmed a `ReadIndex`. Serve the read once `request.index` is applied.
+
+        Raises:
+            NotLeaderError: Leadership was lost. Retry the read on the new leader.
+        """
+        cdef fc_raft_read_request t
+        t.term, t.round, t.index = request
+        cdef int rc = fc_raft_read_ready(self.r, &t)
         self.check(rc, "read")
         return rc == 1
 
     def has_lease(self, double now):
-        """May what is committed be read at once?"""
+        """Return whether the leader lease is valid at `now`, so that committed state can be read without ReadIndex."""
         return fc_raft_has_lease(self.r, self.clock(now))
 
-    def change(self, members):
-        """Voters and learners from now on, by id. Raises NotLeader, Busy; ValueError: no voter, or too many."""
+    def change_membership(self, members):
+        """Start a joint consensus change to `members`, a mapping of all member IDs to VOTER or LEARNER.
+
+        Raises:
+            NotLeaderError: This member is not the leader.
+            BusyError: Another change or a transfer is in progress, or no entry of this term is committed yet.
+            ValueError: The configuration has no voter or too many members.
+        """
         cdef fc_raft_members m
         members_from(members, &m)
-        self.check(fc_raft_change(self.r, &m), "members")
+        self.check(fc_raft_change_membership(self.r, &m), "cannot change membership")
 
     @property
     def members(self):
-        """Role by id, as of the latest entry of this log, which may not be committed yet."""
+        """Roles by member ID in the latest configuration, which may be uncommitted."""
         return members_to(fc_raft_members_of(self.r))
 
-    def transfer(self, uint64_t to):
-        """Let another voter lead. Given up after `election`. Raises NotLeader, Busy; ValueError: no such voter."""
-        self.check(fc_raft_transfer(self.r, to), f"member {to}")
+    def transfer_leadership(self, uint64_t to):
+        """Start a leadership transfer to voter `to`. It is aborted after one election timeout.
+
+        Raises:
+            NotLeaderError: This member is not the leader.
+            BusyError: A transfer is already in progress.
+            ValueError: `to` is not another voter.
+        """
+        self.check(fc_raft_transfer_leadership(self.r, to), f"cannot transfer leadership to member {to}")
 
     def peer(self, uint64_t id):
-        """A Peer, or None: we do not lead, or he is no member."""
+        """Return the replication progress of member `id`, or None if it is unknown or this is not the leader."""
         cdef fc_raft_peer p
         if not fc_raft_peer_of(self.r, id, &p):
             return None
-        return Peer(p.match, p.next, p.silent_ms / 1000, bool(p.needs_snapshot))
+        return Peer(p.match_index, p.next_index, p.since_contact_ms / 1000, bool(p.needs_snapshot))
 
     def unreachable(self, uint64_t id):
-        """The connection to him broke: what was sent may be lost."""
+        """Report that the connection to member `id` broke, so that unacknowledged entries are resent."""
         fc_raft_unreachable(self.r, id)
 
     def status(self):
+        """Return this member's role, term, leader and log indexes."""
         cdef fc_raft_status s = fc_raft_status_of(self.r)
-        return Status(s.id, ROLES[s.role], s.term, s.leader or None, s.commit, s.last, s.base, s.durable)
+        return Status(s.id, ROLES[s.role], s.term, s.leader or None, s.commit_index, s.last_log_index,
+                      s.snapshot_index, s.durable_index)
 
     def to_save(self):
-        """A Save with what has changed since the last one, or None: nothing has, or too many are under way."""
+        """Return the next `Save` to persist, or None if nothing changed or too many saves are in progress."""
         cdef fc_raft_save s
         if not fc_raft_to_save(self.r, &s):
             return None
         return Save(s.number, state_to(&s.state), s.first, self.entries(s.first, s.last))
 
     def saved(self, uint64_t number):
-        """This one and all before it are on the disk."""
+        """Report that all saves up to `number` are synced to disk, releasing the messages that depend on them."""
         fc_raft_saved(self.r, number)
 
     def entries(self, uint64_t first, uint64_t last):
-        """Of the log, both ends included. IndexError: given up already, or not there yet."""
+        """Return the log entries from index `first` to `last`, inclusive.
+
+        Raises:
+            IndexError: Part of the range is compacted or beyond the end of the log.
+        """
         cdef fc_raft_entry e
         cdef uint64_t index
         cdef fc_raft_status s = fc_raft_status_of(self.r)
         if first > last:
             return []
-        if first <= s.base or last > s.last:
-            raise IndexError(f"entries {first} to {last}: there are {s.base + 1} to {s.last}")
+        if first <= s.snapshot_index or last > s.last_log_index:
+            raise IndexError(f"entries {first} to {last} are out of range: the log holds {s.snapshot_index + 1} to {s.last_log_index}")
         found = []
         for index in range(first, last + 1):
             e = fc_raft_entry_at(self.r, index)
@@ -294,31 +356,43 @@ cdef class Member:
         return found
 
     def compact(self, uint64_t index):
-        """Give up entries up to this one, whose effects have been saved. IndexError: it is not committed."""
-        if index > fc_raft_status_of(self.r).commit:
-            raise IndexError(f"entry {index} is not committed")
+        """Discard the log entries up to `index`, which a durable snapshot must cover.
+
+        Raises:
+            IndexError: The entry at `index` is not committed.
+        """
+        if index > fc_raft_status_of(self.r).commit_index:
+            raise IndexError(f"cannot compact the log: entry {index} is not committed")
         fc_raft_compact(self.r, index)
 
-    def place(self, uint64_t index):
-        """(term, members) of this entry: what belongs to a copy of all that entries up to it did."""
+    def snapshot_meta(self, uint64_t index):
+        """Return the (term, members) to store with a snapshot taken at `index`.
+
+        Raises:
+            IndexError: `index` is outside the log.
+        """
         cdef uint64_t term
         cdef fc_raft_members m
         cdef fc_raft_status s = fc_raft_status_of(self.r)
-        if not s.base <= index <= s.last:
-            raise IndexError(f"entry {index}: there are {s.base} to {s.last}")
-        fc_raft_place(self.r, index, &term, &m)
+        if not s.snapshot_index <= index <= s.last_log_index:
+            raise IndexError(f"index must be between {s.snapshot_index} and {s.last_log_index}, not {index}")
+        fc_raft_snapshot_meta_at(self.r, index, &term, &m)
         return term, members_to(&m)
 
-    def wants(self, uint64_t index):
-        """Is a copy of all up to this entry of use?"""
-        return fc_raft_wants(self.r, index)
+    def needs_snapshot(self, uint64_t index):
+        """Return whether a received snapshot at `index` is newer than the commit index and should be installed."""
+        return fc_raft_needs_snapshot(self.r, index)
 
     def restore(self, uint64_t index, uint64_t term, members):
-        """Such a copy is in place: the log begins behind it. ValueError: it is older than what is here."""
+        """Reset the log to start after an installed snapshot with the given metadata.
+
+        Raises:
+            ValueError: The snapshot is not newer than the commit index.
+        """
         cdef fc_raft_members m
         members_from(members, &m)
-        self.check(fc_raft_restore(self.r, index, term, &m), f"a copy up to {index}")
+        self.check(fc_raft_restore(self.r, index, term, &m), f"cannot restore the snapshot at index {index}")
 
     def snapshot_done(self, uint64_t id, uint64_t index):
-        """Sending him a copy has ended; he has all up to index, or 0: he has not."""
+        """Report the end of a snapshot transfer to member `id`. `index` is the snapshot's index, or 0 on failure."""
         fc_raft_snapshot_done(self.r, id, index)

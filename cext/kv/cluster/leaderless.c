@@ -1,4 +1,4 @@
-/* Connects the store of leaderless keys (fc/kv/available.h) to the server. Any node accepts commands on these keys.
+/* Connects the store of leaderless keys (fc/kv/leaderless.h) to the server. Any node accepts commands on these keys.
  * They belong to no shard, and are stored in the subdirectory `available`. */
 #include <errno.h>
 #include <stdio.h>
@@ -18,9 +18,9 @@
 
 struct leaderless_state {
     server *s;
-    fc_available *store;
+    fc_leaderless *store;
     fc_disk *directory;
-    fc_available_node nodes[FC_AVAILABLE_NODES];
+    fc_leaderless_node nodes[FC_LEADERLESS_NODES];
     uint32_t nodes_count;
     uint32_t pending; /* Clients that are waiting for a reply. */
     fc_task tick_task;
@@ -35,9 +35,9 @@ struct leaderless_state {
 static void tick(leaderless_state *x)
 {
     fc_loop *loop = x->s->loop;
-    fc_wal *log = fc_available_log(x->store);
-    fc_available_turn(x->store, fc_loop_now_ms(loop), kvs_clock_ms(x->s));
-    fc_wal_pos pos = fc_available_waits_for(x->store);
+    fc_wal *log = fc_leaderless_log(x->store);
+    fc_leaderless_tick(x->store, fc_loop_now_ms(loop), kvs_clock_ms(x->s));
+    fc_wal_pos pos = fc_leaderless_pending_pos(x->store);
     if (pos != FC_WAL_NOTHING && !fc_wal_watch_for(log, &x->watch, pos))
         fc_loop_later(loop, &x->tick_task);
 }
@@ -64,14 +64,14 @@ static void update_connectivity(leaderless_state *x)
 {
     bool changed = false;
     for (uint32_t i = 0; i < x->nodes_count; i++) {
-        fc_available_node *n = &x->nodes[i];
+        fc_leaderless_node *n = &x->nodes[i];
         bool connected = n->id == x->s->settings.id || fc_kvserver_is_connected(x->s, n->id);
         changed |= connected != n->connected;
         n->connected = connected;
     }
     if (changed) {
         kvs_peers_tick(x->s); /* A new peer must learn this node's clock before a request makes it take a timestamp. */
-        fc_available_nodes(x->store, x->nodes, x->nodes_count);
+        fc_leaderless_set_nodes(x->store, x->nodes, x->nodes_count);
     }
 }
 
@@ -82,13 +82,13 @@ static void on_timer(fc_timer *timer, void *ctx)
     if (x->s->host)
         update_connectivity(x);
     tick(x);
-    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + FC_AVAILABLE_TURN_MS);
+    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + FC_LEADERLESS_TICK_MS);
 }
 
-int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
+int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count)
 {
     leaderless_state *x = s->leaderless;
-    if (!x || !s->host || count > FC_AVAILABLE_NODES)
+    if (!x || !s->host || count > FC_LEADERLESS_NODES)
         return x ? -EINVAL : 0;
     memcpy(x->nodes, nodes, count * sizeof *nodes);
     x->nodes_count = count;
@@ -117,8 +117,8 @@ static fc_hash_key derive_key(const char *secret)
 int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
 {
     const fc_kv_settings *o = &s->settings;
-    fc_available_trouble reason = {0};
-    fc_available_options options = {
+    fc_leaderless_error reason = {0};
+    fc_leaderless_options options = {
         .id = o->id ? o->id : 1, .spaces_count = o->spaces_count, .memory = o->write == FC_KV_MEMORY, .send = on_send};
     if (!o->spaces_count)
         return 0;
@@ -140,12 +140,12 @@ int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
     if (!error)
         error = fc_disk_folder(s->disk, "available", &x->directory);
     if (!error)
-        error = fc_available_open(x->directory, &options, &reason, &x->store);
+        error = fc_leaderless_open(x->directory, &options, &reason, &x->store);
     snprintf(diagnostic->text, sizeof diagnostic->text, "%s", reason.text);
     if (error)
         return error;
     fc_wal_report log;
-    fc_wal_get_report(fc_available_log(x->store), &log);
+    fc_wal_get_report(fc_leaderless_log(x->store), &log);
     kvs_data_dir_report_torn_tail("available/", &log);
     kvs_data_dir_expect_leaderless(s->disk);
     return 0;
@@ -155,7 +155,7 @@ bool kvs_leaderless_is_full(const server *s)
 {
     fc_wal_report log = {0};
     if (s->leaderless && s->leaderless->store)
-        fc_wal_get_report(fc_available_log(s->leaderless->store), &log);
+        fc_wal_get_report(fc_leaderless_log(s->leaderless->store), &log);
     return log.full;
 }
 
@@ -176,11 +176,11 @@ int kvs_leaderless_start(server *s)
         close(fd);
         return error;
     }
-    fc_wal_watch_add(fc_available_log(x->store), &x->watch);
+    fc_wal_watch_add(fc_leaderless_log(x->store), &x->watch);
     tick(x); /* This initializes the store's clock. */
     if (!s->host)
-        fc_available_nodes(x->store, &(fc_available_node){.id = 1, .connected = true}, 1);
-    fc_loop_timer(s->loop, &x->timer, fc_loop_now_ms(s->loop) + FC_AVAILABLE_TURN_MS);
+        fc_leaderless_set_nodes(x->store, &(fc_leaderless_node){.id = 1, .connected = true}, 1);
+    fc_loop_timer(s->loop, &x->timer, fc_loop_now_ms(s->loop) + FC_LEADERLESS_TICK_MS);
     return 0;
 }
 
@@ -191,13 +191,13 @@ int kvs_leaderless_stop(server *s)
         return 0;
     if (x->io.fn) {
         fc_loop_timer_cancel(s->loop, &x->timer);
-        fc_wal_watch_remove(fc_available_log(x->store), &x->watch);
+        fc_wal_watch_remove(fc_leaderless_log(x->store), &x->watch);
         fc_loop_unwatch(s->loop, &x->io);
         close(x->io.fd);
     }
-    fc_available *store = x->store;
+    fc_leaderless *store = x->store;
     x->store = NULL;
-    return fc_available_close(store);
+    return fc_leaderless_close(store);
 }
 
 void kvs_leaderless_free(server *s)
@@ -210,32 +210,32 @@ void kvs_leaderless_free(server *s)
 
 bool kvs_leaderless_is_idle(const server *s) { return !s->leaderless || !s->leaderless->pending; }
 
-fc_available *kvs_leaderless_store(const server *s) { return s->leaderless ? s->leaderless->store : NULL; }
+fc_leaderless *kvs_leaderless_store(const server *s) { return s->leaderless ? s->leaderless->store : NULL; }
 
-fc_available_stats kvs_leaderless_stats(const server *s)
+fc_leaderless_stats kvs_leaderless_stats(const server *s)
 {
-    return kvs_leaderless_store(s) ? fc_available_stats_of(s->leaderless->store) : (fc_available_stats){0};
+    return kvs_leaderless_store(s) ? fc_leaderless_stats_of(s->leaderless->store) : (fc_leaderless_stats){0};
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
 bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    const fc_available *store = s->leaderless->store;
+    const fc_leaderless *store = s->leaderless->store;
     if (!store)
         return false;
     if (!command) /* Some commands exist only for leaderless keys. */
-        return argc > 1 && fc_available_space_of(store, args[1]);
+        return argc > 1 && fc_leaderless_space_of(store, args[1]);
     if (as_server_command(command))
         return false;
     if (has_fixed_key(command))
         return command->first_key && (uint32_t)command->first_key < argc &&
-               fc_available_space_of(store, args[command->first_key]);
+               fc_leaderless_space_of(store, args[command->first_key]);
     uint32_t *at = malloc(argc * sizeof *at);
     int n = at ? fc_command_keys(command, args, argc, at, argc) : 0;
     bool any = false;
     for (int i = 0; i < n && !any; i++)
-        any = fc_available_space_of(store, args[at[i]]);
+        any = fc_leaderless_space_of(store, args[at[i]]);
     free(at);
     return any;
 }
@@ -270,8 +270,8 @@ bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc)
     }
     c->pending++;
     x->pending++;
-    fc_available_time(x->store, fc_loop_now_ms(c->s->loop), kvs_clock_ms(c->s));
-    fc_available_command(x->store, args, argc, c->protocol, on_reply, c);
+    fc_leaderless_set_time(x->store, fc_loop_now_ms(c->s->loop), kvs_clock_ms(c->s));
+    fc_leaderless_command(x->store, args, argc, c->protocol, on_reply, c);
     if (c->pending)
         kvs_client_hold(c, HELD_ORDER);
     fc_loop_later(c->s->loop, &x->tick_task);
@@ -282,7 +282,7 @@ void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text)
 {
     if (!kvs_leaderless_store(s))
         return;
-    fc_available_time(s->leaderless->store, fc_loop_now_ms(s->loop), kvs_clock_ms(s));
-    fc_available_told(s->leaderless->store, from, text);
+    fc_leaderless_set_time(s->leaderless->store, fc_loop_now_ms(s->loop), kvs_clock_ms(s));
+    fc_leaderless_receive(s->leaderless->store, from, text);
     fc_loop_later(s->loop, &s->leaderless->tick_task);
 }

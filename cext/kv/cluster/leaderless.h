@@ -15,8 +15,8 @@ void kvs_leaderless_free(server *s);
 /* Returns whether no client is waiting for a leaderless command. */
 bool kvs_leaderless_is_idle(const server *s);
 /* Returns the store of leaderless keys, or NULL if it is not configured or is closed. */
-fc_available *kvs_leaderless_store(const server *s);
-fc_available_stats kvs_leaderless_stats(const server *s);
+fc_leaderless *kvs_leaderless_store(const server *s);
+fc_leaderless_stats kvs_leaderless_stats(const server *s);
 /* Returns whether a request names a leaderless key. `command` is NULL if it is unknown. REQUIRES: s->leaderless. */
 bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Runs a command on leaderless keys. Returns false if the client must wait. */

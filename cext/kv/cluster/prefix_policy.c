@@ -21,7 +21,7 @@ int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint3
         if (p->error[0])
             refused[s->refused_count++] = *p;
         if (kvs_leaderless_store(s))
-            fc_available_adjust(kvs_leaderless_store(s), p->prefix, p->r, p->w, p->error[0]);
+            fc_leaderless_adjust(kvs_leaderless_store(s), p->prefix, p->r, p->w, p->error[0]);
     }
     return 0;
 }

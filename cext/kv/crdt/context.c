@@ -1,56 +1,56 @@
-/* Contexts: version vectors that may have gaps, so that a delta is a state like any other. */
+/* Causal contexts: version vectors that may have gaps, so that a delta can be represented as an ordinary state. */
 #include "internal.h"
 
-static known *all_of(const context *c, size_t *n)
+static dot_range *ranges_of(const context *c, size_t *n)
 {
-    *n = c->all.len / sizeof(known);
-    return (known *)(void *)c->all.p;
+    *n = c->all.len / sizeof(dot_range);
+    return (dot_range *)(void *)c->all.p;
 }
 
-void context_begin(context *c)
+void crdt_context_init(context *c)
 {
     fc_grow_init(&c->all, SIZE_MAX / 2);
     c->error = 0;
 }
 
-void context_end(context *c) { fc_grow_reset(&c->all, 0); }
+void crdt_context_free(context *c) { fc_grow_reset(&c->all, 0); }
 
-void context_add(context *c, known k)
+void crdt_context_add(context *c, dot_range k)
 {
     if (!fc_grow_add(&c->all, (const char *)&k, sizeof k))
         c->error = FC_CRDT_ENOMEM;
 }
 
-void context_read(context *c, fc_slice *s)
+void crdt_context_read(context *c, fc_slice *s)
 {
-    known last = {0};
+    dot_range last = {0};
     uint64_t actor, from, length;
     if (s->n == 0)
         return;
-    while (get_number(s, &actor)) {
+    while (crdt_get_varint(s, &actor)) {
         if (actor == 0)
             return;
-        if (!get_number(s, &from) || !get_number(s, &length) || !length || length > UINT64_MAX - from ||
+        if (!crdt_get_varint(s, &from) || !crdt_get_varint(s, &length) || !length || length > UINT64_MAX - from ||
             actor < last.actor || (actor == last.actor && from <= last.to))
             break;
-        last = (known){actor, from, from + length};
-        context_add(c, last);
+        last = (dot_range){actor, from, from + length};
+        crdt_context_add(c, last);
     }
     c->error = FC_CRDT_EFORMAT;
 }
 
 static int by_actor_and_time(const void *a, const void *b)
 {
-    const known *x = a, *y = b;
+    const dot_range *x = a, *y = b;
     if (x->actor != y->actor)
         return x->actor < y->actor ? -1 : 1;
     return x->from < y->from ? -1 : x->from > y->from;
 }
 
-void context_settle(context *c)
+void crdt_context_normalize(context *c)
 {
     size_t n, kept = 0;
-    known *all = all_of(c, &n);
+    dot_range *all = ranges_of(c, &n);
     if (n < 2)
         return;
     qsort(all, n, sizeof *all, by_actor_and_time);
@@ -63,8 +63,8 @@ void context_settle(context *c)
     c->all.len = (kept + 1) * sizeof *all;
 }
 
-/* How many of them begin before this time of this actor. */
-static size_t begun(const known *all, size_t n, fc_stamp dot)
+/* Return the number of ranges that start before `dot`, in (actor, time) order. */
+static size_t count_ranges_before(const dot_range *all, size_t n, fc_stamp dot)
 {
     size_t low = 0;
     while (low < n) {
@@ -77,40 +77,40 @@ static size_t begun(const known *all, size_t n, fc_stamp dot)
     return low;
 }
 
-bool context_knows(const context *c, fc_stamp dot)
+bool crdt_context_contains(const context *c, fc_stamp dot)
 {
     size_t n;
-    const known *all = all_of(c, &n);
-    size_t i = begun(all, n, dot);
+    const dot_range *all = ranges_of(c, &n);
+    size_t i = count_ranges_before(all, n, dot);
     return i && all[i - 1].actor == dot.actor && dot.time <= all[i - 1].to;
 }
 
-uint64_t context_latest_of(const context *c, uint64_t actor)
+uint64_t crdt_context_latest_of(const context *c, uint64_t actor)
 {
     size_t n;
-    const known *all = all_of(c, &n);
-    size_t i = begun(all, n, (fc_stamp){UINT64_MAX, actor});
+    const dot_range *all = ranges_of(c, &n);
+    size_t i = count_ranges_before(all, n, (fc_stamp){UINT64_MAX, actor});
     return i && all[i - 1].actor == actor ? all[i - 1].to : 0;
 }
 
-uint64_t context_latest(const context *c)
+uint64_t crdt_context_latest(const context *c)
 {
     size_t n;
-    const known *all = all_of(c, &n);
+    const dot_range *all = ranges_of(c, &n);
     uint64_t latest = 0;
     for (size_t i = 0; i < n; i++)
         latest = all[i].to > latest ? all[i].to : latest;
     return latest;
 }
 
-bool context_write(const context *c, fc_grow *out)
+bool crdt_context_write(const context *c, fc_grow *out)
 {
     size_t n;
-    const known *all = all_of(c, &n);
+    const dot_range *all = ranges_of(c, &n);
     for (size_t i = 0; i < n; i++) {
-        const known *k = &all[i];
-        if (!put_number(out, k->actor) || !put_number(out, k->from) || !put_number(out, k->to - k->from))
+        const dot_range *k = &all[i];
+        if (!crdt_put_varint(out, k->actor) || !crdt_put_varint(out, k->from) || !crdt_put_varint(out, k->to - k->from))
             return false;
     }
-    return !c->error && put_number(out, 0);
+    return !c->error && crdt_put_varint(out, 0);
 }

@@ -1,44 +1,47 @@
-/* Counters: for each actor the sum of all he ever added, and how much of it has been deleted. Only he changes the
- * first, so the later one is right; deletions say up to which of his changes they had seen. As bytes, by actor: actor,
- * time, time - gone_time, sum, gone_sum. */
+/* Counter CRDT. For each actor, it stores the sum of that actor's increments and the part of the sum that has been
+ * deleted. Only the actor updates its sum, so the later sum wins. A deletion records the last increment that it
+ * observed.
+ *
+ * Encoding, sorted by actor: actor, time, time - deleted_time, sum, deleted_sum. */
 #include "internal.h"
 
-typedef struct part {
+typedef struct actor_entry {
     uint64_t actor;
-    uint64_t time, gone_time; /* gone_time <= time */
-    int64_t sum, gone_sum;
-} part;
+    uint64_t time, deleted_time; /* deleted_time <= time */
+    int64_t sum, deleted_sum;
+} actor_entry;
 
-/* Small numbers of either sign become small ones. */
-static uint64_t fold(int64_t v) { return ((uint64_t)v << 1) ^ (uint64_t)(v >> 63); }
-static int64_t unfold(uint64_t v) { return (int64_t)(v >> 1) ^ -(int64_t)(v & 1); }
+/* ZigZag encoding, which gives small negative numbers short varints. */
+static uint64_t zigzag_encode(int64_t v) { return ((uint64_t)v << 1) ^ (uint64_t)(v >> 63); }
+static int64_t zigzag_decode(uint64_t v) { return (int64_t)(v >> 1) ^ -(int64_t)(v & 1); }
 
-/* False: that was the last, or it is malformed and `s` still there. */
-static bool next_part(fc_slice *s, part *p)
+/* Decode the next actor's entry. Returns false, leaving `s` unchanged, at the end or on malformed input. */
+static bool next_entry(fc_slice *s, actor_entry *p)
 {
-    uint64_t age, sum, gone;
+    uint64_t age, sum, deleted;
     fc_slice at = *s;
-    if (!get_number(&at, &p->actor) || !get_number(&at, &p->time) || !get_number(&at, &age) || age > p->time ||
-        !get_number(&at, &sum) || !get_number(&at, &gone))
+    if (!crdt_get_varint(&at, &p->actor) || !crdt_get_varint(&at, &p->time) || !crdt_get_varint(&at, &age) ||
+        age > p->time || !crdt_get_varint(&at, &sum) || !crdt_get_varint(&at, &deleted))
         return false;
-    p->gone_time = p->time - age;
-    p->sum = unfold(sum);
-    p->gone_sum = unfold(gone);
+    p->deleted_time = p->time - age;
+    p->sum = zigzag_decode(sum);
+    p->deleted_sum = zigzag_decode(deleted);
     *s = at;
     return true;
 }
 
-static bool put_part(fc_grow *out, part p)
+static bool put_entry(fc_grow *out, actor_entry p)
 {
-    return put_number(out, p.actor) && put_number(out, p.time) && put_number(out, p.time - p.gone_time) &&
-           put_number(out, fold(p.sum)) && put_number(out, fold(p.gone_sum));
+    return crdt_put_varint(out, p.actor) && crdt_put_varint(out, p.time) &&
+           crdt_put_varint(out, p.time - p.deleted_time) && crdt_put_varint(out, zigzag_encode(p.sum)) &&
+           crdt_put_varint(out, zigzag_encode(p.deleted_sum));
 }
 
 static int check(fc_slice body, uint64_t latest)
 {
     uint64_t actor = 0;
-    for (part p; body.n; actor = p.actor) {
-        if (!next_part(&body, &p) || p.actor <= actor || p.time == 0)
+    for (actor_entry p; body.n; actor = p.actor) {
+        if (!next_entry(&body, &p) || p.actor <= actor || p.time == 0)
             return FC_CRDT_EFORMAT;
         if (p.time > latest)
             return FC_CRDT_EFUTURE;
@@ -46,56 +49,56 @@ static int check(fc_slice body, uint64_t latest)
     return 0;
 }
 
-/* All of it that this state knows. */
-static part delete_part(part p)
+/* Mark all of an entry's increments as deleted. */
+static actor_entry delete_entry(actor_entry p)
 {
-    p.gone_time = p.time;
-    p.gone_sum = p.sum;
+    p.deleted_time = p.time;
+    p.deleted_sum = p.sum;
     return p;
 }
 
-/* Of equal times the greater number: no two changes make such states, but what a broken peer sends must not keep
- * replicas apart for ever. */
-static part join(part a, part b)
+/* Merge two entries of one actor. On equal timestamps the larger sum wins. Valid updates never tie, but replicas must
+ * converge even on data from a faulty peer. */
+static actor_entry join(actor_entry a, actor_entry b)
 {
     if (b.time > a.time || (b.time == a.time && b.sum > a.sum)) {
         a.time = b.time;
         a.sum = b.sum;
     }
-    if (b.gone_time > a.gone_time || (b.gone_time == a.gone_time && b.gone_sum > a.gone_sum)) {
-        a.gone_time = b.gone_time;
-        a.gone_sum = b.gone_sum;
+    if (b.deleted_time > a.deleted_time || (b.deleted_time == a.deleted_time && b.deleted_sum > a.deleted_sum)) {
+        a.deleted_time = b.deleted_time;
+        a.deleted_sum = b.deleted_sum;
     }
     return a;
 }
 
-/* A side's horizon speaks for what is newer than what it has: it had that, and forgot it. What it has then came back by
- * an old message. NULL: it has nothing of this actor. */
-static part seen_by(part p, const part *other, uint64_t horizon)
+/* Treat `p` as deleted if the other replica lacks it although its horizon covers it: that replica has purged the
+ * tombstone. `other` is that replica's entry for the actor (which a delayed message may have restored), or NULL. */
+static actor_entry apply_horizon(actor_entry p, const actor_entry *other, uint64_t horizon)
 {
-    return p.time <= horizon && (!other || other->time < p.time) ? delete_part(p) : p;
+    return p.time <= horizon && (!other || other->time < p.time) ? delete_entry(p) : p;
 }
 
 static bool merge(fc_slice a, uint64_t a_horizon, fc_slice b, uint64_t b_horizon, fc_grow *out)
 {
-    part x, y;
-    bool has_x = next_part(&a, &x), has_y = next_part(&b, &y), written = true;
+    actor_entry x, y;
+    bool has_x = next_entry(&a, &x), has_y = next_entry(&b, &y), written = true;
     while (written && (has_x || has_y)) {
         int order = !has_y ? -1 : !has_x ? 1 : x.actor < y.actor ? -1 : x.actor > y.actor;
         if (order == 0)
-            written = put_part(out, join(seen_by(x, &y, b_horizon), seen_by(y, &x, a_horizon)));
+            written = put_entry(out, join(apply_horizon(x, &y, b_horizon), apply_horizon(y, &x, a_horizon)));
         else
-            written = put_part(out, order < 0 ? seen_by(x, NULL, b_horizon) : seen_by(y, NULL, a_horizon));
-        has_x = order <= 0 ? next_part(&a, &x) : has_x;
-        has_y = order >= 0 ? next_part(&b, &y) : has_y;
+            written = put_entry(out, order < 0 ? apply_horizon(x, NULL, b_horizon) : apply_horizon(y, NULL, a_horizon));
+        has_x = order <= 0 ? next_entry(&a, &x) : has_x;
+        has_y = order >= 0 ? next_entry(&b, &y) : has_y;
     }
     return written;
 }
 
-static uint64_t over(fc_slice body)
+static uint64_t expires_at(fc_slice body)
 {
-    for (part p; next_part(&body, &p);)
-        if (p.gone_time < p.time)
+    for (actor_entry p; next_entry(&body, &p);)
+        if (p.deleted_time < p.time)
             return UINT64_MAX;
     return 0;
 }
@@ -103,58 +106,58 @@ static uint64_t over(fc_slice body)
 static uint64_t latest(fc_slice body)
 {
     uint64_t time = 0;
-    for (part p; next_part(&body, &p);)
+    for (actor_entry p; next_entry(&body, &p);)
         time = p.time > time ? p.time : time;
     return time;
 }
 
-/* The actor's part as it is. Of one that is all gone a new one begins: the old may have been forgotten and have come
- * back by an old message, and then its sum is not the last. No two parts have the same gone_time and another gone_sum:
- * between a change and the next after its deletion is the deletion's time, and who deletes leaves no sum. */
-static part own_part(fc_slice body, fc_stamp stamp)
+/* Return the local actor's entry. A fully deleted entry restarts from zero, because it may have been purged and then
+ * restored with an outdated sum by a delayed message. Equal deleted_time still implies equal deleted_sum: the
+ * deletion's timestamp lies between the old and the new increment, and the deleting actor resets its own sum. */
+static actor_entry own_entry(fc_slice body, fc_stamp stamp)
 {
-    for (part p; next_part(&body, &p);)
-        if (p.actor == stamp.actor && p.gone_time < p.time)
+    for (actor_entry p; next_entry(&body, &p);)
+        if (p.actor == stamp.actor && p.deleted_time < p.time)
             return p;
-    return (part){.actor = stamp.actor, .gone_time = stamp.time - 1};
+    return (actor_entry){.actor = stamp.actor, .deleted_time = stamp.time - 1};
 }
 
-/* Who deletes begins again, at the time of the deletion. */
+/* Mark all known increments as deleted, and reset the deleting actor's entry to zero at the deletion's timestamp. */
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
-    const part own = {.actor = stamp.actor, .time = stamp.time, .gone_time = stamp.time};
+    const actor_entry own = {.actor = stamp.actor, .time = stamp.time, .deleted_time = stamp.time};
     bool written = true, own_written = false;
-    for (part p; written && next_part(&body, &p);) {
+    for (actor_entry p; written && next_entry(&body, &p);) {
         if (!own_written && p.actor >= own.actor) {
-            written = put_part(delta, own);
+            written = put_entry(delta, own);
             own_written = true;
         }
         if (written && p.actor != own.actor)
-            written = put_part(delta, delete_part(p));
+            written = put_entry(delta, delete_entry(p));
     }
-    return written && (own_written || put_part(delta, own));
+    return written && (own_written || put_entry(delta, own));
 }
 
-const crdt_ops counter_ops = {check, merge, over, latest, delete};
+const crdt_ops crdt_counter_ops = {check, merge, expires_at, latest, delete};
 
 static __int128 total(fc_slice body)
 {
     __int128 sum = 0;
-    for (part p; next_part(&body, &p);)
-        sum += (__int128)p.sum - p.gone_sum;
+    for (actor_entry p; next_entry(&body, &p);)
+        sum += (__int128)p.sum - p.deleted_sum;
     return sum;
 }
 
-int fc_counter_add(fc_slice mine, fc_stamp stamp, int64_t by, fc_grow *delta)
+int fc_counter_add(fc_slice local, fc_stamp stamp, int64_t by, fc_grow *delta)
 {
-    fc_slice body = body_of(mine);
-    part own = own_part(body, stamp);
+    fc_slice body = body_of(local);
+    actor_entry own = own_entry(body, stamp);
     __int128 after = total(body) + by;
     if (after > INT64_MAX || after < INT64_MIN || __builtin_add_overflow(own.sum, by, &own.sum))
         return FC_CRDT_ERANGE;
     own.time = stamp.time;
     size_t begin = delta->len;
-    if (put_kind(delta, FC_CRDT_COUNTER) && put_part(delta, own))
+    if (crdt_put_kind(delta, FC_CRDT_COUNTER) && put_entry(delta, own))
         return 0;
     delta->len = begin;
     return FC_CRDT_ENOMEM;

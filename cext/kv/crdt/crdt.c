@@ -1,18 +1,18 @@
-/* What is the same for every kind of value. */
+/* Encoding helpers, and operations that dispatch on the CRDT kind. */
 #include "fc/base/varint.h"
 #include "fc/kv/hlc.h"
 #include "internal.h"
 
 static const crdt_ops *const OPS[] = {
-    [FC_CRDT_REGISTER] = &register_ops,
-    [FC_CRDT_SIBLINGS] = &members_ops,
-    [FC_CRDT_SET] = &members_ops,
-    [FC_CRDT_COUNTER] = &counter_ops,
+    [FC_CRDT_REGISTER] = &crdt_register_ops,
+    [FC_CRDT_SIBLINGS] = &crdt_members_ops,
+    [FC_CRDT_SET] = &crdt_members_ops,
+    [FC_CRDT_COUNTER] = &crdt_counter_ops,
 };
 
 static const crdt_ops *ops_of(fc_slice state) { return OPS[(uint8_t)state.p[0]]; }
 
-bool get_number(fc_slice *s, uint64_t *v)
+bool crdt_get_varint(fc_slice *s, uint64_t *v)
 {
     if (s->n == 0)
         return false;
@@ -23,7 +23,7 @@ bool get_number(fc_slice *s, uint64_t *v)
     return true;
 }
 
-bool get_bytes(fc_slice *s, uint64_t n, fc_slice *bytes)
+bool crdt_get_bytes(fc_slice *s, uint64_t n, fc_slice *bytes)
 {
     if (n > s->n)
         return false;
@@ -32,15 +32,15 @@ bool get_bytes(fc_slice *s, uint64_t n, fc_slice *bytes)
     return true;
 }
 
-bool put_kind(fc_grow *out, fc_crdt_kind kind) { return fc_grow_add(out, &(char){(char)kind}, 1); }
+bool crdt_put_kind(fc_grow *out, fc_crdt_kind kind) { return fc_grow_add(out, &(char){(char)kind}, 1); }
 
-bool put_number(fc_grow *out, uint64_t v)
+bool crdt_put_varint(fc_grow *out, uint64_t v)
 {
     char text[FC_VARINT64_MAX];
     return fc_grow_add(out, text, (size_t)(fc_put_varint(text, v) - text));
 }
 
-int compare_bytes(fc_slice a, fc_slice b)
+int crdt_compare_bytes(fc_slice a, fc_slice b)
 {
     size_t n = a.n < b.n ? a.n : b.n;
     int order = n ? memcmp(a.p, b.p, n) : 0;
@@ -64,7 +64,7 @@ int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out)
         return FC_CRDT_EKIND;
     fc_slice one = a.state.n ? a.state : b.state;
     size_t begin = out->len;
-    if (put_kind(out, (fc_crdt_kind)one.p[0]) &&
+    if (crdt_put_kind(out, (fc_crdt_kind)one.p[0]) &&
         ops_of(one)->merge(body_of(a.state), a.horizon, body_of(b.state), b.horizon, out))
         return 0;
     out->len = begin;
@@ -73,23 +73,23 @@ int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out)
 
 bool fc_crdt_exists(fc_slice state, uint64_t now_ms)
 {
-    return state.n && ops_of(state)->over(body_of(state)) > now_ms * FC_HLC_MS;
+    return state.n && ops_of(state)->expires_at(body_of(state)) > now_ms * FC_HLC_MS;
 }
 
-bool fc_crdt_forgettable(fc_slice state, uint64_t horizon)
+bool fc_crdt_purgeable(fc_slice state, uint64_t horizon)
 {
     if (state.n == 0)
         return false;
     const crdt_ops *ops = ops_of(state);
-    return ops->over(body_of(state)) <= horizon && ops->latest(body_of(state)) <= horizon;
+    return ops->expires_at(body_of(state)) <= horizon && ops->latest(body_of(state)) <= horizon;
 }
 
 uint64_t fc_crdt_latest(fc_slice state) { return state.n ? ops_of(state)->latest(body_of(state)) : 0; }
 
-int fc_crdt_delete(fc_slice mine, fc_crdt_kind kind, fc_stamp stamp, fc_grow *delta)
+int fc_crdt_delete(fc_slice local, fc_crdt_kind kind, fc_stamp stamp, fc_grow *delta)
 {
     size_t begin = delta->len;
-    if (put_kind(delta, kind) && OPS[kind]->delete(body_of(mine), stamp, delta))
+    if (crdt_put_kind(delta, kind) && OPS[kind]->delete(body_of(local), stamp, delta))
         return 0;
     delta->len = begin;
     return FC_CRDT_ENOMEM;

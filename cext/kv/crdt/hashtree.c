@@ -5,11 +5,11 @@
 struct fc_hash_tree {
     fc_hash_key secret;
     uint32_t levels;
-    uint64_t *level[FC_HASH_TREE_LEVELS + 1]; /* into nodes */
+    uint64_t *level[FC_HASH_TREE_LEVELS + 1]; /* Start of each level in `nodes`. */
     uint64_t nodes[];
 };
 
-/* 16 to the power of it. */
+/* Return the number of nodes on a level: 16^level. */
 static uint32_t width(uint32_t level) { return 1u << (4 * level); }
 
 fc_hash_tree *fc_hash_tree_new(uint32_t levels, fc_hash_key secret)
@@ -30,16 +30,17 @@ fc_hash_tree *fc_hash_tree_new(uint32_t levels, fc_hash_key secret)
 
 void fc_hash_tree_free(fc_hash_tree *t) { free(t); }
 
-/* 0: not there. */
-static uint64_t number_of(const fc_hash_tree *t, uint64_t key, fc_slice state)
+/* Hash a key's state. An absent key hashes to 0. */
+static uint64_t hash_state(const fc_hash_tree *t, uint64_t key, fc_slice state)
 {
-    const fc_hash_key of_key = {t->secret.k0 ^ key, t->secret.k1};
-    return state.n ? fc_hash(&of_key, state.p, state.n) : 0;
+    const fc_hash_key hash_key = {t->secret.k0 ^ key, t->secret.k1};
+    return state.n ? fc_hash(&hash_key, state.p, state.n) : 0;
 }
 
 void fc_hash_tree_change(fc_hash_tree *t, fc_slice key, fc_slice before, fc_slice after)
 {
-    uint64_t hash = fc_hash(&t->secret, key.p, key.n), change = number_of(t, hash, before) ^ number_of(t, hash, after);
+    uint64_t hash = fc_hash(&t->secret, key.p, key.n),
+             change = hash_state(t, hash, before) ^ hash_state(t, hash, after);
     uint32_t node = (uint32_t)hash & (width(t->levels) - 1);
     for (uint32_t l = t->levels;; l--, node /= FC_HASH_TREE_CHILDREN) {
         t->level[l][node] ^= change;
@@ -50,24 +51,23 @@ void fc_hash_tree_change(fc_hash_tree *t, fc_slice key, fc_slice before, fc_slic
 
 uint64_t fc_hash_tree_root(const fc_hash_tree *t) { return t->nodes[0]; }
 
-bool fc_hash_tree_children(const fc_hash_tree *t, uint32_t level, uint32_t node,
-                           uint64_t numbers[FC_HASH_TREE_CHILDREN])
+bool fc_hash_tree_children(const fc_hash_tree *t, uint32_t level, uint32_t node, uint64_t hashes[FC_HASH_TREE_CHILDREN])
 {
     if (level >= t->levels || node >= width(level))
         return false;
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
-        numbers[i] = t->level[level + 1][node * FC_HASH_TREE_CHILDREN + i];
+        hashes[i] = t->level[level + 1][node * FC_HASH_TREE_CHILDREN + i];
     return true;
 }
 
 uint32_t fc_hash_tree_compare(const fc_hash_tree *t, uint32_t level, uint32_t node,
-                              const uint64_t theirs[FC_HASH_TREE_CHILDREN])
+                              const uint64_t remote[FC_HASH_TREE_CHILDREN])
 {
-    uint64_t ours[FC_HASH_TREE_CHILDREN];
+    uint64_t local[FC_HASH_TREE_CHILDREN];
     uint32_t differ = 0;
-    if (fc_hash_tree_children(t, level, node, ours))
+    if (fc_hash_tree_children(t, level, node, local))
         for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
-            differ |= (uint32_t)(ours[i] != theirs[i]) << i;
+            differ |= (uint32_t)(local[i] != remote[i]) << i;
     return differ;
 }
 

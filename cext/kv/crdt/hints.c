@@ -1,9 +1,9 @@
-/* Hints lie in a list by age, and are found by key through a table of chains. */
+/* Hint queue: a linked list ordered by age, indexed by a chained hash table. */
 #include "fc/kv/hints.h"
 
 typedef struct node node;
 struct node {
-    fc_hint hint; /* first: what callers hold is the node */
+    fc_hint hint; /* The part of the node that callers see. */
     uint64_t hash;
     node *older, *newer;
     node *chained;
@@ -16,7 +16,7 @@ struct fc_hints {
     fc_hints_stats stats;
     node *oldest, *newest;
     node **chains;
-    uint64_t chains_count; /* a power of two */
+    uint64_t chains_count; /* Number of buckets; a power of two. */
 };
 
 #define FIRST_CHAINS 64u
@@ -58,8 +58,8 @@ void fc_hint_free(fc_hint *hint)
 
 static uint64_t bytes_of(const node *n) { return sizeof *n + sizeof n + n->hint.key.n + n->state.cap; }
 
-/* Where the node of this key hangs, or would. */
-static node **place_of(fc_hints *h, fc_slice key, uint64_t hash)
+/* Return the link that points to the key's node, or the end of its chain if the key is absent. */
+static node **find_link(fc_hints *h, fc_slice key, uint64_t hash)
 {
     node **at = &h->chains[hash & (h->chains_count - 1)];
     while (*at && ((*at)->hash != hash || (*at)->hint.key.n != key.n || memcmp((*at)->key, key.p, key.n) != 0))
@@ -67,8 +67,8 @@ static node **place_of(fc_hints *h, fc_slice key, uint64_t hash)
     return at;
 }
 
-/* Without memory the chains get longer. */
-static void widen(fc_hints *h)
+/* Double the hash table. If the allocation fails, the old table stays in use. */
+static void grow_table(fc_hints *h)
 {
     node **chains = calloc(h->chains_count * 2, sizeof *chains);
     if (chains == NULL)
@@ -83,7 +83,7 @@ static void widen(fc_hints *h)
     }
 }
 
-/* Behind `older`; NULL: it becomes the oldest. */
+/* Insert `n` after `older`, or at the front of the queue if `older` is NULL. */
 static void link_node(fc_hints *h, node *n, node *older)
 {
     n->older = older;
@@ -91,59 +91,59 @@ static void link_node(fc_hints *h, node *n, node *older)
     *(n->older ? &n->older->newer : &h->oldest) = n;
     *(n->newer ? &n->newer->older : &h->newest) = n;
     n->chained = NULL;
-    *place_of(h, n->hint.key, n->hash) = n;
+    *find_link(h, n->hint.key, n->hash) = n;
     h->stats.count++;
     h->stats.bytes += bytes_of(n);
     if (h->stats.count > h->chains_count)
-        widen(h);
+        grow_table(h);
 }
 
 static void unlink_node(fc_hints *h, node *n)
 {
-    *place_of(h, n->hint.key, n->hash) = n->chained;
+    *find_link(h, n->hint.key, n->hash) = n->chained;
     *(n->older ? &n->older->newer : &h->oldest) = n->newer;
     *(n->newer ? &n->newer->older : &h->newest) = n->older;
     h->stats.count--;
     h->stats.bytes -= bytes_of(n);
 }
 
-static void miss(fc_hints *h, node *n)
+static void drop_hint(fc_hints *h, node *n)
 {
     unlink_node(h, n);
     fc_hint_free(&n->hint);
     h->stats.missed++;
 }
 
-static void keep_bounds(fc_hints *h, uint64_t now_ms)
+static void enforce_limits(fc_hints *h, uint64_t now_ms)
 {
     while (h->oldest && (h->stats.bytes > h->options.bytes_max ||
                          (now_ms > h->oldest->hint.since_ms && now_ms - h->oldest->hint.since_ms > h->options.age_ms)))
-        miss(h, h->oldest);
+        drop_hint(h, h->oldest);
 }
 
 /* --- hints -------------------------------------------------------------------------------------------------------- */
 
-/* Another change of a key that has a hint. */
+/* Merge a new write into the key's existing hint. */
 static void merge_into(fc_hints *h, node *n, fc_slice state)
 {
-    fc_grow both;
-    fc_grow_init(&both, h->options.bytes_max);
-    if (fc_crdt_merge((fc_crdt_side){n->hint.state, 0}, (fc_crdt_side){state, 0}, &both) < 0) {
-        fc_grow_reset(&both, 0);
-        miss(h, n);
+    fc_grow merged;
+    fc_grow_init(&merged, h->options.bytes_max);
+    if (fc_crdt_merge((fc_crdt_side){n->hint.state, 0}, (fc_crdt_side){state, 0}, &merged) < 0) {
+        fc_grow_reset(&merged, 0);
+        drop_hint(h, n);
         return;
     }
     h->stats.bytes -= bytes_of(n);
     fc_grow_reset(&n->state, 0);
-    n->state = both;
-    n->hint.state = (fc_slice){both.p, both.len};
+    n->state = merged;
+    n->hint.state = (fc_slice){merged.p, merged.len};
     h->stats.bytes += bytes_of(n);
 }
 
 void fc_hints_add(fc_hints *h, uint64_t now_ms, fc_slice key, fc_slice state)
 {
     uint64_t hash = fc_hash(&h->options.secret, key.p, key.n);
-    node *n = *place_of(h, key, hash);
+    node *n = *find_link(h, key, hash);
     if (n) {
         merge_into(h, n, state);
     } else if ((n = malloc(sizeof *n + key.n)) == NULL) {
@@ -160,12 +160,12 @@ void fc_hints_add(fc_hints *h, uint64_t now_ms, fc_slice key, fc_slice state)
         n->hint = (fc_hint){{n->key, key.n}, {n->state.p, n->state.len}, now_ms};
         link_node(h, n, h->newest);
     }
-    keep_bounds(h, now_ms);
+    enforce_limits(h, now_ms);
 }
 
-fc_hint *fc_hints_take(fc_hints *h, uint64_t now_ms)
+fc_hint *fc_hints_pop(fc_hints *h, uint64_t now_ms)
 {
-    keep_bounds(h, now_ms);
+    enforce_limits(h, now_ms);
     node *n = h->oldest;
     if (n == NULL)
         return NULL;
@@ -173,10 +173,10 @@ fc_hint *fc_hints_take(fc_hints *h, uint64_t now_ms)
     return &n->hint;
 }
 
-/* It is as old as it was, so it goes before all that came later, and takes in what came for its key. */
-void fc_hints_give_back(fc_hints *h, fc_hint *hint)
+/* A requeued hint keeps its age, so it goes to the front of the queue. Any newer hint for the key is merged into it. */
+void fc_hints_requeue(fc_hints *h, fc_hint *hint)
 {
-    node *n = FC_CONTAINER_OF(hint, node, hint), *later = *place_of(h, hint->key, n->hash);
+    node *n = FC_CONTAINER_OF(hint, node, hint), *later = *find_link(h, hint->key, n->hash);
     if (later)
         unlink_node(h, later);
     link_node(h, n, NULL);

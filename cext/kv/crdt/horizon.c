@@ -1,6 +1,6 @@
 #include "fc/kv/horizon.h"
 
-void fc_horizon_begin(fc_horizon *h, uint64_t saved) { *h = (fc_horizon){.horizon = saved}; }
+void fc_horizon_init(fc_horizon *h, uint64_t saved) { *h = (fc_horizon){.horizon = saved}; }
 
 static fc_horizon_peer *find(fc_horizon *h, uint64_t id)
 {
@@ -23,7 +23,7 @@ bool fc_horizon_set_peers(fc_horizon *h, const uint64_t *ids, uint32_t n)
     return true;
 }
 
-void fc_horizon_compared(fc_horizon *h, uint64_t id, uint64_t time, uint64_t low)
+void fc_horizon_synced(fc_horizon *h, uint64_t id, uint64_t time, uint64_t low)
 {
     fc_horizon_peer *p = find(h, id);
     if (p && time > p->known)

@@ -1,9 +1,9 @@
-/* Merging what has members, and reading it. */
+/* Validation, merging and iteration for the set and siblings CRDTs. */
 #include "members.h"
 
-bool next_dot(fc_slice *s, fc_stamp *dot)
+bool crdt_next_dot(fc_slice *s, fc_stamp *dot)
 {
-    if (get_number(s, &dot->actor) && (dot->actor == 0 || get_number(s, &dot->time)))
+    if (crdt_get_varint(s, &dot->actor) && (dot->actor == 0 || crdt_get_varint(s, &dot->time)))
         return dot->actor != 0;
     *s = (fc_slice){0};
     return false;
@@ -16,32 +16,38 @@ static int compare_dots(fc_stamp a, fc_stamp b)
     return a.time < b.time ? -1 : a.time > b.time;
 }
 
-bool next_member(fc_slice *s, member *m)
+bool crdt_next_member(fc_slice *s, member *m)
 {
     uint64_t n;
     *m = (member){0};
-    if (!get_number(s, &n) || !get_bytes(s, n, &m->text))
+    if (!crdt_get_varint(s, &n) || !crdt_get_bytes(s, n, &m->text))
         return false;
     m->dots = *s;
-    for (fc_stamp dot; next_dot(s, &dot);)
+    for (fc_stamp dot; crdt_next_dot(s, &dot);)
         ;
     return true;
 }
 
-bool put_text(fc_grow *out, fc_slice text) { return put_number(out, text.n) && fc_grow_add(out, text.p, text.n); }
+bool crdt_put_text(fc_grow *out, fc_slice text)
+{
+    return crdt_put_varint(out, text.n) && fc_grow_add(out, text.p, text.n);
+}
 
-bool put_dot(fc_grow *out, fc_stamp dot) { return put_number(out, dot.actor) && put_number(out, dot.time); }
+bool crdt_put_dot(fc_grow *out, fc_stamp dot)
+{
+    return crdt_put_varint(out, dot.actor) && crdt_put_varint(out, dot.time);
+}
 
-/* --- any state ---------------------------------------------------------------------------------------------------- */
+/* --- validation and merging --------------------------------------------------------------------------------------- */
 
-static bool sound_member(fc_slice *s, const context *known, fc_slice *text)
+static bool validate_member(fc_slice *s, const context *known, fc_slice *text)
 {
     uint64_t n;
     fc_stamp dot, last = {0};
-    if (!get_number(s, &n) || !get_bytes(s, n, text))
+    if (!crdt_get_varint(s, &n) || !crdt_get_bytes(s, n, text))
         return false;
-    for (; next_dot(s, &dot); last = dot)
-        if (compare_dots(last, dot) >= 0 || !context_knows(known, dot))
+    for (; crdt_next_dot(s, &dot); last = dot)
+        if (compare_dots(last, dot) >= 0 || !crdt_context_contains(known, dot))
             return false;
     return s->p && last.actor;
 }
@@ -49,14 +55,14 @@ static bool sound_member(fc_slice *s, const context *known, fc_slice *text)
 static int check(fc_slice body, uint64_t latest)
 {
     context known;
-    context_begin(&known);
-    context_read(&known, &body);
-    int error = known.error ? known.error : context_latest(&known) > latest ? FC_CRDT_EFUTURE : 0;
+    crdt_context_init(&known);
+    crdt_context_read(&known, &body);
+    int error = known.error ? known.error : crdt_context_latest(&known) > latest ? FC_CRDT_EFUTURE : 0;
     fc_slice last = {0}, text;
     for (bool first = true; !error && body.n; first = false, last = text)
-        if (!sound_member(&body, &known, &text) || (!first && compare_bytes(last, text) >= 0))
+        if (!validate_member(&body, &known, &text) || (!first && crdt_compare_bytes(last, text) >= 0))
             error = FC_CRDT_EFORMAT;
-    context_end(&known);
+    crdt_context_free(&known);
     return error;
 }
 
@@ -71,48 +77,51 @@ typedef struct side {
 
 static void side_begin(side *s, fc_slice body, uint64_t horizon)
 {
-    context_begin(&s->known);
-    context_read(&s->known, &body);
+    crdt_context_init(&s->known);
+    crdt_context_read(&s->known, &body);
     s->horizon = horizon;
     s->rest = body;
-    s->more = next_member(&s->rest, &s->at);
+    s->more = crdt_next_member(&s->rest, &s->at);
 }
 
-static bool is_new(const side *to, fc_stamp dot) { return dot.time > to->horizon && !context_knows(&to->known, dot); }
+static bool is_new(const side *to, fc_stamp dot)
+{
+    return dot.time > to->horizon && !crdt_context_contains(&to->known, dot);
+}
 
-/* The member with those dots that remain, if any do. */
+/* Write a member with the dots that survive the merge. Writes nothing if none survive. */
 static bool merge_member(const side *a, fc_slice a_dots, const side *b, fc_slice b_dots, fc_slice text, fc_grow *out)
 {
     size_t begin = out->len;
-    if (!put_text(out, text))
+    if (!crdt_put_text(out, text))
         return false;
     size_t empty = out->len;
     fc_stamp x, y;
-    bool has_x = next_dot(&a_dots, &x), has_y = next_dot(&b_dots, &y), written = true;
+    bool has_x = crdt_next_dot(&a_dots, &x), has_y = crdt_next_dot(&b_dots, &y), written = true;
     while (written && (has_x || has_y)) {
         int order = !has_y ? -1 : !has_x ? 1 : compare_dots(x, y);
         if (order == 0 || (order < 0 ? is_new(b, x) : is_new(a, y)))
-            written = put_dot(out, order <= 0 ? x : y);
-        has_x = order <= 0 ? next_dot(&a_dots, &x) : has_x;
-        has_y = order >= 0 ? next_dot(&b_dots, &y) : has_y;
+            written = crdt_put_dot(out, order <= 0 ? x : y);
+        has_x = order <= 0 ? crdt_next_dot(&a_dots, &x) : has_x;
+        has_y = order >= 0 ? crdt_next_dot(&b_dots, &y) : has_y;
     }
     if (out->len > empty)
-        return written && put_number(out, 0);
+        return written && crdt_put_varint(out, 0);
     out->len = begin;
     return written;
 }
 
 static bool merge_contexts(const side *a, const side *b, fc_grow *out)
 {
-    context both;
-    context_begin(&both);
-    both.error = a->known.error ? a->known.error : b->known.error;
-    if (!fc_grow_add(&both.all, a->known.all.p, a->known.all.len) ||
-        !fc_grow_add(&both.all, b->known.all.p, b->known.all.len))
-        both.error = FC_CRDT_ENOMEM;
-    context_settle(&both);
-    bool written = context_write(&both, out);
-    context_end(&both);
+    context merged;
+    crdt_context_init(&merged);
+    merged.error = a->known.error ? a->known.error : b->known.error;
+    if (!fc_grow_add(&merged.all, a->known.all.p, a->known.all.len) ||
+        !fc_grow_add(&merged.all, b->known.all.p, b->known.all.len))
+        merged.error = FC_CRDT_ENOMEM;
+    crdt_context_normalize(&merged);
+    bool written = crdt_context_write(&merged, out);
+    crdt_context_free(&merged);
     return written;
 }
 
@@ -123,79 +132,79 @@ static bool merge(fc_slice a_body, uint64_t a_horizon, fc_slice b_body, uint64_t
     side_begin(&b, b_body, b_horizon);
     bool written = merge_contexts(&a, &b, out);
     while (written && (a.more || b.more)) {
-        int order = !b.more ? -1 : !a.more ? 1 : compare_bytes(a.at.text, b.at.text);
+        int order = !b.more ? -1 : !a.more ? 1 : crdt_compare_bytes(a.at.text, b.at.text);
         written = merge_member(&a, order <= 0 ? a.at.dots : (fc_slice){0}, &b, order >= 0 ? b.at.dots : (fc_slice){0},
                                order <= 0 ? a.at.text : b.at.text, out);
-        a.more = order <= 0 ? next_member(&a.rest, &a.at) : a.more;
-        b.more = order >= 0 ? next_member(&b.rest, &b.at) : b.more;
+        a.more = order <= 0 ? crdt_next_member(&a.rest, &a.at) : a.more;
+        b.more = order >= 0 ? crdt_next_member(&b.rest, &b.at) : b.more;
     }
-    context_end(&a.known);
-    context_end(&b.known);
+    crdt_context_free(&a.known);
+    crdt_context_free(&b.known);
     return written;
 }
 
-fc_slice take_context(fc_slice *body)
+fc_slice crdt_split_context(fc_slice *body)
 {
     const char *begin = body->p;
     uint64_t number;
-    while (get_number(body, &number) && number) {
-        get_number(body, &number);
-        get_number(body, &number);
+    while (crdt_get_varint(body, &number) && number) {
+        crdt_get_varint(body, &number);
+        crdt_get_varint(body, &number);
     }
     return (fc_slice){begin, begin ? (size_t)(body->p - begin) : 0};
 }
 
-static uint64_t over(fc_slice body)
+static uint64_t expires_at(fc_slice body)
 {
-    take_context(&body);
+    crdt_split_context(&body);
     return body.n ? UINT64_MAX : 0;
 }
 
 static uint64_t latest(fc_slice body)
 {
     context known;
-    context_begin(&known);
-    context_read(&known, &body);
-    uint64_t time = known.error ? UINT64_MAX : context_latest(&known);
-    context_end(&known);
+    crdt_context_init(&known);
+    crdt_context_read(&known, &body);
+    uint64_t time = known.error ? UINT64_MAX : crdt_context_latest(&known);
+    crdt_context_free(&known);
     return time;
 }
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */
 
-void add_own(context *seen, fc_slice body, fc_stamp stamp)
+void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp)
 {
-    context mine;
-    context_begin(&mine);
-    context_read(&mine, &body);
-    seen->error = seen->error ? seen->error : mine.error;
-    context_add(seen, (known){stamp.actor, context_latest_of(&mine, stamp.actor), stamp.time});
-    context_end(&mine);
+    context local;
+    crdt_context_init(&local);
+    crdt_context_read(&local, &body);
+    seen->error = seen->error ? seen->error : local.error;
+    crdt_context_add(seen, (dot_range){stamp.actor, crdt_context_latest_of(&local, stamp.actor), stamp.time});
+    crdt_context_free(&local);
 }
 
 static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
 {
     context seen;
-    context_begin(&seen);
-    add_own(&seen, body, stamp);
-    context_read(&seen, &body);
-    context_settle(&seen);
-    bool written = context_write(&seen, delta);
-    context_end(&seen);
+    crdt_context_init(&seen);
+    crdt_add_own_range(&seen, body, stamp);
+    crdt_context_read(&seen, &body);
+    crdt_context_normalize(&seen);
+    bool written = crdt_context_write(&seen, delta);
+    crdt_context_free(&seen);
     return written;
 }
 
-const crdt_ops members_ops = {check, merge, over, latest, delete};
+const crdt_ops crdt_members_ops = {check, merge, expires_at, latest, delete};
 
 bool fc_members_next(fc_slice state, size_t *at, fc_slice *text)
 {
     fc_slice rest = body_of(state);
     if (*at == 0)
-        take_context(&rest);
+        crdt_split_context(&rest);
     else
         rest = (fc_slice){state.p + *at, state.n - *at};
     member m;
-    bool more = next_member(&rest, &m);
+    bool more = crdt_next_member(&rest, &m);
     *at = state.n - rest.n;
     *text = m.text;
     return more;

@@ -1,8 +1,8 @@
-/* members.h - siblings and sets are one thing: members, each with the stamps (dots) of the changes that put it there,
- * and the context of all changes known. What only one side has was removed if the other knows its dot, and is new to
- * the other if not. A sibling is a member whose writer removes what he has seen.
+/* Representation shared by sets and siblings: a causal context, and members tagged with the dots (actor, time) of the
+ * updates that added them. In a merge, a dot that only one side has is dropped if the other side's context covers it,
+ * and kept otherwise. A sibling write adds one member and removes those that the writer has read.
  *
- * As bytes: the context, then for each member, in order: length, text, its dots in order (actor, time), and 0. */
+ * Encoding: the context, then for each member in order: length, bytes, sorted dots, 0. */
 #ifndef FC_KV_CRDT_MEMBERS_H
 #define FC_KV_CRDT_MEMBERS_H
 
@@ -10,17 +10,17 @@
 
 typedef struct member {
     fc_slice text;
-    fc_slice dots; /* and what follows them; empty: not there */
+    fc_slice dots; /* Encoded dots, followed by the rest of the state. Empty if the member is absent. */
 } member;
 
-/* The readers move `s` on. False: that was the last; or it is malformed, and `s` no longer there. */
-bool next_dot(fc_slice *s, fc_stamp *dot);
-bool next_member(fc_slice *s, member *m);
-bool put_text(fc_grow *out, fc_slice text);
-bool put_dot(fc_grow *out, fc_stamp dot);
-/* Cuts the context off the front of a body. */
-fc_slice take_context(fc_slice *body);
-/* Adds the actor's times up to the stamp's: with those he gave before they leave no gap. */
-void add_own(context *seen, fc_slice body, fc_stamp stamp);
+/* Decode the next item and advance `s`. Return false at the end or on malformed input; a malformed dot clears `s`. */
+bool crdt_next_dot(fc_slice *s, fc_stamp *dot);
+bool crdt_next_member(fc_slice *s, member *m);
+bool crdt_put_text(fc_grow *out, fc_slice text);
+bool crdt_put_dot(fc_grow *out, fc_stamp dot);
+/* Return the encoded causal context at the start of `body`, and advance `body` past it. */
+fc_slice crdt_split_context(fc_slice *body);
+/* Add the range from the actor's previous update up to `stamp`, so that the actor's history has no gap. */
+void crdt_add_own_range(context *seen, fc_slice body, fc_stamp stamp);
 
 #endif

@@ -1,27 +1,28 @@
-/* Registers: time, actor, until when, and the value. The latest change stays. A deletion by the horizon has the stamp
- * of what it deletes, and stays too. */
+/* Last-writer-wins register, encoded as time, actor, expiry and value. A deletion inferred from the stability horizon
+ * has the same stamp as the value that it deletes, and wins the tie. */
 #include "fc/kv/hlc.h"
 #include "internal.h"
 
 #define UNTIL_MAX (UINT64_MAX / FC_HLC_MS)
-#define DELETED 1u /* until then: no value lives for the first millisecond of 1970 only */
+#define DELETED 1u /* Expiry value that marks a tombstone. */
 
 typedef struct content {
     uint64_t time, actor;
-    uint64_t until_ms; /* 0: for ever */
+    uint64_t until_ms; /* Expiry in Unix milliseconds, or 0 for none. */
     fc_slice value;
 } content;
 
 static bool read_content(fc_slice body, content *c)
 {
-    bool sound = get_number(&body, &c->time) && get_number(&body, &c->actor) && get_number(&body, &c->until_ms);
+    bool valid =
+        crdt_get_varint(&body, &c->time) && crdt_get_varint(&body, &c->actor) && crdt_get_varint(&body, &c->until_ms);
     c->value = body;
-    return sound;
+    return valid;
 }
 
 static bool write_content(content c, fc_grow *out)
 {
-    return put_number(out, c.time) && put_number(out, c.actor) && put_number(out, c.until_ms) &&
+    return crdt_put_varint(out, c.time) && crdt_put_varint(out, c.actor) && crdt_put_varint(out, c.until_ms) &&
            fc_grow_add(out, c.value.p, c.value.n);
 }
 
@@ -42,11 +43,12 @@ static int compare(const content *a, const content *b)
         return a->actor < b->actor ? -1 : 1;
     if (a->until_ms != b->until_ms)
         return b->until_ms == DELETED || (a->until_ms != DELETED && a->until_ms < b->until_ms) ? -1 : 1;
-    return compare_bytes(a->value, b->value);
+    return crdt_compare_bytes(a->value, b->value);
 }
 
-/* What is newer than what a side has, and not newer than its horizon, it had and forgot. NULL: it has nothing. */
-static content seen_by(content c, const content *other, uint64_t horizon)
+/* Treat `c` as deleted if the other replica lacks it although its horizon covers it: that replica has purged the
+ * tombstone. `other` is that replica's value, or NULL. */
+static content apply_horizon(content c, const content *other, uint64_t horizon)
 {
     if (c.time <= horizon && (!other || other->time < c.time))
         return (content){c.time, c.actor, DELETED, {0}};
@@ -58,11 +60,11 @@ static bool merge(fc_slice a, uint64_t a_horizon, fc_slice b, uint64_t b_horizon
     content x, y;
     bool has_x = read_content(a, &x), has_y = read_content(b, &y);
     if (!has_x || (has_y && compare(&x, &y) < 0))
-        return write_content(seen_by(y, has_x ? &x : NULL, a_horizon), out);
-    return write_content(seen_by(x, has_y ? &y : NULL, b_horizon), out);
+        return write_content(apply_horizon(y, has_x ? &x : NULL, a_horizon), out);
+    return write_content(apply_horizon(x, has_y ? &y : NULL, b_horizon), out);
 }
 
-static uint64_t over(fc_slice body)
+static uint64_t expires_at(fc_slice body)
 {
     content c;
     if (!read_content(body, &c) || c.until_ms == DELETED)
@@ -83,13 +85,13 @@ static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
     return write_content((content){stamp.time, stamp.actor, DELETED, {0}}, delta);
 }
 
-const crdt_ops register_ops = {check, merge, over, latest, delete};
+const crdt_ops crdt_register_ops = {check, merge, expires_at, latest, delete};
 
 int fc_register_write(fc_stamp stamp, fc_slice value, uint64_t until_ms, fc_grow *delta)
 {
     size_t begin = delta->len;
     const content c = {stamp.time, stamp.actor, until_ms < UNTIL_MAX ? until_ms : 0, value};
-    if (put_kind(delta, FC_CRDT_REGISTER) && write_content(c, delta))
+    if (crdt_put_kind(delta, FC_CRDT_REGISTER) && write_content(c, delta))
         return 0;
     delta->len = begin;
     return FC_CRDT_ENOMEM;

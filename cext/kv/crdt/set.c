@@ -1,9 +1,12 @@
-/* Sets, of whose members an addition that a removal has not seen stays. */
+/* Add-wins observed-remove set (OR-Set). */
 #include "members.h"
 
-static int by_bytes(const void *a, const void *b) { return compare_bytes(*(const fc_slice *)a, *(const fc_slice *)b); }
+static int by_bytes(const void *a, const void *b)
+{
+    return crdt_compare_bytes(*(const fc_slice *)a, *(const fc_slice *)b);
+}
 
-/* In order, each once. NULL: no memory. */
+/* Return a sorted, deduplicated copy of `members` and update `count`. Returns NULL if out of memory. */
 static fc_slice *sorted(const fc_slice *members, uint32_t *count)
 {
     fc_slice *all = malloc(*count * sizeof *all);
@@ -13,25 +16,25 @@ static fc_slice *sorted(const fc_slice *members, uint32_t *count)
     qsort(all, *count, sizeof *all, by_bytes);
     uint32_t kept = 1;
     for (uint32_t i = 1; i < *count; i++)
-        if (compare_bytes(all[i], all[kept - 1]) != 0)
+        if (crdt_compare_bytes(all[i], all[kept - 1]) != 0)
             all[kept++] = all[i];
     *count = kept;
     return all;
 }
 
-/* Both take the place of what is known of these members: so a removal wins over additions it has seen, and an addition
- * leaves one dot where there were many. */
+/* Add the existing dots of `members` to the delta's context. A removal thereby cancels the additions that it has
+ * observed, and an addition replaces them with a single dot. */
 static void add_dots_of(context *seen, fc_slice body, const fc_slice *members, uint32_t count)
 {
-    take_context(&body);
+    crdt_split_context(&body);
     member m;
-    for (bool more = next_member(&body, &m); more && count;) {
-        int order = compare_bytes(m.text, *members);
+    for (bool more = crdt_next_member(&body, &m); more && count;) {
+        int order = crdt_compare_bytes(m.text, *members);
         if (order == 0)
-            for (fc_stamp dot; next_dot(&m.dots, &dot);)
-                context_add(seen, (known){dot.actor, dot.time - 1, dot.time});
+            for (fc_stamp dot; crdt_next_dot(&m.dots, &dot);)
+                crdt_context_add(seen, (dot_range){dot.actor, dot.time - 1, dot.time});
         if (order <= 0)
-            more = next_member(&body, &m);
+            more = crdt_next_member(&body, &m);
         if (order >= 0) {
             members++;
             count--;
@@ -39,22 +42,22 @@ static void add_dots_of(context *seen, fc_slice body, const fc_slice *members, u
     }
 }
 
-static int change(fc_slice mine, fc_stamp stamp, const fc_slice *members, uint32_t count, bool add, fc_grow *delta)
+static int change(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, bool add, fc_grow *delta)
 {
     fc_slice *all = sorted(members, &count);
     if (all == NULL)
         return FC_CRDT_ENOMEM;
     size_t begin = delta->len;
     context seen;
-    context_begin(&seen);
-    add_own(&seen, body_of(mine), (fc_stamp){stamp.time + (add ? count - 1 : 0), stamp.actor});
-    add_dots_of(&seen, body_of(mine), all, count);
-    context_settle(&seen);
-    bool written = put_kind(delta, FC_CRDT_SET) && context_write(&seen, delta);
+    crdt_context_init(&seen);
+    crdt_add_own_range(&seen, body_of(local), (fc_stamp){stamp.time + (add ? count - 1 : 0), stamp.actor});
+    add_dots_of(&seen, body_of(local), all, count);
+    crdt_context_normalize(&seen);
+    bool written = crdt_put_kind(delta, FC_CRDT_SET) && crdt_context_write(&seen, delta);
     for (uint32_t i = 0; add && written && i < count; i++)
-        written =
-            put_text(delta, all[i]) && put_dot(delta, (fc_stamp){stamp.time + i, stamp.actor}) && put_number(delta, 0);
-    context_end(&seen);
+        written = crdt_put_text(delta, all[i]) && crdt_put_dot(delta, (fc_stamp){stamp.time + i, stamp.actor}) &&
+                  crdt_put_varint(delta, 0);
+    crdt_context_free(&seen);
     free(all);
     if (written)
         return 0;
@@ -62,12 +65,12 @@ static int change(fc_slice mine, fc_stamp stamp, const fc_slice *members, uint32
     return FC_CRDT_ENOMEM;
 }
 
-int fc_set_add(fc_slice mine, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta)
+int fc_set_add(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta)
 {
-    return change(mine, stamp, members, count, true, delta);
+    return change(local, stamp, members, count, true, delta);
 }
 
-int fc_set_remove(fc_slice mine, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta)
+int fc_set_remove(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta)
 {
-    return change(mine, stamp, members, count, false, delta);
+    return change(local, stamp, members, count, false, delta);
 }

@@ -1,69 +1,69 @@
-/* Comparing a part with another node that has it: he who asks walks down the tree to where the two differ, gets all
- * that the other has there, and merges it. The other does the same when it is his turn. What the two know of each
- * other then moves the horizon (fc/kv/horizon.h). */
+/* Pull-based anti-entropy. The initiator descends a partition's Merkle tree to the leaves that differ from a peer's,
+ * fetches their keys and merges them. The peer runs its own session in the other direction. Each completed session can
+ * advance the stability horizon (fc/kv/horizon.h). */
 #include "fc/base/bytes.h"
 #include "internal.h"
 
-#define NUMBERS_BYTES (8u * FC_HASH_TREE_CHILDREN)
-#define KEYS_BYTES (256u << 10) /* of keys and states in a message; it ends behind the one that passes it */
-#define AGAIN_MS 500u           /* after one that did not come to its end */
+#define HASHES_BYTES (8u * FC_HASH_TREE_CHILDREN)
+#define KEYS_BYTES (256u << 10) /* Soft size limit for a message with keys and states. */
+#define RETRY_MS 500u           /* Delay before an incomplete session is retried. */
 
-/* --- asking ------------------------------------------------------------------------------------------------------- */
+/* --- initiator ---------------------------------------------------------------------------------------------------- */
 
-static comparison *find(available *a, uint64_t id)
+static sync_session *find(leaderless *a, uint64_t id)
 {
-    for (uint32_t i = 0; i < COMPARISONS; i++)
-        if (id && a->comparisons[i].id == id)
-            return &a->comparisons[i];
+    for (uint32_t i = 0; i < SYNC_SESSIONS; i++)
+        if (id && a->sessions[i].id == id)
+            return &a->sessions[i];
     return NULL;
 }
 
-static void ask(available *a, comparison *c)
+static void send_request(leaderless *a, sync_session *c)
 {
     bool leaf = c->level == LEVELS;
-    c->until_ms = a->now_ms + a->options.answer_ms;
-    message_begin(a, leaf ? LEAF : COMPARE);
-    say_number(a, c->id);
-    say_place(a, c->part);
+    c->until_ms = a->now_ms + a->options.timeout_ms;
+    leaderless_message_begin(a, leaf ? MSG_LEAF_REQUEST : MSG_TREE_REQUEST);
+    leaderless_put_varint(a, c->id);
+    leaderless_put_partition(a, c->partition);
     if (!leaf)
-        say_number(a, c->level);
-    say_number(a, c->node[c->level]);
+        leaderless_put_varint(a, c->level);
+    leaderless_put_varint(a, c->node[c->level]);
     if (leaf)
-        say_bytes(a, slice_of(&c->after));
-    message_send(a, c->with);
+        leaderless_put_bytes(a, slice_of(&c->after));
+    leaderless_message_send(a, c->peer);
 }
 
-static void end(comparison *c)
+static void end(sync_session *c)
 {
     fc_grow_reset(&c->after, 0);
-    *c = (comparison){0};
+    *c = (sync_session){0};
 }
 
-/* What was merged is on the disk: now it counts for the horizon. */
-static void is_durable(available *a, const wait *w)
+/* Complete an anti-entropy session. It may advance the stability horizon only now that the merged keys are durable. */
+static void on_durable(leaderless *a, const wait *w)
 {
-    partner *q = partner_of(w->part, w->node);
-    if (!q || !w->part->holds)
+    sync_peer *q = leaderless_find_peer(w->partition, w->node);
+    if (!q || !w->partition->is_replica)
         return;
-    a->stats.comparisons++;
-    q->compare_ms = a->now_ms + a->options.compare_ms;
-    fc_horizon_compared(&w->part->horizon, w->node, w->time, w->low);
-    fc_horizon_of(&w->part->horizon, a->clock.last);
-    partner_met(a, w->part, w->node, w->gives);
+    a->stats.anti_entropy_sessions++;
+    q->next_sync_ms = a->now_ms + a->options.anti_entropy_ms;
+    fc_horizon_synced(&w->partition->horizon, w->node, w->time, w->low);
+    fc_horizon_of(&w->partition->horizon, a->clock.last);
+    leaderless_peer_synced(a, w->partition, w->node, w->handing_off);
 }
 
-static void go_on(available *a, comparison *c)
+static void visit_next_node(leaderless *a, sync_session *c)
 {
     uint32_t level = c->level < LEVELS ? c->level + 1 : LEVELS;
     while (level > 0 && !c->differ[level - 1])
         level--;
     if (level == 0) {
-        when_durable(a, (wait){.done = is_durable,
-                               .part = c->part,
-                               .node = c->with,
-                               .time = c->time,
-                               .low = c->low,
-                               .gives = c->gives});
+        leaderless_when_durable(a, (wait){.done = on_durable,
+                                          .partition = c->partition,
+                                          .node = c->peer,
+                                          .time = c->time,
+                                          .low = c->low,
+                                          .handing_off = c->handing_off});
         end(c);
         return;
     }
@@ -72,41 +72,41 @@ static void go_on(available *a, comparison *c)
     *differ &= *differ - 1;
     c->level = level;
     c->after.len = 0;
-    ask(a, c);
+    send_request(a, c);
 }
 
-static void begin(available *a, comparison *c, part *p, partner *with)
+static void begin(leaderless *a, sync_session *c, partition *p, sync_peer *peer)
 {
-    *c = (comparison){.id = ++a->last_id, .part = p, .with = with->id};
+    *c = (sync_session){.id = ++a->last_id, .partition = p, .peer = peer->id};
     fc_grow_init(&c->after, FC_KEY_MAX);
-    with->compare_ms = a->now_ms + a->options.answer_ms + AGAIN_MS; /* if nothing comes of it */
-    ask(a, c);
+    peer->next_sync_ms = a->now_ms + a->options.timeout_ms + RETRY_MS; /* Retry time if this session fails. */
+    send_request(a, c);
 }
 
-static bool is_under_way(const available *a, const part *p, uint64_t with)
+static bool is_in_progress(const leaderless *a, const partition *p, uint64_t peer)
 {
-    for (uint32_t i = 0; i < COMPARISONS; i++)
-        if (a->comparisons[i].id && a->comparisons[i].part == p && a->comparisons[i].with == with)
+    for (uint32_t i = 0; i < SYNC_SESSIONS; i++)
+        if (a->sessions[i].id && a->sessions[i].partition == p && a->sessions[i].peer == peer)
             return true;
     return false;
 }
 
-static comparison *find_free(available *a)
+static sync_session *find_free(leaderless *a)
 {
-    for (uint32_t i = 0; i < COMPARISONS; i++)
-        if (!a->comparisons[i].id)
-            return &a->comparisons[i];
+    for (uint32_t i = 0; i < SYNC_SESSIONS; i++)
+        if (!a->sessions[i].id)
+            return &a->sessions[i];
     return NULL;
 }
 
-/* False: as many as may be are under way. */
-static bool begin_due(available *a, part *p)
+/* Start the partition's due anti-entropy sessions. Returns false if the concurrency limit is reached. */
+static bool begin_due(leaderless *a, partition *p)
 {
-    for (uint32_t i = 0; p->holds && i < p->partners_count; i++) {
-        partner *q = &p->partners[i];
-        if (q->compare_ms > a->now_ms || !is_connected(a, q->id) || is_under_way(a, p, q->id))
+    for (uint32_t i = 0; p->is_replica && i < p->peers_count; i++) {
+        sync_peer *q = &p->peers[i];
+        if (q->next_sync_ms > a->now_ms || !leaderless_is_connected(a, q->id) || is_in_progress(a, p, q->id))
             continue;
-        comparison *c = find_free(a);
+        sync_session *c = find_free(a);
         if (!c)
             return false;
         begin(a, c, p, q);
@@ -114,165 +114,172 @@ static bool begin_due(available *a, part *p)
     return true;
 }
 
-void compare_turn(available *a)
+void leaderless_anti_entropy_tick(leaderless *a)
 {
-    for (uint32_t i = 0; i < COMPARISONS; i++)
-        if (a->comparisons[i].id && (a->comparisons[i].until_ms <= a->now_ms || !a->comparisons[i].part->holds))
-            end(&a->comparisons[i]);
-    /* Round robin, because unanswered requests for the first partitions could occupy all comparisons forever. */
-    uint32_t parts = a->options.spaces_count * PARTS;
-    for (uint32_t left = parts; left > 0; left--) {
-        if (!begin_due(a, &a->spaces[a->next_compared / PARTS].parts[a->next_compared % PARTS]))
+    for (uint32_t i = 0; i < SYNC_SESSIONS; i++)
+        if (a->sessions[i].id && (a->sessions[i].until_ms <= a->now_ms || !a->sessions[i].partition->is_replica))
+            end(&a->sessions[i]);
+    /* Use round robin, or requests that keep timing out for the first partitions could occupy all sessions forever. */
+    uint32_t partitions = a->options.spaces_count * PARTITIONS;
+    for (uint32_t left = partitions; left > 0; left--) {
+        if (!begin_due(a, &a->spaces[a->sync_cursor / PARTITIONS].partitions[a->sync_cursor % PARTITIONS]))
             return;
-        a->next_compared = (a->next_compared + 1) % parts;
+        a->sync_cursor = (a->sync_cursor + 1) % partitions;
     }
 }
 
-void hear_numbers(available *a, uint64_t from, fc_slice text)
+void leaderless_on_tree_response(leaderless *a, uint64_t from, fc_slice text)
 {
-    uint64_t numbers[FC_HASH_TREE_CHILDREN];
-    comparison *c = find(a, take_number(&text));
-    uint64_t gives = take_number(&text), time = take_number(&text), low = take_number(&text);
-    uint64_t wall_ms = take_number(&text);
-    fc_slice bytes = take_bytes(&text);
-    if (!c || c->with != from || c->level == LEVELS || !c->part->holds || bytes.n != NUMBERS_BYTES || !is_whole(&text))
+    uint64_t hashes[FC_HASH_TREE_CHILDREN];
+    sync_session *c = find(a, leaderless_get_varint(&text));
+    uint64_t handing_off = leaderless_get_varint(&text), time = leaderless_get_varint(&text),
+             low = leaderless_get_varint(&text);
+    uint64_t wall_ms = leaderless_get_varint(&text);
+    fc_slice bytes = leaderless_get_bytes(&text);
+    if (!c || c->peer != from || c->level == LEVELS || !c->partition->is_replica || bytes.n != HASHES_BYTES ||
+        !fully_consumed(&text))
         return;
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
-        numbers[i] = fc_load_le64(bytes.p + 8 * i);
+        hashes[i] = fc_load_le64(bytes.p + 8 * i);
     if (c->level == 0) {
         c->time = time;
         c->low = low;
-        c->gives = gives;
-        partner *q = partner_of(c->part, from);
+        c->handing_off = handing_off;
+        sync_peer *q = leaderless_find_peer(c->partition, from);
         if (q)
             q->wall_ms = wall_ms;
     }
-    c->differ[c->level] = fc_hash_tree_compare(c->part->tree, c->level, c->node[c->level], numbers);
-    go_on(a, c);
+    c->differ[c->level] = fc_hash_tree_compare(c->partition->tree, c->level, c->node[c->level], hashes);
+    visit_next_node(a, c);
 }
 
 /* --- keys of a leaf ----------------------------------------------------------------------------------------------- */
 
-/* Those of ours before his next, or before the end, he lacks: his horizon speaks for them. 0 or an error. */
-static int merge_before(available *a, comparison *c, leaf_scan *ours, int *more, const fc_slice *his, uint64_t horizon)
+/* Process the local keys that sort before `remote_key` (all remaining ones if NULL). The peer lacks them, so updates
+ * older than its horizon were deleted. Returns 0 or an error. */
+static int merge_before(leaderless *a, sync_session *c, leaf_scan *local, int *more, const fc_slice *remote_key,
+                        uint64_t horizon)
 {
     int error = 0;
     while (*more == 1 && error >= 0) {
-        int order = his ? fc_key_compare(ours->key, *his) : -1;
+        int order = remote_key ? fc_key_compare(local->key, *remote_key) : -1;
         if (order > 0)
             break;
         if (order < 0) {
-            error = data_merge(a, c->part, ours->key, (fc_crdt_side){{0}, horizon});
-            a->stats.exchanged += error == 1;
+            error = leaderless_merge(a, c->partition, local->key, (fc_crdt_side){{0}, horizon});
+            a->stats.anti_entropy_keys += error == 1;
         }
-        *more = leaf_next(ours);
+        *more = leaderless_leaf_next(local);
     }
     return error < 0 ? error : *more < 0 ? *more : 0;
 }
 
-static int merge_keys(available *a, comparison *c, bool more_later, uint64_t horizon, fc_slice text)
+static int merge_keys(leaderless *a, sync_session *c, bool more_later, uint64_t horizon, fc_slice text)
 {
-    leaf_scan ours;
-    int error = leaf_open(a, c->part, c->node[LEVELS], slice_of(&c->after), &ours);
+    leaf_scan local;
+    int error = leaderless_leaf_open(a, c->partition, c->node[LEVELS], slice_of(&c->after), &local);
     if (error)
         return error;
-    int more = leaf_next(&ours);
+    int more = leaderless_leaf_next(&local);
     while (text.n && !error) {
-        fc_slice key = take_bytes(&text), state = take_bytes(&text);
-        if (!text.p || !is_believed(a, c->part, state)) {
+        fc_slice key = leaderless_get_bytes(&text), state = leaderless_get_bytes(&text);
+        if (!text.p || !leaderless_validate_state(a, c->partition, state)) {
             error = -EINVAL;
             break;
         }
-        error = merge_before(a, c, &ours, &more, &key, horizon);
+        error = merge_before(a, c, &local, &more, &key, horizon);
         if (!error)
-            error = data_merge(a, c->part, key, (fc_crdt_side){state, horizon});
-        a->stats.exchanged += error == 1;
+            error = leaderless_merge(a, c->partition, key, (fc_crdt_side){state, horizon});
+        a->stats.anti_entropy_keys += error == 1;
         error = error < 0 ? error : 0;
         c->after.len = 0;
         if (!fc_grow_add(&c->after, key.p, key.n))
             error = -ENOMEM;
     }
     if (!error && !more_later)
-        error = merge_before(a, c, &ours, &more, NULL, horizon);
-    leaf_close(&ours);
+        error = merge_before(a, c, &local, &more, NULL, horizon);
+    leaderless_leaf_close(&local);
     return error;
 }
 
-void hear_keys(available *a, uint64_t from, fc_slice text)
+void leaderless_on_leaf_response(leaderless *a, uint64_t from, fc_slice text)
 {
-    comparison *c = find(a, take_number(&text));
-    uint64_t more = take_number(&text), horizon = take_number(&text);
-    if (!c || c->with != from || c->level != LEVELS || !c->part->holds || !text.p)
+    sync_session *c = find(a, leaderless_get_varint(&text));
+    uint64_t more = leaderless_get_varint(&text), horizon = leaderless_get_varint(&text);
+    if (!c || c->peer != from || c->level != LEVELS || !c->partition->is_replica || !text.p)
         return;
     if (merge_keys(a, c, more, horizon, text))
         end(c);
     else if (more)
-        ask(a, c);
+        send_request(a, c);
     else
-        go_on(a, c);
+        visit_next_node(a, c);
 }
 
-/* --- being asked -------------------------------------------------------------------------------------------------- */
+/* --- responder ---------------------------------------------------------------------------------------------------- */
 
-/* Who has the part answers those alone whose word he waits for before his horizon moves: whoever is new knows then that
- * he counts. */
-static bool may_ask(const part *p, uint64_t from) { return !p->holds || partner_of((part *)p, from); }
-
-void hear_compare(available *a, uint64_t from, fc_slice text)
+/* A replica responds only to peers that its stability horizon waits for. A response therefore proves to a new replica
+ * that it has been registered (fc/kv/horizon.h, rule 3). */
+static bool should_respond(const partition *p, uint64_t from)
 {
-    uint64_t id = take_number(&text), numbers[FC_HASH_TREE_CHILDREN] = {0};
-    part *p = take_comparable_place(a, &text);
-    uint64_t level = take_number(&text), which = take_number(&text);
-    if (!p || !is_whole(&text) || level >= LEVELS || which >> (4 * level) || !may_ask(p, from))
+    return !p->is_replica || leaderless_find_peer((partition *)p, from);
+}
+
+void leaderless_on_tree_request(leaderless *a, uint64_t from, fc_slice text)
+{
+    uint64_t id = leaderless_get_varint(&text), hashes[FC_HASH_TREE_CHILDREN] = {0};
+    partition *p = leaderless_get_sync_partition(a, &text);
+    uint64_t level = leaderless_get_varint(&text), node_index = leaderless_get_varint(&text);
+    if (!p || !fully_consumed(&text) || level >= LEVELS || node_index >> (4 * level) || !should_respond(p, from))
         return;
     if (p->tree)
-        fc_hash_tree_children(p->tree, (uint32_t)level, (uint32_t)which, numbers);
-    data_save_clock(a);
-    uint64_t time = a->durable_time; /* fc/kv/horizon.h, rule 5 */
-    char bytes[NUMBERS_BYTES];
+        fc_hash_tree_children(p->tree, (uint32_t)level, (uint32_t)node_index, hashes);
+    leaderless_save_clock(a);
+    uint64_t time = a->durable_time; /* Report only a time that survives a restart (fc/kv/horizon.h, rule 5). */
+    char bytes[HASHES_BYTES];
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
-        memcpy(bytes + 8 * i, &(uint64_t){fc_le64(numbers[i])}, 8);
-    message_begin(a, NUMBERS);
-    say_number(a, id);
-    say_number(a, !p->holds);
-    say_number(a, time);
-    say_number(a, fc_horizon_low(&p->horizon, time));
-    say_number(a, a->wall_ms);
-    say_bytes(a, (fc_slice){bytes, sizeof bytes});
-    message_send(a, from);
+        memcpy(bytes + 8 * i, &(uint64_t){fc_le64(hashes[i])}, 8);
+    leaderless_message_begin(a, MSG_TREE_RESPONSE);
+    leaderless_put_varint(a, id);
+    leaderless_put_varint(a, !p->is_replica);
+    leaderless_put_varint(a, time);
+    leaderless_put_varint(a, fc_horizon_low(&p->horizon, time));
+    leaderless_put_varint(a, a->wall_ms);
+    leaderless_put_bytes(a, (fc_slice){bytes, sizeof bytes});
+    leaderless_message_send(a, from);
 }
 
-/* 1: there are more. */
-static int put_keys(available *a, part *p, uint32_t leaf, fc_slice after)
+/* Add a leaf's keys after `after` to the outgoing message. Returns 1 if more remain, 0 if none do, or an error. */
+static int put_keys(leaderless *a, partition *p, uint32_t leaf, fc_slice after)
 {
     leaf_scan l;
-    int more = leaf_open(a, p, leaf, after, &l);
+    int more = leaderless_leaf_open(a, p, leaf, after, &l);
     if (more)
         return more;
-    while ((more = leaf_next(&l)) == 1 && a->message.len < KEYS_BYTES) {
-        say_bytes(a, l.key);
-        say_bytes(a, l.state);
+    while ((more = leaderless_leaf_next(&l)) == 1 && a->message.len < KEYS_BYTES) {
+        leaderless_put_bytes(a, l.key);
+        leaderless_put_bytes(a, l.state);
     }
-    leaf_close(&l);
+    leaderless_leaf_close(&l);
     return more;
 }
 
-void hear_leaf(available *a, uint64_t from, fc_slice text)
+void leaderless_on_leaf_request(leaderless *a, uint64_t from, fc_slice text)
 {
-    uint64_t id = take_number(&text);
-    part *p = take_comparable_place(a, &text);
-    uint64_t leaf = take_number(&text);
-    fc_slice after = take_bytes(&text);
-    if (!p || !is_whole(&text) || leaf >> (4 * LEVELS) || !may_ask(p, from))
+    uint64_t id = leaderless_get_varint(&text);
+    partition *p = leaderless_get_sync_partition(a, &text);
+    uint64_t leaf = leaderless_get_varint(&text);
+    fc_slice after = leaderless_get_bytes(&text);
+    if (!p || !fully_consumed(&text) || leaf >> (4 * LEVELS) || !should_respond(p, from))
         return;
-    message_begin(a, KEYS);
-    say_number(a, id);
+    leaderless_message_begin(a, MSG_LEAF_RESPONSE);
+    leaderless_put_varint(a, id);
     size_t flag = a->message.len;
-    say_number(a, 0);
-    say_number(a, p->horizon.horizon);
+    leaderless_put_varint(a, 0);
+    leaderless_put_varint(a, p->horizon.horizon);
     int more = p->tree ? put_keys(a, p, (uint32_t)leaf, after) : 0;
-    if (more < 0 || !a->message_whole)
+    if (more < 0 || !a->message_ok)
         return;
     a->message.p[flag] = (char)more;
-    message_send(a, from);
+    leaderless_message_send(a, from);
 }

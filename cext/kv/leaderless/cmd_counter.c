@@ -1,26 +1,26 @@
-/* Counters: what an increment answers is the sum as far as this node knows; the sum of all is right. */
+/* Counter commands. An increment returns the locally known total, which may omit concurrent increments. */
 #include "internal.h"
 
-static void run_get(act *t)
+static void run_get(command_call *t)
 {
     char digits[FC_RESP_INTEGER_MAX];
-    if (fc_crdt_exists(t->mine, t->a->wall_ms))
-        fc_resp_put_blob(t->out, digits, fc_resp_format_integer(digits, fc_counter_read(t->mine)));
+    if (fc_crdt_exists(t->local, t->a->wall_ms))
+        fc_resp_put_blob(t->out, digits, fc_resp_format_integer(digits, fc_counter_read(t->local)));
     else
         fc_resp_put_null(t->out);
 }
 
-static void add(act *t, int64_t by)
+static void add(command_call *t, int64_t by)
 {
-    int64_t before = t->mine.n ? fc_counter_read(t->mine) : 0;
-    if (!has_failed(t, fc_counter_add(t->mine, take_stamp(t, 1), by, t->delta)))
+    int64_t before = t->local.n ? fc_counter_read(t->local) : 0;
+    if (!leaderless_reply_if_error(t, fc_counter_add(t->local, leaderless_next_stamp(t, 1), by, t->delta)))
         fc_resp_put_integer(t->out, before + by);
 }
 
-static void run_incr(act *t) { add(t, 1); }
-static void run_decr(act *t) { add(t, -1); }
+static void run_incr(command_call *t) { add(t, 1); }
+static void run_decr(command_call *t) { add(t, -1); }
 
-static void add_argument(act *t, bool negative)
+static void add_argument(command_call *t, bool negative)
 {
     int64_t by;
     if (!fc_arg_number(t->args[2], &by) || (negative && by == INT64_MIN))
@@ -29,14 +29,14 @@ static void add_argument(act *t, bool negative)
         add(t, negative ? -by : by);
 }
 
-static void run_incrby(act *t) { add_argument(t, false); }
-static void run_decrby(act *t) { add_argument(t, true); }
+static void run_incrby(command_call *t) { add_argument(t, false); }
+static void run_decrby(command_call *t) { add_argument(t, true); }
 
-const verb counter_verbs[] = {
+const command_def leaderless_counter_commands[] = {
     {"GET", COUNTER, 0, 2, run_get},
-    {"INCR", COUNTER, WRITES_IT, 2, run_incr},
-    {"DECR", COUNTER, WRITES_IT, 2, run_decr},
-    {"INCRBY", COUNTER, WRITES_IT, 3, run_incrby},
-    {"DECRBY", COUNTER, WRITES_IT, 3, run_decrby},
+    {"INCR", COUNTER, CMD_WRITE, 2, run_incr},
+    {"DECR", COUNTER, CMD_WRITE, 2, run_decr},
+    {"INCRBY", COUNTER, CMD_WRITE, 3, run_incrby},
+    {"DECRBY", COUNTER, CMD_WRITE, 3, run_decrby},
     {0},
 };

@@ -1,40 +1,40 @@
-/* A command about one key, at a node that has it: it asks others what they know, repairs who is behind, changes the
- * value that results, and tells everybody.
+/* Coordinates a single-key command on one of the key's replicas: quorum read, read repair, execution, quorum write.
  *
- * Writes ask first, too. What they do follows from the value: a deletion takes away what is known, and a register's
- * change is to be later than the last one, which another node may have stamped with a clock that is ahead. */
+ * Writes also read first, because they depend on the current state. A deletion removes only observed updates, and a
+ * register write needs a timestamp after the previous one, which may come from a node whose clock is ahead. */
 #include <stdio.h>
 
 #include "internal.h"
 
-/* --- those under way ---------------------------------------------------------------------------------------------- */
+/* --- commands in flight ------------------------------------------------------------------------------------------- */
 
-static command **slot_of(const available *a, uint64_t id)
+static command **slot_of(const leaderless *a, uint64_t id)
 {
     return &a->commands[id % (2ull * a->options.commands_max)];
 }
 
-command *command_of(available *a, uint64_t id)
+command *leaderless_find_command(leaderless *a, uint64_t id)
 {
     command *c = *slot_of(a, id);
     return c && c->id == id ? c : NULL;
 }
 
-/* The oldest may have been answered, and wait for a node that says nothing: he gets a hint now instead of later. */
-static bool has_room(available *a)
+/* Return whether another command fits. At the limit, the oldest command is ended early if the client already has its
+ * reply; replicas that have not acknowledged it get a hint. */
+static bool has_capacity(leaderless *a)
 {
     command *c = a->oldest;
-    if (a->commands_count == a->options.commands_max && !c->answered && !c->answering)
-        command_end(a, c);
+    if (a->commands_count == a->options.commands_max && !c->on_reply && !c->replying)
+        leaderless_command_end(a, c);
     return a->commands_count < a->options.commands_max;
 }
 
-static command *make(available *a, const fc_slice *args, uint32_t argc)
+static command *command_new(leaderless *a, const fc_slice *args, uint32_t argc)
 {
     size_t bytes = 0;
     for (uint32_t i = 0; i < argc; i++)
         bytes += args[i].n;
-    command *c = has_room(a) ? calloc(1, sizeof *c + argc * sizeof *args + bytes) : NULL;
+    command *c = has_capacity(a) ? calloc(1, sizeof *c + argc * sizeof *args + bytes) : NULL;
     if (!c)
         return NULL;
     char *p = (char *)&c->args[argc];
@@ -56,16 +56,16 @@ static command *make(available *a, const fc_slice *args, uint32_t argc)
     return c;
 }
 
-static void hint_others(available *a, const command *c)
+static void hint_others(leaderless *a, const command *c)
 {
-    for (uint32_t i = 0; i < c->part->holders_count; i++)
-        if (!(c->yes >> i & 1) && c->part->holders[i] != a->options.id)
-            hint_for(a, c->part->holders[i], c->part, c->args[1], slice_of(&c->delta));
+    for (uint32_t i = 0; i < c->partition->replicas_count; i++)
+        if (!(c->acked >> i & 1) && c->partition->replicas[i] != a->options.id)
+            leaderless_add_hint(a, c->partition->replicas[i], c->partition, c->args[1], slice_of(&c->delta));
 }
 
-void command_end(available *a, command *c)
+void leaderless_command_end(leaderless *a, command *c)
 {
-    if (c->phase == WRITES)
+    if (c->phase == PHASE_WRITE)
         hint_others(a, c);
     *slot_of(a, c->id) = NULL;
     *(c->older ? &c->older->newer : &a->oldest) = c->newer;
@@ -78,355 +78,327 @@ void command_end(available *a, command *c)
     free(c);
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- replies ------------------------------------------------------------------------------------------------------ */
 
-void command_answer(available *a, command *c, fc_slice reply)
+void leaderless_command_reply(leaderless *a, command *c, fc_slice reply)
 {
-    fc_available_answered answered = c->answered;
-    c->answered = NULL;
+    fc_leaderless_reply_fn on_reply = c->on_reply;
+    c->on_reply = NULL;
     a->stats.errors += reply.n && reply.p[0] == FC_RESP_ERROR;
-    c->answering = true;
-    if (answered)
-        answered(c->who, reply);
-    c->answering = false;
+    c->replying = true;
+    if (on_reply)
+        on_reply(c->ctx, reply);
+    c->replying = false;
 }
 
-void command_fail(available *a, command *c, const char *why)
+void leaderless_command_fail(leaderless *a, command *c, const char *message)
 {
     char text[512];
-    int n = snprintf(text, sizeof text, "-%s\r\n", why);
-    command_answer(a, c, (fc_slice){text, (size_t)n});
+    int n = snprintf(text, sizeof text, "-%s\r\n", message);
+    leaderless_command_reply(a, c, (fc_slice){text, (size_t)n});
 }
 
-static void fail_and_end(available *a, command *c, const char *why)
+static void fail_and_end(leaderless *a, command *c, const char *message)
 {
-    command_fail(a, c, why);
-    command_end(a, c);
+    leaderless_command_fail(a, c, message);
+    leaderless_command_end(a, c);
 }
 
-static void fail_for_lack(available *a, command *c, uint32_t answers, uint32_t needed)
+static void fail_no_quorum(leaderless *a, command *c, uint32_t responses, uint32_t needed)
 {
-    char why[160];
-    snprintf(why, sizeof why,
-             "CLUSTERDOWN %u of the %u nodes that have this key can be reached, %u are needed: nothing %s", answers,
-             c->part->holders_count, needed, c->verb->flags & WRITES_IT ? "was changed" : "can be said");
-    fail_and_end(a, c, why);
+    char message[160];
+    snprintf(message, sizeof message,
+             "CLUSTERDOWN Only %u of %u replicas of this key are reachable, but %u are required; nothing %s", responses,
+             c->partition->replicas_count, needed, c->def->flags & CMD_WRITE ? "was changed" : "was read");
+    fail_and_end(a, c, message);
 }
 
-static const char *why_not_here(int error)
+static const char *store_error_message(int error)
 {
     if (error == FC_STORE_EBUSY)
-        return "BUSY The disk is behind with what was written: try again";
+        return "BUSY Writes are stalled until the disk catches up; try again";
     if (error == -ENOSPC)
         return "MISCONF The disk is full: nothing was changed";
     if (error == -ENOMEM || error == FC_CRDT_ENOMEM || error == FC_STORE_ESIZE)
-        return "OOM The value would be larger than is allowed, or there is no memory: nothing was changed";
+        return "OOM The value exceeds the size limit or the node is out of memory; nothing was changed";
     return "MISCONF This node cannot read or write its disk";
 }
 
-/* --- who has the key ---------------------------------------------------------------------------------------------- */
+/* --- replica sets ------------------------------------------------------------------------------------------------- */
 
-static uint32_t bit_of(const part *p, uint64_t id)
+static uint32_t bit_of(const partition *p, uint64_t id)
 {
-    for (uint32_t i = 0; i < p->holders_count; i++)
-        if (p->holders[i] == id)
+    for (uint32_t i = 0; i < p->replicas_count; i++)
+        if (p->replicas[i] == id)
             return 1u << i;
     return 0;
 }
 
-static uint32_t reachable(const available *a, const part *p)
+static uint32_t reachable(const leaderless *a, const partition *p)
 {
     uint32_t bits = 0;
-    for (uint32_t i = 0; i < p->holders_count; i++)
-        bits |= (uint32_t)is_connected(a, p->holders[i]) << i;
+    for (uint32_t i = 0; i < p->replicas_count; i++)
+        bits |= (uint32_t)leaderless_is_connected(a, p->replicas[i]) << i;
     return bits;
 }
 
 static uint32_t count(uint32_t bits) { return (uint32_t)__builtin_popcount(bits); }
 
-static fc_verdict verdict_of(const command *c, bool writes)
+static fc_quorum_status quorum_status(const command *c, bool writes)
 {
-    return fc_quorum_verdict(c->part->holders_count, quorum_of(c->part, writes), count(c->yes), count(c->no));
+    return fc_quorum_tally(c->partition->replicas_count, leaderless_quorum_of(c->partition, writes), count(c->acked),
+                           count(c->nacked));
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-/* id 0: he need not answer. */
-static void send_merge(available *a, const command *c, uint64_t id, uint64_t to, fc_slice state)
+void leaderless_send_merge(leaderless *a, const command *c, uint64_t id, uint64_t to, fc_slice state)
 {
-    message_begin(a, MERGE);
-    say_number(a, id);
-    say_place(a, c->part);
-    say_bytes(a, c->args[1]);
-    say_bytes(a, state);
-    message_send(a, to);
+    leaderless_message_begin(a, MSG_MERGE);
+    leaderless_put_varint(a, id);
+    leaderless_put_partition(a, c->partition);
+    leaderless_put_bytes(a, c->args[1]);
+    leaderless_put_bytes(a, state);
+    leaderless_message_send(a, to);
 }
 
-static void look_at_writes(available *a, command *c)
+static void check_write_quorum(leaderless *a, command *c)
 {
-    fc_verdict verdict = verdict_of(c, true);
-    if (verdict == FC_QUORUM_ENOUGH && c->answered)
-        command_answer(a, c, (fc_slice){c->reply.p, c->reply.n});
-    if (count(c->yes | c->no) == c->part->holders_count)
-        command_end(a, c);
+    fc_quorum_status status = quorum_status(c, true);
+    if (status == FC_QUORUM_REACHED && c->on_reply)
+        leaderless_command_reply(a, c, (fc_slice){c->reply.p, c->reply.n});
+    if (count(c->acked | c->nacked) == c->partition->replicas_count)
+        leaderless_command_end(a, c);
 }
 
-static void is_durable(available *a, const wait *w)
+static void on_durable(leaderless *a, const wait *w)
 {
-    command *c = command_of(a, w->id);
+    command *c = leaderless_find_command(a, w->id);
     if (!c)
         return;
-    c->yes |= bit_of(c->part, a->options.id);
-    look_at_writes(a, c);
+    c->acked |= bit_of(c->partition, a->options.id);
+    check_write_quorum(a, c);
 }
 
-static void write_value(available *a, command *c)
+static void write_value(leaderless *a, command *c)
 {
-    int error = data_merge(a, c->part, c->args[1], (fc_crdt_side){slice_of(&c->delta), 0});
+    int error = leaderless_merge(a, c->partition, c->args[1], (fc_crdt_side){slice_of(&c->delta), 0});
     if (error < 0) {
-        fail_and_end(a, c, why_not_here(error));
+        fail_and_end(a, c, store_error_message(error));
         return;
     }
-    uint32_t there = reachable(a, c->part);
-    c->phase = WRITES;
-    c->yes = 0;
-    c->no = ~there & (uint32_t)((1ull << c->part->holders_count) - 1);
-    for (uint32_t i = 0; i < c->part->holders_count; i++)
-        if (there >> i & 1 && c->part->holders[i] != a->options.id)
-            send_merge(a, c, c->id, c->part->holders[i], slice_of(&c->delta));
-    when_durable(a, (wait){.done = is_durable, .id = c->id});
+    uint32_t connected = reachable(a, c->partition);
+    c->phase = PHASE_WRITE;
+    c->acked = 0;
+    c->nacked = ~connected & (uint32_t)((1ull << c->partition->replicas_count) - 1);
+    for (uint32_t i = 0; i < c->partition->replicas_count; i++)
+        if (connected >> i & 1 && c->partition->replicas[i] != a->options.id)
+            leaderless_send_merge(a, c, c->id, c->partition->replicas[i], slice_of(&c->delta));
+    leaderless_when_durable(a, (wait){.done = on_durable, .id = c->id});
 }
 
-/* --- the command itself ------------------------------------------------------------------------------------------- */
+/* --- execution ---------------------------------------------------------------------------------------------------- */
 
-static void carry_out(available *a, command *c, fc_slice mine)
+static void execute(leaderless *a, command *c, fc_slice local)
 {
-    const fc_available_space *space = c->part->of->settings;
+    const fc_leaderless_space *space = c->partition->keyspace->settings;
     c->reply = fc_resp_out_growing(2ull * a->options.value_bytes, c->protocol);
     fc_grow_init(&c->delta, a->options.value_bytes);
-    act t = {a, space, c->args, c->argc, mine, &c->reply, &c->delta};
-    c->verb->run(&t);
+    command_call t = {a, space, c->args, c->argc, local, &c->reply, &c->delta};
+    c->def->run(&t);
     if (c->reply.failed) {
-        fail_and_end(a, c, "OOM The answer is too long, or there is no memory: nothing was changed");
+        fail_and_end(a, c, "OOM The reply is too large or the node is out of memory; nothing was changed");
     } else if (c->delta.len) {
         write_value(a, c);
     } else {
-        command_answer(a, c, (fc_slice){c->reply.p, c->reply.n});
-        command_end(a, c);
+        leaderless_command_reply(a, c, (fc_slice){c->reply.p, c->reply.n});
+        leaderless_command_end(a, c);
     }
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-/* What all know who have answered goes to who lacks some of it. 0 or an error. */
-static int repair(available *a, command *c)
+static void check_read_quorum(leaderless *a, command *c)
 {
-    fc_crdt_side answers[FC_QUORUM_REPLICAS];
-    uint64_t ids[FC_QUORUM_REPLICAS];
-    uint32_t n = 0, behind;
-    fc_grow all;
-    for (uint32_t i = 0; i < c->part->holders_count; i++)
-        if (c->yes >> i & 1) {
-            answers[n] = (fc_crdt_side){slice_of(&c->states[i]), c->horizons[i]};
-            ids[n++] = c->part->holders[i];
-        }
-    if (n < 2)
-        return 0;
-    fc_grow_init(&all, a->options.value_bytes);
-    int error = fc_quorum_read(answers, n, &all, &behind);
-    for (uint32_t i = 0; i < n && error >= 0; i++) {
-        if (!(behind >> i & 1))
-            continue;
-        a->stats.repairs++;
-        if (ids[i] == a->options.id)
-            error = data_merge(a, c->part, c->args[1], (fc_crdt_side){slice_of(&all), 0});
-        else
-            send_merge(a, c, 0, ids[i], slice_of(&all));
-    }
-    fc_grow_reset(&all, 0);
-    return error < 0 ? error : 0;
-}
-
-static void look_at_reads(available *a, command *c)
-{
-    uint32_t there = count(reachable(a, c->part)), needed = quorum_of(c->part, true);
-    fc_verdict verdict = verdict_of(c, false);
-    if (verdict == FC_QUORUM_WAIT)
+    uint32_t connected = count(reachable(a, c->partition)), needed = leaderless_quorum_of(c->partition, true);
+    fc_quorum_status status = quorum_status(c, false);
+    if (status == FC_QUORUM_WAIT)
         return;
-    if (verdict == FC_QUORUM_FAILED) {
-        fail_for_lack(a, c, count(c->yes), quorum_of(c->part, false));
+    if (status == FC_QUORUM_FAILED) {
+        fail_no_quorum(a, c, count(c->acked), leaderless_quorum_of(c->partition, false));
         return;
     }
-    if (c->verb->flags & WRITES_IT && there < needed) {
-        fail_for_lack(a, c, there, needed);
+    if (c->def->flags & CMD_WRITE && connected < needed) {
+        fail_no_quorum(a, c, connected, needed);
         return;
     }
-    fc_grow mine;
-    fc_grow_init(&mine, a->options.value_bytes);
-    int error = repair(a, c);
+    fc_grow local;
+    fc_grow_init(&local, a->options.value_bytes);
+    int error = leaderless_read_repair(a, c);
     if (!error)
-        error = data_get(a, c->part, c->args[1], &mine);
+        error = leaderless_get(a, c->partition, c->args[1], &local);
     if (error)
-        fail_and_end(a, c, why_not_here(error));
+        fail_and_end(a, c, store_error_message(error));
     else
-        carry_out(a, c, slice_of(&mine));
-    fc_grow_reset(&mine, 0);
+        execute(a, c, slice_of(&local));
+    fc_grow_reset(&local, 0);
 }
 
-static void read_value(available *a, command *c)
+static void read_value(leaderless *a, command *c)
 {
-    part *p = c->part;
-    uint32_t me = bit_of(p, a->options.id), others = quorum_of(p, false) > 1 ? reachable(a, p) & ~me : 0;
+    partition *p = c->partition;
+    uint32_t me = bit_of(p, a->options.id), others = leaderless_quorum_of(p, false) > 1 ? reachable(a, p) & ~me : 0;
     uint32_t i = (uint32_t)__builtin_ctz(me);
-    c->phase = READS;
+    c->phase = PHASE_READ;
     fc_grow_init(&c->states[i], a->options.value_bytes);
-    int error = others ? data_get(a, p, c->args[1], &c->states[i]) : 0;
+    int error = others ? leaderless_get(a, p, c->args[1], &c->states[i]) : 0;
     if (error) {
-        fail_and_end(a, c, why_not_here(error));
+        fail_and_end(a, c, store_error_message(error));
         return;
     }
     c->horizons[i] = p->horizon.horizon;
-    c->yes = me;
-    c->no = ~(others | me) & (uint32_t)((1ull << p->holders_count) - 1);
-    for (i = 0; i < p->holders_count; i++)
+    c->acked = me;
+    c->nacked = ~(others | me) & (uint32_t)((1ull << p->replicas_count) - 1);
+    for (i = 0; i < p->replicas_count; i++)
         if (others >> i & 1) {
-            message_begin(a, ASK);
-            say_number(a, c->id);
-            say_place(a, p);
-            say_bytes(a, c->args[1]);
-            message_send(a, p->holders[i]);
+            leaderless_message_begin(a, MSG_READ);
+            leaderless_put_varint(a, c->id);
+            leaderless_put_partition(a, p);
+            leaderless_put_bytes(a, c->args[1]);
+            leaderless_message_send(a, p->replicas[i]);
         }
-    look_at_reads(a, c);
+    check_read_quorum(a, c);
 }
 
-/* --- beginning and end -------------------------------------------------------------------------------------------- */
+/* --- start and timeout -------------------------------------------------------------------------------------------- */
 
-static void begin(available *a, command *c)
+static void begin(leaderless *a, command *c)
 {
-    if (c->part->holds && c->part->joined)
+    if (c->partition->is_replica && c->partition->joined)
         read_value(a, c);
-    else if (c->from_other) {
-        command_answer(a, c, (fc_slice){NOT_HERE, sizeof NOT_HERE - 1});
-        command_end(a, c);
+    else if (c->forwarded) {
+        leaderless_command_reply(a, c, (fc_slice){NOT_HERE, sizeof NOT_HERE - 1});
+        leaderless_command_end(a, c);
     } else
-        forward(a, c);
+        leaderless_forward(a, c);
 }
 
-void command_begin(available *a, part *p, const verb *v, const fc_slice *args, uint32_t argc, uint8_t protocol,
-                   bool from_other, fc_available_answered answered, void *who)
+void leaderless_command_begin(leaderless *a, partition *p, const command_def *v, const fc_slice *args, uint32_t argc,
+                              uint8_t protocol, bool forwarded, fc_leaderless_reply_fn on_reply, void *ctx)
 {
-    static const char FULL[] = "-BUSY Too many commands are under way: try again\r\n";
-    command *c = make(a, args, argc);
+    static const char FULL[] = "-BUSY Too many commands are in flight; try again\r\n";
+    command *c = command_new(a, args, argc);
     if (!c) {
         a->stats.errors++;
-        answered(who, (fc_slice){FULL, sizeof FULL - 1});
+        on_reply(ctx, (fc_slice){FULL, sizeof FULL - 1});
         return;
     }
-    c->until_ms = (a->now_ms > a->ready_ms ? a->now_ms : a->ready_ms) + a->options.answer_ms;
-    c->part = p;
-    c->verb = v;
+    c->until_ms = (a->now_ms > a->ready_ms ? a->now_ms : a->ready_ms) + a->options.timeout_ms;
+    c->partition = p;
+    c->def = v;
     c->protocol = protocol;
-    c->from_other = from_other;
-    c->answered = answered;
-    c->who = who;
+    c->forwarded = forwarded;
+    c->on_reply = on_reply;
+    c->ctx = ctx;
     if (a->now_ms >= a->ready_ms)
         begin(a, c);
     else if (!a->early)
         a->early = c;
 }
 
-static void time_over(available *a, command *c)
+static void on_timeout(leaderless *a, command *c)
 {
-    bool may_be = (c->verb->flags & WRITES_IT) && (c->phase == FORWARDED || c->phase == WRITES);
-    if (c->answered) {
-        a->stats.unknown += may_be;
-        command_fail(a, c,
-                     may_be ? "UNKNOWN Too few nodes have confirmed this in time: it may have happened, or not"
-                            : "CLUSTERDOWN Too few nodes have answered in time: nothing was done");
+    bool outcome_unknown = (c->def->flags & CMD_WRITE) && (c->phase == PHASE_FORWARDED || c->phase == PHASE_WRITE);
+    if (c->on_reply) {
+        a->stats.unknown += outcome_unknown;
+        leaderless_command_fail(
+            a, c,
+            outcome_unknown ? "UNKNOWN Timed out waiting for a write quorum; the write may or may not have been applied"
+                            : "CLUSTERDOWN Timed out waiting for replicas to respond; the command was not executed");
     }
-    command_end(a, c);
+    leaderless_command_end(a, c);
 }
 
-void commands_turn(available *a)
+void leaderless_commands_tick(leaderless *a)
 {
     while (a->early && a->now_ms >= a->ready_ms) {
         command *c = a->early;
-        a->early = c->newer && c->newer->phase == EARLY ? c->newer : NULL;
+        a->early = c->newer && c->newer->phase == PHASE_STARTUP ? c->newer : NULL;
         begin(a, c);
     }
     while (a->oldest && a->oldest->until_ms <= a->now_ms)
-        time_over(a, a->oldest);
+        on_timeout(a, a->oldest);
 }
 
-/* --- what others ask and say -------------------------------------------------------------------------------------- */
+/* --- peer messages ------------------------------------------------------------------------------------------------ */
 
-void hear_ask(available *a, uint64_t from, fc_slice text)
+void leaderless_on_read(leaderless *a, uint64_t from, fc_slice text)
 {
-    uint64_t id = take_number(&text);
-    part *p = take_place(a, &text);
-    fc_slice key = take_bytes(&text);
-    if (!p || !is_whole(&text))
+    uint64_t id = leaderless_get_varint(&text);
+    partition *p = leaderless_get_partition(a, &text);
+    fc_slice key = leaderless_get_bytes(&text);
+    if (!p || !fully_consumed(&text))
         return;
-    bool counts = p->holds && p->joined;
+    bool valid = p->is_replica && p->joined;
     fc_grow state;
     fc_grow_init(&state, a->options.value_bytes);
-    if (counts && data_get(a, p, key, &state))
-        counts = false;
-    message_begin(a, STATE);
-    say_number(a, id);
-    say_number(a, counts);
-    say_number(a, p->horizon.horizon);
-    say_bytes(a, slice_of(&state));
-    message_send(a, from);
+    if (valid && leaderless_get(a, p, key, &state))
+        valid = false;
+    leaderless_message_begin(a, MSG_READ_RESPONSE);
+    leaderless_put_varint(a, id);
+    leaderless_put_varint(a, valid);
+    leaderless_put_varint(a, p->horizon.horizon);
+    leaderless_put_bytes(a, slice_of(&state));
+    leaderless_message_send(a, from);
     fc_grow_reset(&state, 0);
 }
 
-void hear_state(available *a, uint64_t from, fc_slice text)
+void leaderless_on_read_response(leaderless *a, uint64_t from, fc_slice text)
 {
-    command *c = command_of(a, take_number(&text));
-    uint64_t counts = take_number(&text), horizon = take_number(&text);
-    fc_slice state = take_bytes(&text);
-    uint32_t bit = c && c->phase == READS ? bit_of(c->part, from) : 0;
-    if (!bit || (c->yes | c->no) & bit || !is_whole(&text))
+    command *c = leaderless_find_command(a, leaderless_get_varint(&text));
+    uint64_t valid = leaderless_get_varint(&text), horizon = leaderless_get_varint(&text);
+    fc_slice state = leaderless_get_bytes(&text);
+    uint32_t bit = c && c->phase == PHASE_READ ? bit_of(c->partition, from) : 0;
+    if (!bit || (c->acked | c->nacked) & bit || !fully_consumed(&text))
         return;
     uint32_t i = (uint32_t)__builtin_ctz(bit);
     fc_grow_init(&c->states[i], a->options.value_bytes);
-    if (counts && is_believed(a, c->part, state) && fc_grow_add(&c->states[i], state.p, state.n)) {
+    if (valid && leaderless_validate_state(a, c->partition, state) && fc_grow_add(&c->states[i], state.p, state.n)) {
         c->horizons[i] = horizon;
-        c->yes |= bit;
+        c->acked |= bit;
     } else {
-        c->no |= bit;
+        c->nacked |= bit;
     }
-    look_at_reads(a, c);
+    check_read_quorum(a, c);
 }
 
-static void confirm(available *a, const wait *w)
+static void send_merge_ack(leaderless *a, const wait *w)
 {
-    message_begin(a, MERGED);
-    say_number(a, w->id);
-    message_send(a, w->node);
+    leaderless_message_begin(a, MSG_MERGE_ACK);
+    leaderless_put_varint(a, w->id);
+    leaderless_message_send(a, w->node);
 }
 
-void hear_merge(available *a, uint64_t from, fc_slice text)
+void leaderless_on_merge(leaderless *a, uint64_t from, fc_slice text)
 {
-    uint64_t id = take_number(&text);
-    part *p = take_place(a, &text);
-    fc_slice key = take_bytes(&text), delta = take_bytes(&text);
-    if (!p || !is_whole(&text) || !p->holds || !is_believed(a, p, delta) ||
-        data_merge(a, p, key, (fc_crdt_side){delta, 0}) < 0)
+    uint64_t id = leaderless_get_varint(&text);
+    partition *p = leaderless_get_partition(a, &text);
+    fc_slice key = leaderless_get_bytes(&text), delta = leaderless_get_bytes(&text);
+    if (!p || !fully_consumed(&text) || !p->is_replica || !leaderless_validate_state(a, p, delta) ||
+        leaderless_merge(a, p, key, (fc_crdt_side){delta, 0}) < 0)
         return;
     if (id)
-        when_durable(a, (wait){.done = confirm, .node = from, .id = id});
+        leaderless_when_durable(a, (wait){.done = send_merge_ack, .node = from, .id = id});
 }
 
-void hear_merged(available *a, uint64_t from, fc_slice text)
+void leaderless_on_merge_ack(leaderless *a, uint64_t from, fc_slice text)
 {
-    uint64_t id = take_number(&text);
-    if (hint_merged(a, from, id))
+    uint64_t id = leaderless_get_varint(&text);
+    if (leaderless_ack_hint(a, from, id))
         return;
-    command *c = command_of(a, id);
-    if (!c || c->phase != WRITES)
+    command *c = leaderless_find_command(a, id);
+    if (!c || c->phase != PHASE_WRITE)
         return;
-    c->yes |= bit_of(c->part, from);
-    look_at_writes(a, c);
+    c->acked |= bit_of(c->partition, from);
+    check_write_quorum(a, c);
 }

@@ -1,19 +1,19 @@
-/* What waits for the disk, in the order in which it was written. */
+/* FIFO queue of callbacks that wait for the write-ahead log to become durable. */
 #include "internal.h"
 
-void when_durable(available *a, wait w)
+void leaderless_when_durable(leaderless *a, wait w)
 {
-    wait *one = malloc(sizeof *one);
-    if (!one)
+    wait *queued = malloc(sizeof *queued);
+    if (!queued)
         return;
-    *one = w;
-    one->next = NULL;
-    one->pos = a->options.memory ? 0 : a->written;
-    *a->waits_end = one;
-    a->waits_end = &one->next;
+    *queued = w;
+    queued->next = NULL;
+    queued->pos = a->options.memory ? 0 : a->written;
+    *a->waits_end = queued;
+    a->waits_end = &queued->next;
 }
 
-void durable_turn(available *a)
+void leaderless_durability_tick(leaderless *a)
 {
     fc_wal_pos durable = fc_wal_durable(fc_store_log(a->store));
     for (wait *w; (w = a->waits) && w->pos <= durable;) {
@@ -25,5 +25,5 @@ void durable_turn(available *a)
     }
 }
 
-fc_wal_pos fc_available_waits_for(const available *a) { return a->waits ? a->waits->pos : FC_WAL_NOTHING; }
-fc_wal *fc_available_log(available *a) { return fc_store_log(a->store); }
+fc_wal_pos fc_leaderless_pending_pos(const leaderless *a) { return a->waits ? a->waits->pos : FC_WAL_NOTHING; }
+fc_wal *fc_leaderless_log(leaderless *a) { return fc_store_log(a->store); }

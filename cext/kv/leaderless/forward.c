@@ -2,7 +2,7 @@
  * that cannot serve it either rejects it, and the sender tries the next replica. */
 #include "internal.h"
 
-void leaderless_forward(available *a, command *c)
+void leaderless_forward(leaderless *a, command *c)
 {
     const partition *p = c->partition;
     c->phase = PHASE_FORWARDED;
@@ -23,7 +23,7 @@ void leaderless_forward(available *a, command *c)
         leaderless_command_fail(
             a, c,
             "CLUSTERDOWN No reachable replica of this key has synchronized yet, so the command was not "
-            "executed; all nodes must be up and have the same `available` setting");
+            "executed; all nodes must be up and have the same `leaderless` setting");
     else
         leaderless_command_fail(a, c, "CLUSTERDOWN No replica of this key is reachable; the command was not executed");
     leaderless_command_end(a, c);
@@ -31,7 +31,7 @@ void leaderless_forward(available *a, command *c)
 
 /* Origin of a forwarded command. */
 typedef struct sender {
-    available *a;
+    leaderless *a;
     uint64_t node, id;
 } sender;
 
@@ -57,7 +57,7 @@ static fc_slice *take_args(fc_slice text, uint32_t *argc)
     return args;
 }
 
-void leaderless_on_forward(available *a, uint64_t from, fc_slice text)
+void leaderless_on_forward(leaderless *a, uint64_t from, fc_slice text)
 {
     uint64_t id = leaderless_get_varint(&text), protocol = leaderless_get_varint(&text);
     uint32_t argc;
@@ -70,7 +70,7 @@ void leaderless_on_forward(available *a, uint64_t from, fc_slice text)
     free(args);
 }
 
-void leaderless_on_forward_reply(available *a, uint64_t from, fc_slice text)
+void leaderless_on_forward_reply(leaderless *a, uint64_t from, fc_slice text)
 {
     (void)from;
     command *c = leaderless_find_command(a, leaderless_get_varint(&text));

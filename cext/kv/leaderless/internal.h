@@ -1,239 +1,248 @@
-/* internal.h - what the files of available keyspaces share.
+/* Internal state and functions of leaderless replication (fc/kv/leaderless.h).
  *
- * available.c   beginning, end, time
- * placement.c   which nodes have which part, and what becomes of parts that move
- * data.c        states on the disk, and the trees that tell them apart
- * durable.c     what waits for the disk
- * message.c     what nodes tell each other, as bytes
- * command.c     a client's command: from asking those who have the key to the answer
- * forward.c     one for a key that is elsewhere
- * several.c     one about several keys
- * verb.c, verb_*.c    what commands do to a value
- * hand_off.c    hints for who was away
- * compare.c     finding what differs between two nodes
- * listing.c     which keys there are
- */
+ * leaderless.c          options, startup, shutdown, periodic work
+ * placement.c           assignment of partitions to replicas, and rebalancing
+ * replica.c             local storage and tombstone purging
+ * durability.c          callbacks that wait for fsync
+ * message.c             encoding and dispatch of peer messages
+ * coordinator.c         quorum reads and writes
+ * forward.c             forwarding of commands to a replica
+ * multi_key.c           commands with several keys
+ * commands.c, cmd_*.c   command implementations
+ * read_repair.c         repair of stale replicas during a read
+ * hinted_handoff.c      delivery of missed writes
+ * anti_entropy.c        Merkle tree synchronization
+ * scan.c                key listing */
 #ifndef FC_KV_LEADERLESS_INTERNAL_H
 #define FC_KV_LEADERLESS_INTERNAL_H
 
 #include <errno.h>
 
 #include "fc/kv/args.h"
-#include "fc/kv/available.h"
 #include "fc/kv/hashtree.h"
 #include "fc/kv/hints.h"
 #include "fc/kv/hlc.h"
 #include "fc/kv/horizon.h"
+#include "fc/kv/leaderless.h"
 #include "fc/proto/resp.h"
 #include "fc/storage/store.h"
 
-#define PARTS FC_AVAILABLE_PARTS
-#define LEVELS 3u /* of a part's tree: 4,096 leaves, 35 KB */
+#define PARTITIONS FC_LEADERLESS_PARTITIONS
+#define LEVELS 3u /* Depth of a partition's Merkle tree: 4,096 leaves, 35 KB. */
 
-typedef fc_available available;
+typedef fc_leaderless leaderless;
 typedef struct space space;
-typedef struct part part;
+typedef struct partition partition;
 typedef struct command command;
 
 /* --- placement.c -------------------------------------------------------------------------------------------------- */
 
-/* Another node that a part is compared with. */
-typedef struct partner {
+/* An anti-entropy peer for one partition. */
+typedef struct sync_peer {
     uint64_t id;
-    uint64_t compare_ms; /* when next */
-    uint64_t wall_ms;    /* its wall clock at the last comparison; 0 if there has been none since this node started */
-    bool met;            /* has been compared with; of a part that is given away: has taken it */
-} partner;
+    uint64_t next_sync_ms; /* Time of the next anti-entropy session. */
+    uint64_t wall_ms;      /* The peer's wall clock in the last session, or 0 if there was none since startup. */
+    bool synced;           /* A session has completed or, during a handoff, the peer has fetched the partition. */
+} sync_peer;
 
-struct part {
-    space *of;
+struct partition {
+    space *keyspace;
     uint32_t number;
-    uint32_t holders_count;
-    uint64_t holders[FC_QUORUM_REPLICAS]; /* in the order that was drawn */
-    bool holds;                           /* this node is one of them */
-    bool joined;                          /* and has what the others had when it came */
-    uint32_t partners_count;
-    partner partners[FC_HORIZON_PEERS];
+    uint32_t replicas_count;
+    uint64_t replicas[FC_QUORUM_REPLICAS]; /* Node IDs in rendezvous hash order. */
+    bool is_replica;                       /* This node is one of the replicas. */
+    bool joined;                           /* The initial synchronization with the other nodes is complete. */
+    uint32_t peers_count;
+    sync_peer peers[FC_HORIZON_PEERS];
     fc_horizon horizon;
-    uint64_t saved_horizon; /* what the disk has of it */
-    fc_hash_tree *tree;     /* NULL: nothing of it is here */
+    uint64_t saved_horizon; /* Stability horizon last written to the store. */
+    fc_hash_tree *tree;     /* NULL if this node does not store the partition. */
     uint64_t keys;
 };
 
 struct space {
-    const fc_available_space *settings;
-    uint32_t id;             /* in the store */
-    uint32_t name;           /* among nodes: follows from its settings */
-    uint32_t alternate_name; /* The name on nodes that use the alternate secret. */
-    bool refused;            /* fc_available_adjust */
-    fc_grow swept;           /* the next entry to be looked at for whether it can be forgotten; empty: the first */
-    part parts[PARTS];
+    const fc_leaderless_space *settings;
+    uint32_t id;             /* Keyspace ID in the local store. */
+    uint32_t name;           /* ID in peer messages: a hash of the settings. */
+    uint32_t alternate_name; /* ID in messages from nodes that use the alternate secret. */
+    bool refused;            /* Reject forwarded commands; set by fc_leaderless_adjust. */
+    fc_grow purge_cursor;    /* Key at which tombstone purging resumes; empty to start over. */
+    partition partitions[PARTITIONS];
 };
 
-part *part_of(space *of, fc_slice key);
-partner *partner_of(part *p, uint64_t id);
-bool holder_of(const part *p, uint64_t id);
-bool is_connected(const available *a, uint64_t id);
-/* How many answers a read or write needs. */
-uint32_t quorum_of(const part *p, bool writes);
-/* Compared to the end, and what came of it is on the disk. gives: he has no more to do with it. */
-void partner_met(available *a, part *p, uint64_t id, bool gives);
-void placement_turn(available *a);
-void hear_offer(available *a, uint64_t from, fc_slice text);
-void hear_taken(available *a, uint64_t from, fc_slice text);
-/* What is kept of a part beside its keys. */
-void part_write(fc_batch *b, const part *p);
-bool part_read(part *p, fc_slice text);
+partition *leaderless_partition_of(space *keyspace, fc_slice key);
+sync_peer *leaderless_find_peer(partition *p, uint64_t id);
+bool leaderless_is_replica(const partition *p, uint64_t id);
+bool leaderless_is_connected(const leaderless *a, uint64_t id);
+/* Return the read or write quorum, capped at the number of replicas. */
+uint32_t leaderless_quorum_of(const partition *p, bool writes);
+/* Record a completed, durable anti-entropy session with peer `id`. `handing_off` means that the peer is not a replica.
+ */
+void leaderless_peer_synced(leaderless *a, partition *p, uint64_t id, bool handing_off);
+void leaderless_placement_tick(leaderless *a);
+void leaderless_on_handoff_offer(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_on_handoff_done(leaderless *a, uint64_t from, fc_slice text);
+/* Add the partition's metadata (horizon, flags and peers) to a write batch. */
+void leaderless_encode_partition(fc_batch *b, const partition *p);
+bool leaderless_decode_partition(partition *p, fc_slice text);
 
-/* --- data.c ------------------------------------------------------------------------------------------------------- */
+/* --- replica.c ---------------------------------------------------------------------------------------------------- */
 
-int data_open(available *a, fc_available_trouble *trouble);
-/* Adds the state to `out`; nothing: no such key. 0 or an error. */
-int data_get(available *a, part *p, fc_slice key, fc_grow *out);
-/* 1 it has changed, 0 not, or an error: then nothing has. */
-int data_merge(available *a, part *p, fc_slice key, fc_crdt_side theirs);
-/* All that is here of it. */
-int data_drop(available *a, part *p);
-/* Saves what part_write says. */
-int data_save_part(available *a, part *p);
-/* Advances `durable_time` in the background, at most twice per anti-entropy round. */
-void data_save_clock(available *a);
-/* Forgets tombstones, and values whose time is over, when the horizon allows it. */
-void data_sweep(available *a);
+int leaderless_load(leaderless *a, fc_leaderless_error *detail);
+/* Append the key's CRDT state to `out`, or nothing if the key is absent. Returns 0 or an error. */
+int leaderless_get(leaderless *a, partition *p, fc_slice key, fc_grow *out);
+/* Merge `remote` into the stored state. Returns 1 if it changed, 0 if not, or an error, which leaves it unchanged. */
+int leaderless_merge(leaderless *a, partition *p, fc_slice key, fc_crdt_side remote);
+/* Delete all local data of a partition. */
+int leaderless_drop_partition(leaderless *a, partition *p);
+/* Persist the partition's metadata and the clock. */
+int leaderless_save_partition(leaderless *a, partition *p);
+/* Persist the clock to advance `durable_time`, at most twice per anti-entropy interval. */
+void leaderless_save_clock(leaderless *a);
+/* Purge tombstones and expired values that are older than the stability horizon. */
+void leaderless_purge(leaderless *a);
 
-/* Keys of a leaf and their states, in order. */
+/* Ordered iterator over the keys and states in a Merkle tree leaf. */
 typedef struct leaf_scan {
     fc_scan *scan;
     bool begun;
-    fc_slice key, state; /* until the next */
+    fc_slice key, state; /* Valid until the iterator advances. */
 } leaf_scan;
-/* after: only keys behind this one; n = 0: all. 0 or an error. */
-int leaf_open(available *a, part *p, uint32_t leaf, fc_slice after, leaf_scan *out);
-/* The same, on through all later leaves. */
-int part_open(available *a, part *p, fc_slice after, leaf_scan *out);
-/* 1, 0 at the end, or an error. */
-int leaf_next(leaf_scan *l);
-void leaf_close(leaf_scan *l);
+/* Open an iterator over a leaf's keys after `after`, or all of them if it is empty. Returns 0 or an error. */
+int leaderless_leaf_open(leaderless *a, partition *p, uint32_t leaf, fc_slice after, leaf_scan *out);
+/* Open an iterator over a whole partition's keys after `after`. Returns 0 or an error. */
+int leaderless_partition_open(leaderless *a, partition *p, fc_slice after, leaf_scan *out);
+/* Advance the iterator. Returns 1 if there is a key, 0 at the end, or an error. */
+int leaderless_leaf_next(leaf_scan *l);
+void leaderless_leaf_close(leaf_scan *l);
 
-/* --- durable.c ---------------------------------------------------------------------------------------------------- */
+/* --- durability.c ------------------------------------------------------------------------------------------------- */
 
 typedef struct wait wait;
 struct wait {
     wait *next;
     fc_wal_pos pos;
-    void (*done)(available *a, const wait *w);
-    part *part;
+    void (*done)(leaderless *a, const wait *w);
+    partition *partition;
     uint64_t node, id, time, low;
-    bool gives;
+    bool handing_off;
 };
 
-/* Calls done in a later turn, when all that was written so far is durable. Without memory it never does: whoever waits
- * has a deadline. */
-void when_durable(available *a, wait w);
-void durable_turn(available *a);
+/* Call w.done in a later tick, once all writes so far are durable. If out of memory, the callback is dropped and the
+ * waiting request times out. */
+void leaderless_when_durable(leaderless *a, wait w);
+void leaderless_durability_tick(leaderless *a);
 
 /* --- message.c ---------------------------------------------------------------------------------------------------- */
 
 typedef enum message_kind {
-    ASK = 1, /* id, place, key: what do you know of it? */
-    STATE,   /* id, whether it counts, horizon, state */
-    MERGE,   /* id, place, key, delta; id 0: no answer is wished for */
-    MERGED,  /* id */
-    FORWARD, /* id, protocol, arguments */
-    REPLY,   /* id, whether it was done, reply */
-    COMPARE, /* id, place, level, node */
-    NUMBERS, /* id, gives, time, low, wall clock, numbers */
-    LEAF,    /* id, place, leaf, key after which to begin */
-    KEYS,    /* id, whether there are more, horizon, keys with their states */
-    OFFER,   /* place: compare it with me */
-    TAKEN,   /* place */
-    MESSAGES,
+    MSG_READ = 1,      /* Fields: request ID, partition, key. */
+    MSG_READ_RESPONSE, /* Fields: request ID, success flag, horizon, state. */
+    MSG_MERGE,         /* Fields: request ID (0 for no response), partition, key, delta. */
+    MSG_MERGE_ACK,     /* Fields: request ID. */
+    MSG_FORWARD,       /* Fields: request ID, RESP version, arguments. */
+    MSG_FORWARD_REPLY, /* Fields: request ID, RESP reply. */
+    MSG_TREE_REQUEST,  /* Fields: request ID, partition, tree level, tree node. */
+    MSG_TREE_RESPONSE, /* Fields: request ID, handoff flag, time, low watermark, wall clock, child hashes. */
+    MSG_LEAF_REQUEST,  /* Fields: request ID, partition, leaf, key to resume after. */
+    MSG_LEAF_RESPONSE, /* Fields: request ID, has-more flag, horizon, (key, state) pairs. */
+    MSG_HANDOFF_OFFER, /* A former replica requests that a partition be fetched from it. */
+    MSG_HANDOFF_DONE,  /* A replica confirms that it has fetched a partition. */
+    MSG_KIND_COUNT,
 } message_kind;
 
-#define MESSAGE_KEPT 65536u /* bytes of its buffer */
+#define MESSAGE_KEPT 65536u /* Capacity in bytes that the message buffer keeps between messages. */
 
-/* Begins one in a->message; the calls below add to it, and message_send sends it if there was room for all. */
-void message_begin(available *a, message_kind kind);
-void say_number(available *a, uint64_t v);
-void say_bytes(available *a, fc_slice bytes);
-void say_place(available *a, const part *p);
-void message_send(available *a, uint64_t to);
+/* Start a message in a->message. If a field does not fit, leaderless_message_send drops the message. */
+void leaderless_message_begin(leaderless *a, message_kind kind);
+void leaderless_put_varint(leaderless *a, uint64_t v);
+void leaderless_put_bytes(leaderless *a, fc_slice bytes);
+void leaderless_put_partition(leaderless *a, const partition *p);
+void leaderless_message_send(leaderless *a, uint64_t to);
 
-/* Take what is at the front of `text`. After what is not there, everything is 0, and text->p NULL. */
-uint64_t take_number(fc_slice *text);
-fc_slice take_bytes(fc_slice *text);
-part *take_place(available *a, fc_slice *text);
-/* Like take_place, but return NULL if the sender uses the alternate secret. Its trees have keys in other leaves, so a
- * comparison would take them for deleted. */
-part *take_comparable_place(available *a, fc_slice *text);
-static inline bool is_whole(const fc_slice *text) { return text->p && text->n == 0; }
-/* fc_crdt_check with what is known here; counts what makes no sense. */
-bool is_believed(available *a, const part *p, fc_slice state);
+/* Decode a field and advance `text`. On truncated input, text->p becomes NULL and all further fields read as zero. */
+uint64_t leaderless_get_varint(fc_slice *text);
+fc_slice leaderless_get_bytes(fc_slice *text);
+partition *leaderless_get_partition(leaderless *a, fc_slice *text);
+/* Like leaderless_get_partition, but return NULL if the sender uses the alternate secret. Its Merkle trees put keys in
+ * different leaves, so anti-entropy would treat them as deleted. */
+partition *leaderless_get_sync_partition(leaderless *a, fc_slice *text);
+static inline bool fully_consumed(const fc_slice *text) { return text->p && text->n == 0; }
+/* Validate a CRDT state from a peer, and count it in the statistics if it is rejected. */
+bool leaderless_validate_state(leaderless *a, const partition *p, fc_slice state);
 
-/* --- command.c ---------------------------------------------------------------------------------------------------- */
+/* --- coordinator.c ------------------------------------------------------------------------------------------------ */
 
-typedef enum phase { EARLY, FORWARDED, READS, WRITES } phase;
+typedef enum phase { PHASE_STARTUP, PHASE_FORWARDED, PHASE_READ, PHASE_WRITE } phase;
 
-typedef struct verb verb;
+typedef struct command_def command_def;
 
 struct command {
-    command *older, *newer; /* all have the same time to end */
+    command *older, *newer; /* List in deadline order, since all commands have the same timeout. */
     uint64_t id;
     uint64_t until_ms;
     phase phase;
     uint8_t protocol;
-    bool from_other; /* it has been sent on once */
-    const verb *verb;
-    part *part;
-    fc_available_answered answered; /* NULL: that has been done */
-    bool answering;                 /* just now: who is told may ask for the next from inside */
-    void *who;
-    uint64_t tried;   /* FORWARDED: a bit for each holder */
-    uint32_t yes, no; /* READS, WRITES: the same */
+    bool forwarded; /* Another node forwarded the command, so it must not be forwarded again. */
+    const command_def *def;
+    partition *partition;
+    fc_leaderless_reply_fn on_reply; /* NULL once the reply has been sent. */
+    bool replying;                   /* The reply callback is running, and may submit another command. */
+    void *ctx;
+    uint64_t tried;         /* Bitmask of the replicas that the command was forwarded to. */
+    uint32_t acked, nacked; /* Bitmasks of the replicas that succeeded and failed in this phase. */
     fc_grow states[FC_QUORUM_REPLICAS];
     uint64_t horizons[FC_QUORUM_REPLICAS];
     fc_grow delta;
     fc_resp_out reply;
     uint32_t argc;
-    fc_slice args[]; /* their bytes are behind them */
+    fc_slice args[]; /* The argument bytes follow the array. */
 };
 
-void command_begin(available *a, part *p, const verb *v, const fc_slice *args, uint32_t argc, uint8_t protocol,
-                   bool from_other, fc_available_answered answered, void *who);
-command *command_of(available *a, uint64_t id);
-/* The client has his answer; the command stays for those who have not confirmed it. */
-void command_answer(available *a, command *c, fc_slice reply);
-void command_fail(available *a, command *c, const char *why);
-void command_end(available *a, command *c);
-void commands_turn(available *a);
-void hear_ask(available *a, uint64_t from, fc_slice text);
-void hear_state(available *a, uint64_t from, fc_slice text);
-void hear_merge(available *a, uint64_t from, fc_slice text);
-void hear_merged(available *a, uint64_t from, fc_slice text);
+void leaderless_command_begin(leaderless *a, partition *p, const command_def *v, const fc_slice *args, uint32_t argc,
+                              uint8_t protocol, bool forwarded, fc_leaderless_reply_fn on_reply, void *ctx);
+command *leaderless_find_command(leaderless *a, uint64_t id);
+/* Send the client's reply. The command stays in flight to collect the remaining acknowledgements. */
+void leaderless_command_reply(leaderless *a, command *c, fc_slice reply);
+void leaderless_command_fail(leaderless *a, command *c, const char *why);
+void leaderless_command_end(leaderless *a, command *c);
+void leaderless_commands_tick(leaderless *a);
+void leaderless_on_read(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_on_read_response(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_on_merge(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_on_merge_ack(leaderless *a, uint64_t from, fc_slice text);
+
+/* Send a state of the command's key to replica `to` for merging. An `id` of 0 requests no acknowledgement. */
+void leaderless_send_merge(leaderless *a, const command *c, uint64_t id, uint64_t to, fc_slice state);
+
+/* --- read_repair.c ------------------------------------------------------------------------------------------------ */
+
+/* Merge the responses to a quorum read and update the replicas that were stale. Returns 0 or an error. */
+int leaderless_read_repair(leaderless *a, command *c);
 
 /* --- forward.c ---------------------------------------------------------------------------------------------------- */
 
-/* To the next of those who have the key, if one is left. */
-void forward(available *a, command *c);
-void hear_forward(available *a, uint64_t from, fc_slice text);
-void hear_reply(available *a, uint64_t from, fc_slice text);
-/* A command that another node has sent, and that cannot be carried out here. */
+/* Forward the command to the next untried, connected replica, or fail it if there is none. */
+void leaderless_forward(leaderless *a, command *c);
+void leaderless_on_forward(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_on_forward_reply(leaderless *a, uint64_t from, fc_slice text);
+/* Internal reply to a forwarded command that this node cannot serve. */
 #define NOT_HERE "-ELSEWHERE\r\n"
 
-/* --- verb.c, verb_*.c --------------------------------------------------------------------------------------------- */
+/* --- commands.c, cmd_*.c ------------------------------------------------------------------------------------------ */
 
-/* A command at work on the value as this node knows it by now. */
-typedef struct act {
-    available *a;
-    const fc_available_space *space;
+/* Inputs and outputs of one command execution on the local state. */
+typedef struct command_call {
+    leaderless *a;
+    const fc_leaderless_space *space;
     const fc_slice *args;
     uint32_t argc;
-    fc_slice mine;
-    fc_resp_out *out; /* takes one reply */
-    fc_grow *delta;   /* what is to change */
-} act;
+    fc_slice local;
+    fc_resp_out *out; /* Receives exactly one reply. */
+    fc_grow *delta;   /* Receives the CRDT delta if the command writes. */
+} command_call;
 
-enum { /* verb.kinds */
+enum { /* Bits of command_def.kinds. */
        REGISTER = 1 << FC_CRDT_REGISTER,
        SIBLINGS = 1 << FC_CRDT_SIBLINGS,
        SET = 1 << FC_CRDT_SET,
@@ -241,41 +250,42 @@ enum { /* verb.kinds */
        ALL_KINDS = REGISTER | SIBLINGS | SET | COUNTER
 };
 
-enum { /* verb.flags */
-       WRITES_IT = 1,
-       SUMS = 2,    /* takes several keys; the answer is the sum of theirs */
-       GATHERS = 4, /* takes several keys; the answer has that of GET for each */
+enum { /* Bits of command_def.flags. */
+       CMD_WRITE = 1,
+       CMD_SUM = 2,    /* Multi-key command whose reply is the sum of the per-key replies. */
+       CMD_GATHER = 4, /* Multi-key command whose reply is an array of GET replies. */
 };
 
-struct verb {
-    const char *name; /* in capitals */
+struct command_def {
+    const char *name; /* Upper-case command name. */
     uint8_t kinds;
     uint8_t flags;
-    int8_t arity; /* with the name; negative: at least so many */
-    void (*run)(act *t);
+    int8_t arity; /* Argument count including the name; -N means at least N. */
+    void (*run)(command_call *t);
 };
 
-/* Each ends with one that has no name. */
-extern const verb key_verbs[], register_verbs[], siblings_verbs[], set_verbs[], counter_verbs[];
+/* Command tables, each terminated by an entry with a NULL name. */
+extern const command_def leaderless_key_commands[], leaderless_register_commands[], leaderless_siblings_commands[],
+    leaderless_set_commands[], leaderless_counter_commands[];
 
-/* A command about one key, from a client or from another node. */
-void command_one(available *a, const fc_slice *args, uint32_t argc, uint8_t protocol, bool from_other,
-                 fc_available_answered answered, void *who);
-/* The next `count` times of this actor. */
-fc_stamp take_stamp(act *t, uint32_t count);
-/* In place of a reply, when making the delta gave an error of fc/kv/crdt.h. True: it did. */
-bool has_failed(act *t, int error);
+/* Dispatch a single-key command from a client or another node. */
+void leaderless_dispatch(leaderless *a, const fc_slice *args, uint32_t argc, uint8_t protocol, bool forwarded,
+                         fc_leaderless_reply_fn on_reply, void *ctx);
+/* Allocate `count` consecutive timestamps for this actor and return the first stamp. */
+fc_stamp leaderless_next_stamp(command_call *t, uint32_t count);
+/* If `error` is a nonzero FC_CRDT_E* code, write the matching error reply and return true. */
+bool leaderless_reply_if_error(command_call *t, int error);
 #define PUT_ERROR(out, literal) fc_resp_put_error((out), (literal), sizeof(literal) - 1)
 #define PUT_OK(out) fc_resp_put_simple((out), "OK", 2)
 
-/* --- several.c ---------------------------------------------------------------------------------------------------- */
+/* --- multi_key.c -------------------------------------------------------------------------------------------------- */
 
-void several_begin(available *a, const verb *v, const fc_slice *args, uint32_t argc, uint8_t protocol,
-                   fc_available_answered answered, void *who);
+void leaderless_multi_key_begin(leaderless *a, const command_def *v, const fc_slice *args, uint32_t argc,
+                                uint8_t protocol, fc_leaderless_reply_fn on_reply, void *ctx);
 
-/* --- hand_off.c --------------------------------------------------------------------------------------------------- */
+/* --- hinted_handoff.c --------------------------------------------------------------------------------------------- */
 
-#define HINTS_SENT 64u /* to a node, that it has not confirmed */
+#define HINTS_IN_FLIGHT 64u /* Maximum unacknowledged hints per node. */
 
 typedef struct hint_sent {
     fc_hint *hint;
@@ -285,71 +295,72 @@ typedef struct hint_sent {
 typedef struct node {
     uint64_t id;
     bool connected, leaves;
-    fc_hints *hints; /* NULL: there were none */
-    hint_sent sent[HINTS_SENT];
+    fc_hints *hints; /* NULL until the first hint is queued. */
+    hint_sent sent[HINTS_IN_FLIGHT];
     uint32_t sent_count;
 } node;
 
-void hint_for(available *a, uint64_t id, const part *p, fc_slice key, fc_slice delta);
-void hand_off_turn(available *a);
-/* Did the number belong to a hint? */
-bool hint_merged(available *a, uint64_t from, uint64_t id);
-void node_end(node *n);
+void leaderless_add_hint(leaderless *a, uint64_t id, const partition *p, fc_slice key, fc_slice delta);
+void leaderless_hints_tick(leaderless *a);
+/* Free the hint that was sent with request `id`. Returns false if the request was not a hint. */
+bool leaderless_ack_hint(leaderless *a, uint64_t from, uint64_t id);
+void leaderless_free_hints(node *n);
 
-/* --- compare.c ---------------------------------------------------------------------------------------------------- */
+/* --- anti_entropy.c ----------------------------------------------------------------------------------------------- */
 
-#define COMPARISONS 16u /* at a time */
+#define SYNC_SESSIONS 16u /* Maximum concurrent anti-entropy sessions. */
 
-typedef struct comparison {
-    uint64_t id; /* 0: none */
+typedef struct sync_session {
+    uint64_t id; /* Request ID, or 0 if the slot is free. */
     uint64_t until_ms;
-    part *part;
-    uint64_t with;
-    uint64_t time, low; /* his, when it began */
-    bool gives;
-    uint32_t level; /* of the node asked about; LEVELS: a leaf */
+    partition *partition;
+    uint64_t peer;
+    uint64_t time, low; /* The peer's clock and low watermark at the start of the session. */
+    bool handing_off;
+    uint32_t level; /* Tree level of the pending request; LEVELS for a leaf. */
     uint32_t node[LEVELS + 1];
-    uint32_t differ[LEVELS]; /* children of node[level] that are still to be looked at */
-    fc_grow after;           /* the leaf has been dealt with up to this key */
-} comparison;
+    uint32_t differ[LEVELS]; /* Per level, a bitmask of the differing children not yet visited. */
+    fc_grow after;           /* Last key merged from the current leaf. */
+} sync_session;
 
-void compare_turn(available *a);
-void hear_compare(available *a, uint64_t from, fc_slice text);
-void hear_numbers(available *a, uint64_t from, fc_slice text);
-void hear_leaf(available *a, uint64_t from, fc_slice text);
-void hear_keys(available *a, uint64_t from, fc_slice text);
+void leaderless_anti_entropy_tick(leaderless *a);
+void leaderless_on_tree_request(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_on_tree_response(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_on_leaf_request(leaderless *a, uint64_t from, fc_slice text);
+void leaderless_on_leaf_response(leaderless *a, uint64_t from, fc_slice text);
 
-/* --- all of it ---------------------------------------------------------------------------------------------------- */
+/* --- top-level state ---------------------------------------------------------------------------------------------- */
 
-struct fc_available {
-    fc_available_options options;
+struct fc_leaderless {
+    fc_leaderless_options options;
     fc_store *store;
     fc_wal_pos written;
     space *spaces;
     uint64_t actor;
     fc_hlc clock;
-    uint64_t durable_time;  /* The clock restarts no earlier than this. */
-    uint64_t clock_save_ms; /* when the clock may be saved again */
+    uint64_t durable_time;  /* Latest persisted timestamp. After a restart, the clock resumes at or after it. */
+    uint64_t clock_save_ms; /* Earliest time to persist the clock again. */
     uint64_t now_ms, wall_ms, ready_ms;
-    uint64_t wall_checked_ms; /* when the owner has had time to compare wall_ms with a peer's clock; 0: not yet known */
+    /* Time by which the server has checked wall_ms against a peer's clock; 0 if not known yet. */
+    uint64_t wall_checked_ms;
     uint64_t last_id;
-    node nodes[FC_AVAILABLE_NODES];
+    node nodes[FC_LEADERLESS_NODES];
     uint32_t nodes_count;
-    command **commands; /* by the number's lowest bits; twice as many as may be under way */
+    command **commands; /* Commands in flight, indexed by ID modulo 2 * commands_max. */
     command *oldest, *newest;
-    command *early; /* the oldest that waits for ready_ms */
+    command *early; /* Oldest command that is waiting for the startup delay (ready_ms). */
     uint32_t commands_count;
     wait *waits, **waits_end;
-    comparison comparisons[COMPARISONS];
-    uint32_t next_compared; /* the partition, counted across all spaces, that gets the next free comparison */
+    sync_session sessions[SYNC_SESSIONS];
+    uint32_t sync_cursor; /* Round-robin cursor of anti-entropy over the partitions of all spaces. */
     uint64_t upkeep_ms, offer_ms, sweep_ms;
-    fc_grow message, place;
-    bool message_whole;
-    fc_available_stats stats;
+    fc_grow message, key_buffer;
+    bool message_ok;
+    fc_leaderless_stats stats;
 };
 
-node *node_of(const available *a, uint64_t id);
+node *leaderless_find_node(const leaderless *a, uint64_t id);
 static inline fc_slice slice_of(const fc_grow *g) { return (fc_slice){g->p, g->len}; }
-static inline uint64_t latest_time(const available *a) { return fc_hlc_latest(&a->clock, a->wall_ms); }
+static inline uint64_t latest_time(const leaderless *a) { return fc_hlc_latest(&a->clock, a->wall_ms); }
 
 #endif

@@ -1,43 +1,43 @@
-/* What nodes tell each other: a byte for its kind, the time of who says it, which is no earlier than any it speaks of,
- * and what the kind says (internal.h). Numbers are varints; bytes have their length before them. */
+/* Peer message format: a kind byte, the sender's hybrid logical time, then the fields listed in internal.h. The time is
+ * no earlier than any timestamp in the message. Integers are varints, and byte strings are length-prefixed. */
 #include "fc/base/varint.h"
 #include "internal.h"
 
-void message_begin(available *a, message_kind kind)
+void leaderless_message_begin(leaderless *a, message_kind kind)
 {
     a->message.len = 0;
-    a->message_whole = fc_grow_add(&a->message, &(char){(char)kind}, 1);
-    say_number(a, a->clock.last);
+    a->message_ok = fc_grow_add(&a->message, &(char){(char)kind}, 1);
+    leaderless_put_varint(a, a->clock.last);
 }
 
-void say_number(available *a, uint64_t v)
+void leaderless_put_varint(leaderless *a, uint64_t v)
 {
     char text[FC_VARINT64_MAX];
-    a->message_whole &= fc_grow_add(&a->message, text, (size_t)(fc_put_varint(text, v) - text));
+    a->message_ok &= fc_grow_add(&a->message, text, (size_t)(fc_put_varint(text, v) - text));
 }
 
-void say_bytes(available *a, fc_slice bytes)
+void leaderless_put_bytes(leaderless *a, fc_slice bytes)
 {
-    say_number(a, bytes.n);
-    a->message_whole &= fc_grow_add(&a->message, bytes.p, bytes.n);
+    leaderless_put_varint(a, bytes.n);
+    a->message_ok &= fc_grow_add(&a->message, bytes.p, bytes.n);
 }
 
-void say_place(available *a, const part *p)
+void leaderless_put_partition(leaderless *a, const partition *p)
 {
-    say_number(a, p->of->name);
-    say_number(a, p->number);
+    leaderless_put_varint(a, p->keyspace->name);
+    leaderless_put_varint(a, p->number);
 }
 
-void message_send(available *a, uint64_t to)
+void leaderless_message_send(leaderless *a, uint64_t to)
 {
-    if (a->message_whole)
+    if (a->message_ok)
         a->options.send(a->options.owner, to, slice_of(&a->message));
     fc_grow_reset(&a->message, MESSAGE_KEPT);
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-uint64_t take_number(fc_slice *text)
+uint64_t leaderless_get_varint(fc_slice *text)
 {
     uint64_t v = 0;
     const char *end = text->p + text->n, *p = text->n ? fc_get_varint(text->p, end, &v) : NULL;
@@ -45,9 +45,9 @@ uint64_t take_number(fc_slice *text)
     return p ? v : 0;
 }
 
-fc_slice take_bytes(fc_slice *text)
+fc_slice leaderless_get_bytes(fc_slice *text)
 {
-    uint64_t n = take_number(text);
+    uint64_t n = leaderless_get_varint(text);
     if (!text->p || n > text->n) {
         *text = (fc_slice){0};
         return *text;
@@ -57,42 +57,51 @@ fc_slice take_bytes(fc_slice *text)
     return bytes;
 }
 
-part *take_place(available *a, fc_slice *text)
+partition *leaderless_get_partition(leaderless *a, fc_slice *text)
 {
-    uint64_t name = take_number(text), number = take_number(text);
-    for (uint32_t i = 0; text->p && number < PARTS && i < a->options.spaces_count; i++)
+    uint64_t name = leaderless_get_varint(text), number = leaderless_get_varint(text);
+    for (uint32_t i = 0; text->p && number < PARTITIONS && i < a->options.spaces_count; i++)
         if (a->spaces[i].name == name || a->spaces[i].alternate_name == name)
-            return &a->spaces[i].parts[number];
-    a->stats.misunderstood++;
+            return &a->spaces[i].partitions[number];
+    a->stats.rejected_messages++;
     return NULL;
 }
 
-part *take_comparable_place(available *a, fc_slice *text)
+partition *leaderless_get_sync_partition(leaderless *a, fc_slice *text)
 {
     fc_slice front = *text;
-    part *p = take_place(a, text);
-    return p && p->of->name == take_number(&front) ? p : NULL;
+    partition *p = leaderless_get_partition(a, text);
+    return p && p->keyspace->name == leaderless_get_varint(&front) ? p : NULL;
 }
 
-bool is_believed(available *a, const part *p, fc_slice state)
+bool leaderless_validate_state(leaderless *a, const partition *p, fc_slice state)
 {
-    bool sound = state.n == 0 || fc_crdt_check(state, p->of->settings->kind, latest_time(a)) == 0;
-    a->stats.misunderstood += !sound;
-    return sound;
+    bool valid = state.n == 0 || fc_crdt_check(state, p->keyspace->settings->kind, latest_time(a)) == 0;
+    a->stats.rejected_messages += !valid;
+    return valid;
 }
 
-void fc_available_told(available *a, uint64_t from, fc_slice text)
+void fc_leaderless_receive(leaderless *a, uint64_t from, fc_slice text)
 {
-    static void (*const HANDLERS[MESSAGES])(available *, uint64_t, fc_slice) = {
-        [ASK] = hear_ask,         [STATE] = hear_state, [MERGE] = hear_merge,     [MERGED] = hear_merged,
-        [FORWARD] = hear_forward, [REPLY] = hear_reply, [COMPARE] = hear_compare, [NUMBERS] = hear_numbers,
-        [LEAF] = hear_leaf,       [KEYS] = hear_keys,   [OFFER] = hear_offer,     [TAKEN] = hear_taken,
+    static void (*const HANDLERS[MSG_KIND_COUNT])(leaderless *, uint64_t, fc_slice) = {
+        [MSG_READ] = leaderless_on_read,
+        [MSG_READ_RESPONSE] = leaderless_on_read_response,
+        [MSG_MERGE] = leaderless_on_merge,
+        [MSG_MERGE_ACK] = leaderless_on_merge_ack,
+        [MSG_FORWARD] = leaderless_on_forward,
+        [MSG_FORWARD_REPLY] = leaderless_on_forward_reply,
+        [MSG_TREE_REQUEST] = leaderless_on_tree_request,
+        [MSG_TREE_RESPONSE] = leaderless_on_tree_response,
+        [MSG_LEAF_REQUEST] = leaderless_on_leaf_request,
+        [MSG_LEAF_RESPONSE] = leaderless_on_leaf_response,
+        [MSG_HANDOFF_OFFER] = leaderless_on_handoff_offer,
+        [MSG_HANDOFF_DONE] = leaderless_on_handoff_done,
     };
     uint8_t kind = text.n ? (uint8_t)text.p[0] : 0;
     fc_slice rest = text.n ? (fc_slice){text.p + 1, text.n - 1} : text;
-    uint64_t time = take_number(&rest);
-    if (!rest.p || kind >= MESSAGES || !HANDLERS[kind] || time > FC_HLC_MAX) {
-        a->stats.misunderstood++;
+    uint64_t time = leaderless_get_varint(&rest);
+    if (!rest.p || kind >= MSG_KIND_COUNT || !HANDLERS[kind] || time > FC_HLC_MAX) {
+        a->stats.rejected_messages++;
         return;
     }
     /* A peer's time is adopted however far ahead it is. The peer may have stored it while a clock was wrong, and

@@ -1,42 +1,41 @@
-/* A command about several keys: one about each, and an answer from all of theirs. They may be at different nodes, and
- * are not done at one moment. */
+/* Splits a multi-key command into single-key commands and combines their replies. The command is not atomic. */
 #include "internal.h"
 
-typedef struct several several;
+typedef struct multi_key multi_key;
 
-typedef struct one {
-    several *of;
+typedef struct subcommand {
+    multi_key *parent;
     fc_grow reply;
-} one;
+} subcommand;
 
-struct several {
-    available *a;
-    fc_available_answered answered;
-    void *who;
+struct multi_key {
+    leaderless *a;
+    fc_leaderless_reply_fn on_reply;
+    void *ctx;
     uint8_t protocol;
     bool sums;
-    uint32_t count, left; /* left: and one until all have begun */
-    one all[];
+    uint32_t count, left; /* `left` counts pending replies, plus one until all subcommands have started. */
+    subcommand all[];
 };
 
-static void put_sum(const several *s, fc_resp_out *out)
+static void put_sum(const multi_key *s, fc_resp_out *out)
 {
     int64_t sum = 0;
-    for (uint32_t i = 0; i < s->count; i++) /* ":1\r\n": what is no digit ends it */
+    for (uint32_t i = 0; i < s->count; i++) /* Each reply has the form ":1\r\n", so strtoll stops at the CR. */
         sum += strtoll(s->all[i].reply.p + 1, NULL, 10);
     fc_resp_put_integer(out, sum);
 }
 
-static void put_all(const several *s, fc_resp_out *out)
+static void put_all(const multi_key *s, fc_resp_out *out)
 {
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, s->count);
     for (uint32_t i = 0; i < s->count; i++)
         fc_resp_put_raw(out, s->all[i].reply.p, s->all[i].reply.len);
 }
 
-static void finish(several *s)
+static void finish(multi_key *s)
 {
-    static const char NO_MEMORY[] = "-OOM no memory for this answer\r\n";
+    static const char NO_MEMORY[] = "-OOM out of memory while building the reply\r\n";
     fc_slice reply = {0};
     fc_resp_out out = fc_resp_out_growing(SIZE_MAX / 4, s->protocol);
     for (uint32_t i = 0; i < s->count && !reply.p; i++)
@@ -48,38 +47,38 @@ static void finish(several *s)
         (s->sums ? put_sum : put_all)(s, &out);
         reply = out.failed ? (fc_slice){NO_MEMORY, sizeof NO_MEMORY - 1} : (fc_slice){out.p, out.n};
     }
-    s->answered(s->who, reply);
+    s->on_reply(s->ctx, reply);
     fc_resp_out_free(&out);
     for (uint32_t i = 0; i < s->count; i++)
         fc_grow_reset(&s->all[i].reply, 0);
     free(s);
 }
 
-static void on_one(void *who, fc_slice reply)
+static void on_subcommand_reply(void *ctx, fc_slice reply)
 {
-    one *o = who;
+    subcommand *o = ctx;
     fc_grow_init(&o->reply, SIZE_MAX / 4);
     fc_grow_add(&o->reply, reply.p, reply.n);
-    if (--o->of->left == 0)
-        finish(o->of);
+    if (--o->parent->left == 0)
+        finish(o->parent);
 }
 
-void several_begin(available *a, const verb *v, const fc_slice *args, uint32_t argc, uint8_t protocol,
-                   fc_available_answered answered, void *who)
+void leaderless_multi_key_begin(leaderless *a, const command_def *v, const fc_slice *args, uint32_t argc,
+                                uint8_t protocol, fc_leaderless_reply_fn on_reply, void *ctx)
 {
-    static const char NO_MEMORY[] = "-OOM no memory for so many keys\r\n";
-    bool sums = v->flags & SUMS;
+    static const char NO_MEMORY[] = "-OOM out of memory for a multi-key command\r\n";
+    bool sums = v->flags & CMD_SUM;
     uint32_t count = argc - 1;
-    several *s = calloc(1, sizeof *s + count * sizeof *s->all);
+    multi_key *s = calloc(1, sizeof *s + count * sizeof *s->all);
     if (!s) {
-        answered(who, (fc_slice){NO_MEMORY, sizeof NO_MEMORY - 1});
+        on_reply(ctx, (fc_slice){NO_MEMORY, sizeof NO_MEMORY - 1});
         return;
     }
-    *s = (several){a, answered, who, protocol, sums, count, count + 1};
+    *s = (multi_key){a, on_reply, ctx, protocol, sums, count, count + 1};
     for (uint32_t i = 0; i < count; i++) {
-        const fc_slice each[2] = {sums ? args[0] : (fc_slice){"GET", 3}, args[i + 1]};
-        s->all[i].of = s;
-        command_one(a, each, 2, protocol, false, on_one, &s->all[i]);
+        const fc_slice sub_args[2] = {sums ? args[0] : (fc_slice){"GET", 3}, args[i + 1]};
+        s->all[i].parent = s;
+        leaderless_dispatch(a, sub_args, 2, protocol, false, on_subcommand_reply, &s->all[i]);
     }
     if (--s->left == 0)
         finish(s);

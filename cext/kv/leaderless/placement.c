@@ -1,4 +1,4 @@
-/* Which nodes have which part of a space, and what becomes of parts when nodes come and go. */
+/* Assigns partitions to replicas, and moves them when nodes join or leave. */
 #include "fc/base/crc16.h"
 #include "fc/base/varint.h"
 #include "fc/ds/rendezvous.h"
@@ -6,27 +6,30 @@
 
 #define OFFER_MS 1000u
 
-/* --- looking ------------------------------------------------------------------------------------------------------ */
+/* --- lookup ------------------------------------------------------------------------------------------------------- */
 
-part *part_of(space *of, fc_slice key) { return &of->parts[fc_crc16_slot(key.p, key.n) * PARTS / FC_CRC16_SLOTS]; }
-
-partner *partner_of(part *p, uint64_t id)
+partition *leaderless_partition_of(space *keyspace, fc_slice key)
 {
-    for (uint32_t i = 0; i < p->partners_count; i++)
-        if (p->partners[i].id == id)
-            return &p->partners[i];
+    return &keyspace->partitions[fc_crc16_slot(key.p, key.n) * PARTITIONS / FC_CRC16_SLOTS];
+}
+
+sync_peer *leaderless_find_peer(partition *p, uint64_t id)
+{
+    for (uint32_t i = 0; i < p->peers_count; i++)
+        if (p->peers[i].id == id)
+            return &p->peers[i];
     return NULL;
 }
 
-bool holder_of(const part *p, uint64_t id)
+bool leaderless_is_replica(const partition *p, uint64_t id)
 {
-    for (uint32_t i = 0; i < p->holders_count; i++)
-        if (p->holders[i] == id)
+    for (uint32_t i = 0; i < p->replicas_count; i++)
+        if (p->replicas[i] == id)
             return true;
     return false;
 }
 
-node *node_of(const available *a, uint64_t id)
+node *leaderless_find_node(const leaderless *a, uint64_t id)
 {
     for (uint32_t i = 0; i < a->nodes_count; i++)
         if (a->nodes[i].id == id)
@@ -34,62 +37,62 @@ node *node_of(const available *a, uint64_t id)
     return NULL;
 }
 
-bool is_connected(const available *a, uint64_t id)
+bool leaderless_is_connected(const leaderless *a, uint64_t id)
 {
-    const node *n = node_of(a, id);
+    const node *n = leaderless_find_node(a, id);
     return n && n->connected;
 }
 
-uint32_t quorum_of(const part *p, bool writes)
+uint32_t leaderless_quorum_of(const partition *p, bool writes)
 {
-    const fc_quorum *q = &p->of->settings->quorum;
+    const fc_quorum *q = &p->keyspace->settings->quorum;
     uint32_t needed = writes ? q->w : q->r;
-    return needed < p->holders_count ? needed : p->holders_count;
+    return needed < p->replicas_count ? needed : p->replicas_count;
 }
 
-/* --- on the disk: horizon, flags, partners ------------------------------------------------------------------------ */
+/* --- persistent metadata: horizon, flags, peers ------------------------------------------------------------------- */
 
-enum { HOLDS = 1, JOINED = 2 };
+enum { IS_REPLICA = 1, JOINED = 2 };
 
-void part_write(fc_batch *b, const part *p)
+void leaderless_encode_partition(fc_batch *b, const partition *p)
 {
-    char key[FC_AVAILABLE_PREFIX + 1], text[(FC_HORIZON_PEERS + 2) * FC_VARINT64_MAX];
-    size_t n = strlen(p->of->settings->prefix);
-    memcpy(key, p->of->settings->prefix, n);
+    char key[FC_LEADERLESS_PREFIX + 1], text[(FC_HORIZON_PEERS + 2) * FC_VARINT64_MAX];
+    size_t n = strlen(p->keyspace->settings->prefix);
+    memcpy(key, p->keyspace->settings->prefix, n);
     key[n] = (char)p->number;
     char *end = fc_put_varint(text, p->horizon.horizon);
-    end = fc_put_varint(end, (p->holds ? HOLDS : 0) | (p->joined ? JOINED : 0));
-    for (uint32_t i = 0; i < p->partners_count; i++)
-        end = fc_put_varint(end, p->partners[i].id);
+    end = fc_put_varint(end, (p->is_replica ? IS_REPLICA : 0) | (p->joined ? JOINED : 0));
+    for (uint32_t i = 0; i < p->peers_count; i++)
+        end = fc_put_varint(end, p->peers[i].id);
     fc_batch_put(b, 0, (fc_slice){key, n + 1}, (fc_slice){text, (size_t)(end - text)}, 0);
 }
 
-static void tell_horizon(part *p)
+static void update_horizon_peers(partition *p)
 {
     uint64_t ids[FC_HORIZON_PEERS];
-    for (uint32_t i = 0; i < p->partners_count; i++)
-        ids[i] = p->partners[i].id;
-    fc_horizon_set_peers(&p->horizon, ids, p->partners_count);
+    for (uint32_t i = 0; i < p->peers_count; i++)
+        ids[i] = p->peers[i].id;
+    fc_horizon_set_peers(&p->horizon, ids, p->peers_count);
 }
 
-bool part_read(part *p, fc_slice text)
+bool leaderless_decode_partition(partition *p, fc_slice text)
 {
-    uint64_t horizon = take_number(&text), flags = take_number(&text), id;
-    fc_horizon_begin(&p->horizon, horizon);
+    uint64_t horizon = leaderless_get_varint(&text), flags = leaderless_get_varint(&text), id;
+    fc_horizon_init(&p->horizon, horizon);
     p->saved_horizon = horizon;
-    p->holds = flags & HOLDS;
+    p->is_replica = flags & IS_REPLICA;
     p->joined = flags & JOINED;
-    while (text.n && (id = take_number(&text)) && p->partners_count < FC_HORIZON_PEERS)
-        p->partners[p->partners_count++] = (partner){.id = id};
-    tell_horizon(p);
+    while (text.n && (id = leaderless_get_varint(&text)) && p->peers_count < FC_HORIZON_PEERS)
+        p->peers[p->peers_count++] = (sync_peer){.id = id};
+    update_horizon_peers(p);
     return text.p && text.n == 0;
 }
 
-/* --- who has what ------------------------------------------------------------------------------------------------- */
+/* --- replica assignment ------------------------------------------------------------------------------------------- */
 
-static void draw(const available *a, part *p)
+static void choose_replicas(const leaderless *a, partition *p)
 {
-    uint64_t hashes[FC_AVAILABLE_NODES], ids[FC_AVAILABLE_NODES];
+    uint64_t hashes[FC_LEADERLESS_NODES], ids[FC_LEADERLESS_NODES];
     fc_rendezvous_nodes all = {.id = hashes, .equal = true};
     fc_rendezvous_pick order[FC_QUORUM_REPLICAS];
     for (uint32_t i = 0; i < a->nodes_count; i++)
@@ -97,67 +100,68 @@ static void draw(const available *a, part *p)
             ids[all.n] = a->nodes[i].id;
             hashes[all.n++] = fc_hash_mix(a->nodes[i].id);
         }
-    p->holders_count = fc_rendezvous_find_n(&all, fc_hash_mix(p->number + 1), all.n, order, p->of->settings->quorum.n);
-    for (uint32_t i = 0; i < p->holders_count; i++)
-        p->holders[i] = ids[order[i].node];
+    p->replicas_count =
+        fc_rendezvous_find_n(&all, fc_hash_mix(p->number + 1), all.n, order, p->keyspace->settings->quorum.n);
+    for (uint32_t i = 0; i < p->replicas_count; i++)
+        p->replicas[i] = ids[order[i].node];
 }
 
-/* Who had the part may know what nobody else does: he stays a partner until he has given it away. Who gets one asks all
- * nodes, as he does not know who had it. */
-static bool is_partner(const part *before, const part *p, const node *n)
+/* A former replica may have writes that no other node has, so it stays an anti-entropy peer until its handoff is
+ * complete. A new replica synchronizes with all nodes, because it does not know the former replicas. */
+static bool is_sync_peer(const partition *before, const partition *p, const node *n)
 {
-    if (holder_of(p, n->id))
+    if (leaderless_is_replica(p, n->id))
         return true;
-    return p->holds && (!p->joined || partner_of((part *)before, n->id));
+    return p->is_replica && (!p->joined || leaderless_find_peer((partition *)before, n->id));
 }
 
-static void choose_partners(available *a, part *p, bool anew)
+static void choose_peers(leaderless *a, partition *p, bool reset)
 {
-    const part before = *p;
-    p->partners_count = 0;
+    const partition before = *p;
+    p->peers_count = 0;
     for (uint32_t i = 0; i < a->nodes_count; i++) {
         const node *n = &a->nodes[i];
-        if (n->id == a->options.id || !is_partner(&before, p, n))
+        if (n->id == a->options.id || !is_sync_peer(&before, p, n))
             continue;
-        const partner *old = anew ? NULL : partner_of((part *)&before, n->id);
-        p->partners[p->partners_count++] = old ? *old : (partner){.id = n->id};
+        const sync_peer *old = reset ? NULL : leaderless_find_peer((partition *)&before, n->id);
+        p->peers[p->peers_count++] = old ? *old : (sync_peer){.id = n->id};
     }
-    tell_horizon(p);
+    update_horizon_peers(p);
 }
 
-static void assign(available *a, part *p)
+static void assign(leaderless *a, partition *p)
 {
-    bool held = p->holds;
-    draw(a, p);
-    p->holds = holder_of(p, a->options.id);
-    if (!p->holds && !p->tree)
+    bool held = p->is_replica;
+    choose_replicas(a, p);
+    p->is_replica = leaderless_is_replica(p, a->options.id);
+    if (!p->is_replica && !p->tree)
         return;
     if (!p->tree)
         p->tree = fc_hash_tree_new(LEVELS, a->options.secret);
-    if (!p->tree) { /* no memory: as if it were somewhere else, until nodes change again */
-        p->holds = false;
+    if (!p->tree) { /* Out of memory: act as a non-replica until the next membership change. */
+        p->is_replica = false;
         return;
     }
-    if (p->holds && !(held && p->joined))
+    if (p->is_replica && !(held && p->joined))
         p->joined = a->nodes_count == 1;
-    choose_partners(a, p, held != p->holds);
-    data_save_part(a, p);
+    choose_peers(a, p, held != p->is_replica);
+    leaderless_save_partition(a, p);
 }
 
-static void compare_soon(available *a, uint64_t with)
+static void schedule_anti_entropy(leaderless *a, uint64_t peer)
 {
     for (uint32_t s = 0; s < a->options.spaces_count; s++)
-        for (uint32_t i = 0; i < PARTS; i++) {
-            partner *q = partner_of(&a->spaces[s].parts[i], with);
+        for (uint32_t i = 0; i < PARTITIONS; i++) {
+            sync_peer *q = leaderless_find_peer(&a->spaces[s].partitions[i], peer);
             if (q)
-                q->compare_ms = a->now_ms;
+                q->next_sync_ms = a->now_ms;
         }
 }
 
-/* The node as it was, with what waits for it. */
-static node take_node(available *a, uint64_t id)
+/* Move a node's record and its hints out of the current list, or return a new record. */
+static node take_node(leaderless *a, uint64_t id)
 {
-    node *old = node_of(a, id), n = {.id = id};
+    node *old = leaderless_find_node(a, id), n = {.id = id};
     if (old) {
         n = *old;
         old->hints = NULL;
@@ -166,110 +170,111 @@ static node take_node(available *a, uint64_t id)
     return n;
 }
 
-void fc_available_nodes(available *a, const fc_available_node *nodes, uint32_t count)
+void fc_leaderless_set_nodes(leaderless *a, const fc_leaderless_node *nodes, uint32_t count)
 {
-    node next[FC_AVAILABLE_NODES];
+    node next[FC_LEADERLESS_NODES];
     bool same = count == a->nodes_count;
     for (uint32_t i = 0; i < count; i++) {
-        const node *old = node_of(a, nodes[i].id);
+        const node *old = leaderless_find_node(a, nodes[i].id);
         same = same && old && old->leaves == nodes[i].leaves;
     }
     for (uint32_t i = 0; i < count; i++) {
-        bool was_connected = is_connected(a, nodes[i].id);
+        bool was_connected = leaderless_is_connected(a, nodes[i].id);
         next[i] = take_node(a, nodes[i].id);
         next[i].connected = nodes[i].connected || nodes[i].id == a->options.id;
         next[i].leaves = nodes[i].leaves;
         if (next[i].connected && !was_connected)
-            compare_soon(a, next[i].id);
+            schedule_anti_entropy(a, next[i].id);
         if (!a->wall_checked_ms && next[i].connected && (next[i].id != a->options.id || count == 1))
             a->wall_checked_ms = a->now_ms + a->options.ahead_ms;
     }
     for (uint32_t i = 0; i < a->nodes_count; i++)
-        node_end(&a->nodes[i]);
+        leaderless_free_hints(&a->nodes[i]);
     memcpy(a->nodes, next, count * sizeof *next);
     a->nodes_count = count;
     if (same)
         return;
     for (uint32_t s = 0; s < a->options.spaces_count; s++)
-        for (uint32_t i = 0; i < PARTS; i++)
-            assign(a, &a->spaces[s].parts[i]);
+        for (uint32_t i = 0; i < PARTITIONS; i++)
+            assign(a, &a->spaces[s].partitions[i]);
 }
 
-/* --- parts that move ---------------------------------------------------------------------------------------------- */
+/* --- partition handoff -------------------------------------------------------------------------------------------- */
 
-static bool all_met(const part *p)
+static bool all_synced(const partition *p)
 {
-    for (uint32_t i = 0; i < p->partners_count; i++)
-        if (!p->partners[i].met)
+    for (uint32_t i = 0; i < p->peers_count; i++)
+        if (!p->peers[i].synced)
             return false;
     return true;
 }
 
-void partner_met(available *a, part *p, uint64_t id, bool gives)
+void leaderless_peer_synced(leaderless *a, partition *p, uint64_t id, bool handing_off)
 {
-    partner *q = partner_of(p, id);
-    if (!q || !p->holds)
+    sync_peer *q = leaderless_find_peer(p, id);
+    if (!q || !p->is_replica)
         return;
-    q->met = true;
-    bool joins = !p->joined && all_met(p);
+    q->synced = true;
+    bool joins = !p->joined && all_synced(p);
     p->joined |= joins;
-    if (gives && !holder_of(p, id)) {
-        message_begin(a, TAKEN);
-        say_place(a, p);
-        message_send(a, id);
+    if (handing_off && !leaderless_is_replica(p, id)) {
+        leaderless_message_begin(a, MSG_HANDOFF_DONE);
+        leaderless_put_partition(a, p);
+        leaderless_message_send(a, id);
         if (p->joined && !joins)
-            *q = p->partners[--p->partners_count];
+            *q = p->peers[--p->peers_count];
     }
-    for (uint32_t i = p->partners_count; joins && i-- > 0;)
-        if (!holder_of(p, p->partners[i].id))
-            p->partners[i] = p->partners[--p->partners_count];
-    if (joins || gives) {
-        tell_horizon(p);
-        data_save_part(a, p);
+    for (uint32_t i = p->peers_count; joins && i-- > 0;)
+        if (!leaderless_is_replica(p, p->peers[i].id))
+            p->peers[i] = p->peers[--p->peers_count];
+    if (joins || handing_off) {
+        update_horizon_peers(p);
+        leaderless_save_partition(a, p);
     }
 }
 
-void hear_taken(available *a, uint64_t from, fc_slice text)
+void leaderless_on_handoff_done(leaderless *a, uint64_t from, fc_slice text)
 {
-    part *p = take_place(a, &text);
-    partner *q = p && !p->holds ? partner_of(p, from) : NULL;
+    partition *p = leaderless_get_partition(a, &text);
+    sync_peer *q = p && !p->is_replica ? leaderless_find_peer(p, from) : NULL;
     if (q)
-        q->met = true;
+        q->synced = true;
 }
 
-/* Of who is to give away a part of which we do not know that he has it. */
-void hear_offer(available *a, uint64_t from, fc_slice text)
+/* Add a previously unknown former replica as an anti-entropy peer, so that its data is fetched. */
+void leaderless_on_handoff_offer(leaderless *a, uint64_t from, fc_slice text)
 {
-    part *p = take_place(a, &text);
-    if (!p || !p->holds || !node_of(a, from) || partner_of(p, from) || p->partners_count == FC_HORIZON_PEERS)
+    partition *p = leaderless_get_partition(a, &text);
+    if (!p || !p->is_replica || !leaderless_find_node(a, from) || leaderless_find_peer(p, from) ||
+        p->peers_count == FC_HORIZON_PEERS)
         return;
-    p->partners[p->partners_count++] = (partner){.id = from};
-    tell_horizon(p);
-    data_save_part(a, p);
+    p->peers[p->peers_count++] = (sync_peer){.id = from};
+    update_horizon_peers(p);
+    leaderless_save_partition(a, p);
 }
 
-static void offer(available *a, part *p)
+static void offer(leaderless *a, partition *p)
 {
-    for (uint32_t i = 0; i < p->partners_count; i++)
-        if (!p->partners[i].met && is_connected(a, p->partners[i].id)) {
-            message_begin(a, OFFER);
-            say_place(a, p);
-            message_send(a, p->partners[i].id);
+    for (uint32_t i = 0; i < p->peers_count; i++)
+        if (!p->peers[i].synced && leaderless_is_connected(a, p->peers[i].id)) {
+            leaderless_message_begin(a, MSG_HANDOFF_OFFER);
+            leaderless_put_partition(a, p);
+            leaderless_message_send(a, p->peers[i].id);
         }
 }
 
-void placement_turn(available *a)
+void leaderless_placement_tick(leaderless *a)
 {
     if (a->now_ms < a->offer_ms)
         return;
     a->offer_ms = a->now_ms + OFFER_MS;
     for (uint32_t s = 0; s < a->options.spaces_count; s++)
-        for (uint32_t i = 0; i < PARTS; i++) {
-            part *p = &a->spaces[s].parts[i];
-            if (p->holds || !p->tree || !p->partners_count)
+        for (uint32_t i = 0; i < PARTITIONS; i++) {
+            partition *p = &a->spaces[s].partitions[i];
+            if (p->is_replica || !p->tree || !p->peers_count)
                 continue;
-            if (all_met(p))
-                data_drop(a, p);
+            if (all_synced(p))
+                leaderless_drop_partition(a, p);
             else
                 offer(a, p);
         }

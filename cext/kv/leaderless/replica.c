@@ -22,17 +22,17 @@
 #define QUORUM_SUFFIX "\xff"                 /* Neither a partition number nor valid UTF-8. */
 #define END_OF_TIME (UINT64_MAX / FC_HLC_MS)
 
-/* --- storage keys */
+/* --- storage keys ------------------------------------------------------------------------------------------------- */
 
 /* Build the storage key in a->key_buffer. Returns false if out of memory. */
-static bool build_leaf_key(available *a, const partition *p, uint32_t leaf, fc_slice key, uint32_t family)
+static bool build_leaf_key(leaderless *a, const partition *p, uint32_t leaf, fc_slice key, uint32_t family)
 {
     const char head[KEY_HEADER] = {(char)(p->number | family), (char)(leaf >> 8), (char)leaf};
     a->key_buffer.len = 0;
     return fc_grow_add(&a->key_buffer, head, KEY_HEADER) && fc_grow_add(&a->key_buffer, key.p, key.n);
 }
 
-static bool build_key(available *a, const partition *p, fc_slice key, uint32_t family)
+static bool build_key(leaderless *a, const partition *p, fc_slice key, uint32_t family)
 {
     return build_leaf_key(a, p, fc_hash_tree_leaf(p->tree, key), key, family);
 }
@@ -41,7 +41,7 @@ static bool needs_purge_entry(fc_slice state) { return state.n && !fc_crdt_exist
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-static int write_batch(available *a, fc_batch *b)
+static int write_batch(leaderless *a, fc_batch *b)
 {
     fc_write_result result;
     int error = fc_store_write(a->store, b, 0, &result);
@@ -51,7 +51,7 @@ static int write_batch(available *a, fc_batch *b)
     return error;
 }
 
-static void put_entry(available *a, fc_batch *b, const partition *p, fc_slice key, uint32_t family,
+static void put_entry(leaderless *a, fc_batch *b, const partition *p, fc_slice key, uint32_t family,
                       const fc_slice *value)
 {
     if (!build_key(a, p, key, family))
@@ -62,15 +62,15 @@ static void put_entry(available *a, fc_batch *b, const partition *p, fc_slice ke
         fc_batch_delete(b, p->keyspace->id, slice_of(&a->key_buffer));
 }
 
-static void put_clock(const available *a, fc_batch *b)
+static void put_clock(const leaderless *a, fc_batch *b)
 {
     char text[FC_VARINT64_MAX];
     fc_batch_put(b, 0, CLOCK_KEY, (fc_slice){text, (size_t)(fc_put_varint(text, a->clock.last) - text)}, 0);
 }
 
-static void on_clock_durable(available *a, const wait *w) { a->durable_time = w->time; }
+static void on_clock_durable(leaderless *a, const wait *w) { a->durable_time = w->time; }
 
-void leaderless_save_clock(available *a)
+void leaderless_save_clock(leaderless *a)
 {
     if (a->now_ms < a->clock_save_ms)
         return;
@@ -82,7 +82,7 @@ void leaderless_save_clock(available *a)
         leaderless_when_durable(a, (wait){.done = on_clock_durable, .time = time});
 }
 
-int leaderless_save_partition(available *a, partition *p)
+int leaderless_save_partition(leaderless *a, partition *p)
 {
     fc_batch b = {0};
     leaderless_encode_partition(&b, p);
@@ -95,7 +95,7 @@ int leaderless_save_partition(available *a, partition *p)
 
 /* Store a key's new state and update the Merkle tree. With `purge`, the horizon that allows the purge is written in
  * the same batch. Returns 1 if the state changed, 0 if not, or an error. */
-static int store_state(available *a, partition *p, fc_slice key, fc_slice before, fc_slice after, bool purge)
+static int store_state(leaderless *a, partition *p, fc_slice key, fc_slice before, fc_slice after, bool purge)
 {
     fc_batch b = {0};
     bool saves = purge && p->saved_horizon < p->horizon.horizon;
@@ -119,7 +119,7 @@ static int store_state(available *a, partition *p, fc_slice key, fc_slice before
 
 /* Dropping an expired value deletes it on all replicas, so it must have expired by all their clocks. The horizon does
  * not show that: one wrong clock can move it into the future. */
-static uint64_t earliest_wall_clock(const available *a, const partition *p)
+static uint64_t earliest_wall_clock(const leaderless *a, const partition *p)
 {
     uint64_t earliest_ms = a->wall_checked_ms && a->now_ms >= a->wall_checked_ms ? a->wall_ms : 0;
     for (uint32_t i = 0; i < p->peers_count; i++)
@@ -128,7 +128,7 @@ static uint64_t earliest_wall_clock(const available *a, const partition *p)
     return earliest_ms;
 }
 
-int leaderless_merge(available *a, partition *p, fc_slice key, fc_crdt_side remote)
+int leaderless_merge(leaderless *a, partition *p, fc_slice key, fc_crdt_side remote)
 {
     fc_grow before, after;
     fc_grow_init(&before, a->options.value_bytes);
@@ -147,7 +147,7 @@ int leaderless_merge(available *a, partition *p, fc_slice key, fc_crdt_side remo
     return error;
 }
 
-int leaderless_drop_partition(available *a, partition *p)
+int leaderless_drop_partition(leaderless *a, partition *p)
 {
     const char first = (char)p->number, next = (char)(first + 1);
     const char purge_entry = (char)(p->number | PURGE_INDEX), next_purge_entry = (char)(purge_entry + 1);
@@ -171,7 +171,7 @@ int leaderless_drop_partition(available *a, partition *p)
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-static int read_entry(available *a, uint32_t keyspace, fc_slice key, fc_grow *out)
+static int read_entry(leaderless *a, uint32_t keyspace, fc_slice key, fc_grow *out)
 {
     fc_read r;
     fc_value v;
@@ -187,7 +187,7 @@ static int read_entry(available *a, uint32_t keyspace, fc_slice key, fc_grow *ou
     return found;
 }
 
-int leaderless_get(available *a, partition *p, fc_slice key, fc_grow *out)
+int leaderless_get(leaderless *a, partition *p, fc_slice key, fc_grow *out)
 {
     if (!build_key(a, p, key, 0))
         return -ENOMEM;
@@ -195,7 +195,7 @@ int leaderless_get(available *a, partition *p, fc_slice key, fc_grow *out)
     return found < 0 ? found : 0;
 }
 
-static int leaves_open(available *a, partition *p, uint32_t leaf, uint32_t beyond, fc_slice after, leaf_scan *out)
+static int leaves_open(leaderless *a, partition *p, uint32_t leaf, uint32_t beyond, fc_slice after, leaf_scan *out)
 {
     const char end[KEY_HEADER] = {(char)p->number, (char)(beyond >> 8), (char)beyond};
     if (!build_leaf_key(a, p, leaf, after, 0) || (after.n && !fc_grow_add(&a->key_buffer, "", 1)))
@@ -209,12 +209,12 @@ static int leaves_open(available *a, partition *p, uint32_t leaf, uint32_t beyon
     return fc_scan_open(a->store, p->keyspace->id, &options, &out->scan);
 }
 
-int leaderless_leaf_open(available *a, partition *p, uint32_t leaf, fc_slice after, leaf_scan *out)
+int leaderless_leaf_open(leaderless *a, partition *p, uint32_t leaf, fc_slice after, leaf_scan *out)
 {
     return leaves_open(a, p, leaf, leaf + 1, after, out);
 }
 
-int leaderless_partition_open(available *a, partition *p, fc_slice after, leaf_scan *out)
+int leaderless_partition_open(leaderless *a, partition *p, fc_slice after, leaf_scan *out)
 {
     return leaves_open(a, p, after.n ? fc_hash_tree_leaf(p->tree, after) : 0, UINT16_MAX, after, out);
 }
@@ -233,9 +233,9 @@ int leaderless_leaf_next(leaf_scan *l)
 
 void leaderless_leaf_close(leaf_scan *l) { fc_scan_close(l->scan); }
 
-/* --- tombstone purging */
+/* --- tombstone purging -------------------------------------------------------------------------------------------- */
 
-static void sweep_one(available *a, space *keyspace, fc_slice entry)
+static void sweep_one(leaderless *a, space *keyspace, fc_slice entry)
 {
     partition *p = &keyspace->partitions[(uint8_t)entry.p[0] & ~PURGE_INDEX];
     if (!p->tree || !p->is_replica)
@@ -245,7 +245,7 @@ static void sweep_one(available *a, space *keyspace, fc_slice entry)
 }
 
 /* Check the next batch of tombstones and expiring values, resuming at the cursor and wrapping around at the end. */
-static void sweep(available *a, space *keyspace)
+static void sweep(leaderless *a, space *keyspace)
 {
     const char first = (char)PURGE_INDEX;
     fc_slice from = keyspace->purge_cursor.len ? slice_of(&keyspace->purge_cursor) : (fc_slice){&first, 1};
@@ -263,7 +263,7 @@ static void sweep(available *a, space *keyspace)
     fc_scan_close(scan);
 }
 
-void leaderless_purge(available *a)
+void leaderless_purge(leaderless *a)
 {
     if (a->now_ms < a->sweep_ms)
         return;
@@ -275,7 +275,7 @@ void leaderless_purge(available *a)
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
 /* Move an entry to its new Merkle tree leaf after the hash secret has changed. */
-static int rehash_entry(available *a, space *keyspace, fc_slice old, fc_slice value, bool purge_entry)
+static int rehash_entry(leaderless *a, space *keyspace, fc_slice old, fc_slice value, bool purge_entry)
 {
     fc_batch b = {0};
     const partition *p = &keyspace->partitions[(uint8_t)old.p[0] & ~PURGE_INDEX];
@@ -289,7 +289,7 @@ static int rehash_entry(available *a, space *keyspace, fc_slice old, fc_slice va
     return error;
 }
 
-static int load_entry(available *a, space *keyspace, fc_slice at, fc_slice state)
+static int load_entry(leaderless *a, space *keyspace, fc_slice at, fc_slice state)
 {
     if (at.n < KEY_HEADER || ((uint8_t)at.p[0] & ~PURGE_INDEX) >= PARTITIONS)
         return FC_STORE_EFORMAT;
@@ -307,9 +307,9 @@ static int load_entry(available *a, space *keyspace, fc_slice at, fc_slice state
     return leaf == fc_hash_tree_leaf(p->tree, key) ? 0 : rehash_entry(a, keyspace, at, state, purge_entry);
 }
 
-static int load_parts(available *a, space *keyspace)
+static int load_parts(leaderless *a, space *keyspace)
 {
-    char key[FC_AVAILABLE_PREFIX + 1];
+    char key[FC_LEADERLESS_PREFIX + 1];
     size_t n = strlen(keyspace->settings->prefix);
     memcpy(key, keyspace->settings->prefix, n);
     for (uint32_t i = 0; i < PARTITIONS; i++) {
@@ -332,9 +332,9 @@ static int load_parts(available *a, space *keyspace)
 
 /* Record n and w. If n has changed or w has grown, a new read quorum may miss the replicas that acknowledged an earlier
  * write, so every partition must join again. Older versions left no record; their settings count as unchanged. */
-static int record_quorum(available *a, space *keyspace)
+static int record_quorum(leaderless *a, space *keyspace)
 {
-    char name[FC_AVAILABLE_PREFIX + 1];
+    char name[FC_LEADERLESS_PREFIX + 1];
     const fc_slice key = {name, (size_t)snprintf(name, sizeof name, "%s" QUORUM_SUFFIX, keyspace->settings->prefix)};
     const char n = (char)keyspace->settings->quorum.n, w = (char)keyspace->settings->quorum.w;
     fc_grow old;
@@ -354,7 +354,7 @@ static int record_quorum(available *a, space *keyspace)
     return write_batch(a, &b);
 }
 
-static int load(available *a, space *keyspace)
+static int load(leaderless *a, space *keyspace)
 {
     fc_scan *scan;
     int error = load_parts(a, keyspace);
@@ -373,7 +373,7 @@ static int load(available *a, space *keyspace)
 }
 
 /* Return 1 if the space has keys or tombstones, 0 if it is empty, or an error. */
-static int has_entries(available *a, const space *keyspace)
+static int has_entries(leaderless *a, const space *keyspace)
 {
     fc_scan *scan;
     int error = fc_scan_open(a->store, keyspace->id, &(fc_scan_options){0}, &scan);
@@ -388,13 +388,13 @@ static int has_entries(available *a, const space *keyspace)
 
 /* Record the kind. Only an empty space may change it, and then starts as a new replica.
  * REQUIRES: the partitions are not loaded yet, so that writing them resets their records. */
-static int record_kind(available *a, const space *keyspace, fc_available_error *detail)
+static int record_kind(leaderless *a, const space *keyspace, fc_leaderless_error *detail)
 {
     static const char *const NAMES[] = {[FC_CRDT_REGISTER] = "register",
                                         [FC_CRDT_SIBLINGS] = "siblings",
                                         [FC_CRDT_SET] = "set",
                                         [FC_CRDT_COUNTER] = "counter"};
-    const fc_available_space *settings = keyspace->settings;
+    const fc_leaderless_space *settings = keyspace->settings;
     fc_slice key = {settings->prefix, strlen(settings->prefix)};
     fc_grow stored;
     fc_grow_init(&stored, 16);
@@ -422,7 +422,7 @@ static int record_kind(available *a, const space *keyspace, fc_available_error *
     return write_batch(a, &b);
 }
 
-static int load_clock(available *a)
+static int load_clock(leaderless *a)
 {
     fc_grow text;
     fc_grow_init(&text, FC_VARINT64_MAX);
@@ -433,7 +433,7 @@ static int load_clock(available *a)
     return found < 0 ? found : 0;
 }
 
-int leaderless_load(available *a, fc_available_error *detail)
+int leaderless_load(leaderless *a, fc_leaderless_error *detail)
 {
     int error = load_clock(a);
     for (uint32_t i = 0; i < a->options.spaces_count && !error; i++) {

@@ -1,14 +1,14 @@
-/* Which keys there are: part by part, in the order in which they lie on the disk. */
+/* Lists the keys of a partition in storage order, one page at a time. */
 #include "internal.h"
 
-#define STEP_KEYS 1000u /* looked at in one call, deleted ones too: others wait meanwhile */
+#define STEP_KEYS 1000u /* Keys and tombstones examined per call, to limit how long the event loop blocks. */
 #define STEP_BYTES (1u << 20)
 
-/* 1: there may be more, behind `last`. */
-static int walk(const available *a, leaf_scan *l, fc_resp_out *names, uint64_t *count, fc_grow *last)
+/* Collect one page of live keys. Returns 1 if more may follow `last`, 0 at the end, or an error. */
+static int walk(const leaderless *a, leaf_scan *l, fc_resp_out *names, uint64_t *count, fc_grow *last)
 {
     int more;
-    for (size_t seen = 1, bytes = 0; (more = leaf_next(l)) == 1; seen++) {
+    for (size_t seen = 1, bytes = 0; (more = leaderless_leaf_next(l)) == 1; seen++) {
         if (fc_crdt_exists(l->state, a->wall_ms)) {
             fc_resp_put_blob(names, l->key.p, l->key.n);
             ++*count;
@@ -19,13 +19,14 @@ static int walk(const available *a, leaf_scan *l, fc_resp_out *names, uint64_t *
     return more;
 }
 
-int fc_available_list(available *a, const fc_available_space *of, uint32_t number, fc_slice after, fc_resp_out *out)
+int fc_leaderless_list(leaderless *a, const fc_leaderless_space *keyspace, uint32_t number, fc_slice after,
+                       fc_resp_out *out)
 {
-    part *p = &a->spaces[of - a->options.spaces].parts[number];
-    if (!p->holds || !p->joined)
+    partition *p = &a->spaces[keyspace - a->options.spaces].partitions[number];
+    if (!p->is_replica || !p->joined)
         return -EREMOTE;
     leaf_scan l;
-    int result = part_open(a, p, after, &l);
+    int result = leaderless_partition_open(a, p, after, &l);
     if (result)
         return result;
     fc_resp_out names = fc_resp_out_growing(2ull * STEP_BYTES + FC_KEY_MAX, 2);
@@ -33,11 +34,11 @@ int fc_available_list(available *a, const fc_available_space *of, uint32_t numbe
     fc_grow_init(&last, FC_KEY_MAX);
     uint64_t count = 0;
     result = walk(a, &l, &names, &count, &last);
-    leaf_close(&l);
+    leaderless_leaf_close(&l);
     result = names.failed ? -ENOMEM : result;
     if (result >= 0) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2 + count);
-        fc_resp_put_integer(out, quorum_of(p, false));
+        fc_resp_put_integer(out, leaderless_quorum_of(p, false));
         fc_resp_put_blob(out, result ? last.p : "", last.len);
         if (count)
             fc_resp_put_raw(out, names.p, names.n);

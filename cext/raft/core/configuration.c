@@ -1,9 +1,9 @@
-/* Who has a say, and what a majority is. */
+/* Cluster configurations: voters, quorum calculation and encoding (Raft paper, section 6). */
 #include "fc/base/unsafe.h"
 #include "fc/base/varint.h"
 #include "internal.h"
 
-int member_of(const fc_raft_members *m, uint64_t id)
+int raft_find_member(const fc_raft_members *m, uint64_t id)
 {
     for (uint32_t i = 0; i < m->len; i++)
         if (m->all[i].id == id)
@@ -11,14 +11,14 @@ int member_of(const fc_raft_members *m, uint64_t id)
     return -1;
 }
 
-bool has_say(const fc_raft_members *m, uint64_t id)
+bool raft_is_voter(const fc_raft_members *m, uint64_t id)
 {
-    int at = member_of(m, id);
+    int at = raft_find_member(m, id);
     return at >= 0 && (m->all[at].role & (FC_RAFT_VOTER | FC_RAFT_OLD_VOTER)) != 0;
 }
 
-/* Of the voters with this role; of no voters, everything. */
-static uint64_t agreed_in(const fc_raft_members *m, const uint64_t *value, uint8_t role)
+/* Return the highest value reached by a majority of the members with `role`, or UINT64_MAX if there are none. */
+static uint64_t majority_value(const fc_raft_members *m, const uint64_t *value, uint8_t role)
 {
     uint64_t sorted[FC_RAFT_MEMBERS];
     uint32_t n = 0;
@@ -33,18 +33,18 @@ static uint64_t agreed_in(const fc_raft_members *m, const uint64_t *value, uint8
     return n ? sorted[n / 2] : UINT64_MAX;
 }
 
-uint64_t agreed(const fc_raft_members *m, const uint64_t *value)
+uint64_t raft_quorum_value(const fc_raft_members *m, const uint64_t *value)
 {
-    uint64_t of_new = agreed_in(m, value, FC_RAFT_VOTER);
+    uint64_t new_majority = majority_value(m, value, FC_RAFT_VOTER);
     if (!is_joint(m) || FC_UNSAFE(FC_UNSAFE_RAFT_ONE_MAJORITY))
-        return of_new;
-    uint64_t of_old = agreed_in(m, value, FC_RAFT_OLD_VOTER);
-    return of_new < of_old ? of_new : of_old;
+        return new_majority;
+    uint64_t old_majority = majority_value(m, value, FC_RAFT_OLD_VOTER);
+    return new_majority < old_majority ? new_majority : old_majority;
 }
 
-int fc_raft_members_write(const fc_raft_members *m, char *p, size_t room)
+int fc_raft_members_write(const fc_raft_members *m, char *p, size_t capacity)
 {
-    if (room < 1 + m->len * (1 + FC_VARINT64_MAX))
+    if (capacity < 1 + m->len * (1 + FC_VARINT64_MAX))
         return -1;
     char *at = fc_put_varint(p, m->len);
     for (uint32_t i = 0; i < m->len; i++) {
@@ -62,12 +62,12 @@ int fc_raft_members_read(fc_raft_members *m, const char *p, size_t n)
         return FC_RAFT_EFORMAT;
     m->len = 0;
     for (; m->len < len; m->len++) {
-        fc_raft_member *one = &m->all[m->len];
+        fc_raft_member *member = &m->all[m->len];
         if (p == end)
             return FC_RAFT_EFORMAT;
-        one->role = (uint8_t)*p++;
-        if (!(p = fc_get_varint(p, end, &one->id)) || !one->id || !one->role || one->role > 7 ||
-            member_of(m, one->id) >= 0)
+        member->role = (uint8_t)*p++;
+        if (!(p = fc_get_varint(p, end, &member->id)) || !member->id || !member->role || member->role > 7 ||
+            raft_find_member(m, member->id) >= 0)
             return FC_RAFT_EFORMAT;
     }
     return p == end ? 0 : FC_RAFT_EFORMAT;

@@ -1,179 +1,190 @@
-/* Who leads: asking for votes, and giving one's own. */
+/* Leader election: RequestVote (Raft paper, sections 5.2 and 5.4.1) and PreVote (thesis, section 9.6). */
 #include "fc/base/hash.h"
 #include "fc/base/unsafe.h"
 #include "internal.h"
 
-enum { NO_ANSWER, YES, NO };
+enum { VOTE_PENDING, VOTE_GRANTED, VOTE_REJECTED };
 
-uint32_t vote_delay(const fc_raft *r)
+uint32_t raft_vote_delay(const fc_raft *r)
 {
     return r->promise_ms && !FC_UNSAFE(FC_UNSAFE_RAFT_OWN_TIMEOUT) ? r->promise_ms : r->o.election_ms;
 }
 
-uint32_t election_timeout(const fc_raft *r)
+uint32_t raft_election_timeout(const fc_raft *r)
 {
-    return vote_delay(r) > r->o.election_ms ? vote_delay(r) : r->o.election_ms;
+    return raft_vote_delay(r) > r->o.election_ms ? raft_vote_delay(r) : r->o.election_ms;
 }
 
-/* A shorter promise may replace a longer one: a leader's timeout is constant during its term, and the leases of earlier
- * terms ended before it was elected. */
-void adopt_promise(fc_raft *r, uint64_t ms)
+/* A shorter lease promise may replace a longer one: a leader's timeout is constant during its term, and the leases of
+ * earlier terms ended before it was elected. */
+void raft_adopt_promise(fc_raft *r, uint64_t ms)
 {
     uint32_t promise_ms = ms < INT32_MAX ? (uint32_t)ms : INT32_MAX;
     if (promise_ms == r->promise_ms)
         return;
     r->promise_ms = promise_ms;
-    note_new_term(r);
+    raft_mark_term_dirty(r);
 }
 
-void set_election_time(fc_raft *r)
+void raft_reset_election_timer(fc_raft *r)
 {
-    r->election_at = r->time + election_timeout(r) + fc_hash_next(&r->chance) % r->o.election_ms;
+    r->election_at = r->time + raft_election_timeout(r) + fc_hash_next(&r->rng) % r->o.election_ms;
 }
 
-bool heeds_leader(const fc_raft *r) { return r->role == FC_RAFT_LEADS || r->time < r->heard_at + vote_delay(r); }
-
-static uint64_t said_yes(const progress *p) { return p->vote == YES; }
-static uint64_t said_no(const progress *p) { return p->vote != NO; }
-
-/* At once: he counts himself when his disk knows of it. If he dies before and stands in the same term again, votes may
- * come that he was given for a log he has no longer: so they say for which. */
-static void ask(fc_raft *r, fc_raft_message_kind kind, uint64_t term, bool forced)
+bool raft_has_recent_leader(const fc_raft *r)
 {
-    sync_peers(r);
+    return r->role == FC_RAFT_LEADER || r->time < r->last_contact + raft_vote_delay(r);
+}
+
+static uint64_t has_granted(const progress *p) { return p->vote == VOTE_GRANTED; }
+static uint64_t has_not_rejected(const progress *p) { return p->vote != VOTE_REJECTED; }
+
+/* Send RequestVote or PreVote to all other voters, without waiting for the new term to be durable. A candidate that
+ * crashes may therefore campaign again in the same term with a different log. To detect stale votes, responses echo the
+ * last_log_index and last_log_term that they were granted for. */
+static void request_votes(fc_raft *r, fc_raft_message_kind kind, uint64_t term, bool is_transfer)
+{
+    raft_rebuild_progress(r);
     for (uint32_t i = 0; i < r->peers_len; i++) {
-        r->peers[i].vote = NO_ANSWER;
-        if (r->peers[i].id != r->o.id && has_say(members_now(r), r->peers[i].id))
-            say(r,
-                (fc_raft_message){.kind = (uint8_t)kind,
-                                  .to = r->peers[i].id,
-                                  .term = term,
-                                  .index = log_last(&r->log),
-                                  .log_term = log_term(&r->log, log_last(&r->log)),
-                                  .forced = forced},
-                0);
+        r->peers[i].vote = VOTE_PENDING;
+        if (r->peers[i].id != r->o.id && raft_is_voter(raft_current_config(r), r->peers[i].id))
+            raft_send(r,
+                      (fc_raft_message){.kind = (uint8_t)kind,
+                                        .to = r->peers[i].id,
+                                        .term = term,
+                                        .last_log_index = raft_log_last_index(&r->log),
+                                        .last_log_term = raft_log_term(&r->log, raft_log_last_index(&r->log)),
+                                        .is_transfer = is_transfer},
+                      0);
     }
 }
 
-static void stand(fc_raft *r, bool forced)
+static void become_candidate(fc_raft *r, bool is_transfer)
 {
     r->role = FC_RAFT_CANDIDATE;
-    r->term++;
-    r->vote = r->o.id;
-    r->agrees = false;
-    note_new_term(r);
-    ask(r, FC_RAFT_VOTE, r->term, forced);
+    r->current_term++;
+    r->voted_for = r->o.id;
+    r->leader_verified = false;
+    raft_mark_term_dirty(r);
+    request_votes(r, FC_RAFT_REQUEST_VOTE, r->current_term, is_transfer);
 }
 
-/* He has a say, or had one until a change that may not come true: without him nobody might be able to finish it (thesis
- * 4.2.2). */
-bool may_lead(const fc_raft *r)
+/* A voter removed by an uncommitted configuration may still campaign, because it may be the only member that can
+ * complete the change (thesis 4.2.2). */
+bool raft_can_campaign(const fc_raft *r)
 {
-    const era *latest = &r->eras[r->eras_len - 1];
-    return has_say(&latest->members, r->o.id) ||
-           (latest->since > r->commit && r->eras_len > 1 && has_say(&latest[-1].members, r->o.id));
+    const config_entry *latest = &r->configs[r->configs_len - 1];
+    return raft_is_voter(&latest->members, r->o.id) ||
+           (latest->index > r->commit_index && r->configs_len > 1 && raft_is_voter(&latest[-1].members, r->o.id));
 }
 
-/* A recovering member's default patience follows from the timeouts that it knows, but the members that still have the
- * entries it lost may wait much longer before they campaign. It therefore prompts them with a pre-vote request for an
- * empty log, and ignores the responses. */
+/* After a power loss, a member waits for a leader only for a multiple of the timeouts that it knows, but the members
+ * that still have its lost entries may wait much longer before they campaign. It therefore prompts them with a PreVote
+ * for an empty log, and ignores the responses. */
 static void prompt_election(fc_raft *r)
 {
-    const fc_raft_members *members = members_now(r);
+    const fc_raft_members *members = raft_current_config(r);
     for (uint32_t i = 0; i < members->len; i++)
-        if (members->all[i].id != r->o.id && has_say(members, members->all[i].id))
-            say(r, (fc_raft_message){.kind = FC_RAFT_PRE_VOTE, .to = members->all[i].id, .term = r->term + 1}, 0);
+        if (members->all[i].id != r->o.id && raft_is_voter(members, members->all[i].id))
+            raft_send(
+                r, (fc_raft_message){.kind = FC_RAFT_PRE_VOTE, .to = members->all[i].id, .term = r->current_term + 1},
+                0);
 }
 
 /* A member with an older log has no leader. Campaign as soon as a member with the last leader's timeout would, because
  * the sender may have lost entries and could otherwise be elected by another member that lacks them. */
 static void on_prompt(fc_raft *r)
 {
-    if (heeds_leader(r) || r->o.election_ms <= vote_delay(r))
+    if (raft_has_recent_leader(r) || r->o.election_ms <= raft_vote_delay(r))
         return;
-    uint64_t at = r->time + fc_hash_next(&r->chance) % vote_delay(r);
+    uint64_t at = r->time + fc_hash_next(&r->rng) % raft_vote_delay(r);
     /* A candidate waits longer after each failed election, or it would never collect votes from slow disks. */
     if (r->role == FC_RAFT_CANDIDATE)
-        at += (r->term - log_term(&r->log, log_last(&r->log)) - 1) * vote_delay(r);
+        at += (r->current_term - raft_log_term(&r->log, raft_log_last_index(&r->log)) - 1) * raft_vote_delay(r);
     if (at < r->election_at)
         r->election_at = at;
 }
 
-/* forced: the leader himself wants it, so nobody has to be asked whether he would. */
-void campaign(fc_raft *r, bool forced)
+/* Start an election with a PreVote round. A leadership transfer skips PreVote. */
+void raft_campaign(fc_raft *r, bool is_transfer)
 {
-    set_election_time(r);
-    if (r->recovers && !r->o.patience_ms)
+    raft_reset_election_timer(r);
+    if (r->recovering && !r->o.recovery_timeout_ms)
         prompt_election(r);
-    if (!may_lead(r) || r->recovers)
+    if (!raft_can_campaign(r) || r->recovering)
         return;
     r->leader = 0;
-    if (forced) {
-        stand(r, true);
+    if (is_transfer) {
+        become_candidate(r, true);
         return;
     }
-    r->role = FC_RAFT_ASKS;
-    ask(r, FC_RAFT_PRE_VOTE, r->term + 1, false);
-    on_vote_answer(r, NULL); /* alone, he may go on */
+    r->role = FC_RAFT_PRE_CANDIDATE;
+    request_votes(r, FC_RAFT_PRE_VOTE, r->current_term + 1, false);
+    raft_handle_vote_response(r, NULL); /* A sole voter already has a quorum. */
 }
 
-/* m: an answer, or NULL when our own vote may have come to count. */
-void on_vote_answer(fc_raft *r, const fc_raft_message *m)
+/* Record a vote response and tally the votes. `m` is NULL to tally only, as when the local vote becomes durable. */
+void raft_handle_vote_response(fc_raft *r, const fc_raft_message *m)
 {
-    bool supposed = r->role == FC_RAFT_ASKS;
-    if (!supposed && r->role != FC_RAFT_CANDIDATE)
+    bool pre_vote = r->role == FC_RAFT_PRE_CANDIDATE;
+    if (!pre_vote && r->role != FC_RAFT_CANDIDATE)
         return;
     if (m) {
-        uint64_t last = log_last(&r->log);
-        bool is_for_this = m->term == r->term + supposed && m->index == last && m->log_term == log_term(&r->log, last);
-        if ((m->kind == FC_RAFT_PRE_VOTE_ANSWER) != supposed || (!m->refused && !is_for_this))
+        uint64_t last = raft_log_last_index(&r->log);
+        bool is_current_election = m->term == r->current_term + pre_vote && m->last_log_index == last &&
+                                   m->last_log_term == raft_log_term(&r->log, last);
+        if ((m->kind == FC_RAFT_PRE_VOTE_RESPONSE) != pre_vote || (!m->rejected && !is_current_election))
             return;
-        progress *p = peer_of(r, m->from);
+        progress *p = raft_find_progress(r, m->from);
         if (p)
-            p->vote = m->refused ? NO : YES;
+            p->vote = m->rejected ? VOTE_REJECTED : VOTE_GRANTED;
     }
-    bool own = supposed || r->saved >= r->term_changed || FC_UNSAFE(FC_UNSAFE_RAFT_VOTE_NOT_SAVED);
-    if (agreed_of(r, said_yes, own)) {
-        if (supposed)
-            stand(r, false);
+    bool own_vote = pre_vote || r->durable_seq >= r->term_seq || FC_UNSAFE(FC_UNSAFE_RAFT_VOTE_NOT_SAVED);
+    if (raft_quorum_progress(r, has_granted, own_vote)) {
+        if (pre_vote)
+            become_candidate(r, false);
         else
-            lead(r);
-    } else if (!agreed_of(r, said_no, 1)) {
-        become_follower(r, r->term, 0);
+            raft_become_leader(r);
+    } else if (!raft_quorum_progress(r, has_not_rejected, 1)) {
+        raft_become_follower(r, r->current_term, 0);
     }
 }
 
-static bool is_as_new(const fc_raft *r, const fc_raft_message *m)
+/* Election restriction: the candidate's log must be at least as up-to-date as the local log (paper 5.4.1). */
+static bool is_log_up_to_date(const fc_raft *r, const fc_raft_message *m)
 {
-    uint64_t last = log_last(&r->log), term = log_term(&r->log, last);
-    return m->log_term > term || (m->log_term == term && m->index >= last) || FC_UNSAFE(FC_UNSAFE_RAFT_OLD_LOG_ELECTED);
+    uint64_t last = raft_log_last_index(&r->log), term = raft_log_term(&r->log, last);
+    return m->last_log_term > term || (m->last_log_term == term && m->last_log_index >= last) ||
+           FC_UNSAFE(FC_UNSAFE_RAFT_OLD_LOG_ELECTED);
 }
 
-/* Somebody wants to lead. Whoever asks is answered, also by one who does not know yet that he has a say. */
-void on_ask(fc_raft *r, const fc_raft_message *m)
+/* Handle RequestVote or PreVote (paper, Figure 2). Non-voters respond too, since their configuration may be stale. */
+void raft_handle_request_vote(fc_raft *r, const fc_raft_message *m)
 {
-    bool supposed = m->kind == FC_RAFT_PRE_VOTE;
-    if (supposed && !is_as_new(r, m))
+    bool pre_vote = m->kind == FC_RAFT_PRE_VOTE;
+    if (pre_vote && !is_log_up_to_date(r, m))
         on_prompt(r);
-    bool free_to = supposed ? m->term > r->term
-                            : r->vote == m->from || (!r->vote && !r->leader) || FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_TWICE);
-    /* heed_term checks the promise only for a later term, but any other message may have advanced the term already. */
-    bool promised = !m->forced && r->vote != m->from && heeds_leader(r) && !FC_UNSAFE(FC_UNSAFE_RAFT_LEADER_UNHEEDED);
-    bool grants = free_to && !promised && is_as_new(r, m) && !r->recovers;
-    if (grants && !supposed) {
-        if (r->vote != m->from) {
-            r->vote = m->from;
-            note_new_term(r);
+    bool can_vote =
+        pre_vote ? m->term > r->current_term
+                 : r->voted_for == m->from || (!r->voted_for && !r->leader) || FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_TWICE);
+    /* check_term enforces the lease promise only for a higher term, but another message may have advanced the term. */
+    bool promised = !m->is_transfer && r->voted_for != m->from && raft_has_recent_leader(r) &&
+                    !FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_DURING_LEASE);
+    bool vote_granted = can_vote && !promised && is_log_up_to_date(r, m) && !r->recovering;
+    if (vote_granted && !pre_vote) {
+        if (r->voted_for != m->from) {
+            r->voted_for = m->from;
+            raft_mark_term_dirty(r);
         }
-        set_election_time(r);
+        raft_reset_election_timer(r);
     }
-    uint64_t after = grants && !supposed && FC_UNSAFE(FC_UNSAFE_RAFT_VOTE_NOT_SAVED) ? 0 : r->term_changed;
-    say(r,
-        (fc_raft_message){.kind = supposed ? FC_RAFT_PRE_VOTE_ANSWER : FC_RAFT_VOTE_ANSWER,
-                          .to = m->from,
-                          .term = grants ? m->term : r->term,
-                          .index = m->index,
-                          .log_term = m->log_term,
-                          .refused = !grants},
-        after);
+    uint64_t after = vote_granted && !pre_vote && FC_UNSAFE(FC_UNSAFE_RAFT_VOTE_NOT_SAVED) ? 0 : r->term_seq;
+    raft_send(r,
+              (fc_raft_message){.kind = pre_vote ? FC_RAFT_PRE_VOTE_RESPONSE : FC_RAFT_REQUEST_VOTE_RESPONSE,
+                                .to = m->from,
+                                .term = vote_granted ? m->term : r->current_term,
+                                .last_log_index = m->last_log_index,
+                                .last_log_term = m->last_log_term,
+                                .rejected = !vote_granted},
+              after);
 }

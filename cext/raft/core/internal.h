@@ -1,42 +1,41 @@
-/* internal.h - what the files of a member share: log.c (entries in memory), members.c (sets and majorities), raft.c
- * (life, terms, saving), election.c, replication.c, handover.c, loss.c (of power), change.c (of members), reads.c,
- * message.c (bytes). */
+/* Internal state and functions of the Raft core. Names follow Figure 2 of the Raft paper; see ../README.md. */
 #ifndef FC_RAFT_CORE_INTERNAL_H
 #define FC_RAFT_CORE_INTERNAL_H
 
 #include "fc/raft/raft.h"
 
-/* --- log.c */
+/* --- log.c -------------------------------------------------------------------------------------------------------- */
 
 typedef struct slot {
-    fc_raft_entry entry; /* its bytes are ours */
-    uint64_t end;        /* bytes of all entries up to this one, since the beginning of time */
+    fc_raft_entry entry; /* The log owns the payload. */
+    uint64_t end;        /* Cumulative size in bytes of all entries up to and including this one. */
 } slot;
 
 typedef struct raft_log {
     slot *slots;
     uint32_t head, len, cap;
-    uint64_t base, base_term;
-    uint64_t base_end;
+    uint64_t snapshot_index, snapshot_term;
+    uint64_t compacted_bytes;
 } raft_log;
 
-static inline uint64_t log_last(const raft_log *l) { return l->base + l->len; }
-/* 0 for what is not there. */
-uint64_t log_term(const raft_log *l, uint64_t index);
-const fc_raft_entry *log_at(const raft_log *l, uint64_t index);
-uint64_t log_bytes(const raft_log *l, uint64_t after, uint64_t upto);
-/* A copy of its bytes. 0 or FC_RAFT_ENOMEM. */
-int log_add(raft_log *l, const fc_raft_entry *entry);
-void log_cut(raft_log *l, uint64_t first); /* this one and all behind it */
-void log_give_up(raft_log *l, uint64_t index);
-void log_begin(raft_log *l, uint64_t base, uint64_t term); /* empty, behind base */
-void log_free(raft_log *l);
+static inline uint64_t raft_log_last_index(const raft_log *l) { return l->snapshot_index + l->len; }
+/* Return the term of the entry at `index`, or 0 if the index is out of range. */
+uint64_t raft_log_term(const raft_log *l, uint64_t index);
+const fc_raft_entry *raft_log_at(const raft_log *l, uint64_t index);
+uint64_t raft_log_bytes(const raft_log *l, uint64_t after, uint64_t upto);
+/* Append a copy of `entry`. Returns 0 or FC_RAFT_ENOMEM. */
+int raft_log_append(raft_log *l, const fc_raft_entry *entry);
+void raft_log_truncate(raft_log *l, uint64_t first); /* Delete the entries from `first` onwards. */
+void raft_log_compact(raft_log *l, uint64_t index);
+/* Delete all entries, and continue after `snapshot_index`. */
+void raft_log_reset(raft_log *l, uint64_t snapshot_index, uint64_t term);
+void raft_log_free(raft_log *l);
 
-/* --- members.c */
+/* --- configuration.c ---------------------------------------------------------------------------------------------- */
 
-/* The highest value that a majority has reached; value[i] is that of members->all[i]. Of both sets while there are
- * two. */
-uint64_t agreed(const fc_raft_members *members, const uint64_t *value);
+/* Return the highest value that a quorum has reached, where value[i] belongs to members->all[i]. During joint
+ * consensus, a quorum needs majorities of both C_old and C_new. */
+uint64_t raft_quorum_value(const fc_raft_members *members, const uint64_t *value);
 static inline bool is_joint(const fc_raft_members *m)
 {
     for (uint32_t i = 0; i < m->len; i++)
@@ -44,168 +43,170 @@ static inline bool is_joint(const fc_raft_members *m)
             return true;
     return false;
 }
-int member_of(const fc_raft_members *m, uint64_t id); /* its place, or -1 */
-bool has_say(const fc_raft_members *m, uint64_t id);
+int raft_find_member(const fc_raft_members *m, uint64_t id); /* Return the member's array index, or -1. */
+bool raft_is_voter(const fc_raft_members *m, uint64_t id);
 
-/* Membership as it stands in the log: the latest counts, and it may be cut off again. */
-typedef struct era {
-    uint64_t since;
+/* A configuration and its log index. The latest one is active even if uncommitted, and log truncation can revert it. */
+typedef struct config_entry {
+    uint64_t index;
     fc_raft_members members;
-} era;
+} config_entry;
 
-/* --- a member */
+/* --- member state ------------------------------------------------------------------------------------------------- */
 
-typedef enum flow {
-    PROBES,     /* one message at a time, until it is known where his log agrees */
-    STREAMS,    /* the next before the last is answered */
-    NEEDS_BASE, /* a snapshot is on its way */
-} flow;
+typedef enum progress_state {
+    PROGRESS_PROBE,     /* Send one AppendEntries at a time until match_index is found. */
+    PROGRESS_REPLICATE, /* Pipeline AppendEntries without waiting for responses. */
+    PROGRESS_SNAPSHOT,  /* Wait for a snapshot transfer to finish. */
+} progress_state;
 
 typedef struct progress {
-    uint64_t id, match, next;
-    uint64_t flushed;  /* of that, on his disk */
-    uint64_t losses;   /* of power, that we know of */
-    uint64_t whole_at; /* with so much of the log he has all that he may have forgotten */
-    uint64_t commit_told;
-    uint64_t round;       /* the last one he answered */
-    uint64_t heard_at;    /* r->time */
-    uint64_t lease_until; /* By the leader's now_ms, the follower withholds its vote until then. */
-    uint32_t vote;        /* of this election: 0 none yet, 1 yes, 2 no */
-    uint8_t flow;
-    bool waits;        /* for his answer, before more is said */
-    bool asks_again;   /* what was sent may be lost: an empty message will tell */
-    bool told_of_base; /* the owner has the SNAPSHOT message */
+    uint64_t id, match_index, next_index;
+    uint64_t durable_index;  /* Highest matching index that the follower has synced to disk. */
+    uint64_t loss_count;     /* Number of power losses that the follower has reported. */
+    uint64_t recovery_index; /* Index that the follower must reach to recover from a power loss. */
+    uint64_t sent_commit;
+    uint64_t round;        /* Latest heartbeat round that the follower acknowledged. */
+    uint64_t last_contact; /* Time of the follower's last message, on the fc_raft.time clock. */
+    uint64_t lease_until;  /* The follower grants no votes until this time, on the leader's now_ms clock. */
+    uint32_t vote;         /* Vote in the current election: 0 pending, 1 granted, 2 rejected. */
+    uint8_t state;
+    bool paused;             /* Send no more AppendEntries until the follower responds. */
+    bool needs_probe;        /* Send an empty AppendEntries to detect lost messages. */
+    bool snapshot_requested; /* InstallSnapshot has been queued for this follower. */
 } progress;
 
-typedef struct waiting {
+typedef struct queued_message {
     fc_raft_message message;
-    uint64_t after; /* leaves when this change has been saved */
-    bool unflushed; /* or written */
-} waiting;
+    uint64_t after; /* Hold the message until the change with this sequence number is durable. */
+    bool unsynced;  /* Release the message once that change is written, without fsync. */
+} queued_message;
 
-typedef struct under_way {
+typedef struct pending_save {
     uint64_t number, last;
-    bool waits, written;
-} under_way;
+    bool must_sync, written;
+} pending_save;
 
 struct fc_raft {
     fc_raft_options o;
-    uint64_t term, vote, leader, commit;
+    uint64_t current_term, voted_for, leader, commit_index;
     fc_raft_role role;
     raft_log log;
-    era *eras; /* the first is that of log.base or before */
-    uint32_t eras_len, eras_cap;
+    config_entry *configs; /* Configurations in log order; the first is the one at log.snapshot_index. */
+    uint32_t configs_len, configs_cap;
 
-    uint64_t now_ms; /* the owner's clock */
-    uint64_t time;   /* counts no more than a heartbeat for a gap in it: after a pause others are heard first */
+    uint64_t now_ms; /* Latest time supplied by the caller. */
+    /* Clock for timeouts, in milliseconds. Each step is capped at heartbeat_ms, so that a process that was paused reads
+     * its pending messages before any timeout fires. */
+    uint64_t time;
     uint64_t election_at, heartbeat_at;
-    uint64_t heard_at;   /* from a leader; also our start */
-    uint32_t promise_ms; /* See fc_raft_state. */
-    uint64_t chance;
+    uint64_t last_contact; /* Time of the last message from a leader, or of startup. */
+    uint32_t promise_ms;   /* How long votes are withheld after last_contact, to protect the leader's lease. */
+    uint64_t rng;
 
-    /* saving */
-    uint64_t changes;      /* number of the last one */
-    uint64_t term_changed; /* the last one of term, vote or promise_ms */
-    uint64_t waited_for;   /* the last one that somebody waits to be flushed */
-    uint64_t given, written, saved;
-    uint64_t unsaved_from;  /* first index that no save has */
-    uint64_t durable, kept; /* last index that the disk has, and the system */
-    under_way saves[FC_RAFT_SAVES];
+    /* Persistence. Each change to the persistent state gets a sequence number. */
+    uint64_t change_seq;    /* Sequence number of the latest change. */
+    uint64_t term_seq;      /* Latest change to current_term, voted_for or promise_ms. */
+    uint64_t must_sync_seq; /* Latest change that requires an fsync. */
+    uint64_t issued_seq, written_seq, durable_seq;
+    uint64_t unsaved_from;                 /* First log index not yet returned by fc_raft_to_save. */
+    uint64_t durable_index, written_index; /* Last log index synced to disk, and written to the page cache. */
+    pending_save saves[FC_RAFT_SAVES];
     uint32_t saves_len;
 
-    /* losses of power: loss.c */
-    uint64_t boot, losses;
-    uint64_t marked; /* the change that says so: before it is saved, nothing counts unflushed */
-    uint64_t quick_at;
-    bool recovers;
-    bool agrees; /* the leader of this term has all that is decided here */
+    /* Power-loss recovery (power_loss.c). */
+    uint64_t boot_id, loss_count;
+    uint64_t boot_id_seq; /* Change that records boot_id. Unsynced acknowledgements wait until it is durable. */
+    uint64_t last_unsynced_at;
+    bool recovering;
+    bool leader_verified; /* The current leader is known to have every locally committed entry. */
 
-    /* a leader's */
+    /* Volatile state on leaders. */
     progress peers[FC_RAFT_MEMBERS];
     uint32_t peers_len;
-    uint64_t first_of_term;
+    uint64_t term_start_index;
     uint64_t round;
-    bool wants_round;
-    uint64_t handing_to, handing_until;
-    bool told_to_campaign; /* who is to lead next */
-    bool handed;           /* in this term he told somebody to campaign: no lease any more */
+    bool read_pending;
+    uint64_t transfer_target, transfer_deadline;
+    bool timeout_now_sent; /* TimeoutNow has been sent to transfer_target. */
+    bool lease_revoked;    /* A TimeoutNow was sent in this term, so lease reads are unsafe. */
 
-    waiting *out;
+    queued_message *out;
     uint32_t out_len, out_cap, out_next, out_kept;
-    fc_raft_message given_out;
+    fc_raft_message current_out;
 };
 
-/* --- loss.c */
-void begin_after_loss(fc_raft *r, const fc_raft_state *state);
-/* An unflushed entry is about to join the log. */
-void mark_quick(fc_raft *r);
-bool counts_unflushed(const fc_raft *r);
-void tick_loss(fc_raft *r);
-/* What a leader says is of now: he does not count what was here before a loss. */
-bool knows_losses(const fc_raft *r, const fc_raft_message *m);
-/* A leader may say that all is here again. */
-void on_whole(fc_raft *r, const fc_raft_message *m);
-void on_forget(fc_raft *r, const fc_raft_message *m);
-/* Leader: an answer from before a loss says nothing. */
-bool heed_losses(fc_raft *r, progress *p, const fc_raft_message *m);
-bool is_whole(const progress *p);
-/* Leader: he has decided m->hint, which lies behind what he was sent. */
-void on_decided_there(fc_raft *r, progress *p, const fc_raft_message *m);
+/* --- power_loss.c ------------------------------------------------------------------------------------------------- */
+void raft_detect_power_loss(fc_raft *r, const fc_raft_state *state);
+/* Record the boot ID before an unsynced entry is appended, so that a restart can detect a power loss. */
+void raft_mark_unsynced(fc_raft *r);
+bool raft_can_ack_unsynced(const fc_raft *r);
+void raft_tick_recovery(fc_raft *r);
+/* Return whether the leader knew of this member's latest power loss when it sent `m`. */
+bool raft_leader_knows_losses(const fc_raft *r, const fc_raft_message *m);
+/* End power-loss recovery if the leader's message confirms that the log has been restored. */
+void raft_check_recovered(fc_raft *r, const fc_raft_message *m);
+void raft_handle_reset_log(fc_raft *r, const fc_raft_message *m);
+/* Reset a follower's progress if it reports a new power loss. Returns false if `m` predates a known power loss. */
+bool raft_check_loss_count(fc_raft *r, progress *p, const fc_raft_message *m);
+bool raft_is_recovered(const progress *p);
+/* Handle a rejection from a follower whose commit index (m->hint) is beyond the prev_log_index that it was sent. */
+void raft_handle_commit_ahead(fc_raft *r, progress *p, const fc_raft_message *m);
 
-/* --- raft.c */
-/* Something must be saved soon: its number. */
-uint64_t note_change(fc_raft *r);
-/* When this one is saved, all that there is now is flushed. */
-uint64_t flushed_by(fc_raft *r);
-/* Empty, behind an entry whose effects are elsewhere. */
-void begin_log(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members);
-void become_follower(fc_raft *r, uint64_t term, uint64_t leader);
-void note_new_term(fc_raft *r);
-const fc_raft_members *members_now(const fc_raft *r);
-int append_entry(fc_raft *r, const fc_raft_entry *entry);
-void cut_log(fc_raft *r, uint64_t first);
-/* Queue it. after: the change that must be saved before it leaves; 0: none. */
-int say(fc_raft *r, fc_raft_message message, uint64_t after);
-progress *peer_of(fc_raft *r, uint64_t id);
+/* --- raft.c ------------------------------------------------------------------------------------------------------- */
+/* Record a change to the persistent state that requires an fsync, and return its sequence number. */
+uint64_t raft_mark_dirty(fc_raft *r);
+/* Request an fsync of all changes so far, and return the sequence number to wait for. */
+uint64_t raft_request_sync(fc_raft *r);
+/* Discard the log and restart it after a snapshot at `index`. */
+void raft_reset_to_snapshot(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members);
+void raft_become_follower(fc_raft *r, uint64_t term, uint64_t leader);
+void raft_mark_term_dirty(fc_raft *r);
+const fc_raft_members *raft_current_config(const fc_raft *r);
+int raft_append_entry(fc_raft *r, const fc_raft_entry *entry);
+void raft_truncate_from(fc_raft *r, uint64_t first);
+/* Queue a message, to be sent once the change with sequence number `after` is durable (immediately if 0). */
+int raft_send(fc_raft *r, fc_raft_message message, uint64_t after);
+progress *raft_find_progress(fc_raft *r, uint64_t id);
 
-/* --- election.c */
-void campaign(fc_raft *r, bool forced);
-void set_election_time(fc_raft *r);
-void on_ask(fc_raft *r, const fc_raft_message *m);
-void on_vote_answer(fc_raft *r, const fc_raft_message *m);
-/* Return how long this member withholds its vote after heard_at. */
-uint32_t vote_delay(const fc_raft *r);
+/* --- election.c --------------------------------------------------------------------------------------------------- */
+void raft_campaign(fc_raft *r, bool is_transfer);
+void raft_reset_election_timer(fc_raft *r);
+void raft_handle_request_vote(fc_raft *r, const fc_raft_message *m);
+void raft_handle_vote_response(fc_raft *r, const fc_raft_message *m);
+/* Return how long this member withholds its vote after the last message from a leader, in milliseconds. */
+uint32_t raft_vote_delay(const fc_raft *r);
 /* Return how long this member waits for a leader before it may campaign. */
-uint32_t election_timeout(const fc_raft *r);
+uint32_t raft_election_timeout(const fc_raft *r);
 /* Adopt the election timeout in a leader's heartbeat. Replies wait until it is saved. */
-void adopt_promise(fc_raft *r, uint64_t ms);
-bool heeds_leader(const fc_raft *r);
-bool may_lead(const fc_raft *r);
+void raft_adopt_promise(fc_raft *r, uint64_t ms);
+bool raft_has_recent_leader(const fc_raft *r);
+bool raft_can_campaign(const fc_raft *r);
 
-/* --- replication.c */
-void lead(fc_raft *r);
-void sync_peers(fc_raft *r);
-void advance_commit(fc_raft *r);
-int on_append(fc_raft *r, const fc_raft_message *m);
-void on_append_answer(fc_raft *r, const fc_raft_message *m);
-void on_heartbeat(fc_raft *r, const fc_raft_message *m);
-void on_heartbeat_answer(fc_raft *r, const fc_raft_message *m);
-void begin_round(fc_raft *r);
-/* Values of all members, in their order; our own is given. */
-uint64_t agreed_of(const fc_raft *r, uint64_t (*value)(const progress *p), uint64_t own);
+/* --- replication.c ------------------------------------------------------------------------------------------------ */
+void raft_become_leader(fc_raft *r);
+void raft_rebuild_progress(fc_raft *r);
+void raft_advance_commit_index(fc_raft *r);
+int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m);
+void raft_handle_append_entries_response(fc_raft *r, const fc_raft_message *m);
+void raft_handle_heartbeat(fc_raft *r, const fc_raft_message *m);
+void raft_handle_heartbeat_response(fc_raft *r, const fc_raft_message *m);
+void raft_broadcast_heartbeat(fc_raft *r);
+/* Return the highest `value` that a quorum has reached, using `own` for the local member. */
+uint64_t raft_quorum_progress(const fc_raft *r, uint64_t (*value)(const progress *p), uint64_t own);
 
-/* --- reads.c */
-#define ROUND_SHIFT 16 /* A round's number is its start time, followed by a counter within that millisecond. */
+/* --- read_index.c ------------------------------------------------------------------------------------------------- */
+#define ROUND_SHIFT 16 /* A heartbeat round number is its start time in milliseconds, followed by a 16-bit counter. */
 
-/* Record the promise in a follower's heartbeat response. */
-void extend_lease(progress *p, const fc_raft_message *m);
+/* Extend the leader lease by the duration granted in a follower's heartbeat response. */
+void raft_extend_lease(progress *p, const fc_raft_message *m);
 
-/* --- handover.c */
-/* Goes on with it, at the end of a turn. */
-void hand_over(fc_raft *r);
+/* --- leadership_transfer.c ---------------------------------------------------------------------------------------- */
+/* Send TimeoutNow once the transfer target has caught up. Also starts a transfer if the leader has been removed. */
+void raft_advance_transfer(fc_raft *r);
 
-/* --- message.c */
-/* The next entry of a message that fc_raft_message_read has found in order. */
-const char *next_entry(const char *p, const char *end, fc_raft_entry *entry);
+/* --- message.c ---------------------------------------------------------------------------------------------------- */
+/* Decode one entry of an AppendEntries message. Returns a pointer past it, or NULL if it is malformed. */
+const char *raft_decode_entry(const char *p, const char *end, fc_raft_entry *entry);
 
 #endif

@@ -1,55 +1,58 @@
-/* Another is to lead, because somebody wants it or because the leader has no say any more. All that was proposed is
- * committed before: so nobody is left in doubt. */
+/* Leadership transfer with TimeoutNow (Raft thesis, section 3.10), on request or after the leader has been removed from
+ * the configuration. The leader first commits its whole log, so no proposal has an unknown outcome. */
 #include "fc/base/unsafe.h"
 #include "internal.h"
 
-static void begin(fc_raft *r, uint64_t to)
+static void start_transfer(fc_raft *r, uint64_t to)
 {
-    r->handing_to = to;
-    r->handing_until = r->time + r->o.election_ms;
-    r->told_to_campaign = false;
+    r->transfer_target = to;
+    r->transfer_deadline = r->time + r->o.election_ms;
+    r->timeout_now_sent = false;
 }
 
-int fc_raft_transfer(fc_raft *r, uint64_t to)
+int fc_raft_transfer_leadership(fc_raft *r, uint64_t to)
 {
-    if (r->role != FC_RAFT_LEADS)
+    if (r->role != FC_RAFT_LEADER)
         return FC_RAFT_ENOTLEADER;
-    if (to == r->o.id || !has_say(members_now(r), to))
+    if (to == r->o.id || !raft_is_voter(raft_current_config(r), to))
         return FC_RAFT_EUNKNOWN;
-    if (r->handing_to)
+    if (r->transfer_target)
         return FC_RAFT_EBUSY;
-    begin(r, to);
+    start_transfer(r, to);
     return 0;
 }
 
-/* He was a voter until a change of members that is done. */
-static bool has_to_go(const fc_raft *r)
+/* Return whether a committed configuration has removed this leader from the voters. */
+static bool is_removed(const fc_raft *r)
 {
-    const era *latest = &r->eras[r->eras_len - 1];
-    return !has_say(&latest->members, r->o.id) && latest->since <= r->commit && r->commit >= r->first_of_term;
+    const config_entry *latest = &r->configs[r->configs_len - 1];
+    return !raft_is_voter(&latest->members, r->o.id) && latest->index <= r->commit_index &&
+           r->commit_index >= r->term_start_index;
 }
 
-static uint64_t best_heir(const fc_raft *r)
+static uint64_t best_transfer_target(const fc_raft *r)
 {
     const progress *best = NULL;
     for (uint32_t i = 0; i < r->peers_len; i++)
-        if (has_say(members_now(r), r->peers[i].id) && (!best || r->peers[i].match > best->match))
+        if (raft_is_voter(raft_current_config(r), r->peers[i].id) &&
+            (!best || r->peers[i].match_index > best->match_index))
             best = &r->peers[i];
     return best ? best->id : 0;
 }
 
-void hand_over(fc_raft *r)
+void raft_advance_transfer(fc_raft *r)
 {
-    bool goes = has_to_go(r);
-    if (goes && !r->handing_to)
-        begin(r, best_heir(r));
-    const progress *heir = r->handing_to ? peer_of(r, r->handing_to) : NULL;
-    uint64_t last = log_last(&r->log);
-    bool is_decided = r->commit == last || FC_UNSAFE(FC_UNSAFE_RAFT_HANDS_DOUBTS);
-    if (!heir || r->told_to_campaign || heir->match < last || !is_decided)
+    bool removed = is_removed(r);
+    if (removed && !r->transfer_target)
+        start_transfer(r, best_transfer_target(r));
+    const progress *target = r->transfer_target ? raft_find_progress(r, r->transfer_target) : NULL;
+    uint64_t last = raft_log_last_index(&r->log);
+    bool all_committed = r->commit_index == last || FC_UNSAFE(FC_UNSAFE_RAFT_TRANSFER_UNCOMMITTED);
+    if (!target || r->timeout_now_sent || target->match_index < last || !all_committed)
         return;
-    r->handed = r->told_to_campaign = true;
-    say(r, (fc_raft_message){.kind = FC_RAFT_CAMPAIGN, .to = heir->id, .hint = heir->losses}, 0);
-    if (goes) /* nobody will ask him for his vote, or tell him who leads */
-        become_follower(r, r->term, 0);
+    r->lease_revoked = r->timeout_now_sent = true;
+    raft_send(
+        r, (fc_raft_message){.kind = FC_RAFT_TIMEOUT_NOW, .to = target->id, .known_loss_count = target->loss_count}, 0);
+    if (removed) /* Step down now: a removed member receives no messages from the new term. */
+        raft_become_follower(r, r->current_term, 0);
 }

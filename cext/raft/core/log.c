@@ -1,30 +1,33 @@
-/* The log in memory, from the last entry that was given up. */
+/* The in-memory Raft log: all entries after the snapshot index. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "internal.h"
 
-#define ENTRY_BYTES 16u /* counted for what is around an entry's text: empty ones are not free */
+#define ENTRY_BYTES 16u /* Overhead per entry, so that empty entries also count towards size limits. */
 
-static inline slot *slot_at(const raft_log *l, uint64_t index) { return &l->slots[l->head + (index - l->base - 1)]; }
-
-uint64_t log_term(const raft_log *l, uint64_t index)
+static inline slot *slot_at(const raft_log *l, uint64_t index)
 {
-    if (index == l->base)
-        return l->base_term;
-    return index > l->base && index <= log_last(l) ? slot_at(l, index)->entry.term : 0;
+    return &l->slots[l->head + (index - l->snapshot_index - 1)];
 }
 
-const fc_raft_entry *log_at(const raft_log *l, uint64_t index) { return &slot_at(l, index)->entry; }
+uint64_t raft_log_term(const raft_log *l, uint64_t index)
+{
+    if (index == l->snapshot_index)
+        return l->snapshot_term;
+    return index > l->snapshot_index && index <= raft_log_last_index(l) ? slot_at(l, index)->entry.term : 0;
+}
+
+const fc_raft_entry *raft_log_at(const raft_log *l, uint64_t index) { return &slot_at(l, index)->entry; }
 
 static uint64_t end_of(const raft_log *l, uint64_t index)
 {
-    return index <= l->base ? l->base_end : slot_at(l, index)->end;
+    return index <= l->snapshot_index ? l->compacted_bytes : slot_at(l, index)->end;
 }
 
-uint64_t log_bytes(const raft_log *l, uint64_t after, uint64_t upto) { return end_of(l, upto) - end_of(l, after); }
+uint64_t raft_log_bytes(const raft_log *l, uint64_t after, uint64_t upto) { return end_of(l, upto) - end_of(l, after); }
 
-static bool make_room(raft_log *l)
+static bool reserve_slot(raft_log *l)
 {
     if (l->head + l->len < l->cap)
         return true;
@@ -42,48 +45,48 @@ static bool make_room(raft_log *l)
     return true;
 }
 
-int log_add(raft_log *l, const fc_raft_entry *entry)
+int raft_log_append(raft_log *l, const fc_raft_entry *entry)
 {
     char *p = NULL;
-    if (!make_room(l) || (entry->n && !(p = malloc(entry->n))))
+    if (!reserve_slot(l) || (entry->n && !(p = malloc(entry->n))))
         return FC_RAFT_ENOMEM;
     if (entry->n)
         memcpy(p, entry->p, entry->n);
-    uint64_t before = end_of(l, log_last(l));
+    uint64_t before = end_of(l, raft_log_last_index(l));
     slot *s = &l->slots[l->head + l->len++];
     *s = (slot){.entry = *entry, .end = before + entry->n + ENTRY_BYTES};
     s->entry.p = p;
     return 0;
 }
 
-void log_cut(raft_log *l, uint64_t first)
+void raft_log_truncate(raft_log *l, uint64_t first)
 {
-    while (log_last(l) >= first) {
-        free((char *)slot_at(l, log_last(l))->entry.p);
+    while (raft_log_last_index(l) >= first) {
+        free((char *)slot_at(l, raft_log_last_index(l))->entry.p);
         l->len--;
     }
 }
 
-void log_give_up(raft_log *l, uint64_t index)
+void raft_log_compact(raft_log *l, uint64_t index)
 {
-    uint64_t term = log_term(l, index), end = end_of(l, index);
-    for (; l->base < index; l->base++) {
+    uint64_t term = raft_log_term(l, index), end = end_of(l, index);
+    for (; l->snapshot_index < index; l->snapshot_index++) {
         free((char *)l->slots[l->head++].entry.p);
         l->len--;
     }
-    l->base_term = term;
-    l->base_end = end;
+    l->snapshot_term = term;
+    l->compacted_bytes = end;
 }
 
-void log_begin(raft_log *l, uint64_t base, uint64_t term)
+void raft_log_reset(raft_log *l, uint64_t snapshot_index, uint64_t term)
 {
-    log_cut(l, l->base + 1);
-    l->base = base;
-    l->base_term = term;
+    raft_log_truncate(l, l->snapshot_index + 1);
+    l->snapshot_index = snapshot_index;
+    l->snapshot_term = term;
 }
 
-void log_free(raft_log *l)
+void raft_log_free(raft_log *l)
 {
-    log_cut(l, l->base + 1);
+    raft_log_truncate(l, l->snapshot_index + 1);
     free(l->slots);
 }

@@ -1,8 +1,8 @@
-/* Messages as bytes: kind and flags, then numbers of variable length, then entries. */
+/* Wire format of Raft messages: one byte for the kind and flags, then varint fields, then the entries. */
 #include "fc/base/varint.h"
 #include "internal.h"
 
-enum { KIND = 31, REFUSED = 32, FORCED = 64, UNFLUSHED = 128 };
+enum { KIND_MASK = 31, FLAG_REJECTED = 32, FLAG_TRANSFER = 64, FLAG_UNSYNCED = 128 };
 
 #define HEAD_MAX (1 + 10 * FC_VARINT64_MAX)
 #define ENTRY_HEAD_MAX (1 + FC_VARINT64_MAX + FC_VARINT32_MAX)
@@ -12,13 +12,15 @@ int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *o
     if (!fc_grow_room(out, HEAD_MAX))
         return FC_RAFT_ENOMEM;
     char *begin = out->p + out->len, *p = begin;
-    *p++ = (char)(m->kind | (m->refused ? REFUSED : 0) | (m->forced ? FORCED : 0) | (m->unflushed ? UNFLUSHED : 0));
-    const uint64_t numbers[] = {m->to, m->from, m->term, m->index, m->log_term, m->hint, m->commit, m->round, m->count};
-    for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++)
-        p = fc_put_varint(p, numbers[i]);
+    *p++ = (char)(m->kind | (m->rejected ? FLAG_REJECTED : 0) | (m->is_transfer ? FLAG_TRANSFER : 0) |
+                  (m->unsynced ? FLAG_UNSYNCED : 0));
+    const uint64_t fields[] = {m->to,   m->from,          m->term,  m->index, m->log_term,
+                               m->hint, m->leader_commit, m->round, m->count};
+    for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
+        p = fc_put_varint(p, fields[i]);
     out->len += (size_t)(p - begin);
     for (uint32_t i = 1; i <= m->count; i++) {
-        const fc_raft_entry *e = log_at(&r->log, m->index + i);
+        const fc_raft_entry *e = raft_log_at(&r->log, m->index + i);
         if (!fc_grow_room(out, ENTRY_HEAD_MAX + e->n))
             return FC_RAFT_ENOMEM;
         begin = p = out->p + out->len;
@@ -31,13 +33,13 @@ int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *o
     return 0;
 }
 
-const char *next_entry(const char *p, const char *end, fc_raft_entry *e)
+const char *raft_decode_entry(const char *p, const char *end, fc_raft_entry *e)
 {
     if (p == end)
         return NULL;
     e->kind = (uint8_t)*p++;
-    if (e->kind > FC_RAFT_QUICK || !(p = fc_get_varint(p, end, &e->term)) || !(p = fc_get_varint32(p, end, &e->n)) ||
-        e->n > (size_t)(end - p))
+    if (e->kind > FC_RAFT_DATA_UNSYNCED || !(p = fc_get_varint(p, end, &e->term)) ||
+        !(p = fc_get_varint32(p, end, &e->n)) || e->n > (size_t)(end - p))
         return NULL;
     e->p = p;
     return p + e->n;
@@ -49,18 +51,19 @@ int fc_raft_message_read(fc_raft_message *m, const char *p, size_t n)
     *m = (fc_raft_message){0};
     if (n == 0)
         return FC_RAFT_EFORMAT;
-    m->kind = (uint8_t)*p & KIND;
-    m->refused = (*p & REFUSED) != 0;
-    m->forced = (*p & FORCED) != 0;
-    m->unflushed = (*p & UNFLUSHED) != 0;
-    if (m->kind == 0 || m->kind > FC_RAFT_FORGET)
+    m->kind = (uint8_t)*p & KIND_MASK;
+    m->rejected = (*p & FLAG_REJECTED) != 0;
+    m->is_transfer = (*p & FLAG_TRANSFER) != 0;
+    m->unsynced = (*p & FLAG_UNSYNCED) != 0;
+    if (m->kind == 0 || m->kind > FC_RAFT_RESET_LOG)
         return FC_RAFT_EFORMAT;
     p++;
-    uint64_t *const numbers[] = {&m->to, &m->from, &m->term, &m->index, &m->log_term, &m->hint, &m->commit, &m->round};
-    for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++)
-        if (!(p = fc_get_varint(p, end, numbers[i])))
+    uint64_t *const fields[] = {&m->to,       &m->from, &m->term,          &m->index,
+                                &m->log_term, &m->hint, &m->leader_commit, &m->round};
+    for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
+        if (!(p = fc_get_varint(p, end, fields[i])))
             return FC_RAFT_EFORMAT;
-    if (!(p = fc_get_varint32(p, end, &m->count)) || !m->from || (m->count && m->kind != FC_RAFT_APPEND) ||
+    if (!(p = fc_get_varint32(p, end, &m->count)) || !m->from || (m->count && m->kind != FC_RAFT_APPEND_ENTRIES) ||
         m->index + m->count < m->index)
         return FC_RAFT_EFORMAT;
     m->entries = (fc_slice){p, (size_t)(end - p)};
@@ -68,7 +71,7 @@ int fc_raft_message_read(fc_raft_message *m, const char *p, size_t n)
     for (uint32_t i = 0; i < m->count; i++) {
         fc_raft_entry e;
         fc_raft_members members;
-        if (!(p = next_entry(p, end, &e)) || e.term < term || e.term > m->term ||
+        if (!(p = raft_decode_entry(p, end, &e)) || e.term < term || e.term > m->term ||
             (e.kind == FC_RAFT_MEMBERSHIP && fc_raft_members_read(&members, e.p, e.n) < 0))
             return FC_RAFT_EFORMAT;
         term = e.term;

@@ -1,123 +1,129 @@
-/* Entries that counted before they were flushed, and machines that lost power. */
+/* Power-loss recovery for entries that were acknowledged before fsync. This extends Raft; see ../README.md. */
 #include "fc/base/unsafe.h"
 #include "internal.h"
 
-enum { NEVER, FLUSHED }; /* boot: else a run of the machine */
+enum { BOOT_NONE, BOOT_SYNCED }; /* Special values of boot_id. Higher values identify a machine boot. */
 
-#define SETTLE_MS 10000u /* after the last unflushed entry a loss of power is nothing to be feared any more */
+#define CLEAN_AFTER_MS 10000u /* Clear the saved boot ID after this long without a new unsynced entry. */
 
-/* --- who may have forgotten --------------------------------------------------------------------------------------- */
+/* --- recovering member -------------------------------------------------------------------------------------------- */
 
-void begin_after_loss(fc_raft *r, const fc_raft_state *state)
+void raft_detect_power_loss(fc_raft *r, const fc_raft_state *state)
 {
-    r->boot = state->boot;
-    r->losses = state->losses;
-    r->recovers = state->recovers;
-    if (r->boot <= FLUSHED || r->boot == r->o.boot)
+    r->boot_id = state->boot_id;
+    r->loss_count = state->loss_count;
+    r->recovering = state->recovering;
+    if (r->boot_id <= BOOT_SYNCED || r->boot_id == r->o.boot_id)
         return;
-    r->boot = FLUSHED;
-    r->losses++;
-    r->recovers = !FC_UNSAFE(FC_UNSAFE_RAFT_FORGOT_AND_VOTES);
-    note_new_term(r);
+    r->boot_id = BOOT_SYNCED;
+    r->loss_count++;
+    r->recovering = !FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_AFTER_POWER_LOSS);
+    raft_mark_term_dirty(r);
 }
 
-void mark_quick(fc_raft *r)
+void raft_mark_unsynced(fc_raft *r)
 {
-    r->quick_at = r->time;
-    if (!r->o.boot || r->boot == r->o.boot)
+    r->last_unsynced_at = r->time;
+    if (!r->o.boot_id || r->boot_id == r->o.boot_id)
         return;
-    r->boot = r->o.boot;
-    r->marked = note_change(r);
+    r->boot_id = r->o.boot_id;
+    r->boot_id_seq = raft_mark_dirty(r);
 }
 
-bool counts_unflushed(const fc_raft *r)
+bool raft_can_ack_unsynced(const fc_raft *r)
 {
-    return r->boot > FLUSHED && (r->saved >= r->marked || FC_UNSAFE(FC_UNSAFE_RAFT_QUICK_UNMARKED));
+    return r->boot_id > BOOT_SYNCED &&
+           (r->durable_seq >= r->boot_id_seq || FC_UNSAFE(FC_UNSAFE_RAFT_BOOT_ID_NOT_SAVED));
 }
 
-/* Records are in order: when this one is on the disk, all before it is. */
-void fc_raft_settle(fc_raft *r)
+/* Saves are written in order, so once this change is durable, all earlier entries are too. */
+void fc_raft_mark_clean(fc_raft *r)
 {
-    if (r->boot <= FLUSHED)
+    if (r->boot_id <= BOOT_SYNCED)
         return;
-    r->boot = FLUSHED;
-    note_change(r);
+    r->boot_id = BOOT_SYNCED;
+    raft_mark_dirty(r);
 }
 
-static void go_on(fc_raft *r)
+static void finish_recovery(fc_raft *r)
 {
-    r->recovers = false;
-    note_new_term(r);
+    r->recovering = false;
+    raft_mark_term_dirty(r);
 }
 
-static bool is_alone(const fc_raft *r)
+static bool is_sole_voter(const fc_raft *r)
 {
-    const fc_raft_members *members = members_now(r);
+    const fc_raft_members *members = raft_current_config(r);
     for (uint32_t i = 0; i < members->len; i++)
-        if (members->all[i].id != r->o.id && has_say(members, members->all[i].id))
+        if (members->all[i].id != r->o.id && raft_is_voter(members, members->all[i].id))
             return false;
     return true;
 }
 
-void tick_loss(fc_raft *r)
+void raft_tick_recovery(fc_raft *r)
 {
-    if (r->time >= r->quick_at + SETTLE_MS)
-        fc_raft_settle(r);
-    uint64_t patience_ms = r->o.patience_ms ? r->o.patience_ms : 10ull * election_timeout(r);
-    if (r->recovers && (is_alone(r) || r->time >= r->heard_at + patience_ms))
-        go_on(r);
+    if (r->time >= r->last_unsynced_at + CLEAN_AFTER_MS)
+        fc_raft_mark_clean(r);
+    uint64_t timeout_ms = r->o.recovery_timeout_ms ? r->o.recovery_timeout_ms : 10ull * raft_election_timeout(r);
+    if (r->recovering && (is_sole_voter(r) || r->time >= r->last_contact + timeout_ms))
+        finish_recovery(r);
 }
 
-bool knows_losses(const fc_raft *r, const fc_raft_message *m)
+bool raft_leader_knows_losses(const fc_raft *r, const fc_raft_message *m)
 {
-    return m->hint == r->losses || FC_UNSAFE(FC_UNSAFE_RAFT_HEARD_BEFORE_LOSS);
+    return m->known_loss_count == r->loss_count || FC_UNSAFE(FC_UNSAFE_RAFT_STALE_HEARTBEAT_COMMITS);
 }
 
-void on_whole(fc_raft *r, const fc_raft_message *m)
+void raft_check_recovered(fc_raft *r, const fc_raft_message *m)
 {
-    if (r->recovers && m->hint == r->losses && !m->refused)
-        go_on(r);
+    if (r->recovering && m->known_loss_count == r->loss_count && !m->rejected)
+        finish_recovery(r);
 }
 
-/* Most have lost what was decided here, and gone on. */
-void on_forget(fc_raft *r, const fc_raft_message *m)
+/* Discard the log, because a quorum lost entries that this member had committed and continued without them. */
+void raft_handle_reset_log(fc_raft *r, const fc_raft_message *m)
 {
-    if (r->role != FC_RAFT_FOLLOWS || r->agrees || r->boot == NEVER || m->index > r->commit ||
-        log_term(&r->log, m->index) != m->log_term)
+    if (r->role != FC_RAFT_FOLLOWER || r->leader_verified || r->boot_id == BOOT_NONE || m->index > r->commit_index ||
+        raft_log_term(&r->log, m->index) != m->log_term)
         return;
-    begin_log(r, 0, 0, members_now(r));
-    r->losses++;
-    r->recovers = true;
-    note_new_term(r);
+    raft_reset_to_snapshot(r, 0, 0, raft_current_config(r));
+    r->loss_count++;
+    r->recovering = true;
+    raft_mark_term_dirty(r);
 }
 
-/* --- what a leader makes of it ------------------------------------------------------------------------------------ */
+/* --- leader ------------------------------------------------------------------------------------------------------- */
 
-/* He may have acknowledged all that we counted for him, and all that was decided before this term. */
-bool heed_losses(fc_raft *r, progress *p, const fc_raft_message *m)
+/* Before it lost power, the follower may have acknowledged everything up to its match_index, and any entry committed in
+ * an earlier term. It must regain both before it votes again. */
+bool raft_check_loss_count(fc_raft *r, progress *p, const fc_raft_message *m)
 {
-    if (m->commit == p->losses || FC_UNSAFE(FC_UNSAFE_RAFT_FORGOT_UNNOTICED))
+    if (m->loss_count == p->loss_count || FC_UNSAFE(FC_UNSAFE_RAFT_POWER_LOSS_IGNORED))
         return true;
-    if (m->commit < p->losses)
+    if (m->loss_count < p->loss_count)
         return false;
-    p->whole_at = p->match > r->first_of_term ? p->match : r->first_of_term;
-    p->losses = m->commit;
-    p->match = p->flushed = 0;
-    p->flow = PROBES;
-    p->waits = p->told_of_base = false;
+    p->recovery_index = p->match_index > r->term_start_index ? p->match_index : r->term_start_index;
+    p->loss_count = m->loss_count;
+    p->match_index = p->durable_index = 0;
+    p->state = PROGRESS_PROBE;
+    p->paused = p->snapshot_requested = false;
     return true;
 }
 
-bool is_whole(const progress *p) { return p->match >= p->whole_at || FC_UNSAFE(FC_UNSAFE_RAFT_WHOLE_TOO_EARLY); }
-
-void on_decided_there(fc_raft *r, progress *p, const fc_raft_message *m)
+bool raft_is_recovered(const progress *p)
 {
-    uint64_t base = r->log.base;
-    p->waits = false;
-    if (m->hint >= base && log_term(&r->log, m->hint) != m->log_term)
-        say(r, (fc_raft_message){.kind = FC_RAFT_FORGET, .to = p->id, .index = m->hint, .log_term = m->log_term}, 0);
-    else if (m->hint > p->match && p->flow != NEEDS_BASE) {
-        p->flow = PROBES;
-        p->next = m->hint + 1;
+    return p->match_index >= p->recovery_index || FC_UNSAFE(FC_UNSAFE_RAFT_RECOVERED_TOO_EARLY);
+}
+
+void raft_handle_commit_ahead(fc_raft *r, progress *p, const fc_raft_message *m)
+{
+    uint64_t snapshot_index = r->log.snapshot_index;
+    p->paused = false;
+    if (m->hint >= snapshot_index && raft_log_term(&r->log, m->hint) != m->log_term)
+        raft_send(
+            r, (fc_raft_message){.kind = FC_RAFT_RESET_LOG, .to = p->id, .index = m->hint, .log_term = m->log_term}, 0);
+    else if (m->hint > p->match_index && p->state != PROGRESS_SNAPSHOT) {
+        p->state = PROGRESS_PROBE;
+        p->next_index = m->hint + 1;
     }
 }

@@ -1,4 +1,4 @@
-/* A member's life: time, terms, what must be saved, and messages that wait for it. */
+/* Raft member lifecycle, persistence, timers, term handling and message dispatch. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -6,7 +6,7 @@
 #include "fc/base/unsafe.h"
 #include "internal.h"
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 static void set_defaults(fc_raft_options *o)
 {
@@ -18,62 +18,62 @@ static void set_defaults(fc_raft_options *o)
     o->uncommitted_max = o->uncommitted_max ? o->uncommitted_max : 64 << 20;
 }
 
-static bool add_era(fc_raft *r, uint64_t since, const fc_raft_members *members)
+static bool add_config(fc_raft *r, uint64_t since, const fc_raft_members *members)
 {
-    if (r->eras_len == r->eras_cap) {
-        uint32_t cap = r->eras_cap ? r->eras_cap * 2 : 2;
-        era *eras = realloc(r->eras, cap * sizeof *eras);
-        if (!eras)
+    if (r->configs_len == r->configs_cap) {
+        uint32_t cap = r->configs_cap ? r->configs_cap * 2 : 2;
+        config_entry *configs = realloc(r->configs, cap * sizeof *configs);
+        if (!configs)
             return false;
-        r->eras = eras;
-        r->eras_cap = cap;
+        r->configs = configs;
+        r->configs_cap = cap;
     }
-    r->eras[r->eras_len++] = (era){since, *members};
+    r->configs[r->configs_len++] = (config_entry){since, *members};
     return true;
 }
 
 fc_raft *fc_raft_new(const fc_raft_options *options, const fc_raft_state *state, uint64_t now_ms)
 {
     fc_raft *r = calloc(1, sizeof *r);
-    if (!r || !add_era(r, 0, &state->members)) {
+    if (!r || !add_config(r, 0, &state->members)) {
         free(r);
         return NULL;
     }
     r->o = *options;
     set_defaults(&r->o);
-    r->term = state->term;
-    r->vote = state->vote;
-    uint64_t base = state->base, base_term = state->base_term;
-    if (!base && !state->term && state->members.len) {
-        /* A new group begins behind an entry that was given up: who joins later gets a snapshot, which has the
-         * members. */
-        base = base_term = 1;
-        r->term = r->term ? r->term : 1;
+    r->current_term = state->current_term;
+    r->voted_for = state->voted_for;
+    uint64_t snapshot_index = state->snapshot_index, snapshot_term = state->snapshot_term;
+    if (!snapshot_index && !state->current_term && state->members.len) {
+        /* A new group starts with index 1 already compacted, so that members that join later always receive a snapshot,
+         * which carries the initial configuration. */
+        snapshot_index = snapshot_term = 1;
+        r->current_term = r->current_term ? r->current_term : 1;
     }
-    log_begin(&r->log, base, base_term);
-    r->commit = state->commit > base ? state->commit : base;
-    r->durable = r->kept = base;
-    r->unsaved_from = base + 1;
-    r->chance = fc_hash_mix(r->o.seed ^ r->o.id);
+    raft_log_reset(&r->log, snapshot_index, snapshot_term);
+    r->commit_index = state->commit_index > snapshot_index ? state->commit_index : snapshot_index;
+    r->durable_index = r->written_index = snapshot_index;
+    r->unsaved_from = snapshot_index + 1;
+    r->rng = fc_hash_mix(r->o.seed ^ r->o.id);
     r->now_ms = now_ms;
     r->promise_ms = FC_UNSAFE(FC_UNSAFE_RAFT_PROMISE_FORGOTTEN) ? r->o.election_ms : state->promise_ms;
-    r->time = election_timeout(r); /* so that 0 is long ago */
-    r->heard_at = FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_AT_START) ? 0 : r->time;
-    if (base != state->base) /* it must be saved once */
-        note_new_term(r);
-    begin_after_loss(r, state);
-    set_election_time(r);
+    r->time = raft_election_timeout(r); /* Start the clock late enough that a timestamp of 0 has already expired. */
+    r->last_contact = FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_AT_START) ? 0 : r->time;
+    if (snapshot_index != state->snapshot_index) /* Persist the initial state of a new group. */
+        raft_mark_term_dirty(r);
+    raft_detect_power_loss(r, state);
+    raft_reset_election_timer(r);
     return r;
 }
 
 int fc_raft_load(fc_raft *r, const fc_raft_entry *entry)
 {
-    uint64_t changes = r->changes, waited_for = r->waited_for;
-    int rc = append_entry(r, entry);
-    r->durable = r->kept = log_last(&r->log);
-    r->unsaved_from = r->durable + 1;
-    r->changes = changes;
-    r->waited_for = waited_for;
+    uint64_t change_seq = r->change_seq, must_sync_seq = r->must_sync_seq;
+    int rc = raft_append_entry(r, entry);
+    r->durable_index = r->written_index = raft_log_last_index(&r->log);
+    r->unsaved_from = r->durable_index + 1;
+    r->change_seq = change_seq;
+    r->must_sync_seq = must_sync_seq;
     return rc;
 }
 
@@ -81,8 +81,8 @@ void fc_raft_free(fc_raft *r)
 {
     if (!r)
         return;
-    log_free(&r->log);
-    free(r->eras);
+    raft_log_free(&r->log);
+    free(r->configs);
     free(r->out);
     free(r);
 }
@@ -90,243 +90,248 @@ void fc_raft_free(fc_raft *r)
 fc_raft_status fc_raft_status_of(const fc_raft *r)
 {
     return (fc_raft_status){.id = r->o.id,
-                            .term = r->term,
+                            .term = r->current_term,
                             .leader = r->leader,
-                            .commit = r->commit,
-                            .last = log_last(&r->log),
-                            .base = r->log.base,
-                            .durable = r->durable,
+                            .commit_index = r->commit_index,
+                            .last_log_index = raft_log_last_index(&r->log),
+                            .snapshot_index = r->log.snapshot_index,
+                            .durable_index = r->durable_index,
                             .role = r->role,
-                            .recovers = r->recovers};
+                            .recovering = r->recovering};
 }
 
-/* --- the log and its members -------------------------------------------------------------------------------------- */
+/* --- log and configurations --------------------------------------------------------------------------------------- */
 
-const fc_raft_members *members_now(const fc_raft *r) { return &r->eras[r->eras_len - 1].members; }
-const fc_raft_members *fc_raft_members_of(const fc_raft *r) { return members_now(r); }
+const fc_raft_members *raft_current_config(const fc_raft *r) { return &r->configs[r->configs_len - 1].members; }
+const fc_raft_members *fc_raft_members_of(const fc_raft *r) { return raft_current_config(r); }
 
-int append_entry(fc_raft *r, const fc_raft_entry *entry)
+int raft_append_entry(fc_raft *r, const fc_raft_entry *entry)
 {
     fc_raft_members members;
-    if (entry->kind == FC_RAFT_MEMBERSHIP &&
-        (fc_raft_members_read(&members, entry->p, entry->n) < 0 || !add_era(r, log_last(&r->log) + 1, &members)))
+    if (entry->kind == FC_RAFT_MEMBERSHIP && (fc_raft_members_read(&members, entry->p, entry->n) < 0 ||
+                                              !add_config(r, raft_log_last_index(&r->log) + 1, &members)))
         return FC_RAFT_ENOMEM;
-    int rc = log_add(&r->log, entry);
+    int rc = raft_log_append(&r->log, entry);
     if (rc < 0 && entry->kind == FC_RAFT_MEMBERSHIP)
-        r->eras_len--;
-    if (rc == 0 && entry->kind == FC_RAFT_QUICK)
-        r->changes++;
+        r->configs_len--;
+    if (rc == 0 && entry->kind == FC_RAFT_DATA_UNSYNCED)
+        r->change_seq++;
     else if (rc == 0)
-        note_change(r);
+        raft_mark_dirty(r);
     return rc;
 }
 
-void cut_log(fc_raft *r, uint64_t first)
+void raft_truncate_from(fc_raft *r, uint64_t first)
 {
-    log_cut(&r->log, first);
-    while (r->eras_len > 1 && r->eras[r->eras_len - 1].since >= first)
-        r->eras_len--;
-    note_change(r);
+    raft_log_truncate(&r->log, first);
+    while (r->configs_len > 1 && r->configs[r->configs_len - 1].index >= first)
+        r->configs_len--;
+    raft_mark_dirty(r);
     if (r->unsaved_from > first)
         r->unsaved_from = first;
-    /* What was saved, or is being saved, is not what will stand there. */
-    if (r->durable >= first)
-        r->durable = first - 1;
-    if (r->kept >= first)
-        r->kept = first - 1;
+    /* Completed and pending saves no longer make the truncated indexes durable. */
+    if (r->durable_index >= first)
+        r->durable_index = first - 1;
+    if (r->written_index >= first)
+        r->written_index = first - 1;
     for (uint32_t i = 0; i < r->saves_len; i++)
         if (r->saves[i].last >= first)
             r->saves[i].last = first - 1;
 }
 
-fc_raft_entry fc_raft_entry_at(const fc_raft *r, uint64_t index) { return *log_at(&r->log, index); }
+fc_raft_entry fc_raft_entry_at(const fc_raft *r, uint64_t index) { return *raft_log_at(&r->log, index); }
 
-static void forget_eras(fc_raft *r)
+static void compact_configs(fc_raft *r)
 {
-    uint32_t gone = 0;
-    while (gone + 1 < r->eras_len && r->eras[gone + 1].since <= r->log.base)
-        gone++;
-    memmove(r->eras, r->eras + gone, (r->eras_len - gone) * sizeof *r->eras);
-    r->eras_len -= gone;
+    uint32_t obsolete = 0;
+    while (obsolete + 1 < r->configs_len && r->configs[obsolete + 1].index <= r->log.snapshot_index)
+        obsolete++;
+    memmove(r->configs, r->configs + obsolete, (r->configs_len - obsolete) * sizeof *r->configs);
+    r->configs_len -= obsolete;
 }
 
 void fc_raft_compact(fc_raft *r, uint64_t index)
 {
-    if (index <= r->log.base)
+    if (index <= r->log.snapshot_index)
         return;
-    log_give_up(&r->log, index);
-    forget_eras(r);
+    raft_log_compact(&r->log, index);
+    compact_configs(r);
     if (r->unsaved_from <= index)
         r->unsaved_from = index + 1;
-    if (r->durable < index)
-        r->durable = index;
-    if (r->kept < index)
-        r->kept = index;
-    note_change(r);
+    if (r->durable_index < index)
+        r->durable_index = index;
+    if (r->written_index < index)
+        r->written_index = index;
+    raft_mark_dirty(r);
 }
 
-void fc_raft_place(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members)
+void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members)
 {
-    uint32_t at = r->eras_len - 1;
-    while (at > 0 && r->eras[at].since > index)
+    uint32_t at = r->configs_len - 1;
+    while (at > 0 && r->configs[at].index > index)
         at--;
-    *term = log_term(&r->log, index);
-    *members = r->eras[at].members;
+    *term = raft_log_term(&r->log, index);
+    *members = r->configs[at].members;
 }
 
-bool fc_raft_wants(const fc_raft *r, uint64_t index)
+bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index)
 {
-    return index > r->commit || FC_UNSAFE(FC_UNSAFE_RAFT_OLD_BASE_TAKEN);
+    return index > r->commit_index || FC_UNSAFE(FC_UNSAFE_RAFT_OLD_SNAPSHOT_INSTALLED);
 }
 
-void begin_log(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members)
+void raft_reset_to_snapshot(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members)
 {
-    fc_raft_members kept = *members;
-    r->eras_len = 0;
-    add_era(r, index, &kept); /* there is room: it held one */
-    log_begin(&r->log, index, term);
-    r->commit = index;
+    fc_raft_members config = *members;
+    r->configs_len = 0;
+    add_config(r, index, &config); /* Cannot fail: the array has capacity for at least one element. */
+    raft_log_reset(&r->log, index, term);
+    r->commit_index = index;
     r->unsaved_from = index + 1;
-    r->durable = r->kept = index;
+    r->durable_index = r->written_index = index;
     for (uint32_t i = 0; i < r->saves_len; i++)
         r->saves[i].last = index;
-    note_change(r);
+    raft_mark_dirty(r);
 }
 
 int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members)
 {
-    if (!fc_raft_wants(r, index))
+    if (!fc_raft_needs_snapshot(r, index))
         return FC_RAFT_EUNKNOWN;
-    begin_log(r, index, term, members);
+    raft_reset_to_snapshot(r, index, term, members);
     if (r->leader)
-        say(r, (fc_raft_message){.kind = FC_RAFT_APPEND_ANSWER, .to = r->leader, .index = index, .commit = r->losses},
-            r->changes);
+        raft_send(
+            r,
+            (fc_raft_message){
+                .kind = FC_RAFT_APPEND_ENTRIES_RESPONSE, .to = r->leader, .index = index, .loss_count = r->loss_count},
+            r->change_seq);
     return 0;
 }
 
-/* --- saving ------------------------------------------------------------------------------------------------------- */
+/* --- persistence -------------------------------------------------------------------------------------------------- */
 
-uint64_t note_change(fc_raft *r) { return r->waited_for = ++r->changes; }
+uint64_t raft_mark_dirty(fc_raft *r) { return r->must_sync_seq = ++r->change_seq; }
 
-uint64_t flushed_by(fc_raft *r)
+uint64_t raft_request_sync(fc_raft *r)
 {
-    if (r->waited_for == r->changes || r->saved == r->changes)
-        return r->changes;
-    if (r->given == r->changes) /* it is being written, and nobody waits for the disk */
-        r->changes++;
-    return r->waited_for = r->changes;
+    if (r->must_sync_seq == r->change_seq || r->durable_seq == r->change_seq)
+        return r->change_seq;
+    if (r->issued_seq == r->change_seq) /* The latest save was issued without must_sync, so force another one. */
+        r->change_seq++;
+    return r->must_sync_seq = r->change_seq;
 }
 
 bool fc_raft_to_save(fc_raft *r, fc_raft_save *save)
 {
-    if (r->given == r->changes || r->saves_len == FC_RAFT_SAVES)
+    if (r->issued_seq == r->change_seq || r->saves_len == FC_RAFT_SAVES)
         return false;
-    uint64_t last = log_last(&r->log);
-    *save = (fc_raft_save){.number = r->changes,
-                           .state = {.term = r->term,
-                                     .vote = r->vote,
-                                     .commit = r->commit,
-                                     .base = r->log.base,
-                                     .base_term = r->log.base_term,
-                                     .members = r->eras[0].members,
-                                     .boot = r->boot,
-                                     .losses = r->losses,
-                                     .recovers = r->recovers,
+    uint64_t last = raft_log_last_index(&r->log);
+    *save = (fc_raft_save){.number = r->change_seq,
+                           .state = {.current_term = r->current_term,
+                                     .voted_for = r->voted_for,
+                                     .commit_index = r->commit_index,
+                                     .snapshot_index = r->log.snapshot_index,
+                                     .snapshot_term = r->log.snapshot_term,
+                                     .members = r->configs[0].members,
+                                     .boot_id = r->boot_id,
+                                     .loss_count = r->loss_count,
+                                     .recovering = r->recovering,
                                      .promise_ms = r->promise_ms},
                            .first = r->unsaved_from,
                            .last = last,
-                           .waits = r->waited_for > r->given};
-    r->given = r->changes;
+                           .must_sync = r->must_sync_seq > r->issued_seq};
+    r->issued_seq = r->change_seq;
     r->unsaved_from = last + 1;
-    r->saves[r->saves_len++] = (under_way){.number = r->changes, .last = last, .waits = save->waits};
+    r->saves[r->saves_len++] = (pending_save){.number = r->change_seq, .last = last, .must_sync = save->must_sync};
     return true;
 }
 
-/* Many may be written before one is flushed. The oldest stay apart: the next flush may be of them alone. */
-static void join_written(fc_raft *r)
+/* Merge saves that are written but not synced, so that they do not fill the array. The oldest stay separate, because
+ * the next fsync may cover only them. */
+static void coalesce_written_saves(fc_raft *r)
 {
     for (uint32_t i = r->saves_len; i-- > 1 && r->saves_len > FC_RAFT_SAVES / 2;) {
-        const under_way *s = &r->saves[i];
-        if (!s->written || s->waits || r->saves[i - 1].waits)
+        const pending_save *s = &r->saves[i];
+        if (!s->written || s->must_sync || r->saves[i - 1].must_sync)
             continue;
         r->saves[i - 1] = *s;
         memmove(r->saves + i, r->saves + i + 1, (--r->saves_len - i) * sizeof *r->saves);
     }
 }
 
-static void moved_on(fc_raft *r)
+static void on_save_progress(fc_raft *r)
 {
     if (r->role == FC_RAFT_CANDIDATE)
-        on_vote_answer(r, NULL); /* our own vote counts now */
-    if (r->role == FC_RAFT_LEADS)
-        advance_commit(r);
+        raft_handle_vote_response(r, NULL); /* The candidate's own vote counts once it is durable. */
+    if (r->role == FC_RAFT_LEADER)
+        raft_advance_commit_index(r);
 }
 
 void fc_raft_written(fc_raft *r, uint64_t number)
 {
     for (uint32_t i = 0; i < r->saves_len && r->saves[i].number <= number; i++) {
         r->saves[i].written = true;
-        if (r->saves[i].last > r->kept)
-            r->kept = r->saves[i].last;
+        if (r->saves[i].last > r->written_index)
+            r->written_index = r->saves[i].last;
     }
-    if (number > r->written)
-        r->written = number;
-    join_written(r);
-    moved_on(r);
+    if (number > r->written_seq)
+        r->written_seq = number;
+    coalesce_written_saves(r);
+    on_save_progress(r);
 }
 
 void fc_raft_saved(fc_raft *r, uint64_t number)
 {
     uint32_t done = 0;
     while (done < r->saves_len && r->saves[done].number <= number) {
-        if (r->saves[done].last > r->durable)
-            r->durable = r->saves[done].last;
+        if (r->saves[done].last > r->durable_index)
+            r->durable_index = r->saves[done].last;
         done++;
     }
     memmove(r->saves, r->saves + done, (r->saves_len - done) * sizeof *r->saves);
     r->saves_len -= done;
-    if (r->durable > r->kept)
-        r->kept = r->durable;
-    if (number > r->saved)
-        r->saved = number;
-    if (number > r->written)
-        r->written = number;
-    moved_on(r);
+    if (r->durable_index > r->written_index)
+        r->written_index = r->durable_index;
+    if (number > r->durable_seq)
+        r->durable_seq = number;
+    if (number > r->written_seq)
+        r->written_seq = number;
+    on_save_progress(r);
 }
 
 /* --- messages ----------------------------------------------------------------------------------------------------- */
 
-int say(fc_raft *r, fc_raft_message message, uint64_t after)
+int raft_send(fc_raft *r, fc_raft_message message, uint64_t after)
 {
     if (r->out_len == r->out_cap) {
         uint32_t cap = r->out_cap ? r->out_cap * 2 : 16;
-        waiting *out = realloc(r->out, cap * sizeof *out);
+        queued_message *out = realloc(r->out, cap * sizeof *out);
         if (!out)
-            return FC_RAFT_ENOMEM; /* as if it had been lost */
+            return FC_RAFT_ENOMEM; /* Raft tolerates this like any other lost message. */
         r->out = out;
         r->out_cap = cap;
     }
     message.from = r->o.id;
-    message.term = message.term ? message.term : r->term;
-    r->out[r->out_len++] = (waiting){message, after, message.unflushed};
+    message.term = message.term ? message.term : r->current_term;
+    r->out[r->out_len++] = (queued_message){message, after, message.unsynced};
     return 0;
 }
 
-/* Its entries are still those it was made for: only a leader sends any, and cuts nothing off. */
+/* Return whether the entries that a queued message refers to are still in the log. A leader never truncates its log, so
+ * only compaction or the loss of leadership invalidates them. */
 static bool is_current(const fc_raft *r, const fc_raft_message *m)
 {
-    return !m->count || (m->term == r->term && r->role == FC_RAFT_LEADS && m->index >= r->log.base);
+    return !m->count || (m->term == r->current_term && r->role == FC_RAFT_LEADER && m->index >= r->log.snapshot_index);
 }
 
 const fc_raft_message *fc_raft_outgoing(fc_raft *r)
 {
     while (r->out_next < r->out_len) {
-        waiting *w = &r->out[r->out_next++];
-        if (w->after > (w->unflushed ? r->written : r->saved)) {
+        queued_message *w = &r->out[r->out_next++];
+        if (w->after > (w->unsynced ? r->written_seq : r->durable_seq)) {
             r->out[r->out_kept++] = *w;
         } else if (is_current(r, &w->message)) {
-            r->given_out = w->message;
-            return &r->given_out;
+            r->current_out = w->message;
+            return &r->current_out;
         }
     }
     r->out_len = r->out_kept;
@@ -336,21 +341,21 @@ const fc_raft_message *fc_raft_outgoing(fc_raft *r)
 
 /* --- time and terms ----------------------------------------------------------------------------------------------- */
 
-void note_new_term(fc_raft *r) { r->term_changed = note_change(r); }
+void raft_mark_term_dirty(fc_raft *r) { r->term_seq = raft_mark_dirty(r); }
 
-void become_follower(fc_raft *r, uint64_t term, uint64_t leader)
+void raft_become_follower(fc_raft *r, uint64_t term, uint64_t leader)
 {
-    if (term != r->term) {
-        r->term = term;
-        r->vote = 0;
-        r->agrees = false;
-        note_new_term(r);
+    if (term != r->current_term) {
+        r->current_term = term;
+        r->voted_for = 0;
+        r->leader_verified = false;
+        raft_mark_term_dirty(r);
     }
-    if (r->role == FC_RAFT_LEADS)
-        r->handing_to = 0;
-    r->role = FC_RAFT_FOLLOWS;
+    if (r->role == FC_RAFT_LEADER)
+        r->transfer_target = 0;
+    r->role = FC_RAFT_FOLLOWER;
     r->leader = leader;
-    set_election_time(r);
+    raft_reset_election_timer(r);
 }
 
 static void advance_clock(fc_raft *r, uint64_t now_ms)
@@ -362,98 +367,104 @@ static void advance_clock(fc_raft *r, uint64_t now_ms)
     r->time += step < r->o.heartbeat_ms ? step : r->o.heartbeat_ms;
 }
 
-static uint64_t heard_at(const progress *p) { return p->heard_at; }
+static uint64_t last_contact_of(const progress *p) { return p->last_contact; }
 
 void fc_raft_tick(fc_raft *r, uint64_t now_ms)
 {
     advance_clock(r, now_ms);
-    tick_loss(r);
-    if (r->role != FC_RAFT_LEADS) {
+    raft_tick_recovery(r);
+    if (r->role != FC_RAFT_LEADER) {
         if (r->time >= r->election_at)
-            campaign(r, false);
+            raft_campaign(r, false);
         return;
     }
-    if (agreed_of(r, heard_at, r->time) + r->o.election_ms < r->time) {
-        become_follower(r, r->term, 0); /* a majority is silent: there may be another leader already */
+    if (raft_quorum_progress(r, last_contact_of, r->time) + r->o.election_ms < r->time) {
+        raft_become_follower(r, r->current_term,
+                             0); /* CheckQuorum (thesis 6.2): another leader may have been elected. */
         return;
     }
-    if (r->handing_to && r->time >= r->handing_until)
-        r->handing_to = 0;
+    if (r->transfer_target && r->time >= r->transfer_deadline)
+        r->transfer_target = 0;
     if (r->time >= r->heartbeat_at) {
         r->heartbeat_at = r->time + r->o.heartbeat_ms;
-        begin_round(r);
+        raft_broadcast_heartbeat(r);
     }
 }
 
-/* A message of a later term, or of an earlier one. True: go on with it. */
-static bool heed_term(fc_raft *r, const fc_raft_message *m)
+/* Step down on a higher term and reject a lower one (paper 5.1). Returns whether the message should be processed. */
+static bool check_term(fc_raft *r, const fc_raft_message *m)
 {
-    bool asks = m->kind == FC_RAFT_PRE_VOTE || m->kind == FC_RAFT_VOTE;
-    if (m->term > r->term) {
-        if (asks && !m->forced && heeds_leader(r) && !FC_UNSAFE(FC_UNSAFE_RAFT_LEADER_UNHEEDED))
+    bool is_vote_request = m->kind == FC_RAFT_PRE_VOTE || m->kind == FC_RAFT_REQUEST_VOTE;
+    if (m->term > r->current_term) {
+        if (is_vote_request && !m->is_transfer && raft_has_recent_leader(r) &&
+            !FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_DURING_LEASE))
             return false;
-        bool supposed = m->kind == FC_RAFT_PRE_VOTE || (m->kind == FC_RAFT_PRE_VOTE_ANSWER && !m->refused);
-        if (!supposed)
-            become_follower(r, m->term, 0);
+        bool pre_vote = m->kind == FC_RAFT_PRE_VOTE || (m->kind == FC_RAFT_PRE_VOTE_RESPONSE && !m->rejected);
+        if (!pre_vote)
+            raft_become_follower(r, m->term, 0);
         return true;
     }
-    if (m->term == r->term || (m->kind == FC_RAFT_APPEND && FC_UNSAFE(FC_UNSAFE_RAFT_OLD_TERM_HEARD)))
+    if (m->term == r->current_term ||
+        (m->kind == FC_RAFT_APPEND_ENTRIES && FC_UNSAFE(FC_UNSAFE_RAFT_OLD_TERM_ACCEPTED)))
         return true;
-    if (m->kind == FC_RAFT_APPEND || m->kind == FC_RAFT_HEARTBEAT) /* he has been deposed and does not know */
-        say(r, (fc_raft_message){.kind = FC_RAFT_HEARTBEAT_ANSWER, .to = m->from}, r->term_changed);
+    /* Send the current term to a deposed leader, so that it steps down. */
+    if (m->kind == FC_RAFT_APPEND_ENTRIES || m->kind == FC_RAFT_HEARTBEAT)
+        raft_send(r, (fc_raft_message){.kind = FC_RAFT_HEARTBEAT_RESPONSE, .to = m->from}, r->term_seq);
     else if (m->kind == FC_RAFT_PRE_VOTE)
-        say(r, (fc_raft_message){.kind = FC_RAFT_PRE_VOTE_ANSWER, .to = m->from, .refused = true}, r->term_changed);
+        raft_send(r, (fc_raft_message){.kind = FC_RAFT_PRE_VOTE_RESPONSE, .to = m->from, .rejected = true},
+                  r->term_seq);
     return false;
 }
 
 int fc_raft_step(fc_raft *r, uint64_t now_ms, const fc_raft_message *m)
 {
     advance_clock(r, now_ms);
-    if (m->to != r->o.id || !heed_term(r, m))
+    if (m->to != r->o.id || !check_term(r, m))
         return 0;
-    bool leads = m->kind == FC_RAFT_APPEND || m->kind == FC_RAFT_HEARTBEAT || m->kind == FC_RAFT_SNAPSHOT;
-    if (leads) {
-        if (r->role != FC_RAFT_FOLLOWS || r->leader != m->from)
-            become_follower(r, r->term, m->from);
+    bool from_leader =
+        m->kind == FC_RAFT_APPEND_ENTRIES || m->kind == FC_RAFT_HEARTBEAT || m->kind == FC_RAFT_INSTALL_SNAPSHOT;
+    if (from_leader) {
+        if (r->role != FC_RAFT_FOLLOWER || r->leader != m->from)
+            raft_become_follower(r, r->current_term, m->from);
         if (m->kind == FC_RAFT_HEARTBEAT)
-            adopt_promise(r, m->index);
-        r->heard_at = r->time;
-        set_election_time(r);
+            raft_adopt_promise(r, m->promise_ms);
+        r->last_contact = r->time;
+        raft_reset_election_timer(r);
     }
-    progress *p = r->role == FC_RAFT_LEADS ? peer_of(r, m->from) : NULL;
+    progress *p = r->role == FC_RAFT_LEADER ? raft_find_progress(r, m->from) : NULL;
     if (p)
-        p->heard_at = r->time;
+        p->last_contact = r->time;
     switch ((fc_raft_message_kind)m->kind) {
     case FC_RAFT_PRE_VOTE:
-    case FC_RAFT_VOTE:
-        on_ask(r, m);
+    case FC_RAFT_REQUEST_VOTE:
+        raft_handle_request_vote(r, m);
         break;
-    case FC_RAFT_PRE_VOTE_ANSWER:
-    case FC_RAFT_VOTE_ANSWER:
-        on_vote_answer(r, m);
+    case FC_RAFT_PRE_VOTE_RESPONSE:
+    case FC_RAFT_REQUEST_VOTE_RESPONSE:
+        raft_handle_vote_response(r, m);
         break;
-    case FC_RAFT_APPEND:
-        return on_append(r, m);
-    case FC_RAFT_APPEND_ANSWER:
+    case FC_RAFT_APPEND_ENTRIES:
+        return raft_handle_append_entries(r, m);
+    case FC_RAFT_APPEND_ENTRIES_RESPONSE:
         if (p)
-            on_append_answer(r, m);
+            raft_handle_append_entries_response(r, m);
         break;
     case FC_RAFT_HEARTBEAT:
-        on_heartbeat(r, m);
+        raft_handle_heartbeat(r, m);
         break;
-    case FC_RAFT_HEARTBEAT_ANSWER:
+    case FC_RAFT_HEARTBEAT_RESPONSE:
         if (p)
-            on_heartbeat_answer(r, m);
+            raft_handle_heartbeat_response(r, m);
         break;
-    case FC_RAFT_SNAPSHOT:
-        break; /* the owner's */
-    case FC_RAFT_CAMPAIGN:
-        on_whole(r, m);
-        if (r->role != FC_RAFT_LEADS)
-            campaign(r, true);
+    case FC_RAFT_INSTALL_SNAPSHOT:
+        break; /* The caller transfers snapshots. */
+    case FC_RAFT_TIMEOUT_NOW:
+        raft_check_recovered(r, m);
+        if (r->role != FC_RAFT_LEADER)
+            raft_campaign(r, true);
         break;
-    case FC_RAFT_FORGET:
-        on_forget(r, m);
+    case FC_RAFT_RESET_LOG:
+        raft_handle_reset_log(r, m);
         break;
     }
     return 0;

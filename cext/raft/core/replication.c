@@ -1,10 +1,10 @@
-/* The log to the others: what a leader sends, and what members make of it. */
+/* Log replication: AppendEntries, heartbeats and the commit rule (Raft paper, sections 5.3 and 5.4.2). */
 #include "fc/base/unsafe.h"
 #include "internal.h"
 
-/* --- what a leader knows of the others ---------------------------------------------------------------------------- */
+/* --- follower progress -------------------------------------------------------------------------------------------- */
 
-progress *peer_of(fc_raft *r, uint64_t id)
+progress *raft_find_progress(fc_raft *r, uint64_t id)
 {
     for (uint32_t i = 0; i < r->peers_len; i++)
         if (r->peers[i].id == id)
@@ -12,63 +12,66 @@ progress *peer_of(fc_raft *r, uint64_t id)
     return NULL;
 }
 
-/* The same order as the members', who may have changed. */
-void sync_peers(fc_raft *r)
+/* Rebuild `peers` in the order of the current configuration, keeping the progress of existing members. */
+void raft_rebuild_progress(fc_raft *r)
 {
-    const fc_raft_members *members = members_now(r);
+    const fc_raft_members *members = raft_current_config(r);
     progress known[FC_RAFT_MEMBERS];
     for (uint32_t i = 0; i < members->len; i++) {
-        const progress *p = peer_of(r, members->all[i].id);
-        known[i] = p ? *p : (progress){.id = members->all[i].id, .next = log_last(&r->log) + 1, .heard_at = r->time};
+        const progress *p = raft_find_progress(r, members->all[i].id);
+        known[i] = p ? *p
+                     : (progress){.id = members->all[i].id,
+                                  .next_index = raft_log_last_index(&r->log) + 1,
+                                  .last_contact = r->time};
     }
     r->peers_len = members->len;
     for (uint32_t i = 0; i < members->len; i++)
         r->peers[i] = known[i];
 }
 
-uint64_t agreed_of(const fc_raft *r, uint64_t (*value)(const progress *p), uint64_t own)
+uint64_t raft_quorum_progress(const fc_raft *r, uint64_t (*value)(const progress *p), uint64_t own)
 {
     uint64_t values[FC_RAFT_MEMBERS];
     for (uint32_t i = 0; i < r->peers_len; i++)
         values[i] = r->peers[i].id == r->o.id ? own : value(&r->peers[i]);
-    return agreed(members_now(r), values);
+    return raft_quorum_value(raft_current_config(r), values);
 }
 
-/* --- leading ------------------------------------------------------------------------------------------------------ */
+/* --- leader: appending and committing ----------------------------------------------------------------------------- */
 
-static int append_own(fc_raft *r, fc_raft_kind kind, const char *p, size_t n)
+static int leader_append(fc_raft *r, fc_raft_kind kind, const char *p, size_t n)
 {
-    fc_raft_entry entry = {.term = r->term, .p = p, .n = (uint32_t)n, .kind = (uint8_t)kind};
-    int rc = append_entry(r, &entry);
+    fc_raft_entry entry = {.term = r->current_term, .p = p, .n = (uint32_t)n, .kind = (uint8_t)kind};
+    int rc = raft_append_entry(r, &entry);
     if (rc == 0 && kind == FC_RAFT_MEMBERSHIP)
-        sync_peers(r);
+        raft_rebuild_progress(r);
     return rc;
 }
 
-void lead(fc_raft *r)
+void raft_become_leader(fc_raft *r)
 {
-    r->role = FC_RAFT_LEADS;
+    r->role = FC_RAFT_LEADER;
     r->leader = r->o.id;
     r->promise_ms = r->o.election_ms;
     r->peers_len = 0;
-    sync_peers(r);
-    r->handing_to = 0;
-    r->handed = r->wants_round = false;
+    raft_rebuild_progress(r);
+    r->transfer_target = 0;
+    r->lease_revoked = r->read_pending = false;
     r->heartbeat_at = r->time;
-    r->first_of_term = log_last(&r->log) + 1;
-    /* Only an entry of this term can be committed by counting, and the older ones with it (the paper's 5.4.2). */
-    if (append_own(r, FC_RAFT_EMPTY, NULL, 0) < 0)
-        become_follower(r, r->term, 0);
+    r->term_start_index = raft_log_last_index(&r->log) + 1;
+    /* Append a no-op, because entries of earlier terms commit only through an entry of this term (paper 5.4.2). */
+    if (leader_append(r, FC_RAFT_NOOP, NULL, 0) < 0)
+        raft_become_follower(r, r->current_term, 0);
 }
 
-static uint64_t match_of(const progress *p) { return p->match; }
-static uint64_t flushed_of(const progress *p) { return p->flushed; }
+static uint64_t match_index_of(const progress *p) { return p->match_index; }
+static uint64_t durable_index_of(const progress *p) { return p->durable_index; }
 
-/* A change of members is committed: the old voters go. */
-static void follow_up_change(fc_raft *r)
+/* Append C_new once the joint configuration C_old,new is committed (paper section 6). */
+static void leave_joint_consensus(fc_raft *r)
 {
-    const era *latest = &r->eras[r->eras_len - 1];
-    if (latest->since > r->commit || r->commit < r->first_of_term || !is_joint(&latest->members))
+    const config_entry *latest = &r->configs[r->configs_len - 1];
+    if (latest->index > r->commit_index || r->commit_index < r->term_start_index || !is_joint(&latest->members))
         return;
     fc_raft_members next = {0};
     for (uint32_t i = 0; i < latest->members.len; i++) {
@@ -79,337 +82,351 @@ static void follow_up_change(fc_raft *r)
     }
     char text[256];
     int n = fc_raft_members_write(&next, text, sizeof text);
-    append_own(r, FC_RAFT_MEMBERSHIP, text, (size_t)n); /* without memory: at the next answer */
+    /* If out of memory, the next AppendEntries response retries this. */
+    leader_append(r, FC_RAFT_MEMBERSHIP, text, (size_t)n);
 }
 
-/* What most have flushed, and unflushed entries right behind it that most have. */
-static uint64_t agreed_index(const fc_raft *r)
+/* Return the highest index that a quorum has synced, extended over any directly following FC_RAFT_DATA_UNSYNCED entries
+ * that a quorum has written. */
+static uint64_t quorum_index(const fc_raft *r)
 {
-    uint64_t own = FC_UNSAFE(FC_UNSAFE_RAFT_LEADER_NOT_SAVED) ? log_last(&r->log) : r->durable;
-    uint64_t index = agreed_of(r, flushed_of, own);
-    if (index >= log_last(&r->log))
+    uint64_t own = FC_UNSAFE(FC_UNSAFE_RAFT_LEADER_NOT_SAVED) ? raft_log_last_index(&r->log) : r->durable_index;
+    uint64_t index = raft_quorum_progress(r, durable_index_of, own);
+    if (index >= raft_log_last_index(&r->log))
         return index;
-    uint64_t written = agreed_of(r, match_of, counts_unflushed(r) ? r->kept : own);
-    index = index > r->commit ? index : r->commit;
-    while (index < written &&
-           (log_at(&r->log, index + 1)->kind == FC_RAFT_QUICK || FC_UNSAFE(FC_UNSAFE_RAFT_QUICK_CARRIES)))
+    uint64_t written = raft_quorum_progress(r, match_index_of, raft_can_ack_unsynced(r) ? r->written_index : own);
+    index = index > r->commit_index ? index : r->commit_index;
+    while (index < written && (raft_log_at(&r->log, index + 1)->kind == FC_RAFT_DATA_UNSYNCED ||
+                               FC_UNSAFE(FC_UNSAFE_RAFT_COMMIT_WITHOUT_SYNC)))
         index++;
     return index;
 }
 
-void advance_commit(fc_raft *r)
+void raft_advance_commit_index(fc_raft *r)
 {
-    uint64_t index = agreed_index(r);
-    if (index > log_last(&r->log)) /* no voter at all */
+    uint64_t index = quorum_index(r);
+    if (index > raft_log_last_index(&r->log)) /* The configuration has no voters. */
         return;
-    if (index > r->commit && (log_term(&r->log, index) == r->term || FC_UNSAFE(FC_UNSAFE_RAFT_COUNTS_OLD_TERMS)))
-        r->commit = index;
-    follow_up_change(r);
+    if (index > r->commit_index &&
+        (raft_log_term(&r->log, index) == r->current_term || FC_UNSAFE(FC_UNSAFE_RAFT_COUNTS_OLD_TERMS)))
+        r->commit_index = index;
+    leave_joint_consensus(r);
 }
 
-int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unflushed)
+int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unsynced)
 {
-    if (r->role != FC_RAFT_LEADS)
+    if (r->role != FC_RAFT_LEADER)
         return FC_RAFT_ENOTLEADER;
-    if (r->handing_to)
+    if (r->transfer_target)
         return FC_RAFT_EBUSY;
-    uint64_t last = log_last(&r->log);
-    if (last > r->commit && log_bytes(&r->log, r->commit, last) + n > r->o.uncommitted_max)
+    uint64_t last = raft_log_last_index(&r->log);
+    if (last > r->commit_index && raft_log_bytes(&r->log, r->commit_index, last) + n > r->o.uncommitted_max)
         return FC_RAFT_EFULL;
-    bool quick = unflushed && r->o.boot;
-    if (quick)
-        mark_quick(r);
-    int rc = append_own(r, quick ? FC_RAFT_QUICK : FC_RAFT_DATA, p, n);
+    bool skip_sync = unsynced && r->o.boot_id;
+    if (skip_sync)
+        raft_mark_unsynced(r);
+    int rc = leader_append(r, skip_sync ? FC_RAFT_DATA_UNSYNCED : FC_RAFT_DATA, p, n);
     return rc < 0 ? rc : (int64_t)last + 1;
 }
 
-/* --- sending ------------------------------------------------------------------------------------------------------ */
+/* --- leader: sending ---------------------------------------------------------------------------------------------- */
 
-/* round 0: it tells what is committed, and asks nothing. */
-static void beat(fc_raft *r, progress *p, uint64_t round)
+/* Send a heartbeat. Round 0 only propagates the commit index and gets no response. */
+static void send_heartbeat(fc_raft *r, progress *p, uint64_t round)
 {
-    p->commit_told = p->match < r->commit ? p->match : r->commit;
-    say(r,
-        (fc_raft_message){.kind = FC_RAFT_HEARTBEAT,
-                          .to = p->id,
-                          .round = round,
-                          .commit = p->commit_told,
-                          .index = r->o.election_ms,
-                          .hint = p->losses,
-                          .refused = !is_whole(p)},
-        0);
+    p->sent_commit = p->match_index < r->commit_index ? p->match_index : r->commit_index;
+    raft_send(r,
+              (fc_raft_message){.kind = FC_RAFT_HEARTBEAT,
+                                .to = p->id,
+                                .round = round,
+                                .leader_commit = p->sent_commit,
+                                .promise_ms = r->o.election_ms,
+                                .known_loss_count = p->loss_count,
+                                .rejected = !raft_is_recovered(p)},
+              0);
 }
 
-void begin_round(fc_raft *r)
+void raft_broadcast_heartbeat(fc_raft *r)
 {
     uint64_t now = r->now_ms << ROUND_SHIFT;
     r->round = now > r->round ? now : r->round + 1;
-    r->wants_round = false;
+    r->read_pending = false;
     for (uint32_t i = 0; i < r->peers_len; i++)
         if (r->peers[i].id != r->o.id)
-            beat(r, &r->peers[i], r->round);
+            send_heartbeat(r, &r->peers[i], r->round);
 }
 
-/* As much as one message holds; empty, it asks whether all before it has come. */
-static void send_entries(fc_raft *r, progress *p, bool empty)
+/* Send one AppendEntries from next_index, up to the message size limit. An `empty` one only checks log consistency. */
+static void send_append_entries(fc_raft *r, progress *p, bool empty)
 {
-    uint64_t before = p->next - 1, last = empty ? before : log_last(&r->log), upto = before;
-    while (upto < last && upto - before < UINT16_MAX &&
-           (upto == before || log_bytes(&r->log, before, upto + 1) <= r->o.message_bytes))
+    uint64_t prev_log_index = p->next_index - 1, last = empty ? prev_log_index : raft_log_last_index(&r->log),
+             upto = prev_log_index;
+    while (upto < last && upto - prev_log_index < UINT16_MAX &&
+           (upto == prev_log_index || raft_log_bytes(&r->log, prev_log_index, upto + 1) <= r->o.message_bytes))
         upto++;
-    say(r,
-        (fc_raft_message){.kind = FC_RAFT_APPEND,
-                          .to = p->id,
-                          .index = before,
-                          .log_term = log_term(&r->log, before),
-                          .commit = r->commit,
-                          .round = r->round,
-                          .count = (uint32_t)(upto - before)},
-        0);
-    p->commit_told = r->commit;
-    p->asks_again = false;
-    if (p->flow == STREAMS)
-        p->next = upto + 1;
+    raft_send(r,
+              (fc_raft_message){.kind = FC_RAFT_APPEND_ENTRIES,
+                                .to = p->id,
+                                .prev_log_index = prev_log_index,
+                                .prev_log_term = raft_log_term(&r->log, prev_log_index),
+                                .leader_commit = r->commit_index,
+                                .round = r->round,
+                                .count = (uint32_t)(upto - prev_log_index)},
+              0);
+    p->sent_commit = r->commit_index;
+    p->needs_probe = false;
+    if (p->state == PROGRESS_REPLICATE)
+        p->next_index = upto + 1;
     else
-        p->waits = true;
+        p->paused = true;
 }
 
 static bool has_window(const fc_raft *r, const progress *p)
 {
-    uint64_t sent = p->next - 1, since = p->match > r->log.base ? p->match : r->log.base;
-    return sent <= since || (sent - since < r->o.inflight_max && log_bytes(&r->log, since, sent) < r->o.inflight_bytes);
+    uint64_t sent = p->next_index - 1,
+             acked = p->match_index > r->log.snapshot_index ? p->match_index : r->log.snapshot_index;
+    return sent <= acked ||
+           (sent - acked < r->o.inflight_max && raft_log_bytes(&r->log, acked, sent) < r->o.inflight_bytes);
 }
 
-static void serve(fc_raft *r, progress *p)
+static void replicate_to(fc_raft *r, progress *p)
 {
-    if (p->next <= r->log.base) { /* what he lacks has been given up */
-        p->flow = NEEDS_BASE;
-        if (!p->told_of_base) {
-            p->told_of_base = true;
-            say(r, (fc_raft_message){.kind = FC_RAFT_SNAPSHOT, .to = p->id, .index = r->log.base}, 0);
+    if (p->next_index <= r->log.snapshot_index) { /* The entries that the follower needs have been compacted. */
+        p->state = PROGRESS_SNAPSHOT;
+        if (!p->snapshot_requested) {
+            p->snapshot_requested = true;
+            raft_send(
+                r, (fc_raft_message){.kind = FC_RAFT_INSTALL_SNAPSHOT, .to = p->id, .index = r->log.snapshot_index}, 0);
         }
         return;
     }
-    if (p->flow == NEEDS_BASE)
+    if (p->state == PROGRESS_SNAPSHOT)
         return;
-    uint64_t last = log_last(&r->log);
-    if (p->flow == PROBES) {
-        if (!p->waits && (p->match < last || p->next <= last))
-            send_entries(r, p, false);
+    uint64_t last = raft_log_last_index(&r->log);
+    if (p->state == PROGRESS_PROBE) {
+        if (!p->paused && (p->match_index < last || p->next_index <= last))
+            send_append_entries(r, p, false);
         return;
     }
-    while (p->next <= last && has_window(r, p))
-        send_entries(r, p, false);
-    if (p->asks_again)
-        send_entries(r, p, true);
-    if (p->commit_told < r->commit && p->commit_told < p->match)
-        beat(r, p, 0);
+    while (p->next_index <= last && has_window(r, p))
+        send_append_entries(r, p, false);
+    if (p->needs_probe)
+        send_append_entries(r, p, true);
+    if (p->sent_commit < r->commit_index && p->sent_commit < p->match_index)
+        send_heartbeat(r, p, 0);
 }
 
 void fc_raft_flush(fc_raft *r)
 {
-    if (r->role != FC_RAFT_LEADS)
+    if (r->role != FC_RAFT_LEADER)
         return;
-    if (r->wants_round)
-        begin_round(r);
+    if (r->read_pending)
+        raft_broadcast_heartbeat(r);
     for (uint32_t i = 0; i < r->peers_len; i++)
         if (r->peers[i].id != r->o.id)
-            serve(r, &r->peers[i]);
-    hand_over(r);
+            replicate_to(r, &r->peers[i]);
+    raft_advance_transfer(r);
 }
 
-/* --- following ---------------------------------------------------------------------------------------------------- */
+/* --- follower ----------------------------------------------------------------------------------------------------- */
 
-static void set_commit(fc_raft *r, uint64_t commit)
+static void commit_to(fc_raft *r, uint64_t commit)
 {
-    if (commit > log_last(&r->log))
-        commit = log_last(&r->log);
-    if (commit > r->commit)
-        r->commit = commit;
+    if (commit > raft_log_last_index(&r->log))
+        commit = raft_log_last_index(&r->log);
+    if (commit > r->commit_index)
+        r->commit_index = commit;
 }
 
-static void refuse(fc_raft *r, const fc_raft_message *m, uint64_t hint)
+static void reject_append_entries(fc_raft *r, const fc_raft_message *m, uint64_t hint)
 {
-    say(r,
-        (fc_raft_message){.kind = FC_RAFT_APPEND_ANSWER,
-                          .to = m->from,
-                          .refused = true,
-                          .index = m->index,
-                          .hint = hint,
-                          .log_term = log_term(&r->log, hint),
-                          .round = m->round,
-                          .commit = r->losses},
-        r->term_changed);
+    raft_send(r,
+              (fc_raft_message){.kind = FC_RAFT_APPEND_ENTRIES_RESPONSE,
+                                .to = m->from,
+                                .rejected = true,
+                                .index = m->index,
+                                .hint = hint,
+                                .log_term = raft_log_term(&r->log, hint),
+                                .round = m->round,
+                                .loss_count = r->loss_count},
+              r->term_seq);
 }
 
-/* The last that may agree: not above ours, and not of a later term than his entry there. */
-static uint64_t may_agree(const fc_raft *r, const fc_raft_message *m)
+/* Return the last index that may match the leader's log, skipping entries with a term above prev_log_term. */
+static uint64_t find_conflict_hint(const fc_raft *r, const fc_raft_message *m)
 {
-    uint64_t hint = m->index < log_last(&r->log) ? m->index : log_last(&r->log);
-    while (hint > r->log.base && log_term(&r->log, hint) > m->log_term)
+    uint64_t hint = m->prev_log_index < raft_log_last_index(&r->log) ? m->prev_log_index : raft_log_last_index(&r->log);
+    while (hint > r->log.snapshot_index && raft_log_term(&r->log, hint) > m->prev_log_term)
         hint--;
     return hint;
 }
 
-/* An answer for entries that need no flushing does not wait for it. Any other says that all before is flushed, too. */
-static void accept(fc_raft *r, const fc_raft_message *m, uint64_t last, bool quick)
+/* Acknowledge the entries up to `last`. The response waits for an fsync of the whole log, unless the message contained
+ * only FC_RAFT_DATA_UNSYNCED entries. */
+static void accept_append_entries(fc_raft *r, const fc_raft_message *m, uint64_t last, bool all_unsynced)
 {
-    bool unflushed = quick && counts_unflushed(r);
-    uint64_t after = unflushed ? r->changes : flushed_by(r);
-    say(r,
-        (fc_raft_message){.kind = FC_RAFT_APPEND_ANSWER,
-                          .to = m->from,
-                          .index = last,
-                          .round = m->round,
-                          .commit = r->losses,
-                          .unflushed = unflushed},
-        FC_UNSAFE(FC_UNSAFE_RAFT_ENTRY_NOT_SAVED) ? 0 : after);
+    bool unsynced = all_unsynced && raft_can_ack_unsynced(r);
+    uint64_t after = unsynced ? r->change_seq : raft_request_sync(r);
+    raft_send(r,
+              (fc_raft_message){.kind = FC_RAFT_APPEND_ENTRIES_RESPONSE,
+                                .to = m->from,
+                                .index = last,
+                                .round = m->round,
+                                .loss_count = r->loss_count,
+                                .unsynced = unsynced},
+              FC_UNSAFE(FC_UNSAFE_RAFT_ENTRY_NOT_SAVED) ? 0 : after);
 }
 
-int on_append(fc_raft *r, const fc_raft_message *m)
+/* Handle AppendEntries (paper, Figure 2). */
+int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
 {
-    uint64_t index = m->index, last = m->index + m->count;
-    bool is_known = index <= log_last(&r->log) && log_term(&r->log, index) == m->log_term;
-    if (index >= r->log.base && !is_known && !FC_UNSAFE(FC_UNSAFE_RAFT_ENTRY_BEFORE_UNCHECKED)) {
-        refuse(r, m, may_agree(r, m));
+    uint64_t index = m->prev_log_index, last = m->prev_log_index + m->count;
+    bool prev_matches = index <= raft_log_last_index(&r->log) && raft_log_term(&r->log, index) == m->prev_log_term;
+    if (index >= r->log.snapshot_index && !prev_matches && !FC_UNSAFE(FC_UNSAFE_RAFT_PREV_LOG_UNCHECKED)) {
+        reject_append_entries(r, m, find_conflict_hint(r, m));
         return 0;
     }
-    if (index > log_last(&r->log)) /* only without the check above */
+    if (index > raft_log_last_index(&r->log)) /* Reachable only when a test disables the consistency check. */
         return 0;
-    if (index < r->commit && !r->agrees) { /* a leader begins with his last, and has all that is decided: does he? */
-        refuse(r, m, r->commit);
+    /* After a power loss, the leader may lack committed entries. Make it verify that first. */
+    if (index < r->commit_index && !r->leader_verified) {
+        reject_append_entries(r, m, r->commit_index);
         return 0;
     }
-    r->agrees = true;
-    bool quick = m->count > 0;
+    r->leader_verified = true;
+    bool all_unsynced = m->count > 0;
     const char *p = m->entries.p, *end = p + m->entries.n;
     for (uint32_t i = 0; i < m->count; i++) {
         fc_raft_entry entry;
-        p = next_entry(p, end, &entry);
-        quick = quick && entry.kind == FC_RAFT_QUICK;
-        if (++index <= r->log.base)
+        p = raft_decode_entry(p, end, &entry);
+        all_unsynced = all_unsynced && entry.kind == FC_RAFT_DATA_UNSYNCED;
+        if (++index <= r->log.snapshot_index)
             continue;
-        if (index <= log_last(&r->log)) {
-            if (log_term(&r->log, index) == entry.term || FC_UNSAFE(FC_UNSAFE_RAFT_CONFLICT_KEPT))
+        if (index <= raft_log_last_index(&r->log)) {
+            if (raft_log_term(&r->log, index) == entry.term || FC_UNSAFE(FC_UNSAFE_RAFT_CONFLICT_KEPT))
                 continue;
-            if (index <= r->commit && !FC_UNSAFE(FC_UNSAFE_RAFT_OLD_TERM_HEARD))
-                return FC_RAFT_EFORMAT; /* what is committed cannot change: the sender is no member of ours */
-            cut_log(r, index);
+            if (index <= r->commit_index && !FC_UNSAFE(FC_UNSAFE_RAFT_OLD_TERM_ACCEPTED))
+                return FC_RAFT_EFORMAT; /* A valid leader never overwrites a committed entry. */
+            raft_truncate_from(r, index);
         }
-        if (entry.kind == FC_RAFT_QUICK)
-            mark_quick(r);
-        if (append_entry(r, &entry) < 0)
+        if (entry.kind == FC_RAFT_DATA_UNSYNCED)
+            raft_mark_unsynced(r);
+        if (raft_append_entry(r, &entry) < 0)
             return FC_RAFT_ENOMEM;
     }
-    if (FC_UNSAFE(FC_UNSAFE_RAFT_CUT_BY_REPEATED) && last < log_last(&r->log) && last >= r->commit)
-        cut_log(r, last + 1);
-    if (last < r->commit)
-        last = r->commit; /* a late one: all that is committed agrees */
-    set_commit(r, m->commit < last ? m->commit : last);
-    accept(r, m, last, quick);
+    if (FC_UNSAFE(FC_UNSAFE_RAFT_STALE_APPEND_TRUNCATES) && last < raft_log_last_index(&r->log) &&
+        last >= r->commit_index)
+        raft_truncate_from(r, last + 1);
+    if (last < r->commit_index)
+        last = r->commit_index; /* The message is stale, but all committed entries are known to match. */
+    commit_to(r, m->leader_commit < last ? m->leader_commit : last);
+    accept_append_entries(r, m, last, all_unsynced);
     return 0;
 }
 
-void on_heartbeat(fc_raft *r, const fc_raft_message *m)
+void raft_handle_heartbeat(fc_raft *r, const fc_raft_message *m)
 {
-    if (knows_losses(r, m))
-        set_commit(r, m->commit); /* he knows that we have it all */
-    on_whole(r, m);
+    if (raft_leader_knows_losses(r, m))
+        commit_to(r, m->leader_commit); /* The leader has capped this at the follower's match_index. */
+    raft_check_recovered(r, m);
     if (!m->round)
         return;
-    say(r,
-        (fc_raft_message){.kind = FC_RAFT_HEARTBEAT_ANSWER, .to = m->from, .round = m->round, .index = r->promise_ms},
-        r->term_changed);
+    raft_send(r,
+              (fc_raft_message){
+                  .kind = FC_RAFT_HEARTBEAT_RESPONSE, .to = m->from, .round = m->round, .promise_ms = r->promise_ms},
+              r->term_seq);
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- leader: responses -------------------------------------------------------------------------------------------- */
 
-static void note_round(progress *p, uint64_t round)
+static void record_round(progress *p, uint64_t round)
 {
     if (round > p->round)
         p->round = round;
 }
 
-static void on_refused(fc_raft *r, progress *p, const fc_raft_message *m)
+static void handle_rejection(fc_raft *r, progress *p, const fc_raft_message *m)
 {
     if (m->hint > m->index) {
-        on_decided_there(r, p, m);
+        raft_handle_commit_ahead(r, p, m);
         return;
     }
-    if (m->index <= p->match || (p->flow == PROBES && (m->index != p->next - 1 || !p->waits)) || p->flow == NEEDS_BASE)
-        return; /* late, or once more: he has got further since */
+    if (m->index <= p->match_index || (p->state == PROGRESS_PROBE && (m->index != p->next_index - 1 || !p->paused)) ||
+        p->state == PROGRESS_SNAPSHOT)
+        return; /* The rejection is stale or a duplicate. */
     uint64_t next = m->hint;
-    while (next > r->log.base && next > p->match && log_term(&r->log, next) > m->log_term)
+    while (next > r->log.snapshot_index && next > p->match_index && raft_log_term(&r->log, next) > m->log_term)
         next--;
-    if (next == r->log.base && log_term(&r->log, next) > m->log_term)
-        next--; /* he differs from what has been given up: he needs a copy */
-    p->flow = PROBES;
-    p->waits = false;
-    p->next = (next > p->match ? next : p->match) + 1;
+    if (next == r->log.snapshot_index && raft_log_term(&r->log, next) > m->log_term)
+        next--; /* The logs conflict within the compacted prefix, so the follower needs a snapshot. */
+    p->state = PROGRESS_PROBE;
+    p->paused = false;
+    p->next_index = (next > p->match_index ? next : p->match_index) + 1;
 }
 
-void on_append_answer(fc_raft *r, const fc_raft_message *m)
+void raft_handle_append_entries_response(fc_raft *r, const fc_raft_message *m)
 {
-    progress *p = peer_of(r, m->from);
-    note_round(p, m->round);
-    if (!heed_losses(r, p, m))
+    progress *p = raft_find_progress(r, m->from);
+    record_round(p, m->round);
+    if (!raft_check_loss_count(r, p, m))
         return;
-    if (m->refused) {
-        on_refused(r, p, m);
+    if (m->rejected) {
+        handle_rejection(r, p, m);
         return;
     }
-    if (m->index > log_last(&r->log))
+    if (m->index > raft_log_last_index(&r->log))
         return;
-    if (m->index > p->match)
-        p->match = m->index;
-    if (!m->unflushed && m->index > p->flushed)
-        p->flushed = m->index;
-    if (p->next <= p->match)
-        p->next = p->match + 1;
-    if (p->match >= r->log.base && m->index >= r->log.base) {
-        p->flow = STREAMS;
-        p->waits = p->told_of_base = false;
+    if (m->index > p->match_index)
+        p->match_index = m->index;
+    if (!m->unsynced && m->index > p->durable_index)
+        p->durable_index = m->index;
+    if (p->next_index <= p->match_index)
+        p->next_index = p->match_index + 1;
+    if (p->match_index >= r->log.snapshot_index && m->index >= r->log.snapshot_index) {
+        p->state = PROGRESS_REPLICATE;
+        p->paused = p->snapshot_requested = false;
     }
-    advance_commit(r);
+    raft_advance_commit_index(r);
 }
 
-void on_heartbeat_answer(fc_raft *r, const fc_raft_message *m)
+void raft_handle_heartbeat_response(fc_raft *r, const fc_raft_message *m)
 {
-    progress *p = peer_of(r, m->from);
-    note_round(p, m->round);
-    extend_lease(p, m);
-    p->waits = false;
-    p->asks_again = p->flow == STREAMS && p->match + 1 < p->next;
+    progress *p = raft_find_progress(r, m->from);
+    record_round(p, m->round);
+    raft_extend_lease(p, m);
+    p->paused = false;
+    p->needs_probe = p->state == PROGRESS_REPLICATE && p->match_index + 1 < p->next_index;
 }
 
 void fc_raft_unreachable(fc_raft *r, uint64_t id)
 {
-    progress *p = r->role == FC_RAFT_LEADS ? peer_of(r, id) : NULL;
-    if (p && p->flow == STREAMS) {
-        p->flow = PROBES;
-        p->waits = false;
-        p->next = p->match + 1;
+    progress *p = r->role == FC_RAFT_LEADER ? raft_find_progress(r, id) : NULL;
+    if (p && p->state == PROGRESS_REPLICATE) {
+        p->state = PROGRESS_PROBE;
+        p->paused = false;
+        p->next_index = p->match_index + 1;
     }
 }
 
 void fc_raft_snapshot_done(fc_raft *r, uint64_t id, uint64_t index)
 {
-    progress *p = r->role == FC_RAFT_LEADS ? peer_of(r, id) : NULL;
-    if (!p || p->flow != NEEDS_BASE)
+    progress *p = r->role == FC_RAFT_LEADER ? raft_find_progress(r, id) : NULL;
+    if (!p || p->state != PROGRESS_SNAPSHOT)
         return;
-    p->flow = PROBES;
-    p->waits = p->told_of_base = false;
-    p->next = (index > p->match ? index : p->match) + 1; /* he needs another if more has been given up meanwhile */
+    p->state = PROGRESS_PROBE;
+    p->paused = p->snapshot_requested = false;
+    /* If the log was compacted further meanwhile, another snapshot follows. */
+    p->next_index = (index > p->match_index ? index : p->match_index) + 1;
 }
 
 bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer)
 {
-    const progress *p = r->role == FC_RAFT_LEADS ? peer_of((fc_raft *)r, id) : NULL;
+    const progress *p = r->role == FC_RAFT_LEADER ? raft_find_progress((fc_raft *)r, id) : NULL;
     if (p)
         *peer = (fc_raft_peer){.id = id,
-                               .match = id == r->o.id ? r->durable : p->match,
-                               .next = p->next,
-                               .silent_ms = id == r->o.id ? 0 : r->time - p->heard_at,
-                               .needs_snapshot = p->flow == NEEDS_BASE};
+                               .match_index = id == r->o.id ? r->durable_index : p->match_index,
+                               .next_index = p->next_index,
+                               .since_contact_ms = id == r->o.id ? 0 : r->time - p->last_contact,
+                               .needs_snapshot = p->state == PROGRESS_SNAPSHOT};
     return p != NULL;
 }

@@ -1,54 +1,58 @@
-/* An owner who has carried out what never was decided, or what the others have forgotten. In the first case his own
- * copy takes its place, and the log from there on; in the second raft has given up the log, and a leader sends his. */
+/* Recovery of a state machine that has diverged from the committed log. If it applied uncommitted entries, it is rolled
+ * back to the local snapshot and the log is replayed. If it applied entries that a quorum lost in a power loss, the
+ * core has already reset the log, and the leader sends a snapshot. */
 #include <errno.h>
 
 #include "internal.h"
 
-bool is_astray(const group *g) { return g->astray || g->decided > fc_raft_status_of(g->r).commit; }
+bool raft_has_diverged(const group *g) { return g->diverged || g->last_applied > fc_raft_status_of(g->r).commit_index; }
 
-void fc_raft_group_astray(group *g)
+void fc_raft_group_rollback(group *g)
 {
-    g->astray = !g->silent;
-    group_busy(g);
+    g->diverged = !g->failed;
+    raft_group_schedule(g);
 }
 
-/* False: not now. */
-static bool begin(group *g)
+/* Start reloading the local snapshot. Returns false if this must be retried later. */
+static bool begin_rollback(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);
-    fc_raft_copy copy = {.index = s.base};
-    fc_raft_place(g->r, copy.index, &copy.term, &copy.members);
-    if (g->has_copy && !(g->own_copy = g->ops->copy_open(g->owner, &copy)))
+    fc_raft_snapshot_meta snapshot = {.index = s.snapshot_index};
+    fc_raft_snapshot_meta_at(g->r, snapshot.index, &snapshot.term, &snapshot.members);
+    if (g->has_snapshot && !(g->rollback_reader = g->ops->snapshot_open(g->owner, &snapshot)))
         return false;
-    if (copy.index < s.base || copy.index > s.commit || g->ops->take_begin(g->owner, &copy) < 0) {
-        astray_end(g);
+    if (snapshot.index < s.snapshot_index || snapshot.index > s.commit_index ||
+        g->ops->receive_begin(g->owner, &snapshot) < 0) {
+        raft_rollback_end(g);
         return false;
     }
-    g->taking = (taking){.copy = copy, .from = g->h->o.id};
+    g->snapshot_in = (snapshot_in){.snapshot = snapshot, .from = g->h->o.id};
     return true;
 }
 
-void astray_end(group *g)
+void raft_rollback_end(group *g)
 {
-    if (g->own_copy)
-        g->ops->copy_close(g->owner, g->own_copy);
-    g->own_copy = NULL;
+    if (g->rollback_reader)
+        g->ops->snapshot_close(g->owner, g->rollback_reader);
+    g->rollback_reader = NULL;
 }
 
-void astray_turn(group *g)
+void raft_rollback_step(group *g)
 {
-    taking *t = &g->taking;
-    if (!g->astray || !fc_raft_status_of(g->r).base || (!t->copy.index && !begin(g)))
+    snapshot_in *t = &g->snapshot_in;
+    if (!g->diverged || !fc_raft_status_of(g->r).snapshot_index || (!t->snapshot.index && !begin_rollback(g)))
         return;
-    while (t->from == g->h->o.id && !t->whole && t->received - t->taken < COPY_WINDOW) {
-        char piece[COPY_PIECE];
-        int64_t n = g->own_copy ? g->ops->copy_read(g->owner, g->own_copy, t->received, piece, sizeof piece) : 0;
+    while (t->from == g->h->o.id && !t->complete && t->received - t->acked < SNAPSHOT_WINDOW) {
+        char chunk[SNAPSHOT_CHUNK];
+        int64_t n = g->rollback_reader
+                        ? g->ops->snapshot_read(g->owner, g->rollback_reader, t->received, chunk, sizeof chunk)
+                        : 0;
         if (n == -EAGAIN)
             return;
         uint64_t at = t->received;
         t->received += n > 0 ? (uint64_t)n : 0;
-        t->whole = n == 0;
-        if (n < 0 || g->ops->take(g->owner, at, piece, (size_t)n, t->whole) < 0)
-            fc_raft_group_refuse(g);
+        t->complete = n == 0;
+        if (n < 0 || g->ops->receive_chunk(g->owner, at, chunk, (size_t)n, t->complete) < 0)
+            fc_raft_group_snapshot_reject(g);
     }
 }

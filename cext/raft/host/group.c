@@ -1,4 +1,4 @@
-/* One group: its turn, and what its owner is told. */
+/* Drives one Raft group: applies committed entries, completes reads, sends messages and compacts the log. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -7,27 +7,27 @@
 #include "fc/base/hash.h"
 #include "internal.h"
 
-#define DECIDE_MAX 4096u /* entries in one turn: others want theirs, too */
-#define DECIDE_BYTES (1u << 20)
-#define ENTRY_EXTRA 16u /* counted for what is around an entry's text */
+#define APPLY_MAX 4096u /* Entries applied per loop iteration, so that one group cannot starve the others. */
+#define APPLY_BYTES (1u << 20)
+#define ENTRY_EXTRA 16u /* Overhead in bytes that is counted for each entry. */
 
-/* --- what the owner is told --------------------------------------------------------------------------------------- */
+/* --- state machine callbacks -------------------------------------------------------------------------------------- */
 
-static void decide(group *g)
+static void apply_committed(group *g)
 {
-    uint64_t commit = fc_raft_status_of(g->r).commit, bytes = 0;
-    for (uint32_t n = 0; g->decided < commit && !g->closed && !g->astray && !g->paused; n++) {
-        if (n == DECIDE_MAX || bytes > DECIDE_BYTES) {
-            group_busy(g);
+    uint64_t commit = fc_raft_status_of(g->r).commit_index, bytes = 0;
+    for (uint32_t n = 0; g->last_applied < commit && !g->closed && !g->diverged && !g->paused; n++) {
+        if (n == APPLY_MAX || bytes > APPLY_BYTES) {
+            raft_group_schedule(g);
             return;
         }
-        fc_raft_entry e = fc_raft_entry_at(g->r, ++g->decided);
-        if (e.kind != FC_RAFT_DATA && e.kind != FC_RAFT_QUICK)
+        fc_raft_entry e = fc_raft_entry_at(g->r, ++g->last_applied);
+        if (e.kind != FC_RAFT_DATA && e.kind != FC_RAFT_DATA_UNSYNCED)
             continue;
         bytes += e.n;
-        fc_raft_decided decided = {
-            .index = g->decided, .term = e.term, .entry = {e.p, e.n}, .ours = e.term == g->led_term};
-        g->ops->decided(g->owner, &decided);
+        fc_raft_committed_entry committed = {
+            .index = g->last_applied, .term = e.term, .entry = {e.p, e.n}, .is_local = e.term == g->leader_term};
+        g->ops->apply(g->owner, &committed);
     }
 }
 
@@ -38,7 +38,7 @@ static void log_leader_change(const group *g, const fc_raft_status *s)
     else if (s->leader)
         fc_event_log(FC_EVENT_INFO, g->event_group, "node %" PRIu64 " was elected leader (term %" PRIu64 ")", s->leader,
                      s->term);
-    else if (g->led_term)
+    else if (g->leader_term)
         fc_event_log(FC_EVENT_INFO, g->event_group, "this node stepped down as leader (term %" PRIu64 ")", s->term);
     else
         fc_event_log(FC_EVENT_INFO, g->event_group,
@@ -47,170 +47,174 @@ static void log_leader_change(const group *g, const fc_raft_status *s)
                      g->leader, s->term);
 }
 
-/* After what has been decided: proposals that are, are no longer in doubt. */
-static void tell_leader(group *g)
+/* Report a leader change. A former leader first applies all committed entries, so that those proposals are not reported
+ * as having an unknown outcome. */
+static void notify_leader_change(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);
-    uint64_t led_term = s.role == FC_RAFT_LEADS ? s.term : 0;
-    bool applying = g->decided < s.commit && !g->astray && !g->paused;
-    if ((s.leader == g->leader && led_term == g->led_term) || (g->led_term && applying))
+    uint64_t leader_term = s.role == FC_RAFT_LEADER ? s.term : 0;
+    bool applying = g->last_applied < s.commit_index && !g->diverged && !g->paused;
+    if ((s.leader == g->leader && leader_term == g->leader_term) || (g->leader_term && applying))
         return;
     log_leader_change(g, &s);
     g->leader = s.leader;
-    if (led_term && led_term != g->led_term)
-        g->led_since_ms = now_of(g->h);
-    g->led_term = led_term;
-    g->ops->led_by(g->owner, s.leader);
+    if (leader_term && leader_term != g->leader_term)
+        g->leader_since_ms = now_of(g->h);
+    g->leader_term = leader_term;
+    g->ops->leader_changed(g->owner, s.leader);
 }
 
-static fc_raft_reading *take_reading(group *g)
+static fc_raft_pending_read *pop_read(group *g)
 {
-    fc_raft_reading *r = g->readings;
-    if (!(g->readings = r->next))
-        g->readings_end = &g->readings;
+    fc_raft_pending_read *r = g->reads;
+    if (!(g->reads = r->next))
+        g->reads_end = &g->reads;
     return r;
 }
 
-static void refuse_reads(group *g)
+static void fail_reads(group *g)
 {
-    while (g->readings) {
-        fc_raft_reading *r = take_reading(g);
+    while (g->reads) {
+        fc_raft_pending_read *r = pop_read(g);
         r->done(r, FC_RAFT_ENOTLEADER);
     }
 }
 
-static void answer_reads(group *g)
+static void complete_reads(group *g)
 {
-    while (g->readings && !g->closed) {
-        fc_raft_reading *r = g->readings;
-        int state = fc_raft_readable(g->r, &r->ticket);
-        if (state == 0 || (state > 0 && (g->decided < r->ticket.index || is_astray(g))))
+    while (g->reads && !g->closed) {
+        fc_raft_pending_read *r = g->reads;
+        int state = fc_raft_read_ready(g->r, &r->request);
+        if (state == 0 || (state > 0 && (g->last_applied < r->request.index || raft_has_diverged(g))))
             return;
-        take_reading(g);
+        pop_read(g);
         r->done(r, state < 0 ? state : 0);
     }
 }
 
-/* --- the turn ----------------------------------------------------------------------------------------------------- */
+/* --- work per loop iteration -------------------------------------------------------------------------------------- */
 
 static void send_messages(group *g)
 {
     const fc_raft_message *m;
     while ((m = fc_raft_outgoing(g->r))) {
-        if (m->kind == FC_RAFT_SNAPSHOT) {
-            copy_needed(g, m->to);
+        if (m->kind == FC_RAFT_INSTALL_SNAPSHOT) {
+            raft_snapshot_enqueue(g, m->to);
             continue;
         }
-        peer *p = directory_find(&g->h->peers, m->to);
+        peer *p = raft_id_map_find(&g->h->peers, m->to);
         if (p)
-            peer_say(p, g, m);
+            raft_peer_send(p, g, m);
     }
 }
 
-/* Entries before the copy can go, but for the last few: who lags by less need not get the copy. */
+/* Compact the log up to the latest snapshot, but keep retained_bytes so that slightly lagging followers can catch
+ * up. */
 static void compact(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);
-    uint64_t upto = g->copied < s.durable ? g->copied : s.durable, kept = 0;
-    if (upto <= s.base)
+    uint64_t upto = g->compact_index < s.durable_index ? g->compact_index : s.durable_index, kept = 0;
+    if (upto <= s.snapshot_index)
         return;
-    while (upto > s.base && (kept += fc_raft_entry_at(g->r, upto).n + ENTRY_EXTRA) <= g->h->o.kept_bytes)
+    while (upto > s.snapshot_index && (kept += fc_raft_entry_at(g->r, upto).n + ENTRY_EXTRA) <= g->h->o.retained_bytes)
         upto--;
-    g->copied = 0; /* until there is another */
+    g->compact_index = 0; /* Compact only once per snapshot. */
     fc_raft_compact(g->r, upto);
-    if (upto > s.base)
+    if (upto > s.snapshot_index)
         fc_event_log(FC_EVENT_INFO, g->event_group, "compacted the Raft log after a snapshot (up to index %" PRIu64 ")",
                      upto);
 }
 
-void group_turn(group *g)
+void raft_group_process(group *g)
 {
-    if (g->silent)
+    if (g->failed)
         return;
     fc_raft_flush(g->r);
-    astray_turn(g);
-    decide(g);
+    raft_rollback_step(g);
+    apply_committed(g);
     if (!g->closed)
-        tell_leader(g);
-    answer_reads(g);
-    if (g->closed || g->silent)
+        notify_leader_change(g);
+    complete_reads(g);
+    if (g->closed || g->failed)
         return;
-    send_messages(g); /* messages refer to entries that may go now */
+    send_messages(g); /* Send first: queued messages refer to entries that compaction may free. */
     compact(g);
-    journal_save(g);
+    raft_journal_save(g);
     send_messages(g);
 }
 
-/* The log has stopped. A group of one has decided by it all that was proposed. */
-void group_finish(group *g)
+/* Apply the remaining committed entries after the WAL has stopped. In a single-member group, the final fsync has
+ * committed every proposal. */
+void raft_group_finish(group *g)
 {
     g->paused = false;
-    while (!g->silent && !g->closed && !g->astray && g->decided < fc_raft_status_of(g->r).commit)
-        decide(g);
-    refuse_reads(g);
+    while (!g->failed && !g->closed && !g->diverged && g->last_applied < fc_raft_status_of(g->r).commit_index)
+        apply_committed(g);
+    fail_reads(g);
 }
 
-void group_busy(group *g)
+void raft_group_schedule(group *g)
 {
-    if (g->busy)
+    if (g->scheduled)
         return;
-    g->busy = true;
-    g->next_busy = NULL;
-    *g->h->busy_end = g;
-    g->h->busy_end = &g->next_busy;
-    host_turn(g->h);
+    g->scheduled = true;
+    g->next_scheduled = NULL;
+    *g->h->scheduled_end = g;
+    g->h->scheduled_end = &g->next_scheduled;
+    raft_host_schedule(g->h);
 }
 
 void fc_raft_group_pause(group *g, bool paused)
 {
     g->paused = paused;
     if (!paused)
-        group_busy(g);
+        raft_group_schedule(g);
 }
 
-void group_silence(group *g, int error)
+void raft_group_fail(group *g, int error)
 {
-    if (g->silent)
+    if (g->failed)
         return;
-    g->silent = true;
-    fc_raft_group_refuse(g);
-    g->led_term = g->leader = 0;
-    refuse_reads(g);
+    g->failed = true;
+    fc_raft_group_snapshot_reject(g);
+    g->leader_term = g->leader = 0;
+    fail_reads(g);
     if (!g->closed)
         g->ops->failed(g->owner, error);
 }
 
-uint64_t group_heir(const group *g, uint64_t above)
+uint64_t raft_group_transfer_target(const group *g, uint64_t min_match_index)
 {
     const fc_raft_members *members = fc_raft_members_of(g->r);
-    uint64_t heir = 0;
+    uint64_t target = 0;
     for (uint32_t i = 0; i < members->len; i++) {
         fc_raft_peer p;
         uint64_t id = members->all[i].id;
         if (id == g->h->o.id || !(members->all[i].role & FC_RAFT_VOTER) || !fc_raft_peer_of(g->r, id, &p) ||
-            p.silent_ms > 3 * g->h->o.heartbeat_ms || p.match < above)
+            p.since_contact_ms > 3 * g->h->o.heartbeat_ms || p.match_index < min_match_index)
             continue;
-        above = p.match;
-        heir = id;
+        min_match_index = p.match_index;
+        target = id;
     }
-    return heir;
+    return target;
 }
 
-/* --- where its records are ---------------------------------------------------------------------------------------- */
+/* --- WAL positions ------------------------------------------------------------------------------------------------ */
 
-static void forget_marks(group *g)
+static void prune_marks(group *g)
 {
-    uint32_t gone = 0;
-    while (gone + 1 < g->marks_len && g->marks[gone + 1].first <= g->saved.base + 1)
-        gone++;
-    g->marks_len -= gone;
-    memmove(g->marks, g->marks + gone, g->marks_len * sizeof *g->marks);
+    uint32_t obsolete = 0;
+    while (obsolete + 1 < g->marks_len && g->marks[obsolete + 1].first <= g->saved.snapshot_index + 1)
+        obsolete++;
+    g->marks_len -= obsolete;
+    memmove(g->marks, g->marks + obsolete, g->marks_len * sizeof *g->marks);
 }
 
-/* Marks closer to each other than part of a segment gain nothing. A save of all entries needs none of the others. */
-bool group_mark(group *g, uint64_t first, fc_wal_pos begin)
+/* Record that the entries from index `first` are stored at or after WAL position `begin`. The WAL is truncated by whole
+ * segments, so closely spaced marks are skipped. A save of the whole log replaces all earlier marks. */
+bool raft_group_mark(group *g, uint64_t first, fc_wal_pos begin)
 {
-    if (first <= g->saved.base + 1)
+    if (first <= g->saved.snapshot_index + 1)
         g->marks_len = 0;
     while (g->marks_len && g->marks[g->marks_len - 1].first >= first)
         g->marks_len--;
@@ -225,11 +229,11 @@ bool group_mark(group *g, uint64_t first, fc_wal_pos begin)
         g->marks_cap = cap;
     }
     g->marks[g->marks_len++] = (mark){first, begin};
-    forget_marks(g);
+    prune_marks(g);
     return true;
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 static bool load(group *g, const image *i)
 {
@@ -237,8 +241,8 @@ static bool load(group *g, const image *i)
         if (fc_raft_load(g->r, &i->entries[n].entry) < 0)
             return false;
     g->saved = i->state;
-    g->saved_last = i->state.base + i->len;
-    return !i->known || group_mark(g, i->state.base + 1, image_begin(i));
+    g->saved_last = i->state.snapshot_index + i->len;
+    return !i->known || raft_group_mark(g, i->state.snapshot_index + 1, raft_image_begin(i));
 }
 
 int fc_raft_group_exclude(group *g, uint64_t id)
@@ -251,154 +255,155 @@ int fc_raft_group_exclude(group *g, uint64_t id)
 
 int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *options, group **out)
 {
-    if (!number || directory_find(&h->groups, number))
+    if (!number || raft_id_map_find(&h->groups, number))
         return number ? -EEXIST : -EINVAL;
     image fresh = {.number = number, .state.members = options->members};
-    image *known = directory_find(&h->images, number), *image = known ? known : &fresh;
-    int error = image_follow(image, &options->copy);
+    image *known = raft_id_map_find(&h->images, number), *image = known ? known : &fresh;
+    int error = raft_image_reconcile(image, &options->snapshot);
     if (error < 0)
         return error;
     fc_raft_options o = {.id = h->o.id,
                          .heartbeat_ms = h->o.heartbeat_ms,
                          .election_ms = h->o.election_ms,
                          .lease = h->o.lease,
-                         .boot = h->o.boot,
-                         .seed = fc_hash_next(&h->chance) ^ number};
+                         .boot_id = h->o.boot_id,
+                         .seed = fc_hash_next(&h->rng) ^ number};
     group *g = calloc(1, sizeof *g);
     if (!g)
         return -ENOMEM;
     *g = (group){
         .number = number, .h = h, .ops = options->ops, .owner = options->owner, .event_group = options->event_group};
-    g->readings_end = &g->readings;
+    g->reads_end = &g->reads;
     g->r = fc_raft_new(&o, &image->state, now_of(h));
-    if (!g->r || !load(g, image) || directory_add(&h->groups, g) < 0) {
-        group_free(g);
+    if (!g->r || !load(g, image) || raft_id_map_add(&h->groups, g) < 0) {
+        raft_group_free(g);
         return -ENOMEM;
     }
-    uint64_t base = fc_raft_status_of(g->r).base;
-    g->decided = options->copy.index > base ? options->copy.index : base;
-    g->has_copy = options->copy.index != 0;
+    uint64_t snapshot_index = fc_raft_status_of(g->r).snapshot_index;
+    g->last_applied = options->snapshot.index > snapshot_index ? options->snapshot.index : snapshot_index;
+    g->has_snapshot = options->snapshot.index != 0;
     if (known) {
-        directory_remove(&h->images, number);
-        image_free(known);
+        raft_id_map_remove(&h->images, number);
+        raft_image_free(known);
     }
-    group_busy(g);
+    raft_group_schedule(g);
     *out = g;
     return 0;
 }
 
-void group_free(group *g)
+void raft_group_free(group *g)
 {
     fc_raft_free(g->r);
     free(g->marks);
     free(g);
 }
 
-/* The turn frees it: we may be inside one of its callbacks. */
-void group_close(group *g)
+/* The group is freed at the end of the loop iteration, because one of its callbacks may still be running. */
+void raft_group_close(group *g)
 {
     g->closed = true;
-    copy_abandon(g);
-    fc_raft_group_refuse(g);
-    refuse_reads(g);
-    journal_abandon(g);
-    directory_remove(&g->h->groups, g->number);
-    group_busy(g);
+    raft_snapshot_abort_group(g);
+    fc_raft_group_snapshot_reject(g);
+    fail_reads(g);
+    raft_journal_detach(g);
+    raft_id_map_remove(&g->h->groups, g->number);
+    raft_group_schedule(g);
 }
 
-void fc_raft_host_forget(host *h, uint64_t number)
+void fc_raft_host_delete_group(host *h, uint64_t number)
 {
-    group *g = directory_find(&h->groups, number);
-    image *i = directory_find(&h->images, number);
+    group *g = raft_id_map_find(&h->groups, number);
+    image *i = raft_id_map_find(&h->images, number);
     if (g)
-        group_close(g);
+        raft_group_close(g);
     if (i) {
-        directory_remove(&h->images, number);
-        image_free(i);
+        raft_id_map_remove(&h->images, number);
+        raft_image_free(i);
     }
     if ((g || i) && !h->stats.error) {
-        journal_forget(h, number);
-        journal_sync(h);
+        raft_journal_delete_group(h, number);
+        raft_journal_sync(h);
     }
 }
 
-/* --- what clients want -------------------------------------------------------------------------------------------- */
+/* --- client requests ---------------------------------------------------------------------------------------------- */
 
-int fc_raft_group_propose(group *g, const char *p, size_t n, uint32_t how, uint64_t *index)
+int fc_raft_group_propose(group *g, const char *p, size_t n, uint32_t flags, uint64_t *index)
 {
     host *h = g->h;
-    if (g->silent || !g->led_term || g->led_term != fc_raft_status_of(g->r).term)
+    if (g->failed || !g->leader_term || g->leader_term != fc_raft_status_of(g->r).term)
         return FC_RAFT_ENOTLEADER;
     if (n > h->journal.entry_max)
         return -EMSGSIZE;
-    if (!(how & FC_RAFT_URGENT) && h->full)
+    if (!(flags & FC_RAFT_URGENT) && h->full)
         return -ENOSPC;
-    int64_t rc = fc_raft_propose(g->r, p, n, how & FC_RAFT_UNFLUSHED);
+    int64_t rc = fc_raft_propose(g->r, p, n, flags & FC_RAFT_UNSYNCED);
     if (rc < 0)
         return (int)rc;
     *index = (uint64_t)rc;
-    group_busy(g);
+    raft_group_schedule(g);
     return 0;
 }
 
-int fc_raft_group_read(group *g, fc_raft_reading *reading)
+int fc_raft_group_read(group *g, fc_raft_pending_read *read)
 {
-    bool over = g->silent || g->closed || g->h->stopped;
-    int rc = over ? FC_RAFT_ENOTLEADER : fc_raft_read(g->r, &reading->ticket);
+    bool stopped = g->failed || g->closed || g->h->stopped;
+    int rc = stopped ? FC_RAFT_ENOTLEADER : fc_raft_read_index(g->r, &read->request);
     if (rc < 0)
         return rc;
-    reading->next = NULL;
-    *g->readings_end = reading;
-    g->readings_end = &reading->next;
-    group_busy(g);
+    read->next = NULL;
+    *g->reads_end = read;
+    g->reads_end = &read->next;
+    raft_group_schedule(g);
     return 0;
 }
 
-/* The time is read now: the process may have been stopped since the turn began. */
+/* The lease check reads the clock afresh, because the process may have been paused since the loop cached the time. */
 bool fc_raft_group_lease(const group *g)
 {
-    return !g->silent && !g->astray && g->decided == fc_raft_status_of(g->r).commit &&
+    return !g->failed && !g->diverged && g->last_applied == fc_raft_status_of(g->r).commit_index &&
            fc_raft_has_lease(g->r, fc_monotonic_ns() / FC_NS_PER_MS);
 }
 
-int fc_raft_group_change(group *g, const fc_raft_members *wanted)
+int fc_raft_group_change(group *g, const fc_raft_members *new_config)
 {
-    int rc = g->silent ? FC_RAFT_ENOTLEADER : fc_raft_change(g->r, wanted);
-    group_busy(g);
+    int rc = g->failed ? FC_RAFT_ENOTLEADER : fc_raft_change_membership(g->r, new_config);
+    raft_group_schedule(g);
     return rc;
 }
 
-/* Proposals wait until he has all there is: where his disk stalls, that would be until the transfer is given up. */
+/* Return whether a member lacks committed entries. A leadership transfer to it would block proposals until it catches
+ * up or, if its disk has stalled, until the transfer times out. */
 static bool lags(const group *g, uint64_t id)
 {
     fc_raft_peer p;
-    return fc_raft_peer_of(g->r, id, &p) && p.match < fc_raft_status_of(g->r).commit;
+    return fc_raft_peer_of(g->r, id, &p) && p.match_index < fc_raft_status_of(g->r).commit_index;
 }
 
 int fc_raft_group_transfer(group *g, uint64_t to)
 {
-    int rc = g->silent ? FC_RAFT_ENOTLEADER : lags(g, to) ? FC_RAFT_EBUSY : fc_raft_transfer(g->r, to);
-    group_busy(g);
+    int rc = g->failed ? FC_RAFT_ENOTLEADER : lags(g, to) ? FC_RAFT_EBUSY : fc_raft_transfer_leadership(g->r, to);
+    raft_group_schedule(g);
     return rc;
 }
 
 bool fc_raft_group_peer_of(const group *g, uint64_t id, fc_raft_peer *peer)
 {
-    return !g->silent && fc_raft_peer_of(g->r, id, peer);
+    return !g->failed && fc_raft_peer_of(g->r, id, peer);
 }
 
 const fc_raft_members *fc_raft_group_members(const group *g) { return fc_raft_members_of(g->r); }
 
-/* The latest members in the log are others than those the last decided entry knows. */
+/* Return whether the latest configuration is joint or has not been applied yet. */
 static bool is_changing(const group *g)
 {
-    fc_raft_members decided;
-    uint64_t term, commit = fc_raft_status_of(g->r).commit;
-    fc_raft_place(g->r, g->decided < commit ? g->decided : commit, &term, &decided);
+    fc_raft_members committed;
+    uint64_t term, commit = fc_raft_status_of(g->r).commit_index;
+    fc_raft_snapshot_meta_at(g->r, g->last_applied < commit ? g->last_applied : commit, &term, &committed);
     const fc_raft_members *latest = fc_raft_members_of(g->r);
-    bool same = latest->len == decided.len;
+    bool same = latest->len == committed.len;
     for (uint32_t i = 0; i < latest->len; i++) {
-        same = same && latest->all[i].id == decided.all[i].id && latest->all[i].role == decided.all[i].role;
+        same = same && latest->all[i].id == committed.all[i].id && latest->all[i].role == committed.all[i].role;
         same = same && !(latest->all[i].role & FC_RAFT_OLD_VOTER);
     }
     return !same;
@@ -406,31 +411,33 @@ static bool is_changing(const group *g)
 
 fc_raft_group_status fc_raft_group_status_of(const group *g)
 {
-    fc_raft_group_status s = {.raft = fc_raft_status_of(g->r), .decided = g->decided, .changing = is_changing(g)};
-    if (g->silent) {
-        s.raft.role = FC_RAFT_FOLLOWS;
+    fc_raft_group_status s = {
+        .raft = fc_raft_status_of(g->r), .last_applied = g->last_applied, .changing = is_changing(g)};
+    if (g->failed) {
+        s.raft.role = FC_RAFT_FOLLOWER;
         s.raft.leader = 0;
     }
     return s;
 }
 
-/* --- copies ------------------------------------------------------------------------------------------------------- */
+/* --- snapshots ---------------------------------------------------------------------------------------------------- */
 
-fc_raft_copy fc_raft_group_place(const group *g)
+fc_raft_snapshot_meta fc_raft_group_snapshot_meta(const group *g)
 {
-    if (is_astray(g))
-        return (fc_raft_copy){0};
-    fc_raft_copy copy = {.index = g->decided};
-    fc_raft_place(g->r, copy.index, &copy.term, &copy.members);
-    return copy;
+    if (raft_has_diverged(g))
+        return (fc_raft_snapshot_meta){0};
+    fc_raft_snapshot_meta snapshot = {.index = g->last_applied};
+    fc_raft_snapshot_meta_at(g->r, snapshot.index, &snapshot.term, &snapshot.members);
+    return snapshot;
 }
 
-void fc_raft_group_copied(group *g, const fc_raft_copy *copy)
+void fc_raft_group_snapshot_saved(group *g, const fc_raft_snapshot_meta *snapshot)
 {
-    g->copy_asked = false;
-    if (copy->index > fc_raft_status_of(g->r).commit) /* it was made of what the others have forgotten */
+    g->snapshot_requested = false;
+    /* The snapshot includes entries that a quorum lost in a power loss. */
+    if (snapshot->index > fc_raft_status_of(g->r).commit_index)
         return;
-    g->copied = copy->index;
-    g->has_copy = true;
-    group_busy(g);
+    g->compact_index = snapshot->index;
+    g->has_snapshot = true;
+    raft_group_schedule(g);
 }

@@ -1,10 +1,10 @@
-/* Two nodes prove to each other that they have the secret, without saying it.
+/* Mutual challenge-response authentication of peers with a shared secret.
  *
- *     caller: hello            called: hello            each with a fresh number
- *     caller: proof            called: proof            HMAC-SHA256 over who proves, and both hellos
+ *     initiator: hello      responder: hello      each with a random nonce
+ *     initiator: proof      responder: proof      HMAC-SHA256 over the sender's role and both hellos
  *
- * The caller proves first: who merely knocks at our port learns nothing that he could try secrets on. A proof holds for
- * these two nodes, in these roles, and for these numbers, so none can be used again or be sent back.
+ * The initiator sends its proof first, so an unauthenticated client gets nothing to run a dictionary attack on. A proof
+ * is bound to the node IDs, roles and nonces, which prevents replay and reflection.
  *
  * Each hello contains its sender's cluster ID, so the proofs authenticate both IDs. */
 #include <errno.h>
@@ -19,7 +19,7 @@
 
 static const char MAGIC[8] = "fcraft2\n";
 
-int hello_write(char hello[HELLO], uint64_t from, uint64_t to, const char cluster_id[FC_RAFT_CLUSTER_ID])
+int raft_hello_write(char hello[HELLO], uint64_t from, uint64_t to, const char cluster_id[FC_RAFT_CLUSTER_ID])
 {
     memcpy(hello, MAGIC, sizeof MAGIC);
     fc_put64(hello + 8, from);
@@ -28,24 +28,24 @@ int hello_write(char hello[HELLO], uint64_t from, uint64_t to, const char cluste
     return getrandom(hello + 24, NONCE, 0) == NONCE ? 0 : -EIO;
 }
 
-bool hello_read(const char hello[HELLO], uint64_t *from, uint64_t *to)
+bool raft_hello_read(const char hello[HELLO], uint64_t *from, uint64_t *to)
 {
     *from = fc_get64(hello + 8);
     *to = fc_get64(hello + 16);
     return memcmp(hello, MAGIC, sizeof MAGIC) == 0 && *from;
 }
 
-bool proof_write(const handshake *s, const char *secret, bool caller, char proof[PROOF])
+bool raft_proof_write(const handshake *s, const char *secret, bool initiator, char proof[PROOF])
 {
-    unsigned char text[1 + 2 * HELLO] = {caller ? 'c' : 'a'};
-    memcpy(text + 1, s->caller, HELLO);
-    memcpy(text + 1 + HELLO, s->called, HELLO);
+    unsigned char text[1 + 2 * HELLO] = {initiator ? 'c' : 'a'};
+    memcpy(text + 1, s->initiator, HELLO);
+    memcpy(text + 1 + HELLO, s->responder, HELLO);
     unsigned n = 0;
     return HMAC(EVP_sha256(), secret, (int)strlen(secret), text, sizeof text, (unsigned char *)proof, &n) && n == PROOF;
 }
 
-bool proof_holds(const handshake *s, const char *secret, bool caller, const char proof[PROOF])
+bool raft_proof_verify(const handshake *s, const char *secret, bool initiator, const char proof[PROOF])
 {
-    char right[PROOF];
-    return proof_write(s, secret, caller, right) && CRYPTO_memcmp(right, proof, PROOF) == 0;
+    char expected[PROOF];
+    return raft_proof_write(s, secret, initiator, expected) && CRYPTO_memcmp(expected, proof, PROOF) == 0;
 }

@@ -1,4 +1,4 @@
-/* A host's life, its turn, and the time. */
+/* Host lifecycle, listeners, the tick timer, and batched work at the end of each event loop iteration. */
 #include <errno.h>
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -15,58 +15,58 @@
 #include "internal.h"
 
 #define ACCEPT_BATCH 16
-#define ACCEPT_BACKOFF_MS 100 /* out of descriptors: the kernel's queue holds the others meanwhile */
-#define STRANGERS_MAX 64u     /* connections that have not said yet who they are */
-#define TEXT_KEPT (1u << 20)
-#define ENTRY_ROOM 1024u /* of a record, for what is around an entry */
+#define ACCEPT_BACKOFF_MS 100   /* Pause when out of file descriptors; connections wait in the listen backlog. */
+#define UNAUTHENTICATED_MAX 64u /* Maximum number of incoming connections that have not authenticated yet. */
+#define SCRATCH_RETAINED (1u << 20)
+#define ENTRY_OVERHEAD 1024u /* Bytes of a WAL record that are reserved for headers. */
 
-/* --- the turn ----------------------------------------------------------------------------------------------------- */
+/* --- work per loop iteration -------------------------------------------------------------------------------------- */
 
-void host_turn(host *h)
+void raft_host_schedule(host *h)
 {
     if (!h->stopped)
-        fc_loop_later(h->loop, &h->turn);
+        fc_loop_later(h->loop, &h->process_task);
 }
 
-static void forget_peers(host *h)
+static void free_dropped_peers(host *h)
 {
     for (uint32_t i = 0; i < h->peers.len; i++) {
         peer *p = h->peers.all[i];
         if (p->dropped && !p->link) {
-            directory_remove(&h->peers, p->id);
-            peer_free(p);
+            raft_id_map_remove(&h->peers, p->id);
+            raft_peer_free(p);
             i--;
         }
     }
 }
 
-static void end_turn(host *h)
+static void process_scheduled(host *h)
 {
-    group *g = h->busy;
-    h->busy = NULL;
-    h->busy_end = &h->busy;
+    group *g = h->scheduled;
+    h->scheduled = NULL;
+    h->scheduled_end = &h->scheduled;
     while (g) {
-        group *next = g->next_busy;
-        g->busy = false;
+        group *next = g->next_scheduled;
+        g->scheduled = false;
         if (g->closed)
-            group_free(g);
+            raft_group_free(g);
         else
-            group_turn(g);
+            raft_group_process(g);
         g = next;
     }
-    journal_cut(h);
-    journal_release(h);
+    raft_journal_truncate(h);
+    raft_journal_release(h);
     for (uint32_t i = 0; i < h->peers.len; i++)
-        peer_flush(h->peers.all[i]);
-    forget_peers(h);
+        raft_peer_flush(h->peers.all[i]);
+    free_dropped_peers(h);
 }
 
-static void on_turn(fc_loop *loop, fc_task *task)
+static void on_process(fc_loop *loop, fc_task *task)
 {
     (void)loop;
-    host *h = FC_CONTAINER_OF(task, host, turn);
+    host *h = FC_CONTAINER_OF(task, host, process_task);
     if (!h->stopped)
-        end_turn(h);
+        process_scheduled(h);
 }
 
 static void on_tick(fc_timer *timer, void *ctx)
@@ -76,20 +76,20 @@ static void on_tick(fc_timer *timer, void *ctx)
     uint64_t now = now_of(h);
     for (uint32_t i = 0; i < h->groups.len; i++) {
         group *g = h->groups.all[i];
-        if (!g->silent) {
+        if (!g->failed) {
             fc_raft_tick(g->r, now);
-            group_busy(g);
+            raft_group_schedule(g);
         }
     }
-    journal_tick(h);
-    health_tick(h);
+    raft_journal_tick(h);
+    raft_health_tick(h);
     for (uint32_t i = 0; i < h->peers.len; i++)
-        peer_tick(h->peers.all[i]);
-    fc_grow_reset(&h->text, TEXT_KEPT);
+        raft_peer_tick(h->peers.all[i]);
+    fc_grow_reset(&h->scratch, SCRATCH_RETAINED);
     fc_loop_timer(h->loop, &h->tick, now + tick_ms(h));
 }
 
-/* --- connections that come ---------------------------------------------------------------------------------------- */
+/* --- incoming connections ----------------------------------------------------------------------------------------- */
 
 static void on_retry(fc_timer *timer, void *ctx)
 {
@@ -113,11 +113,11 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
             }
             return;
         }
-        if (h->strangers >= STRANGERS_MAX || h->strangers >= fc_fd_share()) {
-            link_make_room(h);
+        if (h->unauthenticated >= UNAUTHENTICATED_MAX || h->unauthenticated >= fc_fd_share()) {
+            raft_link_evict_unauthenticated(h);
             loop->stats.rejected++;
         }
-        if (link_accept(h, fd) < 0) {
+        if (raft_link_accept(h, fd) < 0) {
             h->stats.refused++;
             close(fd);
         }
@@ -142,7 +142,7 @@ int fc_raft_host_listen(host *h, int fd)
 static void free_listener(fc_loop *loop, fc_task *task)
 {
     (void)loop;
-    free(FC_CONTAINER_OF(task, listener, gone));
+    free(FC_CONTAINER_OF(task, listener, free_task));
 }
 
 static void close_listeners(host *h)
@@ -152,13 +152,13 @@ static void close_listeners(host *h)
         h->listeners = l->next;
         fc_loop_timer_cancel(h->loop, &l->retry);
         fc_loop_unwatch(h->loop, &l->io);
-        l->gone.fn = free_listener;
-        fc_loop_later(h->loop, &l->gone);
+        l->free_task.fn = free_listener;
+        fc_loop_later(h->loop, &l->free_task);
     }
 }
 
-/* Another one each time the machine starts. 0: nobody knows, so that nothing counts before it is flushed. */
-static uint64_t boot_of_machine(void)
+/* Return a hash of the Linux boot ID. Returns 0 if it is unavailable, which disables unsynced entries. */
+static uint64_t read_boot_id(void)
 {
     char text[36];
     int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
@@ -168,18 +168,18 @@ static uint64_t boot_of_machine(void)
     return n == sizeof text ? fc_hash(&(fc_hash_key){0}, text, sizeof text) | 2 : 0;
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 static void set_defaults(fc_raft_host_options *o)
 {
     o->heartbeat_ms = o->heartbeat_ms ? o->heartbeat_ms : 100;
     o->election_ms = o->election_ms ? o->election_ms : 1000;
     o->stall_ms = o->stall_ms ? o->stall_ms : 250;
-    o->boot = o->boot ? o->boot : boot_of_machine();
+    o->boot_id = o->boot_id ? o->boot_id : read_boot_id();
     o->peers_max = o->peers_max ? o->peers_max : 128;
     o->queue_bytes = o->queue_bytes ? o->queue_bytes : 32u << 20;
-    o->kept_bytes = o->kept_bytes ? o->kept_bytes : 1u << 20;
-    o->copy_bytes_max = o->copy_bytes_max ? o->copy_bytes_max : 128u << 20;
+    o->retained_bytes = o->retained_bytes ? o->retained_bytes : 1u << 20;
+    o->snapshot_bytes_per_s = o->snapshot_bytes_per_s ? o->snapshot_bytes_per_s : 128u << 20;
     if (!o->log.segment_bytes)
         o->log = FC_WAL_OPTIONS;
 }
@@ -194,13 +194,13 @@ int fc_raft_host_open(fc_disk *disk, const fc_raft_host_options *options, host *
     h->o = *options;
     set_defaults(&h->o);
     h->disk = disk;
-    h->busy_end = &h->busy;
-    fc_grow_init(&h->text, FRAME_MAX - ENTRY_ROOM);
-    h->journal.entry_max = h->o.log.record_bytes_max - ENTRY_ROOM;
+    h->scheduled_end = &h->scheduled;
+    fc_grow_init(&h->scratch, FRAME_MAX - ENTRY_OVERHEAD);
+    h->journal.entry_max = h->o.log.record_bytes_max - ENTRY_OVERHEAD;
     int error = fc_wal_open(disk, &h->o.log, &h->journal.wal);
     if (error == 0)
-        error = journal_recover(h);
-    if (error == 0 && getrandom(&h->chance, sizeof h->chance, 0) != sizeof h->chance)
+        error = raft_journal_recover(h);
+    if (error == 0 && getrandom(&h->rng, sizeof h->rng, 0) != sizeof h->rng)
         error = -EIO;
     if (error < 0) {
         fc_raft_host_free(h);
@@ -213,9 +213,9 @@ int fc_raft_host_open(fc_disk *disk, const fc_raft_host_options *options, host *
 int fc_raft_host_start(host *h, fc_loop *loop)
 {
     h->loop = loop;
-    h->turn.fn = on_turn;
+    h->process_task.fn = on_process;
     h->tick.fn = on_tick;
-    int error = journal_start(h);
+    int error = raft_journal_start(h);
     if (error < 0) {
         h->loop = NULL;
         return error;
@@ -230,25 +230,25 @@ void fc_raft_host_set_cluster_id(host *h, const char id[FC_RAFT_CLUSTER_ID])
         return;
     memcpy(h->cluster_id, id, sizeof h->cluster_id);
     while (h->links)
-        link_close(h->links);
+        raft_link_close(h->links);
 }
 
-void fc_raft_host_retire(host *h)
+void fc_raft_host_transfer_all(host *h)
 {
     for (uint32_t i = 0; i < h->groups.len; i++) {
         group *g = h->groups.all[i];
-        uint64_t heir = group_heir(g, 0);
-        if (!g->silent && heir && fc_raft_transfer(g->r, heir) == 0)
-            group_busy(g);
+        uint64_t target = raft_group_transfer_target(g, 0);
+        if (!g->failed && target && fc_raft_transfer_leadership(g->r, target) == 0)
+            raft_group_schedule(g);
     }
 }
 
-uint32_t fc_raft_host_leads(const host *h)
+uint32_t fc_raft_host_leader_count(const host *h)
 {
     uint32_t leads = 0;
     for (uint32_t i = 0; i < h->groups.len; i++) {
         const group *g = h->groups.all[i];
-        leads += !g->silent && fc_raft_status_of(g->r).role == FC_RAFT_LEADS;
+        leads += !g->failed && fc_raft_status_of(g->r).role == FC_RAFT_LEADER;
     }
     return leads;
 }
@@ -259,46 +259,46 @@ int fc_raft_host_stop(host *h)
         return h->stats.error;
     for (uint32_t i = 0; i < h->groups.len; i++) {
         group *g = h->groups.all[i];
-        fc_raft_settle(g->r);
-        group_busy(g);
+        fc_raft_mark_clean(g->r);
+        raft_group_schedule(g);
     }
-    end_turn(h);
+    process_scheduled(h);
     h->stopped = true;
     close_listeners(h);
     fc_loop_timer_cancel(h->loop, &h->tick);
     while (h->links)
-        link_close(h->links);
+        raft_link_close(h->links);
     for (uint32_t i = 0; i < h->peers.len; i++)
         fc_loop_timer_cancel(h->loop, &((peer *)h->peers.all[i])->retry);
-    journal_stop(h);
+    raft_journal_stop(h);
     for (uint32_t i = 0; i < h->groups.len; i++)
-        group_finish(h->groups.all[i]);
+        raft_group_finish(h->groups.all[i]);
     return h->stats.error;
 }
 
 void fc_raft_host_free(host *h)
 {
     while (h->groups.len)
-        group_close(h->groups.all[0]);
-    while (h->busy) {
-        group *g = h->busy;
-        h->busy = g->next_busy;
-        group_free(g);
+        raft_group_close(h->groups.all[0]);
+    while (h->scheduled) {
+        group *g = h->scheduled;
+        h->scheduled = g->next_scheduled;
+        raft_group_free(g);
     }
     for (uint32_t i = 0; i < h->peers.len; i++)
-        peer_free(h->peers.all[i]);
+        raft_peer_free(h->peers.all[i]);
     for (uint32_t i = 0; i < h->images.len; i++)
-        image_free(h->images.all[i]);
+        raft_image_free(h->images.all[i]);
     free(h->groups.all);
     free(h->peers.all);
     free(h->images.all);
-    free(h->text.p);
+    free(h->scratch.p);
     if (h->journal.wal)
         fc_wal_close(h->journal.wal);
     free(h);
 }
 
-/* --- looking ------------------------------------------------------------------------------------------------------ */
+/* --- statistics --------------------------------------------------------------------------------------------------- */
 
 fc_raft_host_stats fc_raft_host_stats_of(const host *h)
 {
@@ -306,7 +306,7 @@ fc_raft_host_stats fc_raft_host_stats_of(const host *h)
     fc_wal_report log;
     fc_wal_get_report(h->journal.wal, &log);
     s.groups = h->groups.len;
-    s.leads = fc_raft_host_leads(h);
+    s.leader_count = fc_raft_host_leader_count(h);
     s.peers = h->peers.len;
     s.log_bytes = log.end - log.first;
     s.syncs = log.syncs;
@@ -319,8 +319,8 @@ void fc_raft_host_log_report(const host *h, fc_wal_report *out) { fc_wal_get_rep
 
 uint64_t fc_raft_host_next_group(const host *h, uint64_t after)
 {
-    const group *open = directory_after(&h->groups, after);
-    const image *known = directory_after(&h->images, after);
+    const group *open = raft_id_map_next(&h->groups, after);
+    const image *known = raft_id_map_next(&h->images, after);
     uint64_t number = open ? open->number : 0;
     return known && (!number || known->number < number) ? known->number : number;
 }

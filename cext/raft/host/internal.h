@@ -1,15 +1,4 @@
-/* internal.h - what the files of a host share.
- *
- * host.c       life, the turn, and the time
- * group.c      one group: what is decided, who leads, reads
- * journal.c    groups' saves in the shared log, and where it can be cut; record.c  their bytes;
- * recover.c    what the log had at the start
- * health.c     a disk that stalls, fills up or fails
- * peer.c       other nodes: connecting, what waits for them; link.c  one connection; handshake.c  who is there
- * frame.c      what connections carry
- * copy_out.c, copy_in.c    a group's copy on its way; astray.c  to its own owner
- * directory.c  things by number
- */
+/* Internal state and functions of the multi-Raft host. ../README.md lists the role of each file. */
 #ifndef FC_RAFT_HOST_INTERNAL_H
 #define FC_RAFT_HOST_INTERNAL_H
 
@@ -24,123 +13,125 @@ typedef struct fc_raft_group group;
 typedef struct peer peer;
 typedef struct link link_t;
 
-/* --- directory.c -------------------------------------------------------------------------------------------------- */
+/* --- id_map.c ----------------------------------------------------------------------------------------------------- */
 
-/* Things that begin with their number, in its order. */
-typedef struct directory {
+/* Sorted array of pointers to objects whose first field is a uint64_t ID. */
+typedef struct id_map {
     void **all;
     uint32_t len, cap;
-} directory;
+} id_map;
 
-void *directory_find(const directory *d, uint64_t number);
-void *directory_after(const directory *d, uint64_t number); /* the next higher */
-int directory_add(directory *d, void *thing);               /* 0 or -ENOMEM. REQUIRES: none has its number */
-void directory_remove(directory *d, uint64_t number);
+void *raft_id_map_find(const id_map *d, uint64_t number);
+void *raft_id_map_next(const id_map *d, uint64_t number); /* Return the item with the next higher ID, or NULL. */
+/* Insert an item with an unused ID. Returns 0 or -ENOMEM. */
+int raft_id_map_add(id_map *d, void *item);
+void raft_id_map_remove(id_map *d, uint64_t number);
 
 /* --- recover.c ---------------------------------------------------------------------------------------------------- */
 
-/* Entries from `first` on stand in the log behind `begin`, as does all else about the group. */
+/* A group's entries from index `first`, and its latest state, are stored at or after WAL position `begin`. */
 typedef struct mark {
     uint64_t first;
     fc_wal_pos begin;
 } mark;
 
-typedef struct kept_entry {
-    fc_raft_entry entry; /* its bytes are ours */
-    fc_wal_pos begin;    /* of its record */
-} kept_entry;
+typedef struct recovered_entry {
+    fc_raft_entry entry; /* Owns its payload. */
+    fc_wal_pos begin;    /* WAL position of the record that contains the entry. */
+} recovered_entry;
 
-/* What the log had of a group that has not been opened. */
+/* State and log of a group that was recovered from the WAL but has not been opened yet. */
 typedef struct image {
     uint64_t number;
     fc_raft_state state;
-    uint64_t first; /* index of entries[0] */
-    kept_entry *entries;
+    uint64_t first; /* Log index of entries[0]. */
+    recovered_entry *entries;
     uint32_t len, cap;
-    fc_wal_pos latest; /* where its last record begins */
-    bool known;        /* there is one */
+    fc_wal_pos latest; /* WAL position of the group's latest record. */
+    bool known;        /* The WAL has at least one record for the group. */
 } image;
 
-int journal_recover(host *h);
-void image_free(image *i);
-/* Where its oldest record begins. */
-fc_wal_pos image_begin(const image *i);
-/* Makes it what the owner's copy is followed by. 0, -EINVAL: something is missing between them. */
-int image_follow(image *i, const fc_raft_copy *copy);
+int raft_journal_recover(host *h);
+void raft_image_free(image *i);
+/* Return the WAL position of the oldest record that the recovered group needs. */
+fc_wal_pos raft_image_begin(const image *i);
+/* Reconcile a recovered log with the state machine's snapshot. Returns 0, or -EINVAL if there is a gap between them. */
+int raft_image_reconcile(image *i, const fc_raft_snapshot_meta *snapshot);
 
 /* --- record.c ----------------------------------------------------------------------------------------------------- */
 
-enum { RECORD_SAVE = 1, RECORD_FORGET = 2 };
+enum { RECORD_SAVE = 1, RECORD_DELETE_GROUP = 2 };
 
 typedef struct save_head {
-    uint64_t number; /* of the group */
+    uint64_t number; /* Group number. */
     fc_raft_state state;
-    uint64_t first, last; /* the log ends at `last`; this record may have less, and others follow */
+    uint64_t first, last; /* First index in this record, and last index of the save, which may span records. */
     uint32_t count;
 } save_head;
 
-#define SAVE_HEAD 512u /* at most, of a record but its entries' text */
+#define SAVE_HEAD 512u /* Upper bound on the size of a record header, in bytes. */
 
-/* False: no memory. */
-bool save_head_write(fc_grow *out, const save_head *s);
-bool save_entry_write(fc_grow *out, const fc_raft_entry *e);
-/* Where its entries begin, or NULL. */
-const char *save_head_read(save_head *s, const char *p, const char *end);
-/* The next of them, or NULL. */
-const char *save_entry_read(fc_raft_entry *e, const char *p, const char *end);
+/* Append an encoded record header to `out`. Returns false if out of memory. */
+bool raft_save_head_write(fc_grow *out, const save_head *s);
+bool raft_save_entry_write(fc_grow *out, const fc_raft_entry *e);
+/* Decode a record header. Returns a pointer to the first entry, or NULL if the header is malformed. */
+const char *raft_save_head_read(save_head *s, const char *p, const char *end);
+/* Decode one log entry. Returns a pointer past it, or NULL if it is malformed. */
+const char *raft_save_entry_read(fc_raft_entry *e, const char *p, const char *end);
 
 /* --- journal.c ---------------------------------------------------------------------------------------------------- */
 
-typedef struct save { /* under way */
-    group *g;         /* NULL: closed meanwhile */
+typedef struct save { /* A save that is not durable yet. */
+    group *g;         /* NULL if the group has been closed. */
     uint64_t number;
-    fc_wal_pos pos; /* FC_WAL_NOTHING: some of it is in the backlog */
+    fc_wal_pos pos; /* End position in the WAL, or FC_WAL_NOTHING while in the backlog. */
     uint64_t since_ms;
-    bool waits; /* somebody, for the disk */
+    bool must_sync; /* Raft is waiting for the fsync. */
 } save;
 
 typedef struct journal {
     fc_wal *wal;
     fc_wal_watch watch;
     fc_io io;
-    fc_task look;   /* something is durable already */
-    fc_wal_pos end; /* of our last record */
-    save *saves;    /* in their order, from saves_at on */
+    fc_task poll_task; /* Scheduled when an awaited WAL position has already been reached. */
+    fc_wal_pos end;    /* End position of the last appended record. */
+    save *saves;       /* FIFO queue whose head is at saves_at. */
     uint32_t saves_at, saves_len, saves_cap;
-    uint32_t written; /* so many of them the system has, or need not be told of */
+    uint32_t written; /* Number of queued saves that need no further fc_raft_written call. */
     fc_grow record;
-    fc_grow backlog; /* records that the log had no room for; meanwhile no group gets to save */
+    fc_grow backlog; /* Records that did not fit in the WAL. New saves wait until this is empty. */
     bool held;
-    fc_wal_pos cut_to, cut_after; /* once the latter is durable, what is before the former can go */
-    uint64_t cut_at_ms;           /* when we look again */
+    fc_wal_pos truncate_to,
+        truncate_after;      /* The WAL may be truncated before truncate_to once truncate_after is durable. */
+    uint64_t truncate_at_ms; /* Time of the next truncation check. */
     size_t entry_max;
 } journal;
 
-int journal_start(host *h);
-/* What the group wants to have saved. */
-void journal_save(group *g);
-/* The end of a turn: what was written in it goes to the disk. */
-void journal_release(host *h);
-void journal_forget(host *h, uint64_t number);
+int raft_journal_start(host *h);
+/* Append the group's unsaved state and entries to the WAL. */
+void raft_journal_save(group *g);
+/* Submit all records of this loop iteration to the WAL writer as one group commit. */
+void raft_journal_release(host *h);
+void raft_journal_delete_group(host *h, uint64_t number);
 /* Block until the appended records are durable, but for no longer than `stall_ms`. */
-void journal_sync(host *h);
-void journal_tick(host *h);
-/* From time to time, when the groups have had their turn. */
-void journal_cut(host *h);
-void journal_stop(host *h);
-/* It waits for none of the group's saves any more. */
-void journal_abandon(group *g);
-/* For how long the oldest save has waited. */
-uint64_t journal_waits_ms(const host *h);
+void raft_journal_sync(host *h);
+void raft_journal_tick(host *h);
+/* Truncate the WAL if a check is due. Call it after the scheduled groups have been processed. */
+void raft_journal_truncate(host *h);
+void raft_journal_stop(host *h);
+/* Detach a closing group from its pending saves. */
+void raft_journal_detach(group *g);
+/* Return how long the oldest save has been waiting for fsync, in milliseconds. */
+uint64_t raft_journal_sync_wait_ms(const host *h);
 
 /* --- group.c ------------------------------------------------------------------------------------------------------ */
 
-typedef struct taking { /* a copy, from another node */
-    fc_raft_copy copy;  /* index 0: none */
+typedef struct snapshot_in {        /* State of an incoming snapshot transfer. */
+    fc_raft_snapshot_meta snapshot; /* The index is 0 if no transfer is in progress. */
     uint64_t from;
-    uint64_t received, taken; /* bytes */
-    bool whole;
-} taking;
+    uint64_t received, acked; /* Bytes received, and bytes acknowledged by the state machine. */
+    bool complete;
+} snapshot_in;
 
 struct fc_raft_group {
     uint64_t number;
@@ -149,32 +140,32 @@ struct fc_raft_group {
     fc_raft *r;
     const fc_raft_group_ops *ops;
     void *owner;
-    group *next_busy;
-    bool busy, closed;
-    bool silent; /* its log has failed */
-    uint64_t decided;
-    uint64_t leader;   /* as the owner knows */
-    uint64_t led_term; /* in which this node leads, as the owner knows; 0: it does not */
-    uint64_t led_since_ms;
-    fc_raft_reading *readings, **readings_end;
-    uint64_t copied; /* index the owner's newest copy has */
-    bool has_copy;   /* he has made or taken one */
-    bool paused;     /* fc_raft_group_pause */
-    bool astray;     /* what he has is to be replaced by his own copy */
-    void *own_copy;  /* being read for that */
-    bool copy_asked; /* since the last one */
+    group *next_scheduled;
+    bool scheduled, closed;
+    bool failed; /* The group has stopped after a WAL failure. */
+    uint64_t last_applied;
+    uint64_t leader;      /* Leader last reported through ops->leader_changed. */
+    uint64_t leader_term; /* Term in which this node was reported as leader, or 0 if it is not the leader. */
+    uint64_t leader_since_ms;
+    fc_raft_pending_read *reads, **reads_end;
+    uint64_t compact_index;  /* Index of a new snapshot to compact the log to, or 0. */
+    bool has_snapshot;       /* A snapshot has been created or received. */
+    bool paused;             /* Applying is suspended by fc_raft_group_pause. */
+    bool diverged;           /* The state machine must be rolled back to the local snapshot. */
+    void *rollback_reader;   /* Handle of the local snapshot during a rollback. */
+    bool snapshot_requested; /* A snapshot has been requested and is not saved yet. */
 
-    fc_raft_state saved; /* as the log has it, or is getting it */
+    fc_raft_state saved; /* Persistent state last appended to the WAL. */
     uint64_t saved_last;
-    uint32_t saves; /* under way */
-    mark *marks;    /* the first has the oldest entry that is needed */
+    uint32_t saves; /* Number of saves that are not durable yet. */
+    mark *marks;    /* WAL positions in log order; the first covers the oldest entry still needed. */
     uint32_t marks_len, marks_cap;
 
-    uint64_t needy[FC_RAFT_MEMBERS]; /* members who need a copy */
-    uint32_t needy_len;
-    taking taking;
+    uint64_t snapshot_waiters[FC_RAFT_MEMBERS]; /* IDs of the members that are waiting for a snapshot. */
+    uint32_t snapshot_waiters_len;
+    snapshot_in snapshot_in;
 
-    uint64_t excluded[FC_RAFT_MEMBERS]; /* fc_raft_group_exclude */
+    uint64_t excluded[FC_RAFT_MEMBERS]; /* IDs of the members whose messages are ignored. */
     uint32_t excluded_len;
 };
 
@@ -186,159 +177,161 @@ static inline bool group_excludes(const group *g, uint64_t id)
     return false;
 }
 
-/* It has something to do at the end of the turn. */
-void group_busy(group *g);
-void group_turn(group *g);
-void group_finish(group *g);
-void group_close(group *g);
-void group_free(group *g);
-void group_silence(group *g, int error);
-/* The voter who has most of the log, and more than `above` of it; 0: none. */
-uint64_t group_heir(const group *g, uint64_t above);
-bool group_mark(group *g, uint64_t first, fc_wal_pos begin);
+/* Schedule the group for processing at the end of this loop iteration. */
+void raft_group_schedule(group *g);
+void raft_group_process(group *g);
+void raft_group_finish(group *g);
+void raft_group_close(group *g);
+void raft_group_free(group *g);
+void raft_group_fail(group *g, int error);
+/* Return the responsive voter with the highest match_index of at least `min_match_index`, or 0 if there is none. */
+uint64_t raft_group_transfer_target(const group *g, uint64_t min_match_index);
+bool raft_group_mark(group *g, uint64_t first, fc_wal_pos begin);
 
 /* --- frame.c ------------------------------------------------------------------------------------------------------ */
 
-/* A frame: length of what follows the head (4), its CRC32C, masked (4), kind (1), and what the kind says. */
+/* Frame layout: payload length (4 bytes), masked CRC32C (4), kind (1), payload. */
 enum {
-    FRAME_MESSAGES = 1, /* of raft: group, length, text, and again; none: a sign of life */
-    FRAME_OFFER,        /* a copy: group, raft's term, fc_raft_copy_write */
-    FRAME_TAKEN,        /* answer to an offer or a piece: group, index, offset */
-    FRAME_DONE,         /* group, index, whether all up to there is here: 0 or 1 */
-    FRAME_PIECE,        /* group, index, offset, whether it is the last: 0 or 1, bytes */
-    FRAME_TEXT,         /* of the owner's */
+    FRAME_MESSAGES = 1,   /* Raft messages as repeated (group, length, bytes). Empty for a keepalive. */
+    FRAME_SNAPSHOT_OFFER, /* Starts a snapshot transfer: group, term, snapshot metadata. */
+    FRAME_SNAPSHOT_ACK,   /* Acknowledges an offer or chunk: group, index, offset. */
+    FRAME_SNAPSHOT_DONE,  /* Ends a snapshot transfer: group, index, success flag. */
+    FRAME_SNAPSHOT_CHUNK, /* Snapshot data: group, index, offset, last-chunk flag, bytes. */
+    FRAME_APPLICATION,    /* Opaque payload from fc_raft_host_send. */
 };
 #define FRAME_HEAD 9u
 #define FRAME_MAX (64u << 20)
 
-/* What is added to `out` between the two is the frame's content. */
-bool frame_begin(fc_grow *out, uint8_t kind, size_t *at);
-void frame_end(fc_grow *out, size_t at);
-/* A whole frame: bytes used, 0: more are needed, -1: garbage. */
-int64_t frame_read(const char *p, size_t n, uint8_t *kind, fc_slice *content);
-/* So many numbers from its beginning. False: they are not there. */
-bool frame_numbers(fc_slice *content, uint64_t *to, uint32_t count);
-/* A frame of numbers, and bytes behind them. */
-bool frame_write(fc_grow *out, uint8_t kind, const uint64_t *numbers, uint32_t count, fc_slice rest);
-/* Carries out what a peer says. False: it makes no sense. */
-bool frame_heed(peer *p, uint8_t kind, fc_slice content);
+/* Start a frame in `out`. Append the payload, then pass `*at` to raft_frame_end. Returns false if out of memory. */
+bool raft_frame_begin(fc_grow *out, uint8_t kind, size_t *at);
+void raft_frame_end(fc_grow *out, size_t at);
+/* Parse one frame. Returns the bytes consumed, 0 if it is incomplete, or -1 if it is malformed. */
+int64_t raft_frame_read(const char *p, size_t n, uint8_t *kind, fc_slice *content);
+/* Consume `count` varints from the start of `content`. Returns false if it is truncated. */
+bool raft_frame_read_varints(fc_slice *content, uint64_t *to, uint32_t count);
+/* Append a frame whose payload is `count` varints followed by `rest`. Returns false if out of memory. */
+bool raft_frame_write(fc_grow *out, uint8_t kind, const uint64_t *fields, uint32_t count, fc_slice rest);
+/* Dispatch a frame from a peer. Returns false on a protocol error. */
+bool raft_frame_dispatch(peer *p, uint8_t kind, fc_slice content);
 
 /* --- handshake.c -------------------------------------------------------------------------------------------------- */
 
 #define NONCE 32u
 #define PROOF 32u
-#define HELLO (8u + 8u + 8u + NONCE + FC_RAFT_CLUSTER_ID) /* "fcraft2\n", sender, recipient, nonce, cluster ID */
+/* Size of a hello message: "fcraft2\n", sender, recipient, nonce, cluster ID. */
+#define HELLO (8u + 8u + 8u + NONCE + FC_RAFT_CLUSTER_ID)
 
 typedef struct handshake {
-    char caller[HELLO], called[HELLO];
+    char initiator[HELLO], responder[HELLO];
 } handshake;
 
-/* 0 or -errno: no random numbers. */
-int hello_write(char hello[HELLO], uint64_t from, uint64_t to, const char cluster_id[FC_RAFT_CLUSTER_ID]);
-/* False: it is none. */
-bool hello_read(const char hello[HELLO], uint64_t *from, uint64_t *to);
+/* Build a hello message with a random nonce. Returns 0, or -EIO if getrandom fails. */
+int raft_hello_write(char hello[HELLO], uint64_t from, uint64_t to, const char cluster_id[FC_RAFT_CLUSTER_ID]);
+/* Parse a hello message. Returns false if it is invalid. */
+bool raft_hello_read(const char hello[HELLO], uint64_t *from, uint64_t *to);
 static inline const char *hello_cluster_id(const char hello[HELLO]) { return hello + HELLO - FC_RAFT_CLUSTER_ID; }
-bool proof_write(const handshake *s, const char *secret, bool caller, char proof[PROOF]);
-bool proof_holds(const handshake *s, const char *secret, bool caller, const char proof[PROOF]);
+bool raft_proof_write(const handshake *s, const char *secret, bool initiator, char proof[PROOF]);
+bool raft_proof_verify(const handshake *s, const char *secret, bool initiator, const char proof[PROOF]);
 
 /* --- link.c ------------------------------------------------------------------------------------------------------- */
 
-typedef enum link_stage { LINK_CONNECTS, LINK_HELLO, LINK_PROOF, LINK_STANDS } link_stage;
+typedef enum link_stage { LINK_CONNECTING, LINK_HELLO, LINK_PROOF, LINK_ESTABLISHED } link_stage;
 
 struct link {
     fc_conn conn;
     host *h;
-    peer *peer; /* NULL: we do not know yet who it is */
+    peer *peer; /* NULL until an incoming connection has authenticated. */
     link_t *next, *prev;
     link_stage stage;
-    bool caller; /* are we */
+    bool initiator; /* This node opened the connection. */
     handshake shake;
     fc_grow in;
-    uint64_t said_ms, heard_ms;
+    uint64_t last_send_ms, last_receive_ms;
 };
 
-int link_call(peer *p);
-int link_accept(host *h, int fd);
-/* Who has waited longest without saying who he is goes. */
-void link_make_room(host *h);
-void link_close(link_t *l);
-void link_flush(link_t *l);
+int raft_link_connect(peer *p);
+int raft_link_accept(host *h, int fd);
+/* Close the oldest unauthenticated connection. */
+void raft_link_evict_unauthenticated(host *h);
+void raft_link_close(link_t *l);
+void raft_link_flush(link_t *l);
 
 /* --- peer.c ------------------------------------------------------------------------------------------------------- */
 
-typedef struct giving { /* a copy, to him */
-    group *g;           /* NULL: none */
-    void *reading;
-    fc_raft_copy copy;
-    bool answered; /* he has said from where on */
-    bool ended;    /* all of it is on its way */
-    uint64_t sent, taken;
-    int64_t allowance; /* bytes until the next tick */
-} giving;
+typedef struct snapshot_out { /* State of an outgoing snapshot transfer. */
+    group *g;                 /* NULL if no transfer is in progress. */
+    void *reader;
+    fc_raft_snapshot_meta snapshot;
+    bool accepted; /* The receiver has accepted the offer and sent its start offset. */
+    bool ended;    /* The last chunk has been queued. */
+    uint64_t sent, acked;
+    int64_t allowance; /* Bytes that the rate limit allows until the next tick. */
+} snapshot_out;
 
 struct peer {
     uint64_t id;
     host *h;
     fc_addr addr;
     link_t *link;
-    bool stands;
+    bool connected;
     bool dropped;
     uint64_t since_ms;
-    uint32_t pause_ms;
+    uint32_t backoff_ms;
     fc_timer retry;
-    const char *trouble;
-    const char *logged_trouble; /* Each reason for a failed connection is logged once. */
-    fc_grow out;                /* of this turn */
-    size_t messages_at;         /* the frame that takes messages, if has_messages */
+    const char *last_error;
+    const char *logged_error; /* Each reason for a failed connection is logged once. */
+    fc_grow out;              /* Frames queued in this loop iteration. */
+    size_t messages_at;       /* Offset in `out` of the open FRAME_MESSAGES frame, if has_messages. */
     bool has_messages;
-    giving giving;
-    uint64_t give_after_ms; /* the last one came to nothing */
+    snapshot_out snapshot_out;
+    uint64_t snapshot_retry_ms; /* Earliest time to retry after a failed snapshot transfer. */
 };
 
-peer *peer_known(host *h, uint64_t id); /* made if need be; NULL: no memory, or too many */
-/* He need not come by this one. */
-bool peer_has_better(const peer *p, const link_t *l);
-void peer_stands(peer *p, link_t *l);
-void peer_lost(peer *p);
-void peer_broke(peer *p);
-void peer_free(peer *p);
-/* A message of raft. What does not fit is lost. */
-void peer_say(peer *p, group *g, const fc_raft_message *m);
-/* Anything else: false, it did not fit. */
-bool peer_write(peer *p, uint8_t kind, const uint64_t *numbers, uint32_t count, fc_slice rest);
-size_t peer_waiting(const peer *p);
-void peer_flush(peer *p);
-void peer_tick(peer *p);
+peer *raft_peer_get_or_create(host *h,
+                              uint64_t id); /* Find or create a peer. Returns NULL if out of memory or at peers_max. */
+/* Return whether the peer's existing connection should be kept in preference to `l`. */
+bool raft_peer_prefers_existing(const peer *p, const link_t *l);
+void raft_peer_connected(peer *p, link_t *l);
+void raft_peer_disconnected(peer *p);
+void raft_peer_link_closed(peer *p);
+void raft_peer_free(peer *p);
+/* Queue a Raft message. It is dropped if the peer is disconnected or its send queue is full. */
+void raft_peer_send(peer *p, group *g, const fc_raft_message *m);
+/* Queue a frame. Returns false if the peer is disconnected or its send queue is full. */
+bool raft_peer_write(peer *p, uint8_t kind, const uint64_t *fields, uint32_t count, fc_slice rest);
+size_t raft_peer_queued_bytes(const peer *p);
+void raft_peer_flush(peer *p);
+void raft_peer_tick(peer *p);
 
-/* --- copy_out.c, copy_in.c ---------------------------------------------------------------------------------------- */
+/* --- snapshot_send.c, snapshot_receive.c -------------------------------------------------------------------------- */
 
-#define COPY_PIECE (64u << 10)
-#define COPY_WINDOW (2u << 20) /* of bytes that he has not dealt with */
+#define SNAPSHOT_CHUNK (64u << 10)
+#define SNAPSHOT_WINDOW (2u << 20) /* Maximum unacknowledged bytes in a snapshot transfer. */
 
-void copy_ask(group *g); /* the owner, to make one */
-void copy_needed(group *g, uint64_t by);
-/* Begins the next, or goes on with the one under way. */
-void copy_give(peer *p);
-void copy_tick(peer *p);
-void copy_give_up(peer *p);
-void copy_abandon(group *g); /* it closes */
-bool on_taken(peer *p, fc_slice content);
-bool on_done(peer *p, fc_slice content);
+void raft_snapshot_request(group *g); /* Request a new snapshot from the state machine. */
+void raft_snapshot_enqueue(group *g, uint64_t by);
+/* Continue the current snapshot transfer to the peer, or start the next one. */
+void raft_snapshot_send(peer *p);
+void raft_snapshot_tick(peer *p);
+void raft_snapshot_abort_peer(peer *p);
+void raft_snapshot_abort_group(group *g); /* Abort the outgoing snapshot transfers of a closing group. */
+bool raft_handle_snapshot_ack(peer *p, fc_slice content);
+bool raft_handle_snapshot_done(peer *p, fc_slice content);
 
-bool on_offer(peer *p, fc_slice content);
-bool on_piece(peer *p, fc_slice content);
+bool raft_handle_snapshot_offer(peer *p, fc_slice content);
+bool raft_handle_snapshot_chunk(peer *p, fc_slice content);
 
-/* --- astray.c ----------------------------------------------------------------------------------------------------- */
+/* --- divergence.c ------------------------------------------------------------------------------------------------- */
 
-/* What the owner has is not what was decided. */
-bool is_astray(const group *g);
-void astray_turn(group *g);
-void astray_end(group *g); /* the copy is not read any more */
+/* Return whether the state machine includes entries that are not committed. */
+bool raft_has_diverged(const group *g);
+void raft_rollback_step(group *g);
+void raft_rollback_end(group *g); /* Close the snapshot that a rollback was reading. */
 
-/* --- health.c ----------------------------------------------------------------------------------------------------- */
+/* --- disk_health.c ------------------------------------------------------------------------------------------------ */
 
-void health_tick(host *h);
-void health_failed(host *h, int error);
+void raft_health_tick(host *h);
+void raft_health_failed(host *h, int error);
 
 /* --- host.c ------------------------------------------------------------------------------------------------------- */
 
@@ -347,7 +340,7 @@ typedef struct listener {
     fc_io io;
     host *h;
     fc_timer retry;
-    fc_task gone;
+    fc_task free_task;
 } listener;
 
 struct fc_raft_host {
@@ -356,16 +349,16 @@ struct fc_raft_host {
     fc_disk *disk;
     fc_loop *loop;
     journal journal;
-    directory images, groups, peers;
-    group *busy, **busy_end;
-    fc_task turn;
+    id_map images, groups, peers;
+    group *scheduled, **scheduled_end;
+    fc_task process_task;
     fc_timer tick;
     listener *listeners;
     link_t *links;
-    uint32_t strangers;
-    fc_grow text; /* of one message */
-    uint64_t chance;
-    bool full; /* the disk */
+    uint32_t unauthenticated;
+    fc_grow scratch; /* Buffer for encoding one Raft message. */
+    uint64_t rng;
+    bool full; /* The disk is full. */
     uint64_t failed_at_ms;
     bool stopped;
     fc_raft_host_stats stats;
@@ -373,6 +366,6 @@ struct fc_raft_host {
 
 static inline uint64_t now_of(const host *h) { return fc_loop_now_ms(h->loop); }
 static inline uint32_t tick_ms(const host *h) { return h->o.heartbeat_ms / 2 ? h->o.heartbeat_ms / 2 : 1; }
-void host_turn(host *h); /* at the end of this turn of the loop */
+void raft_host_schedule(host *h); /* Process groups and flush peers at the end of this loop iteration. */
 
 #endif

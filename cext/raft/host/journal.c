@@ -1,8 +1,8 @@
-/* Groups' saves in the log that all of them share.
+/* Persists the state and log entries of all groups in one shared write-ahead log (WAL).
  *
- * A save is one record, or several when it is long. All records of a turn go to the disk together; a group hears of
- * its save when the last one is durable. A record has the group's whole state, so the latest is enough, with those that
- * hold entries nobody has given up yet: the marks say where these begin. */
+ * A save is one record, or several if it is large. All records of a loop iteration are synced together, and a group is
+ * notified when its save's last record is durable. Each record contains the group's full persistent state, so recovery
+ * needs only the latest record and those with uncompacted entries. The group's `marks` track where these start. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,15 +14,15 @@
 #include "fc/base/varint.h"
 #include "internal.h"
 
-#define RECORD_BYTES (1u << 20) /* then another begins */
-#define CUT_MS 1000u
-#define LOG_SEGMENTS 2u /* that may be there for nothing */
+#define RECORD_BYTES (1u << 20) /* A larger save is split into several records. */
+#define TRUNCATE_INTERVAL_MS 1000u
+#define LOG_SEGMENTS 2u /* Obsolete WAL segments tolerated before groups are made to release old records. */
 #define LOG_FACTOR 3u
 
-/* --- to the log --------------------------------------------------------------------------------------------------- */
+/* --- appending ---------------------------------------------------------------------------------------------------- */
 
-/* When the disk is full, what has been begun may use the room that is kept for it; new proposals are refused.
- * An entry may come from a leader with a larger limit, so only proposals are checked against this node's. */
+/* When the disk is full, accepted work may use the WAL's reserved space, and new proposals are rejected.
+ * An entry may come from a leader with a larger size limit, so only proposals are checked against this node's. */
 static int append(host *h, uint8_t type, fc_slice text, bool lazy)
 {
     journal *j = &h->journal;
@@ -39,7 +39,7 @@ static int append(host *h, uint8_t type, fc_slice text, bool lazy)
 
 static bool must_wait(int error) { return error == FC_WAL_EFULL || error == -ENOSPC || error == -ENOMEM; }
 
-/* Now, or when the log has room again. */
+/* Append a record to the WAL, or to the backlog if the WAL has no space. */
 static void write_record(host *h, uint8_t type, fc_slice text, bool lazy)
 {
     journal *j = &h->journal;
@@ -53,7 +53,7 @@ static void write_record(host *h, uint8_t type, fc_slice text, bool lazy)
         fc_grow_add(&j->backlog, text.p, text.n);
         return;
     }
-    health_failed(h, must_wait(error) ? -ENOMEM : error);
+    raft_health_failed(h, must_wait(error) ? -ENOMEM : error);
 }
 
 static void write_backlog(host *h)
@@ -66,7 +66,7 @@ static void write_backlog(host *h)
         int error = append(h, (uint8_t)*p, text, false);
         if (error < 0) {
             if (!must_wait(error))
-                health_failed(h, error);
+                raft_health_failed(h, error);
             break;
         }
         at += 5 + text.n;
@@ -82,10 +82,10 @@ static void write_backlog(host *h)
         if (j->saves[j->saves_at + i].pos == FC_WAL_NOTHING)
             j->saves[j->saves_at + i].pos = j->end;
     for (uint32_t i = 0; i < h->groups.len; i++)
-        group_busy(h->groups.all[i]);
+        raft_group_schedule(h->groups.all[i]);
 }
 
-static bool remember_save(journal *j, save s)
+static bool enqueue_save(journal *j, save s)
 {
     if (j->saves_at + j->saves_len == j->saves_cap) {
         if (j->saves_at > j->saves_cap / 2) {
@@ -104,7 +104,7 @@ static bool remember_save(journal *j, save s)
     return true;
 }
 
-/* Its log from `first` to `last`, with the state. lazy: nobody waits for the disk. */
+/* Write the group's state and its entries from `first` to `last`. With `lazy`, the fsync may be deferred. */
 static void write_save(group *g, const fc_raft_state *state, uint64_t first, uint64_t last, bool lazy)
 {
     host *h = g->h;
@@ -120,13 +120,13 @@ static void write_save(group *g, const fc_raft_state *state, uint64_t first, uin
             bytes += n;
         }
         fc_grow_reset(&j->record, RECORD_BYTES);
-        bool fits = save_head_write(&j->record, &s);
+        bool fits = raft_save_head_write(&j->record, &s);
         for (uint32_t i = 0; i < s.count && fits; i++) {
             fc_raft_entry e = fc_raft_entry_at(g->r, s.first + i);
-            fits = save_entry_write(&j->record, &e);
+            fits = raft_save_entry_write(&j->record, &e);
         }
         if (!fits) {
-            health_failed(h, -ENOMEM);
+            raft_health_failed(h, -ENOMEM);
             return;
         }
         write_record(h, RECORD_SAVE, (fc_slice){j->record.p, j->record.len}, lazy);
@@ -134,11 +134,11 @@ static void write_save(group *g, const fc_raft_state *state, uint64_t first, uin
     } while (s.first <= last);
     g->saved = *state;
     g->saved_last = last;
-    if (!group_mark(g, first, begin))
-        health_failed(h, -ENOMEM);
+    if (!raft_group_mark(g, first, begin))
+        raft_health_failed(h, -ENOMEM);
 }
 
-void journal_save(group *g)
+void raft_journal_save(group *g)
 {
     host *h = g->h;
     journal *j = &h->journal;
@@ -149,25 +149,25 @@ void journal_save(group *g)
                          "truncated Raft log entries that conflict with the leader's log "
                          "(indexes %" PRIu64 " to %" PRIu64 ")",
                          s.first, g->saved_last);
-        write_save(g, &s.state, s.first, s.last, !s.waits);
-        if (h->stats.error) /* it may not be in the log, and is never done */
+        write_save(g, &s.state, s.first, s.last, !s.must_sync);
+        if (h->stats.error) /* The save may be missing from the WAL, so it must never be reported as durable. */
             return;
-        save under_way = {g, s.number, j->backlog.len ? FC_WAL_NOTHING : j->end, now_of(h), s.waits};
-        if (!remember_save(j, under_way))
-            health_failed(h, -ENOMEM);
+        save pending = {g, s.number, j->backlog.len ? FC_WAL_NOTHING : j->end, now_of(h), s.must_sync};
+        if (!enqueue_save(j, pending))
+            raft_health_failed(h, -ENOMEM);
         g->saves++;
         h->stats.saves++;
     }
 }
 
-void journal_forget(host *h, uint64_t number)
+void raft_journal_delete_group(host *h, uint64_t number)
 {
     char text[FC_VARINT64_MAX];
-    write_record(h, RECORD_FORGET, (fc_slice){text, (size_t)(fc_put_varint(text, number) - text)}, false);
-    host_turn(h);
+    write_record(h, RECORD_DELETE_GROUP, (fc_slice){text, (size_t)(fc_put_varint(text, number) - text)}, false);
+    raft_host_schedule(h);
 }
 
-void journal_sync(host *h)
+void raft_journal_sync(host *h)
 {
     journal *j = &h->journal;
     if (j->held)
@@ -176,7 +176,7 @@ void journal_sync(host *h)
     fc_wal_wait_for(j->wal, j->end, (uint64_t)h->o.stall_ms * FC_NS_PER_MS); /* The next tick reports a failed log. */
 }
 
-void journal_abandon(group *g)
+void raft_journal_detach(group *g)
 {
     journal *j = &g->h->journal;
     for (uint32_t i = 0; i < j->saves_len; i++)
@@ -184,27 +184,27 @@ void journal_abandon(group *g)
             j->saves[j->saves_at + i].g = NULL;
 }
 
-/* --- from the disk ------------------------------------------------------------------------------------------------ */
+/* --- completions -------------------------------------------------------------------------------------------------- */
 
-/* Of those that nobody waits for on the disk, groups hear when the system has them. */
-static void take_written(host *h)
+/* Notify groups of saves that need no fsync and have reached the page cache. */
+static void notify_written(host *h)
 {
     journal *j = &h->journal;
     fc_wal_pos written = fc_wal_written(j->wal);
     for (; j->written < j->saves_len; j->written++) {
         const save *s = &j->saves[j->saves_at + j->written];
-        if (s->waits)
+        if (s->must_sync)
             continue;
         if (s->pos > written)
             return;
         if (s->g) {
             fc_raft_written(s->g->r, s->number);
-            group_busy(s->g);
+            raft_group_schedule(s->g);
         }
     }
 }
 
-static void take_saved(host *h)
+static void notify_durable(host *h)
 {
     journal *j = &h->journal;
     fc_wal_pos durable = fc_wal_durable(j->wal);
@@ -216,44 +216,44 @@ static void take_saved(host *h)
             continue;
         s->g->saves--;
         fc_raft_saved(s->g->r, s->number);
-        group_busy(s->g);
+        raft_group_schedule(s->g);
     }
     if (!j->saves_len)
         j->saves_at = 0;
-    take_written(h);
+    notify_written(h);
 }
 
-static void look(host *h)
+static void poll_wal(host *h)
 {
     journal *j = &h->journal;
-    take_saved(h);
+    notify_durable(h);
     int error = fc_wal_error(j->wal);
     if (error)
-        health_failed(h, error);
+        raft_health_failed(h, error);
     else if (j->backlog.len) {
         write_backlog(h);
-        host_turn(h);
+        raft_host_schedule(h);
     }
 }
 
-static const save *first_waited_for(const journal *j)
+static const save *first_must_sync(const journal *j)
 {
     for (uint32_t i = 0; i < j->saves_len; i++)
-        if (j->saves[j->saves_at + i].waits)
+        if (j->saves[j->saves_at + i].must_sync)
             return &j->saves[j->saves_at + i];
     return NULL;
 }
 
-/* Wakes us when the oldest save is durable that somebody waits for, and when the next one is written of the others. */
+/* Request a wakeup when the oldest must_sync save is durable, or when the next lazy save is written. */
 static void watch(host *h)
 {
     journal *j = &h->journal;
-    const save *durable = first_waited_for(j), *written = &j->saves[j->saves_at + j->written];
-    bool is_there = durable && durable->pos != FC_WAL_NOTHING && !fc_wal_watch_for(j->wal, &j->watch, durable->pos);
+    const save *durable = first_must_sync(j), *written = &j->saves[j->saves_at + j->written];
+    bool reached = durable && durable->pos != FC_WAL_NOTHING && !fc_wal_watch_for(j->wal, &j->watch, durable->pos);
     if (j->written < j->saves_len && written->pos != FC_WAL_NOTHING)
-        is_there |= !fc_wal_watch_written(j->wal, &j->watch, written->pos);
-    if (!h->stats.error && is_there)
-        fc_loop_later(h->loop, &j->look);
+        reached |= !fc_wal_watch_written(j->wal, &j->watch, written->pos);
+    if (!h->stats.error && reached)
+        fc_loop_later(h->loop, &j->poll_task);
 }
 
 static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
@@ -263,21 +263,21 @@ static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
     uint64_t count;
     if (read(io->fd, &count, sizeof count) != sizeof count)
         return;
-    look(h);
+    poll_wal(h);
     watch(h);
 }
 
-static void on_look(fc_loop *loop, fc_task *task)
+static void on_poll(fc_loop *loop, fc_task *task)
 {
     (void)loop;
-    host *h = FC_CONTAINER_OF(task, host, journal.look);
+    host *h = FC_CONTAINER_OF(task, host, journal.poll_task);
     if (h->stopped)
         return;
-    look(h);
+    poll_wal(h);
     watch(h);
 }
 
-void journal_release(host *h)
+void raft_journal_release(host *h)
 {
     journal *j = &h->journal;
     if (j->held)
@@ -286,40 +286,40 @@ void journal_release(host *h)
     watch(h);
 }
 
-uint64_t journal_waits_ms(const host *h)
+uint64_t raft_journal_sync_wait_ms(const host *h)
 {
     const journal *j = &h->journal;
-    const save *s = first_waited_for(j);
+    const save *s = first_must_sync(j);
     return s ? now_of(h) - s->since_ms : 0;
 }
 
-/* --- cutting ------------------------------------------------------------------------------------------------------ */
+/* --- truncation --------------------------------------------------------------------------------------------------- */
 
 static uint64_t entry_bytes(const group *g)
 {
     uint64_t bytes = SAVE_HEAD;
     fc_raft_status s = fc_raft_status_of(g->r);
-    for (uint64_t i = s.base + 1; i <= s.last; i++)
+    for (uint64_t i = s.snapshot_index + 1; i <= s.last_log_index; i++)
         bytes += fc_raft_entry_at(g->r, i).n;
     return bytes;
 }
 
-/* The group holds up the log of all: its last entries are old and few, and are written once more; or there are many,
- * and a copy must take their place. */
-static void move_on(group *g)
+/* Release the old records of a group that blocks WAL truncation. A short log is rewritten at the end of the WAL; for a
+ * long one, a snapshot is requested. */
+static void release_old_records(group *g)
 {
     if (entry_bytes(g) > g->h->o.log.segment_bytes / 8)
-        copy_ask(g);
-    else if (!g->busy && !g->saves && !g->h->journal.backlog.len) /* it has nothing new to save */
-        write_save(g, &g->saved, g->saved.base + 1, g->saved_last, false);
+        raft_snapshot_request(g);
+    else if (!g->scheduled && !g->saves && !g->h->journal.backlog.len) /* The group has no unsaved changes. */
+        write_save(g, &g->saved, g->saved.snapshot_index + 1, g->saved_last, false);
 }
 
-/* Where the oldest record begins that is needed. */
+/* Return the WAL position of the oldest record that any group still needs. */
 static fc_wal_pos oldest(const host *h)
 {
     fc_wal_pos at = h->journal.end;
-    for (uint32_t i = 0; i < h->images.len; i++) /* nobody has opened them yet */
-        at = image_begin(h->images.all[i]) < at ? image_begin(h->images.all[i]) : at;
+    for (uint32_t i = 0; i < h->images.len; i++) /* Recovered groups that are not open need their records too. */
+        at = raft_image_begin(h->images.all[i]) < at ? raft_image_begin(h->images.all[i]) : at;
     for (uint32_t i = 0; i < h->groups.len; i++) {
         const group *g = h->groups.all[i];
         at = g->marks_len && g->marks[0].begin < at ? g->marks[0].begin : at;
@@ -327,67 +327,67 @@ static fc_wal_pos oldest(const host *h)
     return at;
 }
 
-/* What is older than all that is needed goes, once what took its place is durable. Groups are moved on when the log is
- * several times as long as what is in use, so that what is written for that stays a fraction of what others write. On a
- * full disk nothing else is kept: that may be the room that is missing. */
-static void cut(host *h)
+/* Delete obsolete WAL segments once the records that supersede them are durable. To bound write amplification, groups
+ * release old records only when the WAL is LOG_FACTOR times the size of the live data. On a full disk, no extra
+ * segments are tolerated. */
+static void truncate_wal(host *h)
 {
     journal *j = &h->journal;
-    uint64_t idle = h->full ? 0 : LOG_SEGMENTS * h->o.log.segment_bytes, used = 0;
-    if (j->cut_after > fc_wal_durable(j->wal))
+    uint64_t slack = h->full ? 0 : LOG_SEGMENTS * h->o.log.segment_bytes, used = 0;
+    if (j->truncate_after > fc_wal_durable(j->wal))
         return;
-    if (j->cut_to)
-        fc_wal_truncate_before(j->wal, j->cut_to);
-    if (j->end - oldest(h) > idle) {
+    if (j->truncate_to)
+        fc_wal_truncate_before(j->wal, j->truncate_to);
+    if (j->end - oldest(h) > slack) {
         for (uint32_t i = 0; i < h->groups.len; i++)
             used += entry_bytes(h->groups.all[i]);
-        uint64_t allowed = idle + LOG_FACTOR * used;
+        uint64_t allowed = slack + LOG_FACTOR * used;
         for (uint32_t i = 0; i < h->groups.len; i++) {
             group *g = h->groups.all[i];
             if (g->marks_len && j->end - g->marks[0].begin > allowed)
-                move_on(g);
+                release_old_records(g);
         }
     }
-    j->cut_to = oldest(h);
-    j->cut_after = j->end;
+    j->truncate_to = oldest(h);
+    j->truncate_after = j->end;
 }
 
-/* A record that says nothing: if it is taken, others will be. */
-static void look_for_room(host *h)
+/* Test whether the disk has free space again by appending a no-op record. */
+static void probe_free_space(host *h)
 {
     h->full = false;
-    journal_forget(h, 0);
+    raft_journal_delete_group(h, 0);
 }
 
-void journal_tick(host *h)
+void raft_journal_tick(host *h)
 {
     if (h->stats.error)
         return;
-    look(h);
-    host_turn(h);
+    poll_wal(h);
+    raft_host_schedule(h);
 }
 
-void journal_cut(host *h)
+void raft_journal_truncate(host *h)
 {
     journal *j = &h->journal;
-    if (now_of(h) < j->cut_at_ms || h->stats.error)
+    if (now_of(h) < j->truncate_at_ms || h->stats.error)
         return;
-    j->cut_at_ms = now_of(h) + CUT_MS;
-    cut(h);
+    j->truncate_at_ms = now_of(h) + TRUNCATE_INTERVAL_MS;
+    truncate_wal(h);
     if (h->full && !j->backlog.len)
-        look_for_room(h);
+        probe_free_space(h);
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
-int journal_start(host *h)
+int raft_journal_start(host *h)
 {
     journal *j = &h->journal;
     int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     if (fd < 0)
         return -errno;
     j->io = (fc_io){.fn = on_event, .fd = fd};
-    j->look.fn = on_look;
+    j->poll_task.fn = on_poll;
     int error = fc_loop_watch(h->loop, &j->io, EPOLLIN);
     if (error < 0) {
         close(fd);
@@ -400,14 +400,14 @@ int journal_start(host *h)
     return 0;
 }
 
-void journal_stop(host *h)
+void raft_journal_stop(host *h)
 {
     journal *j = &h->journal;
     if (j->held)
         fc_wal_release(j->wal);
     j->held = false;
     int error = fc_wal_stop(j->wal);
-    take_saved(h);
+    notify_durable(h);
     if (error && !h->stats.error)
         h->stats.error = error;
     fc_wal_watch_remove(j->wal, &j->watch);

@@ -1,4 +1,4 @@
-/* Another node: how it is reached, and what waits for it. */
+/* Peer nodes: reconnection with backoff, keepalives and the send queue. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -7,171 +7,173 @@
 #include "fc/base/varint.h"
 #include "internal.h"
 
-#define FRAME_BYTES (256u << 10) /* of messages; then another begins */
-#define PAUSE_MS 20u             /* before the second attempt; twice as long before each next */
-#define PAUSE_MAX_MS 750u        /* A node that has lost power waits for its peers by its own timeout, not by theirs. */
+#define FRAME_BYTES (256u << 10) /* Size at which a batch of Raft messages continues in a new frame. */
+#define BACKOFF_MS 20u           /* Initial reconnect backoff, doubled after each attempt. */
+/* Kept short, because a node that has lost power waits only a limited time for its peers. */
+#define BACKOFF_MAX_MS 750u
 #define KEEPALIVE_MS 200u
 #define SILENT_MS (5 * KEEPALIVE_MS)
 #define OUT_KEPT (64u << 10)
 
 /* --- connecting --------------------------------------------------------------------------------------------------- */
 
-/* The one with the smaller id calls, so that there is one connection. The other does when he has waited in vain:
- * perhaps nobody has said where he is. */
-static bool calls_first(const peer *p) { return p->h->o.id < p->id; }
+/* The node with the lower ID connects, so that each pair has one connection. The other node also tries after a delay,
+ * in case the first does not know its address. */
+static bool connects_first(const peer *p) { return p->h->o.id < p->id; }
 
-static void call_later(peer *p)
+static void schedule_reconnect(peer *p)
 {
     host *h = p->h;
     if (!p->addr.is_ip || p->dropped || h->stopped)
         return;
-    /* Those who lost the same node do not come back to it at the same moment. */
-    uint64_t pause = p->pause_ms / 2 + fc_hash_next(&h->chance) % (p->pause_ms / 2 + 1);
-    uint32_t longest = h->o.election_ms < PAUSE_MAX_MS ? h->o.election_ms : PAUSE_MAX_MS;
-    if (!calls_first(p))
+    /* Add jitter, so that nodes do not all reconnect at the same moment. */
+    uint64_t pause = p->backoff_ms / 2 + fc_hash_next(&h->rng) % (p->backoff_ms / 2 + 1);
+    uint32_t longest = h->o.election_ms < BACKOFF_MAX_MS ? h->o.election_ms : BACKOFF_MAX_MS;
+    if (!connects_first(p))
         pause += 2 * longest;
     fc_loop_timer(h->loop, &p->retry, now_of(h) + pause);
-    p->pause_ms = p->pause_ms ? p->pause_ms * 2 : PAUSE_MS;
-    if (p->pause_ms > longest)
-        p->pause_ms = longest;
+    p->backoff_ms = p->backoff_ms ? p->backoff_ms * 2 : BACKOFF_MS;
+    if (p->backoff_ms > longest)
+        p->backoff_ms = longest;
 }
 
 static void on_retry(fc_timer *timer, void *ctx)
 {
     (void)ctx;
     peer *p = FC_CONTAINER_OF(timer, peer, retry);
-    int error = p->link ? 0 : link_call(p);
+    int error = p->link ? 0 : raft_link_connect(p);
     if (error < 0) {
-        p->trouble = strerror(-error);
-        call_later(p);
+        p->last_error = strerror(-error);
+        schedule_reconnect(p);
     }
 }
 
-/* A silent connection is not better: the peer may have lost power, which closes nothing. */
-bool peer_has_better(const peer *p, const link_t *l)
+/* An existing connection is not preferred if it is silent: a peer that loses power does not close its connections. */
+bool raft_peer_prefers_existing(const peer *p, const link_t *l)
 {
-    return p->stands && l->caller != calls_first(p) && now_of(p->h) < p->link->heard_ms + SILENT_MS;
+    return p->connected && l->initiator != connects_first(p) && now_of(p->h) < p->link->last_receive_ms + SILENT_MS;
 }
 
-/* If there is another connection he has begun anew, and we had not noticed that he was gone; or both have called. */
-void peer_stands(peer *p, link_t *l)
+/* Make `l` the peer's connection. An older one exists if the peer restarted unnoticed or both nodes connected at
+ * once. */
+void raft_peer_connected(peer *p, link_t *l)
 {
     link_t *before = p->link;
     p->link = l;
     if (before && before != l) {
-        link_close(before);
-        peer_lost(p);
+        raft_link_close(before);
+        raft_peer_disconnected(p);
     }
     fc_loop_timer_cancel(p->h->loop, &p->retry);
     fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP, "connected to node %" PRIu64, p->id);
-    p->stands = true;
+    p->connected = true;
     p->dropped = false;
-    p->trouble = p->logged_trouble = NULL;
-    p->pause_ms = 0;
+    p->last_error = p->logged_error = NULL;
+    p->backoff_ms = 0;
     p->since_ms = now_of(p->h);
     p->h->stats.connected++;
 }
 
-/* What was on its way to him may be lost. */
-void peer_lost(peer *p)
+/* Mark the peer as disconnected, and notify all groups that messages in flight may be lost. */
+void raft_peer_disconnected(peer *p)
 {
     host *h = p->h;
-    if (!p->stands)
+    if (!p->connected)
         return;
-    p->stands = false;
+    p->connected = false;
     p->since_ms = now_of(h);
     h->stats.connected--;
     p->out.len = 0;
     p->has_messages = false;
-    copy_give_up(p);
+    raft_snapshot_abort_peer(p);
     for (uint32_t i = 0; i < h->groups.len; i++) {
         group *g = h->groups.all[i];
         fc_raft_unreachable(g->r, p->id);
-        group_busy(g);
+        raft_group_schedule(g);
     }
 }
 
 static void log_disconnect(peer *p)
 {
     char ip[FC_ADDR_TEXT_MAX];
-    if (p->stands) {
+    if (p->connected) {
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "lost the connection to node %" PRIu64, p->id);
-    } else if (p->trouble && p->trouble != p->logged_trouble) {
-        p->logged_trouble = p->trouble;
+    } else if (p->last_error && p->last_error != p->logged_error) {
+        p->logged_error = p->last_error;
         fc_addr_text(&p->addr, ip);
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "cannot connect to node %" PRIu64 " at %s port %u: %s", p->id,
-                     ip, p->addr.port, p->trouble);
+                     ip, p->addr.port, p->last_error);
     }
 }
 
-void peer_broke(peer *p)
+void raft_peer_link_closed(peer *p)
 {
     if (!p->h->stopped && !p->dropped)
         log_disconnect(p);
     p->link = NULL;
-    peer_lost(p);
-    call_later(p);
+    raft_peer_disconnected(p);
+    schedule_reconnect(p);
 }
 
-/* --- what waits for him ------------------------------------------------------------------------------------------- */
+/* --- send queue --------------------------------------------------------------------------------------------------- */
 
-size_t peer_waiting(const peer *p) { return p->out.len + (p->stands ? p->link->conn.out.bytes : 0); }
+size_t raft_peer_queued_bytes(const peer *p) { return p->out.len + (p->connected ? p->link->conn.out.bytes : 0); }
 
 static void end_messages(peer *p)
 {
     if (p->has_messages)
-        frame_end(&p->out, p->messages_at);
+        raft_frame_end(&p->out, p->messages_at);
     p->has_messages = false;
 }
 
-/* Ids are left out, as the connection knows them: 1 stands for both, in one byte. */
-void peer_say(peer *p, group *g, const fc_raft_message *m)
+/* The connection identifies both nodes, so `from` and `to` are sent as the one-byte placeholder 1. */
+void raft_peer_send(peer *p, group *g, const fc_raft_message *m)
 {
     host *h = p->h;
     fc_raft_message brief = *m;
     brief.from = brief.to = 1;
-    h->text.len = 0;
-    bool fits = p->stands && fc_raft_message_write(g->r, &brief, &h->text) == 0 &&
-                (!peer_waiting(p) || peer_waiting(p) + h->text.len <= h->o.queue_bytes);
-    if (fits && p->has_messages && p->out.len - p->messages_at + h->text.len > FRAME_BYTES)
+    h->scratch.len = 0;
+    bool fits = p->connected && fc_raft_message_write(g->r, &brief, &h->scratch) == 0 &&
+                (!raft_peer_queued_bytes(p) || raft_peer_queued_bytes(p) + h->scratch.len <= h->o.queue_bytes);
+    if (fits && p->has_messages && p->out.len - p->messages_at + h->scratch.len > FRAME_BYTES)
         end_messages(p);
     if (fits && !p->has_messages)
-        fits = p->has_messages = frame_begin(&p->out, FRAME_MESSAGES, &p->messages_at);
-    if (!fits || !fc_grow_room(&p->out, 2 * FC_VARINT64_MAX + h->text.len)) {
+        fits = p->has_messages = raft_frame_begin(&p->out, FRAME_MESSAGES, &p->messages_at);
+    if (!fits || !fc_grow_room(&p->out, 2 * FC_VARINT64_MAX + h->scratch.len)) {
         h->stats.dropped++;
         return;
     }
     char *at = fc_put_varint(p->out.p + p->out.len, g->number);
-    at = fc_put_varint(at, h->text.len);
+    at = fc_put_varint(at, h->scratch.len);
     p->out.len = (size_t)(at - p->out.p);
-    fc_grow_add(&p->out, h->text.p, h->text.len);
+    fc_grow_add(&p->out, h->scratch.p, h->scratch.len);
     h->stats.messages_out++;
-    host_turn(h);
+    raft_host_schedule(h);
 }
 
-bool peer_write(peer *p, uint8_t kind, const uint64_t *numbers, uint32_t count, fc_slice rest)
+bool raft_peer_write(peer *p, uint8_t kind, const uint64_t *fields, uint32_t count, fc_slice rest)
 {
     end_messages(p);
-    host_turn(p->h);
-    return p->stands && peer_waiting(p) + rest.n <= p->h->o.queue_bytes &&
-           frame_write(&p->out, kind, numbers, count, rest);
+    raft_host_schedule(p->h);
+    return p->connected && raft_peer_queued_bytes(p) + rest.n <= p->h->o.queue_bytes &&
+           raft_frame_write(&p->out, kind, fields, count, rest);
 }
 
-void fc_raft_host_tell(host *h, uint64_t to, fc_slice text)
+void fc_raft_host_send(host *h, uint64_t to, fc_slice text)
 {
     if (text.n > FRAME_MAX)
         return;
     for (uint32_t i = 0; i < h->peers.len; i++) {
         peer *p = h->peers.all[i];
-        if (p->stands && (!to || p->id == to))
-            peer_write(p, FRAME_TEXT, NULL, 0, text);
+        if (p->connected && (!to || p->id == to))
+            raft_peer_write(p, FRAME_APPLICATION, NULL, 0, text);
     }
 }
 
-void peer_flush(peer *p)
+void raft_peer_flush(peer *p)
 {
     end_messages(p);
-    if (!p->stands || !p->out.len)
+    if (!p->connected || !p->out.len)
         return;
     link_t *l = p->link;
     p->h->stats.frames_out++;
@@ -179,39 +181,39 @@ void peer_flush(peer *p)
     bool fits = fc_conn_write_copy(&l->conn, p->out.p, p->out.len) == 0;
     fc_grow_reset(&p->out, OUT_KEPT);
     if (fits)
-        link_flush(l);
+        raft_link_flush(l);
     else
-        link_close(l); /* half a frame may be queued */
+        raft_link_close(l); /* A partial frame may have been queued, which would corrupt the stream. */
 }
 
 /* The peer closes a connection that is silent for three of its own election timeouts, which may be shorter than this
  * node's. The keepalive interval is therefore a constant. */
-void peer_tick(peer *p)
+void raft_peer_tick(peer *p)
 {
     host *h = p->h;
-    if (!p->stands)
+    if (!p->connected)
         return;
-    if (now_of(h) >= p->link->said_ms + KEEPALIVE_MS)
-        peer_write(p, FRAME_MESSAGES, NULL, 0, (fc_slice){0});
-    copy_tick(p);
+    if (now_of(h) >= p->link->last_send_ms + KEEPALIVE_MS)
+        raft_peer_write(p, FRAME_MESSAGES, NULL, 0, (fc_slice){0});
+    raft_snapshot_tick(p);
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
-peer *peer_known(host *h, uint64_t id)
+peer *raft_peer_get_or_create(host *h, uint64_t id)
 {
-    peer *p = directory_find(&h->peers, id);
+    peer *p = raft_id_map_find(&h->peers, id);
     if (p || h->peers.len >= h->o.peers_max || !(p = calloc(1, sizeof *p)))
         return p;
     *p = (peer){.id = id, .h = h, .retry.fn = on_retry, .since_ms = now_of(h)};
     fc_grow_init(&p->out, SIZE_MAX);
-    if (directory_add(&h->peers, p) == 0)
+    if (raft_id_map_add(&h->peers, p) == 0)
         return p;
     free(p);
     return NULL;
 }
 
-void peer_free(peer *p)
+void raft_peer_free(peer *p)
 {
     free(p->out.p);
     free(p);
@@ -221,46 +223,46 @@ int fc_raft_host_peer(host *h, uint64_t id, const fc_addr *addr)
 {
     if (!id || id == h->o.id)
         return -EINVAL;
-    peer *p = peer_known(h, id);
+    peer *p = raft_peer_get_or_create(h, id);
     if (!p)
         return h->peers.len >= h->o.peers_max ? -ENOSPC : -ENOMEM;
     bool moved = memcmp(p->addr.ip, addr->ip, sizeof addr->ip) != 0 || p->addr.port != addr->port;
     p->addr = *addr;
     p->dropped = false;
-    if (p->stands || (p->link && !moved))
+    if (p->connected || (p->link && !moved))
         return 0;
-    p->pause_ms = 0;
+    p->backoff_ms = 0;
     if (p->link)
-        link_close(p->link); /* it was being made to where he is no more */
+        raft_link_close(p->link); /* Abort the attempt to connect to the old address. */
     else
-        call_later(p);
+        schedule_reconnect(p);
     return 0;
 }
 
 void fc_raft_host_drop_peer(host *h, uint64_t id)
 {
-    peer *p = directory_find(&h->peers, id);
+    peer *p = raft_id_map_find(&h->peers, id);
     if (!p)
         return;
     p->dropped = true;
     if (p->link)
-        link_close(p->link);
+        raft_link_close(p->link);
     fc_loop_timer_cancel(h->loop, &p->retry);
-    host_turn(h); /* which frees it: we may be inside something it said */
+    raft_host_schedule(h); /* Free the peer later, because one of its frames may still be being processed. */
 }
 
 bool fc_raft_host_next_peer(const host *h, uint64_t after, fc_raft_peer_status *status)
 {
-    const peer *p = directory_after(&h->peers, after);
+    const peer *p = raft_id_map_next(&h->peers, after);
     if (!p)
         return false;
     *status = (fc_raft_peer_status){.id = p->id,
                                     .addr = p->addr,
-                                    .connected = p->stands,
+                                    .connected = p->connected,
                                     .since_ms = now_of(h) - p->since_ms,
-                                    .waiting = peer_waiting(p),
-                                    .copying = p->giving.g ? p->giving.g->number : 0,
-                                    .copied = p->giving.taken,
-                                    .trouble = p->trouble};
+                                    .queued_bytes = raft_peer_queued_bytes(p),
+                                    .snapshot_group = p->snapshot_out.g ? p->snapshot_out.g->number : 0,
+                                    .snapshot_acked = p->snapshot_out.acked,
+                                    .last_error = p->last_error};
     return true;
 }

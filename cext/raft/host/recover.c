@@ -1,7 +1,8 @@
-/* What the log has of each group when a host begins.
+/* Rebuilds the state and log of each group from the WAL at startup.
  *
- * Records are read in order, and a group's last one has its state. What comes first may be the rest of a history whose
- * beginning has been cut off: it is behind a copy, and falls away as the state moves on. */
+ * Records are replayed in order, and a group's last record has its current state. After WAL truncation, the first
+ * records may hold an incomplete run of entries. A snapshot covers those, and they are dropped as snapshot_index
+ * advances. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,13 +10,13 @@
 #include "fc/base/varint.h"
 #include "internal.h"
 
-static void cut(image *i, uint64_t first)
+static void truncate_from(image *i, uint64_t first)
 {
     while (i->len && i->first + i->len > first)
         free((char *)i->entries[--i->len].entry.p);
 }
 
-static void drop(image *i, uint64_t upto)
+static void drop_through(image *i, uint64_t upto)
 {
     uint32_t n = 0;
     while (n < i->len && i->first + n <= upto)
@@ -27,14 +28,14 @@ static void drop(image *i, uint64_t upto)
     i->first += n;
 }
 
-void image_free(image *i)
+void raft_image_free(image *i)
 {
-    cut(i, 0);
+    truncate_from(i, 0);
     free(i->entries);
     free(i);
 }
 
-fc_wal_pos image_begin(const image *i)
+fc_wal_pos raft_image_begin(const image *i)
 {
     fc_wal_pos begin = i->latest;
     for (uint32_t n = 0; n < i->len; n++)
@@ -46,7 +47,7 @@ static int add(image *i, const fc_raft_entry *e, fc_wal_pos begin)
 {
     if (i->len == i->cap) {
         uint32_t cap = i->cap ? i->cap * 2 : 16;
-        kept_entry *entries = realloc(i->entries, cap * sizeof *entries);
+        recovered_entry *entries = realloc(i->entries, cap * sizeof *entries);
         if (!entries)
             return -ENOMEM;
         i->entries = entries;
@@ -56,43 +57,43 @@ static int add(image *i, const fc_raft_entry *e, fc_wal_pos begin)
     if (!p)
         return -ENOMEM;
     memcpy(p, e->p, e->n);
-    i->entries[i->len] = (kept_entry){*e, begin};
+    i->entries[i->len] = (recovered_entry){*e, begin};
     i->entries[i->len++].entry.p = p;
     return 0;
 }
 
-/* An entry that is there already, with the same term, is the same: then what follows it stays as well. A record of a
- * group that was written once more may be all that a crash has left of several. */
+/* Store a replayed entry. If it is already present with the same term, the entries after it are kept, because a crash
+ * may have interrupted a rewrite of the log after its first record. */
 static int put(image *i, uint64_t index, const fc_raft_entry *e, fc_wal_pos begin)
 {
     if (index < i->first + i->len) {
-        kept_entry *known = &i->entries[index - i->first];
+        recovered_entry *known = &i->entries[index - i->first];
         if (known->entry.term == e->term) {
             known->begin = begin;
             return 0;
         }
-        cut(i, index);
+        truncate_from(i, index);
     }
     return add(i, e, begin);
 }
 
-static image *image_of(directory *images, uint64_t number)
+static image *image_of(id_map *images, uint64_t number)
 {
-    image *i = directory_find(images, number);
+    image *i = raft_id_map_find(images, number);
     if (i || !(i = calloc(1, sizeof *i)))
         return i;
     i->number = number;
-    if (directory_add(images, i) == 0)
+    if (raft_id_map_add(images, i) == 0)
         return i;
     free(i);
     return NULL;
 }
 
-static int on_save(directory *images, const fc_wal_record *record, fc_wal_pos begin)
+static int on_save(id_map *images, const fc_wal_record *record, fc_wal_pos begin)
 {
     const char *p = record->payload.p, *end = p + record->payload.n;
     save_head s;
-    if (!(p = save_head_read(&s, p, end)))
+    if (!(p = raft_save_head_read(&s, p, end)))
         return FC_WAL_EFORMAT;
     image *i = image_of(images, s.number);
     if (!i)
@@ -100,44 +101,44 @@ static int on_save(directory *images, const fc_wal_record *record, fc_wal_pos be
     i->state = s.state;
     i->latest = begin;
     i->known = true;
-    drop(i, s.state.base);
+    drop_through(i, s.state.snapshot_index);
     if (!i->len || s.first > i->first + i->len || s.first < i->first) {
-        cut(i, 0);
+        truncate_from(i, 0);
         i->first = s.first;
     }
     for (uint32_t n = 0; n < s.count; n++) {
         fc_raft_entry e;
-        if (!(p = save_entry_read(&e, p, end)))
+        if (!(p = raft_save_entry_read(&e, p, end)))
             return FC_WAL_EFORMAT;
         int error = put(i, s.first + n, &e, begin);
         if (error < 0)
             return error;
     }
-    cut(i, s.last + 1);
+    truncate_from(i, s.last + 1);
     return p == end ? 0 : FC_WAL_EFORMAT;
 }
 
-static int on_forget(directory *images, const fc_wal_record *record)
+static int on_delete_group(id_map *images, const fc_wal_record *record)
 {
     uint64_t number;
     if (!fc_get_varint(record->payload.p, record->payload.p + record->payload.n, &number))
         return FC_WAL_EFORMAT;
-    image *i = directory_find(images, number);
+    image *i = raft_id_map_find(images, number);
     if (i) {
-        directory_remove(images, number);
-        image_free(i);
+        raft_id_map_remove(images, number);
+        raft_image_free(i);
     }
     return 0;
 }
 
-static int on_record(directory *images, const fc_wal_record *record, fc_wal_pos begin)
+static int on_record(id_map *images, const fc_wal_record *record, fc_wal_pos begin)
 {
-    return record->type == RECORD_SAVE     ? on_save(images, record, begin)
-           : record->type == RECORD_FORGET ? on_forget(images, record)
-                                           : FC_WAL_EFORMAT;
+    return record->type == RECORD_SAVE           ? on_save(images, record, begin)
+           : record->type == RECORD_DELETE_GROUP ? on_delete_group(images, record)
+                                                 : FC_WAL_EFORMAT;
 }
 
-int journal_recover(host *h)
+int raft_journal_recover(host *h)
 {
     fc_wal_report report;
     fc_wal_get_report(h->journal.wal, &report);
@@ -156,42 +157,44 @@ int journal_recover(host *h)
     return error;
 }
 
-/* The copy stands for more than the log says was given up, after a crash between the two, or when it came from another
- * node: then the log begins behind it. */
-int image_follow(image *i, const fc_raft_copy *copy)
+/* The snapshot may be ahead of the saved snapshot_index after a crash, or if it came from another node. If the log does
+ * not contain the snapshot's last entry, the log is reset to start after the snapshot. */
+int raft_image_reconcile(image *i, const fc_raft_snapshot_meta *snapshot)
 {
     fc_raft_state *s = &i->state;
-    if (!s->base && s->losses) /* others had forgotten what the copy has: this member waits for theirs */
+    if (!s->snapshot_index &&
+        s->loss_count) /* The log was reset after a quorum lost power. Wait for the leader's snapshot. */
         return 0;
-    if (s->base > 1 && copy->index < s->base)
+    if (s->snapshot_index > 1 && snapshot->index < s->snapshot_index)
         return -EINVAL;
-    bool has_it = copy->index == s->base || (copy->index >= i->first && copy->index < i->first + i->len &&
-                                             i->entries[copy->index - i->first].entry.term == copy->term);
-    if (copy->index > s->base && !has_it) {
-        cut(i, 0);
-        s->base = copy->index;
-        s->base_term = copy->term;
-        s->members = copy->members;
-        if (s->term < copy->term) {
-            s->term = copy->term;
-            s->vote = 0;
+    bool log_matches =
+        snapshot->index == s->snapshot_index || (snapshot->index >= i->first && snapshot->index < i->first + i->len &&
+                                                 i->entries[snapshot->index - i->first].entry.term == snapshot->term);
+    if (snapshot->index > s->snapshot_index && !log_matches) {
+        truncate_from(i, 0);
+        s->snapshot_index = snapshot->index;
+        s->snapshot_term = snapshot->term;
+        s->members = snapshot->members;
+        if (s->current_term < snapshot->term) {
+            s->current_term = snapshot->term;
+            s->voted_for = 0;
         }
     }
-    drop(i, s->base);
-    if (i->len && i->first != s->base + 1)
+    drop_through(i, s->snapshot_index);
+    if (i->len && i->first != s->snapshot_index + 1)
         return -EINVAL;
-    uint64_t last = s->base + i->len;
-    if (s->commit < copy->index)
-        s->commit = copy->index;
-    if (s->commit > last) /* the end of what it was saved with is missing */
-        s->commit = last;
+    uint64_t last = s->snapshot_index + i->len;
+    if (s->commit_index < snapshot->index)
+        s->commit_index = snapshot->index;
+    if (s->commit_index > last) /* A crash lost the final records of the last save. */
+        s->commit_index = last;
     return 0;
 }
 
 /* --- reading a log without a host --------------------------------------------------------------------------------- */
 
 struct fc_raft_journal {
-    directory images;
+    id_map images;
 };
 
 fc_raft_journal *fc_raft_journal_new(void) { return calloc(1, sizeof(fc_raft_journal)); }
@@ -199,30 +202,31 @@ fc_raft_journal *fc_raft_journal_new(void) { return calloc(1, sizeof(fc_raft_jou
 void fc_raft_journal_free(fc_raft_journal *j)
 {
     for (uint32_t n = 0; n < j->images.len; n++)
-        image_free(j->images.all[n]);
+        raft_image_free(j->images.all[n]);
     free(j->images.all);
     free(j);
 }
 
 int fc_raft_journal_add(fc_raft_journal *j, const fc_wal_record *record) { return on_record(&j->images, record, 0); }
 
-bool fc_raft_journal_has(const fc_raft_journal *j, uint64_t number) { return directory_find(&j->images, number); }
+bool fc_raft_journal_has(const fc_raft_journal *j, uint64_t number) { return raft_id_map_find(&j->images, number); }
 
-fc_raft_span fc_raft_journal_follow(fc_raft_journal *j, uint64_t number, uint64_t index, uint64_t term)
+fc_raft_span fc_raft_journal_reconcile(fc_raft_journal *j, uint64_t number, uint64_t index, uint64_t term)
 {
-    image *i = directory_find(&j->images, number);
+    image *i = raft_id_map_find(&j->images, number);
     if (!i)
         return (fc_raft_span){0};
     if (!term && index >= i->first && index < i->first + i->len)
         term = i->entries[index - i->first].entry.term;
-    bool lacks_start = i->len && i->first > index && i->first > i->state.base + 1; /* The records before are lost. */
-    bool has_gap =
-        lacks_start ? i->first > index + 1 : image_follow(i, &(fc_raft_copy){.index = index, .term = term}) < 0;
+    /* Earlier WAL records are missing. */
+    bool lacks_start = i->len && i->first > index && i->first > i->state.snapshot_index + 1;
+    bool has_gap = lacks_start ? i->first > index + 1
+                               : raft_image_reconcile(i, &(fc_raft_snapshot_meta){.index = index, .term = term}) < 0;
     return (fc_raft_span){.has_gap = has_gap, .first = i->first, .count = i->len};
 }
 
 fc_raft_entry fc_raft_journal_entry(const fc_raft_journal *j, uint64_t number, uint64_t index)
 {
-    const image *i = directory_find(&j->images, number);
+    const image *i = raft_id_map_find(&j->images, number);
     return i->entries[index - i->first].entry;
 }

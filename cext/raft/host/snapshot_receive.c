@@ -1,146 +1,149 @@
-/* A copy from another node, which the owner takes in pieces and puts in place of what he has. */
+/* Receiver side of InstallSnapshot (Raft paper, section 7): passes chunks to the state machine, then resets the log. */
 #include <errno.h>
 #include <string.h>
 
 #include "fc/base/varint.h"
 #include "internal.h"
 
-size_t fc_raft_copy_write(const fc_raft_copy *copy, char *p)
+size_t fc_raft_snapshot_meta_write(const fc_raft_snapshot_meta *snapshot, char *p)
 {
-    char *at = fc_put_varint(fc_put_varint(p, copy->index), copy->term);
-    return (size_t)(at - p) + (size_t)fc_raft_members_write(&copy->members, at, FC_RAFT_COPY_TEXT - (size_t)(at - p));
+    char *at = fc_put_varint(fc_put_varint(p, snapshot->index), snapshot->term);
+    return (size_t)(at - p) +
+           (size_t)fc_raft_members_write(&snapshot->members, at, FC_RAFT_SNAPSHOT_META_MAX - (size_t)(at - p));
 }
 
-int fc_raft_copy_read(fc_raft_copy *copy, const char *p, size_t n)
+int fc_raft_snapshot_meta_read(fc_raft_snapshot_meta *snapshot, const char *p, size_t n)
 {
-    const char *at = fc_get_varint(p, p + n, &copy->index);
-    if (!at || !(at = fc_get_varint(at, p + n, &copy->term)))
+    const char *at = fc_get_varint(p, p + n, &snapshot->index);
+    if (!at || !(at = fc_get_varint(at, p + n, &snapshot->term)))
         return -1;
-    return fc_raft_members_read(&copy->members, at, n - (size_t)(at - p)) < 0 ? -1 : 0;
+    return fc_raft_members_read(&snapshot->members, at, n - (size_t)(at - p)) < 0 ? -1 : 0;
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- responses ---------------------------------------------------------------------------------------------------- */
 
-static void tell_taken(group *g)
+static void send_ack(group *g)
 {
-    peer *p = directory_find(&g->h->peers, g->taking.from);
-    const uint64_t numbers[] = {g->number, g->taking.copy.index, g->taking.taken};
+    peer *p = raft_id_map_find(&g->h->peers, g->snapshot_in.from);
+    const uint64_t fields[] = {g->number, g->snapshot_in.snapshot.index, g->snapshot_in.acked};
     if (p)
-        peer_write(p, FRAME_TAKEN, numbers, 3, (fc_slice){0});
+        raft_peer_write(p, FRAME_SNAPSHOT_ACK, fields, 3, (fc_slice){0});
 }
 
-static void tell_done(host *h, uint64_t to, uint64_t group, uint64_t index, bool has)
+static void send_done(host *h, uint64_t to, uint64_t group, uint64_t index, bool success)
 {
-    peer *p = directory_find(&h->peers, to);
-    const uint64_t numbers[] = {group, index, has};
+    peer *p = raft_id_map_find(&h->peers, to);
+    const uint64_t fields[] = {group, index, success};
     if (p)
-        peer_write(p, FRAME_DONE, numbers, 3, (fc_slice){0});
+        raft_peer_write(p, FRAME_SNAPSHOT_DONE, fields, 3, (fc_slice){0});
 }
 
-static void end(group *g, bool has)
+static void end_transfer(group *g, bool success)
 {
-    taking t = g->taking;
-    g->taking = (taking){0};
-    astray_end(g);
-    tell_done(g->h, t.from, g->number, t.copy.index, has);
+    snapshot_in t = g->snapshot_in;
+    g->snapshot_in = (snapshot_in){0};
+    raft_rollback_end(g);
+    send_done(g->h, t.from, g->number, t.snapshot.index, success);
 }
 
-/* --- what comes --------------------------------------------------------------------------------------------------- */
+/* --- incoming frames ---------------------------------------------------------------------------------------------- */
 
-bool on_offer(peer *p, fc_slice content)
+bool raft_handle_snapshot_offer(peer *p, fc_slice content)
 {
     host *h = p->h;
-    uint64_t numbers[2]; /* group, term */
-    fc_raft_copy copy;
-    if (!frame_numbers(&content, numbers, 2) || fc_raft_copy_read(&copy, content.p, content.n) < 0 || !copy.index ||
-        copy.term > numbers[1])
+    uint64_t fields[2]; /* Group number and the leader's term. */
+    fc_raft_snapshot_meta snapshot;
+    if (!raft_frame_read_varints(&content, fields, 2) ||
+        fc_raft_snapshot_meta_read(&snapshot, content.p, content.n) < 0 || !snapshot.index || snapshot.term > fields[1])
         return false;
-    group *g = directory_find(&h->groups, numbers[0]);
-    if (!g || g->silent || group_excludes(g, p->id)) {
-        tell_done(h, p->id, numbers[0], copy.index, false);
+    group *g = raft_id_map_find(&h->groups, fields[0]);
+    if (!g || g->failed || group_excludes(g, p->id)) {
+        send_done(h, p->id, fields[0], snapshot.index, false);
         return true;
     }
     fc_raft_message m = {
-        .kind = FC_RAFT_SNAPSHOT, .from = p->id, .to = h->o.id, .term = numbers[1], .index = copy.index};
+        .kind = FC_RAFT_INSTALL_SNAPSHOT, .from = p->id, .to = h->o.id, .term = fields[1], .index = snapshot.index};
     fc_raft_step(g->r, now_of(h), &m);
-    group_busy(g);
+    raft_group_schedule(g);
     fc_raft_status s = fc_raft_status_of(g->r);
-    bool leads = s.term == numbers[1] && s.leader == p->id;
-    if (!leads || !fc_raft_wants(g->r, copy.index) || !g->ops->take_begin) {
-        tell_done(h, p->id, g->number, copy.index, leads && copy.index <= s.commit);
+    bool from_leader = s.term == fields[1] && s.leader == p->id;
+    if (!from_leader || !fc_raft_needs_snapshot(g->r, snapshot.index) || !g->ops->receive_begin) {
+        send_done(h, p->id, g->number, snapshot.index, from_leader && snapshot.index <= s.commit_index);
         return true;
     }
-    taking *t = &g->taking;
-    if (t->copy.index != copy.index || t->copy.term != copy.term || t->from != p->id) {
-        astray_end(g);
-        if (g->ops->take_begin(g->owner, &copy) < 0) { /* he may be busy with the one before */
-            tell_done(h, p->id, g->number, copy.index, false);
+    snapshot_in *t = &g->snapshot_in;
+    if (t->snapshot.index != snapshot.index || t->snapshot.term != snapshot.term || t->from != p->id) {
+        raft_rollback_end(g);
+        if (g->ops->receive_begin(g->owner, &snapshot) <
+            0) { /* The state machine may still be loading an earlier snapshot. */
+            send_done(h, p->id, g->number, snapshot.index, false);
             return true;
         }
-        *t = (taking){.copy = copy, .from = p->id};
+        *t = (snapshot_in){.snapshot = snapshot, .from = p->id};
     }
-    t->taken = t->received; /* from there on he sends */
-    tell_taken(g);
+    t->acked = t->received; /* The sender resumes from this offset. */
+    send_ack(g);
     return true;
 }
 
-bool on_piece(peer *p, fc_slice content)
+bool raft_handle_snapshot_chunk(peer *p, fc_slice content)
 {
-    uint64_t numbers[4]; /* group, index, offset, last */
-    if (!frame_numbers(&content, numbers, 4))
+    uint64_t fields[4]; /* Group number, snapshot index, offset and last-chunk flag. */
+    if (!raft_frame_read_varints(&content, fields, 4))
         return false;
-    group *g = directory_find(&p->h->groups, numbers[0]);
-    taking *t = g ? &g->taking : NULL;
-    if (!g || g->silent || t->from != p->id || t->copy.index != numbers[1] || t->whole || numbers[2] != t->received)
-        return true; /* of one that was given up */
+    group *g = raft_id_map_find(&p->h->groups, fields[0]);
+    snapshot_in *t = g ? &g->snapshot_in : NULL;
+    if (!g || g->failed || t->from != p->id || t->snapshot.index != fields[1] || t->complete ||
+        fields[2] != t->received)
+        return true; /* Ignore chunks of an aborted transfer. */
     t->received += content.n;
-    t->whole = numbers[3] != 0;
-    if (g->ops->take(g->owner, numbers[2], content.p, content.n, t->whole) < 0)
-        fc_raft_group_refuse(g);
+    t->complete = fields[3] != 0;
+    if (g->ops->receive_chunk(g->owner, fields[2], content.p, content.n, t->complete) < 0)
+        fc_raft_group_snapshot_reject(g);
     return true;
 }
 
-/* --- the owner ---------------------------------------------------------------------------------------------------- */
+/* --- calls from the state machine --------------------------------------------------------------------------------- */
 
-void fc_raft_group_taken(group *g, uint64_t offset)
+void fc_raft_group_snapshot_ack(group *g, uint64_t offset)
 {
-    if (!g->taking.copy.index || offset <= g->taking.taken)
+    if (!g->snapshot_in.snapshot.index || offset <= g->snapshot_in.acked)
         return;
-    g->taking.taken = offset;
-    tell_taken(g);
-    if (g->own_copy)
-        group_busy(g);
+    g->snapshot_in.acked = offset;
+    send_ack(g);
+    if (g->rollback_reader)
+        raft_group_schedule(g);
 }
 
-void fc_raft_group_refuse(group *g)
+void fc_raft_group_snapshot_reject(group *g)
 {
-    if (g->taking.copy.index)
-        end(g, false);
+    if (g->snapshot_in.snapshot.index)
+        end_transfer(g, false);
 }
 
-int fc_raft_group_restore(group *g, const fc_raft_copy *copy)
+int fc_raft_group_restore(group *g, const fc_raft_snapshot_meta *snapshot)
 {
-    const taking *t = &g->taking;
-    if (g->silent || !t->whole || t->copy.index != copy->index || t->copy.term != copy->term)
+    const snapshot_in *t = &g->snapshot_in;
+    if (g->failed || !t->complete || t->snapshot.index != snapshot->index || t->snapshot.term != snapshot->term)
         return FC_RAFT_EUNKNOWN;
-    bool own = t->from == g->h->o.id;
-    int rc = own ? 0 : fc_raft_restore(g->r, copy->index, copy->term, &copy->members);
+    bool is_rollback = t->from == g->h->o.id;
+    int rc = is_rollback ? 0 : fc_raft_restore(g->r, snapshot->index, snapshot->term, &snapshot->members);
     if (rc == 0) {
-        if (own)
+        if (is_rollback)
             fc_event_log(FC_EVENT_WARNING, g->event_group,
                          "discarded uncommitted writes by reloading the local snapshot "
                          "(index %" PRIu64 ")",
-                         copy->index);
+                         snapshot->index);
         else
             fc_event_log(FC_EVENT_INFO, g->event_group,
                          "installed a snapshot from node %" PRIu64 " (index %" PRIu64 ", %" PRIu64 " bytes)", t->from,
-                         copy->index, t->received);
-        g->decided = copy->index;
-        g->astray = false;
-        g->has_copy = g->has_copy || !own;
-        g->copied = own ? g->copied : 0;
+                         snapshot->index, t->received);
+        g->last_applied = snapshot->index;
+        g->diverged = false;
+        g->has_snapshot = g->has_snapshot || !is_rollback;
+        g->compact_index = is_rollback ? g->compact_index : 0;
     }
-    end(g, true); /* restored, or we have more */
-    group_busy(g);
+    end_transfer(g, true); /* Report success even for an obsolete snapshot: the local state is newer. */
+    raft_group_schedule(g);
     return rc;
 }

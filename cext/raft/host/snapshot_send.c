@@ -1,127 +1,131 @@
-/* A group's copy to a member who lacks entries that have gone. One at a time to each peer, in pieces that queue behind
- * few messages; what has arrived of it need not be sent again after a break. */
+/* Sender side of InstallSnapshot (Raft paper, section 7). Each peer receives one snapshot at a time, in rate-limited
+ * chunks. An interrupted transfer resumes at the receiver's offset. */
 #include <errno.h>
 #include <string.h>
 
 #include "internal.h"
 
-void copy_ask(group *g)
+void raft_snapshot_request(group *g)
 {
-    if (g->copy_asked || !g->ops->copy_wanted)
+    if (g->snapshot_requested || !g->ops->snapshot_needed)
         return;
-    g->copy_asked = true;
-    g->ops->copy_wanted(g->owner);
+    g->snapshot_requested = true;
+    g->ops->snapshot_needed(g->owner);
 }
 
-void copy_needed(group *g, uint64_t by)
+void raft_snapshot_enqueue(group *g, uint64_t member_id)
 {
-    for (uint32_t i = 0; i < g->needy_len; i++)
-        if (g->needy[i] == by)
+    for (uint32_t i = 0; i < g->snapshot_waiters_len; i++)
+        if (g->snapshot_waiters[i] == member_id)
             return;
-    if (g->needy_len == FC_RAFT_MEMBERS) { /* of those who were members once */
-        memmove(g->needy, g->needy + 1, (FC_RAFT_MEMBERS - 1) * sizeof *g->needy);
-        g->needy_len--;
+    /* The list can only be full if it includes former members. Drop the oldest. */
+    if (g->snapshot_waiters_len == FC_RAFT_MEMBERS) {
+        memmove(g->snapshot_waiters, g->snapshot_waiters + 1, (FC_RAFT_MEMBERS - 1) * sizeof *g->snapshot_waiters);
+        g->snapshot_waiters_len--;
     }
-    g->needy[g->needy_len++] = by;
+    g->snapshot_waiters[g->snapshot_waiters_len++] = member_id;
 }
 
 static bool still_needs(const group *g, uint64_t id)
 {
     fc_raft_peer p;
-    return !g->silent && fc_raft_peer_of(g->r, id, &p) && p.needs_snapshot;
+    return !g->failed && fc_raft_peer_of(g->r, id, &p) && p.needs_snapshot;
 }
 
-/* --- beginning and end -------------------------------------------------------------------------------------------- */
+/* --- starting and ending a transfer ------------------------------------------------------------------------------- */
 
-static void end(peer *p, uint64_t has)
+static void end_transfer(peer *p, uint64_t installed_index)
 {
-    group *g = p->giving.g;
-    g->ops->copy_close(g->owner, p->giving.reading);
-    if (p->giving.answered)
-        fc_event_log(has ? FC_EVENT_INFO : FC_EVENT_WARNING, g->event_group,
+    group *g = p->snapshot_out.g;
+    g->ops->snapshot_close(g->owner, p->snapshot_out.reader);
+    if (p->snapshot_out.accepted)
+        fc_event_log(installed_index ? FC_EVENT_INFO : FC_EVENT_WARNING, g->event_group,
                      "%s a snapshot to node %" PRIu64 " (index %" PRIu64 ", %" PRIu64 " bytes)",
-                     has ? "sent" : "stopped sending", p->id, p->giving.copy.index, p->giving.sent);
-    p->giving = (giving){0};
-    if (!has)
-        p->give_after_ms = now_of(p->h) + p->h->o.election_ms;
-    fc_raft_snapshot_done(g->r, p->id, has);
-    group_busy(g);
+                     installed_index ? "sent" : "stopped sending", p->id, p->snapshot_out.snapshot.index,
+                     p->snapshot_out.sent);
+    p->snapshot_out = (snapshot_out){0};
+    if (!installed_index)
+        p->snapshot_retry_ms = now_of(p->h) + p->h->o.election_ms;
+    fc_raft_snapshot_done(g->r, p->id, installed_index);
+    raft_group_schedule(g);
 }
 
-void copy_give_up(peer *p)
+void raft_snapshot_abort_peer(peer *p)
 {
-    if (p->giving.g)
-        end(p, 0);
-    for (uint32_t i = 0; i < p->h->groups.len; i++) { /* raft will say it again */
+    if (p->snapshot_out.g)
+        end_transfer(p, 0);
+    for (uint32_t i = 0; i < p->h->groups.len; i++) { /* Cancel queued transfers too; Raft requests them again. */
         group *g = p->h->groups.all[i];
-        for (uint32_t n = 0; n < g->needy_len; n++)
-            if (g->needy[n] == p->id) {
-                g->needy[n--] = g->needy[--g->needy_len];
+        for (uint32_t n = 0; n < g->snapshot_waiters_len; n++)
+            if (g->snapshot_waiters[n] == p->id) {
+                g->snapshot_waiters[n--] = g->snapshot_waiters[--g->snapshot_waiters_len];
                 fc_raft_snapshot_done(g->r, p->id, 0);
             }
     }
 }
 
-void copy_abandon(group *g)
+void raft_snapshot_abort_group(group *g)
 {
     for (uint32_t i = 0; i < g->h->peers.len; i++) {
         peer *p = g->h->peers.all[i];
-        if (p->giving.g == g)
-            end(p, 0);
+        if (p->snapshot_out.g == g)
+            end_transfer(p, 0);
     }
 }
 
-/* False: none can be begun for this group now. */
+/* Offer the group's latest snapshot to the peer. Returns false if no usable snapshot exists yet. */
 static bool offer(peer *p, group *g)
 {
-    giving *v = &p->giving;
-    fc_raft_copy copy;
-    void *reading = g->ops->copy_open ? g->ops->copy_open(g->owner, &copy) : NULL;
+    snapshot_out *v = &p->snapshot_out;
+    fc_raft_snapshot_meta snapshot;
+    void *reader = g->ops->snapshot_open ? g->ops->snapshot_open(g->owner, &snapshot) : NULL;
     fc_raft_status s = fc_raft_status_of(g->r);
-    if (reading && copy.index < s.base) {
-        g->ops->copy_close(g->owner, reading);
-        reading = NULL;
+    if (reader && snapshot.index < s.snapshot_index) {
+        g->ops->snapshot_close(g->owner, reader);
+        reader = NULL;
     }
-    if (!reading) {
-        copy_ask(g);
+    if (!reader) {
+        raft_snapshot_request(g);
         return false;
     }
-    *v = (giving){.g = g, .reading = reading, .copy = copy};
-    char text[FC_RAFT_COPY_TEXT];
-    const uint64_t numbers[] = {g->number, s.term};
-    if (!peer_write(p, FRAME_OFFER, numbers, 2, (fc_slice){text, fc_raft_copy_write(&copy, text)}))
-        end(p, 0);
+    *v = (snapshot_out){.g = g, .reader = reader, .snapshot = snapshot};
+    char text[FC_RAFT_SNAPSHOT_META_MAX];
+    const uint64_t fields[] = {g->number, s.term};
+    if (!raft_peer_write(p, FRAME_SNAPSHOT_OFFER, fields, 2,
+                         (fc_slice){text, fc_raft_snapshot_meta_write(&snapshot, text)}))
+        end_transfer(p, 0);
     return true;
 }
 
-static void begin(peer *p)
+static void start_next_transfer(peer *p)
 {
-    for (uint32_t i = 0; i < p->h->groups.len && !p->giving.g; i++) {
+    for (uint32_t i = 0; i < p->h->groups.len && !p->snapshot_out.g; i++) {
         group *g = p->h->groups.all[i];
-        for (uint32_t n = 0; n < g->needy_len; n++) {
-            if (g->needy[n] != p->id)
+        for (uint32_t n = 0; n < g->snapshot_waiters_len; n++) {
+            if (g->snapshot_waiters[n] != p->id)
                 continue;
             if (!still_needs(g, p->id) || offer(p, g))
-                g->needy[n] = g->needy[--g->needy_len];
+                g->snapshot_waiters[n] = g->snapshot_waiters[--g->snapshot_waiters_len];
             break;
         }
     }
 }
 
-/* --- pieces ------------------------------------------------------------------------------------------------------- */
+/* --- chunks ------------------------------------------------------------------------------------------------------- */
 
-static void send_pieces(peer *p)
+static void send_chunks(peer *p)
 {
-    giving *v = &p->giving;
-    char piece[COPY_PIECE];
-    while (v->g && v->answered && !v->ended && v->allowance > 0 && v->sent - v->taken < COPY_WINDOW &&
-           peer_waiting(p) < p->link->conn.out_high) { /* so that messages need not wait for them */
-        int64_t n = v->g->ops->copy_read(v->g->owner, v->reading, v->sent, piece, sizeof piece);
+    snapshot_out *v = &p->snapshot_out;
+    char chunk[SNAPSHOT_CHUNK];
+    while (v->g && v->accepted && !v->ended && v->allowance > 0 && v->sent - v->acked < SNAPSHOT_WINDOW &&
+           /* Keep the queue short, so that chunks do not delay Raft messages. */
+           raft_peer_queued_bytes(p) < p->link->conn.out_high) {
+        int64_t n = v->g->ops->snapshot_read(v->g->owner, v->reader, v->sent, chunk, sizeof chunk);
         if (n == -EAGAIN)
             return;
-        const uint64_t numbers[] = {v->g->number, v->copy.index, v->sent, n == 0};
-        if (n < 0 || !peer_write(p, FRAME_PIECE, numbers, 4, (fc_slice){piece, (size_t)n})) {
-            end(p, 0);
+        const uint64_t fields[] = {v->g->number, v->snapshot.index, v->sent, n == 0};
+        if (n < 0 || !raft_peer_write(p, FRAME_SNAPSHOT_CHUNK, fields, 4, (fc_slice){chunk, (size_t)n})) {
+            end_transfer(p, 0);
             return;
         }
         v->ended = n == 0;
@@ -130,67 +134,69 @@ static void send_pieces(peer *p)
     }
 }
 
-void copy_give(peer *p)
+void raft_snapshot_send(peer *p)
 {
-    giving *v = &p->giving;
+    snapshot_out *v = &p->snapshot_out;
     if (v->g && !still_needs(v->g, p->id))
-        end(p, 0);
-    if (!v->g && p->stands && now_of(p->h) >= p->give_after_ms)
-        begin(p);
-    send_pieces(p);
+        end_transfer(p, 0);
+    if (!v->g && p->connected && now_of(p->h) >= p->snapshot_retry_ms)
+        start_next_transfer(p);
+    send_chunks(p);
 }
 
-void copy_tick(peer *p)
+void raft_snapshot_tick(peer *p)
 {
-    int64_t share = (int64_t)(p->h->o.copy_bytes_max * tick_ms(p->h) / 1000) + 1, *allowance = &p->giving.allowance;
-    *allowance = *allowance < 0 ? *allowance + share : share; /* a piece may be longer than its share */
-    copy_give(p);
+    int64_t budget = (int64_t)(p->h->o.snapshot_bytes_per_s * tick_ms(p->h) / 1000) + 1,
+            *allowance = &p->snapshot_out.allowance;
+    /* Carry over the debt if a chunk exceeded the previous tick's budget. */
+    *allowance = *allowance < 0 ? *allowance + budget : budget;
+    raft_snapshot_send(p);
 }
 
-void fc_raft_group_copy_ready(group *g)
+void fc_raft_group_snapshot_ready(group *g)
 {
-    if (g->own_copy)
-        group_busy(g);
+    if (g->rollback_reader)
+        raft_group_schedule(g);
     for (uint32_t i = 0; i < g->h->peers.len; i++) {
         peer *p = g->h->peers.all[i];
-        if (p->giving.g == g)
-            send_pieces(p);
+        if (p->snapshot_out.g == g)
+            send_chunks(p);
     }
 }
 
-/* --- what he says ------------------------------------------------------------------------------------------------- */
+/* --- responses ---------------------------------------------------------------------------------------------------- */
 
-static bool is_about(const peer *p, const uint64_t *numbers)
+static bool matches_transfer(const peer *p, const uint64_t *fields)
 {
-    return p->giving.g && p->giving.g->number == numbers[0] && p->giving.copy.index == numbers[1];
+    return p->snapshot_out.g && p->snapshot_out.g->number == fields[0] && p->snapshot_out.snapshot.index == fields[1];
 }
 
-bool on_taken(peer *p, fc_slice content)
+bool raft_handle_snapshot_ack(peer *p, fc_slice content)
 {
-    uint64_t numbers[3]; /* group, index, offset */
-    if (!frame_numbers(&content, numbers, 3) || content.n)
+    uint64_t fields[3]; /* Group number, snapshot index and offset. */
+    if (!raft_frame_read_varints(&content, fields, 3) || content.n)
         return false;
-    giving *v = &p->giving;
-    if (!is_about(p, numbers))
+    snapshot_out *v = &p->snapshot_out;
+    if (!matches_transfer(p, fields))
         return true;
-    if (!v->answered)
-        v->sent = numbers[2];
-    else if (numbers[2] > v->sent || numbers[2] < v->taken)
+    if (!v->accepted)
+        v->sent = fields[2];
+    else if (fields[2] > v->sent || fields[2] < v->acked)
         return false;
-    v->answered = true;
-    v->taken = numbers[2];
-    send_pieces(p);
+    v->accepted = true;
+    v->acked = fields[2];
+    send_chunks(p);
     return true;
 }
 
-bool on_done(peer *p, fc_slice content)
+bool raft_handle_snapshot_done(peer *p, fc_slice content)
 {
-    uint64_t numbers[3]; /* group, index, whether he has it */
-    if (!frame_numbers(&content, numbers, 3) || content.n)
+    uint64_t fields[3]; /* Group number, snapshot index and success flag. */
+    if (!raft_frame_read_varints(&content, fields, 3) || content.n)
         return false;
-    if (is_about(p, numbers)) {
-        end(p, numbers[2] ? numbers[1] : 0);
-        copy_give(p);
+    if (matches_transfer(p, fields)) {
+        end_transfer(p, fields[2] ? fields[1] : 0);
+        raft_snapshot_send(p);
     }
     return true;
 }

@@ -1,5 +1,5 @@
-/* crdt_world.h - replicas of an available keyspace, a network that loses, doubles, reorders and delays their messages,
- * and a model that knows what each replica has heard of. */
+/* Simulated CRDT replicas on a network that drops, duplicates, reorders and delays messages. A reference model tracks
+ * the operations that each replica has observed. */
 #ifndef FC_TEST_KV_CRDT_SIM_H
 #define FC_TEST_KV_CRDT_SIM_H
 
@@ -11,28 +11,28 @@
 #include "test/support/check.h"
 
 #define REPLICAS 5u
-#define KEYS 8u  /* two of each kind */
-#define OPS 512u /* of a key */
+#define KEYS 8u  /* Two keys per CRDT kind. */
+#define OPS 512u /* Maximum operations per key. */
 #define MESSAGES 200u
 #define AHEAD_MS 10u
 #define STATE_MAX (1u << 16)
 
 static const fc_slice WORDS[] = {{"x", 1}, {"yy", 2}, {"", 0}, {"zebra", 5}};
 
-/* Which changes of a key somebody has heard of, directly or through others. */
-typedef struct heard {
+/* Bit set of the operations on a key that have been observed, directly or transitively. */
+typedef struct op_set {
     uint64_t bits[OPS / 64];
-} heard;
+} op_set;
 
 typedef enum op_kind { WRITE, ADD, REMOVE, DELETE, COUNT } op_kind;
 
 typedef struct op {
     op_kind kind;
-    uint32_t word; /* into WORDS; REMOVE: this one alone */
+    uint32_t word; /* Index into WORDS of the value or member. */
     int64_t by;
-    uint64_t until_ms; /* of registers */
+    uint64_t until_ms; /* Expiry of a register write. */
     fc_stamp stamp;
-    heard seen; /* what it takes the place of */
+    op_set seen; /* Operations that the writer had observed. */
 } op;
 
 static op ops[KEYS][OPS];
@@ -41,7 +41,7 @@ static uint32_t ops_len[KEYS];
 typedef struct value {
     char *p;
     size_t n;
-    heard of;
+    op_set observed;
 } value;
 
 typedef struct replica {
@@ -51,7 +51,7 @@ typedef struct replica {
     fc_hash_tree *tree;
     uint64_t actor;
     int32_t skew_ms;
-    /* what its disk holds */
+    /* Persisted state. */
     value saved[KEYS];
     uint64_t saved_horizon;
 } replica;
@@ -59,24 +59,24 @@ typedef struct replica {
 typedef struct message {
     uint64_t to, from;
     value values[KEYS];
-    uint32_t key; /* of a delta; KEYS: all, the answer to a comparison */
+    uint32_t key; /* Key of a delta, or KEYS for a full anti-entropy response. */
     uint64_t time, low, horizon;
     uint64_t arrives_ms;
 } message;
 
 static replica replicas[REPLICAS];
-static uint64_t replicas_len, chance, wall_ms, next_actor;
+static uint64_t replicas_len, rng, wall_ms, next_actor;
 static message messages[MESSAGES];
 static uint32_t messages_len;
 
-static uint64_t pick(uint64_t n) { return fc_hash_next(&chance) % n; }
+static uint64_t pick(uint64_t n) { return fc_hash_next(&rng) % n; }
 static fc_crdt_kind kind_of(uint32_t key) { return FC_CRDT_REGISTER + key % 4; }
 static fc_slice key_name(uint32_t key) { return (fc_slice){&"ABCDEFGH"[key], 1}; }
 static fc_slice state_of(const value *v) { return (fc_slice){v->p, v->n}; }
 static uint64_t now_of(const replica *r) { return wall_ms + (uint64_t)r->skew_ms; }
 
-static bool has(const heard *h, uint32_t i) { return h->bits[i / 64] >> (i % 64) & 1; }
-static void hear(heard *h, const heard *more)
+static bool has(const op_set *h, uint32_t i) { return h->bits[i / 64] >> (i % 64) & 1; }
+static void op_set_union(op_set *h, const op_set *more)
 {
     for (uint32_t i = 0; i < OPS / 64; i++)
         h->bits[i] |= more->bits[i];
@@ -108,11 +108,11 @@ static void free_all(value *values)
 
 /* --- replicas ----------------------------------------------------------------------------------------------------- */
 
-/* n bytes at p, now the replica's. */
+/* Store a key's state, taking ownership of `p`. */
 static void put(replica *r, uint32_t key, char *p, size_t n)
 {
     value *v = &r->values[key];
-    if (fc_crdt_forgettable((fc_slice){p, n}, r->horizon.horizon))
+    if (fc_crdt_purgeable((fc_slice){p, n}, r->horizon.horizon))
         n = 0;
     fc_hash_tree_change(r->tree, key_name(key), state_of(v), (fc_slice){p, n});
     free(v->p);
@@ -120,32 +120,32 @@ static void put(replica *r, uint32_t key, char *p, size_t n)
     v->n = n;
 }
 
-static void merge_value(replica *r, uint32_t key, const value *theirs, uint64_t horizon)
+static void merge_value(replica *r, uint32_t key, const value *remote, uint64_t horizon)
 {
     value *v = &r->values[key];
     fc_grow next;
     fc_grow_init(&next, STATE_MAX);
-    if (theirs->n)
-        CHECK(fc_crdt_check(state_of(theirs), kind_of(key), fc_hlc_latest(&r->clock, now_of(r))) == 0);
-    CHECK(fc_crdt_merge((fc_crdt_side){state_of(v), r->horizon.horizon}, (fc_crdt_side){state_of(theirs), horizon},
+    if (remote->n)
+        CHECK(fc_crdt_check(state_of(remote), kind_of(key), fc_hlc_latest(&r->clock, now_of(r))) == 0);
+    CHECK(fc_crdt_merge((fc_crdt_side){state_of(v), r->horizon.horizon}, (fc_crdt_side){state_of(remote), horizon},
                         &next) == 0);
-    hear(&v->of, &theirs->of);
+    op_set_union(&v->observed, &remote->observed);
     put(r, key, next.p, next.len);
 }
 
-/* Every change up to the horizon that any replica has is here. */
+/* Check that the replica has every update up to its horizon that any replica has. */
 static void check_horizon(const replica *r)
 {
     for (uint32_t key = 0; key < KEYS; key++) {
-        heard all = {{0}};
+        op_set all = {{0}};
         for (uint64_t i = 0; i < replicas_len; i++)
-            hear(&all, &replicas[i].values[key].of);
+            op_set_union(&all, &replicas[i].values[key].observed);
         for (uint32_t i = 0; i < ops_len[key]; i++)
-            CHECK(!has(&all, i) || ops[key][i].stamp.time > r->horizon.horizon || has(&r->values[key].of, i));
+            CHECK(!has(&all, i) || ops[key][i].stamp.time > r->horizon.horizon || has(&r->values[key].observed, i));
     }
 }
 
-static void forget(replica *r)
+static void purge(replica *r)
 {
     fc_horizon_of(&r->horizon, r->clock.last);
     check_horizon(r);
@@ -155,10 +155,10 @@ static void forget(replica *r)
     }
 }
 
-static message answer(replica *r, uint64_t to)
+static message sync_response(replica *r, uint64_t to)
 {
     message m = {.to = to, .from = (uint64_t)(r - replicas), .key = KEYS};
-    m.time = fc_hlc_take(&r->clock, now_of(r), 1);
+    m.time = fc_hlc_next(&r->clock, now_of(r), 1);
     m.low = fc_horizon_low(&r->horizon, m.time);
     m.horizon = r->horizon.horizon;
     copy_all(m.values, r->values);
@@ -174,13 +174,13 @@ static void receive(const message *m)
             merge_value(r, key, &m->values[key], m->horizon);
     if (m->key < KEYS)
         return;
-    fc_horizon_compared(&r->horizon, m->from + 1, m->time, m->low);
-    forget(r);
+    fc_horizon_synced(&r->horizon, m->from + 1, m->time, m->low);
+    purge(r);
 }
 
 static void exchange(uint64_t from, uint64_t to)
 {
-    message m = answer(&replicas[from], to);
+    message m = sync_response(&replicas[from], to);
     receive(&m);
     free_all(m.values);
 }
@@ -200,19 +200,20 @@ static void start(replica *r)
             ids[n++] = i + 1;
     r->clock = (fc_hlc){.ahead_ms = AHEAD_MS};
     r->actor = ++next_actor;
-    fc_horizon_begin(&r->horizon, r->saved_horizon);
+    fc_horizon_init(&r->horizon, r->saved_horizon);
     fc_horizon_set_peers(&r->horizon, ids, n);
     fc_hash_tree_free(r->tree);
     r->tree = fc_hash_tree_new(2, (fc_hash_key){1, 2});
     free_all(r->values);
-    for (uint32_t key = 0; key < KEYS; key++) { /* put, not merged: to the horizon it would be what was deleted */
+    /* Assign the saved state; a merge would treat it as deleted by the horizon. */
+    for (uint32_t key = 0; key < KEYS; key++) {
         value copy = copy_value(&r->saved[key]);
         put(r, key, copy.p, copy.n);
-        r->values[key].of = copy.of;
+        r->values[key].observed = copy.observed;
     }
 }
 
-/* From its last copy. What it answered since is on another's disk, or nobody would call it written. */
+/* Restart a replica from its saved state. Its acknowledged writes are first persisted on another replica. */
 static void restart(uint64_t i)
 {
     uint64_t other = (i + 1 + pick(replicas_len - 1)) % replicas_len;
@@ -233,7 +234,7 @@ static void send_message(message m)
         messages[messages_len++] = m;
 }
 
-/* Any of those that may arrive; some come again later. */
+/* Deliver a random message if it is due, and sometimes schedule a duplicate. */
 static void deliver_one(void)
 {
     uint32_t i = messages_len ? (uint32_t)pick(messages_len) : 0;
@@ -250,48 +251,48 @@ static void deliver_one(void)
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */
 
-/* What a client read some time ago, maybe elsewhere. */
+/* Causal context from an earlier client read, possibly on another replica. */
 static struct {
     char text[4096];
     size_t n;
-    heard of;
+    op_set observed;
 } read_before[KEYS];
 
 static void read_siblings(const replica *r, uint32_t key)
 {
-    fc_slice seen = fc_siblings_seen(state_of(&r->values[key]));
+    fc_slice seen = fc_siblings_context(state_of(&r->values[key]));
     CHECK(seen.n <= sizeof read_before[key].text);
     if (seen.n)
         memcpy(read_before[key].text, seen.p, seen.n);
     read_before[key].n = seen.n;
-    read_before[key].of = r->values[key].of;
+    read_before[key].observed = r->values[key].observed;
 }
 
-static int write_siblings(replica *r, uint32_t key, op *o, fc_slice mine, fc_grow *delta)
+static int write_siblings(replica *r, uint32_t key, op *o, fc_slice local, fc_grow *delta)
 {
     fc_slice seen = {read_before[key].text, read_before[key].n};
     CHECK(fc_hlc_observe(&r->clock, now_of(r), fc_siblings_latest(seen)) == 0);
-    o->seen = read_before[key].of;
-    o->stamp.time = fc_hlc_take(&r->clock, now_of(r), 1);
+    o->seen = read_before[key].observed;
+    o->stamp.time = fc_hlc_next(&r->clock, now_of(r), 1);
     if (o->kind == DELETE)
-        return fc_siblings_delete(mine, seen, o->stamp, delta);
-    return fc_siblings_write(mine, seen, o->stamp, WORDS[o->word], 100, delta);
+        return fc_siblings_delete(local, seen, o->stamp, delta);
+    return fc_siblings_write(local, seen, o->stamp, WORDS[o->word], 100, delta);
 }
 
 static int make_delta(replica *r, uint32_t key, op *o, fc_grow *delta)
 {
-    fc_slice mine = state_of(&r->values[key]);
+    fc_slice local = state_of(&r->values[key]);
     fc_crdt_kind kind = kind_of(key);
     if (kind == FC_CRDT_SIBLINGS)
-        return write_siblings(r, key, o, mine, delta);
-    o->stamp.time = fc_hlc_take(&r->clock, now_of(r), 1);
+        return write_siblings(r, key, o, local, delta);
+    o->stamp.time = fc_hlc_next(&r->clock, now_of(r), 1);
     if (o->kind == DELETE)
-        return fc_crdt_delete(mine, kind, o->stamp, delta);
+        return fc_crdt_delete(local, kind, o->stamp, delta);
     if (kind == FC_CRDT_REGISTER)
         return fc_register_write(o->stamp, WORDS[o->word], o->until_ms, delta);
     if (kind == FC_CRDT_COUNTER)
-        return fc_counter_add(mine, o->stamp, o->by, delta);
-    return (o->kind == REMOVE ? fc_set_remove : fc_set_add)(mine, o->stamp, &WORDS[o->word], 1, delta);
+        return fc_counter_add(local, o->stamp, o->by, delta);
+    return (o->kind == REMOVE ? fc_set_remove : fc_set_add)(local, o->stamp, &WORDS[o->word], 1, delta);
 }
 
 static void change(replica *r, uint32_t key)
@@ -307,14 +308,14 @@ static void change(replica *r, uint32_t key)
               .by = (int64_t)pick(100) - 30,
               .until_ms = pick(3) ? 0 : wall_ms + (pick(2) ? pick(100) : 1000000),
               .stamp = {0, r->actor},
-              .seen = r->values[key].of};
+              .seen = r->values[key].observed};
     fc_grow delta;
     fc_grow_init(&delta, STATE_MAX);
     CHECK(make_delta(r, key, o, &delta) == 0);
     value v = {delta.p, delta.len, {{0}}};
-    for (uint32_t i = 0; i <= number; i++) /* a counter's delta has the sum of all its actor added */
+    for (uint32_t i = 0; i <= number; i++) /* A counter delta includes all earlier increments of its actor. */
         if (i == number || (o->kind == COUNT && ops[key][i].kind == COUNT && ops[key][i].stamp.actor == r->actor))
-            v.of.bits[i / 64] |= 1ull << (i % 64);
+            v.observed.bits[i / 64] |= 1ull << (i % 64);
     merge_value(r, key, &v, 0);
     for (uint64_t to = 0; to < replicas_len; to++) {
         if (&replicas[to] == r)
@@ -326,10 +327,10 @@ static void change(replica *r, uint32_t key)
     free(v.p);
 }
 
-/* --- what a value has to be --------------------------------------------------------------------------------------- */
+/* --- reference model */
 
-/* Has anybody replaced, removed, deleted or (a member) added it again who had seen it? */
-static bool replaced(uint32_t key, uint32_t number, const heard *all)
+/* Return whether operation `number` was superseded by a later operation that had observed it. */
+static bool replaced(uint32_t key, uint32_t number, const op_set *all)
 {
     const op *o = &ops[key][number];
     for (uint32_t i = 0; i < ops_len[key]; i++) {
@@ -343,7 +344,7 @@ static bool replaced(uint32_t key, uint32_t number, const heard *all)
 
 static bool later(fc_stamp a, fc_stamp b) { return a.time > b.time || (a.time == b.time && a.actor > b.actor); }
 
-static void check_register(const value *v, uint32_t key, const heard *all)
+static void check_register(const value *v, uint32_t key, const op_set *all)
 {
     const op *last = NULL;
     for (uint32_t i = 0; i < ops_len[key]; i++)
@@ -351,13 +352,13 @@ static void check_register(const value *v, uint32_t key, const heard *all)
             last = &ops[key][i];
     fc_slice text = {0};
     uint64_t until_ms;
-    bool there = fc_register_read(state_of(v), wall_ms, &text, &until_ms);
-    CHECK(there == (last && last->kind == WRITE && (last->until_ms == 0 || last->until_ms > wall_ms)));
-    CHECK(!there || until_ms == last->until_ms);
-    CHECK(!there || (text.n == WORDS[last->word].n && memcmp(text.p, WORDS[last->word].p, text.n) == 0));
+    bool exists = fc_register_read(state_of(v), wall_ms, &text, &until_ms);
+    CHECK(exists == (last && last->kind == WRITE && (last->until_ms == 0 || last->until_ms > wall_ms)));
+    CHECK(!exists || until_ms == last->until_ms);
+    CHECK(!exists || (text.n == WORDS[last->word].n && memcmp(text.p, WORDS[last->word].p, text.n) == 0));
 }
 
-static void check_value(const value *v, uint32_t key, const heard *all)
+static void check_value(const value *v, uint32_t key, const op_set *all)
 {
     if (kind_of(key) == FC_CRDT_REGISTER) {
         check_register(v, key, all);

@@ -1,13 +1,12 @@
-/* Replicas that change the same keys at the same time, through a network that does what it likes, and that start from
- * old copies: after everybody has compared with everybody all are equal, and what the model says.
- * FASTCORE_SOAK_SECONDS=n: for so long. */
+/* Randomized test of concurrent CRDT updates with an unreliable network and restarts from old state. After full
+ * anti-entropy, all replicas must match the reference model. Set FASTCORE_SOAK_SECONDS to run longer. */
 #include <time.h>
 
 #include "crdt_sim.h"
 
 static void begin(uint64_t seed)
 {
-    chance = seed;
+    rng = seed;
     wall_ms = 1000000;
     next_actor = 0;
     replicas_len = 3 + pick(REPLICAS - 2);
@@ -31,7 +30,7 @@ static void end(void)
     }
 }
 
-/* Three rounds: what all have, that all have it, and that all know that. */
+/* Run enough all-to-all anti-entropy rounds to spread the data, then the low watermarks, then the horizons. */
 static void heal(void)
 {
     wall_ms += 100 + AHEAD_MS;
@@ -42,60 +41,60 @@ static void heal(void)
                     exchange(from, to);
 }
 
-static void all_equal_and_right(void)
+static void check_replicas_match_model(void)
 {
     for (uint32_t key = 0; key < KEYS; key++) {
-        heard all = {{0}};
+        op_set all = {{0}};
         const value *first = &replicas[0].values[key];
         for (uint64_t i = 0; i < replicas_len; i++) {
             const value *v = &replicas[i].values[key];
-            hear(&all, &v->of);
+            op_set_union(&all, &v->observed);
             CHECK(v->n == first->n && (v->n == 0 || memcmp(v->p, first->p, v->n) == 0));
-            CHECK(fc_crdt_exists(state_of(v), wall_ms) || v->n == 0); /* the rest is forgotten by now */
+            CHECK(fc_crdt_exists(state_of(v), wall_ms) || v->n == 0); /* All tombstones have been purged by now. */
             CHECK(fc_hash_tree_root(replicas[i].tree) == fc_hash_tree_root(replicas[0].tree));
         }
         check_value(first, key, &all);
     }
 }
 
-static uint64_t restarts; /* in 200 steps */
+static uint64_t restarts; /* Average number of restarts per 200 steps. */
 
-static void one_step(void)
+static void run_random_step(void)
 {
     uint64_t i = pick(replicas_len);
     replica *r = &replicas[i];
     uint32_t key = (uint32_t)pick(KEYS);
-    uint64_t what = pick(200);
+    uint64_t choice = pick(200);
     wall_ms += pick(3);
-    if (what < restarts)
+    if (choice < restarts)
         restart(i);
-    else if (what < 4)
+    else if (choice < 4)
         save(r);
-    else if (what == 4 && pick(4) == 0)
+    else if (choice == 4 && pick(4) == 0)
         heal();
-    else if (what < 10)
+    else if (choice < 10)
         read_siblings(r, key - key % 4 + 1);
-    else if (what < 40)
-        send_message(answer(r, (i + 1 + pick(replicas_len - 1)) % replicas_len));
-    else if (what < 80)
+    else if (choice < 40)
+        send_message(sync_response(r, (i + 1 + pick(replicas_len - 1)) % replicas_len));
+    else if (choice < 80)
         change(r, key);
     else
         deliver_one();
 }
 
-static void a_world(uint64_t seed)
+static void run_seed(uint64_t seed)
 {
     unsigned long failed = check_failed;
     begin(seed);
     restarts = pick(4);
     for (int step = 0; step < 1000; step++)
-        one_step();
+        run_random_step();
     heal();
-    all_equal_and_right();
-    for (wall_ms += 1000; messages_len; wall_ms++) /* what was under way all that time */
+    check_replicas_match_model();
+    for (wall_ms += 1000; messages_len; wall_ms++) /* Deliver the long-delayed messages. */
         deliver_one();
     heal();
-    all_equal_and_right();
+    check_replicas_match_model();
     if (check_failed > failed)
         fprintf(stderr, "seed %lu\n", (unsigned long)seed);
     end();
@@ -106,9 +105,9 @@ int main(int argc, char **argv)
     const char *soak = getenv("FASTCORE_SOAK_SECONDS");
     time_t until = time(NULL) + (soak ? atoi(soak) : 0);
     if (argc > 1)
-        a_world(strtoull(argv[1], NULL, 10));
+        run_seed(strtoull(argv[1], NULL, 10));
     else
         for (uint64_t seed = 1; (seed <= 300 || time(NULL) < until) && !check_failed; seed++)
-            a_world(seed);
+            run_seed(seed);
     return check_done("crdt_replicas");
 }

@@ -1,4 +1,4 @@
-/* Trees find the leaves whose keys differ, and no others, whatever changes came before. */
+/* Tests that comparing Merkle trees finds exactly the leaves that differ, regardless of the update history. */
 #include <string.h>
 
 #include "fc/kv/hashtree.h"
@@ -9,11 +9,11 @@
 #define LEAVES 4096u
 
 static const fc_hash_key SECRET = {3, 4};
-static uint64_t chance = 7;
+static uint64_t rng = 7;
 
 typedef struct side {
     fc_hash_tree *tree;
-    uint32_t states[KEYS]; /* 0: not there */
+    uint32_t states[KEYS]; /* 0 means that the key is absent. */
 } side;
 
 static fc_slice bytes_of(const uint32_t *number) { return (fc_slice){(const char *)number, *number ? 4 : 0}; }
@@ -26,12 +26,12 @@ static void set(side *s, uint32_t key, uint32_t state)
     s->states[key] = state;
 }
 
-/* Marks leaves below the node that differ; how many messages that took. */
+/* Mark the differing leaves below a node, and return the number of messages needed. */
 static uint32_t descend(const side *a, const side *b, uint32_t level, uint32_t node, bool *found)
 {
-    uint64_t numbers[FC_HASH_TREE_CHILDREN];
-    CHECK(fc_hash_tree_children(a->tree, level, node, numbers));
-    uint32_t differ = fc_hash_tree_compare(b->tree, level, node, numbers), messages = 1;
+    uint64_t hashes[FC_HASH_TREE_CHILDREN];
+    CHECK(fc_hash_tree_children(a->tree, level, node, hashes));
+    uint32_t differ = fc_hash_tree_compare(b->tree, level, node, hashes), messages = 1;
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++) {
         if (!(differ >> i & 1))
             continue;
@@ -73,19 +73,19 @@ int main(void)
     }
     check_found(&a, &b);
     for (int round = 0; round < 200; round++) {
-        side *s = fc_hash_next(&chance) % 2 ? &a : &b;
-        for (uint64_t i = fc_hash_next(&chance) % 20; i; i--) {
-            uint32_t key = (uint32_t)(fc_hash_next(&chance) % KEYS);
-            set(s, key, (uint32_t)(fc_hash_next(&chance) % 3));
+        side *s = fc_hash_next(&rng) % 2 ? &a : &b;
+        for (uint64_t i = fc_hash_next(&rng) % 20; i; i--) {
+            uint32_t key = (uint32_t)(fc_hash_next(&rng) % KEYS);
+            set(s, key, (uint32_t)(fc_hash_next(&rng) % 3));
         }
         check_found(&a, &b);
     }
     for (uint32_t key = 0; key < KEYS; key++)
         set(&a, key, b.states[key]);
     check_found(&a, &b);
-    uint64_t numbers[FC_HASH_TREE_CHILDREN] = {0};
-    CHECK(!fc_hash_tree_children(a.tree, LEVELS, 0, numbers) && !fc_hash_tree_children(a.tree, 1, 16, numbers));
-    CHECK(fc_hash_tree_compare(a.tree, UINT32_MAX, UINT32_MAX, numbers) == 0);
+    uint64_t hashes[FC_HASH_TREE_CHILDREN] = {0};
+    CHECK(!fc_hash_tree_children(a.tree, LEVELS, 0, hashes) && !fc_hash_tree_children(a.tree, 1, 16, hashes));
+    CHECK(fc_hash_tree_compare(a.tree, UINT32_MAX, UINT32_MAX, hashes) == 0);
     fc_hash_tree_free(a.tree);
     fc_hash_tree_free(b.tree);
     return check_done("hashtree");

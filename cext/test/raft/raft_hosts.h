@@ -1,5 +1,5 @@
-/* raft_hosts.h - hosts (fc/raft/raft_host.h) on one loop, each with a simulated disk and a port of its own; their
- * owners add up what entries did, and keep copies of it. */
+/* Test harness: several Raft hosts on one event loop, each with a simulated disk and its own port. Each group's state
+ * machine keeps a checksum of the applied entries and supports snapshots. */
 #ifndef FC_TEST_RAFT_RAFT_HOSTS_H
 #define FC_TEST_RAFT_RAFT_HOSTS_H
 
@@ -22,26 +22,26 @@ typedef struct node node;
 
 #define VALUES (1u << 17)
 
-typedef struct effects {
+typedef struct applied_state {
     uint64_t count, sum;
-    uint8_t has[VALUES]; /* by value: how often. A copy has several pieces */
-} effects;
+    uint8_t has[VALUES]; /* Apply count per value. Large enough that a snapshot needs several chunks. */
+} applied_state;
 
 typedef struct owner {
     node *n;
     uint64_t number;
     fc_raft_group *g;
-    effects effects;
-    fc_raft_copy copy; /* with its effects: as on a disk that keeps it */
-    effects copied;
-    fc_raft_copy taken_copy;
-    effects taken;
-    bool has_whole;
-    uint64_t taken_bytes, copies_begun, copies_taken, copies_given;
-    uint64_t leader, ours, failed, lost; /* lost: proposals in doubt since somebody else leads */
+    applied_state applied_state;
+    fc_raft_snapshot_meta snapshot; /* Latest snapshot, which survives restarts as if it were on disk. */
+    applied_state snapshot_state;
+    fc_raft_snapshot_meta received_meta;
+    applied_state received;
+    bool receive_complete;
+    uint64_t received_bytes, snapshots_begun, snapshots_installed, snapshots_opened;
+    uint64_t leader, local_commits, failed, lost; /* `lost` counts proposals that were pending at a leader change. */
     uint64_t proposed;
-    uint64_t ahead, ahead_index; /* of them, carried out before they are decided; the last of these */
-    bool copy_due;
+    uint64_t speculative, speculative_index; /* Number of speculatively applied proposals, and the index of the last. */
+    bool snapshot_due;
 } owner;
 
 struct node {
@@ -58,58 +58,58 @@ static fc_loop *loop;
 static node nodes[NODES + 1];
 static fc_raft_members members_of_all;
 static uint32_t group_count = 1;
-static bool refuses_copies, owners_are_busy, owners_load_later, owners_run_ahead;
-static uint32_t write_how;
-static bool told[VALUES]; /* whoever wrote it knows that it is written */
-static fc_raft_host_options host_options = {.secret = "among ourselves", .heartbeat_ms = 20, .election_ms = 150};
+static bool reject_snapshots, snapshot_not_ready, defer_restore, apply_speculatively;
+static uint32_t write_flags;
+static bool acked[VALUES]; /* Values whose write has been acknowledged to the client. */
+static fc_raft_host_options host_options = {.secret = "correct secret", .heartbeat_ms = 20, .election_ms = 150};
 
-/* --- an owner ----------------------------------------------------------------------------------------------------- */
+/* --- state machine ------------------------------------------------------------------------------------------------ */
 
-static void carry_out(owner *o, uint64_t text)
+static void apply_value(owner *o, uint64_t text)
 {
-    o->effects.sum = fc_hash_mix(o->effects.sum * 31 + text);
-    o->effects.count++;
-    o->effects.has[text % VALUES]++;
+    o->applied_state.sum = fc_hash_mix(o->applied_state.sum * 31 + text);
+    o->applied_state.count++;
+    o->applied_state.has[text % VALUES]++;
 }
 
-static void make_copy(void *self)
+static void take_snapshot(void *self)
 {
     owner *o = self;
-    fc_raft_copy place = fc_raft_group_place(o->g);
-    o->copy_due = o->ahead || !place.index;
-    if (o->copy_due)
+    fc_raft_snapshot_meta meta = fc_raft_group_snapshot_meta(o->g);
+    o->snapshot_due = o->speculative || !meta.index;
+    if (o->snapshot_due)
         return;
-    o->copy = place;
-    o->copied = o->effects;
-    fc_raft_group_copied(o->g, &o->copy);
+    o->snapshot = meta;
+    o->snapshot_state = o->applied_state;
+    fc_raft_group_snapshot_saved(o->g, &o->snapshot);
 }
 
-static void on_decided(void *self, const fc_raft_decided *e)
+static void on_apply(void *self, const fc_raft_committed_entry *e)
 {
     owner *o = self;
     uint64_t text = 0;
     memcpy(&text, e->entry.p, e->entry.n < 8 ? e->entry.n : 8);
-    if (o->ahead)
-        o->ahead--;
+    if (o->speculative)
+        o->speculative--;
     else
-        carry_out(o, text);
-    if (o->copy_due)
-        make_copy(o);
-    o->ours += e->ours;
-    if (e->ours)
-        told[text % VALUES] = true;
-    o->proposed -= e->ours;
+        apply_value(o, text);
+    if (o->snapshot_due)
+        take_snapshot(o);
+    o->local_commits += e->is_local;
+    if (e->is_local)
+        acked[text % VALUES] = true;
+    o->proposed -= e->is_local;
 }
 
-static void on_led_by(void *self, uint64_t leader)
+static void on_leader_changed(void *self, uint64_t leader)
 {
     owner *o = self;
     o->leader = leader;
     o->lost += o->proposed;
     o->proposed = 0;
-    if (o->ahead)
-        fc_raft_group_astray(o->g);
-    o->ahead = 0;
+    if (o->speculative)
+        fc_raft_group_rollback(o->g);
+    o->speculative = 0;
 }
 
 static void on_failed(void *self, int error)
@@ -118,79 +118,79 @@ static void on_failed(void *self, int error)
     ((owner *)self)->failed++;
 }
 
-static void *copy_open(void *self, fc_raft_copy *copy)
+static void *snapshot_open(void *self, fc_raft_snapshot_meta *snapshot)
 {
     owner *o = self;
-    if (!o->copy.index)
+    if (!o->snapshot.index)
         return NULL;
-    *copy = o->copy;
-    effects *reading = malloc(sizeof *reading);
-    *reading = o->copied;
-    o->copies_given++;
-    return reading;
+    *snapshot = o->snapshot;
+    applied_state *reader = malloc(sizeof *reader);
+    *reader = o->snapshot_state;
+    o->snapshots_opened++;
+    return reader;
 }
 
-static int64_t copy_read(void *self, void *reading, uint64_t offset, char *p, size_t n)
+static int64_t snapshot_read(void *self, void *reader, uint64_t offset, char *p, size_t n)
 {
     (void)self;
-    if (owners_are_busy)
+    if (snapshot_not_ready)
         return -EAGAIN;
-    size_t left = sizeof(effects) - offset;
+    size_t left = sizeof(applied_state) - offset;
     n = n < left ? n : left;
-    memcpy(p, (char *)reading + offset, n);
+    memcpy(p, (char *)reader + offset, n);
     return (int64_t)n;
 }
 
-static void copy_close(void *self, void *reading)
+static void snapshot_close(void *self, void *reader)
 {
     (void)self;
-    free(reading);
+    free(reader);
 }
 
-static int take_begin(void *self, const fc_raft_copy *copy)
+static int receive_begin(void *self, const fc_raft_snapshot_meta *snapshot)
 {
     owner *o = self;
-    o->taken_copy = *copy;
-    o->taken_bytes = 0;
-    o->copies_begun++;
-    return refuses_copies ? -ENOSPC : 0;
+    o->received_meta = *snapshot;
+    o->received_bytes = 0;
+    o->snapshots_begun++;
+    return reject_snapshots ? -ENOSPC : 0;
 }
 
 static void restore(owner *o)
 {
-    CHECK(o->taken_bytes == sizeof o->taken || !o->taken_bytes);
-    if (!o->taken_bytes)
-        memset(&o->taken, 0, sizeof o->taken);
-    o->has_whole = false;
-    if (fc_raft_group_restore(o->g, &o->taken_copy) < 0)
+    CHECK(o->received_bytes == sizeof o->received || !o->received_bytes);
+    if (!o->received_bytes)
+        memset(&o->received, 0, sizeof o->received);
+    o->receive_complete = false;
+    if (fc_raft_group_restore(o->g, &o->received_meta) < 0)
         return;
-    o->effects = o->copied = o->taken;
-    o->copy = o->taken_copy;
-    o->copies_taken++;
+    o->applied_state = o->snapshot_state = o->received;
+    o->snapshot = o->received_meta;
+    o->snapshots_installed++;
 }
 
-static int take(void *self, uint64_t offset, const char *p, size_t n, bool last)
+static int receive_chunk(void *self, uint64_t offset, const char *p, size_t n, bool last)
 {
     owner *o = self;
-    CHECK(offset == o->taken_bytes && offset + n <= sizeof o->taken);
-    memcpy((char *)&o->taken + offset, p, n);
-    o->taken_bytes += n;
-    fc_raft_group_taken(o->g, o->taken_bytes);
-    o->has_whole = last;
-    if (last && !owners_load_later)
+    CHECK(offset == o->received_bytes && offset + n <= sizeof o->received);
+    memcpy((char *)&o->received + offset, p, n);
+    o->received_bytes += n;
+    fc_raft_group_snapshot_ack(o->g, o->received_bytes);
+    o->receive_complete = last;
+    if (last && !defer_restore)
         restore(o);
     return 0;
 }
 
-static const fc_raft_group_ops owner_ops = {.decided = on_decided,
-                                            .led_by = on_led_by,
+static const fc_raft_group_ops owner_ops = {.apply = on_apply,
+                                            .leader_changed = on_leader_changed,
                                             .failed = on_failed,
-                                            .copy_wanted = make_copy,
-                                            .copy_open = copy_open,
-                                            .copy_read = copy_read,
-                                            .copy_close = copy_close,
-                                            .take_begin = take_begin,
-                                            .take = take};
+                                            .snapshot_needed = take_snapshot,
+                                            .snapshot_open = snapshot_open,
+                                            .snapshot_read = snapshot_read,
+                                            .snapshot_close = snapshot_close,
+                                            .receive_begin = receive_begin,
+                                            .receive_chunk = receive_chunk};
 
 /* --- nodes -------------------------------------------------------------------------------------------------------- */
 
@@ -204,7 +204,7 @@ static void listen_at(node *n)
     n->addr = fc_addr_from((struct sockaddr *)&in);
 }
 
-static void tell_addresses(void)
+static void set_peer_addresses(void)
 {
     for (uint64_t a = 1; a <= NODES; a++)
         for (uint64_t b = 1; b <= NODES; b++)
@@ -217,9 +217,9 @@ static int open_group(node *n, uint64_t number, const fc_raft_members *members)
     owner *o = &n->owners[number];
     o->n = n;
     o->number = number;
-    o->effects = o->copied;
-    o->leader = o->proposed = o->ahead = 0;
-    fc_raft_group_options options = {.ops = &owner_ops, .owner = o, .members = *members, .copy = o->copy};
+    o->applied_state = o->snapshot_state;
+    o->leader = o->proposed = o->speculative = 0;
+    fc_raft_group_options options = {.ops = &owner_ops, .owner = o, .members = *members, .snapshot = o->snapshot};
     return fc_raft_group_open(n->h, number, &options, &o->g);
 }
 
@@ -231,7 +231,7 @@ static void start(uint64_t id)
         n->disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = id});
     fc_raft_host_options o = host_options;
     o.id = id;
-    o.boot = n->boot + 2;
+    o.boot_id = n->boot + 2;
     if (!o.log.segment_bytes) {
         o.log = FC_WAL_OPTIONS;
         o.log.segment_bytes = 1 << 20;
@@ -246,14 +246,14 @@ static void start(uint64_t id)
     CHECK(fc_raft_host_listen(n->h, n->fd) == 0);
     for (uint64_t number = 1; number <= group_count; number++)
         CHECK(open_group(n, number, &members_of_all) == 0);
-    tell_addresses();
+    set_peer_addresses();
 }
 
-/* kills: the power goes as well, so that only what was synced is there again. */
-static void stop(uint64_t id, bool kills)
+/* Stop a node. With `power_loss`, all unsynced data may be lost. */
+static void stop(uint64_t id, bool power_loss)
 {
     node *n = &nodes[id];
-    if (kills)
+    if (power_loss)
         fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = id, .crash_at = 1});
     fc_raft_host_stop(n->h);
     close(n->fd);
@@ -262,9 +262,9 @@ static void stop(uint64_t id, bool kills)
     fc_loop_run(loop, 0, 0);
     fc_raft_host_free(n->h);
     n->h = NULL;
-    if (kills)
+    if (power_loss)
         CHECK(fc_disk_sim_crash(n->disk) == 0);
-    n->boot += kills;
+    n->boot += power_loss;
 }
 
 static void begin(uint32_t voters, uint32_t groups)
@@ -293,7 +293,7 @@ static void end(void)
 
 /* --- waiting ------------------------------------------------------------------------------------------------------ */
 
-/* Runs the loop until it holds. False: it does not in ten seconds. */
+/* Run the event loop until `cond` is true. The check fails after ten seconds. */
 #define AWAIT(cond)                                            \
     CHECK(({                                                   \
         uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; \
@@ -310,7 +310,7 @@ static void run_for(uint64_t ms)
         fc_loop_run(loop, 5, FC_NS_PER_MS);
 }
 
-/* Who leads a group, and has been told so; 0: nobody. */
+/* Return the node that has been notified that it leads the group, or 0 if there is none. */
 static uint64_t leader_of(uint64_t number)
 {
     for (uint64_t id = 1; id <= NODES; id++)
@@ -324,14 +324,14 @@ static bool write_one(uint64_t number, uint64_t value)
     uint64_t index, id = leader_of(number);
     owner *o = &nodes[id].owners[number];
     fc_raft_group_status s = id ? fc_raft_group_status_of(o->g) : (fc_raft_group_status){0};
-    if (!id || fc_raft_group_propose(o->g, (const char *)&value, sizeof value, write_how, &index) < 0)
+    if (!id || fc_raft_group_propose(o->g, (const char *)&value, sizeof value, write_flags, &index) < 0)
         return false;
     o->proposed++;
-    bool in_order = o->ahead ? index == o->ahead_index + 1 : s.decided == s.raft.last;
-    if (owners_run_ahead && in_order) {
-        carry_out(o, value);
-        o->ahead++;
-        o->ahead_index = index;
+    bool in_order = o->speculative ? index == o->speculative_index + 1 : s.last_applied == s.raft.last_log_index;
+    if (apply_speculatively && in_order) {
+        apply_value(o, value);
+        o->speculative++;
+        o->speculative_index = index;
     }
     return true;
 }
@@ -340,7 +340,8 @@ static bool have_all(uint64_t number, uint64_t count)
 {
     for (uint64_t id = 1; id <= NODES; id++) {
         const owner *o = &nodes[id].owners[number];
-        if (nodes[id].h && o->g && (o->effects.count != count || o->effects.sum != nodes[1].owners[number].effects.sum))
+        if (nodes[id].h && o->g &&
+            (o->applied_state.count != count || o->applied_state.sum != nodes[1].owners[number].applied_state.sum))
             return false;
     }
     return true;

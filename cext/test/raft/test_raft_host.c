@@ -1,14 +1,14 @@
-/* Hosts with real sockets and logs: what is decided, what is read, what survives, and who leads when a disk fails. */
+/* Tests of Raft hosts over real sockets: commits, reads, restarts and disk failures. */
 #include "raft_hosts.h"
 
-static void decides_and_starts_again(void)
+static void committed_entries_survive_power_loss_of_all_nodes(void)
 {
     begin(3, 1);
     AWAIT(leader_of(1));
     for (uint64_t i = 0; i < 1000; i++)
         CHECK(write_one(1, i));
     AWAIT(have_all(1, 1000));
-    CHECK(nodes[leader_of(1)].owners[1].ours == 1000);
+    CHECK(nodes[leader_of(1)].owners[1].local_commits == 1000);
     for (uint64_t id = 1; id <= 3; id++)
         stop(id, true);
     for (uint64_t id = 1; id <= 3; id++)
@@ -19,7 +19,7 @@ static void decides_and_starts_again(void)
     end();
 }
 
-static void leader_dies_and_comes_back(void)
+static void crashed_leader_is_replaced_and_catches_up(void)
 {
     begin(3, 1);
     AWAIT(leader_of(1));
@@ -31,66 +31,66 @@ static void leader_dies_and_comes_back(void)
     AWAIT(leader_of(1));
     for (uint64_t i = 0; i < 100; i++)
         CHECK(write_one(1, i));
-    AWAIT(nodes[leader_of(1)].owners[1].effects.count == 101);
+    AWAIT(nodes[leader_of(1)].owners[1].applied_state.count == 101);
     start(first);
     AWAIT(have_all(1, 101));
     end();
 }
 
-/* A fourth node joins a group whose first entries are gone. */
-static void newcomer_gets_a_copy(void)
+/* A fourth node joins a group whose log has been compacted. */
+static void new_member_catches_up_from_snapshot(void)
 {
     begin(3, 1);
-    host_options.kept_bytes = 1;
+    host_options.retained_bytes = 1;
     AWAIT(leader_of(1));
     for (uint64_t i = 0; i < 500; i++)
         CHECK(write_one(1, i));
     AWAIT(have_all(1, 500));
     for (uint64_t id = 1; id <= 3; id++)
-        make_copy(&nodes[id].owners[1]);
+        take_snapshot(&nodes[id].owners[1]);
     run_for(50);
-    fc_raft_members founders = members_of_all, four = members_of_all;
+    fc_raft_members initial = members_of_all, four = members_of_all;
     members_of_all.len = 0;
     start(4);
-    members_of_all = founders;
+    members_of_all = initial;
     four.all[four.len++] = (fc_raft_member){4, FC_RAFT_VOTER};
     fc_raft_group *g = nodes[leader_of(1)].owners[1].g;
-    refuses_copies = true;
+    reject_snapshots = true;
     CHECK(fc_raft_group_change(g, &four) == 0);
     CHECK(fc_raft_group_status_of(g).changing);
-    AWAIT(nodes[4].owners[1].copies_begun == 2); /* it is asked again, now and then */
+    AWAIT(nodes[4].owners[1].snapshots_begun == 2); /* A rejected snapshot is offered again after a delay. */
     run_for(50);
-    CHECK(nodes[4].owners[1].copies_begun == 2);
-    refuses_copies = false;
+    CHECK(nodes[4].owners[1].snapshots_begun == 2);
+    reject_snapshots = false;
     AWAIT(have_all(1, 500));
-    CHECK(nodes[4].owners[1].copies_taken == 1);
+    CHECK(nodes[4].owners[1].snapshots_installed == 1);
     AWAIT(!fc_raft_group_status_of(g).changing);
     AWAIT(write_one(1, 7));
     AWAIT(have_all(1, 501));
     stop(4, true);
     start(4);
     AWAIT(have_all(1, 501));
-    host_options.kept_bytes = 0;
+    host_options.retained_bytes = 0;
     end();
 }
 
-/* --- reads, and handing over -------------------------------------------------------------------------------------- */
+/* --- reads and leadership transfer -------------------------------------------------------------------------------- */
 
 typedef struct reader {
-    fc_raft_reading reading;
-    int answer; /* 1: none yet */
+    fc_raft_pending_read reading;
+    int result; /* 1 while the read is pending. */
     const owner *o;
     uint64_t saw;
 } reader;
 
-static void on_read(fc_raft_reading *reading, int error)
+static void on_read(fc_raft_pending_read *reading, int error)
 {
     reader *r = FC_CONTAINER_OF(reading, reader, reading);
-    r->answer = error;
-    r->saw = r->o->effects.count;
+    r->result = error;
+    r->saw = r->o->applied_state.count;
 }
 
-static void reads_are_never_from_the_past(void)
+static void reads_are_linearizable_and_fail_without_quorum(void)
 {
     host_options.lease = true;
     begin(3, 1);
@@ -99,41 +99,40 @@ static void reads_are_never_from_the_past(void)
     owner *o = &nodes[leader].owners[1];
     for (uint64_t i = 1; i <= 20; i++) {
         CHECK(write_one(1, i));
-        AWAIT(o->ours == i);
-        reader r = {.reading.done = on_read, .answer = 1, .o = o};
+        AWAIT(o->local_commits == i);
+        reader r = {.reading.done = on_read, .result = 1, .o = o};
         CHECK(fc_raft_group_read(o->g, &r.reading) == 0);
-        AWAIT(r.answer != 1);
-        CHECK(r.answer == 0 && r.saw >= i);
+        AWAIT(r.result != 1);
+        CHECK(r.result == 0 && r.saw >= i);
     }
     AWAIT(fc_raft_group_lease(o->g));
-    reader r = {.reading.done = on_read, .answer = 1, .o = o};
+    reader r = {.reading.done = on_read, .result = 1, .o = o};
     CHECK(fc_raft_group_read(nodes[follower].owners[1].g, &r.reading) == FC_RAFT_ENOTLEADER);
     CHECK(!fc_raft_group_lease(nodes[follower].owners[1].g));
-    /* Nobody is left who could confirm that he still leads. */
+    /* With both followers down, the leader cannot confirm its leadership. */
     stop(follower, false);
     stop(6 - leader - follower, false);
     CHECK(fc_raft_group_read(o->g, &r.reading) == 0);
-    AWAIT(r.answer != 1);
-    CHECK(r.answer == FC_RAFT_ENOTLEADER && !fc_raft_group_lease(o->g));
+    AWAIT(r.result != 1);
+    CHECK(r.result == FC_RAFT_ENOTLEADER && !fc_raft_group_lease(o->g));
     host_options.lease = false;
-    AWAIT(fc_raft_group_status_of(o->g).raft.role != FC_RAFT_LEADS);
+    AWAIT(fc_raft_group_status_of(o->g).raft.role != FC_RAFT_LEADER);
     end();
 
     begin(1, 1);
     o = &nodes[1].owners[1];
     AWAIT(leader_of(1));
-    reader last = {.reading.done = on_read, .answer = 1, .o = o};
+    reader last = {.reading.done = on_read, .result = 1, .o = o};
     CHECK(fc_raft_group_read(o->g, &last.reading) == 0);
-    fc_raft_host_forget(nodes[1].h, 1); /* reads end with it */
-    CHECK(last.answer == FC_RAFT_ENOTLEADER);
+    fc_raft_host_delete_group(nodes[1].h, 1); /* Deleting the group fails its pending reads. */
+    CHECK(last.result == FC_RAFT_ENOTLEADER);
     end();
 }
 
-/* A node is about to stop: others lead its groups before it does, no write waits for an election, and none is left in
- * doubt. */
-static void retires_without_a_gap(void)
+/* A node transfers leadership before it stops, so no write waits for an election timeout or has an unknown outcome. */
+static void transfer_before_shutdown_is_fast_and_loses_no_writes(void)
 {
-    uint64_t shortest = UINT64_MAX; /* the others may have waited for a busy machine */
+    uint64_t shortest = UINT64_MAX; /* Check only the fastest of three runs, to tolerate a loaded machine. */
     begin(3, 8);
     for (uint64_t number = 1; number <= 8; number++)
         AWAIT(leader_of(number));
@@ -142,8 +141,8 @@ static void retires_without_a_gap(void)
             for (uint64_t value = 0; value < 50; value++)
                 AWAIT(write_one(number, value));
         uint64_t began = fc_monotonic_ns();
-        fc_raft_host_retire(nodes[id].h);
-        AWAIT(fc_raft_host_leads(nodes[id].h) == 0);
+        fc_raft_host_transfer_all(nodes[id].h);
+        AWAIT(fc_raft_host_leader_count(nodes[id].h) == 0);
         for (uint64_t number = 1; number <= 8; number++)
             AWAIT(write_one(number, id));
         uint64_t took = fc_monotonic_ns() - began;
@@ -158,80 +157,79 @@ static void retires_without_a_gap(void)
     end();
 }
 
-/* --- not flushed, and not decided -----------------------------------------------------------------------------------
- */
+/* --- unsynced and speculatively applied entries ------------------------------------------------------------------- */
 
-static bool all_equal(void) { return leader_of(1) && have_all(1, nodes[1].owners[1].effects.count); }
+static bool all_equal(void) { return leader_of(1) && have_all(1, nodes[1].owners[1].applied_state.count); }
 
-static void unflushed_survives_one(void)
+static void unsynced_entries_survive_power_loss_of_one_node(void)
 {
     begin(3, 1);
-    write_how = FC_RAFT_UNFLUSHED;
+    write_flags = FC_RAFT_UNSYNCED;
     AWAIT(leader_of(1));
     uint64_t first = leader_of(1), syncs = 0;
     for (uint64_t i = 0; i < 200; i++) {
         syncs = i == 20 ? fc_raft_host_stats_of(nodes[first].h).syncs : syncs;
         CHECK(write_one(1, i));
-        AWAIT(nodes[first].owners[1].ours == i + 1);
+        AWAIT(nodes[first].owners[1].local_commits == i + 1);
     }
     CHECK(fc_raft_host_stats_of(nodes[first].h).syncs - syncs < 50);
     stop(first, true);
     nodes[first].owners[1].leader = 0;
     AWAIT(leader_of(1));
-    AWAIT(nodes[leader_of(1)].owners[1].effects.count == 200);
+    AWAIT(nodes[leader_of(1)].owners[1].applied_state.count == 200);
     start(first);
     AWAIT(write_one(1, 1));
     AWAIT(have_all(1, 201));
-    AWAIT(!fc_raft_group_status_of(nodes[first].owners[1].g).raft.recovers);
-    for (uint64_t id = 1; id <= 3; id++) /* now it may be lost, and the group goes on */
+    AWAIT(!fc_raft_group_status_of(nodes[first].owners[1].g).raft.recovering);
+    for (uint64_t id = 1; id <= 3; id++) /* If all nodes lose power, entries may be lost, but the group must recover. */
         stop(id, true);
     for (uint64_t id = 1; id <= 3; id++)
         start(id);
     AWAIT(leader_of(1));
     AWAIT(write_one(1, 2));
     AWAIT(all_equal());
-    write_how = 0;
+    write_flags = 0;
     end();
 }
 
-/* He carries out what nobody else hears of, and is deposed. */
-static void who_is_astray_goes_back(bool has_copy)
+/* The leader applies an entry that it cannot replicate, and then steps down. */
+static void deposed_leader_rolls_back_uncommitted_entries(bool has_snapshot)
 {
     begin(3, 1);
-    owners_run_ahead = true;
+    apply_speculatively = true;
     AWAIT(leader_of(1));
     uint64_t first = leader_of(1);
     owner *o = &nodes[first].owners[1];
     for (uint64_t i = 0; i < 10; i++)
         CHECK(write_one(1, i));
-    AWAIT(have_all(1, 10) && !o->ahead);
-    if (has_copy)
-        make_copy(o);
+    AWAIT(have_all(1, 10) && !o->speculative);
+    if (has_snapshot)
+        take_snapshot(o);
     AWAIT(write_one(1, 10));
     AWAIT(have_all(1, 11));
     for (uint64_t id = 1; id <= 3; id++)
         if (id != first)
             stop(id, true);
-    CHECK(write_one(1, 77) && o->effects.count == 12 && o->ahead);
-    AWAIT(o->copies_begun == 1 && o->effects.count == 11);
-    fc_raft_host_forget(nodes[first].h, 1);
+    CHECK(write_one(1, 77) && o->applied_state.count == 12 && o->speculative);
+    AWAIT(o->snapshots_begun == 1 && o->applied_state.count == 11);
+    fc_raft_host_delete_group(nodes[first].h, 1);
     end();
 
     begin(1, 1);
     AWAIT(leader_of(1));
     CHECK(write_one(1, 1));
-    AWAIT(have_all(1, 1) && !nodes[1].owners[1].ahead);
-    fc_raft_group_astray(nodes[1].owners[1].g);
-    AWAIT(nodes[1].owners[1].copies_taken == 1 && have_all(1, 1));
+    AWAIT(have_all(1, 1) && !nodes[1].owners[1].speculative);
+    fc_raft_group_rollback(nodes[1].owners[1].g);
+    AWAIT(nodes[1].owners[1].snapshots_installed == 1 && have_all(1, 1));
     AWAIT(write_one(1, 2));
     AWAIT(have_all(1, 2));
-    owners_run_ahead = false;
+    apply_speculatively = false;
     end();
 }
 
 /* --- disks that fail ---------------------------------------------------------------------------------------------- */
 
-static void failed_log_hands_over(void)
+static void wal_failure_moves_leadership_to_other_nodes(void)
 {
     begin(3, 8);
     for (uint64_t number = 1; number <= 8; number++)
@@ -252,13 +250,12 @@ static void failed_log_hands_over(void)
     CHECK(fc_raft_group_propose(n->owners[1].g, "x", 1, false, &index) == FC_RAFT_ENOTLEADER);
     stop(bad, true);
     start(bad);
-    AWAIT(have_all(1, 2)); /* the first was with the others */
+    AWAIT(have_all(1, 2)); /* The first write was replicated despite the leader's failed fsync. */
     AWAIT(have_all(8, 1));
     end();
 }
 
-/* Writes go on while the leader's disk stalls, and somebody else leads soon. */
-static void stalled_disk_hands_over(void)
+static void stalled_leader_disk_moves_leadership_without_blocking_writes(void)
 {
     host_options.stall_ms = 25;
     begin(3, 1);
@@ -269,9 +266,10 @@ static void stalled_disk_hands_over(void)
     for (uint64_t i = 0; leader_of(1) == slow || i < 100; i++) {
         uint64_t before = 0, now;
         for (uint64_t id = 1; id <= 3; id++)
-            before = nodes[id].owners[1].effects.count > before ? nodes[id].owners[1].effects.count : before;
+            before =
+                nodes[id].owners[1].applied_state.count > before ? nodes[id].owners[1].applied_state.count : before;
         AWAIT(write_one(1, i));
-        AWAIT(nodes[1].owners[1].effects.count > before || nodes[2].owners[1].effects.count > before);
+        AWAIT(nodes[1].owners[1].applied_state.count > before || nodes[2].owners[1].applied_state.count > before);
         now = fc_monotonic_ns();
         longest = now - last > longest ? now - last : longest;
         last = now;
@@ -279,73 +277,73 @@ static void stalled_disk_hands_over(void)
             break;
     }
     AWAIT(leader_of(1) && leader_of(1) != slow);
-    CHECK(longest < 1000 * FC_NS_PER_MS); /* none waited for that disk */
+    CHECK(longest < 1000 * FC_NS_PER_MS); /* No write waited for the stalled disk. */
     owner *o = &nodes[leader_of(1)].owners[1];
-    CHECK(fc_raft_group_transfer(o->g, slow) == FC_RAFT_EBUSY); /* writes would wait until his disk is well */
+    /* A transfer back to the stalled node would block writes. */
+    CHECK(fc_raft_group_transfer(o->g, slow) == FC_RAFT_EBUSY);
     host_options.stall_ms = 0;
     fc_disk_sim_set(nodes[slow].disk, &(fc_disk_sim_options){.seed = 9});
     end();
 }
 
-/* With a full disk only what makes room is taken; then all goes on. */
-static void full_disk_refuses(void)
+static void full_disk_accepts_only_urgent_proposals(void)
 {
     begin(1, 1);
     AWAIT(leader_of(1));
     owner *o = &nodes[1].owners[1];
     static char text[200000];
-    uint64_t index, taken = 0;
+    uint64_t index, accepted = 0;
     int error = 0;
     fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .capacity = 6 << 20});
-    while (taken < 100 && (error = fc_raft_group_propose(o->g, text, sizeof text, false, &index)) == 0) {
-        taken++;
-        AWAIT(o->effects.count == taken);
+    while (accepted < 100 && (error = fc_raft_group_propose(o->g, text, sizeof text, false, &index)) == 0) {
+        accepted++;
+        AWAIT(o->applied_state.count == accepted);
     }
     CHECK(error == -ENOSPC && fc_raft_host_stats_of(nodes[1].h).full);
     CHECK(fc_raft_group_propose(o->g, "less", 4, true, &index) == 0);
-    AWAIT(o->effects.count == taken + 1);
+    AWAIT(o->applied_state.count == accepted + 1);
     fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1});
     AWAIT(write_one(1, 1));
-    AWAIT(o->effects.count == taken + 2);
+    AWAIT(o->applied_state.count == accepted + 2);
     CHECK(!fc_raft_host_stats_of(nodes[1].h).full);
     end();
 }
 
-/* It is full of what a copy stands for: that has to go without anybody writing, for nobody can. */
-static void full_disk_gives_back(void)
+/* The WAL must be truncated after a snapshot without any further proposal, since a full disk rejects them. */
+static void snapshot_frees_space_on_full_disk(void)
 {
-    host_options.kept_bytes = 50000;
+    host_options.retained_bytes = 50000;
     begin(1, 1);
     AWAIT(leader_of(1));
     owner *o = &nodes[1].owners[1];
     static char text[20000];
-    uint64_t index, taken = 0;
+    uint64_t index, accepted = 0;
     fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .capacity = 7 << 19});
     while (fc_raft_group_propose(o->g, text, sizeof text, false, &index) == 0) {
-        taken++;
-        AWAIT(o->effects.count == taken);
+        accepted++;
+        AWAIT(o->applied_state.count == accepted);
     }
-    CHECK(taken > 50 && taken < 150);
-    make_copy(o);
+    CHECK(accepted > 50 && accepted < 150);
+    take_snapshot(o);
     AWAIT(fc_raft_group_propose(o->g, text, sizeof text, false, &index) == 0);
-    AWAIT(o->effects.count == taken + 1);
-    host_options.kept_bytes = 0;
+    AWAIT(o->applied_state.count == accepted + 1);
+    host_options.retained_bytes = 0;
     end();
 }
 
 int main(void)
 {
-    decides_and_starts_again();
-    leader_dies_and_comes_back();
-    newcomer_gets_a_copy();
-    reads_are_never_from_the_past();
-    retires_without_a_gap();
-    unflushed_survives_one();
-    who_is_astray_goes_back(false);
-    who_is_astray_goes_back(true);
-    full_disk_refuses();
-    full_disk_gives_back();
-    failed_log_hands_over();
-    stalled_disk_hands_over();
+    committed_entries_survive_power_loss_of_all_nodes();
+    crashed_leader_is_replaced_and_catches_up();
+    new_member_catches_up_from_snapshot();
+    reads_are_linearizable_and_fail_without_quorum();
+    transfer_before_shutdown_is_fast_and_loses_no_writes();
+    unsynced_entries_survive_power_loss_of_one_node();
+    deposed_leader_rolls_back_uncommitted_entries(false);
+    deposed_leader_rolls_back_uncommitted_entries(true);
+    full_disk_accepts_only_urgent_proposals();
+    snapshot_frees_space_on_full_disk();
+    wal_failure_moves_leadership_to_other_nodes();
+    stalled_leader_disk_moves_leadership_without_blocking_writes();
     return check_done("raft_host");
 }

@@ -1,33 +1,33 @@
-/* Hosts whose nodes lose power, whose disks fail or stall, and whose connections break, at moments chosen by a seed:
- * what anybody was told is written is there in the end, once, everywhere. Some is not flushed and may be lost, some is
- * carried out before it is decided. FASTCORE_SOAK_SECONDS=n: for so long. */
+/* Chaos test of Raft hosts with power losses, disk failures, stalls and broken connections. Every acknowledged synced
+ * write must be applied exactly once on all nodes. Some seeds add unsynced and speculatively applied writes. Set
+ * FASTCORE_SOAK_SECONDS to run longer. */
 #include "raft_hosts.h"
 
 #define CHAOS_GROUPS 3u
 
-static uint64_t chance, next_value = 1;
+static uint64_t rng, next_value = 1;
 static bool some_unflushed;
 
-static uint64_t pick(uint64_t n) { return fc_hash_next(&chance) % n; }
+static uint64_t pick(uint64_t n) { return fc_hash_next(&rng) % n; }
 
-/* Most nodes lose power at once, now and then. */
+/* Unsynced writes may be lost, because a majority sometimes loses power at once. */
 static bool may_be_lost(uint64_t value) { return some_unflushed && value % 2; }
 
-static void write_some(void)
+static void write_random_values(void)
 {
     for (uint64_t i = pick(8); i; i--) {
-        write_how = may_be_lost(next_value) ? FC_RAFT_UNFLUSHED : 0;
+        write_flags = may_be_lost(next_value) ? FC_RAFT_UNSYNCED : 0;
         if (next_value < VALUES && write_one(1 + pick(CHAOS_GROUPS), next_value))
             next_value++;
     }
 }
 
-static void one_stroke(void)
+static void inject_random_fault(void)
 {
     uint64_t id = 1 + pick(3);
     node *n = &nodes[id];
     if (!n->h) {
-        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance});
+        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = rng});
         if (pick(3))
             start(id);
         return;
@@ -41,10 +41,10 @@ static void one_stroke(void)
         stop(id, false);
         break;
     case 2:
-        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance, .sync_stall_ms = 100});
+        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = rng, .sync_stall_ms = 100});
         break;
     case 3:
-        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance, .sync_fail_ppm = 200000});
+        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = rng, .sync_fail_ppm = 200000});
         break;
     case 4:
         fc_raft_host_drop_peer(n->h, 1 + pick(3));
@@ -53,14 +53,14 @@ static void one_stroke(void)
         fc_raft_group_transfer(o->g, 1 + pick(3));
         break;
     case 6:
-        tell_addresses();
+        set_peer_addresses();
         break;
     case 7:
     case 8:
-        make_copy(o);
+        take_snapshot(o);
         break;
     default:
-        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance});
+        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = rng});
     }
     if (nodes[id].h && fc_raft_host_stats_of(nodes[id].h).error && pick(2))
         stop(id, true);
@@ -69,52 +69,52 @@ static void one_stroke(void)
 static bool all_equal(void)
 {
     for (uint64_t number = 1; number <= CHAOS_GROUPS; number++)
-        if (!leader_of(number) || !have_all(number, nodes[1].owners[number].effects.count))
+        if (!leader_of(number) || !have_all(number, nodes[1].owners[number].applied_state.count))
             return false;
     return true;
 }
 
-static void a_world(uint64_t seed)
+static void run_seed(uint64_t seed)
 {
-    chance = seed;
+    rng = seed;
     next_value = 1;
-    memset(told, 0, sizeof told);
-    host_options.kept_bytes = pick(2) ? 1 : 0;
+    memset(acked, 0, sizeof acked);
+    host_options.retained_bytes = pick(2) ? 1 : 0;
     some_unflushed = pick(2);
-    owners_run_ahead = pick(2);
+    apply_speculatively = pick(2);
     begin(3, CHAOS_GROUPS);
     for (int i = 0; i < 80; i++) {
-        write_some();
+        write_random_values();
         run_for(1 + pick(25));
-        one_stroke();
+        inject_random_fault();
     }
     for (uint64_t id = 1; id <= 3; id++) {
         if (nodes[id].h)
             stop(id, true);
-        fc_disk_sim_set(nodes[id].disk, &(fc_disk_sim_options){.seed = chance});
+        fc_disk_sim_set(nodes[id].disk, &(fc_disk_sim_options){.seed = rng});
     }
     for (uint64_t id = 1; id <= 3; id++)
         start(id);
     AWAIT(all_equal());
     for (uint64_t number = 1; number <= CHAOS_GROUPS; number++) {
         uint64_t value = next_value++;
-        write_how = 0;
+        write_flags = 0;
         AWAIT(write_one(number, value));
-        AWAIT(told[value] && all_equal());
+        AWAIT(acked[value] && all_equal());
     }
     uint64_t written = 0, lost = 0, twice = 0;
     for (uint64_t value = 1; value < next_value; value++) {
         uint32_t times = 0;
         for (uint64_t number = 1; number <= CHAOS_GROUPS; number++)
-            times += nodes[1].owners[number].effects.has[value];
-        written += told[value];
-        lost += told[value] && !times && !may_be_lost(value);
+            times += nodes[1].owners[number].applied_state.has[value];
+        written += acked[value];
+        lost += acked[value] && !times && !may_be_lost(value);
         twice += times > 1;
     }
     CHECK(written > 0 && lost == 0 && twice == 0);
     if (lost || twice || check_failed)
-        fprintf(stderr, "seed %lu: %lu of %lu lost, %lu twice\n", (unsigned long)seed, (unsigned long)lost,
-                (unsigned long)written, (unsigned long)twice);
+        fprintf(stderr, "seed %lu: %lu of %lu writes lost, %lu applied twice\n", (unsigned long)seed,
+                (unsigned long)lost, (unsigned long)written, (unsigned long)twice);
     end();
 }
 
@@ -124,7 +124,7 @@ int main(int argc, char **argv)
     uint64_t until = fc_monotonic_ns() + (soak ? strtoull(soak, NULL, 10) : 0) * FC_NS_PER_S;
     uint64_t seed = argc > 1 ? strtoull(argv[1], NULL, 10) : 1;
     do
-        a_world(seed++);
+        run_seed(seed++);
     while (!check_failed && (fc_monotonic_ns() < until || seed <= 2) && argc < 2);
     return check_done("raft_host_chaos");
 }

@@ -1,9 +1,9 @@
-/* The log that a host's groups share: how it is cut, and what a start makes of it. */
+/* Tests of truncation and recovery of the WAL that a host's groups share. */
 #include "raft/host/internal.h"
 #include "raft_hosts.h"
 
-/* One group writes much, another wrote once: the log stays short, and both are there after a start. */
-static void log_is_cut(void)
+/* One group writes heavily and another only once. The WAL must stay short, and both groups must survive a restart. */
+static void idle_group_does_not_block_wal_truncation(void)
 {
     begin(1, 2);
     AWAIT(leader_of(1) && leader_of(2));
@@ -13,21 +13,20 @@ static void log_is_cut(void)
     owner *o = &nodes[1].owners[1];
     for (uint64_t i = 0; i < 150; i++) {
         AWAIT(fc_raft_group_propose(o->g, text, sizeof text, false, &index) == 0);
-        AWAIT(o->effects.count == i + 1);
+        AWAIT(o->applied_state.count == i + 1);
         if (i % 20 == 19)
-            make_copy(o);
+            take_snapshot(o);
     }
     AWAIT(fc_raft_host_stats_of(nodes[1].h).log_bytes < 12 << 20);
     stop(1, true);
     start(1);
-    AWAIT(o->effects.count == 150 && nodes[1].owners[2].effects.count == 1);
+    AWAIT(o->applied_state.count == 150 && nodes[1].owners[2].applied_state.count == 1);
     AWAIT(write_one(2, 6));
-    AWAIT(nodes[1].owners[2].effects.count == 2);
+    AWAIT(nodes[1].owners[2].applied_state.count == 2);
     end();
 }
 
-/* What is written once more takes the place of older records when it is durable, not before. */
-static void nothing_is_cut_too_early(void)
+static void wal_truncation_waits_until_rewritten_records_are_durable(void)
 {
     begin(1, 2);
     AWAIT(leader_of(1) && leader_of(2));
@@ -37,18 +36,18 @@ static void nothing_is_cut_too_early(void)
     owner *o = &nodes[1].owners[1];
     journal *j = &nodes[1].h->journal;
     for (uint64_t i = 0; i < 40; i++) {
-        j->cut_at_ms = UINT64_MAX;
+        j->truncate_at_ms = UINT64_MAX;
         AWAIT(fc_raft_group_propose(o->g, text, sizeof text, false, &index) == 0);
-        AWAIT(o->effects.count == i + 1);
+        AWAIT(o->applied_state.count == i + 1);
     }
-    make_copy(o);
+    take_snapshot(o);
     run_for(50);
     fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 400});
     fc_wal_report before, after;
     fc_wal_get_report(j->wal, &before);
     fc_wal_pos old_end = j->end;
     for (int i = 0; i < 3; i++) {
-        j->cut_at_ms = 0;
+        j->truncate_at_ms = 0;
         run_for(50);
     }
     fc_wal_get_report(j->wal, &after);
@@ -61,8 +60,7 @@ static void nothing_is_cut_too_early(void)
     end();
 }
 
-/* Nothing counts as saved that the log has refused, though all it has taken is on the disk. */
-static void refused_is_not_saved(void)
+static void entry_rejected_by_wal_is_not_committed(void)
 {
     begin(1, 1);
     AWAIT(leader_of(1));
@@ -72,27 +70,27 @@ static void refused_is_not_saved(void)
     CHECK(write_one(1, 6));
     AWAIT(fc_raft_host_stats_of(nodes[1].h).error);
     stop(1, false);
-    CHECK(nodes[1].owners[1].effects.count == 1);
+    CHECK(nodes[1].owners[1].applied_state.count == 1);
     end();
 }
 
-/* The copy was on the disk, and the log had not heard of it when the power went. */
-static void copy_ahead_of_the_log(void)
+/* Power fails after a snapshot is saved but before the WAL records it. */
+static void restart_uses_snapshot_that_is_ahead_of_the_log(void)
 {
     begin(1, 1);
     owner *o = &nodes[1].owners[1];
     AWAIT(leader_of(1));
     for (uint64_t i = 0; i < 10; i++)
         CHECK(write_one(1, i));
-    AWAIT(o->effects.count == 10);
+    AWAIT(o->applied_state.count == 10);
     stop(1, true);
-    o->copy = (fc_raft_copy){.index = 100, .term = 9, .members = members_of_all};
-    o->copied.count = 70;
+    o->snapshot = (fc_raft_snapshot_meta){.index = 100, .term = 9, .members = members_of_all};
+    o->snapshot_state.count = 70;
     start(1);
     for (uint64_t count = 71; count < 74; count++) {
         AWAIT(leader_of(1));
         CHECK(write_one(1, 1));
-        AWAIT(o->effects.count == count);
+        AWAIT(o->applied_state.count == count);
         CHECK(fc_raft_group_status_of(o->g).raft.term > 9);
         stop(1, true);
         start(1);
@@ -100,9 +98,9 @@ static void copy_ahead_of_the_log(void)
     stop(1, true);
     group_count = 0;
     start(1);
-    o->copy.index = 50; /* behind which the log has nothing */
+    o->snapshot.index = 50; /* This leaves a gap between the snapshot and the log. */
     CHECK(fc_raft_host_next_group(nodes[1].h, 0) == 1 && open_group(&nodes[1], 1, &members_of_all) == -EINVAL);
-    fc_raft_host_forget(nodes[1].h, 1);
+    fc_raft_host_delete_group(nodes[1].h, 1);
     CHECK(fc_raft_host_next_group(nodes[1].h, 0) == 0);
     stop(1, false);
     start(1);
@@ -111,43 +109,44 @@ static void copy_ahead_of_the_log(void)
     end();
 }
 
-/* Entries of a leader who was deposed stand behind the place of a copy that came from his successor: they are gone, or
- * this member would take its log for an older one than it is, and vote for who lacks what the copy has. */
-static void nothing_stale_behind_a_copy(void)
+/* A deposed leader's entries extend beyond a snapshot from its successor. If they were kept, the member would report
+ * too low a last_log_term, and could vote for a candidate that lacks committed entries. */
+static void installing_snapshot_discards_conflicting_entries(void)
 {
     begin(1, 0);
     group_count = 1;
     members_of_all = (fc_raft_members){.len = 3, .all = {{1, FC_RAFT_VOTER}, {2, FC_RAFT_VOTER}, {3, FC_RAFT_VOTER}}};
     owner *o = &nodes[1].owners[1];
     CHECK(open_group(&nodes[1], 1, &members_of_all) == 0);
-    peer *old = peer_known(nodes[1].h, 2), *new = peer_known(nodes[1].h, 3);
+    peer *old = raft_peer_get_or_create(nodes[1].h, 2), *new = raft_peer_get_or_create(nodes[1].h, 3);
 
-    fc_raft_message m = {.kind = FC_RAFT_APPEND, .to = 1, .from = 1, .term = 2, .index = 1, .log_term = 1};
+    fc_raft_message m = {.kind = FC_RAFT_APPEND_ENTRIES, .to = 1, .from = 1, .term = 2, .index = 1, .log_term = 1};
     fc_grow text, frame;
     fc_grow_init(&text, SIZE_MAX);
     fc_grow_init(&frame, SIZE_MAX);
     CHECK(fc_raft_message_write(o->g->r, &m, &text) == 0);
-    text.p[text.len - 1] = 9; /* entries follow: each of term 2, and one byte */
+    text.p[text.len - 1] = 9; /* Set the entry count. Nine one-byte entries of term 2 follow. */
     for (int i = 0; i < 9; i++)
         CHECK(fc_grow_add(&text, (char[]){FC_RAFT_DATA, 2, 1, 'x'}, 4));
     CHECK(fc_grow_add(&frame, (char[]){1, (char)text.len}, 2) && fc_grow_add(&frame, text.p, text.len));
-    CHECK(frame_heed(old, FRAME_MESSAGES, (fc_slice){frame.p, frame.len}));
-    AWAIT(fc_raft_group_status_of(o->g).raft.durable == 10);
+    CHECK(raft_frame_dispatch(old, FRAME_MESSAGES, (fc_slice){frame.p, frame.len}));
+    AWAIT(fc_raft_group_status_of(o->g).raft.durable_index == 10);
 
-    fc_raft_copy copy = {.index = 5, .term = 4, .members = members_of_all};
-    char place[FC_RAFT_COPY_TEXT];
+    fc_raft_snapshot_meta snapshot = {.index = 5, .term = 4, .members = members_of_all};
+    char meta[FC_RAFT_SNAPSHOT_META_MAX];
     frame.len = 0;
-    CHECK(fc_grow_add(&frame, (char[]){1, 4}, 2) && fc_grow_add(&frame, place, fc_raft_copy_write(&copy, place)));
-    CHECK(frame_heed(new, FRAME_OFFER, (fc_slice){frame.p, frame.len}));
-    static effects piece = {.count = 3};
+    CHECK(fc_grow_add(&frame, (char[]){1, 4}, 2) &&
+          fc_grow_add(&frame, meta, fc_raft_snapshot_meta_write(&snapshot, meta)));
+    CHECK(raft_frame_dispatch(new, FRAME_SNAPSHOT_OFFER, (fc_slice){frame.p, frame.len}));
+    static applied_state chunk = {.count = 3};
     frame.len = 0;
-    CHECK(fc_grow_add(&frame, (char[]){1, 5, 0, 1}, 4) && fc_grow_add(&frame, (char *)&piece, sizeof piece));
-    CHECK(frame_heed(new, FRAME_PIECE, (fc_slice){frame.p, frame.len}));
-    CHECK(o->copies_taken == 1 && fc_raft_group_status_of(o->g).raft.last == 5);
+    CHECK(fc_grow_add(&frame, (char[]){1, 5, 0, 1}, 4) && fc_grow_add(&frame, (char *)&chunk, sizeof chunk));
+    CHECK(raft_frame_dispatch(new, FRAME_SNAPSHOT_CHUNK, (fc_slice){frame.p, frame.len}));
+    CHECK(o->snapshots_installed == 1 && fc_raft_group_status_of(o->g).raft.last_log_index == 5);
     run_for(50);
     stop(1, true);
     start(1);
-    CHECK(fc_raft_group_status_of(o->g).raft.last == 5 && o->effects.count == 3);
+    CHECK(fc_raft_group_status_of(o->g).raft.last_log_index == 5 && o->applied_state.count == 3);
     free(text.p);
     free(frame.p);
     end();
@@ -155,10 +154,10 @@ static void nothing_stale_behind_a_copy(void)
 
 int main(void)
 {
-    log_is_cut();
-    nothing_is_cut_too_early();
-    refused_is_not_saved();
-    copy_ahead_of_the_log();
-    nothing_stale_behind_a_copy();
+    idle_group_does_not_block_wal_truncation();
+    wal_truncation_waits_until_rewritten_records_are_durable();
+    entry_rejected_by_wal_is_not_committed();
+    restart_uses_snapshot_that_is_ahead_of_the_log();
+    installing_snapshot_discards_conflicting_entries();
     return check_done("raft_host_log");
 }

@@ -1,5 +1,4 @@
-/* Hosts and who connects to them: strangers, garbage, breaks, copies that are interrupted; and what hundreds of groups
- * cost that have nothing to do. */
+/* Tests of peer connections: authentication, malformed input, reconnects, snapshot transfer and idle traffic. */
 #include <sys/resource.h>
 
 #include "fc/net/tls.h"
@@ -7,7 +6,7 @@
 #include "raft_hosts.h"
 #include "test/support/certificates.h"
 
-/* --- strangers ---------------------------------------------------------------------------------------------------- */
+/* --- authentication ----------------------------------------------------------------------------------------------- */
 
 static bool is_connected(uint64_t a, uint64_t b)
 {
@@ -17,22 +16,22 @@ static bool is_connected(uint64_t a, uint64_t b)
 
 static uint64_t refused(uint64_t id) { return fc_raft_host_stats_of(nodes[id].h).refused; }
 
-static void another_secret_stays_outside(void)
+static void node_with_wrong_secret_is_rejected(void)
 {
     fc_raft_host_options right = host_options;
     begin(3, 1);
     AWAIT(is_connected(1, 2) && is_connected(1, 3) && is_connected(2, 3));
     stop(3, false);
-    strcpy(host_options.secret, "among others");
+    strcpy(host_options.secret, "wrong secret");
     start(3);
     host_options = right;
     AWAIT(refused(3) > 2);
     fc_raft_peer_status s;
-    CHECK(fc_raft_host_next_peer(nodes[1].h, 2, &s) && !s.connected && s.trouble);
+    CHECK(fc_raft_host_next_peer(nodes[1].h, 2, &s) && !s.connected && s.last_error);
     CHECK(!is_connected(3, 1) && !is_connected(3, 2));
     AWAIT(write_one(1, 1));
     run_for(50);
-    CHECK(nodes[3].owners[1].effects.count == 0);
+    CHECK(nodes[3].owners[1].applied_state.count == 0);
     stop(3, false);
     start(3);
     AWAIT(have_all(1, 1));
@@ -45,7 +44,7 @@ static const char NO_CLUSTER[FC_RAFT_CLUSTER_ID], OURS[FC_RAFT_CLUSTER_ID] = "ou
 static bool reports(uint64_t node, uint64_t other, const char *reason)
 {
     fc_raft_peer_status s;
-    return fc_raft_host_next_peer(nodes[node].h, other - 1, &s) && s.trouble && strstr(s.trouble, reason);
+    return fc_raft_host_next_peer(nodes[node].h, other - 1, &s) && s.last_error && strstr(s.last_error, reason);
 }
 
 static void node_of_another_cluster_is_refused(void)
@@ -58,7 +57,7 @@ static void node_of_another_cluster_is_refused(void)
     AWAIT(reports(1, 3, "different cluster") && reports(3, 1, "different cluster"));
     AWAIT(write_one(1, 1));
     run_for(50);
-    CHECK(!is_connected(3, 1) && !is_connected(3, 2) && nodes[3].owners[1].effects.count == 0);
+    CHECK(!is_connected(3, 1) && !is_connected(3, 2) && nodes[3].owners[1].applied_state.count == 0);
     fc_raft_host_set_cluster_id(nodes[3].h, OURS);
     AWAIT(have_all(1, 1));
     end();
@@ -88,23 +87,23 @@ static int dial(uint64_t id)
     return fd;
 }
 
-/* So many bytes of what the node says. False: it has closed. */
-static bool hear(int fd, char *p, size_t n)
+/* Receive exactly `n` bytes. Returns false if the node closed the connection. */
+static bool receive_exact(int fd, char *p, size_t n)
 {
     ssize_t got = -1;
     AWAIT((got = recv(fd, p, n, MSG_DONTWAIT | MSG_PEEK)) >= (ssize_t)n || got == 0 || (got < 0 && errno != EAGAIN));
     return got > 0 && recv(fd, p, n, 0) == (ssize_t)n;
 }
 
-/* Node 1 is told that node 4 is here, by somebody who knows the secret, or thinks so. */
-static int pretend(const char *secret, handshake *shake)
+/* Connect to node 1 as node 4 and authenticate with `secret`. Returns the socket. */
+static int connect_as_peer(const char *secret, handshake *shake)
 {
     int fd = dial(1);
     char proof[PROOF];
-    CHECK(hello_write(shake->caller, 4, 1, NO_CLUSTER) == 0);
-    CHECK(send(fd, shake->caller, HELLO, 0) == HELLO);
-    CHECK(hear(fd, shake->called, HELLO));
-    CHECK(proof_write(shake, secret, true, proof));
+    CHECK(raft_hello_write(shake->initiator, 4, 1, NO_CLUSTER) == 0);
+    CHECK(send(fd, shake->initiator, HELLO, 0) == HELLO);
+    CHECK(receive_exact(fd, shake->responder, HELLO));
+    CHECK(raft_proof_write(shake, secret, true, proof));
     CHECK(send(fd, proof, PROOF, 0) == PROOF);
     return fd;
 }
@@ -117,8 +116,8 @@ static void keepalives_do_not_depend_on_the_election_timeout(void)
     begin(1, 1);
     handshake shake;
     char text[PROOF + FRAME_HEAD];
-    int fd = pretend(host_options.secret, &shake);
-    CHECK(hear(fd, text, sizeof text));
+    int fd = connect_as_peer(host_options.secret, &shake);
+    CHECK(receive_exact(fd, text, sizeof text));
     close(fd);
     host_options = usual;
     end();
@@ -141,14 +140,14 @@ static void restarted_peer_replaces_its_silent_connection(void)
     addr.port = ntohs(in.sin_port);
     CHECK(listen(listener, 1) == 0 && fc_raft_host_peer(nodes[1].h, 4, &addr) == 0);
     AWAIT(old >= 0 || (old = accept(listener, NULL, NULL)) >= 0);
-    CHECK(hear(old, shake.caller, HELLO) && hello_write(shake.called, 4, 1, NO_CLUSTER) == 0);
-    CHECK(send(old, shake.called, HELLO, 0) == HELLO && hear(old, proof, PROOF));
-    CHECK(proof_write(&shake, host_options.secret, false, proof) && send(old, proof, PROOF, 0) == PROOF);
+    CHECK(receive_exact(old, shake.initiator, HELLO) && raft_hello_write(shake.responder, 4, 1, NO_CLUSTER) == 0);
+    CHECK(send(old, shake.responder, HELLO, 0) == HELLO && receive_exact(old, proof, PROOF));
+    CHECK(raft_proof_write(&shake, host_options.secret, false, proof) && send(old, proof, PROOF, 0) == PROOF);
     AWAIT(is_connected(1, 4));
 
     run_for(1200);
-    int fd = pretend(host_options.secret, &shake);
-    CHECK(hear(fd, proof, PROOF));
+    int fd = connect_as_peer(host_options.secret, &shake);
+    CHECK(receive_exact(fd, proof, PROOF));
     close(fd);
     close(old);
     close(listener);
@@ -156,7 +155,7 @@ static void restarted_peer_replaces_its_silent_connection(void)
     end();
 }
 
-/* Node 1 does not know node 2's address, so node 2 has to call after a delay. */
+/* Node 1 does not know node 2's address, so node 2 has to connect after a delay. */
 static void reconnecting_does_not_wait_for_a_long_election_timeout(void)
 {
     fc_raft_host_options usual = host_options;
@@ -169,7 +168,7 @@ static void reconnecting_does_not_wait_for_a_long_election_timeout(void)
     end();
 }
 
-static void strangers_learn_nothing(void)
+static void unauthenticated_clients_receive_no_handshake_proof(void)
 {
     begin(1, 1);
     handshake shake;
@@ -178,77 +177,79 @@ static void strangers_learn_nothing(void)
 
     int fd = dial(1);
     CHECK(send(fd, text, sizeof text, 0) == sizeof text);
-    CHECK(!hear(fd, text, 1));
+    CHECK(!receive_exact(fd, text, 1));
     close(fd);
 
-    fd = dial(1); /* who wants somebody else */
-    CHECK(hello_write(text, 4, 2, NO_CLUSTER) == 0 && send(fd, text, HELLO, 0) == HELLO);
-    CHECK(!hear(fd, text, 1));
+    fd = dial(1); /* This hello is addressed to a different node. */
+    CHECK(raft_hello_write(text, 4, 2, NO_CLUSTER) == 0 && send(fd, text, HELLO, 0) == HELLO);
+    CHECK(!receive_exact(fd, text, 1));
     close(fd);
 
-    fd = pretend("among othersss", &shake); /* he gets no proof that he could try secrets on */
-    CHECK(!hear(fd, proof, 1));
+    fd = connect_as_peer("corrupt secret",
+                         &shake); /* The node must send no proof that would allow a dictionary attack. */
+    CHECK(!receive_exact(fd, proof, 1));
     close(fd);
     CHECK(refused(1) == before + 3);
 
-    int idle[100]; /* they say nothing, and keep nobody out */
+    int idle[100]; /* Idle unauthenticated connections must not lock out real peers. */
     for (int i = 0; i < 100; i++) {
         idle[i] = dial(1);
         run_for(1);
     }
-    fd = pretend(host_options.secret, &shake);
+    fd = connect_as_peer(host_options.secret, &shake);
     for (int i = 0; i < 100; i++)
         close(idle[i]);
-    CHECK(hear(fd, proof, PROOF) && proof_holds(&shake, host_options.secret, false, proof));
-    CHECK(!proof_holds(&shake, host_options.secret, true, proof)); /* nor can one be sent back */
+    CHECK(receive_exact(fd, proof, PROOF) && raft_proof_verify(&shake, host_options.secret, false, proof));
+    /* A proof cannot be reflected to its sender. */
+    CHECK(!raft_proof_verify(&shake, host_options.secret, true, proof));
     AWAIT(is_connected(1, 4));
     close(fd);
     AWAIT(!is_connected(1, 4));
     end();
 }
 
-/* Somebody who has the secret and has gone mad. */
-static void garbage_ends_the_connection(void)
+/* An authenticated peer sends random frames. */
+static void malformed_frames_close_the_connection(void)
 {
     begin(1, 1);
     AWAIT(leader_of(1));
-    uint64_t chance = 7;
+    uint64_t rng = 7;
     for (int round = 0; round < 300; round++) {
         handshake shake;
         char proof[PROOF], content[64];
-        int fd = pretend(host_options.secret, &shake);
-        CHECK(hear(fd, proof, PROOF));
+        int fd = connect_as_peer(host_options.secret, &shake);
+        CHECK(receive_exact(fd, proof, PROOF));
         fc_grow frame;
         fc_grow_init(&frame, SIZE_MAX);
-        size_t at, n = fc_hash_next(&chance) % sizeof content;
+        size_t at, n = fc_hash_next(&rng) % sizeof content;
         for (size_t i = 0; i < n; i++)
-            content[i] = (char)(fc_hash_next(&chance) % (i < 4 ? 4 : 256));
-        CHECK(frame_begin(&frame, (uint8_t)(fc_hash_next(&chance) % 7), &at) && fc_grow_add(&frame, content, n));
-        frame_end(&frame, at);
+            content[i] = (char)(fc_hash_next(&rng) % (i < 4 ? 4 : 256));
+        CHECK(raft_frame_begin(&frame, (uint8_t)(fc_hash_next(&rng) % 7), &at) && fc_grow_add(&frame, content, n));
+        raft_frame_end(&frame, at);
         if (round % 10 == 0)
-            frame.p[fc_hash_next(&chance) % frame.len] ^= 16;
+            frame.p[fc_hash_next(&rng) % frame.len] ^= 16;
         CHECK(send(fd, frame.p, frame.len, 0) == (ssize_t)frame.len);
         free(frame.p);
         shutdown(fd, SHUT_WR);
-        while (hear(fd, proof, 1))
+        while (receive_exact(fd, proof, 1))
             ;
         close(fd);
     }
     CHECK(refused(1) > 100);
     uint64_t before = refused(1);
-    for (int flipped = 0; flipped < 2; flipped++) { /* a sign of life, and one that was damaged on its way */
+    for (int flipped = 0; flipped < 2; flipped++) { /* Send a valid keepalive, then one with a bad checksum. */
         handshake shake;
         char proof[PROOF];
-        int fd = pretend(host_options.secret, &shake);
-        CHECK(hear(fd, proof, PROOF));
+        int fd = connect_as_peer(host_options.secret, &shake);
+        CHECK(receive_exact(fd, proof, PROOF));
         fc_grow frame;
         fc_grow_init(&frame, SIZE_MAX);
-        CHECK(frame_write(&frame, FRAME_MESSAGES, NULL, 0, (fc_slice){0}));
+        CHECK(raft_frame_write(&frame, FRAME_MESSAGES, NULL, 0, (fc_slice){0}));
         frame.p[4] ^= (char)flipped;
         CHECK(send(fd, frame.p, frame.len, 0) == (ssize_t)frame.len);
         free(frame.p);
         shutdown(fd, SHUT_WR);
-        CHECK(!hear(fd, proof, 1));
+        CHECK(!receive_exact(fd, proof, 1));
         close(fd);
         CHECK(refused(1) == before + (uint64_t)flipped);
     }
@@ -259,7 +260,7 @@ static void garbage_ends_the_connection(void)
 
 /* --- TLS ---------------------------------------------------------------------------------------------------------- */
 
-static fc_tls *tls_of(const identity *authority, const identity *shown, bool server)
+static fc_tls *tls_of(const identity *authority, const identity *leaf, bool server)
 {
     char why[FC_TLS_WHY_MAX];
     fc_tls_options options = {.server = server,
@@ -267,23 +268,23 @@ static fc_tls *tls_of(const identity *authority, const identity *shown, bool ser
                               .authorities = authority->cert_pem,
                               .authorities_len = strlen(authority->cert_pem)};
     fc_tls *tls = fc_tls_new(&options, why);
-    CHECK(tls && fc_tls_add_certificate(tls, shown->cert_pem, strlen(shown->cert_pem), shown->key_pem,
-                                        strlen(shown->key_pem), why) == 0);
+    CHECK(tls && fc_tls_add_certificate(tls, leaf->cert_pem, strlen(leaf->cert_pem), leaf->key_pem,
+                                        strlen(leaf->key_pem), why) == 0);
     return tls;
 }
 
-/* All nodes show a certificate of one authority; the secret alone is not enough then. */
-static void nodes_talk_by_tls(void)
+/* With mutual TLS, a node needs a certificate from the cluster's CA in addition to the secret. */
+static void mutual_tls_accepts_only_certificates_from_the_ca(void)
 {
-    static identity authority, shown, forged;
+    static identity authority, leaf, forged;
     make_identity(&authority, "nodes", NULL, NULL, 3600);
-    make_identity(&shown, "node", "IP:127.0.0.1", &authority, 3600);
+    make_identity(&leaf, "node", "IP:127.0.0.1", &authority, 3600);
     make_identity(&forged, "node", "IP:127.0.0.1", NULL, 3600);
     fc_tls_slot outgoing, incoming;
     fc_tls_slot_init(&outgoing);
     fc_tls_slot_init(&incoming);
-    fc_tls_slot_set(&outgoing, tls_of(&authority, &shown, false));
-    fc_tls_slot_set(&incoming, tls_of(&authority, &shown, true));
+    fc_tls_slot_set(&outgoing, tls_of(&authority, &leaf, false));
+    fc_tls_slot_set(&incoming, tls_of(&authority, &leaf, true));
     host_options.outgoing = &outgoing.securer;
     host_options.incoming = &incoming.securer;
     begin(2, 1);
@@ -295,104 +296,104 @@ static void nodes_talk_by_tls(void)
     fc_tls_slot_set(&outgoing, tls_of(&authority, &forged, false));
     start(1);
     fc_raft_peer_status s;
-    AWAIT(fc_raft_host_next_peer(nodes[1].h, 1, &s) && s.trouble && !s.connected);
+    AWAIT(fc_raft_host_next_peer(nodes[1].h, 1, &s) && s.last_error && !s.connected);
     CHECK(fc_tls_slot_stats(&incoming).failed > 0 && !is_connected(2, 1));
     host_options.outgoing = host_options.incoming = NULL;
     end();
     fc_tls_slot_set(&outgoing, NULL);
     fc_tls_slot_set(&incoming, NULL);
     free_identity(&authority);
-    free_identity(&shown);
+    free_identity(&leaf);
     free_identity(&forged);
 }
 
-/* --- copies ------------------------------------------------------------------------------------------------------- */
+/* --- snapshots ---------------------------------------------------------------------------------------------------- */
 
-/* A group of three whose first entries are gone, and a fourth node that is to learn it. Who leads. */
+/* Start three voters with compacted logs and add a fourth node as a learner. Returns the leader's ID. */
 static uint64_t begin_with_newcomer(void)
 {
-    host_options.kept_bytes = 1;
+    host_options.retained_bytes = 1;
     begin(3, 1);
     AWAIT(leader_of(1));
     for (uint64_t i = 0; i < 100; i++)
         CHECK(write_one(1, i));
     AWAIT(have_all(1, 100));
     for (uint64_t id = 1; id <= 3; id++)
-        make_copy(&nodes[id].owners[1]);
+        take_snapshot(&nodes[id].owners[1]);
     run_for(50);
-    fc_raft_members founders = members_of_all, four = members_of_all;
+    fc_raft_members initial = members_of_all, four = members_of_all;
     members_of_all.len = 0;
     start(4);
-    members_of_all = founders;
+    members_of_all = initial;
     four.all[four.len++] = (fc_raft_member){4, FC_RAFT_LEARNER};
     uint64_t leader = leader_of(1);
     CHECK(fc_raft_group_change(nodes[leader].owners[1].g, &four) == 0);
-    host_options.kept_bytes = 0;
+    host_options.retained_bytes = 0;
     return leader;
 }
 
-static void interrupted_copy_goes_on(void)
+static void interrupted_snapshot_transfer_resumes(void)
 {
-    host_options.copy_bytes_max = 1 << 19; /* a quarter of a second for one */
+    host_options.snapshot_bytes_per_s = 1 << 19; /* At this rate, a snapshot takes 250 ms. */
     uint64_t leader = begin_with_newcomer();
     owner *o = &nodes[4].owners[1];
-    AWAIT(o->taken_bytes > 0);
-    CHECK(o->taken_bytes < sizeof(effects));
+    AWAIT(o->received_bytes > 0);
+    CHECK(o->received_bytes < sizeof(applied_state));
     uint64_t connected = fc_raft_host_stats_of(nodes[4].h).connected;
     fc_raft_host_drop_peer(nodes[4].h, leader);
     AWAIT(fc_raft_host_stats_of(nodes[4].h).connected < connected);
-    tell_addresses();
+    set_peer_addresses();
     AWAIT(have_all(1, 100));
-    CHECK(o->copies_begun == 1 && o->copies_taken == 1 && nodes[leader].owners[1].copies_given == 2);
-    host_options.copy_bytes_max = 0;
+    CHECK(o->snapshots_begun == 1 && o->snapshots_installed == 1 && nodes[leader].owners[1].snapshots_opened == 2);
+    host_options.snapshot_bytes_per_s = 0;
     end();
 }
 
-/* One has no bytes yet when he is asked, the other needs long to make use of what he got; the group goes on. */
-static void owners_take_their_time(void)
+/* The sender has no snapshot data at first, and the receiver is slow to load it. */
+static void slow_snapshot_transfer_does_not_disturb_the_leader(void)
 {
-    owners_are_busy = owners_load_later = true;
+    snapshot_not_ready = defer_restore = true;
     uint64_t leader = begin_with_newcomer();
     owner *o = &nodes[4].owners[1];
-    AWAIT(o->copies_begun == 1);
+    AWAIT(o->snapshots_begun == 1);
     run_for(100);
-    CHECK(o->taken_bytes == 0);
-    owners_are_busy = false;
-    fc_raft_group_copy_ready(nodes[leader].owners[1].g);
-    AWAIT(o->has_whole);
+    CHECK(o->received_bytes == 0);
+    snapshot_not_ready = false;
+    fc_raft_group_snapshot_ready(nodes[leader].owners[1].g);
+    AWAIT(o->receive_complete);
     CHECK(write_one(1, 7));
-    run_for(400); /* two elections */
-    CHECK(o->copies_begun == 1 && o->effects.count == 0 && leader_of(1) == leader);
+    run_for(400); /* More than two election timeouts. */
+    CHECK(o->snapshots_begun == 1 && o->applied_state.count == 0 && leader_of(1) == leader);
     restore(o);
     AWAIT(have_all(1, 101));
-    owners_load_later = false;
+    defer_restore = false;
     end();
 }
 
-/* --- what is no group's affair ------------------------------------------------------------------------------------ */
+/* --- application messages ----------------------------------------------------------------------------------------- */
 
-static uint64_t told_by;
-static char heard[64];
+static uint64_t senders;
+static char received[64];
 
-static void on_told(void *owner, uint64_t from, fc_slice text)
+static void on_message(void *owner, uint64_t from, fc_slice text)
 {
     (void)owner;
-    told_by = told_by * 10 + from;
-    strncat(heard, text.p, text.n);
+    senders = senders * 10 + from;
+    strncat(received, text.p, text.n);
 }
 
-static void nodes_tell_each_other(void)
+static void application_messages_reach_one_or_all_peers(void)
 {
-    host_options.told = on_told;
+    host_options.on_message = on_message;
     begin(3, 1);
     AWAIT(fc_raft_host_stats_of(nodes[2].h).connected == 2);
-    fc_raft_host_tell(nodes[2].h, 3, (fc_slice){"one", 3});
-    fc_raft_host_tell(nodes[2].h, 7, (fc_slice){"nobody", 6});
-    AWAIT(told_by == 2);
-    fc_raft_host_tell(nodes[2].h, 0, (fc_slice){" all", 4});
-    AWAIT(told_by == 222);
-    CHECK(!strcmp(heard, "one all all"));
-    host_options.told = NULL;
+    fc_raft_host_send(nodes[2].h, 3, (fc_slice){"one", 3});
+    fc_raft_host_send(nodes[2].h, 7, (fc_slice){"nobody", 6});
+    AWAIT(senders == 2);
+    fc_raft_host_send(nodes[2].h, 0, (fc_slice){" all", 4});
+    AWAIT(senders == 222);
+    CHECK(!strcmp(received, "one all all"));
+    host_options.on_message = NULL;
     end();
 }
 
@@ -414,7 +415,7 @@ static bool all_led(void)
     return true;
 }
 
-static void idle_groups_cost_little(void)
+static void idle_groups_batch_heartbeats_and_write_nothing(void)
 {
     fc_raft_host_options usual = host_options;
     host_options.heartbeat_ms = 100;
@@ -449,18 +450,18 @@ static void idle_groups_cost_little(void)
 
 int main(void)
 {
-    another_secret_stays_outside();
+    node_with_wrong_secret_is_rejected();
     node_of_another_cluster_is_refused();
     excluded_member_neither_votes_nor_leads();
     keepalives_do_not_depend_on_the_election_timeout();
     restarted_peer_replaces_its_silent_connection();
     reconnecting_does_not_wait_for_a_long_election_timeout();
-    strangers_learn_nothing();
-    garbage_ends_the_connection();
-    nodes_talk_by_tls();
-    interrupted_copy_goes_on();
-    owners_take_their_time();
-    nodes_tell_each_other();
-    idle_groups_cost_little();
+    unauthenticated_clients_receive_no_handshake_proof();
+    malformed_frames_close_the_connection();
+    mutual_tls_accepts_only_certificates_from_the_ca();
+    interrupted_snapshot_transfer_resumes();
+    slow_snapshot_transfer_does_not_disturb_the_leader();
+    application_messages_reach_one_or_all_peers();
+    idle_groups_batch_heartbeats_and_write_nothing();
     return check_done("raft_host_peers");
 }

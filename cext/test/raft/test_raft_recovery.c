@@ -16,7 +16,7 @@ static struct {
 
 static fc_raft *start(uint64_t id, uint32_t election_ms, uint64_t boot, uint64_t seed)
 {
-    fc_raft_options options = {.id = id, .election_ms = election_ms, .boot = boot, .seed = seed};
+    fc_raft_options options = {.id = id, .election_ms = election_ms, .boot_id = boot, .seed = seed};
     syncing[id].number = 0;
     return fc_raft_new(&options, &saved[id], now_ms);
 }
@@ -80,11 +80,11 @@ static void start_group(uint32_t third_ms, uint64_t seed)
     pass_time(4 * SHORT_MS);
     disconnected = 0;
     pass_time(SHORT_MS);
-    CHECK(fc_raft_status_of(members[OLD_LEADER]).role == FC_RAFT_LEADS);
+    CHECK(fc_raft_status_of(members[OLD_LEADER]).role == FC_RAFT_LEADER);
 }
 
-/* LACKS_ENTRY stays disconnected for `away_ms` after the old leader has restarted. */
-static void unflushed_entry_survives_the_leaders_power_loss(uint64_t seed, uint64_t away_ms)
+/* LACKS_ENTRY stays disconnected for `disconnected_ms` after the old leader has restarted. */
+static void unflushed_entry_survives_the_leaders_power_loss(uint64_t seed, uint64_t disconnected_ms)
 {
     start_group(LONG_MS, seed);
     fc_raft *old = members[OLD_LEADER];
@@ -96,28 +96,28 @@ static void unflushed_entry_survives_the_leaders_power_loss(uint64_t seed, uint6
     disconnected = LACKS_ENTRY;
     uint64_t index = (uint64_t)fc_raft_propose(old, "kept", 4, true);
     pass_time(TICK_MS);
-    CHECK(fc_raft_status_of(old).commit == index);
+    CHECK(fc_raft_status_of(old).commit_index == index);
 
     saved[OLD_LEADER] = on_disk;
     members[OLD_LEADER] = start(OLD_LEADER, SHORT_MS, 3, seed);
-    for (uint64_t i = on_disk.base + 1; i < index; i++) {
+    for (uint64_t i = on_disk.snapshot_index + 1; i < index; i++) {
         fc_raft_entry entry = fc_raft_entry_at(old, i);
         CHECK(fc_raft_load(members[OLD_LEADER], &entry) == 0);
     }
     fc_raft_free(old);
-    pass_time(away_ms);
+    pass_time(disconnected_ms);
     disconnected = 0;
     pass_time(3 * LONG_MS);
 
     for (uint64_t id = 1; id <= MEMBERS; id++) {
-        CHECK(fc_raft_status_of(members[id]).commit > index);
+        CHECK(fc_raft_status_of(members[id]).commit_index > index);
         CHECK(fc_raft_entry_at(members[id], index).n == 4);
         fc_raft_free(members[id]);
     }
 }
 
 /* LACKS_ENTRY sends pre-vote requests more often than a vote can be saved. */
-static void prompts_do_not_prevent_an_election_on_slow_disks(uint64_t seed)
+static void frequent_pre_votes_do_not_prevent_an_election_on_slow_disks(uint64_t seed)
 {
     start_group(SHORT_MS, seed);
     disconnected = LACKS_ENTRY;
@@ -126,7 +126,7 @@ static void prompts_do_not_prevent_an_election_on_slow_disks(uint64_t seed)
     disconnected = OLD_LEADER;
     sync_ms = 5 * SHORT_MS;
     pass_time(3 * LONG_MS);
-    CHECK(fc_raft_status_of(members[HAS_ENTRY]).role == FC_RAFT_LEADS);
+    CHECK(fc_raft_status_of(members[HAS_ENTRY]).role == FC_RAFT_LEADER);
     for (uint64_t id = 1; id <= MEMBERS; id++)
         fc_raft_free(members[id]);
 }
@@ -136,7 +136,7 @@ int main(void)
     for (uint64_t seed = 1; seed <= 50; seed++) {
         unflushed_entry_survives_the_leaders_power_loss(seed, 0);
         unflushed_entry_survives_the_leaders_power_loss(seed, 20 * SHORT_MS); /* The old leader has stopped waiting. */
-        prompts_do_not_prevent_an_election_on_slow_disks(seed);
+        frequent_pre_votes_do_not_prevent_an_election_on_slow_disks(seed);
     }
     return check_done("raft_recovery");
 }

@@ -1,4 +1,4 @@
-/* The replicated log under everything that goes wrong: FASTCORE_RAFT_SEEDS=FIRST-LAST runs others, or one again. */
+/* Runs the Raft simulation. Set FASTCORE_RAFT_SEEDS to a range (FIRST-LAST) or to one seed to reproduce a failure. */
 #include "raft_sim.h"
 #include "test/support/check.h"
 
@@ -10,15 +10,15 @@ int main(void)
         last = first;
     uint64_t counts[5] = {0};
     for (uint64_t seed = first; seed <= last; seed++) {
-        char what[256];
-        bool wrong = goes_wrong(seed, 20000, what, counts);
-        if (wrong)
-            fprintf(stderr, "FASTCORE_RAFT_SEEDS=%lu: %s\n", (unsigned long)seed, what);
-        CHECK(!wrong);
+        char description[256];
+        bool violation = find_violation(seed, 20000, description, counts);
+        if (violation)
+            fprintf(stderr, "FASTCORE_RAFT_SEEDS=%lu: %s\n", (unsigned long)seed, description);
+        CHECK(!violation);
     }
-    printf("  %lu worlds: %lu written, %lu read, %lu by lease, %lu changes of members, %lu losses of power\n",
+    printf("  %lu seeds: %lu writes, %lu reads, %lu lease reads, %lu membership changes, %lu power losses\n",
            last - first + 1, (unsigned long)counts[0], (unsigned long)counts[1], (unsigned long)counts[2],
            (unsigned long)counts[3], (unsigned long)counts[4]);
     CHECK(counts[0] > last - first && counts[1] > last - first && (last == first || (counts[2] && counts[3])));
-    return check_done("raft_world");
+    return check_done("raft_sim");
 }

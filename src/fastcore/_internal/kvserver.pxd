@@ -74,25 +74,25 @@ cdef extern from "fc/kv/quorum.h" nogil:
         uint8_t n, r, w
 
 
-cdef extern from "fc/kv/available.h" nogil:
+cdef extern from "fc/kv/leaderless.h" nogil:
     enum:
-        FC_AVAILABLE_SPACES
-        FC_AVAILABLE_PREFIX
-        FC_AVAILABLE_NODES
+        FC_LEADERLESS_SPACES
+        FC_LEADERLESS_PREFIX
+        FC_LEADERLESS_NODES
 
-    ctypedef struct fc_available_space:
+    ctypedef struct fc_leaderless_space:
         char *prefix
         fc_crdt_kind kind
         fc_quorum quorum
         uint32_t siblings_max
 
-    ctypedef struct fc_available_node:
+    ctypedef struct fc_leaderless_node:
         uint64_t id
         bint leaves
 
-    ctypedef struct fc_available_stats:
+    ctypedef struct fc_leaderless_stats:
         uint64_t keys, commands, errors, forwarded, unknown, hints, hint_bytes, hints_missed, hints_delivered
-        uint64_t repairs, comparisons, exchanged, misunderstood, leaving, joining
+        uint64_t read_repairs, anti_entropy_sessions, anti_entropy_keys, rejected_messages, leaving, joining
         int error
 
 
@@ -160,7 +160,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint16_t port
         char *host
         char *password
-        fc_available_space *spaces
+        fc_leaderless_space *spaces
         uint32_t spaces_count
         uint64_t id
         char *secret
@@ -185,7 +185,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint32_t groups, leads "led_groups", leaderless "groups_without_leader", connected
         uint64_t copies_taken "snapshots_received"
         bint full, ready
-        fc_available_stats available "leaderless"
+        fc_leaderless_stats available "leaderless"
 
     ctypedef struct fc_kv_diagnostic:
         char *text
@@ -210,7 +210,7 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint32_t r, w
         char error[512]
     int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
-    int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
+    int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count)
     bint fc_kvserver_next_group(fc_kvserver *s, uint32_t from_, fc_kv_group *group)
     int fc_kvserver_change_members(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
     int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)

@@ -75,13 +75,13 @@ cdef int copy_string(char *to, value, size_t capacity, str what) except -1:
 
 
 cdef int set_leaderless(fc_kv_settings *settings, leaderless) except -1:
-    if len(leaderless) > FC_AVAILABLE_SPACES:
-        raise ValueError(f"at most {FC_AVAILABLE_SPACES} leaderless prefixes are allowed")
+    if len(leaderless) > FC_LEADERLESS_SPACES:
+        raise ValueError(f"at most {FC_LEADERLESS_SPACES} leaderless prefixes are allowed")
     for prefix, kind, replicas, read, write, siblings in leaderless:
         if kind not in KINDS:
             raise ValueError(f"kind must be one of {', '.join(KINDS)}, not {kind!r}")
         space = &settings.spaces[settings.spaces_count]
-        copy_string(space.prefix, prefix, FC_AVAILABLE_PREFIX, "a prefix")
+        copy_string(space.prefix, prefix, FC_LEADERLESS_PREFIX, "a prefix")
         space.kind = KINDS[kind]
         space.quorum = fc_quorum(replicas, read, write)
         space.siblings_max = siblings
@@ -429,10 +429,10 @@ cdef class Node:
 
         Only the 32 nodes with the lowest IDs are used.
         """
-        cdef fc_available_node all[FC_AVAILABLE_NODES]
+        cdef fc_leaderless_node all[FC_LEADERLESS_NODES]
         cdef uint32_t count = 0
         memset(all, 0, sizeof(all))
-        for id, draining in sorted(nodes)[:FC_AVAILABLE_NODES]:
+        for id, draining in sorted(nodes)[:FC_LEADERLESS_NODES]:
             all[count].id, all[count].leaves = id, draining
             count += 1
         check(fc_kvserver_set_leaderless_nodes(self.started(), all, count))
@@ -621,9 +621,9 @@ cdef class Node:
             "leaderless_hints": n.available.hints,
             "leaderless_hints_dropped": n.available.hints_missed,
             "leaderless_hints_delivered": n.available.hints_delivered,
-            "leaderless_repairs": n.available.repairs,
-            "leaderless_exchanged": n.available.exchanged,
-            "leaderless_rejected_messages": n.available.misunderstood,
+            "leaderless_repairs": n.available.read_repairs,
+            "leaderless_exchanged": n.available.anti_entropy_keys,
+            "leaderless_rejected_messages": n.available.rejected_messages,
             "leaderless_leaving": n.available.leaving,
             "leaderless_joining": n.available.joining,
             "leaderless_error": n.available.error,

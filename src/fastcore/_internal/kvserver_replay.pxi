@@ -28,7 +28,7 @@ cdef extern from "fc/storage/wal_scan.h" nogil:
 cdef extern from "fc/raft/raft_host.h" nogil:
     enum:
         FC_RAFT_DATA
-        FC_RAFT_QUICK
+        FC_RAFT_DATA_UNSYNCED
     ctypedef struct fc_raft_entry:
         uint64_t term
         const char *p
@@ -43,7 +43,7 @@ cdef extern from "fc/raft/raft_host.h" nogil:
     void fc_raft_journal_free(fc_raft_journal *j)
     int fc_raft_journal_add(fc_raft_journal *j, const scanned_record *record)
     bint fc_raft_journal_has(const fc_raft_journal *j, uint64_t number)
-    fc_raft_span fc_raft_journal_follow(fc_raft_journal *j, uint64_t number, uint64_t index, uint64_t term)
+    fc_raft_span fc_raft_journal_reconcile(fc_raft_journal *j, uint64_t number, uint64_t index, uint64_t term)
     fc_raft_entry fc_raft_journal_entry(const fc_raft_journal *j, uint64_t number, uint64_t index)
 
 
@@ -213,11 +213,11 @@ cdef class RaftJournal:
         """
         cdef uint64_t i, number = group + 1
         cdef fc_raft_entry e
-        cdef fc_raft_span span = fc_raft_journal_follow(self.journal, number, index, term)
+        cdef fc_raft_span span = fc_raft_journal_reconcile(self.journal, number, index, term)
         found = []
         for i in range(span.first, span.first + span.count):
             e = fc_raft_journal_entry(self.journal, number, i)
-            if i > index and e.kind in (FC_RAFT_DATA, FC_RAFT_QUICK):
+            if i > index and e.kind in (FC_RAFT_DATA, FC_RAFT_DATA_UNSYNCED):
                 found.append((i, e.term, e.p[:e.n]))
         return span.has_gap, found
 

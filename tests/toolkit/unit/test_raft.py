@@ -1,14 +1,14 @@
-"""fastcore.raft from Python: members that carry messages by hand. What can go wrong is cext/test/raft/test_raft_sim.c's."""
+"""Tests of the fastcore.raft Python API. Fault injection is in cext/test/raft/test_raft_sim.c."""
 
 import pytest
 
-from fastcore.raft import LEARNER, VOTER, Busy, Entry, Member, NotLeader, Save, Snapshot, State
+from fastcore.raft import LEARNER, VOTER, BusyError, Entry, Member, NotLeaderError, Save, Snapshot, State
 
 THREE = {1: VOTER, 2: VOTER, 3: VOTER}
 
 
 class Group:
-    """Members, what each has saved, and a clock."""
+    """An in-memory Raft group with recorded saves and a fake clock."""
 
     def __init__(self, members: dict[int, int], ids: int = 3, **options: object) -> None:
         self.now = 1.0
@@ -18,10 +18,10 @@ class Group:
         }
         self.saves: dict[int, list[Save]] = {id: [] for id in self.members}
         self.applied: dict[int, list[bytes]] = {id: [] for id in self.members}
-        self.away: set[int] = set()
+        self.disconnected: set[int] = set()
 
     def settle(self) -> None:
-        """Until nobody has anything to say."""
+        """Complete saves and deliver messages until none are left."""
         moved = True
         while moved:
             moved = False
@@ -33,76 +33,76 @@ class Group:
                 for to, message in member.messages():
                     moved = True
                     if isinstance(message, Snapshot):
-                        self.copy(id, to)
-                    elif not {id, to} & self.away:
+                        self.send_snapshot(id, to)
+                    elif not {id, to} & self.disconnected:
                         self.members[to].step(self.now, message)
 
-    def copy(self, id: int, to: int) -> None:
+    def send_snapshot(self, id: int, to: int) -> None:
         leader, member = self.members[id], self.members[to]
-        index = leader.status().commit
-        if member.wants(index):
-            member.restore(index, *leader.place(index))
+        index = leader.status().commit_index
+        if member.needs_snapshot(index):
+            member.restore(index, *leader.snapshot_meta(index))
         leader.snapshot_done(to, index)
 
     def pass_time(self, seconds: float) -> None:
         for _ in range(round(seconds * 20)):
             self.now += 0.05
             for id, member in self.members.items():
-                if id not in self.away:
+                if id not in self.disconnected:
                     member.tick(self.now)
             self.settle()
 
     def leader(self) -> Member:
         self.pass_time(4)
-        [found] = [m for id, m in self.members.items() if id not in self.away and m.status().role == "leader"]
+        [found] = [m for id, m in self.members.items() if id not in self.disconnected and m.status().role == "leader"]
         return found
 
 
-def test_a_group_elects_and_agrees() -> None:
+def test_proposal_is_committed_on_all_members() -> None:
     group = Group(THREE)
     leader = group.leader()
     index = leader.propose(b"x = 1")
-    assert leader.status().commit < index
+    assert leader.status().commit_index < index
     group.settle()
     for member in group.members.values():
         assert member.status().leader == leader.status().id
-        assert member.status().commit == index
+        assert member.status().commit_index == index
         assert member.entries(index, index) == [Entry(index, leader.status().term, 0, b"x = 1")]
 
 
-def test_who_does_not_lead_says_who_does() -> None:
+def test_follower_rejects_requests_and_names_the_leader() -> None:
     group = Group(THREE)
     leader = group.leader().status().id
     follower = group.members[leader % 3 + 1]
-    with pytest.raises(NotLeader) as refused:
+    with pytest.raises(NotLeaderError) as refused:
         follower.propose(b"")
     assert refused.value.leader == leader
-    with pytest.raises(NotLeader):
-        follower.read()
+    with pytest.raises(NotLeaderError):
+        follower.read_index()
 
 
-def test_a_minority_commits_nothing_and_its_leader_gives_up() -> None:
+def test_leader_without_quorum_commits_nothing_and_steps_down() -> None:
     group = Group(THREE)
     old = group.leader()
-    group.away = {1, 2, 3} - {old.status().id}
+    group.disconnected = {1, 2, 3} - {old.status().id}
     index = old.propose(b"lost")
     group.pass_time(0.5)
-    assert old.status().commit < index
+    assert old.status().commit_index < index
     group.pass_time(2)
     assert old.status().role != "leader"
 
 
-def test_reads_wait_for_a_word_of_the_others() -> None:
+def test_read_index_waits_for_quorum_confirmation() -> None:
     group = Group(THREE)
     leader = group.leader()
-    ticket = leader.read()
-    assert not leader.readable(ticket)
+    request = leader.read_index()
+    assert not leader.read_ready(request)
     group.settle()
-    assert leader.readable(ticket)
-    assert ticket.index <= leader.status().commit
+    assert leader.read_ready(request)
+    assert request.index <= leader.status().commit_index
 
 
-def test_a_lease_ends_when_nobody_answers() -> None:
+def test_lease_expires_without_heartbeat_responses() -> None:
     group = Group(THREE, lease=True)
     leader = group.leader()
     assert leader.has_lease(group.now)
@@ -115,14 +115,14 @@ def restart(group: Group, id: int, **options: float) -> None:
     group.members[id] = Member(id, now=group.now, state=saves[-1].state, entries=entries.values(), **options)  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("heard_since", [0, 1], ids=["restart_during_the_lease", "restart_before_the_lease"])
-def test_followers_with_a_shorter_timeout_elect_no_leader_during_a_lease(heard_since: int) -> None:
+@pytest.mark.parametrize("seconds_since_restart", [0, 1], ids=["restart_during_the_lease", "restart_before_the_lease"])
+def test_followers_with_a_shorter_timeout_elect_no_leader_during_a_lease(seconds_since_restart: int) -> None:
     group = Group(THREE, lease=True, election=2)
     leader = group.leader()
     for id in THREE.keys() - {leader.status().id}:
         restart(group, id, heartbeat=0.05, election=0.2)
-    group.pass_time(heard_since)
-    group.away.add(leader.status().id)
+    group.pass_time(seconds_since_restart)
+    group.disconnected.add(leader.status().id)
     assert leader.has_lease(group.now)
     while leader.has_lease(group.now):
         assert {member.status().term for member in group.members.values()} == {leader.status().term}
@@ -139,43 +139,43 @@ def test_leader_stays_when_its_heartbeat_interval_exceeds_the_followers_timeout(
     assert {member.status()[2:4] for member in group.members.values()} == {(before.term, before.id)}
 
 
-def test_follower_keeps_its_promise_after_another_message_has_advanced_its_term() -> None:
+def test_follower_withholds_vote_during_lease_even_after_its_term_advances() -> None:
     group = Group(THREE, lease=True)
     status = group.leader().status()
     follower, rival = THREE.keys() - {status.id}
     refused_pre_vote, vote = 2 | 32, 3
     for kind in refused_pre_vote, vote:
-        message = [kind, follower, rival, status.term + 1, status.last, status.term, 0, 0, 0, 0]
+        message = [kind, follower, rival, status.term + 1, status.last_log_index, status.term, 0, 0, 0, 0]
         group.members[follower].step(group.now, bytes(message))
     save = group.members[follower].to_save()
     assert save is not None
-    assert (save.state.term, save.state.vote) == (status.term + 1, None)
+    assert (save.state.current_term, save.state.voted_for) == (status.term + 1, None)
 
 
-def test_members_change_and_newcomers_get_a_copy() -> None:
+def test_new_members_catch_up_from_snapshot() -> None:
     group = Group(THREE, ids=5)
     leader = group.leader()
     leader.propose(b"before")
     group.settle()
-    leader.compact(leader.status().commit)
-    leader.change({1: VOTER, 2: VOTER, 3: VOTER, 4: VOTER, 5: LEARNER})
-    with pytest.raises(Busy):
-        leader.change(THREE)
+    leader.compact(leader.status().commit_index)
+    leader.change_membership({1: VOTER, 2: VOTER, 3: VOTER, 4: VOTER, 5: LEARNER})
+    with pytest.raises(BusyError):
+        leader.change_membership(THREE)
     group.pass_time(1)
     assert leader.members == group.members[5].members == {**THREE, 4: VOTER, 5: LEARNER}
-    assert {member.status().commit for member in group.members.values()} == {leader.status().commit}
+    assert {member.status().commit_index for member in group.members.values()} == {leader.status().commit_index}
 
 
-def test_leadership_can_be_handed_over() -> None:
+def test_leadership_transfer_elects_the_target() -> None:
     group = Group(THREE)
     leader = group.leader().status().id
-    heir = leader % 3 + 1
-    group.members[leader].transfer(heir)
+    target = leader % 3 + 1
+    group.members[leader].transfer_leadership(target)
     group.settle()
-    assert group.members[heir].status().role == "leader"
+    assert group.members[target].status().role == "leader"
 
 
-def test_what_was_saved_makes_the_same_member_again() -> None:
+def test_restart_restores_saved_term_and_log() -> None:
     group = Group(THREE)
     leader = group.leader()
     for number in range(5):
@@ -187,19 +187,19 @@ def test_what_was_saved_makes_the_same_member_again() -> None:
         log = {index: entry for index, entry in log.items() if index < save.first}
         log.update({entry.index: entry for entry in save.entries})
     state = saves[-1].state
-    again = Member(leader.status().id, now=group.now, state=state, entries=log.values())
-    assert again.status().last == leader.status().last
-    assert again.status().term == leader.status().term
-    assert again.entries(2, again.status().last) == leader.entries(2, leader.status().last)
+    restarted = Member(leader.status().id, now=group.now, state=state, entries=log.values())
+    assert restarted.status().last_log_index == leader.status().last_log_index
+    assert restarted.status().term == leader.status().term
+    assert restarted.entries(2, restarted.status().last_log_index) == leader.entries(2, leader.status().last_log_index)
 
 
-def test_bad_input_is_said_to_be() -> None:
+def test_invalid_input_raises_descriptive_errors() -> None:
     member = Member(1, now=0, members=THREE)
-    with pytest.raises(ValueError, match="no message"):
+    with pytest.raises(ValueError, match="malformed Raft message"):
         member.step(0, b"GET / HTTP/1.1")
-    with pytest.raises(IndexError, match="there are 2 to 1"):
+    with pytest.raises(IndexError, match="the log holds 2 to 1"):
         member.entries(1, 5)
-    with pytest.raises(ValueError, match="an id is above 0"):
+    with pytest.raises(ValueError, match="id must be positive"):
         Member(0, now=0)
     with pytest.raises(ValueError, match="the saved log has a gap"):
         Member(1, now=0, state=State(1, None, 1, 1, 1, THREE), entries=[Entry(5, 1, 0, b"")])

@@ -26,34 +26,34 @@ typedef enum fc_unsafe_step {
     FC_UNSAFE_CHECKPOINT_NOT_SYNCED,
     FC_UNSAFE_STEPS, /* of the store */
 
-    FC_UNSAFE_RAFT_VOTE_NOT_SAVED = FC_UNSAFE_STEPS, /* a vote leaves before it is on the disk */
-    FC_UNSAFE_RAFT_VOTES_TWICE,                      /* in one term */
-    FC_UNSAFE_RAFT_OLD_LOG_ELECTED,                  /* whose log may lack what is committed */
-    FC_UNSAFE_RAFT_COUNTS_OLD_TERMS,                 /* an entry of an earlier term is committed by counting */
-    FC_UNSAFE_RAFT_ENTRY_NOT_SAVED,                  /* a follower answers before its disk does */
-    FC_UNSAFE_RAFT_LEADER_NOT_SAVED,                 /* a leader counts itself before its disk has it */
-    FC_UNSAFE_RAFT_ENTRY_BEFORE_UNCHECKED,
-    FC_UNSAFE_RAFT_CONFLICT_KEPT,   /* entries that differ from the leader's */
-    FC_UNSAFE_RAFT_CUT_BY_REPEATED, /* a message that came late cuts off what came after it */
-    FC_UNSAFE_RAFT_OLD_TERM_HEARD,  /* a deposed leader's entries are taken */
-    FC_UNSAFE_RAFT_ONE_MAJORITY,    /* of the new voters alone, while both sets count */
-    FC_UNSAFE_RAFT_LEARNERS_COUNT,
-    FC_UNSAFE_RAFT_CHANGES_OVERLAP,     /* a second change of members before the first is done */
-    FC_UNSAFE_RAFT_READ_UNCONFIRMED,    /* by a leader who may have been deposed */
-    FC_UNSAFE_RAFT_READ_TOO_EARLY,      /* before the leader knows what his predecessors committed */
-    FC_UNSAFE_RAFT_LEADER_UNHEEDED,     /* votes while a leader is heard, whose lease may hold */
-    FC_UNSAFE_RAFT_VOTES_AT_START,      /* having forgotten that a leader was heard just before */
-    FC_UNSAFE_RAFT_LEASE_AFTER_HANDING, /* another may lead by then */
-    FC_UNSAFE_RAFT_OLD_BASE_TAKEN,      /* a snapshot from before what is committed here */
-    FC_UNSAFE_RAFT_HANDS_DOUBTS,        /* a planned hand-over before all that was proposed is committed */
-    FC_UNSAFE_RAFT_QUICK_CARRIES,       /* an entry that needs flushing counts where it is not flushed */
-    FC_UNSAFE_RAFT_QUICK_UNMARKED,      /* acknowledged before the disk says that a loss of power matters */
-    FC_UNSAFE_RAFT_FORGOT_AND_VOTES,    /* who lost power votes at once */
-    FC_UNSAFE_RAFT_FORGOT_UNNOTICED,    /* a leader counts what a member had before he lost power */
-    FC_UNSAFE_RAFT_WHOLE_TOO_EARLY,     /* before he has all that he may have acknowledged */
-    FC_UNSAFE_RAFT_HEARD_BEFORE_LOSS,   /* a heartbeat commits what was here before a loss of power */
-    FC_UNSAFE_RAFT_OWN_TIMEOUT,         /* a follower withholds its vote for its own timeout, not for the leader's */
-    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN,   /* the same, but only after a restart */
+    FC_UNSAFE_RAFT_VOTE_NOT_SAVED = FC_UNSAFE_STEPS, /* Send a vote before it is durable. */
+    FC_UNSAFE_RAFT_VOTES_TWICE,                      /* Vote twice in one term. */
+    FC_UNSAFE_RAFT_OLD_LOG_ELECTED,                  /* Vote for a candidate whose log is not up-to-date. */
+    FC_UNSAFE_RAFT_COUNTS_OLD_TERMS,                 /* Commit an earlier term's entry by counting replicas. */
+    FC_UNSAFE_RAFT_ENTRY_NOT_SAVED,                  /* Acknowledge entries before they are durable. */
+    FC_UNSAFE_RAFT_LEADER_NOT_SAVED,                 /* Count the leader's entries before they are durable. */
+    FC_UNSAFE_RAFT_PREV_LOG_UNCHECKED,               /* Skip the AppendEntries consistency check. */
+    FC_UNSAFE_RAFT_CONFLICT_KEPT,                    /* Keep entries that conflict with the leader's. */
+    FC_UNSAFE_RAFT_STALE_APPEND_TRUNCATES,           /* Let a delayed AppendEntries truncate newer entries. */
+    FC_UNSAFE_RAFT_OLD_TERM_ACCEPTED,                /* Accept entries from a deposed leader. */
+    FC_UNSAFE_RAFT_ONE_MAJORITY,                     /* Ignore the old voters during joint consensus. */
+    FC_UNSAFE_RAFT_LEARNERS_COUNT,                   /* Count learners towards quorums. */
+    FC_UNSAFE_RAFT_CHANGES_OVERLAP,                  /* Allow concurrent membership changes. */
+    FC_UNSAFE_RAFT_READ_UNCONFIRMED,                 /* Serve reads without confirming leadership. */
+    FC_UNSAFE_RAFT_READ_TOO_EARLY,                   /* Serve reads before committing an entry of the current term. */
+    FC_UNSAFE_RAFT_VOTES_DURING_LEASE,               /* Vote while the leader's lease may be valid. */
+    FC_UNSAFE_RAFT_VOTES_AT_START,                   /* Vote right after a restart, ignoring a possible lease. */
+    FC_UNSAFE_RAFT_LEASE_AFTER_TRANSFER,             /* Keep using the lease after sending TimeoutNow. */
+    FC_UNSAFE_RAFT_OLD_SNAPSHOT_INSTALLED,           /* Install a snapshot that is older than the commit index. */
+    FC_UNSAFE_RAFT_TRANSFER_UNCOMMITTED,             /* Transfer leadership with uncommitted proposals. */
+    FC_UNSAFE_RAFT_COMMIT_WITHOUT_SYNC,              /* Commit regular entries before a quorum has synced them. */
+    FC_UNSAFE_RAFT_BOOT_ID_NOT_SAVED,                /* Acknowledge unsynced entries before the boot ID is durable. */
+    FC_UNSAFE_RAFT_VOTES_AFTER_POWER_LOSS,           /* Vote right after a power loss. */
+    FC_UNSAFE_RAFT_POWER_LOSS_IGNORED,               /* Keep a follower's match_index after its power loss. */
+    FC_UNSAFE_RAFT_RECOVERED_TOO_EARLY,              /* End power-loss recovery before the log is restored. */
+    FC_UNSAFE_RAFT_STALE_HEARTBEAT_COMMITS,          /* Trust a commit index sent before a power loss. */
+    FC_UNSAFE_RAFT_OWN_TIMEOUT,                      /* Withhold votes for the local timeout, not the leader's. */
+    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN,                /* Lose the leader's lease duration on restart. */
     FC_UNSAFE_RAFT_STEPS,
 } fc_unsafe_step;
 

@@ -1,55 +1,52 @@
-/* fc/kv/crdt.h - values that every replica may change at any time, and that become equal again: state-based replicated
- * data types (Shapiro et al., "Conflict-free Replicated Data Types", 2011) as bytes.
+/* State-based CRDTs (Shapiro et al., "Conflict-free Replicated Data Types", 2011), encoded as byte strings.
  *
- *     register   one value, for ever or until some time; of concurrent writes the one with the later time stays
- *     siblings   one value; concurrent writes stay side by side until a client who has seen them writes again
+ *     register   last-writer-wins value with an optional expiry time
+ *     siblings   multi-value register: concurrent values are kept until a client that has read them overwrites them
  *                (dotted version vectors, Preguiça et al., 2012)
- *     set        of concurrent additions and removals of a member the addition stays
- *     counter    every increment counts once; one that a deletion has not seen survives it
+ *     set        add-wins observed-remove set
+ *     counter    each increment counts once, and survives a concurrent deletion
  *
- * A change makes a delta, a small state that says what is new. The owner merges it with what he has, and sends it to
- * the other replicas, who do the same:
+ * An update produces a delta, which is itself a small state. The caller merges it into the local state and sends it to
+ * the other replicas, which do the same:
  *
- *     time = fc_hlc_take(&clock, now_ms, count);
- *     fc_set_add(mine, (fc_stamp){time, actor}, members, count, &delta);
- *     fc_crdt_merge((fc_crdt_side){mine, horizon}, (fc_crdt_side){delta, 0}, &next);
+ *     time = fc_hlc_next(&clock, now_ms, count);
+ *     fc_set_add(local, (fc_stamp){time, actor}, members, count, &delta);
+ *     fc_crdt_merge((fc_crdt_side){local, horizon}, (fc_crdt_side){delta, 0}, &next);
  *
- * Merging is commutative, associative and idempotent, so deltas and whole states may come late, twice, in any order, or
- * never: whoever compares later (fc/kv/hashtree.h) sends the whole state. Equal states are equal bytes.
+ * Merging is commutative, associative and idempotent, so deltas and states may be delayed, duplicated or reordered.
+ * Anti-entropy (fc/kv/hashtree.h) makes up for lost deltas. The encoding is canonical: equal states have equal bytes.
  *
- * Deletions leave a state without a value behind, the tombstone, so that old copies do not bring the key back. It may
- * be forgotten when it is older than the replica's horizon (fc/kv/horizon.h), a time up to which all replicas know
- * everything. From then on the horizon speaks for it: what a replica does not have, and what is older than its horizon,
- * was deleted.
+ * A deletion leaves a tombstone, so that stale replicas cannot resurrect the key. The tombstone may be purged once it
+ * is older than the replica's stability horizon (fc/kv/horizon.h), the time up to which all replicas have all updates.
+ * An update that a replica lacks and that is older than its horizon is therefore treated as deleted.
  *
  * Invariants
- *  1. The kind of a key is a setting of its keyspace and never changes.
- *  2. No two changes have the same stamp, and times of an actor grow (fc/kv/hlc.h).
- *  3. An actor knows all of his own changes. So a node that may have lost some (it started from an old copy) is a new
- *     actor from then on: its number and how often that has happened, say. It waits for ahead_ms (fc_hlc) before it
- *     writes, lest its times be older than those it gave before.
- *  4. Who stamps a change has merged it before he sends it, or anything else, to another replica.
- *  5. What a replica reads back from its own disk is put in its place, not merged: to the horizon it would be what was
- *     deleted.
+ *  1. A key's CRDT kind is a setting of its keyspace and never changes.
+ *  2. Each update has a unique stamp, and the timestamps of an actor increase (fc/kv/hlc.h).
+ *  3. An actor has all of its own updates. A node that may have lost some, for example by restoring a backup, must use
+ *  a
+ *     new actor ID. It waits fc_hlc.ahead_ms before it writes, so that its timestamps exceed those it issued before.
+ *  4. A replica merges its own update before it sends anything else to another replica.
+ *  5. State loaded from the local disk is assigned, not merged. A merge would treat it as deleted by the horizon.
  *
- * Costs: a change or merge reads and writes the whole value, so sets are meant for thousands of members, not millions.
- * Each actor that ever changed a value takes some 15 bytes of it. A value's bound is fc_grow.max of where it is
- * written.
+ * Each update or merge rewrites the whole value, so sets suit thousands of members, not millions. Each actor that has
+ * updated a value adds about 15 bytes to it. The output buffer's fc_grow.max limits the size of a value.
  *
- * Thread safety: pure functions. States given to them are their own, or have passed fc_crdt_check; n = 0: no such key.
- */
+ * All functions are pure. Input states must come from these functions or have passed fc_crdt_check. An empty state
+ * means that the key does not exist. Functions that produce a delta append it to `delta`, and return 0 or an FC_CRDT_E*
+ * code. */
 #ifndef FC_KV_CRDT_H
 #define FC_KV_CRDT_H
 
 #include "fc/base/grow.h"
 
 enum {
-    FC_CRDT_ENOMEM = -1,  /* or out->max; `out` is as it was */
-    FC_CRDT_EFORMAT = -2, /* bytes that are no state */
-    FC_CRDT_EFUTURE = -3, /* a time beyond what is believed (fc_hlc_latest) */
-    FC_CRDT_EKIND = -4,   /* of another kind: the nodes' settings differ */
-    FC_CRDT_EFULL = -5,   /* more siblings than allowed: the client is to read, and to write with what he has seen */
-    FC_CRDT_ERANGE = -6,  /* a counter beyond 64 bits */
+    FC_CRDT_ENOMEM = -1,  /* Out of memory, or out->max exceeded. `out` is unchanged. */
+    FC_CRDT_EFORMAT = -2, /* Malformed state. */
+    FC_CRDT_EFUTURE = -3, /* A timestamp is too far in the future (see fc_hlc_latest). */
+    FC_CRDT_EKIND = -4,   /* Wrong CRDT kind, because the nodes' settings differ. */
+    FC_CRDT_EFULL = -5,   /* Too many siblings. The client must read and resolve them. */
+    FC_CRDT_ERANGE = -6,  /* The counter would overflow 64 bits. */
 };
 
 typedef enum fc_crdt_kind {
@@ -60,67 +57,73 @@ typedef enum fc_crdt_kind {
 } fc_crdt_kind;
 
 typedef struct fc_stamp {
-    uint64_t time;  /* fc_hlc_take; not 0 */
-    uint64_t actor; /* not 0; small numbers take less room */
+    uint64_t time;  /* Nonzero timestamp from fc_hlc_next. */
+    uint64_t actor; /* Nonzero ID of the writer. Smaller IDs encode in fewer bytes. */
 } fc_stamp;
 
-/* What one side knows of a key. */
+/* One input of a merge. */
 typedef struct fc_crdt_side {
     fc_slice state;
-    uint64_t horizon; /* of the replica whose whole state this is (fc_horizon_of); 0 for a delta */
+    uint64_t horizon; /* Stability horizon of the replica that holds this state; 0 for a delta. */
 } fc_crdt_side;
 
-/* --- of every kind ------------------------------------------------------------------------------------------------ */
+/* --- all kinds */
 
-/* Bytes from somebody else: 0, FC_CRDT_EFORMAT, FC_CRDT_EKIND or FC_CRDT_EFUTURE. */
+/* Validate an untrusted state. Returns 0, FC_CRDT_EFORMAT, FC_CRDT_EKIND, or FC_CRDT_EFUTURE if it has a timestamp
+ * after `latest`. */
 int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest);
-/* Adds to `out` what both know together; nothing when neither knows the key. 0, FC_CRDT_ENOMEM or FC_CRDT_EKIND.
- * REQUIRES: the states are not in `out`. */
+/* Append the merge of `a` and `b` to `out`; nothing if both are empty. Returns 0, FC_CRDT_ENOMEM or FC_CRDT_EKIND.
+ * REQUIRES: neither state points into `out`. */
 int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out);
-/* Is there a value, or only a tombstone, or nothing? */
+/* Return whether the state holds a value that is neither deleted nor expired at Unix time `now_ms`. */
 bool fc_crdt_exists(fc_slice state, uint64_t now_ms);
-/* A tombstone older than the horizon, or a value whose time was over by then: drop the key. */
-bool fc_crdt_forgettable(fc_slice state, uint64_t horizon);
+/* Return whether the key can be purged, because it was deleted or had expired by the stability horizon. */
+bool fc_crdt_purgeable(fc_slice state, uint64_t horizon);
 /* Return the time of the latest change in a state; 0 if it is empty. */
 uint64_t fc_crdt_latest(fc_slice state);
-/* The delta that deletes what this replica has. What others do meanwhile survives. */
-int fc_crdt_delete(fc_slice mine, fc_crdt_kind kind, fc_stamp stamp, fc_grow *delta);
+/* Produce a delta that deletes the locally known value. Concurrent updates survive, except that a register keeps only
+ * the latest change. */
+int fc_crdt_delete(fc_slice local, fc_crdt_kind kind, fc_stamp stamp, fc_grow *delta);
 
 /* --- register ----------------------------------------------------------------------------------------------------- */
 
-/* until_ms: since 1970, more than 1; 0: for ever. To change that alone is to write the value again. */
+/* Produce a delta that sets a register. `until_ms` is the expiry in Unix milliseconds (above 1), or 0 for none. To
+ * change only the expiry, write the value again. */
 int fc_register_write(fc_stamp stamp, fc_slice value, uint64_t until_ms, fc_grow *delta);
-/* False: no value. */
+/* Get a register's value, which points into `state`, and its expiry. Returns false if it is missing or expired. */
 bool fc_register_read(fc_slice state, uint64_t now_ms, fc_slice *value, uint64_t *until_ms);
 
-/* --- siblings and sets: members in order of their bytes ----------------------------------------------------------- */
+/* --- siblings and sets */
 
-/* Begin with *at = 0. False: that was the last. Equal values written concurrently are one sibling. */
+/* Get the next set member or sibling, in bytewise order. Start with *at = 0. Returns false at the end. Equal values
+ * that were written concurrently form one sibling. */
 bool fc_members_next(fc_slice state, size_t *at, fc_slice *member);
 
-/* What who reads this state has seen: the client gives it back with his next write. Points into `state`. */
-fc_slice fc_siblings_seen(fc_slice state);
-/* In place of all that was seen; seen.n = 0: nothing was. At most `siblings_max` values are left: as replicas do not
- * ask each other, those of all together may be that many times more. 0, FC_CRDT_ENOMEM, FC_CRDT_EFULL; and of `seen`,
- * which strangers may have made up, FC_CRDT_EFORMAT or FC_CRDT_EFUTURE: later than the stamp. The clock is to observe
- * the seen (fc_siblings_latest) before the stamp is taken. */
-int fc_siblings_write(fc_slice mine, fc_slice seen, fc_stamp stamp, fc_slice value, uint32_t siblings_max,
+/* Return the causal context, which a client passes back as `seen` with its next write. Points into `state`. */
+fc_slice fc_siblings_context(fc_slice state);
+/* Produce a delta that replaces the siblings covered by the causal context `seen` (which may be empty) with `value`.
+ * Advance the clock past fc_siblings_latest(seen) before creating `stamp`. Each replica enforces `siblings_max` on its
+ * own, so a merged state may exceed it.
+ * Returns 0, FC_CRDT_ENOMEM, FC_CRDT_EFULL, FC_CRDT_EFORMAT if `seen` is malformed, or FC_CRDT_EFUTURE if `seen` is not
+ * older than `stamp`. */
+int fc_siblings_write(fc_slice local, fc_slice seen, fc_stamp stamp, fc_slice value, uint32_t siblings_max,
                       fc_grow *delta);
-/* Delete what was seen. */
-int fc_siblings_delete(fc_slice mine, fc_slice seen, fc_stamp stamp, fc_grow *delta);
-/* The latest time in `seen`; 0: nothing, or it is malformed. */
+/* Produce a delta that deletes the siblings covered by the causal context `seen`. */
+int fc_siblings_delete(fc_slice local, fc_slice seen, fc_stamp stamp, fc_grow *delta);
+/* Return the latest timestamp in the causal context `seen`, or 0 if it is empty or malformed. */
 uint64_t fc_siblings_latest(fc_slice seen);
 
-/* Takes `count` times from the stamp's on. Members may come twice, and in any order. REQUIRES: count > 0. */
-int fc_set_add(fc_slice mine, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta);
-/* Takes one time. */
-int fc_set_remove(fc_slice mine, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta);
+/* Produce a delta that adds `members`, which may be unsorted and contain duplicates. Uses `count` consecutive
+ * timestamps starting at stamp.time. REQUIRES: count > 0. */
+int fc_set_add(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta);
+/* Produce a delta that removes `members` from a set. Uses one timestamp. */
+int fc_set_remove(fc_slice local, fc_stamp stamp, const fc_slice *members, uint32_t count, fc_grow *delta);
 
 /* --- counter ------------------------------------------------------------------------------------------------------ */
 
-/* FC_CRDT_ERANGE: as far as this replica knows. */
-int fc_counter_add(fc_slice mine, fc_stamp stamp, int64_t by, fc_grow *delta);
-/* 0 without a value. Concurrent increments may pass 64 bits: then the nearest number. */
+/* Produce a delta that adds `by` to a counter. Returns FC_CRDT_ERANGE if the locally known total would overflow. */
+int fc_counter_add(fc_slice local, fc_stamp stamp, int64_t by, fc_grow *delta);
+/* Return the counter's value, or 0 if it does not exist. Saturates if concurrent increments overflowed 64 bits. */
 int64_t fc_counter_read(fc_slice state);
 
 #endif

@@ -1,22 +1,19 @@
-/* fc/kv/hashtree.h - where two replicas of a keyspace differ: a hash tree (Merkle, 1987) that is kept up to date by
- * each change.
+/* An incrementally updated Merkle tree (Merkle, 1987), with which anti-entropy finds the keys that differ between two
+ * replicas.
  *
- * A key belongs to a leaf by its hash. A node's number is made from all keys and states below it, by exclusive or: a
- * change costs two hashes and one word on each level, whatever the number of keys. Replicas begin at the root and go on
- * where numbers differ:
+ * A key's hash selects its leaf. A node's hash is the XOR of the hashes of all keys and states below it, so an update
+ * changes one word per level, regardless of the number of keys. Replicas descend from the root where hashes differ:
  *
- *     fc_hash_tree_children(t, 0, 0, numbers)             128 bytes, sent to the other
- *     fc_hash_tree_compare(t, 0, 0, numbers)              there: a bit for each child that differs
- *     ... the same one level down for each of those ...
- *     on the last level children are leaves: their keys are exchanged and merged
+ *     fc_hash_tree_children(t, 0, 0, hashes)      on one replica: 128 bytes to send
+ *     fc_hash_tree_compare(t, 0, 0, hashes)       on the other: one bit per differing child
+ *     repeat for each differing child, then exchange and merge the keys of the differing leaves
  *
- * With 4 levels and a million keys a leaf has 15, so one key that differs costs four messages and 15 states.
+ * With 4 levels and a million keys, a leaf holds 15 keys, so one differing key costs four messages and 15 states.
  *
- * The hash key is a secret that the replicas share: who does not know it cannot make differences that stay hidden, or
- * keys that fall into one leaf. By chance one difference in 2^64 is overlooked until the next change.
+ * Hashes are keyed with a shared secret, so clients cannot craft hidden differences or force keys into one leaf. A
+ * difference is missed, until the next update, with probability 2^-64.
  *
- * Thread safety: one owner. Memory: 8 bytes a node, 0.6 MB with 4 levels.
- */
+ * Not thread-safe. Uses 8 bytes per node, or 0.6 MB with 4 levels. */
 #ifndef FC_KV_HASHTREE_H
 #define FC_KV_HASHTREE_H
 
@@ -27,21 +24,24 @@
 
 typedef struct fc_hash_tree fc_hash_tree;
 
-/* levels: 1 to FC_HASH_TREE_LEVELS, with 16 to the power of it leaves; the same on all replicas. NULL: no memory. */
+/* Create a tree with 16^levels leaves. `levels` must be 1 to FC_HASH_TREE_LEVELS, and equal on all replicas. Returns
+ * NULL if out of memory. */
 fc_hash_tree *fc_hash_tree_new(uint32_t levels, fc_hash_key secret);
 void fc_hash_tree_free(fc_hash_tree *t);
 
-/* A key had the state `before` and has `after`; of no bytes: it is not there. */
+/* Update the tree for a key whose state changed from `before` to `after`. An empty state means that the key is
+ * absent. */
 void fc_hash_tree_change(fc_hash_tree *t, fc_slice key, fc_slice before, fc_slice after);
-/* Equal: so are the keyspaces. */
+/* Return the root hash. Replicas with equal root hashes have the same contents. */
 uint64_t fc_hash_tree_root(const fc_hash_tree *t);
-/* Of a node: level 0 has one, the next 16. False: no such node. */
+/* Get the hashes of a node's children; the root is node 0 of level 0. Returns false if there is no such inner node. */
 bool fc_hash_tree_children(const fc_hash_tree *t, uint32_t level, uint32_t node,
-                           uint64_t numbers[FC_HASH_TREE_CHILDREN]);
-/* Bit i: child i, node * 16 + i of the next level, differs. 0 also of no such node. */
+                           uint64_t hashes[FC_HASH_TREE_CHILDREN]);
+/* Compare a node's child hashes with `remote`. Returns a mask in which bit i is set if child i (node * 16 + i on the
+ * next level) differs, or 0 if there is no such inner node. */
 uint32_t fc_hash_tree_compare(const fc_hash_tree *t, uint32_t level, uint32_t node,
-                              const uint64_t theirs[FC_HASH_TREE_CHILDREN]);
-/* The node of the last level whose keys this one is among. */
+                              const uint64_t remote[FC_HASH_TREE_CHILDREN]);
+/* Return the index of the leaf that `key` belongs to. */
 uint32_t fc_hash_tree_leaf(const fc_hash_tree *t, fc_slice key);
 
 #endif

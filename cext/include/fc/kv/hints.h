@@ -1,18 +1,15 @@
-/* fc/kv/hints.h - what a replica that is away has missed (hinted handoff; DeCandia et al., "Dynamo", 2007).
+/* Queue of the writes that one unreachable replica has missed (hinted handoff; DeCandia et al., "Dynamo", 2007).
  *
- * One of these for each such replica. Changes of the same key are merged into one hint, so a counter that a thousand
- * requests have changed costs as much as one. When he is back, hints are taken, sent, and given back if he did not say
- * that he has them:
+ * Writes to the same key are merged into one hint, so a thousand increments of a counter cost as much as one. When the
+ * replica reconnects, its hints are sent, and requeued if it does not acknowledge them:
  *
- *     while ((hint = fc_hints_take(h, now_ms)))
- *         sent and acknowledged ? fc_hint_free(hint) : fc_hints_give_back(h, hint);
+ *     while ((hint = fc_hints_pop(h, now_ms)))
+ *         sent and acknowledged ? fc_hint_free(hint) : fc_hints_requeue(h, hint);
  *
- * Hints only shorten the time until he is up to date; what makes him so is the comparison by fc/kv/hashtree.h. Beyond
- * their bounds the oldest are dropped and counted as missed, and then he is not up to date before he has been compared
- * with.
+ * Hints only speed up convergence; anti-entropy (fc/kv/hashtree.h) guarantees it. Beyond the size or age limit, the
+ * oldest hints are dropped and counted in `missed`.
  *
- * Thread safety: one owner.
- */
+ * Not thread-safe. */
 #ifndef FC_KV_HINTS_H
 #define FC_KV_HINTS_H
 
@@ -22,29 +19,29 @@
 typedef struct fc_hints fc_hints;
 
 typedef struct fc_hints_options {
-    uint64_t bytes_max; /* of all hints, with what it takes to keep them */
-    uint64_t age_ms;    /* since the first change a hint is about */
-    fc_hash_key secret; /* of the table of keys */
+    uint64_t bytes_max; /* Memory limit for all hints, including overhead. */
+    uint64_t age_ms;    /* Maximum age of a hint, measured from its first write. */
+    fc_hash_key secret; /* Key for the hash table's hash function. */
 } fc_hints_options;
 
 typedef struct fc_hint {
-    fc_slice key, state; /* the hint's own */
+    fc_slice key, state; /* Owned by the hint. */
     uint64_t since_ms;
 } fc_hint;
 
 typedef struct fc_hints_stats {
     uint64_t count, bytes;
-    uint64_t missed; /* ever */
+    uint64_t missed; /* Total number of hints dropped. */
 } fc_hints_stats;
 
-/* NULL: no memory. */
+/* Create an empty hint queue. Returns NULL if out of memory. */
 fc_hints *fc_hints_new(const fc_hints_options *options);
 void fc_hints_free(fc_hints *h);
-/* state: a delta, or a whole one. What there is no room or memory for counts as missed. */
+/* Queue a copy of a CRDT delta or full state for `key`. A hint that does not fit is dropped and counted as missed. */
 void fc_hints_add(fc_hints *h, uint64_t now_ms, fc_slice key, fc_slice state);
-/* The oldest, now the caller's. NULL: none. */
-fc_hint *fc_hints_take(fc_hints *h, uint64_t now_ms);
-void fc_hints_give_back(fc_hints *h, fc_hint *hint);
+/* Remove and return the oldest hint, or NULL if there is none. The caller must free or requeue it. */
+fc_hint *fc_hints_pop(fc_hints *h, uint64_t now_ms);
+void fc_hints_requeue(fc_hints *h, fc_hint *hint);
 void fc_hint_free(fc_hint *hint);
 fc_hints_stats fc_hints_stats_of(const fc_hints *h);
 

@@ -1,28 +1,27 @@
-/* fc/kv/hlc.h - hybrid logical clocks (Kulkarni et al., "Logical Physical Clocks", 2014): times of a cluster without a
- * leader.
+/* Hybrid logical clocks (Kulkarni et al., "Logical Physical Clocks", 2014).
  *
- * A time is a number: milliseconds since 1970, times 2^16, and a count within them. It follows the wall clock, grows
- * with each use even when that stands still or goes back, and is later than every time that has been observed: what was
- * written after something was seen has a later time than what was seen.
+ * A timestamp is Unix milliseconds times 2^16, plus a logical counter. The clock follows the wall clock, but increases
+ * with each use even if the wall clock stops or steps back. A new timestamp exceeds all observed ones, so timestamps
+ * respect causality.
  *
- * A time from an untrusted source is refused if it is later than fc_hlc_latest. While the clock is ahead of the wall
- * clock, it still orders causally related events, but no longer orders concurrent ones by real time.
+ * A timestamp from an untrusted source is rejected if it is later than fc_hlc_latest. While the clock is ahead of the
+ * wall clock, it still orders causally related events, but no longer orders concurrent ones by real time.
  *
- * Thread safety: one owner.
- */
+ * Not thread-safe. */
 #ifndef FC_KV_HLC_H
 #define FC_KV_HLC_H
 
 #include "fc/base/base.h"
 
-#define FC_HLC_MS 65536u            /* times of one millisecond */
+#define FC_HLC_MS 65536u            /* Logical ticks per millisecond. */
 #define FC_HLC_MAX (UINT64_MAX / 2) /* The year 6429. Later times are invalid, so that the clock cannot wrap. */
-#define FC_HLC_LAG (1u << 20)       /* Events by which a clock that is far ahead of the wall clock may trail another. */
+/* Tolerated lag between two clocks that are both far ahead of the wall clock, in ticks. */
+#define FC_HLC_LAG (1u << 20)
 #define FC_HLC_EFUTURE (-1)
 
 typedef struct fc_hlc {
-    uint64_t last;     /* the latest time given or observed */
-    uint32_t ahead_ms; /* how far a time from an untrusted source may be ahead of the wall clock */
+    uint64_t last;     /* Latest timestamp issued or observed. */
+    uint32_t ahead_ms; /* How far an untrusted timestamp may be ahead of the wall clock. */
 } fc_hlc;
 
 /* Return the latest plausible time. A clock that is far ahead of the wall clock advances only by counting events, so
@@ -35,11 +34,11 @@ static inline uint64_t fc_hlc_latest(const fc_hlc *c, uint64_t now_ms)
     return c->last > latest ? c->last : latest;
 }
 
-/* Make all later times follow this one, which comes from a trusted source such as the node's own disk or a peer. */
+/* Advance the clock to at least `time`, which must come from a trusted source such as the local disk or a peer. */
 static inline void fc_hlc_advance(fc_hlc *c, uint64_t time) { c->last = time > c->last ? time : c->last; }
 
-/* `count` new times in a row; the first one. REQUIRES: count > 0. */
-static inline uint64_t fc_hlc_take(fc_hlc *c, uint64_t now_ms, uint32_t count)
+/* Allocate `count` consecutive timestamps and return the first. REQUIRES: count > 0. */
+static inline uint64_t fc_hlc_next(fc_hlc *c, uint64_t now_ms, uint32_t count)
 {
     uint64_t wall = now_ms * FC_HLC_MS, first = wall > c->last ? wall : c->last + 1;
     c->last = first + count - 1;

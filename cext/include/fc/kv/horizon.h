@@ -1,31 +1,27 @@
-/* fc/kv/horizon.h - up to which time all replicas of a keyspace know every change: its horizon (causal stability).
+/* Causal stability: tracks the "horizon", the timestamp up to which all replicas have received every update.
  *
- * A replica may forget tombstones (fc/kv/crdt.h) older than that. What it does not have, and what is older, was
- * deleted: so neither a message that was under way for days nor a replica that starts from an old copy brings a deleted
- * key back. No clock decides that, as a grace period would: while one replica is away, the others keep their
- * tombstones.
+ * Tombstones (fc/kv/crdt.h) older than the horizon can be purged. An update that a replica lacks and that is older than
+ * its horizon is treated as deleted, so neither a long-delayed message nor a restored backup can resurrect a key.
+ * Unlike a fixed grace period, the horizon stops while any replica is unreachable.
  *
- * Replicas compare all they have from time to time (fc/kv/hashtree.h). When he is asked to compare, the other takes a
- * time t from his clock, and answers from what he has then; with it come t, fc_horizon_low(h, t) and fc_horizon_of(h,
- * t). When all that differs has been merged, his keys into ours and for ours that he lacks his horizon, our clock
- * observes t, and
+ * Anti-entropy (fc/kv/hashtree.h) advances the horizon. The responder takes a timestamp t, and sends its current data
+ * with t, fc_horizon_low(h, t) and fc_horizon_of(h, t). The initiator merges all differences, applies the responder's
+ * horizon to keys that the responder lacks, advances its clock to t, and calls
  *
- *     fc_horizon_compared(h, his id, t, low)
+ *     fc_horizon_synced(h, responder_id, t, low)
  *
- * Why it is true: somebody has saved a change before it counts as written. A horizon as late as the change needs his
- * word that he knows all up to then, and that word comes with all he has, so with the change. This holds for changes
- * that the replica who made them has lost, too.
+ * This is safe because some replica persists each update before it is acknowledged. The horizon can pass the update
+ * only after that replica has reported a later low watermark, and the report comes with all its data, including the
+ * update. This holds even if the replica that created the update has lost it.
  *
- * What the owner has to keep
- *  1. fc_horizon_of is saved with the data, and a start from an old copy begins with that copy's.
- *  2. A change counts as written when the disk of another replica has it, if disks are to be lost without losing
- *     changes.
- *  3. A new replica writes when all others count it among their peers and its clock has observed theirs.
- *  4. Before a replica is removed for good somebody has compared with it, or what only it had is lost.
+ * Rules for the caller
+ *  1. Persist fc_horizon_of with the data. A restored backup must use the horizon saved in that backup.
+ *  2. To survive the loss of a disk, acknowledge an update only when another replica has persisted it.
+ *  3. A new replica may write only after all others list it as a peer and its clock has observed theirs.
+ *  4. Synchronize with a replica before removing it permanently, or updates that only it has are lost.
  *  5. A replica never makes a change at or before a time t that it has reported, even after a restart.
  *
- * Thread safety: one owner.
- */
+ * Not thread-safe. */
 #ifndef FC_KV_HORIZON_H
 #define FC_KV_HORIZON_H
 
@@ -35,8 +31,8 @@
 
 typedef struct fc_horizon_peer {
     uint64_t id;
-    uint64_t known; /* all he had at this time of his is here */
-    uint64_t low;   /* all that anybody changed up to this time is there */
+    uint64_t known; /* This replica has all the updates that the peer had at this timestamp. */
+    uint64_t low;   /* The peer has every replica's updates up to this timestamp. */
 } fc_horizon_peer;
 
 typedef struct fc_horizon {
@@ -45,16 +41,17 @@ typedef struct fc_horizon {
     fc_horizon_peer peers[FC_HORIZON_PEERS];
 } fc_horizon;
 
-/* saved: with the data; 0 of a new replica. */
-void fc_horizon_begin(fc_horizon *h, uint64_t saved);
-/* The other replicas from now on. False: more than FC_HORIZON_PEERS; nothing has changed. */
+/* Initialize the tracker with the persisted horizon, or 0 for a new replica. */
+void fc_horizon_init(fc_horizon *h, uint64_t saved);
+/* Set the IDs of the other replicas. Returns false and changes nothing if there are more than FC_HORIZON_PEERS. */
 bool fc_horizon_set_peers(fc_horizon *h, const uint64_t *ids, uint32_t n);
-/* Who is no peer is ignored. */
-void fc_horizon_compared(fc_horizon *h, uint64_t id, uint64_t time, uint64_t low);
+/* Record a completed anti-entropy session with peer `id`, which reported `time` and the low watermark `low`. Unknown
+ * IDs are ignored. */
+void fc_horizon_synced(fc_horizon *h, uint64_t id, uint64_t time, uint64_t low);
 
-/* Up to when this replica has heard of everybody's changes. time: its clock's. */
+/* Return the low watermark: the timestamp up to which this replica has all updates. `time` is the local clock. */
 uint64_t fc_horizon_low(const fc_horizon *h, uint64_t time);
-/* Never falls. */
+/* Recompute and return the stability horizon, which never decreases. `time` is the local clock. */
 uint64_t fc_horizon_of(fc_horizon *h, uint64_t time);
 
 #endif

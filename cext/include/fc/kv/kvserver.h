@@ -24,7 +24,7 @@
  * The cluster agent (src/apps/fastcore_services/kv/cluster) decides the placement and records it in the cluster
  * metadata. Group 0 has no slots; it stores that metadata under FC_KV_METADATA_KEY.
  *
- * Keys under configured prefixes are leaderless (fc/kv/available.h): they belong to no group, and any node accepts
+ * Keys under configured prefixes are leaderless (fc/kv/leaderless.h): they belong to no group, and any node accepts
  * writes to them.
  *
  * The data directory contains `node` (the node ID), `available/` (leaderless keys), the log segments
@@ -36,8 +36,8 @@
 #define FC_KV_KVSERVER_H
 
 #include "fc/base/addr.h"
-#include "fc/kv/available.h"
 #include "fc/kv/keyspace.h"
+#include "fc/kv/leaderless.h"
 #include "fc/net/conn.h"
 #include "fc/net/loop.h"
 #include "fc/raft/raft.h"
@@ -115,7 +115,7 @@ typedef struct fc_kv_settings {
     char host[FC_KV_HOST_MAX];         /* Host advertised to clients. Empty: the address that they connected to. */
     char password[FC_KV_PASSWORD_MAX]; /* NUL-terminated. Empty disables authentication. */
 
-    fc_available_space spaces[FC_AVAILABLE_SPACES];
+    fc_leaderless_space spaces[FC_LEADERLESS_SPACES];
     uint32_t spaces_count;
 
     uint64_t id;                               /* Node ID, fixed for the life of the data directory. 0: standalone. */
@@ -153,7 +153,7 @@ typedef struct fc_kv_stats {
     uint64_t snapshots_received;    /* Snapshots installed from other nodes. */
     bool full;                      /* The disk is full or nearly full, so writes that add data may be rejected. */
     bool ready;                     /* The node can serve or redirect a command on any key. */
-    fc_available_stats leaderless;
+    fc_leaderless_stats leaderless;
 } fc_kv_stats;
 
 /* A human-readable explanation of why the data directory could not be opened. */
@@ -229,13 +229,13 @@ typedef struct fc_kv_placement {
 int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count);
 
 /* Sets the nodes that store leaderless keys, including this one. Their `connected` fields are ignored. Returns 0, or
- * -EINVAL if `count` exceeds FC_AVAILABLE_NODES. */
-int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_available_node *nodes, uint32_t count);
+ * -EINVAL if `count` exceeds FC_LEADERLESS_NODES. */
+int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_leaderless_node *nodes, uint32_t count);
 
 /* How this node must treat a prefix that it or another node has configured as leaderless. */
 typedef struct fc_kv_prefix {
-    char prefix[FC_AVAILABLE_PREFIX];
-    uint32_t r, w;   /* See fc_available_adjust. */
+    char prefix[FC_LEADERLESS_PREFIX];
+    uint32_t r, w;   /* See fc_leaderless_adjust. */
     char error[512]; /* Unless it is empty, this is the reply to every command on a key with the prefix. */
 } fc_kv_prefix;
 

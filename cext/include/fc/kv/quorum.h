@@ -1,11 +1,10 @@
-/* fc/kv/quorum.h - how many of a key's replicas have to answer (Gifford, "Weighted Voting for Replicated Data", 1979).
+/* Read and write quorums (Gifford, "Weighted Voting for Replicated Data", 1979).
  *
- * A key has N replicas. A write is answered when W of them have it, a read when R have answered, whoever those are; the
- * others get the write all the same. With R + W > N a read meets at least one replica that has the last answered write;
- * with less, answers come sooner and may be from the past. What others lack is told by a read's answers, and repaired.
+ * A key has N replicas. A write goes to all of them and succeeds after W acknowledgements; a read needs R responses. If
+ * R + W > N, every read includes a replica that has the last acknowledged write. Smaller quorums are faster but allow
+ * stale reads. The responses to a read also show which replicas need read repair.
  *
- * Thread safety: pure functions.
- */
+ * All functions are pure. */
 #ifndef FC_KV_QUORUM_H
 #define FC_KV_QUORUM_H
 
@@ -17,23 +16,23 @@ typedef struct fc_quorum {
     uint8_t n, r, w;
 } fc_quorum;
 
-/* What cannot be, for who set it; NULL: it can. */
-const char *fc_quorum_wrong(fc_quorum q);
+/* Validate N, R and W. Returns a static error message, or NULL if they are valid. */
+const char *fc_quorum_validate(fc_quorum q);
 static inline bool fc_quorum_overlaps(fc_quorum q) { return q.r + q.w > q.n; }
 
-typedef enum fc_verdict {
+typedef enum fc_quorum_status {
     FC_QUORUM_WAIT,
-    FC_QUORUM_ENOUGH,
-    FC_QUORUM_FAILED, /* so many can no longer say yes; of a write: some may have it, so the outcome is unknown */
-} fc_verdict;
+    FC_QUORUM_REACHED,
+    FC_QUORUM_FAILED, /* The quorum can no longer be reached. The outcome of a write is unknown. */
+} fc_quorum_status;
 
-/* needed: q.r or q.w; yes and no: answers so far of n replicas. An unreachable one says no, or nothing until the
- * request's time is over. */
-fc_verdict fc_quorum_verdict(uint32_t n, uint32_t needed, uint32_t yes, uint32_t no);
+/* Decide whether `needed` of `n` replicas have succeeded, given the `yes` and `no` counts so far. An unreachable
+ * replica may be counted as `no`, or left pending until the request times out. */
+fc_quorum_status fc_quorum_tally(uint32_t n, uint32_t needed, uint32_t yes, uint32_t no);
 
-/* Adds to `merged` what the answers know together: the value to answer with, when fc_crdt_exists. Bit i of *repair: who
- * gave answer i lacks some of it, and is to be sent it. It may be called again with answers that came later. 0,
- * FC_CRDT_ENOMEM or FC_CRDT_EKIND. REQUIRES: 0 < count <= FC_QUORUM_REPLICAS. */
-int fc_quorum_read(const fc_crdt_side *answers, uint32_t count, fc_grow *merged, uint32_t *repair);
+/* Merge the responses to a read and append the result to `merged`. Bit i of *repair is set if response i is stale, so
+ * its replica needs read repair. May be called again when more responses arrive.
+ * Returns 0, FC_CRDT_ENOMEM or FC_CRDT_EKIND. REQUIRES: 0 < count <= FC_QUORUM_REPLICAS. */
+int fc_quorum_read(const fc_crdt_side *responses, uint32_t count, fc_grow *merged, uint32_t *repair);
 
 #endif

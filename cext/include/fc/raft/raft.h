@@ -1,70 +1,63 @@
-/* fc/raft/raft.h - one member of a group that keeps the same log: Raft (Ongaro, "Consensus: Bridging Theory and
- * Practice", 2014) without sockets, files or clocks. Whoever owns a member carries its messages, saves what it asks to
- * have saved, and tells it the time; the same object runs in a server and in a simulator.
+/* The Raft consensus algorithm as a pure state machine, without sockets, files or clocks. An fc_raft is one member of a
+ * group. The caller delivers its messages, persists its state and supplies the time, so the same code runs in the
+ * server and in the simulator. cext/raft/README.md maps the Raft paper and thesis to this code.
  *
- * A turn of the owner:
+ * One iteration of the caller's event loop:
  *
- *     fc_raft_tick(r, now)                     at least every heartbeat_ms
- *     fc_raft_step(r, now, &message)           for each that came
- *     fc_raft_propose, fc_raft_read ...        what clients want, all of the turn together
- *     fc_raft_flush(r)                         what the turn says to the others
- *     while (fc_raft_to_save(r, &save)) ...    begin to write it; when it is on the disk: fc_raft_saved(r, save.number)
- *     while ((m = fc_raft_outgoing(r))) ...    send, with fc_raft_message_write
- *     entries up to status.commit              are to be applied in order; fc_raft_compact gives them up
+ *     fc_raft_tick(r, now)                       at least every heartbeat_ms
+ *     fc_raft_step(r, now, &message)             for each received message
+ *     fc_raft_propose, fc_raft_read_index ...    for each client request
+ *     fc_raft_flush(r)                           batch the requests into messages
+ *     while (fc_raft_to_save(r, &save)) ...      write it; after fsync, call fc_raft_saved(r, save.number)
+ *     while ((m = fc_raft_outgoing(r))) ...      encode it with fc_raft_message_write and send it
+ *     apply the entries up to status.commit_index, in order
  *
- * Messages that say something about the member's own state (a vote, "I have it") stay inside until that state has been
- * saved. A leader sends entries at once, while he saves them himself, and counts himself when he has (thesis 10.2.1).
+ * Votes and acknowledgements are held back until the state that they report is durable. A leader replicates entries in
+ * parallel with its own disk write, and counts itself only once that write is durable (thesis 10.2.1).
  *
- * Membership changes by joint consensus (the paper's section 6): a change is one entry with both sets of voters, which
- * the leader follows up with one of the new set. The latest that stands in a member's log counts, committed or not.
- *
- * Reads: the leader confirms that he is still the leader by a round of heartbeats begun after they arrived; one round
- * serves all reads of a turn.
+ * Membership changes use joint consensus (paper section 6). Linearizable reads use ReadIndex (thesis 6.4).
  *
  * Leases: members may have different timeouts, so each heartbeat carries the leader's election_ms. A follower saves
  * that value, then promises in its reply not to vote or campaign for that long, even across a restart. With `lease`,
- * the leader reads without a round while a quorum's promises last. This assumes that no clock runs more than 10%
- * faster.
+ * the leader reads without a heartbeat round while a quorum's promises last. This assumes that no clock runs more than
+ * 10% faster than the leader's.
  *
- * Entries may count for a member as soon as his system has them (fc_raft_propose, unflushed): they survive the death of
- * every process, and the loss of power of a minority of machines. Who lost power may have forgotten what he had
- * acknowledged. So he *recovers*: he has no part in elections until a leader has brought him up to all he can have
- * told. If none comes for patience_ms he goes on as he is: most have lost power, and unflushed entries with it, or
- * those who have them stay away. Whoever comes later and has decided what the others lost forgets all, and takes a
- * copy. Groups without such entries know none of this.
+ * Unsynced entries (optional, see fc_raft_propose) commit once a quorum has written them to the OS page cache. They
+ * survive a crash of all processes, and a power loss on a minority of machines. A member that lost power may have lost
+ * entries that it acknowledged, so it restarts as "recovering": it stays out of elections until a leader has restored
+ * those entries. If no leader appears within recovery_timeout_ms, it continues with the log that it has, and unsynced
+ * entries may be lost. A member that later returns with such lost commits discards its log and receives a snapshot.
  *
  * Invariants
- *  1. Log indexes begin at 1. Entries up to `base` have been given up; their effect is in what the owner keeps.
- *  2. Nothing is answered that an earlier save does not hold, whatever the order in which later ones fail.
- *  3. A member never votes within promise_ms of its start or of a leader's last message, except in a leadership
- * transfer.
- *  4. What is kept for others is bounded: uncommitted entries by uncommitted_max, messages by what the log holds.
+ *  1. Log indexes start at 1. Entries up to snapshot_index are compacted; the caller's snapshot covers them.
+ *  2. A response never reports state that no completed save contains, even if later saves fail.
+ *  3. Except in a leadership transfer, a member never votes within promise_ms of its start or of a leader's message.
+ *  4. Uncommitted entries are bounded by uncommitted_max, and queued messages by the size of the log.
  *
- * Thread safety: one owner. Memory: all of the log behind `base`.
- */
+ * Not thread-safe. All entries after snapshot_index are kept in memory. */
 #ifndef FC_RAFT_RAFT_H
 #define FC_RAFT_RAFT_H
 
 #include "fc/base/grow.h"
 
 #define FC_RAFT_MEMBERS 15u
-#define FC_RAFT_SAVES 16u /* that may be under way */
+#define FC_RAFT_SAVES 16u /* Maximum number of saves in progress. */
 
 enum {
     FC_RAFT_ENOMEM = -1,
-    FC_RAFT_ENOTLEADER = -2, /* see fc_raft_status.leader */
-    FC_RAFT_EFULL = -3,      /* uncommitted_max: the others do not keep up */
-    FC_RAFT_EBUSY = -4,      /* another change, a transfer, or the first entry of the term is under way */
-    FC_RAFT_EMEMBERS = -5,   /* no voter, too many, or one twice */
-    FC_RAFT_EFORMAT = -6,    /* bytes that are no message */
-    FC_RAFT_EUNKNOWN = -7,   /* no such voter, or nothing to do */
+    FC_RAFT_ENOTLEADER = -2, /* This member is not the leader; see fc_raft_status.leader. */
+    FC_RAFT_EFULL = -3,      /* Uncommitted entries exceed uncommitted_max. */
+    FC_RAFT_EBUSY = -4,      /* A membership change, leadership transfer or new leader's no-op is pending. */
+    FC_RAFT_EMEMBERS = -5,   /* The configuration has no voter, too many members, or a duplicate. */
+    FC_RAFT_EFORMAT = -6,    /* Malformed message or configuration. */
+    FC_RAFT_EUNKNOWN = -7,   /* Invalid transfer target, or obsolete snapshot. */
 };
 
 typedef enum fc_raft_kind {
     FC_RAFT_DATA = 0,
-    FC_RAFT_EMPTY = 1,      /* a new leader's first */
-    FC_RAFT_MEMBERSHIP = 2, /* fc_raft_members_read */
-    FC_RAFT_QUICK = 3,      /* data that counts before it is flushed */
+    FC_RAFT_NOOP = 1,          /* First entry of a leader's term (paper section 8). */
+    FC_RAFT_MEMBERSHIP = 2,    /* Configuration entry; decode it with fc_raft_members_read. */
+    FC_RAFT_DATA_UNSYNCED = 3, /* Application data that may commit before fsync. */
 } fc_raft_kind;
 
 typedef struct fc_raft_entry {
@@ -76,12 +69,12 @@ typedef struct fc_raft_entry {
 
 enum {
     FC_RAFT_VOTER = 1,
-    FC_RAFT_OLD_VOTER = 2, /* of the set that is being replaced */
-    FC_RAFT_LEARNER = 4,   /* gets the log and has no say */
+    FC_RAFT_OLD_VOTER = 2, /* Voter in C_old during joint consensus. */
+    FC_RAFT_LEARNER = 4,   /* Non-voting member that receives the log. */
 };
 
 typedef struct fc_raft_member {
-    uint64_t id; /* not 0 */
+    uint64_t id; /* Must be nonzero. */
     uint8_t role;
 } fc_raft_member;
 
@@ -90,176 +83,205 @@ typedef struct fc_raft_members {
     fc_raft_member all[FC_RAFT_MEMBERS];
 } fc_raft_members;
 
-/* What a member's disk must hold, besides the entries. */
+/* Persistent state of a member, other than its log entries (Raft paper, Figure 2). */
 typedef struct fc_raft_state {
-    uint64_t term, vote, commit;
-    uint64_t base, base_term; /* the last entry that was given up */
-    fc_raft_members members;  /* as of `base` */
-    /* The machine's run in which unflushed entries were acknowledged; 1: all such are on the disk; 0: there were none.
-     */
-    uint64_t boot;
-    uint64_t losses; /* how often he may have forgotten some */
-    bool recovers;
+    uint64_t current_term, voted_for, commit_index;
+    uint64_t snapshot_index, snapshot_term; /* Index and term of the last compacted entry. */
+    fc_raft_members members;                /* Configuration as of snapshot_index. */
+    /* ID of the machine boot during which unsynced entries were acknowledged. 1 if they have all been synced since, and
+     * 0 if there never were any. */
+    uint64_t boot_id;
+    uint64_t loss_count; /* Number of times that this member may have lost acknowledged entries. */
+    bool recovering;
     uint32_t promise_ms; /* The last leader's election_ms; 0 if unknown, in which case the member's own applies. */
 } fc_raft_state;
 
+/* Options of a member. A zero field selects its default. */
 typedef struct fc_raft_options {
     uint64_t id;
-    uint32_t heartbeat_ms;    /* 0: 100 */
-    uint32_t election_ms;     /* 0: 1000. Without a leader's word for this long, to twice as long, others are asked */
-    uint32_t message_bytes;   /* of entries in one message; 0: 1 MB. One entry always goes */
-    uint32_t inflight_max;    /* entries sent to a member before he answers; 0: 65536 */
-    uint64_t inflight_bytes;  /* 0: 16 MB */
-    uint64_t uncommitted_max; /* bytes; 0: 64 MB */
+    uint32_t heartbeat_ms;    /* Heartbeat interval. Default: 100. */
+    uint32_t election_ms;     /* Election timeout, randomized up to twice this value. Default: 1000. */
+    uint32_t message_bytes;   /* Entry bytes per message; a larger entry is sent alone. Default: 1 MB. */
+    uint32_t inflight_max;    /* Maximum unacknowledged entries per follower. Default: 65536. */
+    uint64_t inflight_bytes;  /* Maximum unacknowledged bytes per follower. Default: 16 MB. */
+    uint64_t uncommitted_max; /* Maximum bytes of uncommitted entries. Default: 64 MB. */
     bool lease;
-    uint64_t boot;        /* above 1, another one after each loss of power; 0: nothing counts before it is flushed */
-    uint32_t patience_ms; /* of who recovers and hears no leader; 0: ten times election_ms or promise_ms, if longer */
-    uint64_t seed;        /* of election timeouts */
+    uint64_t boot_id; /* Above 1, and different after each reboot. 0 disables unsynced entries. */
+    /* How long a member that lost power waits for a leader to restore its log. Default: ten times the larger of
+     * election_ms and promise_ms. */
+    uint32_t recovery_timeout_ms;
+    uint64_t seed; /* Random seed for election timeouts. */
 } fc_raft_options;
 
 typedef enum fc_raft_message_kind {
     FC_RAFT_PRE_VOTE = 1,
-    FC_RAFT_PRE_VOTE_ANSWER,
-    FC_RAFT_VOTE,
-    FC_RAFT_VOTE_ANSWER,
-    FC_RAFT_APPEND,
-    FC_RAFT_APPEND_ANSWER,
+    FC_RAFT_PRE_VOTE_RESPONSE,
+    FC_RAFT_REQUEST_VOTE,
+    FC_RAFT_REQUEST_VOTE_RESPONSE,
+    FC_RAFT_APPEND_ENTRIES,
+    FC_RAFT_APPEND_ENTRIES_RESPONSE,
     FC_RAFT_HEARTBEAT,
-    FC_RAFT_HEARTBEAT_ANSWER,
-    FC_RAFT_SNAPSHOT, /* the owner's affair: what `to` lacks has been given up; send him all up to `index` */
-    FC_RAFT_CAMPAIGN, /* be the leader */
-    FC_RAFT_FORGET,   /* what you take for decided at index, of log_term, is not */
+    FC_RAFT_HEARTBEAT_RESPONSE,
+    FC_RAFT_INSTALL_SNAPSHOT, /* Asks the caller to send `to` a snapshot that covers at least `index`. */
+    FC_RAFT_TIMEOUT_NOW,      /* Makes the target of a leadership transfer start an election (thesis 3.10). */
+    FC_RAFT_RESET_LOG,        /* A quorum lost the recipient's committed entry (index, log_term) in a power loss. */
 } fc_raft_message_kind;
 
+/* A Raft request or response. All kinds share one layout; the unions name each field's meaning per kind. */
 typedef struct fc_raft_message {
     uint64_t to, from, term;
-    /* The entry before the first, the last matching entry, or the candidate's last entry (also in vote responses).
-     * In HEARTBEAT and HEARTBEAT_ANSWER, index is the requested and the granted promise_ms. Older versions send 0. */
-    uint64_t index, log_term;
-    /* APPEND_ANSWER, refused: the last that may agree, and its term in log_term; above index: that is decided here.
-     * HEARTBEAT, CAMPAIGN: how many losses of yours I know of; refused: you lack some that you may have forgotten. */
-    uint64_t hint;
-    uint64_t commit, round; /* APPEND_ANSWER: commit is the number of losses. HEARTBEAT of round 0: no answer */
-    fc_slice entries;       /* as they came; outgoing ones are in the log: `count` behind index */
+    union {
+        uint64_t index;          /* AppendEntries response: last matching index, or the rejected prev_log_index. */
+        uint64_t prev_log_index; /* AppendEntries: index of the entry that precedes the new ones. */
+        uint64_t last_log_index; /* RequestVote, PreVote and their responses: the candidate's last entry. */
+        uint64_t promise_ms;     /* Heartbeat and its response: lease duration. Older versions send 0. */
+    };
+    union {
+        uint64_t log_term; /* AppendEntries rejection: term of the follower's entry at `hint`. */
+        uint64_t prev_log_term, last_log_term;
+    };
+    union {
+        /* AppendEntries rejection: last index that may match or, if above `index`, the follower's commit index. */
+        uint64_t hint;
+        uint64_t known_loss_count; /* Heartbeat, TimeoutNow: the recipient's loss_count as known to the leader. */
+    };
+    union {
+        uint64_t leader_commit; /* AppendEntries, heartbeat: index up to which the follower may commit. */
+        uint64_t loss_count;    /* AppendEntries response: the sender's fc_raft_state.loss_count. */
+    };
+    uint64_t round;   /* Heartbeat round, echoed in responses. A heartbeat of round 0 gets no response. */
+    fc_slice entries; /* Encoded entries of a received message. Outgoing entries are read from the log. */
     uint32_t count;
     uint8_t kind;
-    bool refused;
-    bool forced;    /* VOTE: the leader himself wants it */
-    bool unflushed; /* APPEND_ANSWER: his system has it, his disk perhaps not */
+    bool rejected;    /* The request failed. In a heartbeat: the recipient has not yet recovered from a power loss. */
+    bool is_transfer; /* RequestVote: part of a leadership transfer, which overrides the leader's lease. */
+    bool unsynced;    /* AppendEntries response: the entries are written but may not be synced. */
 } fc_raft_message;
 
-typedef enum fc_raft_role { FC_RAFT_FOLLOWS, FC_RAFT_ASKS, FC_RAFT_CANDIDATE, FC_RAFT_LEADS } fc_raft_role;
+typedef enum fc_raft_role { FC_RAFT_FOLLOWER, FC_RAFT_PRE_CANDIDATE, FC_RAFT_CANDIDATE, FC_RAFT_LEADER } fc_raft_role;
 
 typedef struct fc_raft_status {
-    uint64_t id, term, leader; /* 0: none known */
-    uint64_t commit, last, base;
-    uint64_t durable; /* what this member has saved: effects that outlive the process must not be of more */
+    uint64_t id, term, leader; /* `leader` is 0 if unknown. */
+    uint64_t commit_index, last_log_index, snapshot_index;
+    uint64_t durable_index; /* Last index synced to the local disk. Do not persist applied state beyond it. */
     fc_raft_role role;
-    bool recovers;
+    bool recovering;
 } fc_raft_status;
 
-/* What a leader knows of another member. */
+/* Replication progress of one member, as seen by the leader. */
 typedef struct fc_raft_peer {
-    uint64_t id, match, next;
-    uint64_t silent_ms;
+    uint64_t id, match_index, next_index;
+    uint64_t since_contact_ms;
     bool needs_snapshot;
 } fc_raft_peer;
 
 typedef struct fc_raft fc_raft;
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
-/* state: as saved last; for a member of a new group all 0 but the members, the same for each. A member who joins has no
- * members: he learns them. NULL: no memory. */
+/* Create a member from its last saved state. To bootstrap a group, pass a zeroed state with the same `members` on every
+ * node. To join an existing group, leave `members` empty too. Returns NULL if out of memory. */
 fc_raft *fc_raft_new(const fc_raft_options *options, const fc_raft_state *state, uint64_t now_ms);
-/* The saved entries behind state.base, one after the other, before anything else. */
+/* Load one saved log entry. Call it for each entry after state.snapshot_index, in order, right after fc_raft_new.
+ * Returns 0 or FC_RAFT_ENOMEM. */
 int fc_raft_load(fc_raft *r, const fc_raft_entry *entry);
 void fc_raft_free(fc_raft *r);
 
+/* Advance the election and heartbeat timers to the monotonic time `now_ms`. */
 void fc_raft_tick(fc_raft *r, uint64_t now_ms);
-/* 0 or FC_RAFT_ENOMEM, after which it is as if the message had been lost. */
+/* Process a received message. Returns 0, FC_RAFT_ENOMEM (treat the message as lost), or FC_RAFT_EFORMAT if it conflicts
+ * with a committed entry. */
 int fc_raft_step(fc_raft *r, uint64_t now_ms, const fc_raft_message *m);
+/* Generate the messages for all proposals and reads since the last call. */
 void fc_raft_flush(fc_raft *r);
 fc_raft_status fc_raft_status_of(const fc_raft *r);
 
-/* --- what clients want -------------------------------------------------------------------------------------------- */
+/* --- client requests ---------------------------------------------------------------------------------------------- */
 
-/* The entry's index, or an error. It is committed when the commit index has reached it and its term is still the one
- * it was proposed in; when another leader overwrites it, it never is. */
-int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unflushed);
+/* Append a copy of `n` bytes to the leader's log. The entry is committed once commit_index reaches it within the same
+ * term; a later leader may overwrite it before then. With `unsynced`, it may commit before fsync.
+ * Returns the entry's index, FC_RAFT_ENOTLEADER, FC_RAFT_EBUSY, FC_RAFT_EFULL or FC_RAFT_ENOMEM. */
+int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unsynced);
 
-typedef struct fc_raft_ticket {
+typedef struct fc_raft_read_request {
     uint64_t term, round, index;
-} fc_raft_ticket;
+} fc_raft_read_request;
 
-/* For reads that arrived before this call. 0 or FC_RAFT_ENOTLEADER. */
-int fc_raft_read(fc_raft *r, fc_raft_ticket *ticket);
-/* 1: what has been applied up to ticket->index holds every write that was answered before the read; 0: not yet known;
- * FC_RAFT_ENOTLEADER: never, ask again elsewhere. */
-int fc_raft_readable(const fc_raft *r, const fc_raft_ticket *ticket);
-/* The same at once, by the lease. False: it does not hold now. */
+/* Start a ReadIndex request for all reads received so far. Returns 0 or FC_RAFT_ENOTLEADER. */
+int fc_raft_read_index(fc_raft *r, fc_raft_read_request *request);
+/* Poll a ReadIndex request. Returns 1 if the read is linearizable once request->index has been applied, 0 if it is
+ * still pending, or FC_RAFT_ENOTLEADER if leadership was lost and the client must retry on the new leader. */
+int fc_raft_read_ready(const fc_raft *r, const fc_raft_read_request *request);
+/* Return whether this member holds the leader lease, and so may serve reads at commit_index without ReadIndex. */
 bool fc_raft_has_lease(const fc_raft *r, uint64_t now_ms);
 
-/* --- members ------------------------------------------------------------------------------------------------------ */
+/* --- membership --------------------------------------------------------------------------------------------------- */
 
-/* Voters and learners from now on. 0 or an error; done when fc_raft_members_of has no OLD_VOTER and is committed. */
-int fc_raft_change(fc_raft *r, const fc_raft_members *wanted);
+/* Start a change to the given voters and learners. The change is complete when the latest configuration is committed
+ * and has no FC_RAFT_OLD_VOTER. Returns 0, FC_RAFT_ENOTLEADER, FC_RAFT_EBUSY, FC_RAFT_EMEMBERS or FC_RAFT_ENOMEM. */
+int fc_raft_change_membership(fc_raft *r, const fc_raft_members *new_config);
+/* Return the latest configuration in the log, which may be uncommitted. */
 const fc_raft_members *fc_raft_members_of(const fc_raft *r);
-/* Hand over to a voter. 0 or an error; given up after election_ms. Nothing is proposed meanwhile, and he is told to
- * lead once all that was is committed: who applies that before he sends the turn's messages leaves nobody in doubt. */
-int fc_raft_transfer(fc_raft *r, uint64_t to);
-/* False: we do not lead, or he is no member. */
+/* Start a leadership transfer to voter `to`; it is aborted after election_ms. Proposals are rejected meanwhile.
+ * TimeoutNow is sent only when the whole log is committed, so a caller that applies entries before it sends messages
+ * knows the outcome of every proposal. Returns 0, FC_RAFT_ENOTLEADER, FC_RAFT_EUNKNOWN or FC_RAFT_EBUSY. */
+int fc_raft_transfer_leadership(fc_raft *r, uint64_t to);
+/* Get the replication progress of member `id`. Returns false if this is not the leader or `id` is not a member. */
 bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer);
-/* The connection to him broke: what was sent may be lost. */
+/* Report that the connection to member `id` broke, so that unacknowledged entries are resent. */
 void fc_raft_unreachable(fc_raft *r, uint64_t id);
 
-/* An entry's text. -1: no room, or not this. */
-int fc_raft_members_write(const fc_raft_members *members, char *p, size_t room);
+/* Encode a configuration as a log entry payload. Returns its length, or -1 if `capacity` is too small. */
+int fc_raft_members_write(const fc_raft_members *members, char *p, size_t capacity);
+/* Decode a configuration. Returns 0 or FC_RAFT_EFORMAT. */
 int fc_raft_members_read(fc_raft_members *members, const char *p, size_t n);
 
 /* --- messages ----------------------------------------------------------------------------------------------------- */
 
-/* The next one that may leave, or NULL; valid until the next call of any function here. */
+/* Return the next message that is ready to send, or NULL. It is valid until the next call that modifies `r`. */
 const fc_raft_message *fc_raft_outgoing(fc_raft *r);
-/* Adds its bytes to `out`. Right after fc_raft_outgoing. 0 or FC_RAFT_ENOMEM. */
+/* Append the encoded message to `out`. Call it right after fc_raft_outgoing. Returns 0 or FC_RAFT_ENOMEM. */
 int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *out);
-/* entries point into p. 0 or FC_RAFT_EFORMAT: then the whole connection is not to be trusted. */
+/* Decode and validate a message; m->entries points into `p`. Returns 0, or FC_RAFT_EFORMAT, after which the caller
+ * should close the connection. */
 int fc_raft_message_read(fc_raft_message *m, const char *p, size_t n);
 
-/* --- disk --------------------------------------------------------------------------------------------------------- */
+/* --- persistence and snapshots ------------------------------------------------------------------------------------ */
 
 typedef struct fc_raft_save {
     uint64_t number;
     fc_raft_state state;
-    /* The saved log is this from `first` on; what stood there before is gone. */
+    /* First log index to write. Previously saved entries at or after this index must be discarded. */
     uint64_t first;
-    uint64_t last; /* first - 1: no entries */
-    bool waits;    /* somebody waits for the disk. Else it can be flushed with the next, or some time later */
+    uint64_t last;  /* Last log index to write; first - 1 if there are no entries. */
+    bool must_sync; /* Raft is waiting for the fsync. If false, the fsync may be deferred. */
 } fc_raft_save;
 
-/* What has changed since the last call. False: nothing, or FC_RAFT_SAVES are under way. Saves are to be written in
- * order; a later one may be given to the disk before an earlier one is done. */
+/* Get the state and entries that must be persisted since the last call. Returns false if nothing changed or
+ * FC_RAFT_SAVES saves are in progress. Saves must be written in order, but may be pipelined. */
 bool fc_raft_to_save(fc_raft *r, fc_raft_save *save);
-/* The system has this one and all before it: they survive the process. Need not be told of those that are waited for.
- */
+/* Report that saves up to `number` have reached the OS page cache. Optional for saves with `must_sync`. */
 void fc_raft_written(fc_raft *r, uint64_t number);
-/* This one and all before it are on the disk. */
+/* Report that saves up to `number` have been synced to disk. */
 void fc_raft_saved(fc_raft *r, uint64_t number);
-/* Before an orderly end: the next save says that all is on the disk, so no loss of power is to be feared. */
-void fc_raft_settle(fc_raft *r);
-/* REQUIRES: base < index <= last. */
+/* Make the next save sync all unsynced entries and record that fact, so that no power-loss recovery is needed after a
+ * reboot. Call it before a clean shutdown. */
+void fc_raft_mark_clean(fc_raft *r);
+/* Return the entry at `index`; the log owns its payload. REQUIRES: snapshot_index < index <= last_log_index. */
 fc_raft_entry fc_raft_entry_at(const fc_raft *r, uint64_t index);
-/* Give up entries up to index, whose effects the owner has saved. REQUIRES: index <= commit. */
+/* Discard the entries up to `index`, which a durable snapshot must cover. REQUIRES: index <= commit_index. */
 void fc_raft_compact(fc_raft *r, uint64_t index);
 
-/* Where a copy of what entries up to index did belongs: for who gets it. REQUIRES: base <= index <= last. */
-void fc_raft_place(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members);
-/* The owner has received, for a SNAPSHOT, all that entries up to index did. Is it of use? Asked before it is put in
- * place of what he has. */
-bool fc_raft_wants(const fc_raft *r, uint64_t index);
-/* It is in place: the log begins behind it. The owner saves both together, or neither. */
+/* Get the term and configuration to store with a snapshot taken at `index`.
+ * REQUIRES: snapshot_index <= index <= last_log_index. */
+void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members);
+/* Return whether a received snapshot at `index` is newer than the commit index, and so should be installed. */
+bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index);
+/* Reset the log to start after an installed snapshot. The caller must persist the snapshot and the next save
+ * atomically. Returns 0, or FC_RAFT_EUNKNOWN if the snapshot is obsolete. */
 int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members);
-/* Leader: sending it to him has ended, and he has all up to index; 0: he has not. */
+/* Report to the leader that a snapshot transfer to member `id` has ended. `index` is the snapshot's index, or 0 if the
+ * transfer failed. */
 void fc_raft_snapshot_done(fc_raft *r, uint64_t id, uint64_t index);
 
 #endif

@@ -8,7 +8,7 @@
  * Leaderless keys belong to no shard. The client lists them, and reads them with ordinary commands:
  *
  *     BACKUP SPACES                  returns each prefix and its CRDT type
- *     BACKUP KEYS prefix part after  see fc_available_list; returns null if the partition is on other nodes
+ *     BACKUP KEYS prefix part after  see fc_leaderless_list; returns null if the partition is on other nodes
  *
  * The client requests one chunk at a time, so a backup takes no more event loop time than any other client. */
 #include <errno.h>
@@ -141,7 +141,7 @@ static void list_spaces(server *s)
                                         [FC_CRDT_COUNTER] = "counter"};
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, s->settings.spaces_count);
     for (uint32_t i = 0; i < s->settings.spaces_count; i++) {
-        const fc_available_space *space = &s->settings.spaces[i];
+        const fc_leaderless_space *space = &s->settings.spaces[i];
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 2);
         fc_resp_put_blob(&s->out, space->prefix, strlen(space->prefix));
         fc_resp_put_blob(&s->out, KINDS[space->kind], strlen(KINDS[space->kind]));
@@ -150,15 +150,15 @@ static void list_spaces(server *s)
 
 static void list_keys(server *s, const fc_slice *args)
 {
-    fc_available *keys = kvs_leaderless_store(s);
-    const fc_available_space *space = keys ? fc_available_space_of(keys, args[2]) : NULL;
+    fc_leaderless *keys = kvs_leaderless_store(s);
+    const fc_leaderless_space *space = keys ? fc_leaderless_space_of(keys, args[2]) : NULL;
     int64_t partition;
-    if (!space || !arg_number(args[3], &partition) || partition < 0 || partition >= FC_AVAILABLE_PARTS) {
+    if (!space || !arg_number(args[3], &partition) || partition < 0 || partition >= FC_LEADERLESS_PARTITIONS) {
         kvs_reply_error(&s->out, "ERR the prefix must be listed by BACKUP SPACES, and the partition must be below %u",
-                        FC_AVAILABLE_PARTS);
+                        FC_LEADERLESS_PARTITIONS);
         return;
     }
-    int error = fc_available_list(keys, space, (uint32_t)partition, args[4], &s->out);
+    int error = fc_leaderless_list(keys, space, (uint32_t)partition, args[4], &s->out);
     if (error == -EREMOTE)
         fc_resp_put_null(&s->out);
     else if (error)

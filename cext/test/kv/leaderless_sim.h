@@ -1,7 +1,7 @@
-/* available_world.h - nodes with available keys in one process: simulated disks whose power goes, and a network that
- * loses, delays and is cut. Two runs of a seed are the same. */
-#ifndef FC_TEST_KV_AVAILABLE_SIM_H
-#define FC_TEST_KV_AVAILABLE_SIM_H
+/* Deterministic simulation of a leaderless cluster in one process, with power losses, message loss, delays and network
+ * partitions. */
+#ifndef FC_TEST_KV_LEADERLESS_SIM_H
+#define FC_TEST_KV_LEADERLESS_SIM_H
 
 #include <stdio.h>
 
@@ -14,10 +14,10 @@
 
 typedef struct sim_node {
     fc_disk *disk;
-    fc_disk *old;    /* as it was some time ago; NULL: there is none */
-    fc_available *a; /* NULL: it is down */
+    fc_disk *old;     /* Earlier backup of the disk, or NULL. */
+    fc_leaderless *a; /* NULL while the node is down. */
     uint64_t id;
-    uint32_t side; /* nodes of one side reach each other */
+    uint32_t side; /* Side of the network partition. Only nodes on the same side can communicate. */
     int32_t skew_ms;
     bool member, leaves;
 } sim_node;
@@ -30,28 +30,28 @@ typedef struct sim_message {
 } sim_message;
 
 static sim_node nodes[NODES];
-static sim_message flight[FLIGHT]; /* in the order they were sent */
-static uint32_t flight_len, loss;  /* of 100 messages */
-static uint64_t chance, now_ms, starts;
-static fc_available_options settings;
+static sim_message flight[FLIGHT]; /* Messages in flight, in send order. */
+static uint32_t flight_len, loss;  /* `loss` is the percentage of messages dropped. */
+static uint64_t rng, now_ms, starts;
+static fc_leaderless_options settings;
 
-static uint64_t pick(uint64_t n) { return fc_hash_next(&chance) % n; }
+static uint64_t pick(uint64_t n) { return fc_hash_next(&rng) % n; }
 static fc_slice text_of(const char *s) { return (fc_slice){s, strlen(s)}; }
 
 /* --- settings -------------------------------------------------------------------------------------------------- */
 
-static fc_available_space space_of(const char *prefix, fc_crdt_kind kind, uint8_t n, uint8_t r, uint8_t w)
+static fc_leaderless_space space_of(const char *prefix, fc_crdt_kind kind, uint8_t n, uint8_t r, uint8_t w)
 {
-    fc_available_space s = {.kind = kind, .quorum = {n, r, w}, .siblings_max = 60};
+    fc_leaderless_space s = {.kind = kind, .quorum = {n, r, w}, .siblings_max = 60};
     snprintf(s.prefix, sizeof s.prefix, "%s", prefix);
     return s;
 }
 
-/* Under each letter a kind, answered by one node; in capitals by two. */
+/* Configure one lower-case prefix per CRDT kind with R = W = 1, and the prefix "R:" with R = W = 2. */
 static void choose_settings(void)
 {
-    settings = (fc_available_options){
-        .spaces_count = 5, .secret = {1, 2}, .answer_ms = 400, .compare_ms = 1000, .ahead_ms = 500};
+    settings = (fc_leaderless_options){
+        .spaces_count = 5, .secret = {1, 2}, .timeout_ms = 400, .anti_entropy_ms = 1000, .ahead_ms = 500};
     settings.spaces[0] = space_of("r:", FC_CRDT_REGISTER, 3, 1, 1);
     settings.spaces[1] = space_of("s:", FC_CRDT_SIBLINGS, 3, 1, 1);
     settings.spaces[2] = space_of("m:", FC_CRDT_SET, 3, 1, 1);
@@ -71,7 +71,7 @@ static void on_send(void *owner, uint64_t to, fc_slice text)
     flight[flight_len++] = m;
 }
 
-/* Those of one link stay in order: who is late holds up the ones behind. */
+/* Deliver the due messages. Each link is FIFO, so a delayed message holds up later ones. */
 static void deliver(void)
 {
     bool held[NODES][NODES] = {{false}};
@@ -91,7 +91,7 @@ static void deliver(void)
     for (uint32_t i = 0; i < due_len; i++) {
         sim_node *to = &nodes[due[i].to];
         if (to->a && to->side == nodes[due[i].from].side)
-            fc_available_told(to->a, due[i].from + 1, (fc_slice){due[i].p, due[i].n});
+            fc_leaderless_receive(to->a, due[i].from + 1, (fc_slice){due[i].p, due[i].n});
         free(due[i].p);
     }
 }
@@ -100,17 +100,17 @@ static void deliver(void)
 
 static uint64_t wall_of(const sim_node *n) { return 1700000000000ull + now_ms + (uint64_t)(int64_t)n->skew_ms; }
 
-/* Everybody learns who there is and whom he reaches. */
-static void tell_nodes(void)
+/* Give each node the current membership and connectivity. */
+static void update_nodes(void)
 {
-    fc_available_node all[NODES];
+    fc_leaderless_node all[NODES];
     for (uint32_t i = 0; i < NODES; i++) {
         uint32_t n = 0;
         for (uint32_t k = 0; k < NODES; k++)
             if (nodes[k].member)
-                all[n++] = (fc_available_node){k + 1, nodes[k].a && nodes[k].side == nodes[i].side, nodes[k].leaves};
+                all[n++] = (fc_leaderless_node){k + 1, nodes[k].a && nodes[k].side == nodes[i].side, nodes[k].leaves};
         if (nodes[i].a && nodes[i].member)
-            fc_available_nodes(nodes[i].a, all, n);
+            fc_leaderless_set_nodes(nodes[i].a, all, n);
     }
 }
 
@@ -126,28 +126,28 @@ static void start(uint32_t i)
     store.defaults.memtable_bytes = 1u << 18;
     store.seed = ++starts;
     sim_node *n = &nodes[i];
-    fc_available_trouble trouble;
-    fc_available_options o = settings;
+    fc_leaderless_error detail;
+    fc_leaderless_options o = settings;
     o.id = n->id = i + 1;
     o.seed = starts;
     o.store = &store;
     o.send = on_send;
     o.owner = n;
-    int error = fc_available_open(n->disk, &o, &trouble, &n->a);
+    int error = fc_leaderless_open(n->disk, &o, &detail, &n->a);
     CHECK(error == 0);
     if (error)
-        fprintf(stderr, "%s\n", trouble.text);
+        fprintf(stderr, "%s\n", detail.text);
     else
-        fc_available_turn(n->a, now_ms, wall_of(n));
+        fc_leaderless_tick(n->a, now_ms, wall_of(n));
 }
 
-/* crash: what was not synced may be lost. */
+/* Stop a node. With `crash`, unsynced data may be lost. */
 static void stop(uint32_t i, bool crash)
 {
     sim_node *n = &nodes[i];
     if (crash)
         fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = ++starts, .crash_at = 1});
-    fc_available_close(n->a);
+    fc_leaderless_close(n->a);
     n->a = NULL;
     if (crash)
         CHECK(fc_disk_sim_crash(n->disk) == 0);
@@ -163,7 +163,7 @@ static int copy_file(void *ctx, const char *name)
     const copying *c = ctx;
     fc_file *from, *to;
     if (fc_disk_file(c->from, name, FC_FILE_READ, &from))
-        return 0; /* a folder: the store has none that it needs */
+        return 0; /* Skip directories; the store needs none of them. */
     int64_t size = fc_file_size(from);
     char *text = malloc((size_t)size + 1);
     CHECK(fc_file_read(from, text, (size_t)size, 0) == 0);
@@ -175,8 +175,8 @@ static int copy_file(void *ctx, const char *name)
     return 0;
 }
 
-/* Of a node that is down. */
-static void keep_copy(sim_node *n)
+/* Back up the disk of a stopped node. */
+static void back_up_disk(sim_node *n)
 {
     if (n->old)
         fc_disk_close(n->old);
@@ -184,7 +184,7 @@ static void keep_copy(sim_node *n)
     CHECK(fc_disk_list(n->disk, "", copy_file, &(copying){n->disk, n->old}) == 0 && fc_disk_sync_dir(n->old, "") == 0);
 }
 
-static void put_copy_back(sim_node *n)
+static void restore_disk(sim_node *n)
 {
     fc_disk_close(n->disk);
     n->disk = n->old;
@@ -198,24 +198,24 @@ static void run_for(uint64_t ms)
         deliver();
         for (uint32_t i = 0; i < NODES; i++)
             if (nodes[i].a)
-                fc_available_turn(nodes[i].a, now_ms, wall_of(&nodes[i]));
+                fc_leaderless_tick(nodes[i].a, now_ms, wall_of(&nodes[i]));
     }
 }
 
-/* Nodes of each side reach each other, and learn after a while that they do not reach the others. */
-static void cut(const uint32_t sides[NODES])
+/* Partition the network into `sides`. The nodes notice after a random delay. */
+static void split_network(const uint32_t sides[NODES])
 {
     for (uint32_t i = 0; i < NODES; i++)
         nodes[i].side = sides[i];
     run_for(pick(300));
-    tell_nodes();
+    update_nodes();
 }
 
-static void heal(void) { cut((uint32_t[NODES]){0}); }
+static void heal(void) { split_network((uint32_t[NODES]){0}); }
 
-static void begin_world(uint64_t seed, uint32_t members)
+static void start_cluster(uint64_t seed, uint32_t members)
 {
-    chance = seed;
+    rng = seed;
     now_ms = 1000;
     starts = seed << 20;
     flight_len = loss = 0;
@@ -226,15 +226,15 @@ static void begin_world(uint64_t seed, uint32_t members)
         if (i < members)
             start(i);
     }
-    tell_nodes();
-    run_for(800); /* they wait for their clocks, and meet */
+    update_nodes();
+    run_for(800); /* Wait for the startup delay and the initial synchronization. */
 }
 
-static void end_world(void)
+static void stop_cluster(void)
 {
     for (uint32_t i = 0; i < NODES; i++) {
         if (nodes[i].a)
-            fc_available_close(nodes[i].a);
+            fc_leaderless_close(nodes[i].a);
         fc_disk_close(nodes[i].disk);
         if (nodes[i].old)
             fc_disk_close(nodes[i].old);
@@ -245,65 +245,66 @@ static void end_world(void)
 
 /* --- clients ------------------------------------------------------------------------------------------------------ */
 
-typedef struct answer {
-    bool there;
+typedef struct response {
+    bool received;
     size_t n;
     char text[2048];
-} answer;
+} response;
 
-static answer last_answer;
+static response last_response;
 
-static void on_answer(void *who, fc_slice reply)
+static void on_reply(void *ctx, fc_slice reply)
 {
-    answer *a = who;
-    CHECK(!a->there && reply.n > 2 && reply.n < sizeof a->text);
-    a->there = true;
+    response *a = ctx;
+    CHECK(!a->received && reply.n > 2 && reply.n < sizeof a->text);
+    a->received = true;
     a->n = reply.n < sizeof a->text ? reply.n : 0;
     memcpy(a->text, reply.p, a->n);
     a->text[a->n] = 0;
 }
 
-/* Words, "" behind the last. The answer as it is on the wire; nothing more happens until it is there. */
-static const char *say_words(uint32_t node, const fc_slice *words, uint32_t count)
+/* Execute a command, run the simulation until it completes, and return the raw RESP reply. */
+static const char *run_args(uint32_t node, const fc_slice *words, uint32_t count)
 {
-    last_answer = (answer){0};
-    fc_available_command(nodes[node].a, words, count, 2, on_answer, &last_answer);
-    while (!last_answer.there)
+    last_response = (response){0};
+    fc_leaderless_command(nodes[node].a, words, count, 2, on_reply, &last_response);
+    while (!last_response.received)
         run_for(1);
-    return last_answer.text;
+    return last_response.text;
 }
 
-#define SAY(node, ...) say_all((node), (const char *const[]){__VA_ARGS__, NULL})
+#define RUN(node, ...) run_strings((node), (const char *const[]){__VA_ARGS__, NULL})
 
-static const char *say_all(uint32_t node, const char *const *words)
+static const char *run_strings(uint32_t node, const char *const *words)
 {
     fc_slice args[16];
     uint32_t n = 0;
     for (; words[n]; n++)
         args[n] = text_of(words[n]);
-    return say_words(node, args, n);
+    return run_args(node, args, n);
 }
 
-static bool is(const char *answer, const char *expected)
+static bool is(const char *response, const char *expected)
 {
-    if (strcmp(answer, expected) != 0)
-        fprintf(stderr, "answered %s instead of %s\n", answer, expected);
-    return strcmp(answer, expected) == 0;
+    if (strcmp(response, expected) != 0)
+        fprintf(stderr, "got reply %s, expected %s\n", response, expected);
+    return strcmp(response, expected) == 0;
 }
 
-/* --- all are equal ------------------------------------------------------------------------------------------------ */
+/* --- convergence */
 
-/* Do all nodes that have a part have the same, and does nobody else have anything? */
+/* Return whether all replicas of each partition are identical and no other node stores it. */
 static bool all_equal(void)
 {
     for (uint32_t s = 0; s < settings.spaces_count; s++)
-        for (uint32_t i = 0; i < PARTS; i++) {
-            const part *first = NULL;
+        for (uint32_t i = 0; i < PARTITIONS; i++) {
+            const partition *first = NULL;
             for (uint32_t n = 0; n < NODES; n++) {
-                const part *p = nodes[n].a ? &nodes[n].a->spaces[s].parts[i] : NULL;
+                const partition *p = nodes[n].a ? &nodes[n].a->spaces[s].partitions[i] : NULL;
                 if (!p || !p->tree)
                     continue;
-                if (!p->holds || !p->joined || (first && fc_hash_tree_root(first->tree) != fc_hash_tree_root(p->tree)))
+                if (!p->is_replica || !p->joined ||
+                    (first && fc_hash_tree_root(first->tree) != fc_hash_tree_root(p->tree)))
                     return false;
                 first = p;
             }
@@ -319,6 +320,6 @@ static uint64_t ms_until_equal(void)
     return now_ms - from;
 }
 
-static uint64_t keys_of(uint32_t node) { return fc_available_stats_of(nodes[node].a).keys; }
+static uint64_t keys_of(uint32_t node) { return fc_leaderless_stats_of(nodes[node].a).keys; }
 
 #endif

@@ -1,19 +1,20 @@
-/* Things by number: sorted, as there are hundreds and they seldom change. */
+/* A map from 64-bit IDs to objects. It is a sorted array, because it holds only hundreds of items and rarely
+ * changes. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "internal.h"
 
-static uint64_t number_of(const void *thing)
+static uint64_t number_of(const void *item)
 {
     uint64_t number;
-    memcpy(&number, thing, sizeof number);
+    memcpy(&number, item, sizeof number);
     return number;
 }
 
-/* The place of the first that is not below. */
-static uint32_t place_of(const directory *d, uint64_t number)
+/* Return the index of the first item whose ID is at least `number`. */
+static uint32_t lower_bound(const id_map *d, uint64_t number)
 {
     uint32_t low = 0, high = d->len;
     while (low < high) {
@@ -26,19 +27,19 @@ static uint32_t place_of(const directory *d, uint64_t number)
     return low;
 }
 
-void *directory_find(const directory *d, uint64_t number)
+void *raft_id_map_find(const id_map *d, uint64_t number)
 {
-    uint32_t at = place_of(d, number);
+    uint32_t at = lower_bound(d, number);
     return at < d->len && number_of(d->all[at]) == number ? d->all[at] : NULL;
 }
 
-void *directory_after(const directory *d, uint64_t number)
+void *raft_id_map_next(const id_map *d, uint64_t number)
 {
-    uint32_t at = number == UINT64_MAX ? d->len : place_of(d, number + 1);
+    uint32_t at = number == UINT64_MAX ? d->len : lower_bound(d, number + 1);
     return at < d->len ? d->all[at] : NULL;
 }
 
-int directory_add(directory *d, void *thing)
+int raft_id_map_add(id_map *d, void *item)
 {
     if (d->len == d->cap) {
         uint32_t cap = d->cap ? d->cap * 2 : 8;
@@ -48,16 +49,16 @@ int directory_add(directory *d, void *thing)
         d->all = all;
         d->cap = cap;
     }
-    uint32_t at = place_of(d, number_of(thing));
+    uint32_t at = lower_bound(d, number_of(item));
     memmove(d->all + at + 1, d->all + at, (d->len - at) * sizeof *d->all);
-    d->all[at] = thing;
+    d->all[at] = item;
     d->len++;
     return 0;
 }
 
-void directory_remove(directory *d, uint64_t number)
+void raft_id_map_remove(id_map *d, uint64_t number)
 {
-    uint32_t at = place_of(d, number);
+    uint32_t at = lower_bound(d, number);
     if (at == d->len || number_of(d->all[at]) != number)
         return;
     memmove(d->all + at, d->all + at + 1, (--d->len - at) * sizeof *d->all);

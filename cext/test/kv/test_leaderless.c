@@ -1,5 +1,5 @@
 /* Tests of leaderless keys: commands, network partitions, membership changes, wrong clocks and restored disks. */
-#include "available_sim.h"
+#include "leaderless_sim.h"
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
@@ -93,20 +93,20 @@ static void test_standalone_node_serves_commands_and_purges_tombstones(void)
 
 static void test_open_rejects_overlapping_prefixes_and_invalid_quorums(void)
 {
-    fc_available_error detail;
-    fc_available *a;
-    fc_available_options o = {.id = 1, .spaces_count = 2};
+    fc_leaderless_error detail;
+    fc_leaderless *a;
+    fc_leaderless_options o = {.id = 1, .spaces_count = 2};
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     o.spaces[0] = space_of("cart:", FC_CRDT_SET, 3, 2, 2);
     o.spaces[1] = space_of("cart", FC_CRDT_SET, 3, 2, 2);
-    CHECK(fc_available_open(disk, &o, &detail, &a) == -EINVAL &&
+    CHECK(fc_leaderless_open(disk, &o, &detail, &a) == -EINVAL &&
           strstr(detail.text, "'cart': prefixes must not overlap"));
     o.spaces[1] = space_of("x", FC_CRDT_SET, 3, 4, 2);
-    CHECK(fc_available_open(disk, &o, &detail, &a) == -EINVAL && strstr(detail.text, "'x': the read quorum must be"));
+    CHECK(fc_leaderless_open(disk, &o, &detail, &a) == -EINVAL && strstr(detail.text, "'x': the read quorum must be"));
     o.spaces_count = 1;
-    CHECK(fc_available_open(disk, &o, &detail, &a) == 0 && fc_available_close(a) == 0);
+    CHECK(fc_leaderless_open(disk, &o, &detail, &a) == 0 && fc_leaderless_close(a) == 0);
     o.spaces[0].kind = FC_CRDT_COUNTER;
-    CHECK(fc_available_open(disk, &o, &detail, &a) == 0 && fc_available_close(a) == 0);
+    CHECK(fc_leaderless_open(disk, &o, &detail, &a) == 0 && fc_leaderless_close(a) == 0);
     fc_disk_close(disk);
 }
 
@@ -132,10 +132,10 @@ static void test_replicas_converge_after_a_network_partition(void)
                                          "required; nothing was changed\r\n"));
     CHECK(strstr(RUN(2, "GET", "R:a"), "-CLUSTERDOWN"));
     heal();
-    CHECK(is(RUN(2, "GET", "R:a"), "$3\r\nnew\r\n") && fc_available_stats_of(nodes[2].a).repairs == 1);
+    CHECK(is(RUN(2, "GET", "R:a"), "$3\r\nnew\r\n") && fc_leaderless_stats_of(nodes[2].a).read_repairs == 1);
     CHECK(ms_until_equal() < 10000);
     run_for(100);
-    CHECK(fc_available_stats_of(nodes[2].a).hints_delivered > 0 && fc_available_stats_of(nodes[2].a).hints == 0);
+    CHECK(fc_leaderless_stats_of(nodes[2].a).hints_delivered > 0 && fc_leaderless_stats_of(nodes[2].a).hints == 0);
     for (uint32_t i = 0; i < 3; i++) {
         CHECK(is(RUN(i, "GET", "c:a"), "$3\r\n100\r\n") && is(RUN(i, "SCARD", "m:a"), ":3\r\n"));
         CHECK(is(RUN(i, "EXISTS", "r:gone", "m:gone"), ":0\r\n") && is(RUN(i, "GET", "R:a"), "$3\r\nnew\r\n"));
@@ -451,7 +451,7 @@ static void test_kind_can_change_only_on_a_node_without_keys(void)
     start(0);
     choose_settings();
     update_nodes();
-    CHECK(nodes[0].a && fc_available_stats_of(nodes[0].a).joining == PARTITIONS);
+    CHECK(nodes[0].a && fc_leaderless_stats_of(nodes[0].a).joining == PARTITIONS);
     fill(1, 50);
     if (nodes[0].a)
         stop(0, false);
@@ -459,11 +459,11 @@ static void test_kind_can_change_only_on_a_node_without_keys(void)
     update_nodes();
     CHECK(all_are(0, 50, "$1\r\n1\r\n") && ms_until_equal() < 10000);
 
-    fc_available_error detail;
-    fc_available_options o = nodes[0].a->options;
+    fc_leaderless_error detail;
+    fc_leaderless_options o = nodes[0].a->options;
     o.spaces[3].kind = FC_CRDT_SET;
     stop(0, false);
-    CHECK(fc_available_open(nodes[0].disk, &o, &detail, &nodes[0].a) == -EINVAL);
+    CHECK(fc_leaderless_open(nodes[0].disk, &o, &detail, &nodes[0].a) == -EINVAL);
     CHECK(strstr(detail.text, "'c:' has kind set, but this node stores keys of kind counter"));
     start(0);
     CHECK(keys_of(0) == 50);
@@ -476,7 +476,7 @@ static void test_error_during_a_change_of_n_names_the_setting(void)
     settings.spaces[3].quorum.n = 2;
     restart(0);
     restart(1);
-    fc_available_adjust(nodes[2].a, "c:", 0, 0, true);
+    fc_leaderless_adjust(nodes[2].a, "c:", 0, 0, true);
     for (uint32_t i = 0; i < 2; i++)
         CHECK(strstr(RUN(i, "GET", "c:a"), "the same `leaderless` setting"));
     stop_cluster();
@@ -495,7 +495,7 @@ static void test_nodes_keep_serving_after_corrupted_peer_messages(void)
                 flight[k].p[pick(flight[k].n)] ^= (char)(1 << pick(8));
     }
     for (uint32_t i = 0; i < 3; i++)
-        CHECK(fc_available_stats_of(nodes[i].a).misunderstood > 0 && RUN(i, "GET", "r:a")[0] == '$');
+        CHECK(fc_leaderless_stats_of(nodes[i].a).rejected_messages > 0 && RUN(i, "GET", "r:a")[0] == '$');
     stop_cluster();
 }
 

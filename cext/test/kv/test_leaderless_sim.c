@@ -1,21 +1,21 @@
-/* Nodes with available keys that are cut off, crash and start from old copies while clients write: afterwards all are
- * equal, no increment is lost, and what was deleted stays away. FASTCORE_SOAK_SECONDS=n: for so long. */
+/* Randomized test of leaderless keys under partitions, crashes and restored backups. Afterwards the replicas must
+ * converge, with no lost increments and no resurrected keys. Set FASTCORE_SOAK_SECONDS to run longer. */
 #include <time.h>
 
-#include "available_sim.h"
+#include "leaderless_sim.h"
 
 #define COUNTERS 8u
 
-typedef struct asked {
+typedef struct increment {
     uint32_t counter;
     uint64_t by;
-} asked;
+} increment;
 
 static uint64_t counted[COUNTERS], maybe[COUNTERS], waiting;
 
-static void on_count(void *who, fc_slice reply)
+static void on_count(void *ctx, fc_slice reply)
 {
-    asked *q = who;
+    increment *q = ctx;
     bool unknown = reply.n > 8 && memcmp(reply.p, "-UNKNOWN", 8) == 0;
     if (reply.p[0] == ':')
         counted[q->counter] += q->by;
@@ -25,9 +25,9 @@ static void on_count(void *who, fc_slice reply)
     free(q);
 }
 
-static void on_anything(void *who, fc_slice reply)
+static void on_any_reply(void *ctx, fc_slice reply)
 {
-    (void)who;
+    (void)ctx;
     CHECK(reply.n > 2);
     waiting--;
 }
@@ -41,19 +41,19 @@ static uint32_t any_node(void)
     return i;
 }
 
-static void count_somewhere(void)
+static void increment_random_counter(void)
 {
-    asked *q = malloc(sizeof *q);
+    increment *q = malloc(sizeof *q);
     char key[16], by[16];
-    *q = (asked){(uint32_t)pick(COUNTERS), 1 + pick(9)};
+    *q = (increment){(uint32_t)pick(COUNTERS), 1 + pick(9)};
     snprintf(key, sizeof key, "c:%u", q->counter);
     snprintf(by, sizeof by, "%u", (uint32_t)q->by);
     const fc_slice args[] = {text_of("INCRBY"), text_of(key), text_of(by)};
     waiting++;
-    fc_available_command(nodes[any_node()].a, args, 3, 2, on_count, q);
+    fc_leaderless_command(nodes[any_node()].a, args, 3, 2, on_count, q);
 }
 
-static void do_anything(void)
+static void run_random_command(void)
 {
     static const char *const FORMS[][3] = {
         {"SET", "r:", "x"},    {"SET", "R:", "y"},   {"DEL", "r:", NULL}, {"DEL", "R:", NULL}, {"SADD", "m:", "a"},
@@ -64,39 +64,39 @@ static void do_anything(void)
     snprintf(key, sizeof key, "%s%u", form[1], (uint32_t)pick(5));
     const fc_slice args[] = {text_of(form[0]), text_of(key), text_of(form[2] ? form[2] : "")};
     waiting++;
-    fc_available_command(nodes[any_node()].a, args, form[2] ? 3 : 2, 2, on_anything, NULL);
+    fc_leaderless_command(nodes[any_node()].a, args, form[2] ? 3 : 2, 2, on_any_reply, NULL);
 }
 
-/* Also from an old copy, when there is nothing that only this node knows. */
-static void restart(void)
+/* Restart a random node. It may start from an old backup if the other replicas have all its writes. */
+static void restart_random_node(void)
 {
     uint32_t i = any_node();
-    bool others_know = all_equal();
+    bool converged = all_equal();
     stop(i, pick(2));
-    if (nodes[i].old && others_know)
-        put_copy_back(&nodes[i]);
+    if (nodes[i].old && converged)
+        restore_disk(&nodes[i]);
     else if (pick(2))
-        keep_copy(&nodes[i]);
+        back_up_disk(&nodes[i]);
     if (pick(2)) {
-        tell_nodes();
+        update_nodes();
         run_for(pick(2000));
     }
     start(i);
-    tell_nodes();
+    update_nodes();
 }
 
-static void one_step(void)
+static void run_random_step(void)
 {
-    uint64_t what = pick(200);
-    if (what < 90)
-        count_somewhere();
-    else if (what < 180)
-        do_anything();
-    else if (what < 182)
-        restart();
-    else if (what < 185)
-        cut((uint32_t[NODES]){(uint32_t)pick(2), (uint32_t)pick(2), (uint32_t)pick(2), (uint32_t)pick(2)});
-    else if (what < 187)
+    uint64_t choice = pick(200);
+    if (choice < 90)
+        increment_random_counter();
+    else if (choice < 180)
+        run_random_command();
+    else if (choice < 182)
+        restart_random_node();
+    else if (choice < 185)
+        split_network((uint32_t[NODES]){(uint32_t)pick(2), (uint32_t)pick(2), (uint32_t)pick(2), (uint32_t)pick(2)});
+    else if (choice < 187)
         heal();
     else
         run_for(pick(100));
@@ -108,19 +108,19 @@ static void delete_all(void)
     char key[16];
     for (uint32_t i = 0; i < 5 * FC_ARRAY_LEN(PREFIXES); i++) {
         snprintf(key, sizeof key, "%s%u", PREFIXES[i / 5], i % 5);
-        CHECK(SAY(any_node(), "DEL", key)[0] == ':');
+        CHECK(RUN(any_node(), "DEL", key)[0] == ':');
     }
 }
 
-static void a_world(uint64_t seed)
+static void run_seed(uint64_t seed)
 {
     unsigned long failed = check_failed;
     memset(counted, 0, sizeof counted);
     memset(maybe, 0, sizeof maybe);
-    begin_world(seed, 3 + seed % 2);
+    start_cluster(seed, 3 + seed % 2);
     loss = (uint32_t)pick(3) * 3;
     for (int i = 0; i < 1500; i++)
-        one_step();
+        run_random_step();
     loss = 0;
     heal();
     CHECK(ms_until_equal() < 10000);
@@ -130,22 +130,22 @@ static void a_world(uint64_t seed)
     for (uint32_t i = 0; i < COUNTERS; i++) {
         char key[16];
         snprintf(key, sizeof key, "c:%u", i);
-        const char *sum = SAY(any_node(), "GET", key);
+        const char *sum = RUN(any_node(), "GET", key);
         uint64_t v = sum[1] == '-' ? 0 : strtoull(strchr(sum, '\n') + 1, NULL, 10);
         left += v > 0;
         CHECK(v >= counted[i] && v <= counted[i] + maybe[i]);
     }
     delete_all();
-    restart();
+    restart_random_node();
     run_for(10000);
     uint64_t keys = 0;
     for (uint32_t i = 0; i < NODES; i++)
         keys += nodes[i].a ? keys_of(i) : 0;
-    CHECK(is(SAY(any_node(), "EXISTS", "r:0", "R:1", "m:2", "s:3", "c:x4"), ":0\r\n"));
-    CHECK(keys == 3 * left); /* nothing has come back, and nothing is left of it */
+    CHECK(is(RUN(any_node(), "EXISTS", "r:0", "R:1", "m:2", "s:3", "c:x4"), ":0\r\n"));
+    CHECK(keys == 3 * left); /* No deleted key has been resurrected, and all tombstones are purged. */
     if (check_failed > failed)
         fprintf(stderr, "seed %lu\n", (unsigned long)seed);
-    end_world();
+    stop_cluster();
 }
 
 int main(int argc, char **argv)
@@ -154,9 +154,9 @@ int main(int argc, char **argv)
     time_t until = time(NULL) + (soak ? atoi(soak) : 0);
     choose_settings();
     if (argc > 1)
-        a_world(strtoull(argv[1], NULL, 10));
+        run_seed(strtoull(argv[1], NULL, 10));
     else
         for (uint64_t seed = 1; (seed <= 6 || time(NULL) < until) && !check_failed; seed++)
-            a_world(seed);
-    return check_done("available_world");
+            run_seed(seed);
+    return check_done("available_sim");
 }
