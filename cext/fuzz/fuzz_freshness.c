@@ -15,9 +15,9 @@ static void require(bool condition)
         abort();
 }
 
-static void reuse(const fc_request_facts *request, uint32_t lifetime, uint32_t age)
+static void reuse(const fc_request_info *request, uint32_t lifetime, uint32_t age)
 {
-    fc_stored_facts stored = {.lifetime = lifetime, .age = age};
+    fc_stored_info stored = {.lifetime = lifetime, .age = age};
     fc_reuse result = fc_may_reuse(&stored, &request->cc, false);
     require(result != FC_REUSE_FRESH || age < lifetime);
     require(result != FC_REUSE_WHILE_REVALIDATE); /* stale-while-revalidate is not set. */
@@ -45,22 +45,22 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (fc_http1_parse_request(request, q_len, 0, &limits, &q) > 0 &&
         fc_http1_parse_response(response, r_len, 0, &limits, FC_METHOD_GET, &r) > 0) {
         fc_cache_policy policy = {.heuristic_max_s = 86400, .ttl_max_s = 1000000};
-        fc_request_facts request_info;
-        fc_reply_facts facts;
+        fc_request_info request_info;
+        fc_response_info info;
         const char *why;
         uint64_t from = 0, len = 0;
-        fc_request_facts_of(&q, request, &request_info);
-        fc_reply_facts_of(&r, response, NOW, &facts);
-        uint32_t lifetime = fc_lifetime(&facts, &policy), age = fc_initial_age(&facts, NOW, 3);
+        fc_request_info_parse(&q, request, &request_info);
+        fc_response_info_parse(&r, response, NOW, &info);
+        uint32_t lifetime = fc_lifetime(&info, &policy), age = fc_initial_age(&info, NOW, 3);
         require(lifetime <= policy.ttl_max_s && age <= FC_DELTA_MAX && age >= 3);
-        require(facts.vary_len <= FC_VARY_MAX && facts.expires >= -1 && facts.last_modified >= -1 && facts.date >= 0);
-        bool stored = fc_may_store(&request_info, &facts, &policy, &why);
+        require(info.vary_len <= FC_VARY_MAX && info.expires >= -1 && info.last_modified >= -1 && info.date >= 0);
+        bool stored = fc_may_store(&request_info, &info, &policy, &why);
         require(stored == (why == NULL));
-        require(!stored || (!facts.cc.is_private && !request_info.cc.no_store && !facts.vary_any));
-        require(!stored || !facts.cc.no_store || facts.cc.must_understand);
+        require(!stored || (!info.cc.is_private && !request_info.cc.no_store && !info.vary_any));
+        require(!stored || !info.cc.no_store || info.cc.must_understand);
         reuse(&request_info, lifetime, age);
-        fc_not_modified(&q, request, facts.etag, facts.last_modified);
-        fc_range_answer part = fc_range_of(&q, request, facts.etag, facts.last_modified_text, 1000, &from, &len);
+        fc_not_modified(&q, request, info.etag, info.last_modified);
+        fc_range_result part = fc_range_of(&q, request, info.etag, info.last_modified_text, 1000, &from, &len);
         require(part != FC_RANGE_PART || (len > 0 && from < 1000 && len <= 1000 - from));
     }
     free(request);

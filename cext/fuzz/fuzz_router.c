@@ -65,7 +65,7 @@ static void add(fc_router_builder *b, fc_slice line, uint32_t index)
         else if (extra.p[0] == 'm')
             rule.methods = value.n > 0 ? (uint32_t)(value.p[0] & 7) << 1 : 0;
         else if ((extra.p[0] == 'k' || extra.p[0] == 'q') && rule.conds_len < 4)
-            conds[rule.conds_len++] = (fc_router_cond){.place = extra.p[0] == 'k' ? FC_COND_HEADER : FC_COND_QUERY,
+            conds[rule.conds_len++] = (fc_router_cond){.source = extra.p[0] == 'k' ? FC_COND_HEADER : FC_COND_QUERY,
                                                        .test = (fc_cond_test)(value.n % 3),
                                                        .name = {"K", 1},
                                                        .value = value};
@@ -83,7 +83,7 @@ static void check_lookup(const fc_router *r, fc_slice line, fc_router_scratch *s
     q.host = take(&line, ' ');
     q.path = take(&line, ' ');
     q.query = line;
-    fc_router_answer result = fc_router_find(r, &q, &m, s);
+    fc_router_result result = fc_router_find(r, &q, &m, s);
     if (result == FC_ROUTER_BAD_PATH) {
         if (m.path_error >= 0)
             abort();

@@ -236,7 +236,7 @@ static void put_upstream(fc_exchange *ex, fc_text *out)
 
 static void put_limits(const fc_exchange *ex, fc_text *out)
 {
-    const fc_limit *refused = exchange_limit_refused(ex), *dry_run = exchange_limit_would(ex);
+    const fc_limit *refused = exchange_rejecting_limit(ex), *dry_run = exchange_dry_run_limit(ex);
     if (refused) {
         KEY(out, "limit");
         put_string(out, refused->name);
@@ -287,7 +287,7 @@ static void put_fields(fc_exchange *ex, fc_text *out)
         put_string(out, clip((fc_slice){referer.p, query ? (size_t)(query - referer.p) : referer.n}, AGENT_MAX));
     }
     put_limits(ex, out);
-    const char *cached = ex->cache ? exchange_cache_word(ex) : NULL;
+    const char *cached = ex->cache ? exchange_cache_log_status(ex) : NULL;
     if (cached) {
         KEY(out, "cache");
         put_string(out, (fc_slice){cached, strlen(cached)});
@@ -298,12 +298,12 @@ static void put_fields(fc_exchange *ex, fc_text *out)
     }
 }
 
-void access_log_write(fc_exchange *ex)
+void proxy_write_access_log(fc_exchange *ex)
 {
     fc_proxy *proxy = proxy_of(ex->req);
     if (ex->route && !ex->route->log)
         return;
-    bool failure = ex->error || ex->status >= 500 || exchange_limit_would(ex);
+    bool failure = ex->error || ex->status >= 500 || exchange_dry_run_limit(ex);
     if (!failure && proxy->settings.log_sample < 1.0) {
         /* Sample with an accumulator, which gives an exact rate without random numbers. */
         proxy->log_share += proxy->settings.log_sample;

@@ -34,14 +34,15 @@ static fc_slice reason_of(unsigned status)
     return (fc_slice){"", 0}; /* RFC 9112 4: a reason phrase may be empty */
 }
 
-void exchange_answer_fixed(fc_exchange *ex, const fc_router_match *match)
+void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match)
 {
-    const fc_fixed *fixed = ex->route->fixed;
+    const fc_direct_response *fixed = ex->route->fixed;
     bool has_body = fixed->status != 204 && fixed->status != 304;
     bool send_body = has_body && ex->req->head.method_id != FC_METHOD_HEAD;
     size_t inline_body = send_body && fixed->body.n <= 4096 ? fixed->body.n : 0;
-    fc_buf *buf = problem_room(ex, 256 + fixed->type.n + exchange_value_room(ex, &fixed->location) + inline_body +
-                                       exchange_answer_room(ex) + (ex->limited ? exchange_limit_room(ex) : 0));
+    fc_buf *buf = proxy_alloc_response(ex, 256 + fixed->type.n + exchange_value_size(ex, &fixed->location) +
+                                               inline_body + exchange_route_headers_size(ex) +
+                                               (ex->limit_state ? exchange_limit_headers_size(ex) : 0));
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
@@ -69,7 +70,7 @@ void exchange_answer_fixed(fc_exchange *ex, const fc_router_match *match)
         fc_text_u64(&out, fixed->body.n);
         FC_TEXT_LIT(&out, "\r\n");
     }
-    if (ex->limited)
-        exchange_limit_fields(ex, &out);
-    problem_finish_with(ex, buf, &out, fixed->status, send_body ? fixed->body : (fc_slice){NULL, 0});
+    if (ex->limit_state)
+        exchange_put_limit_headers(ex, &out);
+    proxy_send_response(ex, buf, &out, fixed->status, send_body ? fixed->body : (fc_slice){NULL, 0});
 }

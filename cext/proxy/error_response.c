@@ -23,7 +23,7 @@ static const struct {
     [PROBLEM_EXPECTATION] = {417, "expectation-failed", "Expectation Failed", "expectation"},
     [PROBLEM_HEADER_TOO_LARGE] = {431, "header-too-large", "Request Header Fields Too Large", "header_limit"},
     [PROBLEM_UNKNOWN_CODING] = {501, "unknown-coding", "Not Implemented", "not_implemented"},
-    [PROBLEM_BAD_ANSWER] = {502, "bad-response", "Bad Gateway", "bad_response"},
+    [PROBLEM_BAD_RESPONSE] = {502, "bad-response", "Bad Gateway", "bad_response"},
     [PROBLEM_UPSTREAM_CLOSED] = {502, "bad-response", "Bad Gateway", "upstream_closed"},
     [PROBLEM_CONNECT_FAILED] = {502, "connect-failed", "Bad Gateway", "connect"},
     [PROBLEM_NO_TARGET] = {503, "no-target", "Service Unavailable", "no_target"},
@@ -59,7 +59,7 @@ static const struct {
     [PROBLEM_AUTH + FC_AUTH_BUSY] = {503, "auth-unavailable", "Service Unavailable", "auth_busy"},
 };
 
-enum problem problem_of(int status)
+enum problem proxy_problem_for_status(int status)
 {
     for (unsigned i = 0; i < FC_ARRAY_LEN(problems); i++)
         if (problems[i].status == status)
@@ -76,7 +76,7 @@ static void put_common(fc_exchange *ex, fc_text *out, const char *extra)
         fc_text_put(out, extra, strlen(extra));
     /* If the route's headers do not fit, omit them instead of sending a truncated line. */
     fc_text before = *out;
-    exchange_answer_fields(ex, 0, out);
+    exchange_put_route_headers(ex, 0, out);
     if (out->overflow && !before.overflow)
         *out = before;
     if (!ex->keep_client)
@@ -97,7 +97,7 @@ static void finish(fc_exchange *ex, fc_buf *buf, const fc_text *out)
     fc_http_end(req, keep);
 }
 
-fc_buf *problem_room(fc_exchange *ex, size_t n)
+fc_buf *proxy_alloc_response(fc_exchange *ex, size_t n)
 {
     fc_buf *buf = fc_buf_get(ex->req->server->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
     if (!buf) { /* There is no memory for an error response either. */
@@ -107,7 +107,7 @@ fc_buf *problem_room(fc_exchange *ex, size_t n)
     return buf;
 }
 
-void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status, fc_slice body)
+void proxy_send_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status, fc_slice body)
 {
     fc_http_req *req = ex->req;
     ex->status = status;
@@ -117,8 +117,8 @@ void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
     FC_TEXT_LIT(out, "\r\n");
     if (out->overflow) {
         fc_buf_unref(buf);
-        problem_answer(ex, PROBLEM_HEADER_TOO_LARGE, "the response headers generated for this request are too large",
-                       NULL);
+        proxy_send_error(ex, PROBLEM_HEADER_TOO_LARGE, "the response headers generated for this request are too large",
+                         NULL);
         return;
     }
     if (body.n && body.n <= (size_t)(out->end - out->p))
@@ -129,7 +129,7 @@ void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
         if (rc < 0 || fc_http_send_copy(req, body.p, body.n) < 0) {
             fc_buf_unref(buf);
             ex->response_started = true; /* Part of the response may have been queued. */
-            exchange_cut(ex);
+            exchange_abort(ex);
             return;
         }
     }
@@ -142,18 +142,18 @@ static void send_grpc_error(fc_exchange *ex, fc_buf *buf, enum problem problem, 
     fc_text out = fc_text_at(buf->data, buf->cap);
     FC_TEXT_LIT(&out, "HTTP/1.1 200 OK\r\nContent-Type: application/grpc");
     put_common(ex, &out, extra);
-    exchange_grpc_fields(ex, problem, detail, &out);
+    exchange_put_grpc_headers(ex, problem, detail, &out);
     FC_TEXT_LIT(&out, "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n");
     finish(ex, buf, &out);
 }
 
-void problem_answer(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
+void proxy_send_error(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
-    problem_answer_with(ex, problem, detail, extra, NULL);
+    proxy_send_error_with(ex, problem, detail, extra, NULL);
 }
 
-void problem_answer_with(fc_exchange *ex, enum problem problem, const char *detail, const char *extra,
-                         const char *members)
+void proxy_send_error_with(fc_exchange *ex, enum problem problem, const char *detail, const char *extra,
+                           const char *members)
 {
     fc_http_req *req = ex->req;
     const char *title = problems[problem].title, *slug = problems[problem].slug;
@@ -162,7 +162,8 @@ void problem_answer_with(fc_exchange *ex, enum problem problem, const char *deta
     fc_lease_cancel(&ex->lease);
     ex->keep_client = fc_http_may_keep(req) && req->body_done;
     char body[PROBLEM_BYTES];
-    fc_buf *buf = problem_room(ex, sizeof body + HEAD_BYTES + (extra ? strlen(extra) : 0) + exchange_answer_room(ex));
+    fc_buf *buf = proxy_alloc_response(ex, sizeof body + HEAD_BYTES + (extra ? strlen(extra) : 0) +
+                                               exchange_route_headers_size(ex));
     if (!buf)
         return;
     if (ex->grpc) {
@@ -200,12 +201,12 @@ void problem_answer_with(fc_exchange *ex, enum problem problem, const char *deta
     finish(ex, buf, &out);
 }
 
-void problem_options(fc_exchange *ex)
+void proxy_send_options(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
     ex->status = 204;
     ex->keep_client = fc_http_may_keep(req) && req->body_done;
-    fc_buf *buf = problem_room(ex, FC_BUF_SMALL);
+    fc_buf *buf = proxy_alloc_response(ex, FC_BUF_SMALL);
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);

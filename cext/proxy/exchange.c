@@ -2,7 +2,7 @@
  * forward.c sends the request to the upstream, and relay.c relays the response. */
 #include "exchange.h"
 
-/* --- completion and errors --- */
+/* --- completion and errors ---------------------------------------------------------------------------------------- */
 
 void exchange_finish(fc_exchange *ex)
 {
@@ -14,20 +14,20 @@ void exchange_finish(fc_exchange *ex)
     fc_loop_timer_cancel(proxy->server.loop, &ex->total);
     fc_lease_cancel(&ex->lease);
     if (ex->wait.pending)
-        fc_auth_leave(&ex->wait);
+        fc_auth_cancel(&ex->wait);
     if (ex->mirror)
-        exchange_mirror_leave(ex);
+        exchange_mirror_detach(ex);
     if (ex->hook)
-        exchange_hook_leave(ex);
+        exchange_hook_cancel(ex);
     if (ex->has_body)
         fc_outq_clear(&ex->body);
     fc_grow_reset(&ex->replay, 0);
     if (ex->encoder)
         exchange_encode_free(ex);
     if (ex->response_decoder)
-        exchange_unpack_free(ex);
+        exchange_decode_free(ex);
     if (ex->request_decoder)
-        exchange_unpack_request_free(ex);
+        exchange_decode_request_free(ex);
     if (ex->admitted_ns)
         exchange_admit_end(ex);
     uint64_t *row = proxy->metrics.row;
@@ -44,7 +44,7 @@ void exchange_finish(fc_exchange *ex)
                            (ex->first_byte_ns - ex->leased_ns) / FC_NS_PER_US);
     }
     if (proxy->log)
-        access_log_write(ex);
+        proxy_write_access_log(ex);
     if (ex->trace.sampled && proxy->tracing.spans)
         exchange_trace_end(ex);
     if (ex->limit_state)
@@ -80,7 +80,7 @@ static void abort_response(fc_exchange *ex, enum problem problem)
     if (!ex->error)
         ex->error = "response_truncated";
     count(proxy_of(req), FC_CELL_UPSTREAM_FAILURES, 1);
-    bool sent_trailers = ex->grpc && exchange_grpc_cut(ex, problem);
+    bool sent_trailers = ex->grpc && exchange_grpc_abort(ex, problem);
     if (sent_trailers)
         fc_http_flush(req);
     exchange_finish(ex);
@@ -90,7 +90,7 @@ static void abort_response(fc_exchange *ex, enum problem problem)
         fc_http_abort(req);
 }
 
-void exchange_cut(fc_exchange *ex) { abort_response(ex, PROBLEM_UPSTREAM_CLOSED); }
+void exchange_abort(fc_exchange *ex) { abort_response(ex, PROBLEM_UPSTREAM_CLOSED); }
 
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
@@ -102,34 +102,34 @@ void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, co
         abort_response(ex, problem);
         return;
     }
-    if (ex->cache && exchange_cache_answer_stale(ex, "stale-if-error"))
+    if (ex->cache && exchange_cache_serve_stale(ex, "stale-if-error"))
         return;
     count(proxy_of(ex->req), FC_CELL_UPSTREAM_FAILURES, 1);
-    problem_answer(ex, problem, detail, extra);
+    proxy_send_error(ex, problem, detail, extra);
 }
 
 static void on_total(fc_timer *timer, void *ctx)
 {
     (void)ctx;
     fc_exchange *ex = FC_CONTAINER_OF(timer, fc_exchange, total);
-    if (ex->state == EX_PARK) { /* A timeout during authentication is not an upstream failure. */
-        problem_answer(ex, (enum problem)(PROBLEM_AUTH + FC_AUTH_UNAVAILABLE), "credential verification timed out",
-                       "Retry-After: 1\r\n");
+    if (ex->state == EX_AUTH_WAIT) { /* A timeout during authentication is not an upstream failure. */
+        proxy_send_error(ex, (enum problem)(PROBLEM_AUTH + FC_AUTH_UNAVAILABLE), "credential verification timed out",
+                         "Retry-After: 1\r\n");
         return;
     }
     if (ex->state == EX_QUOTA) { /* A timeout while waiting for Redis is not an upstream failure. */
-        problem_answer(ex, PROBLEM_TOTAL_TIMEOUT, "the route's total timeout expired during the rate limit check",
-                       NULL);
+        proxy_send_error(ex, PROBLEM_TOTAL_TIMEOUT, "the route's total timeout expired during the rate limit check",
+                         NULL);
         return;
     }
     exchange_fail(ex, PROBLEM_TOTAL_TIMEOUT, "the request exceeded the route's total timeout", NULL);
 }
 
-/* --- from the client --------------------------------------------------------------------------------------------- */
+/* --- from the client ---------------------------------------------------------------------------------------------- */
 
 void exchange_drained(fc_exchange *ex)
 {
-    if (ex->response_decoder && exchange_unpack_go(ex) != UNPACK_DONE)
+    if (ex->response_decoder && exchange_decode_pump(ex) != DECODE_NEEDS_INPUT)
         return;
     if (ex->state == EX_CACHED) {
         exchange_cache_drain(ex);
@@ -137,7 +137,7 @@ void exchange_drained(fc_exchange *ex)
     }
     if (!ex->lease.conn || !exchange_upstream(ex)->paused || ex->state == EX_HOOK)
         return;
-    exchange_watch(ex, ex->state == EX_TUNNEL ? ex->route->tunnel_idle_ms : ex->route->between_bytes_ms);
+    exchange_set_timeout(ex, ex->state == EX_TUNNEL ? ex->route->tunnel_idle_ms : ex->route->between_bytes_ms);
     if (ex->state == EX_AWAIT && ex->request_done)
         fc_lease_resume(&ex->lease);
     fc_conn_resume(exchange_upstream(ex));
@@ -168,7 +168,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
     count(proxy_of(req), FC_CELL_CLIENT_ABORTS, 1);
     fc_lease_cancel(&ex->lease);
     if (failures[why].text && !ex->response_started && !req->ended) {
-        problem_answer(ex, failures[why].problem, failures[why].text, NULL);
+        proxy_send_error(ex, failures[why].problem, failures[why].text, NULL);
         return;
     }
     if (!ex->response_started)
@@ -206,7 +206,7 @@ static void on_refuse(fc_http_req *req, int status, const char *reason)
 {
     fc_exchange *ex = begin(req);
     count(proxy_of(req), FC_CELL_REFUSED, 1);
-    problem_answer(ex, problem_of(status), reason, NULL);
+    proxy_send_error(ex, proxy_problem_for_status(status), reason, NULL);
 }
 
 /* Respond with 405 and an Allow header that lists the methods of the matching routes. */
@@ -233,7 +233,8 @@ static void reject_method(fc_exchange *ex, const fc_router_match *match)
     }
     FC_TEXT_LIT(&out, "\r\n");
     *out.p = 0;
-    problem_answer(ex, PROBLEM_METHOD, "the request method is not allowed for this path", out.overflow ? NULL : allow);
+    proxy_send_error(ex, PROBLEM_METHOD, "the request method is not allowed for this path",
+                     out.overflow ? NULL : allow);
 }
 
 /* Return whether the request is addressed to the gateway itself: `OPTIONS *`, or OPTIONS with Max-Forwards: 0. */
@@ -273,7 +274,7 @@ static uint64_t affinity_hash(const fc_exchange *ex, const fc_router_match *matc
     case FC_HASH_PATH:
         break;
     case FC_HASH_HEADER:
-        key = exchange_field(req, route->hash_name);
+        key = exchange_header(req, route->hash_name);
         break;
     case FC_HASH_COOKIE:
         key = exchange_cookie(req, route->hash_name);
@@ -305,7 +306,7 @@ fc_router_request exchange_router_request(fc_exchange *ex)
 }
 
 /* Find the route for the request, with `method` in place of its own unless that is NULL. */
-static fc_router_answer find_route(fc_exchange *ex, const fc_slice *method, fc_router_match *match)
+static fc_router_result find_route(fc_exchange *ex, const fc_slice *method, fc_router_match *match)
 {
     fc_router_request q = exchange_router_request(ex);
     if (method) {
@@ -315,21 +316,21 @@ static fc_router_answer find_route(fc_exchange *ex, const fc_slice *method, fc_r
     return fc_router_find(ex->table->router, &q, match, proxy_of(ex->req)->scratch);
 }
 
-static void reject_unrouted(fc_exchange *ex, fc_router_answer result, const fc_router_match *match)
+static void reject_unrouted(fc_exchange *ex, fc_router_result result, const fc_router_match *match)
 {
     count(proxy_of(ex->req), FC_CELL_UNROUTED, 1);
     if (result == FC_ROUTER_METHOD)
         reject_method(ex, match);
     else if (result == FC_ROUTER_BAD_PATH)
-        problem_answer(ex, match->path_error == FC_PATH_TOO_LONG ? PROBLEM_URL_TOO_LONG : PROBLEM_BAD_REQUEST,
-                       fc_path_error_text(match->path_error), NULL);
+        proxy_send_error(ex, match->path_error == FC_PATH_TOO_LONG ? PROBLEM_URL_TOO_LONG : PROBLEM_BAD_REQUEST,
+                         fc_path_error_text(match->path_error), NULL);
     else if (result != FC_ROUTER_AMBIGUOUS)
-        problem_answer(ex, PROBLEM_NO_ROUTE, "no route matches this host and path", NULL);
+        proxy_send_error(ex, PROBLEM_NO_ROUTE, "no route matches this host and path", NULL);
     else if (!exchange_redirect_to_slash(ex, match->rank))
-        problem_answer(ex, PROBLEM_BAD_REQUEST,
-                       "the request is ambiguous: an upstream could read it as one for a more protected route; "
-                       "if this path is meant to be open, it needs a route of its own",
-                       NULL);
+        proxy_send_error(ex, PROBLEM_BAD_REQUEST,
+                         "the request is ambiguous: an upstream could read it as one for a more protected route; "
+                         "if this path is meant to be open, it needs a route of its own",
+                         NULL);
 }
 
 bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
@@ -337,14 +338,15 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
     if (ex->head_out)
         return true;
     if (ex->route->coding && ex->route->coding->decompress_requests)
-        exchange_code_choose_request(ex);
+        exchange_select_request_decoding(ex);
     int status = exchange_build_request(ex, match);
     if (status) {
-        problem_answer(ex, problem_of(status),
-                       status == 508 ? "proxy loop detected: the request has passed through this gateway too many times"
-                       : status == 400 ? "the rewritten path must not contain a dot segment or be ambiguous"
-                                       : "the request headers do not fit in the forwarding buffer",
-                       NULL);
+        proxy_send_error(ex, proxy_problem_for_status(status),
+                         status == 508
+                             ? "proxy loop detected: the request has passed through this gateway too many times"
+                         : status == 400 ? "the rewritten path must not contain a dot segment or be ambiguous"
+                                         : "the request headers do not fit in the forwarding buffer",
+                         NULL);
         return false;
     }
     if (ex->route->upstream->settings.balance == FC_BALANCE_HASH)
@@ -374,7 +376,7 @@ static bool overrides_with_write(const fc_http_req *req)
     return false;
 }
 
-void exchange_send_on(fc_exchange *ex)
+void exchange_send_upstream(fc_exchange *ex)
 {
     if (ex->route->upstream->adaptive && !ex->admitted_ns && !exchange_admit(ex))
         return;
@@ -390,16 +392,16 @@ void exchange_send_on(fc_exchange *ex)
 static void fetch(fc_exchange *ex, const fc_router_match *match)
 {
     if (!(ex->route->cache && exchange_cache_lookup(ex, match)) && exchange_prepare(ex, match))
-        exchange_send_on(ex);
+        exchange_send_upstream(ex);
 }
 
-void exchange_hooked_request(fc_exchange *ex) { fetch(ex, NULL); }
+void exchange_after_request_hook(fc_exchange *ex) { fetch(ex, NULL); }
 
 /* Continues after authentication and rate limits. The request hook may deny access too, so it precedes the cache. */
 static void forward(fc_exchange *ex, const fc_router_match *match)
 {
     if (ex->route->fixed) {
-        exchange_answer_fixed(ex, match);
+        exchange_send_direct_response(ex, match);
         return;
     }
     ex->mirror_to = ex->route->mirror;
@@ -430,16 +432,16 @@ static void authenticate(fc_exchange *ex, const fc_router_match *match)
 static void resume_at(fc_exchange *ex, void (*stage)(fc_exchange *ex, const fc_router_match *match))
 {
     fc_router_match match;
-    fc_router_answer result = find_route(ex, NULL, &match);
+    fc_router_result result = find_route(ex, NULL, &match);
     if (result == FC_ROUTER_FOUND)
         stage(ex, &match);
     else
         reject_unrouted(ex, result, &match);
 }
 
-void exchange_enter(fc_exchange *ex) { resume_at(ex, authenticate); }
-void exchange_go_on(fc_exchange *ex) { resume_at(ex, check_user_limits); }
-void exchange_admitted(fc_exchange *ex) { resume_at(ex, forward); }
+void exchange_resume_auth(fc_exchange *ex) { resume_at(ex, authenticate); }
+void exchange_resume_user_limits(fc_exchange *ex) { resume_at(ex, check_user_limits); }
+void exchange_resume_forward(fc_exchange *ex) { resume_at(ex, forward); }
 
 /* Handle a CORS preflight with the route that the actual request would match. Returns whether it responded. */
 static bool preflight(fc_exchange *ex)
@@ -459,26 +461,26 @@ static void on_request(fc_http_req *req)
     fc_exchange *ex = begin(req);
     fc_proxy *proxy = proxy_of(req);
     const fc_http1_head *head = &req->head;
-    if (exchange_believes(req))
+    if (exchange_peer_is_trusted(req))
         exchange_adopt_request_id(ex);
     ex->request_done = req->body_done;
     ex->grpc = req->patient = exchange_is_grpc(req);
     if (head->method_id == FC_METHOD_CONNECT || head->method_id == FC_METHOD_TRACE) {
         /* CONNECT would make the gateway an open relay, and TRACE enables cross-site tracing. */
-        problem_answer(ex, PROBLEM_METHOD, "the CONNECT and TRACE methods are not allowed", "Allow: GET, HEAD\r\n");
+        proxy_send_error(ex, PROBLEM_METHOD, "the CONNECT and TRACE methods are not allowed", "Allow: GET, HEAD\r\n");
         return;
     }
     const char *invalid = exchange_check_request(req);
     if (invalid) {
-        problem_answer(ex, PROBLEM_BAD_REQUEST, invalid, NULL);
+        proxy_send_error(ex, PROBLEM_BAD_REQUEST, invalid, NULL);
         return;
     }
     if (is_last_hop(req)) {
-        problem_options(ex);
+        proxy_send_options(ex);
         return;
     }
     if (!proxy->table) {
-        problem_answer(ex, PROBLEM_NO_ROUTE, "no routes are configured", NULL);
+        proxy_send_error(ex, PROBLEM_NO_ROUTE, "no routes are configured", NULL);
         return;
     }
     fc_router_match match;
@@ -486,7 +488,7 @@ static void on_request(fc_http_req *req)
     ex->table->refs++;
     if (ex->table->has_cors && preflight(ex))
         return;
-    fc_router_answer result = find_route(ex, NULL, &match);
+    fc_router_result result = find_route(ex, NULL, &match);
     if (result != FC_ROUTER_FOUND) {
         reject_unrouted(ex, result, &match);
         return;
@@ -494,7 +496,7 @@ static void on_request(fc_http_req *req)
     ex->route = &ex->table->routes[match.index];
     uint64_t max = ex->route->body_bytes_max;
     if (max && head->framing == FC_BODY_LENGTH && head->content_length > max) {
-        problem_answer(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
+        proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
         return;
     }
     ex->upgrade = may_upgrade(req);

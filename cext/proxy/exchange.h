@@ -14,7 +14,7 @@
 
 enum fc_exchange_state {
     EX_ROUTE,
-    EX_PARK,
+    EX_AUTH_WAIT,
     EX_QUOTA,
     EX_CACHE_WAIT,
     EX_CACHED,
@@ -22,7 +22,7 @@ enum fc_exchange_state {
     EX_LEASE,
     EX_AWAIT,
     EX_RELAY,
-    EX_UNPACK,
+    EX_DECOMPRESS,
     EX_TUNNEL
 };
 
@@ -37,16 +37,16 @@ struct fc_exchange {
     uint32_t pos, last_len;
     uint32_t sends; /* times the head was written to a connection */
     uint8_t state;
-    bool request_chunked; /* The request body is forwarded with chunked encoding. */
-    bool request_done;    /* The whole request has been queued for the upstream. */
-    bool body_sent;       /* Some of the body has been taken from the client. */
-    bool body_lost;       /* `replay` lacks part of the consumed body, so the request cannot be retried. */
-    bool deaf;            /* A write to the upstream failed. Data that it already sent is still read. */
-    bool client_fin;      /* The client has half-closed the tunnel. */
-    bool answered;        /* a final response head has been queued for the client */
-    bool upgrade;         /* The client's Upgrade header is forwarded. */
-    bool grpc;            /* The request is a gRPC call. */
-    int8_t grpc_status;   /* The response's grpc-status, or -1 if unknown. */
+    bool request_chunked;  /* The request body is forwarded with chunked encoding. */
+    bool request_done;     /* The whole request has been queued for the upstream. */
+    bool body_sent;        /* Some of the body has been taken from the client. */
+    bool body_lost;        /* `replay` lacks part of the consumed body, so the request cannot be retried. */
+    bool write_failed;     /* A write to the upstream failed. Data that it already sent is still read. */
+    bool client_fin;       /* The client has half-closed the tunnel. */
+    bool response_started; /* a final response head has been queued for the client */
+    bool upgrade;          /* The client's Upgrade header is forwarded. */
+    bool grpc;             /* The request is a gRPC call. */
+    int8_t grpc_status;    /* The response's grpc-status, or -1 if unknown. */
     bool keep_client;
     bool reply_chunked; /* The response body is sent with chunked encoding. */
     bool upstream_reusable;
@@ -59,8 +59,8 @@ struct fc_exchange {
     uint64_t reply_left;
     fc_chunked reply_chunks;
     uint64_t reply_bytes; /* body bytes relayed */
-    uint64_t hash;        /* for consistent hashing */
-    uint32_t watch_ms;    /* length of the timeout that is running on the upstream connection */
+    uint64_t hash;        /* Key hash for consistent hashing. */
+    uint32_t timeout_ms;  /* length of the timeout that is running on the upstream connection */
     uint64_t leased_ns, first_byte_ns;
     uint64_t latency_ns;  /* From the end of the request to the response head; 0 if the client determined it. */
     uint64_t admitted_ns; /* Start of the adaptive concurrency sample; 0 if the exchange holds no permit. */
@@ -69,29 +69,29 @@ struct fc_exchange {
     fc_buf *req_mem;                    /* Keeps the memory of `flush` alive while it is queued. */
     fc_buf *framing;                    /* chunk heads and trailers of the request */
     fc_slice subject;                   /* The authenticated subject; points into `identity`. */
-    fc_buf *limited;                    /* Holds an fc_limit_state, or NULL if the route has no limits. */
+    fc_buf *limit_state;                /* Holds an fc_limit_state, or NULL if the route has no limits. */
     const char *error;                  /* Error code for the access log (see PROTOCOL.md), or NULL. */
     char request_id[FC_REQUEST_ID_MAX]; /* From a trusted proxy, or 16 random hex digits. */
     uint8_t request_id_len;
     uint8_t auth_reason;       /* The fc_auth_reason to report if no provider accepts the request. */
     uint32_t auth_next;        /* Index of the next auth provider to try. */
-    fc_auth_wait wait;         /* Registered in state EX_PARK. */
-    fc_buf *identity;          /* Holds the fc_auth_verdict, subject and identity headers. */
+    fc_auth_wait wait;         /* Registered in state EX_AUTH_WAIT. */
+    fc_buf *identity;          /* Holds the fc_auth_result, subject and identity headers. */
     fc_slice identity_fields;  /* Identity header lines for the upstream. */
     fc_trace trace;            /* trace.span is 0 if tracing is off. */
     fc_hook_call *hook;        /* The hook call that is buffering a body or running. */
-    bool collecting;           /* Body bytes are being buffered for the hook. */
+    bool hook_buffering;       /* Body bytes are being buffered for the hook. */
     bool hook_changed_headers; /* Set only for the request hook of a route with a cache. */
     bool has_body;             /* `body` holds the complete request body. */
     fc_outq body;
-    fc_grow replay;                                  /* a copy of the body so far, for a retry at an HTTP/2 upstream */
-    fc_encoder *encoder;                             /* Response compressor, or NULL. */
-    uint8_t coding;                                  /* The encoder's fc_coding. */
-    struct exchange_unpack *unpack, *unpack_request; /* Body decompressors, or NULL. */
-    bool coding_varies;                              /* The response depends on Accept-Encoding. */
-    const fc_mirror *mirror_to;                      /* The route's mirror settings; cleared once mirroring starts. */
-    struct exchange_mirror *mirror;                  /* The mirrored request, which also receives the body. */
-    struct cached_use *cache;                        /* NULL if the request does not use the cache. */
+    fc_grow replay;      /* a copy of the body so far, for a retry at an HTTP/2 upstream */
+    fc_encoder *encoder; /* Response compressor, or NULL. */
+    uint8_t coding;      /* The encoder's fc_coding. */
+    struct decompressor *response_decoder, *request_decoder; /* Body decompressors, or NULL. */
+    bool coding_varies;                                      /* The response depends on Accept-Encoding. */
+    const fc_mirror *mirror_to;     /* The route's mirror settings; cleared once mirroring starts. */
+    struct exchange_mirror *mirror; /* The mirrored request, which also receives the body. */
+    struct cached_context *cache;   /* NULL if the request does not use the cache. */
     fc_buf *cache_mem;
     bool invalidates; /* A successful response invalidates the cached responses for this URL. */
     fc_router_tested tested_headers;
@@ -106,16 +106,16 @@ static inline void count(fc_proxy *proxy, fc_proxy_cell cell, uint64_t n)
         proxy->metrics.row[proxy->metrics.cell[cell]] += n;
 }
 
-/* --- headers.c, request_values.c --- */
+/* --- headers.c, request_values.c ---------------------------------------------------------------------------------- */
 
 /* Merge the slashes at the start of the path written since `start`. URL parsers read "//a/b" as "/b" on the host "a".
  */
 void exchange_merge_leading_slashes(fc_text *out, char *start);
-/* Build the upstream request head in ex->head_out, to be completed by exchange_seal_request. Returns 0 or an HTTP error
- * status. */
+/* Build the upstream request head in ex->head_out, to be completed by exchange_finalize_request. Returns 0 or an HTTP
+ * error status. */
 int exchange_build_request(fc_exchange *ex, const fc_router_match *match);
 /* Complete the request head, adding the leased endpoint's Host if needed. Returns false if it does not fit. */
-bool exchange_seal_request(fc_exchange *ex);
+bool exchange_finalize_request(fc_exchange *ex);
 void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out);
 void exchange_build_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out);
 /* Return the client's address, using X-Forwarded-For from trusted proxies. */
@@ -126,14 +126,14 @@ static inline fc_slice exchange_scheme(const fc_http_req *req)
     return fc_http_secure(req) ? (fc_slice){"https", 5} : (fc_slice){"http", 4};
 }
 /* Return the value of the first header, cookie or query parameter with this name, or an empty slice. */
-fc_slice exchange_field(const fc_http_req *req, fc_slice name);
+fc_slice exchange_header(const fc_http_req *req, fc_slice name);
 fc_slice exchange_cookie(const fc_http_req *req, fc_slice name);
 fc_slice exchange_query(const fc_http_req *req, fc_slice name);
 /* Return the value of a header, cookie or query parameter, or an empty slice if it is absent or repeated in any
  * spelling. A cookie value is trimmed and unquoted. */
-fc_slice exchange_only_field(const fc_http_req *req, fc_slice name);
-fc_slice exchange_only_cookie(const fc_http_req *req, fc_slice name);
-fc_slice exchange_only_query(const fc_http_req *req, fc_slice name);
+fc_slice exchange_unique_header(const fc_http_req *req, fc_slice name);
+fc_slice exchange_unique_cookie(const fc_http_req *req, fc_slice name);
+fc_slice exchange_unique_query(const fc_http_req *req, fc_slice name);
 #define FC_HOST_MAX 256
 /* Write the requested host to `lower` and return it: in lower case, without the port, and truncated to 255 bytes. */
 fc_slice exchange_host(const fc_http_req *req, char lower[FC_HOST_MAX]);
@@ -150,24 +150,23 @@ bool exchange_is_restricted_header(fc_http_field id, fc_slice name);
 bool exchange_strips_header(const void *exchange, const fc_http1_field *field);
 
 /* Return whether the peer is a trusted proxy. */
-bool exchange_believes(const fc_http_req *req);
+bool exchange_peer_is_trusted(const fc_http_req *req);
 
 /* --- request_check.c ---------------------------------------------------------------------------------------------- */
 
 /* Return why the method, host or a header name must be rejected with 400, or NULL. */
 const char *exchange_check_request(const fc_http_req *req);
 
-/* --- trace.c; REQUIRES: tracing is on ------------------------------------------------------------------------------
- */
+/* --- trace.c; REQUIRES: tracing is on ----------------------------------------------------------------------------- */
 
 void exchange_trace_begin(fc_exchange *ex);
 /* Return whether an incoming trace header must be dropped in favor of the gateway's trace context. */
 bool exchange_trace_replaces(const fc_exchange *ex, fc_http_field id, fc_slice name);
-void exchange_trace_fields(const fc_exchange *ex, fc_text *out);
+void exchange_put_trace_headers(const fc_exchange *ex, fc_text *out);
 /* Queue the span of a finished, sampled exchange for export. */
 void exchange_trace_end(fc_exchange *ex);
 
-/* --- error_response.c --- */
+/* --- error_response.c --------------------------------------------------------------------------------------------- */
 
 /* Errors that the gateway generates. The gateway's PROTOCOL.md lists the status, problem type and log code of each. */
 enum problem {
@@ -182,7 +181,7 @@ enum problem {
     PROBLEM_EXPECTATION,
     PROBLEM_HEADER_TOO_LARGE,
     PROBLEM_UNKNOWN_CODING,
-    PROBLEM_BAD_ANSWER,
+    PROBLEM_BAD_RESPONSE,
     PROBLEM_UPSTREAM_CLOSED,
     PROBLEM_CONNECT_FAILED,
     PROBLEM_NO_TARGET,
@@ -203,51 +202,51 @@ enum problem {
 };
 
 /* Map an HTTP error status to a problem. Unknown statuses map to PROBLEM_BAD_REQUEST. */
-enum problem problem_of(int status);
+enum problem proxy_problem_for_status(int status);
 /* Send an RFC 9457 error response and end the exchange. `extra` holds additional CRLF-terminated header lines, or is
  * NULL. */
-void problem_answer(fc_exchange *ex, enum problem problem, const char *detail, const char *extra);
+void proxy_send_error(fc_exchange *ex, enum problem problem, const char *detail, const char *extra);
 /* Send an error response with additional JSON `members`, each preceded by a comma. `members` may be NULL. */
-void problem_answer_with(fc_exchange *ex, enum problem problem, const char *detail, const char *extra,
-                         const char *members);
+void proxy_send_error_with(fc_exchange *ex, enum problem problem, const char *detail, const char *extra,
+                           const char *members);
 
 /* Respond with 204 and an Allow header to an OPTIONS request that is addressed to the gateway. */
-void problem_options(fc_exchange *ex);
+void proxy_send_options(fc_exchange *ex);
 
 /* Allocate a buffer for a gateway-generated response. On failure, aborts the exchange and returns NULL. */
-fc_buf *problem_room(fc_exchange *ex, size_t n);
+fc_buf *proxy_alloc_response(fc_exchange *ex, size_t n);
 /* Append the common headers to the head in `out`, send it with `body`, and end the exchange. Takes ownership of `buf`.
  * If the head overflows, responds with 431 instead, because client-supplied values caused that. */
-void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status, fc_slice body);
-static inline void problem_finish(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status)
+void proxy_send_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status, fc_slice body);
+static inline void proxy_send_empty_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status)
 {
-    problem_finish_with(ex, buf, out, status, (fc_slice){NULL, 0});
+    proxy_send_response(ex, buf, out, status, (fc_slice){NULL, 0});
 }
 
-/* --- transform/edit.c --- */
+/* --- transform/edit.c --------------------------------------------------------------------------------------------- */
 
-typedef enum fc_fate { FC_FATE_KEEP, FC_FATE_DROP, FC_FATE_RENAME } fc_fate;
+typedef enum fc_edit_action { FC_ACTION_KEEP, FC_ACTION_DROP, FC_ACTION_RENAME } fc_edit_action;
 
 /* Return whether to keep, drop or rename a received header or parameter. Sets a bit in *seen for each matching edit. */
-fc_fate exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed);
+fc_edit_action exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed);
 /* Return what the route's transforms do with a request header of this name. */
-fc_fate exchange_request_header_fate(const fc_route *route, fc_slice name);
+fc_edit_action exchange_request_header_action(const fc_route *route, fc_slice name);
 /* Write the headers of SET and ADD edits, and of DEFAULT edits that are not in `seen`. `match` is NULL if there are no
  * path parameters. */
 void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edits, uint64_t seen,
                         const fc_router_match *match);
-size_t exchange_edits_room(const fc_exchange *ex, const fc_edits *edits);
-size_t exchange_value_room(const fc_exchange *ex, const fc_value *value);
+size_t exchange_edits_size(const fc_exchange *ex, const fc_edits *edits);
+size_t exchange_value_size(const fc_exchange *ex, const fc_value *value);
 void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *value, const fc_router_match *match,
                         bool in_query);
 /* Write "?" and the query after applying edits and stripping credentials. Writes nothing if no parameter remains. */
 void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edits *edits,
                                const fc_router_match *match);
 
-/* --- transform/cors.c; REQUIRES ex->route->cors --- */
+/* --- transform/cors.c; REQUIRES ex->route->cors ------------------------------------------------------------------- */
 
-size_t exchange_cors_room(const fc_exchange *ex);
-void exchange_cors_fields(const fc_exchange *ex, fc_text *out);
+size_t exchange_cors_size(const fc_exchange *ex);
+void exchange_put_cors_headers(const fc_exchange *ex, fc_text *out);
 /* Return whether the request is a CORS preflight, and set *method to the requested method. Needs no route. */
 bool exchange_wants_preflight(const fc_http_req *req, fc_slice *method);
 void exchange_preflight(fc_exchange *ex, fc_slice method);
@@ -259,57 +258,57 @@ bool exchange_is_grpc(const fc_http_req *req);
 /* Return the grpc-timeout of any request in ms, or 0 if it has none. */
 uint32_t exchange_grpc_timeout(const fc_http_req *req);
 /* Write the grpc-status and grpc-message headers for `problem`. REQUIRES ex->grpc. */
-void exchange_grpc_fields(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out);
+void exchange_put_grpc_headers(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out);
 /* Set ex->grpc_status from the upstream's headers or trailers. REQUIRES ex->grpc. */
-void exchange_grpc_look(fc_exchange *ex, const char *base, const fc_http1_head *fields);
+void exchange_grpc_read_status(fc_exchange *ex, const char *base, const fc_http1_head *fields);
 /* End a partially sent gRPC response with error trailers. Returns false if trailers cannot be sent. */
-bool exchange_grpc_cut(fc_exchange *ex, enum problem problem);
+bool exchange_grpc_abort(fc_exchange *ex, enum problem problem);
 
-/* --- direct_response.c; REQUIRES ex->route->fixed --- */
+/* --- direct_response.c; REQUIRES ex->route->fixed ----------------------------------------------------------------- */
 
-void exchange_answer_fixed(fc_exchange *ex, const fc_router_match *match);
+void exchange_send_direct_response(fc_exchange *ex, const fc_router_match *match);
 
-/* --- router/slash_redirect.c --- */
+/* --- router/slash_redirect.c -------------------------------------------------------------------------------------- */
 
 /* Redirect an ambiguous request that matched the route of `rank`, if it only lacks a trailing slash. Otherwise return
  * false. */
 bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank);
 
-/* --- limits/adaptive_concurrency.c; REQUIRES: the upstream is adaptive --- */
+/* --- limits/adaptive_concurrency.c; REQUIRES: the upstream is adaptive -------------------------------------------- */
 
 /* Acquire an adaptive concurrency permit. Returns false after responding with 503. */
 bool exchange_admit(fc_exchange *ex);
 /* Release the adaptive concurrency permit. REQUIRES ex->admitted_ns. */
 void exchange_admit_end(fc_exchange *ex);
 
-/* --- transform/hook.c --- */
+/* --- transform/hook.c --------------------------------------------------------------------------------------------- */
 
-/* Start the request hook, which continues with exchange_hooked_request. REQUIRES: the route has one, and ex->head_out
- * is built. */
+/* Start the request hook, which continues with exchange_after_request_hook. REQUIRES: the route has one, and
+ * ex->head_out is built. */
 void exchange_hook_request(fc_exchange *ex);
-/* Start the route's response hook, which continues with exchange_hooked_reply. Returns true if the caller must pass the
- * body to exchange_hook_body, or false if the exchange is suspended or has ended. */
+/* Start the route's response hook, which continues with exchange_after_response_hook. Returns true if the caller must
+ * pass the body to exchange_hook_body, or false if the exchange is suspended or has ended. */
 bool exchange_hook_reply(fc_exchange *ex, const char *head, size_t n);
-/* Buffer body bytes for the hook. Returns false if they exceed its limit. REQUIRES ex->collecting. */
+/* Buffer body bytes for the hook. Returns false if they exceed its limit. REQUIRES ex->hook_buffering. */
 bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n);
 void exchange_hook_body_end(fc_exchange *ex);
 /* Cancel the hook call. REQUIRES ex->hook. */
-void exchange_hook_leave(fc_exchange *ex);
+void exchange_hook_cancel(fc_exchange *ex);
 /* Append the buffered request body to `to`. Returns 0 or -errno. */
 int exchange_hook_put_body(const fc_exchange *ex, fc_outq *to);
 
-/* --- transform/compress.c --- */
+/* --- transform/compress.c ----------------------------------------------------------------------------------------- */
 
 /* Decide whether to compress or decompress the response, before its head is built. Compression sets ex->encoder and
  * requires chunked framing. Decompression sets ex->response_decoder and makes the length unknown. REQUIRES
  * ex->route->coding. */
-void exchange_code_choose(fc_exchange *ex, const char *base, const fc_http1_head *head);
+void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head);
 /* Write the Content-Encoding and Vary headers. REQUIRES ex->coding_varies. */
-void exchange_code_fields(const fc_exchange *ex, fc_text *out);
-/* Set ex->unpack_request if the request body should be decompressed. Call this before building the request head. */
-void exchange_code_choose_request(fc_exchange *ex);
+void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out);
+/* Set ex->request_decoder if the request body should be decompressed. Call this before building the request head. */
+void exchange_select_request_decoding(fc_exchange *ex);
 /* Return whether a header becomes invalid when the content encoding changes. */
-bool exchange_code_changes(fc_slice name);
+bool exchange_is_encoding_header(fc_slice name);
 /* Compress body bytes and send them as chunks. Returns 0 or -errno. REQUIRES ex->encoder. */
 int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op);
 /* Finish the compressed stream and free the encoder. The caller sends the last chunk. Returns 0 or -errno. */
@@ -320,34 +319,34 @@ void exchange_encode_free(fc_exchange *ex);
  * bytes are free after the data. */
 int exchange_send_block(fc_exchange *ex, fc_buf *buf);
 
-/* --- transform/decompress.c --- */
+/* --- transform/decompress.c --------------------------------------------------------------------------------------- */
 
-enum unpack_state {
-    UNPACK_DONE,  /* All input is consumed, and more may be supplied. */
-    UNPACK_WAITS, /* Blocked on the receiver, or yielding to other connections. A drain callback resumes it. */
-    UNPACK_OVER,  /* the exchange has ended */
+enum decode_state {
+    DECODE_NEEDS_INPUT, /* All input is consumed, and more may be supplied. */
+    DECODE_BLOCKED,     /* Blocked on the receiver, or yielding to other connections. A drain callback resumes it. */
+    DECODE_ENDED,       /* the exchange has ended */
 };
 
 /* Start decompressing the response. Sets ex->response_decoder unless allocation fails. */
-void exchange_unpack_begin(fc_exchange *ex, fc_coding coding);
-/* Supply compressed response bytes, to be processed by exchange_unpack_go. REQUIRES: ex->response_decoder is set and
+void exchange_decode_begin(fc_exchange *ex, fc_coding coding);
+/* Supply compressed response bytes, to be processed by exchange_decode_pump. REQUIRES: ex->response_decoder is set and
  * has no pending input. */
-void exchange_unpack(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
-enum unpack_state exchange_unpack_go(fc_exchange *ex);
-bool exchange_unpack_waits(const fc_exchange *ex);
+void exchange_decode(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
+enum decode_state exchange_decode_pump(fc_exchange *ex);
+bool exchange_decode_pending(const fc_exchange *ex);
 /* Mark the end of the compressed response. The exchange ends once all output is queued. */
-void exchange_unpack_end(fc_exchange *ex);
-void exchange_unpack_free(fc_exchange *ex);
+void exchange_decode_end(fc_exchange *ex);
+void exchange_decode_free(fc_exchange *ex);
 /* Start decompressing the request body. Call this before building the request head. */
-void exchange_unpack_request_begin(fc_exchange *ex, fc_coding coding);
-/* Decompress and forward request bytes, pausing the client while input is pending. REQUIRES ex->unpack_request. */
-void exchange_unpack_request(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
-void exchange_unpack_request_end(fc_exchange *ex);
+void exchange_decode_request_begin(fc_exchange *ex, fc_coding coding);
+/* Decompress and forward request bytes, pausing the client while input is pending. REQUIRES ex->request_decoder. */
+void exchange_decode_request(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
+void exchange_decode_request_end(fc_exchange *ex);
 /* Resume request decompression after the upstream's output queue has drained. */
-void exchange_unpack_request_drained(fc_exchange *ex);
-void exchange_unpack_request_free(fc_exchange *ex);
+void exchange_decode_request_drained(fc_exchange *ex);
+void exchange_decode_request_free(fc_exchange *ex);
 
-/* --- upstream/mirror.c --- */
+/* --- upstream/mirror.c -------------------------------------------------------------------------------------------- */
 
 /* Mirror the request, subject to the sampling and concurrency limit in `spec`. REQUIRES ex->head_out. */
 void exchange_mirror(fc_exchange *ex, const fc_mirror *spec);
@@ -355,57 +354,57 @@ void exchange_mirror(fc_exchange *ex, const fc_mirror *spec);
 void exchange_mirror_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n);
 void exchange_mirror_body_end(fc_exchange *ex);
 /* Detach the mirrored request from the exchange. It continues only if it has received the whole request. */
-void exchange_mirror_leave(fc_exchange *ex);
+void exchange_mirror_detach(fc_exchange *ex);
 void exchange_mirrors_end(fc_proxy *proxy);
 
-/* --- upstream/traffic_split.c; REQUIRES ex->route->split --- */
+/* --- upstream/traffic_split.c; REQUIRES ex->route->split ---------------------------------------------------------- */
 
 /* Select a branch of the traffic split and return its route. */
 const fc_route *exchange_split(fc_exchange *ex);
 
 /* Return the maximum size of the CORS and transform headers that the route adds to every response. */
-static inline size_t exchange_answer_room(const fc_exchange *ex)
+static inline size_t exchange_route_headers_size(const fc_exchange *ex)
 {
     const fc_route *route = ex->route;
     if (FC_LIKELY(!route || (!route->cors && !route->reply_edits)))
         return 0;
-    return (route->cors ? exchange_cors_room(ex) : 0) +
-           (route->reply_edits ? exchange_edits_room(ex, route->reply_edits) : 0);
+    return (route->cors ? exchange_cors_size(ex) : 0) +
+           (route->reply_edits ? exchange_edits_size(ex, route->reply_edits) : 0);
 }
-static inline void exchange_answer_fields(const fc_exchange *ex, uint64_t seen, fc_text *out)
+static inline void exchange_put_route_headers(const fc_exchange *ex, uint64_t seen, fc_text *out)
 {
     const fc_route *route = ex->route;
     if (FC_LIKELY(!route || (!route->cors && !route->reply_edits)))
         return;
     if (route->cors)
-        exchange_cors_fields(ex, out);
+        exchange_put_cors_headers(ex, out);
     if (route->reply_edits)
         exchange_put_edits(out, ex, route->reply_edits, seen, NULL);
 }
 
-/* --- limits/rate_limit.c --- */
+/* --- limits/rate_limit.c ------------------------------------------------------------------------------------------ */
 
-/* Check the limits that are keyed by user if `knows_user` is true, or else the others. Returns false if the request was
- * rejected or is waiting for Redis. A waiting request resumes in exchange_enter or exchange_admitted. REQUIRES
- * ex->route->limits. */
-bool exchange_limit(fc_exchange *ex, bool knows_user);
+/* Check the limits that are keyed by user if `after_auth` is true, or else the others. Returns false if the request was
+ * rejected or is waiting for Redis. A waiting request resumes in exchange_resume_auth or exchange_resume_forward.
+ * REQUIRES ex->route->limits. */
+bool exchange_limit(fc_exchange *ex, bool after_auth);
 /* Return the maximum size of the RateLimit response headers. REQUIRES ex->limit_state. */
-size_t exchange_limit_room(const fc_exchange *ex);
-void exchange_limit_fields(const fc_exchange *ex, fc_text *out);
+size_t exchange_limit_headers_size(const fc_exchange *ex);
+void exchange_put_limit_headers(const fc_exchange *ex, fc_text *out);
 /* Return the first limit that rejected the request, or NULL. */
-const fc_limit *exchange_limit_refused(const fc_exchange *ex);
+const fc_limit *exchange_rejecting_limit(const fc_exchange *ex);
 /* Return the first dry-run limit that would have rejected the request, or NULL. */
-const fc_limit *exchange_limit_would(const fc_exchange *ex);
+const fc_limit *exchange_dry_run_limit(const fc_exchange *ex);
 /* Release concurrency permits and update the limits' metrics. REQUIRES ex->limit_state. */
 void exchange_limit_end(fc_exchange *ex);
 
-/* --- auth/authenticate.c --- */
+/* --- auth/authenticate.c ------------------------------------------------------------------------------------------ */
 
 /* Authenticate the request and set ex->subject. Returns false if the request was rejected or is waiting for
- * verification. A waiting request resumes in exchange_go_on. REQUIRES ex->route->auth. */
+ * verification. A waiting request resumes in exchange_resume_user_limits. REQUIRES ex->route->auth. */
 bool exchange_authenticate(fc_exchange *ex);
 /* Return whether any auth provider sets this header, in which case clients may not send it on any route. */
-bool exchange_claims_field(const fc_route_table *table, fc_slice name);
+bool exchange_is_identity_header(const fc_route_table *table, fc_slice name);
 /* Return whether this header carries a credential that must not be forwarded. REQUIRES ex->route->auth. */
 bool exchange_withholds(const fc_exchange *ex, fc_http_field id, fc_slice name);
 bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name);
@@ -413,10 +412,11 @@ bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name);
  * remains. */
 void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);
 
-/* --- response cache (cache/internal.h) --- */
+/* --- response cache (cache/internal.h) ---------------------------------------------------------------------------- */
 
-/* Looks the request up. Returns true if the cache has taken over: it has responded, or it calls exchange_send_on later.
- * `match` may be NULL if ex->head_out is built. REQUIRES: the route has a cache, and all access checks have passed. */
+/* Looks the request up. Returns true if the cache has taken over: it has responded, or it calls exchange_send_upstream
+ * later. `match` may be NULL if ex->head_out is built. REQUIRES: the route has a cache, and all access checks have
+ * passed. */
 bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match);
 /* Returns whether the method may change a resource (RFC 9110 9.2.1). */
 bool exchange_is_unsafe(const fc_http_req *req);
@@ -431,42 +431,42 @@ void exchange_cache_store(fc_exchange *ex, const char *p, size_t n); /* REQUIRES
 void exchange_cache_commit(fc_exchange *ex);
 bool exchange_cache_storing(const fc_exchange *ex);
 /* Serve a stale response after an upstream error, if stale-if-error allows it. Returns whether it did. */
-bool exchange_cache_answer_stale(fc_exchange *ex, const char *why);
+bool exchange_cache_serve_stale(fc_exchange *ex, const char *why);
 /* Serve the entry that the lookup found. Returns false, having sent nothing, if it can no longer be read. */
-bool exchange_cache_answer(fc_exchange *ex);
+bool exchange_cache_serve(fc_exchange *ex);
 void exchange_cache_drain(fc_exchange *ex);
-size_t exchange_cache_room(const fc_exchange *ex);
-void exchange_cache_fields(const fc_exchange *ex, fc_text *out);
+size_t exchange_cache_headers_size(const fc_exchange *ex);
+void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out);
 /* Return whether `name` is a conditional request header or Range. */
 bool exchange_is_condition(fc_slice name);
 void exchange_cache_end(fc_exchange *ex);
 /* Return the cache status for the access log: "hit", "stale", "revalidated", "miss" or NULL. */
-const char *exchange_cache_word(const fc_exchange *ex);
+const char *exchange_cache_log_status(const fc_exchange *ex);
 
 /* Return whether a response header is end-to-end and so is forwarded. Defined in headers.c. */
-bool exchange_reply_goes_on(const char *base, const fc_http1_head *head, const fc_http1_field *field);
+bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head, const fc_http1_field *field);
 
 /* --- access_log.c ------------------------------------------------------------------------------------------------- */
 
-void access_log_write(fc_exchange *ex);
+void proxy_write_access_log(fc_exchange *ex);
 
-/* --- exchange.c: lifecycle --- */
+/* --- exchange.c: lifecycle ---------------------------------------------------------------------------------------- */
 
 extern const fc_http_ops exchange_http_ops;
 /* Describe the request for the router. */
 fc_router_request exchange_router_request(fc_exchange *ex);
 /* Resume a suspended exchange at the authentication stage. */
-void exchange_enter(fc_exchange *ex);
+void exchange_resume_auth(fc_exchange *ex);
 /* Resume a suspended exchange at the per-user limits. */
-void exchange_go_on(fc_exchange *ex);
+void exchange_resume_user_limits(fc_exchange *ex);
 /* Resume a suspended exchange that has passed all limits, and forward it. */
-void exchange_admitted(fc_exchange *ex);
+void exchange_resume_forward(fc_exchange *ex);
 /* Builds ex->head_out unless it exists. Returns false after responding with an error. */
 bool exchange_prepare(fc_exchange *ex, const fc_router_match *match);
 /* Continues after the request hook: with the cache, then the upstream. */
-void exchange_hooked_request(fc_exchange *ex);
+void exchange_after_request_hook(fc_exchange *ex);
 /* Sends ex->head_out to the upstream. */
-void exchange_send_on(fc_exchange *ex);
+void exchange_send_upstream(fc_exchange *ex);
 /* End the exchange after the whole response has been queued. */
 void exchange_end(fc_exchange *ex);
 /* Resume sending after the client's output queue has drained. */
@@ -476,13 +476,12 @@ void exchange_finish(fc_exchange *ex);
 /* Handle an upstream error: send an error response, or abort the response if it has already started. */
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra);
 /* Abort a partially sent response, so that the client can detect the truncation. */
-void exchange_cut(fc_exchange *ex);
+void exchange_abort(fc_exchange *ex);
 
 static inline fc_conn *exchange_upstream(fc_exchange *ex) { return &ex->lease.conn->conn; }
 static inline fc_loop *exchange_loop(fc_exchange *ex) { return ex->req->server->loop; }
 
-/* --- forward.c: towards the upstream -------------------------------------------------------------------------------
- */
+/* --- forward.c: towards the upstream ------------------------------------------------------------------------------ */
 
 /* Estimate the size of ex->head_out in HTTP/2: 32 bytes per header, with an allowance for those that we add. */
 static inline uint32_t exchange_header_list_size(const fc_exchange *ex)
@@ -501,10 +500,10 @@ void exchange_on_body_end(fc_http_req *req, const char *base, const fc_http1_hea
 void exchange_on_flush(fc_loop *loop, fc_task *task);
 void exchange_pass_fin(fc_exchange *ex);
 /* Set the upstream connection to time out after `in_ms`. 0 disables the timeout. */
-void exchange_watch(fc_exchange *ex, uint32_t in_ms);
+void exchange_set_timeout(fc_exchange *ex, uint32_t in_ms);
 int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, const fc_http1_head *trailers);
 
-/* --- upstream/outcome.c --- */
+/* --- upstream/outcome.c ------------------------------------------------------------------------------------------- */
 
 /* Return whether the upstream caused `problem`, rather than the client or the gateway. */
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem);
@@ -513,7 +512,7 @@ bool exchange_report_error(fc_exchange *ex, enum problem problem);
 /* Record the final response head and set ex->latency_ns. Return false if the client may have caused the status. */
 bool exchange_report_status(fc_exchange *ex, uint32_t status);
 
-/* --- upstream/retry.c --- */
+/* --- upstream/retry.c --------------------------------------------------------------------------------------------- */
 
 /* Record that body bytes were taken from the client, and copy them to ex->replay if they may be sent again. */
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n);
@@ -526,17 +525,16 @@ bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable);
 
 /* Handle the closing of the upstream connection. `clean_end` means an orderly FIN, which completes a close-delimited
  * response. */
-void exchange_lost(fc_exchange *ex, bool clean_end);
+void exchange_on_upstream_closed(fc_exchange *ex, bool clean_end);
 
-/* --- relay.c: from the upstream ------------------------------------------------------------------------------------
- */
+/* --- relay.c: from the upstream ----------------------------------------------------------------------------------- */
 
 extern const fc_lease_ops exchange_lease_ops;
 /* Release the upstream connection and finish the exchange, after the whole response has been read. */
 void exchange_complete(fc_exchange *ex);
 void exchange_drop_input(fc_exchange *ex);
 /* Continue after the response hook, once the head has been sent. `complete` is whether the body has been sent too. */
-void exchange_hooked_reply(fc_exchange *ex, bool complete);
+void exchange_after_response_hook(fc_exchange *ex, bool complete);
 /* Finish the compressed stream and send the last chunk. Returns 0 or -errno. REQUIRES ex->encoder. */
 int exchange_end_encoded(fc_exchange *ex);
 

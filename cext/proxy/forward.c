@@ -6,17 +6,17 @@
 static fc_exchange *exchange_of_lease(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
 static int replay_body(fc_exchange *ex, fc_conn *to);
 
-void exchange_watch(fc_exchange *ex, uint32_t in_ms)
+void exchange_set_timeout(fc_exchange *ex, uint32_t in_ms)
 {
-    ex->watch_ms = in_ms;
+    ex->timeout_ms = in_ms;
     fc_conn_deadline(exchange_upstream(ex), in_ms ? fc_loop_now_ms(exchange_loop(ex)) + in_ms : 0);
 }
 
-/* --- flushing ---------------------------------------------------------------------------------------------------- */
+/* --- flushing ----------------------------------------------------------------------------------------------------- */
 
 static void flush_request(fc_exchange *ex)
 {
-    if (ex->deaf)
+    if (ex->write_failed)
         return;
     int rc = fc_conn_flush(exchange_upstream(ex));
     if (rc < 0)
@@ -56,7 +56,7 @@ static void flush_or_pause(fc_exchange *ex)
     fc_http_pause(req);
 }
 
-/* --- the lease --------------------------------------------------------------------------------------------------- */
+/* --- the lease ---------------------------------------------------------------------------------------------------- */
 
 void exchange_acquire(fc_exchange *ex, bool fresh)
 {
@@ -80,9 +80,9 @@ void exchange_on_ready(fc_lease *lease)
     count(proxy, fc_upconn_reused(c) ? FC_CELL_REUSES : FC_CELL_CONNECTS, 1);
     ex->leased_ns = proxy->server.loop->now_ns;
     ex->state = EX_AWAIT;
-    ex->deaf = false;
+    ex->write_failed = false;
     ex->sends++;
-    if (!exchange_seal_request(ex) ||
+    if (!exchange_finalize_request(ex) ||
         fc_conn_write(&c->conn, ex->head_out, ex->head_out->data, ex->head_out->used) < 0 ||
         (ex->has_body && exchange_hook_put_body(ex, &c->conn.out) < 0) ||
         (ex->body_sent && replay_body(ex, &c->conn) < 0)) {
@@ -90,10 +90,10 @@ void exchange_on_ready(fc_lease *lease)
         return;
     }
     if (ex->request_done) {
-        exchange_watch(ex, ex->route->first_byte_ms);
+        exchange_set_timeout(ex, ex->route->first_byte_ms);
         flush_request(ex);
     } else {
-        exchange_watch(ex, ex->route->between_bytes_ms);
+        exchange_set_timeout(ex, ex->route->between_bytes_ms);
         fc_lease_suspend(lease);
         flush_later(ex);
         fc_http_resume(req);
@@ -118,9 +118,9 @@ static void fail_unreachable(fc_exchange *ex)
     char detail[160];
     fc_text out = fc_text_at(detail, sizeof detail - 1);
     FC_TEXT_LIT(&out, "could not connect to any upstream endpoint");
-    if (ex->lease.trouble) {
+    if (ex->lease.tls_error) {
         FC_TEXT_LIT(&out, ": TLS failed: ");
-        fc_text_put(&out, ex->lease.trouble, strlen(ex->lease.trouble));
+        fc_text_put(&out, ex->lease.tls_error, strlen(ex->lease.tls_error));
     }
     *out.p = 0;
     exchange_fail(ex, PROBLEM_CONNECT_FAILED, out.overflow ? "the TLS handshake with the upstream failed" : detail,
@@ -135,10 +135,10 @@ void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)
         exchange_fail(ex, PROBLEM_NO_TARGET, "the upstream has no resolved target with a nonzero weight",
                       "Retry-After: 1\r\n");
         return;
-    case FC_LEASE_SICK:
+    case FC_LEASE_UNHEALTHY:
         exchange_fail(ex, PROBLEM_NO_HEALTHY_TARGET, "the upstream has no healthy target", "Retry-After: 1\r\n");
         return;
-    case FC_LEASE_OPEN:
+    case FC_LEASE_BREAKER_OPEN:
         fail_breaker_open(ex);
         return;
     case FC_LEASE_UNREACHABLE:
@@ -154,7 +154,7 @@ void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)
     }
 }
 
-/* --- the body ---------------------------------------------------------------------------------------------------- */
+/* --- the body ----------------------------------------------------------------------------------------------------- */
 
 /* Queue chunk framing bytes. They share one buffer to avoid an allocation per piece. */
 static int put_framing(fc_exchange *ex, fc_conn *to, const char *p, size_t n)
@@ -206,7 +206,7 @@ int exchange_put_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
     if (n && frame_body(ex, to, buf, p, n) < 0)
         return -ENOMEM;
     if (ex->state == EX_AWAIT)
-        exchange_watch(ex, ex->route->between_bytes_ms);
+        exchange_set_timeout(ex, ex->route->between_bytes_ms);
     if (fc_conn_full(to))
         flush_or_pause(ex);
     else
@@ -218,10 +218,10 @@ static void pass_tunnel(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 {
     fc_conn *to = exchange_upstream(ex);
     if (fc_conn_write(to, buf, p, n) < 0) {
-        exchange_cut(ex);
+        exchange_abort(ex);
         return;
     }
-    exchange_watch(ex, ex->route->tunnel_idle_ms);
+    exchange_set_timeout(ex, ex->route->tunnel_idle_ms);
     if (fc_conn_full(to))
         flush_or_pause(ex);
     else
@@ -231,18 +231,18 @@ static void pass_tunnel(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
 {
     fc_exchange *ex = exchange_of(req);
-    if (ex->collecting && !ex->hook->response) {
+    if (ex->hook_buffering && !ex->hook->response) {
         if (!exchange_hook_body(ex, p, n))
-            problem_answer(ex, PROBLEM_BODY_TOO_LARGE,
-                           "the request body exceeds the size limit of the route's request hook", NULL);
+            proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE,
+                             "the request body exceeds the size limit of the route's request hook", NULL);
         return;
     }
     if (ex->lease.conn) /* Also after a failed write, because the retry is decided only when the connection is read. */
         exchange_retry_save_body(ex, p, n);
     /* The upstream cannot receive the rest of the body, but the mirror may still need it. */
-    if (!ex->lease.conn || ex->deaf) {
-        if (ex->mirror && ex->unpack_request)
-            exchange_mirror_leave(ex);
+    if (!ex->lease.conn || ex->write_failed) {
+        if (ex->mirror && ex->request_decoder)
+            exchange_mirror_detach(ex);
         else if (ex->mirror)
             exchange_mirror_body(ex, buf, p, n);
         return;
@@ -253,14 +253,14 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
     }
     uint64_t max = ex->route->body_bytes_max;
     if (max && req->body_in > max) {
-        if (ex->answered)
-            exchange_cut(ex);
+        if (ex->response_started)
+            exchange_abort(ex);
         else
-            problem_answer(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
+            proxy_send_error(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
         return;
     }
-    if (ex->unpack_request)
-        exchange_unpack_request(ex, buf, p, n);
+    if (ex->request_decoder)
+        exchange_decode_request(ex, buf, p, n);
     else if (exchange_put_body(ex, buf, p, n) < 0)
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
 }
@@ -306,7 +306,7 @@ static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc
     if ((hooks && hooks->request >= 0) || fc_router_tested_has(&ex->tested_headers, name) ||
         fc_header_name_overrides_method(name))
         return false;
-    return exchange_forwards_header(ex, id, name) && exchange_request_header_fate(ex->route, name) == FC_FATE_KEEP;
+    return exchange_forwards_header(ex, id, name) && exchange_request_header_action(ex->route, name) == FC_ACTION_KEEP;
 }
 
 int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, const fc_http1_head *trailers)
@@ -317,7 +317,7 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, cons
         const fc_http1_field *f = &trailers->fields[i];
         fc_slice name = {base + f->name.off, f->name.len};
         if (!trailer_allowed(f->id) || exchange_is_restricted_header(f->id, name) ||
-            exchange_claims_field(ex->table, name) || (to_upstream && !forwards_request_trailer(ex, f->id, name)))
+            exchange_is_identity_header(ex->table, name) || (to_upstream && !forwards_request_trailer(ex, f->id, name)))
             continue;
         if ((rc = fc_conn_write_copy(to, name.p, name.n)) == 0 && (rc = put_framing(ex, to, ": ", 2)) == 0 &&
             (rc = fc_conn_write_copy(to, base + f->value.off, f->value.len)) == 0)
@@ -330,7 +330,7 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, cons
 void exchange_pass_fin(fc_exchange *ex)
 {
     fc_conn *to = exchange_upstream(ex);
-    if (ex->state == EX_TUNNEL && ex->client_fin && !ex->deaf && !to->out.len)
+    if (ex->state == EX_TUNNEL && ex->client_fin && !ex->write_failed && !to->out.len)
         fc_conn_shutdown_write(to);
 }
 
@@ -346,8 +346,8 @@ void exchange_on_body_end(fc_http_req *req, const char *base, const fc_http1_hea
     }
     if (ex->request_done)
         return;
-    if (ex->unpack_request)
-        exchange_unpack_request_end(ex);
+    if (ex->request_decoder)
+        exchange_decode_request_end(ex);
     else
         exchange_put_body_end(ex, base, trailers);
 }
@@ -357,7 +357,7 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
     ex->request_done = true;
     if (ex->admitted_ns && !ex->first_byte_ns) /* The duration of the upload is not the upstream's latency. */
         ex->admitted_ns = exchange_loop(ex)->now_ns;
-    if (ex->collecting && !ex->hook->response) { /* Trailers are dropped when a hook buffers the body. */
+    if (ex->hook_buffering && !ex->hook->response) { /* Trailers are dropped when a hook buffers the body. */
         exchange_hook_body_end(ex);
         return;
     }
@@ -371,31 +371,32 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
         ex->body_lost |= trailers != NULL;
         exchange_retry_save_body(ex, NULL, 0);
     }
-    if (ex->deaf)
+    if (ex->write_failed)
         return;
     if (ex->request_chunked && exchange_put_last_chunk(ex, exchange_upstream(ex), base, trailers) < 0) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
         return;
     }
     if (ex->state == EX_AWAIT) {
-        exchange_watch(ex, ex->route->first_byte_ms);
+        exchange_set_timeout(ex, ex->route->first_byte_ms);
         fc_lease_resume(&ex->lease);
     }
     flush_request(ex);
 }
 
-/* --- when the connection is lost --------------------------------------------------------------------------------- */
+/* --- when the connection is lost ---------------------------------------------------------------------------------- */
 
-void exchange_lost(fc_exchange *ex, bool clean_end)
+void exchange_on_upstream_closed(fc_exchange *ex, bool clean_end)
 {
-    if (clean_end && ex->collecting && ex->state == EX_RELAY && ex->reply_framing == FC_BODY_CLOSE) {
+    if (clean_end && ex->hook_buffering && ex->state == EX_RELAY && ex->reply_framing == FC_BODY_CLOSE) {
         exchange_hook_body_end(ex);
         return;
     }
     if (ex->state == EX_TUNNEL || (clean_end && ex->state == EX_RELAY && ex->reply_framing == FC_BODY_CLOSE)) {
-        if (ex->encoder ? exchange_end_encoded(ex) < 0
-                        : ex->reply_chunked && !ex->unpack && fc_http_send(ex->req, NULL, "0\r\n\r\n", 5) < 0) {
-            exchange_cut(ex);
+        if (ex->encoder
+                ? exchange_end_encoded(ex) < 0
+                : ex->reply_chunked && !ex->response_decoder && fc_http_send(ex->req, NULL, "0\r\n\r\n", 5) < 0) {
+            exchange_abort(ex);
             return;
         }
         exchange_complete(ex);

@@ -57,7 +57,7 @@ bool exchange_is_grpc(const fc_http_req *req)
 
 uint32_t exchange_grpc_timeout(const fc_http_req *req)
 {
-    fc_slice v = exchange_field(req, (fc_slice){"grpc-timeout", 12});
+    fc_slice v = exchange_header(req, (fc_slice){"grpc-timeout", 12});
     if (v.n < 2 || v.n > 9) /* 1 to 8 digits and a unit */
         return 0;
     uint64_t n = 0;
@@ -108,12 +108,12 @@ static void put_status(fc_exchange *ex, int status, const char *detail, fc_text 
     FC_TEXT_LIT(out, "\r\n");
 }
 
-void exchange_grpc_fields(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out)
+void exchange_put_grpc_headers(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out)
 {
     put_status(ex, status_of(ex->status, problem), detail, out);
 }
 
-void exchange_grpc_look(fc_exchange *ex, const char *base, const fc_http1_head *fields)
+void exchange_grpc_read_status(fc_exchange *ex, const char *base, const fc_http1_head *fields)
 {
     for (uint32_t i = 0; i < fields->fields_len; i++) {
         const fc_http1_field *f = &fields->fields[i];
@@ -126,7 +126,7 @@ void exchange_grpc_look(fc_exchange *ex, const char *base, const fc_http1_head *
     }
 }
 
-bool exchange_grpc_cut(fc_exchange *ex, enum problem problem)
+bool exchange_grpc_abort(fc_exchange *ex, enum problem problem)
 {
     char buffer[256];
     fc_text out = fc_text_at(buffer, sizeof buffer);

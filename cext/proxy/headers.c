@@ -8,7 +8,7 @@
 /* Upper bound on the size of the added Via, forwarding, framing, trace and Connection headers. */
 #define EXTRA_BYTES 1024
 
-/* --- header filtering --- */
+/* --- header filtering --------------------------------------------------------------------------------------------- */
 
 enum {
     END_TO_END = 0,
@@ -112,8 +112,8 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
     const fc_http_req *req = ex->req;
     fc_slice name = at(req->base, field->name);
     if (exchange_is_restricted_header(field->id, name))
-        return !exchange_believes(req);
-    return exchange_claims_field(ex->table, name) ||
+        return !exchange_peer_is_trusted(req);
+    return exchange_is_identity_header(ex->table, name) ||
            (request_header_class[field->id] == END_TO_END && req->head.connection_names &&
             named_by_connection(req->base, &req->head, field->id, name));
 }
@@ -126,7 +126,7 @@ static bool route_expects(const fc_route *route, fc_slice name)
         if (p->source == FC_AUTH_HEADER && p->name.n == name.n && strncasecmp(p->name.p, name.p, name.n) == 0)
             return true;
     }
-    return exchange_request_header_fate(route, name) == FC_FATE_RENAME;
+    return exchange_request_header_action(route, name) == FC_ACTION_RENAME;
 }
 
 bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
@@ -142,13 +142,13 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
             return false;
         break;
     case FORWARDING: /* put_forwarding writes X-Forwarded-For, with the peer appended. */
-        if (!exchange_believes(req) || (id == FC_FIELD_X_FORWARDED_FOR && settings->x_forwarded))
+        if (!exchange_peer_is_trusted(req) || (id == FC_FIELD_X_FORWARDED_FOR && settings->x_forwarded))
             return false;
         break;
     default:
         return false;
     }
-    if (ex->table->claimed_len && exchange_claims_field(ex->table, name))
+    if (ex->table->identity_headers_len && exchange_is_identity_header(ex->table, name))
         return false;
     return !ex->route->auth || !exchange_withholds(ex, id, name);
 }
@@ -166,12 +166,12 @@ static void put_edited(fc_text *out, const char *base, const fc_http1_field *fie
 {
     fc_slice renamed;
     switch (exchange_edit(edits, at(base, field->name), seen, &renamed)) {
-    case FC_FATE_DROP:
+    case FC_ACTION_DROP:
         return;
-    case FC_FATE_KEEP:
+    case FC_ACTION_KEEP:
         put_field(out, base, field);
         return;
-    case FC_FATE_RENAME:
+    case FC_ACTION_RENAME:
         fc_text_slice(out, renamed);
         FC_TEXT_LIT(out, ": ");
         fc_text_slice(out, at(base, field->value));
@@ -179,7 +179,7 @@ static void put_edited(fc_text *out, const char *base, const fc_http1_field *fie
     }
 }
 
-/* --- client address --- */
+/* --- client address ----------------------------------------------------------------------------------------------- */
 
 static bool trusted(const fc_proxy *proxy, const fc_addr *a)
 {
@@ -189,7 +189,7 @@ static bool trusted(const fc_proxy *proxy, const fc_addr *a)
     return false;
 }
 
-bool exchange_believes(const fc_http_req *req)
+bool exchange_peer_is_trusted(const fc_http_req *req)
 {
     const fc_proxy *proxy = proxy_of(req);
     return proxy->settings.trusted_len && trusted(proxy, &req->conn->peer);
@@ -230,7 +230,7 @@ fc_addr exchange_client(const fc_http_req *req)
 
 #define ROUTE_KEEPS(route, literal) \
     (!(route)->request_edits ||     \
-     exchange_request_header_fate((route), (fc_slice){(literal), sizeof(literal) - 1}) == FC_FATE_KEEP)
+     exchange_request_header_action((route), (fc_slice){(literal), sizeof(literal) - 1}) == FC_ACTION_KEEP)
 
 /* Write the host that the client requested. Cache keys ignore its letter case, so on a cached route the upstream must
  * not see the case either: its 404 for "EXAMPLE.com" would be stored for every client. */
@@ -299,7 +299,7 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
     }
 }
 
-/* --- the request's path ------------------------------------------------------------------------------------------ */
+/* --- the request's path ------------------------------------------------------------------------------------------- */
 
 static const fc_router_param *find_param(const fc_router_match *match, const fc_path_part *part)
 {
@@ -381,7 +381,7 @@ static bool put_path(fc_text *out, fc_exchange *ex, const fc_router_match *match
     return fc_router_allows_rewrite(ex->table->router, &q, match, proxy_of(ex->req)->scratch);
 }
 
-/* --- request ----------------------------------------------------------------------------------------------------- */
+/* --- request ------------------------------------------------------------------------------------------------------ */
 
 static uint32_t count_hops(const fc_proxy *proxy, const fc_http_req *req)
 {
@@ -442,7 +442,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     fc_proxy *proxy = proxy_of(req);
     const fc_http1_head *head = &req->head;
     const fc_route *route = ex->route;
-    bool peer_trusted = exchange_believes(req), tracing = ex->trace.span != 0;
+    bool peer_trusted = exchange_peer_is_trusted(req), tracing = ex->trace.span != 0;
     size_t literal = 0;
     for (uint32_t i = 0; i < route->parts_len; i++)
         literal += route->parts[i].text.n + head->target.len; /* no parameter is longer than the target */
@@ -451,9 +451,9 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     size_t head_len = last.off + last.len;
     size_t capacity = head_len + 2 * head->fields_len + literal + route->host.n + identity + EXTRA_BYTES;
     if (route->request_edits)
-        capacity += exchange_edits_room(ex, route->request_edits);
+        capacity += exchange_edits_size(ex, route->request_edits);
     if (route->query_edits)
-        capacity += exchange_edits_room(ex, route->query_edits);
+        capacity += exchange_edits_size(ex, route->query_edits);
     ex->head_out = fc_buf_get(req->conn->conn.loop->bufs, capacity < FC_BUF_LARGE ? capacity : FC_BUF_LARGE);
     if (!ex->head_out)
         return 503;
@@ -488,7 +488,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
             continue;
         if (tracing && exchange_trace_replaces(ex, f->id, at(req->base, f->name)))
             continue;
-        if (ex->unpack_request && exchange_code_changes(at(req->base, f->name)))
+        if (ex->request_decoder && exchange_is_encoding_header(at(req->base, f->name)))
             continue;
         if (route->request_edits)
             put_edited(&out, req->base, f, route->request_edits, &seen);
@@ -507,7 +507,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     FC_TEXT_LIT(&out, " ");
     fc_text_put(&out, proxy->settings.name, proxy->name_len);
     FC_TEXT_LIT(&out, "\r\n");
-    if (head->framing == FC_BODY_CHUNKED || ex->unpack_request) {
+    if (head->framing == FC_BODY_CHUNKED || ex->request_decoder) {
         FC_TEXT_LIT(&out, "Transfer-Encoding: chunked\r\n");
     } else if (head->has_length) {
         FC_TEXT_LIT(&out, "Content-Length: ");
@@ -518,7 +518,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     fc_text_put(&out, ex->request_id, ex->request_id_len);
     FC_TEXT_LIT(&out, "\r\n");
     if (tracing)
-        exchange_trace_fields(ex, &out);
+        exchange_put_trace_headers(ex, &out);
     if (head->expect_continue)
         FC_TEXT_LIT(&out, "Expect: 100-continue\r\n");
     if (head->te_trailers)
@@ -548,7 +548,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     return 0;
 }
 
-bool exchange_seal_request(fc_exchange *ex)
+bool exchange_finalize_request(fc_exchange *ex)
 {
     ex->head_out->used = ex->head_out_len;
     if (ex->route->host_mode != FC_HOST_UPSTREAM)
@@ -564,7 +564,7 @@ bool exchange_seal_request(fc_exchange *ex)
     return !out.overflow;
 }
 
-/* --- response --- */
+/* --- response ----------------------------------------------------------------------------------------------------- */
 
 static void put_status(fc_text *out, unsigned status, fc_slice reason)
 {
@@ -611,11 +611,11 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
         has_date |= f->id == FC_FIELD_DATE;
         if (own_cors && is_cors(at(base, f->name)))
             continue;
-        if (coded && exchange_code_changes(at(base, f->name)))
+        if (coded && exchange_is_encoding_header(at(base, f->name)))
             continue;
         fc_slice renamed;
         bool weak = coded && is_strong_etag(base, f);
-        if (weak && (!edits || exchange_edit(edits, at(base, f->name), seen, &renamed) == FC_FATE_KEEP))
+        if (weak && (!edits || exchange_edit(edits, at(base, f->name), seen, &renamed) == FC_ACTION_KEEP))
             put_weak_etag(out, base, f);
         else if (edits)
             put_edited(out, base, f, edits, seen);
@@ -641,23 +641,23 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
     fc_proxy *proxy = proxy_of(req);
     put_status(out, head->status, at(base, head->reason));
     uint64_t seen = 0;
-    if (!put_fields(out, base, head, ex->reply_chunked && req->head.te_trailers && !ex->unpack, ex->route,
-                    ex->encoder || ex->unpack, &seen)) {
+    if (!put_fields(out, base, head, ex->reply_chunked && req->head.te_trailers && !ex->response_decoder, ex->route,
+                    ex->encoder || ex->response_decoder, &seen)) {
         FC_TEXT_LIT(out, "Date: ");
         fc_text_put(out, fc_date_now(&proxy->date), FC_DATE_LEN);
         FC_TEXT_LIT(out, "\r\n");
     }
     put_via(out, ex, head->minor);
-    if (ex->limited)
-        exchange_limit_fields(ex, out);
-    exchange_answer_fields(ex, seen, out);
+    if (ex->limit_state)
+        exchange_put_limit_headers(ex, out);
+    exchange_put_route_headers(ex, seen, out);
     if (ex->cache)
-        exchange_cache_fields(ex, out);
+        exchange_put_cache_headers(ex, out);
     if (ex->coding_varies)
-        exchange_code_fields(ex, out);
+        exchange_put_encoding_headers(ex, out);
     if (ex->reply_chunked) {
         FC_TEXT_LIT(out, "Transfer-Encoding: chunked\r\n");
-    } else if (head->has_length && head->status != 204 && !ex->unpack) {
+    } else if (head->has_length && head->status != 204 && !ex->response_decoder) {
         FC_TEXT_LIT(out, "Content-Length: ");
         fc_text_u64(out, head->content_length);
         FC_TEXT_LIT(out, "\r\n");
@@ -678,7 +678,7 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
     FC_TEXT_LIT(out, "\r\n");
 }
 
-bool exchange_reply_goes_on(const char *base, const fc_http1_head *head, const fc_http1_field *field)
+bool exchange_forwards_reply_header(const char *base, const fc_http1_head *head, const fc_http1_field *field)
 {
     return !response_header_class[field->id] &&
            !(head->connection_names && named_by_connection(base, head, field->id, at(base, field->name)));

@@ -7,7 +7,7 @@
 /* Maximum number of headers in an upstream response. */
 #define REPLY_FIELDS_MAX 256
 /* Maximum consecutive reads from one upstream connection before yielding to others. */
-#define READS_PER_TURN 4
+#define READS_PER_ITERATION 4
 /* Space reserved before and after received data, so that chunk framing can be added in place. */
 #define CHUNK_PADDING FC_CHUNK_HEAD_MAX
 /* Bodies up to this size are copied into the head's buffer, which saves an iovec. */
@@ -17,12 +17,13 @@
 
 static fc_exchange *exchange_of_lease(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
 
-/* --- towards the client ------------------------------------------------------------------------------------------ */
+/* --- towards the client ------------------------------------------------------------------------------------------- */
 
 /* Release the upstream connection after a complete response, and commit the cache entry if there is one. */
 static void end_upstream(fc_exchange *ex)
 {
-    bool clean = ex->upstream_reusable && ex->request_done && !ex->deaf && ex->pos == (ex->in ? ex->in->used : 0);
+    bool clean =
+        ex->upstream_reusable && ex->request_done && !ex->write_failed && ex->pos == (ex->in ? ex->in->used : 0);
     fc_lease_release(&ex->lease, clean, ex->latency_ns, false);
     if (ex->cache && exchange_cache_storing(ex))
         exchange_cache_commit(ex);
@@ -31,9 +32,9 @@ static void end_upstream(fc_exchange *ex)
 void exchange_complete(fc_exchange *ex)
 {
     end_upstream(ex);
-    if (ex->unpack) {
-        ex->state = EX_UNPACK;
-        exchange_unpack_end(ex);
+    if (ex->response_decoder) {
+        ex->state = EX_DECOMPRESS;
+        exchange_decode_end(ex);
     } else {
         exchange_end(ex);
     }
@@ -41,14 +42,14 @@ void exchange_complete(fc_exchange *ex)
 
 static int send_reply(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 {
-    if (ex->collecting)
+    if (ex->hook_buffering)
         return exchange_hook_body(ex, p, n) ? 0 : -E2BIG;
     if (ex->cache && exchange_cache_storing(ex))
         exchange_cache_store(ex, p, n);
     if (ex->encoder)
         return exchange_encode(ex, p, n, FC_ENCODE_MORE);
-    if (ex->unpack) {
-        exchange_unpack(ex, buf, p, n);
+    if (ex->response_decoder) {
+        exchange_decode(ex, buf, p, n);
         return 0;
     }
     ex->reply_bytes += n;
@@ -65,7 +66,7 @@ int exchange_end_encoded(fc_exchange *ex)
  * input or padding, and on_read keeps the space after it free. */
 static int send_chunk(fc_exchange *ex, char *p, size_t n)
 {
-    if (ex->encoder || ex->unpack || ex->collecting)
+    if (ex->encoder || ex->response_decoder || ex->hook_buffering)
         return send_reply(ex, ex->in, p, n);
     char head[FC_CHUNK_HEAD_MAX];
     size_t head_len = fc_chunk_head(head, n);
@@ -122,9 +123,9 @@ static enum relayed relay_trailers(fc_exchange *ex)
         return RELAY_BAD;
     ex->pos += (uint32_t)rc;
     if (ex->grpc)
-        exchange_grpc_look(ex, base, &head);
+        exchange_grpc_read_status(ex, base, &head);
     /* Drop trailers if the body is not chunked, or is decompressed or buffered for a hook. */
-    if (!ex->reply_chunked || ex->unpack || ex->collecting)
+    if (!ex->reply_chunked || ex->response_decoder || ex->hook_buffering)
         return RELAY_DONE;
     if (ex->encoder && exchange_encode_end(ex) < 0)
         return RELAY_NO_MEMORY;
@@ -167,7 +168,10 @@ static enum relayed relay_chunked(fc_exchange *ex)
     return relay_trailers(ex);
 }
 
-static void invalid_reply(fc_exchange *ex, const char *detail) { exchange_fail(ex, PROBLEM_BAD_ANSWER, detail, NULL); }
+static void invalid_reply(fc_exchange *ex, const char *detail)
+{
+    exchange_fail(ex, PROBLEM_BAD_RESPONSE, detail, NULL);
+}
 
 /* Fails the exchange without blaming the upstream: a client can inflate a response head with values that the upstream
  * echoes, such as the URL in a redirect or the Origin. */
@@ -196,12 +200,12 @@ static bool relay(fc_exchange *ex)
         if (ex->encoder && ex->reply_framing != FC_BODY_LENGTH && !exchange_upstream(ex)->readable &&
             exchange_encode(ex, NULL, 0, FC_ENCODE_FLUSH) < 0)
             break;
-        if (ex->unpack && exchange_unpack_go(ex) == UNPACK_OVER)
+        if (ex->response_decoder && exchange_decode_pump(ex) == DECODE_ENDED)
             return false;
         fc_http_flush(ex->req);
         return true;
     case RELAY_DONE:
-        if (ex->collecting)
+        if (ex->hook_buffering)
             exchange_hook_body_end(ex);
         else
             exchange_complete(ex);
@@ -210,16 +214,17 @@ static bool relay(fc_exchange *ex)
     case RELAY_NO_MEMORY:
         break;
     }
-    if (ex->answered)
-        exchange_cut(ex);
+    if (ex->response_started)
+        exchange_abort(ex);
     else if (result == RELAY_BAD)
         invalid_reply(ex, "the upstream's response body is malformed");
     else /* The body was being buffered for a hook. */
-        problem_answer(ex, PROBLEM_HOOK, "the response body exceeds the size limit of the route's response hook", NULL);
+        proxy_send_error(ex, PROBLEM_HOOK, "the response body exceeds the size limit of the route's response hook",
+                         NULL);
     return false;
 }
 
-/* --- response head --- */
+/* --- response head ------------------------------------------------------------------------------------------------ */
 
 static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
 {
@@ -259,7 +264,7 @@ static bool begin_tunnel(fc_exchange *ex, const char *base, const fc_http1_head 
     ex->first_byte_ns = exchange_loop(ex)->now_ns;
     if (!pass_interim(ex, base, head, head_len))
         return false;
-    ex->answered = true;
+    ex->response_started = true;
     ex->state = EX_TUNNEL;
     if (ex->admitted_ns) /* Release the permit, because long-lived tunnels do not reflect the upstream's load. */
         exchange_admit_end(ex);
@@ -267,7 +272,7 @@ static bool begin_tunnel(fc_exchange *ex, const char *base, const fc_http1_head 
     fc_loop_timer_cancel(exchange_loop(ex), &ex->total);
     ex->reply_chunked = ex->request_chunked = false;
     fc_http_tunnel(ex->req);
-    exchange_watch(ex, ex->route->tunnel_idle_ms);
+    exchange_set_timeout(ex, ex->route->tunnel_idle_ms);
     return relay(ex);
 }
 
@@ -282,13 +287,13 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     if (head->framing == FC_BODY_CHUNKED)
         fc_chunked_init(&ex->reply_chunks, proxy->settings.http.chunk_ext_max);
     if (ex->grpc)
-        exchange_grpc_look(ex, base, head);
+        exchange_grpc_read_status(ex, base, head);
     ex->upstream_reusable = head->keep_alive && head->framing != FC_BODY_CLOSE;
     const fc_route_hooks *hooks = ex->route->hooks;
     bool hooked = hooks && hooks->response >= 0;
     if (ex->route->coding && !(hooked && hooks->response_body_max)) /* Do not re-encode a body that a hook will read. */
-        exchange_code_choose(ex, base, head);
-    bool coded = ex->encoder || ex->unpack;
+        exchange_select_encoding(ex, base, head);
+    bool coded = ex->encoder || ex->response_decoder;
     bool unbounded = head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || coded;
     ex->reply_chunked = unbounded && req->head.minor > 0;
     /* Disable keep-alive if the request body is incomplete, because the client may keep sending it. */
@@ -296,8 +301,9 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     size_t have = ex->in->used - ex->pos;
     bool complete = head->framing == FC_BODY_NONE || (head->framing == FC_BODY_LENGTH && have >= ex->reply_left);
     size_t inline_len = complete && ex->reply_left <= INLINE_BODY_MAX && !coded && !hooked ? ex->reply_left : 0;
-    size_t capacity = head_len + 2 * head->fields_len + 512 + inline_len + (ex->limited ? exchange_limit_room(ex) : 0) +
-                      exchange_answer_room(ex) + (ex->cache ? exchange_cache_room(ex) : 0);
+    size_t capacity = head_len + 2 * head->fields_len + 512 + inline_len +
+                      (ex->limit_state ? exchange_limit_headers_size(ex) : 0) + exchange_route_headers_size(ex) +
+                      (ex->cache ? exchange_cache_headers_size(ex) : 0);
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, capacity);
     if (!buf) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
@@ -318,7 +324,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
         if (!buffers_body)
             return false;
         ex->state = EX_RELAY;
-        exchange_watch(ex, ex->route->between_bytes_ms);
+        exchange_set_timeout(ex, ex->route->between_bytes_ms);
         if (!complete || ex->reply_left)
             return relay(ex);
         exchange_hook_body_end(ex);
@@ -330,7 +336,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
         return false;
     }
-    ex->answered = true;
+    ex->response_started = true;
     ex->state = EX_RELAY;
     if (inline_len && ex->cache && exchange_cache_storing(ex))
         exchange_cache_store(ex, ex->in->data + ex->pos, inline_len);
@@ -340,11 +346,11 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
         exchange_complete(ex);
         return false;
     }
-    exchange_watch(ex, ex->route->between_bytes_ms);
+    exchange_set_timeout(ex, ex->route->between_bytes_ms);
     return relay(ex);
 }
 
-void exchange_hooked_reply(fc_exchange *ex, bool complete)
+void exchange_after_response_hook(fc_exchange *ex, bool complete)
 {
     if (complete) {
         exchange_end(ex);
@@ -356,8 +362,9 @@ void exchange_hooked_reply(fc_exchange *ex, bool complete)
         return;
     }
     fc_conn *from = exchange_upstream(ex);
-    exchange_watch(ex, ex->route->between_bytes_ms);
-    if ((ex->in && ex->in->used > ex->pos && !relay(ex)) || ex->finished || (ex->unpack && exchange_unpack_waits(ex)))
+    exchange_set_timeout(ex, ex->route->between_bytes_ms);
+    if ((ex->in && ex->in->used > ex->pos && !relay(ex)) || ex->finished ||
+        (ex->response_decoder && exchange_decode_pending(ex)))
         return;
     fc_conn_resume(from);
     fc_http_flush(ex->req);
@@ -368,7 +375,7 @@ void exchange_hooked_reply(fc_exchange *ex, bool complete)
 static bool is_fully_received(const fc_exchange *ex, const fc_http1_head *head)
 {
     size_t have = ex->in->used - ex->pos;
-    return head->keep_alive && ex->request_done && !ex->deaf &&
+    return head->keep_alive && ex->request_done && !ex->write_failed &&
            ((head->framing == FC_BODY_NONE && have == 0) ||
             (head->framing == FC_BODY_LENGTH && have == head->content_length));
 }
@@ -423,7 +430,7 @@ static bool parse_head(fc_exchange *ex)
     return true;
 }
 
-/* --- from the upstream ------------------------------------------------------------------------------------------- */
+/* --- from the upstream -------------------------------------------------------------------------------------------- */
 
 void exchange_drop_input(fc_exchange *ex)
 {
@@ -465,7 +472,7 @@ static void on_read(fc_lease *lease)
         fc_conn *from = exchange_upstream(ex);
         if (!from->readable || from->paused)
             break;
-        if (i == READS_PER_TURN) {
+        if (i == READS_PER_ITERATION) {
             fc_conn_again(from);
             break;
         }
@@ -477,14 +484,14 @@ static void on_read(fc_lease *lease)
             return;
         }
         ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_room(ex->in) - CHUNK_PADDING);
-        if (n == -EAGAIN && !ex->deaf) {
+        if (n == -EAGAIN && !ex->write_failed) {
             /* The previous read filled the buffer exactly, so the encoder was not flushed after it. */
             if (ex->encoder && ex->state == EX_RELAY && ex->reply_framing != FC_BODY_LENGTH && !relay(ex))
                 return;
             break;
         }
         if (n <= 0) {
-            exchange_lost(ex, n == 0 && !ex->deaf);
+            exchange_on_upstream_closed(ex, n == 0 && !ex->write_failed);
             return;
         }
         ex->in->used += (uint32_t)n;
@@ -492,15 +499,15 @@ static void on_read(fc_lease *lease)
             if (!parse_head(ex))
                 return;
         } else {
-            exchange_watch(ex, ex->state == EX_TUNNEL ? ex->route->tunnel_idle_ms : ex->route->between_bytes_ms);
+            exchange_set_timeout(ex, ex->state == EX_TUNNEL ? ex->route->tunnel_idle_ms : ex->route->between_bytes_ms);
             if (!relay(ex))
                 return;
         }
-        if (fc_http_full(ex->req) || (ex->unpack && exchange_unpack_waits(ex))) {
+        if (fc_http_full(ex->req) || (ex->response_decoder && exchange_decode_pending(ex))) {
             /* Apply backpressure: stop reading and suspend the upstream timeout until the client catches up. */
             fc_conn_pause(from);
             fc_lease_suspend(lease);
-            exchange_watch(ex, 0);
+            exchange_set_timeout(ex, 0);
         }
     }
     if (ex->in && ex->in->used == ex->pos)
@@ -511,12 +518,12 @@ static void on_drain(fc_lease *lease)
 {
     fc_exchange *ex = exchange_of_lease(lease);
     if (ex->state == EX_AWAIT) {
-        exchange_watch(ex, ex->route->between_bytes_ms);
+        exchange_set_timeout(ex, ex->route->between_bytes_ms);
         if (!ex->request_done)
             fc_lease_suspend(lease);
     }
-    if (ex->unpack_request)
-        exchange_unpack_request_drained(ex);
+    if (ex->request_decoder)
+        exchange_decode_request_drained(ex);
     else
         fc_http_resume(ex->req);
 }
@@ -537,10 +544,10 @@ static void on_timeout(fc_lease *lease)
         fc_conn *client = &ex->req->conn->conn;
         active = max_ms(active, max_ms(fc_conn_progress_ms(client), client->received_ms));
     }
-    uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->watch_ms;
+    uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->timeout_ms;
     uint64_t at = active + limit_ms, now = fc_loop_now_ms(c->loop);
     if (at > now) { /* Check again within the running timeout, because it applies once the backlog has gone. */
-        fc_conn_deadline(c, at < now + ex->watch_ms ? at : now + ex->watch_ms);
+        fc_conn_deadline(c, at < now + ex->timeout_ms ? at : now + ex->timeout_ms);
         return;
     }
     if (ex->state == EX_TUNNEL) {
@@ -568,7 +575,7 @@ static void on_broken(fc_lease *lease, int err)
     (void)err;
     fc_exchange *ex = exchange_of_lease(lease);
     fc_conn *c = exchange_upstream(ex);
-    ex->deaf = true;
+    ex->write_failed = true;
     fc_outq_clear(&c->out);
     c->readable = true;
     fc_conn_again(c);

@@ -3,7 +3,7 @@
 
 #include "exchange.h"
 
-fc_slice exchange_field(const fc_http_req *req, fc_slice name)
+fc_slice exchange_header(const fc_http_req *req, fc_slice name)
 {
     for (uint32_t i = 0; i < req->head.fields_len; i++) {
         const fc_http1_field *f = &req->head.fields[i];
@@ -13,12 +13,12 @@ fc_slice exchange_field(const fc_http_req *req, fc_slice name)
     return (fc_slice){NULL, 0};
 }
 
-fc_slice exchange_only_field(const fc_http_req *req, fc_slice name)
+fc_slice exchange_unique_header(const fc_http_req *req, fc_slice name)
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < req->head.fields_len; i++)
         count += fc_header_name_same(fc_http_slice(req, req->head.fields[i].name), name);
-    return count == 1 ? exchange_field(req, name) : (fc_slice){NULL, 0};
+    return count == 1 ? exchange_header(req, name) : (fc_slice){NULL, 0};
 }
 
 /* Upstreams strip Unicode white space from cookie names and values, and no valid cookie has bytes outside ASCII. */
@@ -78,7 +78,7 @@ fc_slice exchange_query(const fc_http_req *req, fc_slice name)
     return value;
 }
 
-fc_slice exchange_only_cookie(const fc_http_req *req, fc_slice name)
+fc_slice exchange_unique_cookie(const fc_http_req *req, fc_slice name)
 {
     fc_slice value;
     if (find_cookies(req, name, &value) != 1)
@@ -90,7 +90,7 @@ fc_slice exchange_only_cookie(const fc_http_req *req, fc_slice name)
     return memchr(value.p, '\\', value.n) ? (fc_slice){NULL, 0} : (fc_slice){value.p + 1, value.n - 2};
 }
 
-fc_slice exchange_only_query(const fc_http_req *req, fc_slice name)
+fc_slice exchange_unique_query(const fc_http_req *req, fc_slice name)
 {
     fc_slice value;
     return find_parameters(req, name, &value) == 1 ? value : (fc_slice){NULL, 0};

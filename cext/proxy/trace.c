@@ -29,7 +29,7 @@ static bool extract_context(fc_exchange *ex)
 void exchange_trace_begin(fc_exchange *ex)
 {
     fc_proxy *proxy = proxy_of(ex->req);
-    if (!(proxy->tracing.trust || exchange_believes(ex->req)) || !extract_context(ex)) {
+    if (!(proxy->tracing.trust || exchange_peer_is_trusted(ex->req)) || !extract_context(ex)) {
         uint64_t high = new_id(proxy), low = new_id(proxy);
         memcpy(ex->trace.id, &high, 8);
         memcpy(ex->trace.id + 8, &low, 8);
@@ -48,7 +48,7 @@ bool exchange_trace_replaces(const fc_exchange *ex, fc_http_field id, fc_slice n
     return !ex->trace.parent && id == FC_FIELD_OTHER && name.n == 10 && strncasecmp(name.p, "tracestate", 10) == 0;
 }
 
-void exchange_trace_fields(const fc_exchange *ex, fc_text *out)
+void exchange_put_trace_headers(const fc_exchange *ex, fc_text *out)
 {
     char value[FC_TRACEPARENT_LEN];
     fc_traceparent_write(&ex->trace, ex->trace.client, value);
@@ -89,11 +89,11 @@ void exchange_trace_end(fc_exchange *ex)
     s->asked_ns = ex->leased_ns ? wall - (now - ex->leased_ns) : 0;
     s->answered_ns = ex->first_byte_ns ? wall - (now - ex->first_byte_ns) : 0;
     s->sent_bytes = req->bytes_out;
-    s->status = ex->answered ? ex->status : 0;
+    s->status = ex->response_started ? ex->status : 0;
     s->tries = ex->sends < 255 ? (uint8_t)ex->sends : 255;
     memcpy(s->version, fc_http_version(req), sizeof s->version);
     s->secure = fc_http_secure(req);
-    s->cached = ex->cache && exchange_cache_word(ex) && !ex->sends;
+    s->cached = ex->cache && exchange_cache_log_status(ex) && !ex->sends;
     PUT(s->method, fc_http_slice(req, req->head.method));
     PUT(s->error, text_of(ex->error));
     PUT(s->route, ex->route ? ex->route->name : text_of(""));

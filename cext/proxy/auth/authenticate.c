@@ -42,7 +42,7 @@ static void reject(fc_exchange *ex, fc_auth_reason reason)
     fc_text out = fc_text_at(lines, sizeof lines - 1);
     count_auth(ex, FC_AUTH_CELL_REFUSED + reason);
     if (reason == FC_AUTH_UNAVAILABLE || reason == FC_AUTH_BUSY) {
-        problem_answer(ex, problem, reasons[reason], "Retry-After: 1\r\n");
+        proxy_send_error(ex, problem, reasons[reason], "Retry-After: 1\r\n");
         return;
     }
     bool takes_bearer = false, takes_key = false;
@@ -74,14 +74,14 @@ static void reject(fc_exchange *ex, fc_auth_reason reason)
     }
     FC_TEXT_LIT(&out, "\r\n");
     *out.p = 0;
-    problem_answer(ex, problem, reasons[reason], out.overflow ? NULL : lines);
+    proxy_send_error(ex, problem, reasons[reason], out.overflow ? NULL : lines);
 }
 
 /* Apply the verification result in ex->identity. Returns true if the credential is valid and has the required
  * scopes. */
 static bool apply_result(fc_exchange *ex)
 {
-    const fc_auth_verdict *v = (const fc_auth_verdict *)(const void *)ex->identity->data;
+    const fc_auth_result *v = (const fc_auth_result *)(const void *)ex->identity->data;
     fc_auth_reason reason = (fc_auth_reason)v->reason;
     uint64_t wanted = ex->route->auth->scopes;
     if (reason == FC_AUTH_OK && (v->scopes & wanted) != wanted)
@@ -126,28 +126,28 @@ static bool try_providers(fc_exchange *ex)
             continue;
         if (found == FC_AUTH_AMBIGUOUS) {
             count_auth(ex, FC_AUTH_CELL_REFUSED + FC_AUTH_MALFORMED);
-            problem_answer(ex, PROBLEM_BAD_REQUEST, "the credential is malformed or was sent more than once",
-                           "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
+            proxy_send_error(ex, PROBLEM_BAD_REQUEST, "the credential is malformed or was sent more than once",
+                             "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
             return false;
         }
-        if (!ex->identity && !(ex->identity = fc_buf_get(req->server->loop->bufs, FC_AUTH_VERDICT_MAX))) {
-            problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        if (!ex->identity && !(ex->identity = fc_buf_get(req->server->loop->bufs, FC_AUTH_RESULT_MAX))) {
+            proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
             return false;
         }
         fc_auth_key(auth, provider, credential, key);
-        if (fc_auth_known(auth, key, ex->identity->data)) {
+        if (fc_auth_lookup(auth, key, ex->identity->data)) {
             if (apply_result(ex)) {
-                count_auth(ex, FC_AUTH_CELL_KNOWN);
+                count_auth(ex, FC_AUTH_CELL_CACHE_HITS);
                 return true;
             }
             continue;
         }
-        if (fc_auth_park(auth, &ex->wait, provider, key, credential) < 0) {
+        if (fc_auth_enqueue(auth, &ex->wait, provider, key, credential) < 0) {
             reject(ex, FC_AUTH_BUSY);
             return false;
         }
-        count_auth(ex, FC_AUTH_CELL_PARKED);
-        ex->state = EX_PARK;
+        count_auth(ex, FC_AUTH_CELL_QUEUED);
+        ex->state = EX_AUTH_WAIT;
         if (!req->body_done)
             fc_http_pause(req); /* Do not read more of the body until verification completes. */
         return false;
@@ -160,32 +160,32 @@ static bool try_providers(fc_exchange *ex)
     return false;
 }
 
-static void on_settled(fc_auth_wait *wait, const fc_auth_verdict *result)
+static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
 {
     fc_exchange *ex = FC_CONTAINER_OF(wait, fc_exchange, wait);
     ex->state = EX_ROUTE;
     memcpy(ex->identity->data, result, sizeof *result + result->subject_len + result->fields_len);
     if (apply_result(ex)) {
-        exchange_go_on(ex);
+        exchange_resume_user_limits(ex);
         return;
     }
     ex->auth_next++;
     if (try_providers(ex))
-        exchange_go_on(ex);
+        exchange_resume_user_limits(ex);
 }
 
 bool exchange_authenticate(fc_exchange *ex)
 {
     ex->auth_next = 0;
     ex->auth_reason = FC_AUTH_MISSING;
-    ex->wait.settled = on_settled;
+    ex->wait.on_complete = on_complete;
     return try_providers(ex);
 }
 
-bool exchange_claims_field(const fc_route_table *table, fc_slice name)
+bool exchange_is_identity_header(const fc_route_table *table, fc_slice name)
 {
-    for (uint32_t i = 0; i < table->claimed_len; i++)
-        if (fc_header_name_same(table->claimed[i], name))
+    for (uint32_t i = 0; i < table->identity_headers_len; i++)
+        if (fc_header_name_same(table->identity_headers[i], name))
             return true;
     return false;
 }

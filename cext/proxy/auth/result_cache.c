@@ -13,7 +13,7 @@ struct fc_auth_pending {
     fc_auth_wait *waiters;
     uint32_t provider, credential_len;
     bool taken;
-    uint64_t result[FC_AUTH_VERDICT_MAX / sizeof(uint64_t)]; /* Stored inline, so that completion never allocates. */
+    uint64_t result[FC_AUTH_RESULT_MAX / sizeof(uint64_t)]; /* Stored inline, so that completion never allocates. */
     char credential[];
 };
 
@@ -34,8 +34,8 @@ int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const f
     auth->verified = verified;
     auth->refused = refused;
     auth->pending_max = pending_max;
-    auth->line_end = &auth->line;
-    auth->settled_end = &auth->settled;
+    auth->queue_end = &auth->queue;
+    auth->completed_end = &auth->completed;
     auth->job.done = notify_waiters;
     /* Derive a separate key for hashing credentials, because the tables use `secret` for their own hashing. */
     auth->key.k0 = fc_hash(secret, "fc_auth key, first half", 23);
@@ -92,8 +92,8 @@ void fc_auth_key(const fc_auth *auth, const fc_auth_provider *provider, fc_slice
 /* Return whether p[0..n) is a result with a valid reason and consistent lengths. */
 static bool is_valid_result(const void *p, size_t n)
 {
-    fc_auth_verdict v;
-    if (n < sizeof v || n > FC_AUTH_VERDICT_MAX)
+    fc_auth_result v;
+    if (n < sizeof v || n > FC_AUTH_RESULT_MAX)
         return false;
     memcpy(&v, p, sizeof v);
     return v.reason < FC_AUTH_REASON_COUNT && n == sizeof v + v.subject_len + v.fields_len;
@@ -102,21 +102,21 @@ static bool is_valid_result(const void *p, size_t n)
 static bool read_from(const fc_cache *table, fc_slice key, uint64_t now_ns, void *out)
 {
     fc_cache_item item;
-    return fc_cache_find(table, key, now_ns, &item) == FC_CACHE_FRESH && item.value_len <= FC_AUTH_VERDICT_MAX &&
+    return fc_cache_find(table, key, now_ns, &item) == FC_CACHE_FRESH && item.value_len <= FC_AUTH_RESULT_MAX &&
            fc_cache_read(table, &item, 0, out, item.value_len) && is_valid_result(out, item.value_len);
 }
 
-bool fc_auth_known(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *out)
+bool fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *out)
 {
     fc_slice k = {(const char *)key, FC_AUTH_KEY_BYTES};
-    const fc_auth_verdict *v = out;
+    const fc_auth_result *v = out;
     if (!read_from(auth->verified, k, auth->loop->now_ns, out) && !read_from(auth->refused, k, auth->loop->now_ns, out))
         return false;
     return v->expires_s > fc_wall_ns() / FC_NS_PER_S;
 }
 
-int fc_auth_park(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
-                 const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential)
+int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
+                    const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential)
 {
     fc_auth_pending *pending = find(auth, key);
     if (!pending) {
@@ -133,9 +133,9 @@ int fc_auth_park(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *prov
         pending->bucket_next = *bucket(auth, key);
         *bucket(auth, key) = pending;
         auth->pending_len++;
-        bool was_empty = !auth->line;
-        *auth->line_end = pending;
-        auth->line_end = &pending->queue_next;
+        bool was_empty = !auth->queue;
+        *auth->queue_end = pending;
+        auth->queue_end = &pending->queue_next;
         if (was_empty)
             auth->wake(auth);
     }
@@ -148,7 +148,7 @@ int fc_auth_park(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *prov
     return 0;
 }
 
-void fc_auth_leave(fc_auth_wait *wait)
+void fc_auth_cancel(fc_auth_wait *wait)
 {
     if (!wait->pending)
         return;
@@ -158,13 +158,13 @@ void fc_auth_leave(fc_auth_wait *wait)
     wait->pending = NULL;
 }
 
-bool fc_auth_take(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential)
+bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential)
 {
     fc_auth_pending *pending;
-    while ((pending = auth->line)) {
-        auth->line = pending->queue_next;
-        if (!auth->line)
-            auth->line_end = &auth->line;
+    while ((pending = auth->queue)) {
+        auth->queue = pending->queue_next;
+        if (!auth->queue)
+            auth->queue_end = &auth->queue;
         pending->queue_next = NULL;
         if (!pending->waiters) { /* Skip the verification, because all waiters have cancelled. */
             remove_pending(auth, pending);
@@ -180,15 +180,15 @@ bool fc_auth_take(fc_auth *auth, uint32_t *provider, const unsigned char **key, 
     return false;
 }
 
-bool fc_auth_settle(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n)
+bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n)
 {
     fc_auth_pending *pending = find(auth, key);
     if (!pending || !pending->taken || !is_valid_result(result, n))
         return false;
     memcpy(pending->result, result, n);
     remove_pending(auth, pending);
-    *auth->settled_end = pending;
-    auth->settled_end = &pending->queue_next;
+    *auth->completed_end = pending;
+    auth->completed_end = &pending->queue_next;
     if (!auth->posted) {
         auth->posted = true;
         fc_loop_post(auth->loop, &auth->job);
@@ -201,15 +201,15 @@ static void notify_waiters(fc_loop *loop, fc_job *job)
     (void)loop;
     fc_auth *auth = FC_CONTAINER_OF(job, fc_auth, job);
     auth->posted = false;
-    fc_auth_pending *pending = auth->settled;
-    auth->settled = NULL;
-    auth->settled_end = &auth->settled;
+    fc_auth_pending *pending = auth->completed;
+    auth->completed = NULL;
+    auth->completed_end = &auth->completed;
     while (pending) {
         fc_auth_pending *next = pending->queue_next;
         fc_auth_wait *wait;
         while ((wait = pending->waiters)) {
-            fc_auth_leave(wait);
-            wait->settled(wait, (const fc_auth_verdict *)(const void *)pending->result);
+            fc_auth_cancel(wait);
+            wait->on_complete(wait, (const fc_auth_result *)(const void *)pending->result);
         }
         free(pending);
         pending = next;

@@ -69,7 +69,7 @@ static bool contains(fc_slice s, const char *text)
     return false;
 }
 
-/* --- Cache-Control ----------------------------------------------------------------------------------------------- */
+/* --- Cache-Control ------------------------------------------------------------------------------------------------ */
 
 /* Parse delta-seconds, quoted or not (RFC 9111 5.2). */
 static bool parse_delta(fc_slice value, uint32_t *out)
@@ -91,7 +91,7 @@ static void set_delta(fc_cache_control *cc, bool *has, uint32_t *to, fc_slice va
 {
     uint32_t n = 0;
     if (!parse_delta(value, &n) || (*has && *to != n)) {
-        cc->contradicts = true;
+        cc->invalid = true;
         n = 0;
     }
     *has = true;
@@ -150,7 +150,7 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
 }
 
 /* Adds one CDN-Cache-Control line, a Structured Field dictionary in which the last of equal keys wins (RFC 9213 2.1).
- * Returns false on a syntax error. A known directive with a value of the wrong type sets cc->contradicts. */
+ * Returns false on a syntax error. A known directive with a value of the wrong type sets cc->invalid. */
 static bool add_targeted(fc_cache_control *cc, fc_slice line)
 {
     const struct {
@@ -173,7 +173,7 @@ static bool add_targeted(fc_cache_control *cc, fc_slice line)
     cc->present = true;
     do {
         sf_member member;
-        if (!sf_dictionary_next(&line, &member))
+        if (!proxy_sf_dictionary_next(&line, &member))
             return false;
         for (size_t i = 0; i < FC_ARRAY_LEN(directives); i++) {
             if (!equals_ignore_case(member.key, directives[i].key))
@@ -181,17 +181,17 @@ static bool add_targeted(fc_cache_control *cc, fc_slice line)
             if (directives[i].seconds) {
                 *directives[i].set = true;
                 *directives[i].seconds = member.number < FC_DELTA_MAX ? (uint32_t)member.number : FC_DELTA_MAX;
-                cc->contradicts |= member.type != SF_INTEGER || member.number < 0;
+                cc->invalid |= member.type != SF_INTEGER || member.number < 0;
             } else {
                 *directives[i].set = member.type != SF_BOOLEAN || member.number;
-                cc->contradicts |= member.type != SF_BOOLEAN;
+                cc->invalid |= member.type != SF_BOOLEAN;
             }
         }
     } while (line.n);
     return true;
 }
 
-/* --- dates ------------------------------------------------------------------------------------------------------- */
+/* --- dates -------------------------------------------------------------------------------------------------------- */
 
 static const char *const months = "JanFebMarAprMayJunJulAugSepOctNovDec";
 
@@ -249,9 +249,9 @@ int64_t fc_http_date(fc_slice t)
     return -1;
 }
 
-/* --- header extraction --- */
+/* --- header extraction -------------------------------------------------------------------------------------------- */
 
-static bool varies_on(const fc_reply_facts *f, fc_slice name)
+static bool varies_on(const fc_response_info *f, fc_slice name)
 {
     for (uint32_t i = 0; i < f->vary_len; i++)
         if (f->vary[i].n == name.n && strncasecmp(f->vary[i].p, name.p, name.n) == 0)
@@ -259,7 +259,7 @@ static bool varies_on(const fc_reply_facts *f, fc_slice name)
     return false;
 }
 
-static void add_vary(fc_reply_facts *f, fc_slice list)
+static void add_vary(fc_response_info *f, fc_slice list)
 {
     fc_slice member;
     while (next_member(&list, &member)) {
@@ -272,7 +272,7 @@ static void add_vary(fc_reply_facts *f, fc_slice list)
     }
 }
 
-void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now, fc_reply_facts *f)
+void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t now, fc_response_info *f)
 {
     fc_cache_control targeted = {0};
     bool malformed = false;
@@ -327,7 +327,7 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
     /* A valid CDN-Cache-Control replaces Cache-Control and Expires (RFC 9213 2.2). A value of the wrong type
      * invalidates it, unless it also restricts reuse, as in private="Set-Cookie". */
     bool restricts = targeted.no_store || targeted.is_private || targeted.no_cache;
-    if (targeted.present && !malformed && (!targeted.contradicts || restricts)) {
+    if (targeted.present && !malformed && (!targeted.invalid || restricts)) {
         f->cc = targeted;
         f->expires = -1;
     }
@@ -343,7 +343,7 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
     }
 }
 
-void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request_facts *f)
+void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_request_info *f)
 {
     bool pragma = false;
     memset(f, 0, sizeof *f);
@@ -365,7 +365,7 @@ void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request
         f->cc.no_cache = true;
 }
 
-/* --- storing ----------------------------------------------------------------------------------------------------- */
+/* --- storing ------------------------------------------------------------------------------------------------------ */
 
 /* Return whether the status is heuristically cacheable (RFC 9110 15.1). These statuses also satisfy must-understand. */
 static bool understood(unsigned status)
@@ -398,22 +398,22 @@ static bool is_request_specific(unsigned status)
            status == 431 || status == 511;
 }
 
-static bool has_explicit_lifetime(const fc_reply_facts *r)
+static bool has_explicit_lifetime(const fc_response_info *r)
 {
     return r->cc.has_max_age || r->cc.has_s_maxage || r->expires >= 0;
 }
 
-bool fc_reuse_declared(const fc_reply_facts *r, const fc_cache_policy *policy)
+bool fc_reuse_declared(const fc_response_info *r, const fc_cache_policy *policy)
 {
     return (has_explicit_lifetime(r) || r->cc.is_public) && !r->cc.no_cache && fc_lifetime(r, policy) > 0;
 }
 
-bool fc_request_is_personal(const fc_request_facts *q, const fc_cache_policy *policy)
+bool fc_request_is_personal(const fc_request_info *q, const fc_cache_policy *policy)
 {
     return q->authorized || q->has_identity || (q->has_cookie && !policy->ignore_cookies);
 }
 
-bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_cache_policy *policy, const char **why)
+bool fc_may_store(const fc_request_info *q, const fc_response_info *r, const fc_cache_policy *policy, const char **why)
 {
     const fc_cache_control *cc = &r->cc;
     bool has_rules = has_explicit_lifetime(r) || cc->is_public || cc->no_cache;
@@ -446,11 +446,11 @@ bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_c
     return *why == NULL;
 }
 
-uint32_t fc_lifetime(const fc_reply_facts *r, const fc_cache_policy *policy)
+uint32_t fc_lifetime(const fc_response_info *r, const fc_cache_policy *policy)
 {
     const fc_cache_control *cc = &r->cc;
     uint64_t s;
-    if (cc->no_cache || cc->contradicts)
+    if (cc->no_cache || cc->invalid)
         return 0;
     if (cc->has_s_maxage)
         s = cc->s_maxage;
@@ -469,7 +469,7 @@ uint32_t fc_lifetime(const fc_reply_facts *r, const fc_cache_policy *policy)
     return policy->ttl_max_s && s > policy->ttl_max_s ? policy->ttl_max_s : (uint32_t)s;
 }
 
-uint32_t fc_initial_age(const fc_reply_facts *r, int64_t now, uint32_t delay_s)
+uint32_t fc_initial_age(const fc_response_info *r, int64_t now, uint32_t delay_s)
 {
     uint64_t apparent = now > r->date ? (uint64_t)(now - r->date) : 0;
     uint64_t corrected = (uint64_t)r->age + delay_s;
@@ -477,11 +477,11 @@ uint32_t fc_initial_age(const fc_reply_facts *r, int64_t now, uint32_t delay_s)
     return age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
 }
 
-/* --- reusing ----------------------------------------------------------------------------------------------------- */
+/* --- reusing ------------------------------------------------------------------------------------------------------ */
 
-static uint32_t staleness(const fc_stored_facts *s) { return s->age > s->lifetime ? s->age - s->lifetime : 0; }
+static uint32_t staleness(const fc_stored_info *s) { return s->age > s->lifetime ? s->age - s->lifetime : 0; }
 
-fc_reuse fc_may_reuse(const fc_stored_facts *s, const fc_cache_control *q, bool ignore_client)
+fc_reuse fc_may_reuse(const fc_stored_info *s, const fc_cache_control *q, bool ignore_client)
 {
     static const fc_cache_control no_directives;
     q = ignore_client ? &no_directives : q;
@@ -502,12 +502,12 @@ fc_reuse fc_may_reuse(const fc_stored_facts *s, const fc_cache_control *q, bool 
     return s->while_revalidate && staleness(s) < s->while_revalidate ? FC_REUSE_WHILE_REVALIDATE : FC_REUSE_VALIDATE;
 }
 
-bool fc_may_reuse_on_error(const fc_stored_facts *s)
+bool fc_may_reuse_on_error(const fc_stored_info *s)
 {
     return !s->must_revalidate && !s->no_cache && s->if_error && staleness(s) < s->if_error;
 }
 
-/* --- validators and ranges --------------------------------------------------------------------------------------- */
+/* --- validators and ranges ---------------------------------------------------------------------------------------- */
 
 static fc_slice opaque(fc_slice tag)
 {
@@ -533,7 +533,7 @@ bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag,
     return has_none_match ? matches : since;
 }
 
-bool fc_confirms(const fc_reply_facts *r, fc_slice etag, int64_t last_modified)
+bool fc_confirms(const fc_response_info *r, fc_slice etag, int64_t last_modified)
 {
     /* The comparison is weak, because nginx and Django weaken the ETag of a compressed 200 but not that of its 304. */
     if (r->etag.n)
@@ -563,7 +563,7 @@ static bool take_number(fc_slice *s, uint64_t *out)
     return i > 0;
 }
 
-fc_range_answer fc_range_of(const fc_http1_head *head, const char *base, fc_slice etag, fc_slice last_modified,
+fc_range_result fc_range_of(const fc_http1_head *head, const char *base, fc_slice etag, fc_slice last_modified,
                             uint64_t n, uint64_t *from, uint64_t *len)
 {
     fc_slice range = {NULL, 0};

@@ -32,7 +32,7 @@
 #define CACHED_PASS_NS (10 * FC_NS_PER_S)
 #define CACHED_FIELDS_MAX 256
 
-enum cached_kind { CACHED_ANSWER = 1, CACHED_VARIES, CACHED_PASS };
+enum cached_kind { CACHED_RESPONSE = 1, CACHED_VARIES, CACHED_PASS };
 
 typedef struct cached_head {
     uint64_t stored_ns;    /* The monotonic time at which the age was initial_age. */
@@ -48,18 +48,18 @@ typedef struct cached_head {
 struct fc_exchange;
 
 /* Per-request cache state, stored in fc_exchange.cache_mem. */
-typedef struct cached_use {
+typedef struct cached_context {
     /* The request as forwarded, without our validators. Until cached_parse_forwarded is called it is the client's. */
     const fc_http1_head *forwarded;
     const char *forwarded_base;
-    fc_buf *forwarded_text, *forwarded_parsed; /* Hold the two above; NULL while they are the client's. */
+    fc_buf *forwarded_text, *forwarded_parsed; /* Storage for `forwarded`; NULL until it is parsed. */
     uint32_t forwarded_len;
     uint64_t primary[2], key[2];
-    fc_request_facts request;
+    fc_request_info request;
     fc_cache_item item;         /* The entry that the lookup found. */
     cached_head head;           /* Metadata of `item`. */
     fc_buf *text;               /* Copy of the entry's cached_head, followed by its head text. */
-    uint64_t epoch, generation; /* Of an fc_cache_stamp taken before the upstream is contacted. */
+    uint64_t epoch, generation; /* From the fc_cache_stamp taken before the upstream is contacted. */
     fc_cache_put put;
     struct fc_exchange *exchange;
     bool found, validating, claimed, storing, hit, waited, unsafe, renewed;
@@ -74,14 +74,14 @@ typedef struct cached_use {
     struct cached_body *body;    /* Private copy of the body being sent. */
     uint64_t range_from, range_len;
     bool partial, unsatisfiable;
-} cached_use;
+} cached_context;
 
-/* --- serve.c: lookup --- */
+/* --- serve.c: lookup ---------------------------------------------------------------------------------------------- */
 
 /* Returns whether the entry that was found has been neither purged nor replaced since. */
 bool cached_entry_exists(const struct fc_exchange *ex);
 
-/* --- request.c: the request as forwarded --- */
+/* --- request.c: the request as forwarded -------------------------------------------------------------------------- */
 
 /* Points ex->cache->forwarded at ex->head_out. Returns false if there is no buffer. REQUIRES ex->head_out. */
 bool cached_parse_forwarded(struct fc_exchange *ex);
@@ -89,7 +89,7 @@ bool cached_parse_forwarded(struct fc_exchange *ex);
  * ex->cache->validating is set. Clears that flag if they do not fit. REQUIRES: cached_parse_forwarded succeeded. */
 void cached_set_validators(struct fc_exchange *ex);
 
-/* --- key.c: keys and tags --- */
+/* --- key.c: keys and tags ----------------------------------------------------------------------------------------- */
 
 /* Returns whether the route's transforms or hooks can change the request in ways that its URL does not determine. */
 bool cached_route_transforms(const fc_route *route);
@@ -103,7 +103,7 @@ bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
 const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
                                   const fc_http1_head *head);
 
-/* --- body.c: private copies of bodies --- */
+/* --- body.c: private copies of bodies ----------------------------------------------------------------------------- */
 
 typedef struct cached_body cached_body;
 

@@ -45,7 +45,7 @@ static fc_slice take_member(fc_slice *list, const char *separators)
     return member;
 }
 
-/* --- keys -------------------------------------------------------------------------------------------------------- */
+/* --- keys --------------------------------------------------------------------------------------------------------- */
 
 bool cached_route_transforms(const fc_route *route)
 {
@@ -78,7 +78,7 @@ static void put_origin_headers(fc_text *out, const char *base, const fc_http1_he
 
 bool cached_primary_key(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     const fc_http_req *req = ex->req;
     bool transforms = cached_route_transforms(ex->route);
     char buffer[3 * CACHED_URL_MAX];
@@ -96,7 +96,7 @@ bool cached_primary_key(fc_exchange *ex)
         fc_text_slice(&out, at(use->forwarded_base, use->forwarded->target));
         put_origin_headers(&out, use->forwarded_base, use->forwarded);
     }
-    if (exchange_believes(req)) {
+    if (exchange_peer_is_trusted(req)) {
         /* These define the public URL even if a transform removes them; Connection can keep some from the upstream. */
         FC_TEXT_LIT(&out, "\r");
         put_origin_headers(&out, req->base, &req->head);
@@ -156,12 +156,13 @@ static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool for
     if (id == FC_FIELD_COOKIE)
         return !route->cache->ignore_cookies;
     return id == FC_FIELD_AUTHORIZATION || (route->hooks && !forwarded) ||
-           edits_read_header(route->request_edits, name) || exchange_request_header_fate(route, name) == FC_FATE_RENAME;
+           edits_read_header(route->request_edits, name) ||
+           exchange_request_header_action(route, name) == FC_ACTION_RENAME;
 }
 
 void cached_variant_key(fc_exchange *ex, fc_slice names)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     memcpy(use->key, use->primary, sizeof use->key);
     mix(proxy_of(ex->req)->cache, use->key, 0, names);
     for (uint64_t kind = 4; names.n; kind += 4) {
@@ -172,7 +173,7 @@ void cached_variant_key(fc_exchange *ex, fc_slice names)
     }
 }
 
-/* --- canonical URLs ---------------------------------------------------------------------------------------------- */
+/* --- canonical URLs ----------------------------------------------------------------------------------------------- */
 
 typedef struct url_parts {
     fc_slice scheme, authority, path, query;
@@ -279,22 +280,22 @@ static fc_slice unquoted(fc_slice s) { return s.n >= 2 && s.p[0] == '"' ? (fc_sl
 static url_parts public_url(const fc_http_req *req)
 {
     url_parts url = received_url(req);
-    if (!exchange_believes(req))
+    if (!exchange_peer_is_trusted(req))
         return url;
-    fc_slice list = exchange_field(req, (fc_slice){"Forwarded", 9});
+    fc_slice list = exchange_header(req, (fc_slice){"Forwarded", 9});
     for (fc_slice element = list.n ? take_member(&list, ",") : list; element.n;) {
         fc_slice pair = take_member(&element, ";");
         if (starts_with(pair, "host="))
             url.authority = unquoted(skip(pair, 5));
     }
-    if ((list = exchange_field(req, (fc_slice){"X-Forwarded-Prefix", 18})).n)
+    if ((list = exchange_header(req, (fc_slice){"X-Forwarded-Prefix", 18})).n)
         url.prefix = take_member(&list, ",");
-    if ((list = exchange_field(req, (fc_slice){"X-Forwarded-Host", 16})).n)
+    if ((list = exchange_header(req, (fc_slice){"X-Forwarded-Host", 16})).n)
         url.authority = take_member(&list, ",");
     return url;
 }
 
-/* --- tags -------------------------------------------------------------------------------------------------------- */
+/* --- tags --------------------------------------------------------------------------------------------------------- */
 
 typedef struct tag {
     uint64_t words[3];
@@ -375,7 +376,7 @@ const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, 
     return NULL;
 }
 
-/* --- purging ----------------------------------------------------------------------------------------------------- */
+/* --- purging ------------------------------------------------------------------------------------------------------ */
 
 bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
 {

@@ -36,7 +36,7 @@ static bool split_head(const char *base, size_t n, fc_http1_head *head)
 bool cached_parse_forwarded(fc_exchange *ex)
 {
     static const size_t sizes[] = {FC_BUF_SMALL, FC_BUF_LARGE};
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     for (size_t i = 0; i < FC_ARRAY_LEN(sizes); i++) {
         fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, sizes[i]);
         if (!buf)
@@ -68,7 +68,7 @@ static void put_header(fc_text *out, fc_slice name, const char *value, size_t n)
 
 static void put_conditional(const fc_exchange *ex, fc_text *out)
 {
-    const cached_use *use = ex->cache;
+    const cached_context *use = ex->cache;
     const fc_http1_head *head = use->forwarded;
     const char *base = use->forwarded_base, *stored = use->text->data + sizeof(cached_head);
     fc_text_put(out, base, head->target.off + head->target.len + strlen(" HTTP/1.1\r\n"));
@@ -88,9 +88,9 @@ static void put_conditional(const fc_exchange *ex, fc_text *out)
 
 void cached_set_validators(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_buf_unref(ex->head_out);
-    /* 1 KB covers the validators' names and the Host line that exchange_seal_request may append. */
+    /* 1 KB covers the validators' names and the Host line that exchange_finalize_request may append. */
     size_t capacity =
         use->forwarded_len + use->forwarded->fields_len + use->head.etag_len + use->head.modified_len + 1024;
     if (use->validating && (ex->head_out = fc_buf_get(exchange_loop(ex)->bufs, capacity))) {

@@ -15,7 +15,7 @@ static fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char
 
 static uint64_t now_ns(const fc_exchange *ex) { return ex->req->server->loop->now_ns; }
 
-static void drop_text(cached_use *use)
+static void drop_text(cached_context *use)
 {
     if (use->text)
         fc_buf_unref(use->text);
@@ -24,7 +24,7 @@ static void drop_text(cached_use *use)
 
 void exchange_cache_end(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
     fc_loop_timer_cancel(exchange_loop(ex), &use->timer);
     if (use->storing)
@@ -49,12 +49,12 @@ void exchange_cache_end(fc_exchange *ex)
     ex->cache_mem = NULL;
 }
 
-/* --- sending ----------------------------------------------------------------------------------------------------- */
+/* --- sending ------------------------------------------------------------------------------------------------------ */
 
 static bool send_piece(fc_exchange *ex, fc_buf *buf, fc_slice bytes)
 {
-    if (ex->unpack) {
-        exchange_unpack(ex, buf, bytes.p, bytes.n);
+    if (ex->response_decoder) {
+        exchange_decode(ex, buf, bytes.p, bytes.n);
         return true;
     }
     if (ex->encoder)
@@ -66,10 +66,10 @@ static bool send_piece(fc_exchange *ex, fc_buf *buf, fc_slice bytes)
 /* Sends pieces of the body while the client accepts them, yielding to other connections in between. */
 void exchange_cache_drain(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_loop *loop = exchange_loop(ex);
     for (int pieces = 0;; pieces++) {
-        if (ex->unpack && exchange_unpack_go(ex) != UNPACK_DONE)
+        if (ex->response_decoder && exchange_decode_pump(ex) != DECODE_NEEDS_INPUT)
             return;
         if (!use->body_left)
             break;
@@ -87,18 +87,18 @@ void exchange_cache_drain(fc_exchange *ex)
         fc_buf *buf = cached_body_piece(use->body, use->body_at, &bytes);
         bytes.n = bytes.n < use->body_left ? bytes.n : use->body_left;
         if (!send_piece(ex, buf, bytes)) {
-            exchange_cut(ex);
+            exchange_abort(ex);
             return;
         }
         use->body_at += bytes.n;
         use->body_left -= bytes.n;
     }
     if (ex->encoder && exchange_end_encoded(ex) < 0) {
-        exchange_cut(ex);
+        exchange_abort(ex);
         return;
     }
-    if (ex->unpack)
-        exchange_unpack_end(ex);
+    if (ex->response_decoder)
+        exchange_decode_end(ex);
     else
         exchange_end(ex);
 }
@@ -128,7 +128,7 @@ static void keep_for_304(fc_http1_head *head, const char *base)
 /* Selects the whole stored response, a range of it or a 304 for this request, and adjusts `head` to match. */
 static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *base)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     const fc_http1_head *q = use->forwarded;
     fc_slice etag = {base + use->head.etag_at, use->head.etag_len};
     fc_slice modified = {base + use->head.modified_at, use->head.modified_len};
@@ -163,9 +163,9 @@ static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *b
     head->reason = (fc_span){0, 0};
 }
 
-bool exchange_cache_answer(fc_exchange *ex)
+bool exchange_cache_serve(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_http_req *req = ex->req;
     fc_proxy *proxy = proxy_of(req);
     fc_http1_field fields[CACHED_FIELDS_MAX];
@@ -176,22 +176,22 @@ bool exchange_cache_answer(fc_exchange *ex)
     apply_conditions(ex, &head, base);
     if (req->head.method_id == FC_METHOD_HEAD)
         use->body_left = 0;
-    size_t capacity = use->head.text_len + HEAD_EXTRA + exchange_cache_room(ex) + exchange_answer_room(ex) +
-                      (ex->limited ? exchange_limit_room(ex) : 0);
+    size_t capacity = use->head.text_len + HEAD_EXTRA + exchange_cache_headers_size(ex) +
+                      exchange_route_headers_size(ex) + (ex->limit_state ? exchange_limit_headers_size(ex) : 0);
     if (ex->route->coding)
-        exchange_code_choose(ex, base, &head);
+        exchange_select_encoding(ex, base, &head);
     size_t inline_len =
-        !ex->encoder && !ex->unpack && use->body_left + capacity <= FC_BUF_LARGE ? (size_t)use->body_left : 0;
+        !ex->encoder && !ex->response_decoder && use->body_left + capacity <= FC_BUF_LARGE ? (size_t)use->body_left : 0;
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs,
                              capacity + inline_len < FC_BUF_LARGE ? capacity + inline_len : FC_BUF_LARGE);
     if (!buf) {
-        problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
         return true;
     }
     use->hit = true;
     ex->status = head.status;
-    ex->reply_chunked = ex->encoder || (ex->unpack && req->head.minor > 0);
-    ex->keep_client = fc_http_may_keep(req) && req->body_done && (!ex->unpack || ex->reply_chunked);
+    ex->reply_chunked = ex->encoder || (ex->response_decoder && req->head.minor > 0);
+    ex->keep_client = fc_http_may_keep(req) && req->body_done && (!ex->response_decoder || ex->reply_chunked);
     fc_text out = fc_text_at(buf->data, buf->cap);
     exchange_build_reply(ex, base, &head, &out);
     /* The body is copied before the head is sent, because the entry may be replaced or evicted at any moment. */
@@ -204,17 +204,17 @@ bool exchange_cache_answer(fc_exchange *ex)
         use->hit = use->partial = use->unsatisfiable = false;
         if (ex->encoder)
             exchange_encode_free(ex);
-        if (ex->unpack)
-            exchange_unpack_free(ex);
+        if (ex->response_decoder)
+            exchange_decode_free(ex);
         fc_buf_unref(buf);
         return false;
     }
     out.p += inline_len;
     int rc = fc_http_send(req, buf, buf->data, fc_text_len(&out));
     fc_buf_unref(buf);
-    ex->answered = true;
+    ex->response_started = true;
     if (rc < 0) {
-        exchange_cut(ex);
+        exchange_abort(ex);
         return true;
     }
     fc_cache_count(proxy->cache, true);
@@ -234,28 +234,28 @@ bool cached_entry_exists(const fc_exchange *ex)
            fc_cache_same(cache, &ex->cache->item);
 }
 
-bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
+bool exchange_cache_serve_stale(fc_exchange *ex, const char *why)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     const cached_head *h = &use->head;
-    if (!use->found || !use->text || ex->answered)
+    if (!use->found || !use->text || ex->response_started)
         return false;
-    fc_stored_facts facts = {.lifetime = h->lifetime,
-                             .age = use->age,
-                             .if_error = h->if_error,
-                             .must_revalidate = h->must_revalidate,
-                             .no_cache = h->no_cache};
-    if (!fc_may_reuse_on_error(&facts) || !cached_entry_exists(ex))
+    fc_stored_info info = {.lifetime = h->lifetime,
+                           .age = use->age,
+                           .if_error = h->if_error,
+                           .must_revalidate = h->must_revalidate,
+                           .no_cache = h->no_cache};
+    if (!fc_may_reuse_on_error(&info) || !cached_entry_exists(ex))
         return false;
     use->detail = why;
     count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
     if (ex->lease.conn) /* Discard the upstream's response. */
         fc_lease_release(&ex->lease, false, 0, false);
     exchange_drop_input(ex);
-    return exchange_cache_answer(ex);
+    return exchange_cache_serve(ex);
 }
 
-/* --- looking up -------------------------------------------------------------------------------------------------- */
+/* --- looking up --------------------------------------------------------------------------------------------------- */
 
 enum lookup_result {
     CACHE_FORWARD,  /* Send the request to the upstream. */
@@ -267,7 +267,7 @@ enum lookup_result {
 /* Copy the entry's metadata to use->text and use->head. Returns false if it cannot be read. */
 static bool read_head(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     drop_text(use);
     if (use->item.meta_len < sizeof(cached_head) || use->item.meta_len > FC_BUF_LARGE ||
         !(use->text = fc_buf_get(exchange_loop(ex)->bufs, use->item.meta_len)))
@@ -287,14 +287,14 @@ static bool build_forwarded(fc_exchange *ex, const fc_router_match *match)
         return false;
     if (cached_parse_forwarded(ex))
         return true;
-    problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+    proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
     return false;
 }
 
 /* Replaces the Vary record in use->item with the variant for this request. */
 static fc_cache_state find_variant(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     const fc_cache *cache = proxy_of(ex->req)->cache;
     char names[1024];
     if (use->item.meta_len > sizeof names || !fc_cache_read_meta(cache, &use->item, names))
@@ -311,7 +311,7 @@ static bool has_any(const fc_http1_head *head, const char *base, bool (*is_wante
     return false;
 }
 
-static bool forwards_any(const cached_use *use, bool (*is_wanted)(fc_slice name))
+static bool forwards_any(const cached_context *use, bool (*is_wanted)(fc_slice name))
 {
     return has_any(use->forwarded, use->forwarded_base, is_wanted);
 }
@@ -337,14 +337,14 @@ static bool may_differ_for_user(fc_exchange *ex)
 /* Return whether the request is eligible for request collapsing. */
 static bool may_claim(const fc_exchange *ex)
 {
-    const cached_use *use = ex->cache;
+    const cached_context *use = ex->cache;
     return ex->route->cache->collapse && ex->req->head.method_id == FC_METHOD_GET && !use->request.authorized &&
            (use->validating || !forwards_any(use, exchange_is_condition));
 }
 
 static enum lookup_result forward_to_origin(fc_exchange *ex, const char *why)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     use->forward = why;
     fc_cache_count(proxy_of(ex->req)->cache, false);
     count(proxy_of(ex->req), FC_CELL_CACHE_MISSES, 1);
@@ -354,7 +354,7 @@ static enum lookup_result forward_to_origin(fc_exchange *ex, const char *why)
 /* Fetches the response, or waits for the request that is already fetching it. */
 static enum lookup_result fetch(fc_exchange *ex, const char *why)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_loop *loop = exchange_loop(ex);
     fc_cache *cache = proxy_of(ex->req)->cache;
     if (!may_claim(ex) || (use->wait_until_ns && now_ns(ex) >= use->wait_until_ns))
@@ -390,7 +390,7 @@ static bool only_if_cached(const fc_exchange *ex)
 
 static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     const cached_head *h = &use->head;
     const fc_cache_policy *policy = ex->route->cache;
     /* The worker that stored the entry may have read the clock later than this one. */
@@ -398,18 +398,18 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
              age = h->initial_age + resident_ns / FC_NS_PER_S;
     use->age = age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
     use->found = true;
-    fc_stored_facts facts = {.lifetime = h->lifetime,
-                             .age = use->age,
-                             .while_revalidate = h->while_revalidate,
-                             .if_error = h->if_error,
-                             .must_revalidate = h->must_revalidate,
-                             .no_cache = h->no_cache,
-                             .invalidated = state == FC_CACHE_STALE && h->lifetime > use->age};
+    fc_stored_info info = {.lifetime = h->lifetime,
+                           .age = use->age,
+                           .while_revalidate = h->while_revalidate,
+                           .if_error = h->if_error,
+                           .must_revalidate = h->must_revalidate,
+                           .no_cache = h->no_cache,
+                           .invalidated = state == FC_CACHE_STALE && h->lifetime > use->age};
     use->ttl_s = h->lifetime > use->age ? h->lifetime - use->age : 0;
-    switch (fc_may_reuse(&facts, &use->request.cc, policy->ignore_client)) {
+    switch (fc_may_reuse(&info, &use->request.cc, policy->ignore_client)) {
     case FC_REUSE_FRESH:
     case FC_REUSE_STALE:
-        return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
+        return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
     case FC_REUSE_WHILE_REVALIDATE:
         /* One request revalidates the entry, while the others get the stale response. */
         use->validating = true;
@@ -418,7 +418,7 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
                            now_ns(ex)) == 0) {
             use->validating = false;
             count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
-            return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
+            return exchange_cache_serve(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
         }
         use->claimed = true;
         return forward_to_origin(ex, "stale");
@@ -428,7 +428,7 @@ static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
         break;
     }
     use->validating = ex->req->head.method_id == FC_METHOD_GET && (h->etag_len || h->modified_len);
-    bool fresh = facts.lifetime > facts.age && !facts.invalidated && !facts.no_cache;
+    bool fresh = info.lifetime > info.age && !info.invalidated && !info.no_cache;
     const char *why = fresh ? "request" : "stale"; /* RFC 9211 2.2 */
     /* A fresh entry cannot be claimed, so there is no other request to wait for. */
     return state == FC_CACHE_FRESH ? forward_to_origin(ex, why) : fetch(ex, why);
@@ -440,12 +440,12 @@ static bool is_present(fc_cache_state state) { return state == FC_CACHE_FRESH ||
  */
 static enum lookup_result miss(fc_exchange *ex, bool coalesce)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     const char *why = memcmp(use->key, use->primary, sizeof use->key) ? "vary-miss" : "uri-miss";
     use->found = use->validating = false;
     if (only_if_cached(ex)) {
-        problem_answer(ex, PROBLEM_NOT_CACHED, "the request specifies only-if-cached, but no usable response is cached",
-                       NULL);
+        proxy_send_error(ex, PROBLEM_NOT_CACHED,
+                         "the request specifies only-if-cached, but no usable response is cached", NULL);
         return CACHE_HANDLED;
     }
     return coalesce ? fetch(ex, why) : forward_to_origin(ex, why);
@@ -454,7 +454,7 @@ static enum lookup_result miss(fc_exchange *ex, bool coalesce)
 /* Returns true if a response was sent or the request is waiting; otherwise ex->head_out is ready to be sent. */
 static bool lookup(fc_exchange *ex, const fc_router_match *match)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     const fc_cache *cache = proxy_of(ex->req)->cache;
     memcpy(use->key, use->primary, sizeof use->key);
     fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
@@ -467,7 +467,7 @@ static bool lookup(fc_exchange *ex, const fc_router_match *match)
     use->found = use->validating = false;
     if (!is_present(state))
         result = miss(ex, true);
-    else if (use->item.flags != CACHED_ANSWER || !read_head(ex) || use->request.has_precondition ||
+    else if (use->item.flags != CACHED_RESPONSE || !read_head(ex) || use->request.has_precondition ||
              may_differ_for_user(ex) || (result = decide(ex, state)) == CACHE_UNUSABLE)
         result = miss(ex, false);
     if (result == CACHE_HANDLED)
@@ -487,14 +487,14 @@ static bool lookup(fc_exchange *ex, const fc_router_match *match)
 static void on_timer(fc_timer *timer, void *ctx)
 {
     (void)ctx;
-    fc_exchange *ex = FC_CONTAINER_OF(timer, cached_use, timer)->exchange;
+    fc_exchange *ex = FC_CONTAINER_OF(timer, cached_context, timer)->exchange;
     if (ex->state == EX_CACHED) {
         exchange_cache_drain(ex);
         return;
     }
     ex->state = EX_ROUTE;
     if (!lookup(ex, NULL))
-        exchange_send_on(ex);
+        exchange_send_upstream(ex);
 }
 
 bool exchange_is_unsafe(const fc_http_req *req)
@@ -519,9 +519,9 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
                  !ex->upgrade && head->framing == FC_BODY_NONE && !(ex->has_body && ex->body.bytes);
     if (!reads && !exchange_is_unsafe(req))
         return false;
-    if (!(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_use))))
+    if (!(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_context))))
         return false; /* The request can still be served without the cache. */
-    cached_use *use = ex->cache = (cached_use *)(void *)ex->cache_mem->data;
+    cached_context *use = ex->cache = (cached_context *)(void *)ex->cache_mem->data;
     memset(use, 0, sizeof *use);
     use->exchange = ex;
     use->timer.fn = on_timer;
@@ -532,13 +532,13 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
     }
     use->forwarded = head;
     use->forwarded_base = req->base;
-    fc_request_facts_of(head, req->base, &use->request);
+    fc_request_info_parse(head, req->base, &use->request);
     /* Otherwise the headers that a hit without Vary depends on are forwarded unchanged, and it needs no second head. */
     if (cached_route_transforms(ex->route) || head->connection_names) {
-        fc_request_facts client = use->request;
+        fc_request_info client = use->request;
         if (!build_forwarded(ex, match))
             return true;
-        fc_request_facts_of(use->forwarded, use->forwarded_base, &use->request);
+        fc_request_info_parse(use->forwarded, use->forwarded_base, &use->request);
         /* A transform may have turned a credential into another header. */
         use->request.authorized |= client.authorized;
         use->request.has_cookie |= client.has_cookie;
@@ -551,9 +551,9 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
     return false;
 }
 
-const char *exchange_cache_word(const fc_exchange *ex)
+const char *exchange_cache_log_status(const fc_exchange *ex)
 {
-    const cached_use *use = ex->cache;
+    const cached_context *use = ex->cache;
     if (use->hit)
         return use->renewed ? "revalidated" : use->age > use->head.lifetime ? "stale" : "hit";
     return use->unsafe ? NULL : "miss";
@@ -573,11 +573,11 @@ bool exchange_is_condition(fc_slice name)
 
 #define CACHE_FIELDS_BYTES 320 /* Upper bound for Age, Content-Range and Cache-Status, without the proxy's name. */
 
-size_t exchange_cache_room(const fc_exchange *ex) { return CACHE_FIELDS_BYTES + proxy_of(ex->req)->name_len; }
+size_t exchange_cache_headers_size(const fc_exchange *ex) { return CACHE_FIELDS_BYTES + proxy_of(ex->req)->name_len; }
 
-void exchange_cache_fields(const fc_exchange *ex, fc_text *out)
+void exchange_put_cache_headers(const fc_exchange *ex, fc_text *out)
 {
-    const cached_use *use = ex->cache;
+    const cached_context *use = ex->cache;
     const fc_proxy *proxy = proxy_of(ex->req);
     if (use->hit) {
         FC_TEXT_LIT(out, "Age: ");

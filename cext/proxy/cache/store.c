@@ -15,11 +15,11 @@ static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off
 
 static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
 
-/* --- the stored head --------------------------------------------------------------------------------------------- */
+/* --- the stored head ---------------------------------------------------------------------------------------------- */
 
 /* Serialize a response head for storage, without hop-by-hop headers, Content-Length, Age and Cache-Status. Returns its
  * length. */
-static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head, const fc_reply_facts *facts,
+static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head, const fc_response_info *info,
                        cached_head *h)
 {
     FC_TEXT_LIT(out, "HTTP/1.1 ");
@@ -31,15 +31,15 @@ static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
         fc_slice name = at(base, f->name), value = at(base, f->value);
-        if (!exchange_reply_goes_on(base, head, f) || named(name, "Age") || named(name, "Cache-Status"))
+        if (!exchange_forwards_reply_header(base, head, f) || named(name, "Age") || named(name, "Cache-Status"))
             continue;
         has_date |= f->id == FC_FIELD_DATE;
         fc_text_slice(out, name);
         FC_TEXT_LIT(out, ": ");
         uint32_t where = (uint32_t)fc_text_len(out);
-        if (value.p == facts->etag.p)
+        if (value.p == info->etag.p)
             h->etag_at = where, h->etag_len = (uint32_t)value.n;
-        if (value.p == facts->last_modified_text.p)
+        if (value.p == info->last_modified_text.p)
             h->modified_at = where, h->modified_len = (uint32_t)value.n;
         fc_text_slice(out, value);
         FC_TEXT_LIT(out, "\r\n");
@@ -54,17 +54,17 @@ static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head
     return fc_text_len(out);
 }
 
-static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head *h)
+static void fill_head(fc_exchange *ex, const fc_response_info *info, cached_head *h)
 {
     const fc_cache_policy *policy = ex->route->cache;
-    const fc_cache_control *cc = &facts->cc;
+    const fc_cache_control *cc = &info->cc;
     uint64_t now = exchange_loop(ex)->now_ns;
     uint32_t delay_s = (uint32_t)((now - ex->leased_ns) / FC_NS_PER_S);
     memset(h, 0, sizeof *h);
     h->stored_ns = now;
-    h->last_modified = facts->last_modified;
-    h->initial_age = fc_initial_age(facts, wall_s(), delay_s);
-    h->lifetime = fc_lifetime(facts, policy);
+    h->last_modified = info->last_modified;
+    h->initial_age = fc_initial_age(info, wall_s(), delay_s);
+    h->lifetime = fc_lifetime(info, policy);
     /* The route's settings only extend a lifetime. Without one, nothing says that the response may be shared. */
     h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate
                           : h->lifetime            ? policy->while_revalidate_s
@@ -72,24 +72,24 @@ static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head 
     h->if_error = cc->has_if_error ? cc->if_error : h->lifetime ? policy->if_error_s : 0;
     h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage;
     h->no_cache = cc->no_cache;
-    h->declared = fc_reuse_declared(facts, policy);
-    h->status = facts->status;
+    h->declared = fc_reuse_declared(info, policy);
+    h->status = info->status;
 }
 
-/* --- storing ----------------------------------------------------------------------------------------------------- */
+/* --- storing ------------------------------------------------------------------------------------------------------ */
 
 /* Stores the names in Vary under the primary key, one per line, and selects this request's variant. Returns false if
  * they cannot be stored. */
-static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts, const fc_cache_stamp *stamp)
+static bool set_vary(fc_exchange *ex, const fc_response_info *info, const fc_cache_stamp *stamp)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
     char names[1024];
     fc_text out = fc_text_at(names, sizeof names);
-    for (uint32_t i = 0; i < facts->vary_len; i++) {
+    for (uint32_t i = 0; i < info->vary_len; i++) {
         if (i)
             FC_TEXT_LIT(&out, "\n");
-        fc_text_slice(&out, facts->vary[i]);
+        fc_text_slice(&out, info->vary[i]);
     }
     if (out.overflow)
         return false;
@@ -108,7 +108,7 @@ static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts, const fc_cach
  * response. */
 static void mark_uncacheable(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     uint64_t now = exchange_loop(ex)->now_ns;
     fc_cache_stamp stamp;
     fc_cache_new n = {.key = key_slice(use->key),
@@ -126,7 +126,7 @@ static void mark_uncacheable(fc_exchange *ex)
 static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, const fc_cache_stamp *stamp,
                       uint64_t length)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
     uint64_t now = exchange_loop(ex)->now_ns;
     uint64_t left = h->lifetime > h->initial_age ? h->lifetime - h->initial_age : 0;
@@ -136,7 +136,7 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, cons
     fc_cache_new n = {.key = key_slice(use->key),
                       .meta = meta,
                       .value = {NULL, length},
-                      .flags = CACHED_ANSWER,
+                      .flags = CACHED_RESPONSE,
                       .stamp = stamp,
                       .fresh_until = now + left * FC_NS_PER_S,
                       .keep_until = now + (left + grace_s) * FC_NS_PER_S};
@@ -146,17 +146,17 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, cons
     return true;
 }
 
-/* Returns a buffer with a cached_head followed by the text of this head, or NULL if there is no room. */
+/* Returns a buffer with a cached_head followed by the text of this head, or NULL if it does not fit. */
 static fc_buf *make_metadata(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
-                             const fc_reply_facts *facts)
+                             const fc_response_info *info)
 {
     fc_buf *text = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_head) + head_len + 128);
     if (!text)
         return NULL;
     cached_head h;
     fc_text out = fc_text_at(text->data + sizeof h, text->cap - sizeof h);
-    fill_head(ex, facts, &h);
-    h.text_len = (uint32_t)put_head(&out, base, head, facts, &h);
+    fill_head(ex, info, &h);
+    h.text_len = (uint32_t)put_head(&out, base, head, info, &h);
     memcpy(text->data, &h, sizeof h);
     if (!out.overflow)
         return text;
@@ -165,7 +165,7 @@ static fc_buf *make_metadata(fc_exchange *ex, const char *base, const fc_http1_h
 }
 
 /* Begins to store a response that fc_may_store allows. Returns NULL, or the reason for not storing it. */
-static const char *begin(fc_exchange *ex, const char *base, const fc_http1_head *head, const fc_reply_facts *facts,
+static const char *begin(fc_exchange *ex, const char *base, const fc_http1_head *head, const fc_response_info *info,
                          const fc_buf *text, uint64_t length)
 {
     fc_cache_stamp stamp;
@@ -174,24 +174,24 @@ static const char *begin(fc_exchange *ex, const char *base, const fc_http1_head 
         return "too-large";
     if (!cached_stamp(ex, &stamp))
         return "url";
-    if (facts->vary_len && !set_vary(ex, facts, &stamp))
+    if (info->vary_len && !set_vary(ex, info, &stamp))
         return "vary";
     const char *refused = cached_stamp_response(proxy_of(ex->req)->cache, &stamp, base, head);
     if (refused)
         return refused;
     memcpy(&h, text->data, sizeof h);
-    return begin_put(ex, (fc_slice){text->data, sizeof h + h.text_len}, &h, &stamp, length) ? NULL : "no-room";
+    return begin_put(ex, (fc_slice){text->data, sizeof h + h.text_len}, &h, &stamp, length) ? NULL : "no-space";
 }
 
 static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
 {
-    cached_use *use = ex->cache;
-    fc_reply_facts facts;
-    fc_reply_facts_of(head, base, wall_s(), &facts);
+    cached_context *use = ex->cache;
+    fc_response_info info;
+    fc_response_info_parse(head, base, wall_s(), &info);
     uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0; /* 0 if unknown. */
-    if (fc_may_store(&use->request, &facts, ex->route->cache, &use->detail)) {
-        fc_buf *text = make_metadata(ex, base, head, head_len, &facts);
-        use->detail = text ? begin(ex, base, head, &facts, text, length) : "no-room";
+    if (fc_may_store(&use->request, &info, ex->route->cache, &use->detail)) {
+        fc_buf *text = make_metadata(ex, base, head, head_len, &info);
+        use->detail = text ? begin(ex, base, head, &info, text, length) : "no-space";
         if (text)
             fc_buf_unref(text);
     }
@@ -201,7 +201,7 @@ static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, 
 
 void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
     if (use->put.length + n > ex->route->cache->item_max ||
         fc_cache_put_write(cache, &use->put, p, n, exchange_loop(ex)->now_ns) != 0) {
@@ -213,7 +213,7 @@ void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
 
 void exchange_cache_commit(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     use->storing = false;
     if (fc_cache_put_commit(proxy_of(ex->req)->cache, &use->put, exchange_loop(ex)->now_ns) == 1) {
         use->claimed = false;
@@ -221,7 +221,7 @@ void exchange_cache_commit(fc_exchange *ex)
     }
 }
 
-/* --- revalidation --- */
+/* --- revalidation ------------------------------------------------------------------------------------------------- */
 
 /* Returns whether `head` has a header with this name, and with this value unless that is NULL. */
 static bool has_header(const fc_http1_head *head, const char *base, fc_slice name, const fc_slice *value)
@@ -259,7 +259,7 @@ static void merge(const fc_http1_head *old, const char *old_base, const fc_http1
     }
     for (uint32_t i = 0; i < fresh->fields_len && n < out->fields_max; i++) {
         fc_slice name = at(base, fresh->fields[i].name), value = at(base, fresh->fields[i].value);
-        if (!exchange_reply_goes_on(base, fresh, &fresh->fields[i]) || describes_body(name) ||
+        if (!exchange_forwards_reply_header(base, fresh, &fresh->fields[i]) || describes_body(name) ||
             (lists_dependencies(name) && has_header(old, old_base, name, &value)))
             continue;
         out->fields[n] = fresh->fields[i];
@@ -272,7 +272,7 @@ static void merge(const fc_http1_head *old, const char *old_base, const fc_http1
 /* Copy the old entry's body into the entry being written. Aborts the write and returns false on failure. */
 static bool copy_body(fc_exchange *ex)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
     char piece[4096];
     for (uint32_t done = 0, n; done < use->item.value_len; done += n) {
@@ -288,13 +288,13 @@ static bool copy_body(fc_exchange *ex)
 }
 
 /* Makes this merged head the one to respond with, and stores it with the old body if that is allowed. Returns false if
- * there is no room for the head. */
+ * the head does not fit in a buffer. */
 static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
-                    const fc_reply_facts *facts)
+                    const fc_response_info *info)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     uint64_t now = exchange_loop(ex)->now_ns;
-    fc_buf *text = make_metadata(ex, base, head, head_len, facts);
+    fc_buf *text = make_metadata(ex, base, head, head_len, info);
     if (!text)
         return false;
     fc_buf_unref(use->text);
@@ -302,15 +302,15 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
     memcpy(&use->head, text->data, sizeof use->head);
     use->age = use->head.initial_age;
     use->ttl_s = use->head.lifetime > use->age ? use->head.lifetime - use->age : 0;
-    if (!fc_may_store(&use->request, facts, ex->route->cache, &use->detail) ||
-        (use->detail = begin(ex, base, head, facts, text, use->item.value_len)) || !copy_body(ex)) {
+    if (!fc_may_store(&use->request, info, ex->route->cache, &use->detail) ||
+        (use->detail = begin(ex, base, head, info, text, use->item.value_len)) || !copy_body(ex)) {
         return true; /* The entry stays stale, and the next request validates it again. */
     }
     exchange_cache_commit(ex);
     fc_cache_item item;
     fc_cache_state state = fc_cache_find(proxy_of(ex->req)->cache, key_slice(use->key), now, &item);
     /* Another worker may already have replaced our entry, and its body does not belong to our head. */
-    use->renewed = state != FC_CACHE_MISS && item.flags == CACHED_ANSWER && item.stored == now;
+    use->renewed = state != FC_CACHE_MISS && item.flags == CACHED_RESPONSE && item.stored == now;
     if (use->renewed)
         use->item = item;
     return true;
@@ -319,7 +319,7 @@ static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head
 /* Updates the stored response with the headers of a 304 (4.3.4). Returns false if it must not be used. */
 static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh, size_t fresh_len)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_proxy *proxy = proxy_of(ex->req);
     fc_http1_field old_fields[CACHED_FIELDS_MAX], merged[CACHED_FIELDS_MAX];
     fc_http1_head old = {.fields = old_fields, .fields_max = CACHED_FIELDS_MAX};
@@ -332,12 +332,12 @@ static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
     memcpy(both->data + old_len, base, fresh_len);
     if (fc_http1_parse_response(both->data, old_len, 0, &proxy->settings.http.parse, FC_METHOD_GET, &old) > 0) {
         fc_http1_head head = old;
-        fc_reply_facts facts;
+        fc_response_info info;
         head.fields = merged;
         head.fields_max = CACHED_FIELDS_MAX;
         merge(&old, both->data, fresh, base, (uint32_t)old_len, &head);
-        fc_reply_facts_of(&head, both->data, wall_s(), &facts);
-        usable = replace(ex, both->data, &head, old_len + fresh_len, &facts);
+        fc_response_info_parse(&head, both->data, wall_s(), &info);
+        usable = replace(ex, both->data, &head, old_len + fresh_len, &info);
     }
     fc_buf_unref(both);
     return usable;
@@ -345,35 +345,35 @@ static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
 
 static bool is_failure(unsigned status) { return status == 500 || (status >= 502 && status <= 504); }
 
-static bool confirms_entry(const cached_use *use, const char *base, const fc_http1_head *head)
+static bool confirms_entry(const cached_context *use, const char *base, const fc_http1_head *head)
 {
-    fc_reply_facts facts;
+    fc_response_info info;
     fc_slice etag = {use->text->data + sizeof(cached_head) + use->head.etag_at, use->head.etag_len};
-    fc_reply_facts_of(head, base, wall_s(), &facts);
-    return fc_confirms(&facts, etag, use->head.last_modified);
+    fc_response_info_parse(head, base, wall_s(), &info);
+    return fc_confirms(&info, etag, use->head.last_modified);
 }
 
 /* Handles a 304 for our validators: responds with the renewed entry, or else repeats the request without them. */
 static void serve_revalidated(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                               bool reusable)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     fc_proxy *proxy = proxy_of(ex->req);
     bool usable = confirms_entry(use, base, head) && cached_entry_exists(ex) && renew(ex, base, head, head_len);
     count(proxy, FC_CELL_CACHE_REVALIDATED, 1);
     fc_lease_release(&ex->lease, reusable, exchange_loop(ex)->now_ns - ex->leased_ns, false);
     exchange_drop_input(ex);
-    if (usable && exchange_cache_answer(ex))
+    if (usable && exchange_cache_serve(ex))
         return;
     use->validating = use->found = use->renewed = false;
     cached_set_validators(ex);
-    exchange_send_on(ex);
+    exchange_send_upstream(ex);
 }
 
 bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                              bool reusable)
 {
-    cached_use *use = ex->cache;
+    cached_context *use = ex->cache;
     if (use->unsafe)
         return false;
     use->forward_status = use->found ? head->status : 0;
@@ -381,11 +381,11 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
         serve_revalidated(ex, base, head, head_len, reusable);
         return true;
     }
-    if (use->found && is_failure(head->status) && exchange_cache_answer_stale(ex, "stale-if-error"))
+    if (use->found && is_failure(head->status) && exchange_cache_serve_stale(ex, "stale-if-error"))
         return true;
     if (!ex->lease
              .conn) { /* The stale entry could not be read after the upstream's response had been dropped for it. */
-        problem_answer(ex, PROBLEM_BAD_ANSWER, "the upstream responded with an error", NULL);
+        proxy_send_error(ex, PROBLEM_BAD_RESPONSE, "the upstream responded with an error", NULL);
         return true;
     }
     if (ex->req->head.method_id == FC_METHOD_GET && !use->bypass)

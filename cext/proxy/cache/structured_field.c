@@ -117,7 +117,7 @@ static bool parse_inner_list(fc_slice *s)
 }
 
 /* See RFC 9651 4.2.2. */
-bool sf_dictionary_next(fc_slice *text, sf_member *member)
+bool proxy_sf_dictionary_next(fc_slice *text, sf_member *member)
 {
     *member = (sf_member){.type = SF_BOOLEAN, .number = 1};
     if (!parse_key(text, &member->key))

@@ -16,6 +16,6 @@ typedef struct sf_member {
 
 /* Consumes one member, and the comma after it, from `text`. Parameters and values of other types are validated and
  * skipped. Returns false on a syntax error, which invalidates the whole field; empty text is an error too. */
-bool sf_dictionary_next(fc_slice *text, sf_member *member);
+bool proxy_sf_dictionary_next(fc_slice *text, sf_member *member);
 
 #endif

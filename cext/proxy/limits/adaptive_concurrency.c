@@ -13,8 +13,8 @@ bool exchange_admit(fc_exchange *ex)
         return true;
     }
     u->shed++;
-    problem_answer(ex, PROBLEM_SHED, "the upstream's adaptive concurrency limit has been reached",
-                   "Retry-After: 1\r\n");
+    proxy_send_error(ex, PROBLEM_SHED, "the upstream's adaptive concurrency limit has been reached",
+                     "Retry-After: 1\r\n");
     return false;
 }
 

@@ -2,7 +2,7 @@
 #include "fc/base/clock.h"
 #include "fc/proxy/limit.h"
 
-/* --- keys -------------------------------------------------------------------------------------------------------- */
+/* --- keys --------------------------------------------------------------------------------------------------------- */
 
 void fc_limit_mask(const fc_limit *limit, fc_addr *client)
 {
@@ -14,7 +14,7 @@ void fc_limit_mask(const fc_limit *limit, fc_addr *client)
     }
 }
 
-uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes)
+uint64_t fc_limit_fingerprint(const fc_limit *limit, const uint64_t *hashes)
 {
     uint64_t words[1 + FC_LIMIT_PARTS_MAX] = {limit->scope};
     memcpy(words + 1, hashes, sizeof *words * limit->parts_len);
@@ -22,11 +22,11 @@ uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes)
     return fingerprint ? fingerprint : 1; /* 0 is reserved for empty table entries. */
 }
 
-/* --- response headers --- */
+/* --- response headers --------------------------------------------------------------------------------------------- */
 
 static bool is_reported(const fc_limit_use *use, bool all)
 {
-    return !use->limit->dry_run && (all || use->limit->tells);
+    return !use->limit->dry_run && (all || use->limit->send_headers);
 }
 
 static uint64_t ceil_seconds(uint64_t ns) { return ns / FC_NS_PER_S + (ns % FC_NS_PER_S != 0); }
@@ -35,7 +35,7 @@ static uint64_t clamp_integer(uint64_t v) { return v < FC_LIMIT_INT_MAX ? v : FC
 
 static void put_state(fc_text *out, const fc_limit_use *use)
 {
-    const fc_gcra_answer *a = &use->answer;
+    const fc_gcra_answer *a = &use->result;
     uint64_t until = a->allowed ? a->reset_ns : a->retry_ns;
     FC_TEXT_LIT(out, "\"");
     fc_text_slice(out, use->limit->name);
@@ -47,7 +47,7 @@ static void put_state(fc_text *out, const fc_limit_use *use)
     }
 }
 
-void fc_limit_put_fields(fc_text *out, const fc_limit_use *uses, uint32_t n, bool all)
+void fc_limit_put_headers(fc_text *out, const fc_limit_use *uses, uint32_t n, bool all)
 {
     bool any = false;
     for (uint32_t i = 0; i < n; i++)
@@ -73,7 +73,7 @@ void fc_limit_put_fields(fc_text *out, const fc_limit_use *uses, uint32_t n, boo
     FC_TEXT_LIT(out, "\r\n");
 }
 
-size_t fc_limit_fields_room(uint32_t n)
+size_t fc_limit_headers_size(uint32_t n)
 {
     return 64 + n * (FC_LIMIT_POLICY_MAX + FC_LIMIT_NAME_MAX + sizeof ", \"\";r=;t=" + 2 * 16);
 }
@@ -83,9 +83,9 @@ uint64_t fc_limit_retry_after(const fc_limit_use *uses, uint32_t n)
     uint64_t wait = 1;
     for (uint32_t i = 0; i < n; i++) {
         const fc_limit_use *use = &uses[i];
-        if (use->limit->dry_run || use->answer.allowed || use->answer.retry_ns == FC_GCRA_NEVER)
+        if (use->limit->dry_run || use->result.allowed || use->result.retry_ns == FC_GCRA_NEVER)
             continue;
-        uint64_t seconds = ceil_seconds(use->answer.retry_ns);
+        uint64_t seconds = ceil_seconds(use->result.retry_ns);
         wait = seconds > wait ? seconds : wait;
     }
     return wait;

@@ -10,40 +10,41 @@ static void free_waiter(fc_quota_wait *wait)
 static void notify_waiters(fc_loop *loop, fc_job *job)
 {
     (void)loop;
-    fc_quota_line *queue = FC_CONTAINER_OF(job, fc_quota_line, job);
-    fc_quota_wait *wait = queue->settled;
+    fc_quota_queue *queue = FC_CONTAINER_OF(job, fc_quota_queue, job);
+    fc_quota_wait *wait = queue->completed;
     queue->posted = false;
-    queue->settled = NULL;
-    queue->settled_end = &queue->settled;
+    queue->completed = NULL;
+    queue->completed_end = &queue->completed;
     while (wait) {
         fc_quota_wait *next = wait->next;
         if (wait->owner)
-            wait->settled(wait);
+            wait->on_complete(wait);
         free_waiter(wait);
         wait = next;
     }
 }
 
-void fc_quota_line_init(fc_quota_line *queue, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch)
+void fc_quota_queue_init(fc_quota_queue *queue, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch)
 {
-    *queue = (fc_quota_line){.loop = loop, .waiting_max = waiting_max, .epoch = epoch, .job = {.done = notify_waiters}};
+    *queue =
+        (fc_quota_queue){.loop = loop, .waiting_max = waiting_max, .epoch = epoch, .job = {.done = notify_waiters}};
     queue->end = &queue->first;
-    queue->settled_end = &queue->settled;
+    queue->completed_end = &queue->completed;
 }
 
-bool fc_quota_turn(fc_quota_line *queue, uint64_t epoch)
+bool fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch)
 {
     return __atomic_compare_exchange_n(queue->epoch, &epoch, epoch + 1, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
 }
 
-fc_quota_wait *fc_quota_wait_new(fc_quota_line *queue, void *owner, void (*settled)(fc_quota_wait *wait))
+fc_quota_wait *fc_quota_wait_new(fc_quota_queue *queue, void *owner, void (*on_complete)(fc_quota_wait *wait))
 {
     fc_quota_wait *wait = queue->waiting < queue->waiting_max ? calloc(1, sizeof *wait) : NULL;
     if (!wait)
         return NULL;
     wait->queue = queue;
     wait->owner = owner;
-    wait->settled = settled;
+    wait->on_complete = on_complete;
     fc_grow_init(&wait->text, SIZE_MAX / 4);
     queue->waiting++;
     return wait;
@@ -62,7 +63,7 @@ bool fc_quota_put(fc_quota_wait *wait, const void *p, size_t n)
 
 void fc_quota_submit(fc_quota_wait *wait)
 {
-    fc_quota_line *queue = wait->queue;
+    fc_quota_queue *queue = wait->queue;
     bool was_empty = !queue->first;
     *queue->end = wait;
     queue->end = &wait->next;
@@ -70,7 +71,7 @@ void fc_quota_submit(fc_quota_wait *wait)
         queue->wake(queue);
 }
 
-void fc_quota_leave(fc_quota_wait *wait, bool submitted)
+void fc_quota_cancel(fc_quota_wait *wait, bool submitted)
 {
     if (submitted)
         wait->owner = NULL;
@@ -78,7 +79,7 @@ void fc_quota_leave(fc_quota_wait *wait, bool submitted)
         free_waiter(wait);
 }
 
-fc_quota_wait *fc_quota_take(fc_quota_line *queue)
+fc_quota_wait *fc_quota_dequeue_all(fc_quota_queue *queue)
 {
     fc_quota_wait *all = queue->first;
     queue->first = NULL;
@@ -86,12 +87,12 @@ fc_quota_wait *fc_quota_take(fc_quota_line *queue)
     return all;
 }
 
-void fc_quota_settle(fc_quota_wait *wait)
+void fc_quota_complete(fc_quota_wait *wait)
 {
-    fc_quota_line *queue = wait->queue;
+    fc_quota_queue *queue = wait->queue;
     wait->next = NULL;
-    *queue->settled_end = wait;
-    queue->settled_end = &wait->next;
+    *queue->completed_end = wait;
+    queue->completed_end = &wait->next;
     if (!queue->posted) {
         queue->posted = true;
         fc_loop_post(queue->loop, &queue->job);

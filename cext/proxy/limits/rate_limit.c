@@ -12,7 +12,7 @@ struct fc_limit_state {
     uint32_t n, reported; /* Number of `uses`, and how many of them add headers when the request is admitted. */
     uint32_t first;       /* Index of the first of `uses` in the current phase (before or after authentication). */
     uint32_t rounds;      /* Redis round trips in the current phase. */
-    bool knows_user;
+    bool after_auth;
     fc_quota_wait *wait;              /* Set while waiting for Redis. */
     const fc_limit *refused;          /* The first limit that rejected the request. */
     const fc_limit *dry_run_exceeded; /* The first dry-run limit that was exceeded. */
@@ -20,11 +20,11 @@ struct fc_limit_state {
 };
 
 _Static_assert(sizeof(struct fc_limit_state) <= FC_BUF_SMALL, "fc_limit_state must fit in a small buffer");
-_Static_assert(FC_QUOTA_ASKS_MAX >= FC_LIMITS_MAX, "a quota waiter must be able to hold all limits of a route");
+_Static_assert(FC_QUOTA_REQUESTS_MAX >= FC_LIMITS_MAX, "a quota waiter must be able to hold all limits of a route");
 
 static struct fc_limit_state *state_of(const fc_exchange *ex)
 {
-    return (struct fc_limit_state *)(void *)ex->limited->data;
+    return (struct fc_limit_state *)(void *)ex->limit_state->data;
 }
 
 static void count_limit(fc_proxy *proxy, const fc_limit *limit, fc_limit_cell cell)
@@ -33,7 +33,7 @@ static void count_limit(fc_proxy *proxy, const fc_limit *limit, fc_limit_cell ce
         proxy->metrics.row[limit->cells[cell]]++;
 }
 
-/* --- the key ----------------------------------------------------------------------------------------------------- */
+/* --- the key ------------------------------------------------------------------------------------------------------ */
 
 struct scratch {
     fc_addr client;
@@ -58,12 +58,12 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
         value.n -= value.n && value.p[value.n - 1] == '.';
         return value;
     case FC_LIMIT_HEADER:
-        return exchange_only_field(req, part->name);
+        return exchange_unique_header(req, part->name);
     case FC_LIMIT_COOKIE:
-        value = exchange_only_cookie(req, part->name);
+        value = exchange_unique_cookie(req, part->name);
         break;
     case FC_LIMIT_QUERY:
-        value = exchange_only_query(req, part->name);
+        value = exchange_unique_query(req, part->name);
         break;
     }
     return (fc_slice){s->decoded, fc_query_decode(value, s->decoded, sizeof s->decoded)};
@@ -79,32 +79,32 @@ static uint64_t key_fingerprint(const fc_exchange *ex, const fc_limit *limit)
         fc_slice value = part_value(ex, limit, &limit->parts[i], &scratch);
         hashes[i] = fc_hash(limit->key, value.p, value.n);
     }
-    return fc_limit_print(limit, hashes);
+    return fc_limit_fingerprint(limit, hashes);
 }
 
-/* --- charging ---------------------------------------------------------------------------------------------------- */
+/* --- charging ----------------------------------------------------------------------------------------------------- */
 
 static void acquire_permit(fc_limit_use *use)
 {
     const fc_limit *limit = use->limit;
     uint32_t held;
-    use->place = fc_inflight_acquire(limit->places, use->print, limit->at_once, &held);
-    bool allowed = use->place >= 0 || (use->place == FC_INFLIGHT_FULL && !limit->full_refuses);
-    use->answer = (fc_gcra_answer){
-        .limit = limit->at_once,
-        .remaining = allowed && held < limit->at_once ? limit->at_once - held : 0,
+    use->permit = fc_inflight_acquire(limit->inflight, use->fingerprint, limit->max_concurrent, &held);
+    bool allowed = use->permit >= 0 || (use->permit == FC_INFLIGHT_FULL && !limit->reject_when_full);
+    use->result = (fc_gcra_answer){
+        .limit = limit->max_concurrent,
+        .remaining = allowed && held < limit->max_concurrent ? limit->max_concurrent - held : 0,
         .allowed = allowed,
     };
-    if (use->place < 0)
-        use->place = -1;
+    if (use->permit < 0)
+        use->permit = -1;
 }
 
 /* Fill in the result of a distributed limit from its last known state, for the RateLimit headers. */
 static void fill_distributed_result(fc_limit_use *use, uint64_t now_ns, bool allowed, uint64_t left, uint64_t until_ns)
 {
     const fc_limit *limit = use->limit;
-    fc_gcra_answer *a = &use->answer;
-    fc_limiter_peek(limit->table, &limit->quota, use->print, now_ns, limit->cost, a);
+    fc_gcra_answer *a = &use->result;
+    fc_limiter_peek(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, a);
     a->remaining = a->remaining + left < a->limit ? a->remaining + left : a->limit;
     if (!allowed && a->retry_ns == 0)
         a->retry_ns = until_ns > now_ns ? until_ns - now_ns : 1;
@@ -116,33 +116,33 @@ static void fill_distributed_result(fc_limit_use *use, uint64_t now_ns, bool all
 static void refund(fc_limit_use *use, uint64_t now_ns)
 {
     const fc_limit *limit = use->limit;
-    if (use->place >= 0) {
-        fc_inflight_release(limit->places, use->place, use->print);
-        use->place = -1;
+    if (use->permit >= 0) {
+        fc_inflight_release(limit->inflight, use->permit, use->fingerprint);
+        use->permit = -1;
     }
     if (use->charged) {
         if (use->allowance)
-            fc_allowance_give_back(limit->allowances, use->print, now_ns, limit->cost);
+            fc_allowance_give_back(limit->allowances, use->fingerprint, now_ns, limit->cost);
         else
-            fc_limiter_refund(limit->table, &limit->quota, use->print, limit->cost);
-        fc_limiter_peek(limit->table, &limit->quota, use->print, now_ns, limit->cost, &use->answer);
-        use->answer.allowed = true; /* This limit did not cause the rejection. */
+            fc_limiter_refund(limit->table, &limit->quota, use->fingerprint, limit->cost);
+        fc_limiter_peek(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, &use->result);
+        use->result.allowed = true; /* This limit did not cause the rejection. */
         use->charged = false;
     }
 }
 
 /* Charge a distributed limit from its leased units. Returns true if more must be fetched from Redis before deciding. */
-static bool take_units(const fc_quota_line *queue, uint32_t rounds, fc_limit_use *use, uint64_t now_ns)
+static bool take_units(const fc_quota_queue *queue, uint32_t rounds, fc_limit_use *use, uint64_t now_ns)
 {
     const fc_limit *limit = use->limit;
     uint64_t left = 0, until_ns = now_ns;
-    if (fc_quota_gone(queue)) {
-        bool allowed = limit->when_gone == FC_LIMIT_GONE_ADMIT;
+    if (fc_quota_unreachable(queue)) {
+        bool allowed = limit->on_redis_error == FC_LIMIT_FALLBACK_ADMIT;
         fill_distributed_result(use, now_ns, allowed, 0, now_ns + queue->retry_ns);
         return false;
     }
     fc_allowance_answer result =
-        fc_allowance_take(limit->allowances, use->print, now_ns, limit->cost, &left, &until_ns);
+        fc_allowance_take(limit->allowances, use->fingerprint, now_ns, limit->cost, &left, &until_ns);
     if (result == FC_ALLOWANCE_NONE && rounds < ROUNDS_MAX)
         return true;
     use->charged = use->allowance = result == FC_ALLOWANCE_TAKEN;
@@ -154,7 +154,7 @@ typedef enum outcome { CHARGED, REFUSED, NEEDS_FETCH } outcome;
 
 /* Charge the enforced limits. Concurrency permits and leased units are taken first, because they are easy to return.
  * Local rate limits are then charged all or nothing. Charges from earlier rounds are kept. */
-static outcome charge(const fc_quota_line *queue, struct fc_limit_state *state, uint64_t now_ns)
+static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state, uint64_t now_ns)
 {
     fc_limiter_limit rates[FC_LIMITS_MAX];
     fc_limit_use *by_rate[FC_LIMITS_MAX];
@@ -163,20 +163,21 @@ static outcome charge(const fc_quota_line *queue, struct fc_limit_state *state, 
     for (uint32_t i = state->first; i < state->n; i++) {
         fc_limit_use *use = &state->uses[i];
         const fc_limit *limit = use->limit;
-        if (limit->allowances && !use->charged && !(fc_quota_gone(queue) && limit->when_gone == FC_LIMIT_GONE_LOCAL)) {
+        if (limit->allowances && !use->charged &&
+            !(fc_quota_unreachable(queue) && limit->on_redis_error == FC_LIMIT_FALLBACK_LOCAL)) {
             bool unknown = take_units(queue, state->rounds, use, now_ns);
             use->decided = !unknown;
             needs_fetch = needs_fetch || unknown;
-            allowed = allowed && (use->answer.allowed || limit->dry_run);
+            allowed = allowed && (use->result.allowed || limit->dry_run);
         } else if (use->charged || limit->dry_run) {
             continue;
         } else if (limit->table) {
             rates[len] = (fc_limiter_limit){
-                .limiter = limit->table, .quota = &limit->quota, .print = use->print, .cost = limit->cost};
+                .limiter = limit->table, .quota = &limit->quota, .print = use->fingerprint, .cost = limit->cost};
             by_rate[len++] = use;
-        } else if (use->place < 0) {
+        } else if (use->permit < 0) {
             acquire_permit(use);
-            allowed = allowed && use->answer.allowed;
+            allowed = allowed && use->result.allowed;
         }
     }
     if (allowed && !needs_fetch)
@@ -187,7 +188,7 @@ static outcome charge(const fc_quota_line *queue, struct fc_limit_state *state, 
             allowed = allowed && rates[i].answer.allowed;
         }
     for (uint32_t i = 0; i < len; i++) {
-        by_rate[i]->answer = rates[i].answer;
+        by_rate[i]->result = rates[i].answer;
         by_rate[i]->charged = allowed && !needs_fetch && !rates[i].full;
     }
     return !allowed ? REFUSED : needs_fetch ? NEEDS_FETCH : CHARGED;
@@ -199,15 +200,16 @@ static void check_dry_run(struct fc_limit_state *state, fc_limit_use *use, uint6
     if (use->decided)
         use->decided = false;
     else if (limit->table)
-        use->charged = fc_limiter_hit(limit->table, &limit->quota, use->print, now_ns, limit->cost, &use->answer) &&
-                       use->answer.allowed;
+        use->charged =
+            fc_limiter_hit(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, &use->result) &&
+            use->result.allowed;
     else
         acquire_permit(use);
-    if (!use->answer.allowed && !state->dry_run_exceeded)
+    if (!use->result.allowed && !state->dry_run_exceeded)
         state->dry_run_exceeded = limit;
 }
 
-/* --- rejection --- */
+/* --- rejection ---------------------------------------------------------------------------------------------------- */
 
 static void reject(fc_exchange *ex, struct fc_limit_state *state)
 {
@@ -217,7 +219,7 @@ static void reject(fc_exchange *ex, struct fc_limit_state *state)
     FC_TEXT_LIT(&json, ",\"violated-policies\":[");
     for (uint32_t i = 0; i < state->n; i++) {
         const fc_limit *limit = state->uses[i].limit;
-        if (limit->dry_run || state->uses[i].answer.allowed)
+        if (limit->dry_run || state->uses[i].result.allowed)
             continue;
         if (state->refused)
             FC_TEXT_LIT(&json, ",");
@@ -232,25 +234,25 @@ static void reject(fc_exchange *ex, struct fc_limit_state *state)
     FC_TEXT_LIT(&out, "Retry-After: ");
     fc_text_u64(&out, fc_limit_retry_after(state->uses, state->n));
     FC_TEXT_LIT(&out, "\r\n");
-    fc_limit_put_fields(&out, state->uses, state->n, true);
+    fc_limit_put_headers(&out, state->uses, state->n, true);
     *out.p = *json.p = 0;
-    problem_answer_with(ex, PROBLEM_QUOTA, "a rate or concurrency limit was exceeded", lines, members);
+    proxy_send_error_with(ex, PROBLEM_QUOTA, "a rate or concurrency limit was exceeded", lines, members);
 }
 
-/* --- waiting for Redis --- */
+/* --- waiting for Redis -------------------------------------------------------------------------------------------- */
 
 static bool add_quota_request(fc_quota_wait *wait, const fc_exchange *ex, const fc_limit_use *use)
 {
     const fc_limit *limit = use->limit;
     struct scratch scratch;
-    fc_quota_ask *request = &wait->asks[wait->n++];
-    *request = (fc_quota_ask){.print = use->print,
-                              .cost = limit->cost,
-                              .lease_ns = limit->lease_ns,
-                              .quota = limit->quota,
-                              .full_refuses = limit->full_refuses,
-                              .name_at = (uint32_t)wait->text.len,
-                              .name_len = (uint32_t)limit->shared_name.n};
+    fc_quota_request *request = &wait->requests[wait->n++];
+    *request = (fc_quota_request){.fingerprint = use->fingerprint,
+                                  .cost = limit->cost,
+                                  .lease_ns = limit->lease_ns,
+                                  .quota = limit->quota,
+                                  .reject_when_full = limit->reject_when_full,
+                                  .name_at = (uint32_t)wait->text.len,
+                                  .name_len = (uint32_t)limit->shared_name.n};
     bool ok = fc_quota_put(wait, limit->shared_name.p, limit->shared_name.n);
     request->text_at = (uint32_t)wait->text.len;
     for (uint32_t i = 0; ok && i < limit->parts_len; i++) {
@@ -262,23 +264,23 @@ static bool add_quota_request(fc_quota_wait *wait, const fc_exchange *ex, const 
     return ok;
 }
 
-static void on_settled(fc_quota_wait *wait);
+static void on_complete(fc_quota_wait *wait);
 
 static void wait_for_quota(fc_exchange *ex, struct fc_limit_state *state)
 {
     fc_http_req *req = ex->req;
-    fc_quota_wait *wait = fc_quota_wait_new(proxy_of(req)->quotas, ex, on_settled);
+    fc_quota_wait *wait = fc_quota_wait_new(proxy_of(req)->quotas, ex, on_complete);
     bool ok = wait != NULL;
     for (uint32_t i = state->first; ok && i < state->n; i++)
         if (state->uses[i].limit->allowances && !state->uses[i].charged && !state->uses[i].decided)
             ok = add_quota_request(wait, ex, &state->uses[i]);
     if (!ok) {
         if (wait)
-            fc_quota_leave(wait, false);
+            fc_quota_cancel(wait, false);
         for (uint32_t i = 0; i < state->n; i++)
             refund(&state->uses[i], exchange_loop(ex)->now_ns);
-        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a distributed rate limit check",
-                       "Retry-After: 1\r\n");
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a distributed rate limit check",
+                         "Retry-After: 1\r\n");
         return;
     }
     state->wait = wait;
@@ -299,7 +301,7 @@ static bool decide(fc_exchange *ex, struct fc_limit_state *state)
         for (uint32_t i = state->first; i < state->n; i++) {
             fc_limit_use *use = &state->uses[i];
             /* Another limit rejected the request before Redis was queried for this one. */
-            if (use->limit->allowances && !use->answer.limit)
+            if (use->limit->allowances && !use->result.limit)
                 fill_distributed_result(use, now_ns, true, 0, now_ns);
         }
         for (uint32_t i = 0; i < state->n; i++)
@@ -318,7 +320,7 @@ static bool decide(fc_exchange *ex, struct fc_limit_state *state)
     return true;
 }
 
-static void on_settled(fc_quota_wait *wait)
+static void on_complete(fc_quota_wait *wait)
 {
     fc_exchange *ex = wait->owner;
     struct fc_limit_state *state = state_of(ex);
@@ -326,20 +328,20 @@ static void on_settled(fc_quota_wait *wait)
     ex->state = EX_ROUTE;
     if (!decide(ex, state))
         return;
-    if (state->knows_user)
-        exchange_admitted(ex);
+    if (state->after_auth)
+        exchange_resume_forward(ex);
     else
-        exchange_enter(ex);
+        exchange_resume_auth(ex);
 }
 
-bool exchange_limit(fc_exchange *ex, bool knows_user)
+bool exchange_limit(fc_exchange *ex, bool after_auth)
 {
     fc_loop *loop = exchange_loop(ex);
     const fc_route_limits *set = ex->route->limits;
-    if (!ex->limited) {
-        ex->limited = fc_buf_get(loop->bufs, sizeof(struct fc_limit_state));
-        if (!ex->limited) {
-            problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+    if (!ex->limit_state) {
+        ex->limit_state = fc_buf_get(loop->bufs, sizeof(struct fc_limit_state));
+        if (!ex->limit_state) {
+            proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
             return false;
         }
         struct fc_limit_state *fresh = state_of(ex);
@@ -350,51 +352,54 @@ bool exchange_limit(fc_exchange *ex, bool knows_user)
     struct fc_limit_state *state = state_of(ex);
     state->first = state->n;
     state->rounds = 0;
-    state->knows_user = knows_user;
+    state->after_auth = after_auth;
     for (uint32_t i = 0; i < set->len; i++) {
         const fc_limit *limit = set->limits[i];
-        if (limit->needs_user != knows_user)
+        if (limit->needs_user != after_auth)
             continue;
         fc_limit_use *use = &state->uses[state->n++];
-        state->reported += limit->tells && !limit->dry_run;
+        state->reported += limit->send_headers && !limit->dry_run;
         *use = (fc_limit_use){
-            .limit = limit, .print = key_fingerprint(ex, limit), .place = -1, .answer = {.allowed = true}};
+            .limit = limit, .fingerprint = key_fingerprint(ex, limit), .permit = -1, .result = {.allowed = true}};
     }
     return decide(ex, state);
 }
 
-size_t exchange_limit_room(const fc_exchange *ex) { return fc_limit_fields_room(state_of(ex)->reported); }
+size_t exchange_limit_headers_size(const fc_exchange *ex) { return fc_limit_headers_size(state_of(ex)->reported); }
 
-void exchange_limit_fields(const fc_exchange *ex, fc_text *out)
+void exchange_put_limit_headers(const fc_exchange *ex, fc_text *out)
 {
     const struct fc_limit_state *state = state_of(ex);
-    fc_limit_put_fields(out, state->uses, state->n, false);
+    fc_limit_put_headers(out, state->uses, state->n, false);
 }
 
-const fc_limit *exchange_limit_refused(const fc_exchange *ex) { return ex->limited ? state_of(ex)->refused : NULL; }
-
-const fc_limit *exchange_limit_would(const fc_exchange *ex)
+const fc_limit *exchange_rejecting_limit(const fc_exchange *ex)
 {
-    return ex->limited ? state_of(ex)->dry_run_exceeded : NULL;
+    return ex->limit_state ? state_of(ex)->refused : NULL;
+}
+
+const fc_limit *exchange_dry_run_limit(const fc_exchange *ex)
+{
+    return ex->limit_state ? state_of(ex)->dry_run_exceeded : NULL;
 }
 
 void exchange_limit_end(fc_exchange *ex)
 {
     struct fc_limit_state *state = state_of(ex);
     if (state->wait) {
-        fc_quota_leave(state->wait, true);
+        fc_quota_cancel(state->wait, true);
         for (uint32_t i = 0; i < state->n; i++)
             if (state->uses[i].allowance) /* Refund the units, because the request was never served. */
                 refund(&state->uses[i], exchange_loop(ex)->now_ns);
     }
     for (uint32_t i = 0; i < state->n; i++) {
         fc_limit_use *use = &state->uses[i];
-        if (use->place >= 0)
-            fc_inflight_release(use->limit->places, use->place, use->print);
+        if (use->permit >= 0)
+            fc_inflight_release(use->limit->inflight, use->permit, use->fingerprint);
         if (state->refused)
             continue;
-        count_limit(proxy_of(ex->req), use->limit, use->answer.allowed ? FC_LIMIT_ADMITTED : FC_LIMIT_DRY);
+        count_limit(proxy_of(ex->req), use->limit, use->result.allowed ? FC_LIMIT_ADMITTED : FC_LIMIT_DRY);
     }
-    fc_buf_unref(ex->limited);
-    ex->limited = NULL;
+    fc_buf_unref(ex->limit_state);
+    ex->limit_state = NULL;
 }

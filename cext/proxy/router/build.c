@@ -41,7 +41,7 @@ typedef struct build {
     bool lenient; /* rules without access guards are left out of the tries */
 } build;
 
-/* --- order ------------------------------------------------------------------------------------------------------ */
+/* --- order -------------------------------------------------------------------------------------------------------- */
 
 static int descending(uint64_t a, uint64_t b) { return (a < b) - (a > b); }
 
@@ -139,7 +139,7 @@ static bool has_duplicates(build *w, fc_router_error *error)
     return false;
 }
 
-/* --- hosts ------------------------------------------------------------------------------------------------------ */
+/* --- hosts -------------------------------------------------------------------------------------------------------- */
 
 static uint32_t power_of_two(uint64_t at_least)
 {
@@ -185,7 +185,7 @@ static bool expand(build *w, const fc_router_builder *b)
     return true;
 }
 
-/* --- tries ------------------------------------------------------------------------------------------------------ */
+/* --- tries -------------------------------------------------------------------------------------------------------- */
 
 /* Allocate a cache-line-aligned array of 64-byte items. */
 static void *alloc_aligned_array(fc_arena *arena, uint64_t n, size_t size)
@@ -338,7 +338,7 @@ static bool insert_entries(build *w)
     return shrink_children(w);
 }
 
-/* --- regexes ---------------------------------------------------------------------------------------------------- */
+/* --- regexes ------------------------------------------------------------------------------------------------------ */
 
 typedef struct draft_regex {
     fc_slice text;
@@ -414,7 +414,7 @@ static void measure_regex(fc_router *r, const fc_regex *re)
         r->regex_groups = re->groups;
 }
 
-/* --- worst case ------------------------------------------------------------------------------------------------- */
+/* --- worst case --------------------------------------------------------------------------------------------------- */
 
 /* Compute the worst-case visits for each subtree: the node, its entries, its costliest literal child and its parameter
  * child. Children have higher IDs than their parents, so one reverse pass suffices. */
@@ -467,7 +467,7 @@ static bool is_bounded(build *w, uint32_t visits_max, fc_router_error *error)
     return false;
 }
 
-/* --- table construction --- */
+/* --- table construction ------------------------------------------------------------------------------------------- */
 
 static bool make_entries(build *w)
 {

@@ -21,9 +21,9 @@ typedef struct rule {
     fc_slice *hosts; /* normalised; wildcards keep their "*." */
     uint32_t hosts_len;
     uint32_t methods;
-    fc_slice *other_methods; /* sorted */
+    fc_slice *other_methods; /* Sorted, for duplicate detection. */
     uint32_t other_methods_len;
-    cond *conds; /* sorted */
+    cond *conds; /* Sorted, for duplicate detection. */
     uint32_t conds_len;
     const uint32_t *guards, *access_guards;
     uint32_t guards_len, access_guards_len;
@@ -36,7 +36,7 @@ struct fc_router_builder {
     fc_arena arena; /* Ownership passes to the built table. */
     rule **rules;   /* in the order they were added */
     uint32_t rules_len;
-    uint32_t rules_room;
+    uint32_t rules_capacity;
     uint32_t hosts_len;   /* Total over all rules. */
     uint32_t entries_len; /* Number of (rule, host) pairs. */
 };
@@ -44,7 +44,7 @@ struct fc_router_builder {
 /* Compare two `cond` values, for sorting and duplicate detection. */
 int fc_router_compare_conds(const void *a, const void *b);
 
-/* --- lenient.c --- */
+/* --- lenient.c ---------------------------------------------------------------------------------------------------- */
 
 /* Return the rule for the lenient table, or NULL without memory. It has only the access guards, and matches paths that
  * are in lower case and end with a slash. Its regex ignores the case of literals instead. */

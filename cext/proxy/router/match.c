@@ -12,7 +12,7 @@
 #define LOOKUP_COST 128u
 #define OVERRIDE_BYTES_MAX 32u
 
-/* --- scratch ---------------------------------------------------------------------------------------------------- */
+/* --- scratch ------------------------------------------------------------------------------------------------------ */
 
 typedef struct segment {
     fc_slice text;
@@ -26,7 +26,7 @@ struct fc_router_scratch {
     uint32_t regex_insts, regex_groups;
     char *path;        /* the path to forward, when it is not the request's own */
     char *variant;     /* the form of the path that is being matched */
-    char *lower;       /* that form in lower case, for the lenient table */
+    char *lower;       /* `variant` in lower case, for the lenient table */
     char *query_value; /* a decoded query value, for a regex */
     segment *segments;
     fc_regex_scratch *regex;
@@ -84,7 +84,7 @@ void fc_router_scratch_free(fc_router_scratch *s)
     free(s);
 }
 
-/* --- conditions ------------------------------------------------------------------------------------------------- */
+/* --- conditions --------------------------------------------------------------------------------------------------- */
 
 static bool is_name(fc_slice lower, const char *p, size_t n)
 {
@@ -176,8 +176,8 @@ static bool conditions_hold(const entry *e, const fc_router_request *q, fc_route
     for (uint32_t i = 0; i < e->conds_len; i++) {
         const cond *c = &e->conds[i];
         bool this_ambiguous = false;
-        bool holds = c->place == FC_COND_HEADER ? header_holds(c, q, s, &this_ambiguous)
-                                                : query_holds(c, q->query, s, &this_ambiguous);
+        bool holds = c->source == FC_COND_HEADER ? header_holds(c, q, s, &this_ambiguous)
+                                                 : query_holds(c, q->query, s, &this_ambiguous);
         if (!holds && !this_ambiguous)
             return false;
         all &= holds;
@@ -199,7 +199,7 @@ static bool method_fits(const entry *e, const fc_router_request *q)
     return false;
 }
 
-/* --- finding ---------------------------------------------------------------------------------------------------- */
+/* --- finding ------------------------------------------------------------------------------------------------------ */
 
 typedef struct search {
     const fc_router *r;
@@ -215,7 +215,7 @@ typedef struct search {
      * matches. */
     const entry *selected; /* the entry that the request is routed to; NULL while selecting it */
     const entry *intended; /* the entry that a rewritten path selects as it is written; or NULL */
-    uint32_t bypassed;     /* best rank that may match and has a guard that both of these lack; or NONE */
+    uint32_t bypassed;     /* best rank that may match and has a guard that `selected` and `intended` lack; or NONE */
     uint32_t empty_params; /* parameters on the way to the current node that matched an empty segment */
     /* The rest is used when `r` is the lenient table. */
     const struct search *strict; /* the lookup of the same reading in the main table; otherwise NULL */
@@ -591,7 +591,7 @@ static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)
     return any_variant_bypasses(&f, flags, &routed) || !routed;
 }
 
-fc_router_answer fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
+fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
                                 fc_router_scratch *s)
 {
     search f = {.r = r, .q = q, .out = out, .s = s, .path = q->path};
@@ -642,7 +642,7 @@ bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, co
     return !any_variant_bypasses(&f, flags, &routed);
 }
 
-/* --- lookups shared with building ------------------------------------------------------------------------------- */
+/* --- lookups shared with building --------------------------------------------------------------------------------- */
 
 size_t fc_router_host_normalise(fc_slice host, char *out)
 {

@@ -4,7 +4,7 @@
 
 #include "proxy/percent.h"
 
-/* --- decoding ---------------------------------------------------------------------------------------------------- */
+/* --- decoding ----------------------------------------------------------------------------------------------------- */
 
 static char decode_once(fc_slice path, size_t *at)
 {
@@ -61,7 +61,7 @@ static char decode_merged(fc_slice path, size_t *at, uint32_t variant)
     return c;
 }
 
-/* --- variants ---------------------------------------------------------------------------------------------------- */
+/* --- variants ----------------------------------------------------------------------------------------------------- */
 
 /* Control characters count as white space, except NUL, which stands for a kept %2F. */
 static bool is_space(char c) { return c != 0 && (uint8_t)c <= ' '; }
@@ -136,7 +136,7 @@ size_t fc_path_variant(fc_slice path, uint32_t variant, char *out)
     return rewrite_segments(out, n, variant);
 }
 
-/* --- back to the client's spelling ------------------------------------------------------------------------------- */
+/* --- back to the client's spelling -------------------------------------------------------------------------------- */
 
 fc_span fc_path_variant_source(fc_slice path, uint32_t variant, fc_span span)
 {

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* --- loading ---------------------------------------------------------------------------------------------------- */
+/* --- loading ------------------------------------------------------------------------------------------------------ */
 
 typedef struct header {
     uint32_t magic, insts, sets, groups, literal, names;
@@ -110,7 +110,7 @@ void fc_regex_ignore_literal_case(fc_regex *re)
     re->lead_insts = re->lead_bytes = 0;
 }
 
-/* --- running ---------------------------------------------------------------------------------------------------- */
+/* --- running ------------------------------------------------------------------------------------------------------ */
 
 /* The VM threads at one input position, in descending priority. Each is stopped at a BYTE, SET or MATCH instruction.
  * Thread i's captures start at slots[i * stride]. */

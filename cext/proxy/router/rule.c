@@ -41,8 +41,8 @@ static int compare_slice_items(const void *a, const void *b)
 int fc_router_compare_conds(const void *a, const void *b)
 {
     const cond *x = a, *y = b;
-    if (x->place != y->place)
-        return x->place < y->place ? -1 : 1;
+    if (x->source != y->source)
+        return x->source < y->source ? -1 : 1;
     if (x->test != y->test)
         return x->test < y->test ? -1 : 1;
     int order = fc_slice_compare(x->name, y->name);
@@ -51,7 +51,7 @@ int fc_router_compare_conds(const void *a, const void *b)
     return order != 0 ? order : fc_slice_compare(x->program, y->program);
 }
 
-/* --- hosts ------------------------------------------------------------------------------------------------------ */
+/* --- hosts -------------------------------------------------------------------------------------------------------- */
 
 static bool is_host_char(char c) { return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '_'; }
 
@@ -103,7 +103,7 @@ static int add_hosts(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
     return 0;
 }
 
-/* --- paths ------------------------------------------------------------------------------------------------------ */
+/* --- paths -------------------------------------------------------------------------------------------------------- */
 
 static size_t count_braces(fc_slice path)
 {
@@ -226,7 +226,7 @@ static int add_path(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_
     return u->kind == FC_ROUTER_TEMPLATE ? read_template(b, u, path, error) : 0;
 }
 
-/* --- regexes, methods, conditions ------------------------------------------------------------------------------- */
+/* --- regexes, methods, conditions --------------------------------------------------------------------------------- */
 
 static int add_program(fc_router_builder *b, fc_slice in, fc_slice *program, const fc_regex **regex,
                        fc_router_error *error)
@@ -265,12 +265,12 @@ static int add_conds(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
     for (uint32_t i = 0; i < in->conds_len; i++) {
         const fc_router_cond *from = &in->conds[i];
         cond *c = &u->conds[i];
-        c->place = from->place;
+        c->source = from->source;
         c->test = from->test;
         char *name = fc_arena_copy(&b->arena, from->name.p, from->name.n);
         if (name == NULL)
             return no_memory(b, error);
-        for (size_t j = 0; c->place == FC_COND_HEADER && j < from->name.n; j++)
+        for (size_t j = 0; c->source == FC_COND_HEADER && j < from->name.n; j++)
             name[j] = fc_ascii_lower(name[j]);
         c->name = (fc_slice){name, from->name.n};
         if (c->name.n == 0)
@@ -303,7 +303,7 @@ static int add_guards(fc_router_builder *b, rule *u, const fc_router_rule *in, f
     return 0;
 }
 
-/* --- the builder ------------------------------------------------------------------------------------------------ */
+/* --- the builder -------------------------------------------------------------------------------------------------- */
 
 fc_router_builder *fc_router_builder_new(const fc_router_limits *limits)
 {
@@ -328,13 +328,13 @@ void fc_router_builder_free(fc_router_builder *b)
 
 int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_router_error *error)
 {
-    if (b->rules_len == b->rules_room) {
-        uint32_t capacity = b->rules_room > 0 ? 2 * b->rules_room : 64;
+    if (b->rules_len == b->rules_capacity) {
+        uint32_t capacity = b->rules_capacity > 0 ? 2 * b->rules_capacity : 64;
         rule **rules = realloc(b->rules, capacity * sizeof(rule *));
         if (rules == NULL)
             return no_memory(b, error);
         b->rules = rules;
-        b->rules_room = capacity;
+        b->rules_capacity = capacity;
     }
     rule *u = fc_arena_alloc(&b->arena, sizeof *u);
     if (u == NULL)

@@ -25,7 +25,7 @@ bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank)
     /* A plain path contains nothing that a browser could read as another host. */
     if (!fc_path_is_plain(q.path.p, q.path.n) || q.path.p[q.path.n - 1] == '/' || !has_route_with_slash(ex, q, rank))
         return false;
-    fc_buf *buf = problem_room(ex, 256 + q.path.n + q.query.n + exchange_answer_room(ex));
+    fc_buf *buf = proxy_alloc_response(ex, 256 + q.path.n + q.query.n + exchange_route_headers_size(ex));
     if (!buf)
         return true;
     fc_text out = fc_text_at(buf->data, buf->cap);
@@ -37,6 +37,6 @@ bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank)
         fc_text_slice(&out, q.query);
     }
     FC_TEXT_LIT(&out, "\r\nContent-Length: 0\r\n");
-    problem_finish_with(ex, buf, &out, 308, (fc_slice){NULL, 0});
+    proxy_send_response(ex, buf, &out, 308, (fc_slice){NULL, 0});
     return true;
 }

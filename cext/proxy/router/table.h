@@ -18,7 +18,7 @@
 _Static_assert(FC_REGEX_GROUPS_MAX <= FC_ROUTER_PARAMS_MAX, "fc_router_match must be able to hold all regex groups");
 
 typedef struct cond {
-    fc_cond_place place;
+    fc_cond_source source;
     fc_cond_test test;
     fc_slice name; /* Header names are in lower case. */
     fc_slice value;

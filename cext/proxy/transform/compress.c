@@ -47,21 +47,21 @@ static fc_coding coding_of(fc_slice name)
 
 static body_info inspect_body(const fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
-    body_info facts = {.immutable = ex->grpc || head->status < 200 || head->status == 204 || head->status == 206 ||
-                                    head->status == 304};
-    for (uint32_t i = 0; i < head->fields_len && !facts.immutable; i++) {
+    body_info info = {.immutable = ex->grpc || head->status < 200 || head->status == 204 || head->status == 206 ||
+                                   head->status == 304};
+    for (uint32_t i = 0; i < head->fields_len && !info.immutable; i++) {
         fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
         if (head->fields[i].id == FC_FIELD_CONTENT_TYPE) {
-            facts.compressible = is_listed(ex->route->coding, value);
+            info.compressible = is_listed(ex->route->coding, value);
         } else if (named(name, "Content-Encoding")) {
-            facts.codings++;
-            facts.coding = coding_of(value); /* A list of encodings is treated as unsupported. */
+            info.codings++;
+            info.coding = coding_of(value); /* A list of encodings is treated as unsupported. */
         } else {
-            facts.immutable = named(name, "Content-Range") ||
-                              (named(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12));
+            info.immutable = named(name, "Content-Range") ||
+                             (named(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12));
         }
     }
-    return facts;
+    return info;
 }
 
 static fc_accept_coding accepted_by(const fc_exchange *ex)
@@ -97,35 +97,35 @@ static void encode_begin(fc_exchange *ex)
         proxy_of(ex->req)->coders++;
 }
 
-void exchange_code_choose(fc_exchange *ex, const char *base, const fc_http1_head *head)
+void exchange_select_encoding(fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
     fc_proxy *proxy = proxy_of(ex->req);
     const fc_coding_policy *policy = ex->route->coding;
-    body_info facts = inspect_body(ex, base, head);
-    bool can_compress = facts.compressible && !facts.codings &&
-                        !(head->has_length && head->content_length < policy->least_bytes) &&
+    body_info info = inspect_body(ex, base, head);
+    bool can_compress = info.compressible && !info.codings &&
+                        !(head->has_length && head->content_length < policy->min_bytes) &&
                         (policy->gzip_level || policy->br_quality >= 0);
-    bool can_decompress = policy->unpack && facts.codings == 1 && facts.coding != FC_CODING_IDENTITY;
-    ex->coding_varies = !facts.immutable && (can_compress || can_decompress);
+    bool can_decompress = policy->decompress_responses && info.codings == 1 && info.coding != FC_CODING_IDENTITY;
+    ex->coding_varies = !info.immutable && (can_compress || can_decompress);
     bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
                     (head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || head->content_length);
     if (!ex->coding_varies || !has_body || proxy->coders >= proxy->settings.coders_max)
         return;
     if (can_compress)
         encode_begin(ex);
-    else if (!client_accepts(ex, facts.coding))
-        exchange_unpack_begin(ex, facts.coding);
-    if (ex->encoder || ex->unpack) /* If allocation failed, the body passes through unchanged. */
-        count(proxy, ex->encoder ? FC_CELL_ENCODED : FC_CELL_UNPACKED, 1);
+    else if (!client_accepts(ex, info.coding))
+        exchange_decode_begin(ex, info.coding);
+    if (ex->encoder || ex->response_decoder) /* If allocation failed, the body passes through unchanged. */
+        count(proxy, ex->encoder ? FC_CELL_COMPRESSED : FC_CELL_DECOMPRESSED, 1);
 }
 
-void exchange_code_choose_request(fc_exchange *ex)
+void exchange_select_request_decoding(fc_exchange *ex)
 {
     const fc_proxy *proxy = proxy_of(ex->req);
     const fc_http1_head *q = &ex->req->head;
     /* Hooks receive request bodies in their original encoding. */
     bool hooked = ex->route->hooks && ex->route->hooks->request >= 0;
-    if (ex->unpack_request || ex->request_done || ex->upgrade || ex->grpc || hooked ||
+    if (ex->request_decoder || ex->request_done || ex->upgrade || ex->grpc || hooked ||
         proxy->coders >= proxy->settings.coders_max)
         return;
     unsigned codings = 0;
@@ -136,19 +136,19 @@ void exchange_code_choose_request(fc_exchange *ex)
             coding = coding_of(at(ex->req->base, q->fields[i].value));
         }
     if (codings == 1 && coding != FC_CODING_IDENTITY)
-        exchange_unpack_request_begin(ex, coding);
-    if (ex->unpack_request)
-        count(proxy_of(ex->req), FC_CELL_UNPACKED_REQUESTS, 1);
+        exchange_decode_request_begin(ex, coding);
+    if (ex->request_decoder)
+        count(proxy_of(ex->req), FC_CELL_DECOMPRESSED_REQUESTS, 1);
 }
 
-bool exchange_code_changes(fc_slice name)
+bool exchange_is_encoding_header(fc_slice name)
 {
     /* These headers describe the bytes of the original encoding. */
     return named(name, "Accept-Ranges") || named(name, "Content-Encoding") || named(name, "Content-MD5") ||
            named(name, "Content-Digest") || named(name, "Digest");
 }
 
-void exchange_code_fields(const fc_exchange *ex, fc_text *out)
+void exchange_put_encoding_headers(const fc_exchange *ex, fc_text *out)
 {
     if (ex->encoder) {
         const char *name = fc_coding_name((fc_coding)ex->coding);

@@ -36,19 +36,19 @@ bool fc_cors_allows(const fc_cors *cors, fc_slice origin)
 static fc_slice origin_of(const fc_exchange *ex)
 {
     static const fc_slice name = {"Origin", 6};
-    return exchange_only_field(ex->req, name);
+    return exchange_unique_header(ex->req, name);
 }
 
 /* Return the maximum size of the CORS headers, including the values echoed from the request. */
-size_t exchange_cors_room(const fc_exchange *ex)
+size_t exchange_cors_size(const fc_exchange *ex)
 {
     const fc_cors *cors = ex->route->cors;
     static const fc_slice request_header = {"Access-Control-Request-Headers", 30};
     return 400 + origin_of(ex).n + cors->methods.n + cors->headers.n + cors->expose.n +
-           exchange_field(ex->req, request_header).n;
+           exchange_header(ex->req, request_header).n;
 }
 
-void exchange_cors_fields(const fc_exchange *ex, fc_text *out)
+void exchange_put_cors_headers(const fc_exchange *ex, fc_text *out)
 {
     const fc_cors *cors = ex->route->cors;
     fc_slice origin = origin_of(ex);
@@ -75,16 +75,16 @@ bool exchange_wants_preflight(const fc_http_req *req, fc_slice *method)
     static const fc_slice origin = {"Origin", 6}, request_header = {"Access-Control-Request-Method", 29};
     if (req->head.method_id != FC_METHOD_OPTIONS)
         return false;
-    *method = exchange_only_field(req, request_header);
-    return method->n && exchange_only_field(req, origin).n;
+    *method = exchange_unique_header(req, request_header);
+    return method->n && exchange_unique_header(req, origin).n;
 }
 
 void exchange_preflight(fc_exchange *ex, fc_slice method)
 {
     static const fc_slice request_header = {"Access-Control-Request-Headers", 30};
     const fc_cors *cors = ex->route->cors;
-    fc_slice headers = exchange_field(ex->req, request_header);
-    fc_buf *buf = problem_room(ex, 256 + exchange_answer_room(ex));
+    fc_slice headers = exchange_header(ex->req, request_header);
+    fc_buf *buf = proxy_alloc_response(ex, 256 + exchange_route_headers_size(ex));
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
@@ -102,5 +102,5 @@ void exchange_preflight(fc_exchange *ex, fc_slice method)
         fc_text_u64(&out, cors->max_age_s);
         FC_TEXT_LIT(&out, "\r\n");
     }
-    problem_finish(ex, buf, &out, 204);
+    proxy_send_empty_response(ex, buf, &out, 204);
 }

@@ -11,7 +11,7 @@
 /* Output blocks (256 KB in total) to produce before yielding to other connections. */
 #define BLOCKS_PER_ITERATION 16
 
-struct exchange_unpack {
+struct decompressor {
     fc_decoder *decoder;
     fc_exchange *ex;
     fc_buf *input; /* Holds the pending input p[0 .. n), or is NULL if there is none. */
@@ -22,9 +22,9 @@ struct exchange_unpack {
     fc_timer resume_timer;
 };
 
-static struct exchange_unpack *decompressor_new(fc_exchange *ex, fc_coding coding, fc_timer_fn on_resume)
+static struct decompressor *decompressor_new(fc_exchange *ex, fc_coding coding, fc_timer_fn on_resume)
 {
-    struct exchange_unpack *u = calloc(1, sizeof *u);
+    struct decompressor *u = calloc(1, sizeof *u);
     if (!u || !(u->decoder = fc_decoder_new(coding))) {
         free(u);
         return NULL;
@@ -35,7 +35,7 @@ static struct exchange_unpack *decompressor_new(fc_exchange *ex, fc_coding codin
     return u;
 }
 
-static void decompressor_free(struct exchange_unpack *u)
+static void decompressor_free(struct decompressor *u)
 {
     fc_loop_timer_cancel(exchange_loop(u->ex), &u->resume_timer);
     if (u->input)
@@ -45,7 +45,7 @@ static void decompressor_free(struct exchange_unpack *u)
     free(u);
 }
 
-static void set_input(struct exchange_unpack *u, fc_buf *buf, const char *p, size_t n)
+static void set_input(struct decompressor *u, fc_buf *buf, const char *p, size_t n)
 {
     if (!n)
         return;
@@ -56,7 +56,7 @@ static void set_input(struct exchange_unpack *u, fc_buf *buf, const char *p, siz
 
 /* Decode one block, leaving space for chunk framing on both sides. On failure, returns NULL and sets *rc to -EBADMSG or
  * -ENOMEM. */
-static fc_buf *next_block(struct exchange_unpack *u, int *rc)
+static fc_buf *next_block(struct decompressor *u, int *rc)
 {
     fc_buf *buf = fc_buf_get(exchange_loop(u->ex)->bufs, FC_BUF_MEDIUM);
     if (!buf) {
@@ -79,56 +79,59 @@ static fc_buf *next_block(struct exchange_unpack *u, int *rc)
     return buf;
 }
 
-static void schedule_resume(struct exchange_unpack *u)
+static void schedule_resume(struct decompressor *u)
 {
     fc_loop *loop = exchange_loop(u->ex);
     fc_loop_timer(loop, &u->resume_timer, fc_loop_now_ms(loop));
 }
 
-/* --- responses --- */
+/* --- responses ---------------------------------------------------------------------------------------------------- */
 
 static void on_response_resume(fc_timer *timer, void *ctx)
 {
     (void)ctx;
-    exchange_drained(FC_CONTAINER_OF(timer, struct exchange_unpack, resume_timer)->ex);
+    exchange_drained(FC_CONTAINER_OF(timer, struct decompressor, resume_timer)->ex);
 }
 
-void exchange_unpack_begin(fc_exchange *ex, fc_coding coding)
+void exchange_decode_begin(fc_exchange *ex, fc_coding coding)
 {
-    ex->unpack = decompressor_new(ex, coding, on_response_resume);
+    ex->response_decoder = decompressor_new(ex, coding, on_response_resume);
 }
 
-void exchange_unpack_free(fc_exchange *ex)
+void exchange_decode_free(fc_exchange *ex)
 {
-    decompressor_free(ex->unpack);
-    ex->unpack = NULL;
+    decompressor_free(ex->response_decoder);
+    ex->response_decoder = NULL;
 }
 
-void exchange_unpack(fc_exchange *ex, fc_buf *buf, const char *p, size_t n) { set_input(ex->unpack, buf, p, n); }
+void exchange_decode(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
+{
+    set_input(ex->response_decoder, buf, p, n);
+}
 
-bool exchange_unpack_waits(const fc_exchange *ex) { return ex->unpack->input; }
+bool exchange_decode_pending(const fc_exchange *ex) { return ex->response_decoder->input; }
 
-static enum unpack_state abort_response(fc_exchange *ex, int rc)
+static enum decode_state abort_response(fc_exchange *ex, int rc)
 {
     if (rc == -EBADMSG)
         ex->error = "bad_coding"; /* The upstream's body does not match its Content-Encoding. */
-    exchange_cut(ex);
-    return UNPACK_OVER;
+    exchange_abort(ex);
+    return DECODE_ENDED;
 }
 
-enum unpack_state exchange_unpack_go(fc_exchange *ex)
+enum decode_state exchange_decode_pump(fc_exchange *ex)
 {
-    struct exchange_unpack *u = ex->unpack;
+    struct decompressor *u = ex->response_decoder;
     for (int blocks = 0; u->input; blocks++) {
         if (fc_http_full(ex->req)) {
             fc_http_flush(ex->req);
             if (fc_http_full(ex->req))
-                return UNPACK_WAITS; /* The drain callback resumes decompression. */
+                return DECODE_BLOCKED; /* The drain callback resumes decompression. */
         }
         if (blocks == BLOCKS_PER_ITERATION) {
             schedule_resume(u);
             fc_http_flush(ex->req);
-            return UNPACK_WAITS;
+            return DECODE_BLOCKED;
         }
         int rc;
         fc_buf *buf = next_block(u, &rc);
@@ -140,62 +143,62 @@ enum unpack_state exchange_unpack_go(fc_exchange *ex)
             return abort_response(ex, rc);
     }
     if (!u->input_done)
-        return UNPACK_DONE;
+        return DECODE_NEEDS_INPUT;
     if (!fc_decoder_ended(u->decoder))
         return abort_response(ex, -EBADMSG);
     if (ex->reply_chunked && fc_http_send(ex->req, NULL, "0\r\n\r\n", 5) < 0)
         return abort_response(ex, -ENOMEM);
     exchange_end(ex);
-    return UNPACK_OVER;
+    return DECODE_ENDED;
 }
 
-void exchange_unpack_end(fc_exchange *ex)
+void exchange_decode_end(fc_exchange *ex)
 {
-    ex->unpack->input_done = true;
-    exchange_unpack_go(ex);
+    ex->response_decoder->input_done = true;
+    exchange_decode_pump(ex);
 }
 
-/* --- requests ------------------------------------------------------------------------------------------------------
- */
+/* --- requests ----------------------------------------------------------------------------------------------------- */
 
 static void on_request_resume(fc_timer *timer, void *ctx)
 {
     (void)ctx;
-    exchange_unpack_request_drained(FC_CONTAINER_OF(timer, struct exchange_unpack, resume_timer)->ex);
+    exchange_decode_request_drained(FC_CONTAINER_OF(timer, struct decompressor, resume_timer)->ex);
 }
 
-void exchange_unpack_request_begin(fc_exchange *ex, fc_coding coding)
+void exchange_decode_request_begin(fc_exchange *ex, fc_coding coding)
 {
-    if ((ex->unpack_request = decompressor_new(ex, coding, on_request_resume)))
+    if ((ex->request_decoder = decompressor_new(ex, coding, on_request_resume)))
         ex->request_chunked = true;
 }
 
-void exchange_unpack_request_free(fc_exchange *ex)
+void exchange_decode_request_free(fc_exchange *ex)
 {
-    decompressor_free(ex->unpack_request);
-    ex->unpack_request = NULL;
+    decompressor_free(ex->request_decoder);
+    ex->request_decoder = NULL;
 }
 
-static enum unpack_state reject_request(fc_exchange *ex, int rc)
+static enum decode_state reject_request(fc_exchange *ex, int rc)
 {
     if (rc == -ENOMEM)
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
-    else if (ex->answered)
-        exchange_cut(ex);
+    else if (ex->response_started)
+        exchange_abort(ex);
     else
-        problem_answer(ex, rc == -E2BIG ? PROBLEM_BODY_TOO_LARGE : PROBLEM_BAD_REQUEST,
-                       rc == -E2BIG ? "the decompressed request body is larger than this route accepts"
-                                    : "the request body is truncated or does not match its Content-Encoding",
-                       NULL);
-    return UNPACK_OVER;
+        proxy_send_error(ex, rc == -E2BIG ? PROBLEM_BODY_TOO_LARGE : PROBLEM_BAD_REQUEST,
+                         rc == -E2BIG ? "the decompressed request body is larger than this route accepts"
+                                      : "the request body is truncated or does not match its Content-Encoding",
+                         NULL);
+    return DECODE_ENDED;
 }
 
-static enum unpack_state pump_request(fc_exchange *ex)
+static enum decode_state pump_request(fc_exchange *ex)
 {
-    struct exchange_unpack *u = ex->unpack_request;
+    struct decompressor *u = ex->request_decoder;
     uint64_t max = ex->route->body_bytes_max;
     for (int blocks = 0; u->input; blocks++) {
-        if (!ex->lease.conn || ex->deaf) { /* Discard the rest, because the upstream can no longer receive it. */
+        if (!ex->lease.conn ||
+            ex->write_failed) { /* Discard the rest, because the upstream can no longer receive it. */
             fc_buf_unref(u->input);
             u->input = NULL;
             break;
@@ -204,7 +207,7 @@ static enum unpack_state pump_request(fc_exchange *ex)
             fc_http_pause(ex->req);
             if (!fc_conn_full(exchange_upstream(ex)))
                 schedule_resume(u);
-            return UNPACK_WAITS;
+            return DECODE_BLOCKED;
         }
         int rc;
         fc_buf *buf = next_block(u, &rc);
@@ -218,31 +221,31 @@ static enum unpack_state pump_request(fc_exchange *ex)
         if (rc < 0)
             return reject_request(ex, rc);
         if (ex->finished)
-            return UNPACK_OVER;
+            return DECODE_ENDED;
     }
     if (!u->input_done)
-        return UNPACK_DONE;
-    if (!fc_decoder_ended(u->decoder) && ex->lease.conn && !ex->deaf)
+        return DECODE_NEEDS_INPUT;
+    if (!fc_decoder_ended(u->decoder) && ex->lease.conn && !ex->write_failed)
         return reject_request(ex, -EBADMSG);
     exchange_put_body_end(ex, NULL, NULL);
-    return UNPACK_OVER;
+    return DECODE_ENDED;
 }
 
-void exchange_unpack_request(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
+void exchange_decode_request(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 {
-    set_input(ex->unpack_request, buf, p, n);
+    set_input(ex->request_decoder, buf, p, n);
     pump_request(ex);
 }
 
-void exchange_unpack_request_end(fc_exchange *ex)
+void exchange_decode_request_end(fc_exchange *ex)
 {
-    ex->unpack_request->input_done = true;
-    if (!ex->unpack_request->input)
+    ex->request_decoder->input_done = true;
+    if (!ex->request_decoder->input)
         pump_request(ex);
 }
 
-void exchange_unpack_request_drained(fc_exchange *ex)
+void exchange_decode_request_drained(fc_exchange *ex)
 {
-    if (pump_request(ex) == UNPACK_DONE)
+    if (pump_request(ex) == DECODE_NEEDS_INPUT)
         fc_http_resume(ex->req);
 }

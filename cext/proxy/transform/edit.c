@@ -3,7 +3,7 @@
 
 #include "proxy/exchange.h"
 
-/* --- values ------------------------------------------------------------------------------------------------------ */
+/* --- values ------------------------------------------------------------------------------------------------------- */
 
 static fc_slice param_of(const fc_router_match *match, fc_slice name)
 {
@@ -65,7 +65,7 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
     case FC_VALUE_PARAMETER:
         return exchange_query(req, part->text);
     case FC_VALUE_FIELD:
-        return exchange_field(req, part->text);
+        return exchange_header(req, part->text);
     case FC_VALUE_COOKIE:
         return exchange_cookie(req, part->text);
     case FC_VALUE_USER:
@@ -118,7 +118,7 @@ void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *val
     }
 }
 
-/* --- headers --- */
+/* --- headers ------------------------------------------------------------------------------------------------------ */
 
 static bool is_named(const fc_edits *edits, const fc_edit *e, fc_slice name)
 {
@@ -127,34 +127,34 @@ static bool is_named(const fc_edits *edits, const fc_edit *e, fc_slice name)
     return name.n == e->name.n && strncasecmp(name.p, e->name.p, name.n) == 0;
 }
 
-fc_fate exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed)
+fc_edit_action exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed)
 {
-    fc_fate action = FC_FATE_KEEP;
+    fc_edit_action action = FC_ACTION_KEEP;
     for (uint32_t i = 0; i < edits->len; i++) {
         const fc_edit *e = &edits->edits[i];
         if (!is_named(edits, e, name)) {
             /* The upstream could mistake another spelling for the header that is removed, renamed or set. */
-            if (edits->target == FC_EDIT_REQUEST_HEADERS && e->kind <= FC_EDIT_SET && action == FC_FATE_KEEP &&
+            if (edits->target == FC_EDIT_REQUEST_HEADERS && e->kind <= FC_EDIT_SET && action == FC_ACTION_KEEP &&
                 fc_header_name_same(name, e->name))
-                action = FC_FATE_DROP;
+                action = FC_ACTION_DROP;
             continue;
         }
         *seen |= 1ull << i;
         if (e->kind == FC_EDIT_REMOVE || e->kind == FC_EDIT_SET)
-            return FC_FATE_DROP;
+            return FC_ACTION_DROP;
         if (e->kind == FC_EDIT_RENAME) {
             *renamed = e->value.parts[0].text;
-            action = FC_FATE_RENAME;
+            action = FC_ACTION_RENAME;
         }
     }
     return action;
 }
 
-fc_fate exchange_request_header_fate(const fc_route *route, fc_slice name)
+fc_edit_action exchange_request_header_action(const fc_route *route, fc_slice name)
 {
     uint64_t seen = 0;
     fc_slice renamed;
-    return route->request_edits ? exchange_edit(route->request_edits, name, &seen, &renamed) : FC_FATE_KEEP;
+    return route->request_edits ? exchange_edit(route->request_edits, name, &seen, &renamed) : FC_ACTION_KEEP;
 }
 
 void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edits, uint64_t seen,
@@ -189,12 +189,12 @@ static size_t dynamic_size(const fc_exchange *ex, uint32_t parts)
                  : 0;
 }
 
-size_t exchange_edits_room(const fc_exchange *ex, const fc_edits *edits)
+size_t exchange_edits_size(const fc_exchange *ex, const fc_edits *edits)
 {
-    return edits->room + dynamic_size(ex, edits->dynamic);
+    return edits->static_size + dynamic_size(ex, edits->dynamic);
 }
 
-size_t exchange_value_room(const fc_exchange *ex, const fc_value *value)
+size_t exchange_value_size(const fc_exchange *ex, const fc_value *value)
 {
     size_t literal = 0;
     uint32_t dynamic = 0;
@@ -205,7 +205,7 @@ size_t exchange_value_room(const fc_exchange *ex, const fc_value *value)
     return literal + dynamic_size(ex, dynamic);
 }
 
-/* --- the query --------------------------------------------------------------------------------------------------- */
+/* --- the query ---------------------------------------------------------------------------------------------------- */
 
 static void put_parameter(fc_text *out, bool *first, fc_slice name, fc_slice rest)
 {
@@ -225,9 +225,9 @@ void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edi
         size_t n = fc_query_parameter(query, &name, &value);
         fc_slice rest = {name.p + name.n, n - name.n};
         bool withheld = ex->route->auth && exchange_withholds_parameter(ex, name);
-        fc_fate action = exchange_edit(edits, name, &seen, &renamed);
-        if (!withheld && action != FC_FATE_DROP)
-            put_parameter(out, &first, action == FC_FATE_RENAME ? renamed : name, rest);
+        fc_edit_action action = exchange_edit(edits, name, &seen, &renamed);
+        if (!withheld && action != FC_ACTION_DROP)
+            put_parameter(out, &first, action == FC_ACTION_RENAME ? renamed : name, rest);
         more = n < query.n;
         query.p += n + more;
         query.n -= n + more;

@@ -19,54 +19,53 @@ static bool put(fc_grow *g, const char *p, size_t n)
     return true;
 }
 
-static void fail_hook(fc_exchange *ex, const char *detail) { problem_answer(ex, PROBLEM_HOOK, detail, NULL); }
+static void fail_hook(fc_exchange *ex, const char *detail) { proxy_send_error(ex, PROBLEM_HOOK, detail, NULL); }
 
 static void detach_call(fc_exchange *ex)
 {
     ex->hook = NULL;
-    ex->collecting = false;
+    ex->hook_buffering = false;
 }
 
-void exchange_hook_leave(fc_exchange *ex)
+void exchange_hook_cancel(fc_exchange *ex)
 {
     fc_hook_call *call = ex->hook;
-    bool submitted = ex->state == EX_HOOK && !ex->collecting;
+    bool submitted = ex->state == EX_HOOK && !ex->hook_buffering;
     detach_call(ex);
     if (!call->done)
-        fc_hook_leave(call, submitted);
+        fc_hook_cancel(call, submitted);
     else
         call->owner = NULL;
 }
 
-static fc_hook_call *create_call(fc_exchange *ex, bool response, void (*settled)(fc_hook_call *call))
+static fc_hook_call *create_call(fc_exchange *ex, bool response, void (*on_complete)(fc_hook_call *call))
 {
     const fc_route_hooks *hooks = ex->route->hooks;
     fc_addr client = exchange_client(ex->req);
     uint32_t body_max = response ? hooks->response_body_max : hooks->request_body_max;
     fc_hook_call *call =
-        fc_hook_new(proxy_of(ex->req)->hooks, ex, settled, response ? hooks->response : hooks->request, body_max);
+        fc_hook_new(proxy_of(ex->req)->hooks, ex, on_complete, response ? hooks->response : hooks->request, body_max);
     if (!call)
         return NULL;
     call->response = response;
     call->has_body = body_max > 0;
     call->client_len = (uint8_t)fc_addr_text(&client, call->client);
     ex->hook = call;
-    ex->collecting = call->has_body;
+    ex->hook_buffering = call->has_body;
     if (put(&call->subject, ex->subject.p, ex->subject.n))
         return call;
-    exchange_hook_leave(ex);
+    exchange_hook_cancel(ex);
     return NULL;
 }
 
 static void submit(fc_exchange *ex)
 {
-    ex->collecting = false;
+    ex->hook_buffering = false;
     ex->state = EX_HOOK;
     fc_hook_submit(ex->hook);
 }
 
-/* --- requests -------------------------------------------------------------------------------------------------------
- */
+/* --- requests ----------------------------------------------------------------------------------------------------- */
 
 /* Validate the hook's request head and make it ex->head_out. Its framing must match the new body if the hook received
  * one, and must otherwise be unchanged. */
@@ -189,12 +188,12 @@ static void send_hook_response(fc_exchange *ex, fc_hook_call *call)
         fail_hook(ex, "the request hook returned an invalid response");
         return;
     }
-    fc_buf *buf = problem_room(ex, call->new_head.len + 1024 + exchange_answer_room(ex));
+    fc_buf *buf = proxy_alloc_response(ex, call->new_head.len + 1024 + exchange_route_headers_size(ex));
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
     fc_text_put(&out, call->new_head.p, call->new_head.len - 2);
-    problem_finish_with(ex, buf, &out, head.status,
+    proxy_send_response(ex, buf, &out, head.status,
                         no_body ? (fc_slice){NULL, 0} : (fc_slice){call->new_body.p, call->new_body.len});
 }
 
@@ -202,27 +201,27 @@ static void on_request_hook_done(fc_hook_call *call)
 {
     fc_exchange *ex = call->owner;
     detach_call(ex);
-    if (call->verdict == FC_HOOK_ANSWER) {
+    if (call->result == FC_HOOK_RESPOND) {
         send_hook_response(ex, call);
         return;
     }
-    bool changed = call->verdict == FC_HOOK_CHANGED && apply_request_head(ex, call);
-    if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) &&
-        !ex->route->hooks->pass) {
+    bool changed = call->result == FC_HOOK_CHANGED && apply_request_head(ex, call);
+    if ((call->result == FC_HOOK_FAILED || (call->result == FC_HOOK_CHANGED && !changed)) &&
+        !ex->route->hooks->fail_open) {
         fail_hook(ex, "the route's request hook failed");
         return;
     }
     if (changed && adds_dot_segment(call)) {
-        problem_answer(ex, PROBLEM_BAD_REQUEST, "the rewritten path must not contain a dot segment", NULL);
+        proxy_send_error(ex, PROBLEM_BAD_REQUEST, "the rewritten path must not contain a dot segment", NULL);
         return;
     }
     if (call->has_body && !keep_body(ex, call, changed)) {
-        problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
         return;
     }
     ex->hook_changed_headers = changed && ex->route->cache && changes_headers(call);
     ex->state = EX_ROUTE;
-    exchange_hooked_request(ex);
+    exchange_after_request_hook(ex);
 }
 
 void exchange_hook_request(fc_exchange *ex)
@@ -232,11 +231,11 @@ void exchange_hook_request(fc_exchange *ex)
     bool add_host = ex->route->host_mode == FC_HOST_UPSTREAM;
     if (!call || !put(&call->head, ex->head_out->data, ex->head_out_len) ||
         (add_host && !put(&call->head, "\r\n", 2))) {
-        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a hook", "Retry-After: 1\r\n");
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a hook", "Retry-After: 1\r\n");
         return;
     }
     ex->state = EX_HOOK;
-    if (!ex->collecting || ex->request_done) {
+    if (!ex->hook_buffering || ex->request_done) {
         if (!req->body_done)
             fc_http_pause(req);
         submit(ex);
@@ -251,14 +250,15 @@ bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n) { return put(&
 void exchange_hook_body_end(fc_exchange *ex)
 {
     if (ex->hook->response) { /* Release the upstream connection while the hook runs. */
-        bool clean = ex->upstream_reusable && ex->request_done && !ex->deaf && ex->pos == (ex->in ? ex->in->used : 0);
+        bool clean =
+            ex->upstream_reusable && ex->request_done && !ex->write_failed && ex->pos == (ex->in ? ex->in->used : 0);
         fc_lease_release(&ex->lease, clean, ex->latency_ns, false);
         exchange_drop_input(ex);
     }
     submit(ex);
 }
 
-/* --- responses --- */
+/* --- responses ---------------------------------------------------------------------------------------------------- */
 
 static bool is_valid_response(const fc_exchange *ex, fc_hook_call *call)
 {
@@ -280,9 +280,9 @@ static void on_response_hook_done(fc_hook_call *call)
 {
     fc_exchange *ex = call->owner;
     detach_call(ex);
-    bool changed = call->verdict == FC_HOOK_CHANGED && is_valid_response(ex, call);
-    if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) &&
-        !ex->route->hooks->pass) {
+    bool changed = call->result == FC_HOOK_CHANGED && is_valid_response(ex, call);
+    if ((call->result == FC_HOOK_FAILED || (call->result == FC_HOOK_CHANGED && !changed)) &&
+        !ex->route->hooks->fail_open) {
         fail_hook(ex, "the route's response hook failed");
         return;
     }
@@ -291,7 +291,7 @@ static void on_response_hook_done(fc_hook_call *call)
     char chunk[FC_CHUNK_HEAD_MAX];
     int rc = fc_http_send_copy(ex->req, head->p, head->len);
     if (rc < 0) {
-        problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
         return;
     }
     if (rc == 0 && chunked && body->len)
@@ -303,27 +303,27 @@ static void on_response_hook_done(fc_hook_call *call)
     if (rc == 0 && chunked)
         rc = fc_http_send_copy(ex->req, body->len ? "\r\n0\r\n\r\n" : "0\r\n\r\n", body->len ? 7 : 5);
     if (rc < 0) {
-        ex->answered = true; /* Part of the response has been queued. */
-        exchange_cut(ex);
+        ex->response_started = true; /* Part of the response has been queued. */
+        exchange_abort(ex);
         return;
     }
-    ex->answered = true;
+    ex->response_started = true;
     if (changed)
         ex->status = (uint16_t)((head->p[9] - '0') * 100 + (head->p[10] - '0') * 10 + head->p[11] - '0');
-    exchange_hooked_reply(ex, call->has_body);
+    exchange_after_response_hook(ex, call->has_body);
 }
 
 bool exchange_hook_reply(fc_exchange *ex, const char *head, size_t n)
 {
     fc_hook_call *call = create_call(ex, true, on_response_hook_done);
     if (!call || !put(&call->head, head, n)) {
-        problem_answer(ex, PROBLEM_OVERLOADED, "too many responses are waiting for a hook", NULL);
+        proxy_send_error(ex, PROBLEM_OVERLOADED, "too many responses are waiting for a hook", NULL);
         return false;
     }
-    if (ex->collecting)
+    if (ex->hook_buffering)
         return true;
     fc_conn_pause(exchange_upstream(ex));
-    exchange_watch(ex, 0); /* Time in the hook does not count toward the upstream timeout. */
+    exchange_set_timeout(ex, 0); /* Time in the hook does not count toward the upstream timeout. */
     submit(ex);
     return false;
 }

@@ -15,14 +15,14 @@ static void notify_owners(fc_loop *loop, fc_job *job)
 {
     (void)loop;
     fc_hooks *hooks = FC_CONTAINER_OF(job, fc_hooks, job);
-    fc_hook_call *call = hooks->settled;
+    fc_hook_call *call = hooks->completed;
     hooks->posted = false;
-    hooks->settled = NULL;
-    hooks->settled_end = &hooks->settled;
+    hooks->completed = NULL;
+    hooks->completed_end = &hooks->completed;
     while (call) {
         fc_hook_call *next = call->next;
         if (call->owner)
-            call->settled(call);
+            call->on_complete(call);
         free_call(call);
         call = next;
     }
@@ -31,11 +31,11 @@ static void notify_owners(fc_loop *loop, fc_job *job)
 void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
 {
     *hooks = (fc_hooks){.loop = loop, .waiting_max = waiting_max, .job = {.done = notify_owners}};
-    hooks->line_end = &hooks->line;
-    hooks->settled_end = &hooks->settled;
+    hooks->queue_end = &hooks->queue;
+    hooks->completed_end = &hooks->completed;
 }
 
-fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*settled)(fc_hook_call *call), int32_t function,
+fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_hook_call *call), int32_t function,
                           size_t body_max)
 {
     if (hooks->waiting >= hooks->waiting_max)
@@ -45,7 +45,7 @@ fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*settled)(fc_hook_
         return NULL;
     call->hooks = hooks;
     call->owner = owner;
-    call->settled = settled;
+    call->on_complete = on_complete;
     call->function = function;
     fc_grow_init(&call->head, SIZE_MAX / 4);
     fc_grow_init(&call->body, body_max);
@@ -59,16 +59,16 @@ fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*settled)(fc_hook_
 void fc_hook_submit(fc_hook_call *call)
 {
     fc_hooks *hooks = call->hooks;
-    bool was_empty = !hooks->line;
-    *hooks->line_end = call;
-    hooks->line_end = &call->next;
+    bool was_empty = !hooks->queue;
+    *hooks->queue_end = call;
+    hooks->queue_end = &call->next;
     if (hooks->calls)
         (*hooks->calls)++;
     if (was_empty)
         hooks->wake(hooks);
 }
 
-void fc_hook_leave(fc_hook_call *call, bool submitted)
+void fc_hook_cancel(fc_hook_call *call, bool submitted)
 {
     if (submitted)
         call->owner = NULL;
@@ -76,13 +76,13 @@ void fc_hook_leave(fc_hook_call *call, bool submitted)
         free_call(call);
 }
 
-fc_hook_call *fc_hooks_take(fc_hooks *hooks)
+fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks)
 {
     fc_hook_call *call;
-    while ((call = hooks->line)) {
-        hooks->line = call->next;
-        if (!hooks->line)
-            hooks->line_end = &hooks->line;
+    while ((call = hooks->queue)) {
+        hooks->queue = call->next;
+        if (!hooks->queue)
+            hooks->queue_end = &hooks->queue;
         call->next = NULL;
         if (call->owner)
             return call;
@@ -102,14 +102,14 @@ static bool copy(fc_grow *to, fc_slice from)
     return true;
 }
 
-void fc_hooks_settle(fc_hook_call *call, fc_hook_verdict verdict, fc_slice head, fc_slice body)
+void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body)
 {
     fc_hooks *hooks = call->hooks;
     bool ok = copy(&call->new_head, head) && copy(&call->new_body, body);
-    call->verdict = ok ? verdict : FC_HOOK_FAILED;
+    call->result = ok ? result : FC_HOOK_FAILED;
     call->done = true;
-    *hooks->settled_end = call;
-    hooks->settled_end = &call->next;
+    *hooks->completed_end = call;
+    hooks->completed_end = &call->next;
     if (!hooks->posted) {
         hooks->posted = true;
         fc_loop_post(hooks->loop, &hooks->job);

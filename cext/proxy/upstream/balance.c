@@ -67,7 +67,7 @@ void fc_balancer_free(fc_balancer *b)
     free(b);
 }
 
-/* --- sets of targets -------------------------------------------------------------------------------------------- */
+/* --- sets of targets ---------------------------------------------------------------------------------------------- */
 
 static bool has(const uint64_t *set, uint32_t i) { return set[i / 64] >> (i % 64) & 1; }
 
@@ -100,7 +100,7 @@ static uint32_t nth_in(const uint64_t *set, uint32_t nth)
     }
 }
 
-/* --- policies: `from` is never empty ---------------------------------------------------------------------------- */
+/* --- policies: `from` is never empty ------------------------------------------------------------------------------ */
 
 static uint32_t smooth_round_robin(fc_balancer *b, const uint64_t *from)
 {
@@ -223,7 +223,7 @@ int fc_balancer_pick(fc_balancer *b, uint64_t now_ns, uint64_t key_hash, const u
     }
 }
 
-/* --- request accounting --- */
+/* --- request accounting ------------------------------------------------------------------------------------------- */
 
 void fc_balancer_started(fc_balancer *b, uint32_t target)
 {

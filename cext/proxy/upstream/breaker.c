@@ -38,22 +38,22 @@ fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now)
     return state_of(word) == FC_BREAKER_OPEN && now >= time_of(word) ? FC_BREAKER_HALF_OPEN : state_of(word);
 }
 
-fc_breaker_pass fc_breaker_ask(const fc_breaker_settings *s, uint64_t *word, uint64_t now)
+fc_breaker_decision fc_breaker_admit(const fc_breaker_settings *s, uint64_t *word, uint64_t now)
 {
     uint32_t in_flight = 0, succeeded = 0, doublings = doublings_of(*word);
     switch (state_of(*word)) {
     case FC_BREAKER_CLOSED:
-        return FC_BREAKER_GO;
+        return FC_BREAKER_ALLOW;
     case FC_BREAKER_OPEN:
         if (now < time_of(*word))
-            return FC_BREAKER_STOP;
+            return FC_BREAKER_REJECT;
         break;
     case FC_BREAKER_HALF_OPEN:
         in_flight = count_of(*word);
         succeeded = successes_of(*word);
         if (trials_exhausted(s, *word)) {
             if (now < time_of(*word) + s->trial_ms)
-                return FC_BREAKER_STOP;
+                return FC_BREAKER_REJECT;
             in_flight = 0;
             doublings++;
             if (succeeded >= s->trials) /* A reload lowered `trials`, so one more success closes the breaker. */
@@ -87,7 +87,7 @@ static uint64_t record_half_open(const fc_breaker_settings *s, uint64_t word, ui
     return make_half_open(in_flight, succeeded, doublings_of(word) + (outcome == FC_OUTCOME_NONE), time_of(word));
 }
 
-uint64_t fc_breaker_told(const fc_breaker_settings *s, uint64_t word, uint64_t now, bool trial, fc_outcome outcome)
+uint64_t fc_breaker_record(const fc_breaker_settings *s, uint64_t word, uint64_t now, bool trial, fc_outcome outcome)
 {
     if (state_of(word) == FC_BREAKER_CLOSED)
         return record_closed(s, word, now, outcome);

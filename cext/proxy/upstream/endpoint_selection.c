@@ -24,7 +24,7 @@ static bool skip_for_slow_start(fc_upstream *u, const fc_endpoint *e, const fc_l
 {
     if (!u->health->settings.slow_start_ms)
         return false;
-    uint32_t share = fc_health_share(&u->health->settings, e->cell, now);
+    uint32_t share = fc_health_slow_start_factor(&u->health->settings, e->cell, now);
     if (share >= 65536)
         return false;
     uint64_t draw = u->settings.balance == FC_BALANCE_HASH ? (lease->hash ^ e->key) * 0x9E3779B97F4A7C15ull >> 32
@@ -40,7 +40,8 @@ static bool in_panic_mode(const fc_upstream *u, uint64_t now)
     for (uint32_t i = 0; i < u->endpoints_len; i++) {
         const fc_endpoint *e = u->endpoints[i];
         all += e->spec.weight > 0;
-        healthy += e->spec.weight > 0 && fc_health_gate_of(&u->health->settings, e->cell, now) != FC_GATE_SICK;
+        healthy +=
+            e->spec.weight > 0 && fc_health_target_status(&u->health->settings, e->cell, now) != FC_HEALTH_UNHEALTHY;
     }
     return (uint64_t)healthy * 100 < (uint64_t)all * u->health->settings.panic_percent;
 }
@@ -67,10 +68,10 @@ static void classify(fc_upstream *u, const fc_lease *lease, bool use_unhealthy, 
             continue;
         enum tier tier = TIER_HEALTHY;
         if (u->health) {
-            fc_health_gate status = fc_health_gate_of(&u->health->settings, e->cell, now);
-            s->breaker_open |= status == FC_GATE_BROKEN;
-            s->unhealthy |= status == FC_GATE_SICK;
-            if (status == FC_GATE_BROKEN || (status == FC_GATE_SICK && !use_unhealthy))
+            fc_target_status status = fc_health_target_status(&u->health->settings, e->cell, now);
+            s->breaker_open |= status == FC_HEALTH_BREAKER_OPEN;
+            s->unhealthy |= status == FC_HEALTH_UNHEALTHY;
+            if (status == FC_HEALTH_BREAKER_OPEN || (status == FC_HEALTH_UNHEALTHY && !use_unhealthy))
                 continue;
             if (skip_for_slow_start(u, e, lease, now))
                 tier = TIER_STARTING;
@@ -101,5 +102,5 @@ fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t
         memcpy(from, s.set[t], FC_BALANCE_WORDS(u->endpoints_len) * sizeof from[0]);
         return FC_CHOICE_SOME;
     }
-    return s.breaker_open ? FC_CHOICE_BROKEN : s.unhealthy ? FC_CHOICE_SICK : FC_CHOICE_NONE;
+    return s.breaker_open ? FC_CHOICE_BREAKER_OPEN : s.unhealthy ? FC_CHOICE_UNHEALTHY : FC_CHOICE_NONE;
 }

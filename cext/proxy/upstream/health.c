@@ -103,22 +103,23 @@ bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now)
 
 /* --- a target ----------------------------------------------------------------------------------------------------- */
 
-fc_health_gate fc_health_gate_of(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
+fc_target_status fc_health_target_status(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
 {
     uint64_t breaker = load(&cell->breaker);
-    if (breaker && fc_breaker_used(&s->target_breaker) &&
-        fc_breaker_ask(&s->target_breaker, &breaker, now) == FC_BREAKER_STOP)
-        return FC_GATE_BROKEN;
+    if (breaker && fc_breaker_enabled(&s->target_breaker) &&
+        fc_breaker_admit(&s->target_breaker, &breaker, now) == FC_BREAKER_REJECT)
+        return FC_HEALTH_BREAKER_OPEN;
     if (s->probe.unhealthy && fc_probe_state_of(load(&cell->probe)) == FC_PROBE_UNHEALTHY)
-        return FC_GATE_SICK;
-    return fc_outlier_used(&s->outlier) && fc_outlier_ejected(load(&cell->eject), now) ? FC_GATE_SICK : FC_GATE_FREE;
+        return FC_HEALTH_UNHEALTHY;
+    return fc_outlier_enabled(&s->outlier) && fc_outlier_ejected(load(&cell->eject), now) ? FC_HEALTH_UNHEALTHY
+                                                                                          : FC_HEALTH_AVAILABLE;
 }
 
-uint32_t fc_health_share(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
+uint32_t fc_health_slow_start_factor(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now)
 {
     uint64_t since = s->probe.unhealthy ? fc_probe_since_ms(load(&cell->probe)) : 0;
-    uint64_t others[] = {fc_outlier_used(&s->outlier) ? fc_outlier_until_ms(load(&cell->eject)) : 0,
-                         fc_breaker_used(&s->target_breaker) ? fc_breaker_closed_since_ms(load(&cell->breaker)) : 0};
+    uint64_t others[] = {fc_outlier_enabled(&s->outlier) ? fc_outlier_until_ms(load(&cell->eject)) : 0,
+                         fc_breaker_enabled(&s->target_breaker) ? fc_breaker_closed_since_ms(load(&cell->breaker)) : 0};
     for (unsigned i = 0; i < FC_ARRAY_LEN(others); i++)
         since = others[i] > since ? others[i] : since;
     uint64_t elapsed = now > since ? now - since : 0;
@@ -128,13 +129,13 @@ uint32_t fc_health_share(const fc_health_settings *s, const fc_health_cell *cell
     return share < 6554 ? 6554 : (uint32_t)share;
 }
 
-fc_breaker_pass fc_health_ask(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now)
+fc_breaker_decision fc_health_breaker_admit(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now)
 {
     uint64_t expected = load(&cell->breaker), desired;
-    fc_breaker_pass decision;
+    fc_breaker_decision decision;
     do {
         desired = expected;
-        decision = fc_breaker_ask(s, &desired, now);
+        decision = fc_breaker_admit(s, &desired, now);
     } while (desired != expected && !compare_and_swap(&cell->breaker, &expected, desired));
     return decision;
 }
@@ -146,14 +147,14 @@ static void count_in_window(const fc_breaker_settings *s, fc_health_cell *cell, 
         ;
 }
 
-void fc_health_told(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now, bool trial, fc_outcome outcome,
-                    bool *opened)
+void fc_health_breaker_record(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now, bool trial,
+                              fc_outcome outcome, bool *opened)
 {
     uint64_t expected = load(&cell->breaker), desired;
     if (s->percent && outcome != FC_OUTCOME_NONE)
         count_in_window(s, cell, now, outcome == FC_OUTCOME_FAILURE);
     do {
-        desired = fc_breaker_told(s, expected, now, trial, outcome);
+        desired = fc_breaker_record(s, expected, now, trial, outcome);
         if (s->percent && outcome == FC_OUTCOME_FAILURE &&
             fc_window_trips(s, fc_window_total(cell->window, s->window_ms, now, fc_breaker_closed_since_ms(expected))))
             desired = fc_breaker_trip(s, desired, now);
@@ -167,9 +168,9 @@ bool fc_health_count(const fc_outlier_settings *s, fc_health_cell *cell, uint64_
     if (s->percent)
         __atomic_fetch_add(&cell->counts, fc_outlier_count(failed), __ATOMIC_RELAXED);
     do {
-        desired = fc_outlier_told(expected, now, failed);
+        desired = fc_outlier_record(expected, now, failed);
     } while (desired != expected && !compare_and_swap(&cell->eject, &expected, desired));
-    return fc_outlier_deserves(s, desired, now);
+    return fc_outlier_should_eject(s, desired, now);
 }
 
 bool fc_health_eject(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now, uint64_t *before)
@@ -191,30 +192,30 @@ void fc_health_uneject(fc_health_cell *cell, uint64_t now, uint64_t before)
         compare_and_swap(&cell->eject, &expected, before);
 }
 
-fc_probe_state fc_health_probed(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now, bool passed)
+fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now, bool passed)
 {
     uint64_t expected = load(&cell->probe), desired;
     do {
-        desired = fc_probe_told(s, expected, now, passed);
+        desired = fc_probe_record(s, expected, now, passed);
     } while (desired != expected && !compare_and_swap(&cell->probe, &expected, desired));
     return fc_probe_state_of(desired);
 }
 
 /* --- an upstream -------------------------------------------------------------------------------------------------- */
 
-bool fc_health_lead(fc_health_cell *cell, uint32_t pid, uint64_t now)
+bool fc_health_acquire_leader(fc_health_cell *cell, uint32_t pid, uint64_t now)
 {
     uint64_t expected = load(&cell->lead);
-    uint32_t holder = fc_lead_pid(expected);
+    uint32_t holder = fc_leader_pid(expected);
     bool dead = holder && holder != pid && !fc_pid_alive(holder);
-    uint64_t desired = fc_lead_take(expected, pid, now, FC_HEALTH_LEAD_MS, dead);
+    uint64_t desired = fc_leader_acquire(expected, pid, now, FC_HEALTH_LEADER_LEASE_MS, dead);
     return desired && compare_and_swap(&cell->lead, &expected, desired);
 }
 
 void fc_health_resign(fc_health_cell *cell, uint32_t pid)
 {
     uint64_t expected = load(&cell->lead);
-    if (fc_lead_pid(expected) == pid)
+    if (fc_leader_pid(expected) == pid)
         compare_and_swap(&cell->lead, &expected, 0);
 }
 

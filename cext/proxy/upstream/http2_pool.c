@@ -10,20 +10,20 @@
 /* nginx advertises no header limit, but closes the connection when a header exceeds this size. */
 #define SHARED_HEADER_LIST_MAX 8192u
 
-typedef struct fc_trunk {
+typedef struct fc_upstream_session {
     fc_conn conn;
     fc_h2 *h2;
     fc_endpoint *endpoint;
-    struct fc_trunk *next, **link; /* Links in the endpoint's session list. */
+    struct fc_upstream_session *next, **link; /* Links in the endpoint's session list. */
     uint32_t idle_timeout_ms;
     bool connected; /* The TCP and TLS handshakes are complete. */
     bool retired;
-} fc_trunk;
+} fc_upstream_session;
 
-static fc_trunk *session_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_trunk, conn); }
-static fc_trunk *owner(fc_h2 *h2) { return fc_h2_owner(h2); }
+static fc_upstream_session *session_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upstream_session, conn); }
+static fc_upstream_session *owner(fc_h2 *h2) { return fc_h2_owner(h2); }
 
-static void unlink_session(fc_trunk *session)
+static void unlink_session(fc_upstream_session *session)
 {
     if (!session->link)
         return;
@@ -33,7 +33,7 @@ static void unlink_session(fc_trunk *session)
     session->link = NULL;
 }
 
-static void close_session(fc_trunk *session)
+static void close_session(fc_upstream_session *session)
 {
     if (session->conn.dead)
         return;
@@ -42,12 +42,12 @@ static void close_session(fc_trunk *session)
     fc_conn_close(&session->conn);
 }
 
-/* --- session callbacks --- */
+/* --- session callbacks -------------------------------------------------------------------------------------------- */
 
 /* Update the idle timeout. A session without streams closes immediately if it is retired or shutting down. */
 static void on_changed(fc_h2 *h2)
 {
-    fc_trunk *session = owner(h2);
+    fc_upstream_session *session = owner(h2);
     if (!fc_h2_is_connected(h2))
         return; /* The connect timeout still applies. */
     uint64_t now = fc_loop_now_ms(session->conn.loop);
@@ -59,7 +59,7 @@ static void on_changed(fc_h2 *h2)
 
 static void on_flush(fc_h2 *h2)
 {
-    fc_trunk *session = owner(h2);
+    fc_upstream_session *session = owner(h2);
     /* A stream may be the caller, so let the read at the end of the batch handle the error. */
     if (fc_conn_flush(&session->conn) < 0) {
         session->conn.readable = true;
@@ -67,7 +67,7 @@ static void on_flush(fc_h2 *h2)
     }
 }
 
-static void fail_session(fc_trunk *session, int error, const char *why)
+static void fail_session(fc_upstream_session *session, int error, const char *why)
 {
     if (!fc_h2_is_connected(session->h2))
         fc_h2_give_up(session->h2, error, why);
@@ -76,7 +76,7 @@ static void fail_session(fc_trunk *session, int error, const char *why)
 
 static void on_failed(fc_h2 *h2, const char *why)
 {
-    fc_trunk *session = owner(h2);
+    fc_upstream_session *session = owner(h2);
     fc_conn_flush(&session->conn);
     fail_session(session, -EPROTO, why);
 }
@@ -87,11 +87,11 @@ static const fc_h2_ops session_ops = {
     .failed = on_failed,
 };
 
-/* --- connection callbacks --- */
+/* --- connection callbacks ----------------------------------------------------------------------------------------- */
 
 static void on_read(fc_conn *conn)
 {
-    fc_trunk *session = session_of(conn);
+    fc_upstream_session *session = session_of(conn);
     if (!session->connected)
         return; /* A failed connect also reports readability. The EPOLLOUT handler deals with it. */
     int rc = fc_h2_read(session->h2);
@@ -103,7 +103,7 @@ static void on_writable(fc_conn *conn) { fc_h2_write(session_of(conn)->h2); }
 
 static void on_connected(fc_conn *conn)
 {
-    fc_trunk *session = session_of(conn);
+    fc_upstream_session *session = session_of(conn);
     fc_slice protocol = conn->transport ? conn->transport->ops->protocol(conn) : (fc_slice){"h2", 2};
     if (protocol.n != 2 || memcmp(protocol.p, "h2", 2) != 0) {
         fail_session(session, -EPROTO, "the target did not negotiate HTTP/2 (ALPN)");
@@ -124,7 +124,7 @@ static void on_broken(fc_conn *conn, int err)
 
 static void on_closed(fc_conn *conn)
 {
-    fc_trunk *session = session_of(conn);
+    fc_upstream_session *session = session_of(conn);
     fc_endpoint_unref(session->endpoint);
     free(session);
 }
@@ -139,14 +139,14 @@ static const fc_conn_ops conn_ops = {
     .closed = on_closed,
 };
 
-/* --- opening streams --- */
+/* --- opening streams ---------------------------------------------------------------------------------------------- */
 
-static int connect_session(fc_endpoint *e, fc_trunk **out)
+static int connect_session(fc_endpoint *e, fc_upstream_session **out)
 {
     const fc_upstream_settings *s = &e->upstream->settings;
     if (!fc_fd_available(e->upstream->loop, FC_FD_UPSTREAM))
         return -EMFILE;
-    fc_trunk *session = calloc(1, sizeof *session);
+    fc_upstream_session *session = calloc(1, sizeof *session);
     if (!session)
         return -ENOMEM;
     int rc = fc_conn_connect(&session->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len,
@@ -169,11 +169,11 @@ static int connect_session(fc_endpoint *e, fc_trunk **out)
         return session->h2 ? rc : -ENOMEM;
     }
     fc_conn_deadline(&session->conn, fc_loop_now_ms(session->conn.loop) + s->connect_timeout_ms);
-    session->next = e->trunks;
+    session->next = e->sessions;
     if (session->next)
         session->next->link = &session->next;
-    session->link = &e->trunks;
-    e->trunks = session;
+    session->link = &e->sessions;
+    e->sessions = session;
     *out = session;
     return 0;
 }
@@ -181,15 +181,15 @@ static int connect_session(fc_endpoint *e, fc_trunk **out)
 bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
 {
     bool exclusive = lease->may_have_trailers || lease->header_list_size > SHARED_HEADER_LIST_MAX;
-    for (const fc_trunk *session = e->trunks; session && !exclusive; session = session->next)
+    for (const fc_upstream_session *session = e->sessions; session && !exclusive; session = session->next)
         exclusive = lease->header_list_size > fc_h2_header_list_max(session->h2);
     return exclusive;
 }
 
-int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops)
+int fc_endpoint_open_stream(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops)
 {
     bool exclusive = fc_lease_needs_own_connection(e, lease);
-    fc_trunk *session = e->trunks;
+    fc_upstream_session *session = e->sessions;
     while (session && (!fc_h2_has_room(session->h2) || (exclusive && fc_h2_streams(session->h2))))
         session = session->next;
     int rc = session ? 0 : connect_session(e, &session);
@@ -207,10 +207,10 @@ int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_
     return 0;
 }
 
-void fc_trunks_retire(fc_endpoint *e)
+void fc_endpoint_retire_sessions(fc_endpoint *e)
 {
-    while (e->trunks) {
-        fc_trunk *session = e->trunks;
+    while (e->sessions) {
+        fc_upstream_session *session = e->sessions;
         unlink_session(session);
         session->retired = true;
         if (!fc_h2_streams(session->h2))

@@ -4,54 +4,53 @@
 
 #include "fc/proxy/upstream.h"
 
-/* --- pool.c --- */
+/* --- pool.c ------------------------------------------------------------------------------------------------------- */
 
 void fc_endpoint_unref(fc_endpoint *e);
 /* Start TLS on a connection to the endpoint. REQUIRES: the upstream is configured for TLS. */
 int fc_endpoint_secure(fc_endpoint *e, fc_conn *c);
 
-/* --- http2_pool.c --- */
+/* --- http2_pool.c ------------------------------------------------------------------------------------------------- */
 
 /* Open `c` as an HTTP/2 stream to the endpoint, creating a session if all are full. Sets c->established if the stream
  * is usable immediately. Returns 0 or -errno. */
-int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops);
+int fc_endpoint_open_stream(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops);
 /* Return whether the request could cause a connection error, which would end the requests of other clients too. */
 bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease);
 /* Close each session of a removed endpoint once its last stream ends. */
-void fc_trunks_retire(fc_endpoint *e);
+void fc_endpoint_retire_sessions(fc_endpoint *e);
 
-/* --- ping.c --------------------------------------------------------------------------------------------------------
- */
+/* --- ping.c ------------------------------------------------------------------------------------------------------- */
 
 /* End the endpoint's ping, if it has one, without counting a failure. */
 void fc_ping_stop(fc_endpoint *e);
 
-/* --- endpoint_selection.c --- */
+/* --- endpoint_selection.c ----------------------------------------------------------------------------------------- */
 
 typedef enum fc_choice {
-    FC_CHOICE_NONE,   /* every endpoint has been tried, or there is none */
-    FC_CHOICE_SICK,   /* The remaining endpoints are unhealthy. */
-    FC_CHOICE_BROKEN, /* The remaining endpoints have open breakers. */
-    FC_CHOICE_WAIT,   /* All candidates are at their connection limit. */
+    FC_CHOICE_NONE,         /* every endpoint has been tried, or there is none */
+    FC_CHOICE_UNHEALTHY,    /* The remaining endpoints are unhealthy. */
+    FC_CHOICE_BREAKER_OPEN, /* The remaining endpoints have open breakers. */
+    FC_CHOICE_WAIT,         /* All candidates are at their connection limit. */
     FC_CHOICE_SOME,
 } fc_choice;
 
 /* Compute the candidate endpoints for a lease. On FC_CHOICE_SOME, `from` receives them as a bitset. */
 fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t from[FC_BALANCE_WORDS_MAX]);
 
-/* --- passive_health.c --- */
+/* --- passive_health.c --------------------------------------------------------------------------------------------- */
 
 /* Return whether the upstream's or the endpoint's breaker admits the request. A half-open permit is recorded in
  * lease->trials. */
-bool fc_lease_ask_upstream(fc_lease *lease);
-bool fc_lease_ask_endpoint(fc_lease *lease, fc_endpoint *e);
+bool fc_lease_admit_upstream(fc_lease *lease);
+bool fc_lease_admit_endpoint(fc_lease *lease, fc_endpoint *e);
 /* Return whether the upstream's breaker would reject a request now. */
-bool fc_upstream_stops(const fc_upstream *u);
+bool fc_upstream_breaker_rejects(const fc_upstream *u);
 /* Release the half-open permit of an attempt that ended without an outcome. */
-void fc_lease_forget_endpoint(fc_lease *lease, fc_endpoint *e);
-void fc_lease_forget_upstream(fc_lease *lease);
+void fc_lease_drop_endpoint_trial(fc_lease *lease, fc_endpoint *e);
+void fc_lease_drop_upstream_trial(fc_lease *lease);
 /* Record an attempt's outcome for endpoint `e`. The lease does not need a connection. */
-void fc_lease_told_of(fc_lease *lease, fc_endpoint *e, fc_outcome outcome);
+void fc_lease_record_for(fc_lease *lease, fc_endpoint *e, fc_outcome outcome);
 /* Count a failure that no lease is waiting for. It opens a half-open breaker again. */
 void fc_endpoint_report_failure(fc_endpoint *e);
 /* Assign a health cell to a new or renamed endpoint. */

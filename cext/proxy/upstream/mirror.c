@@ -9,7 +9,7 @@
 #include "proxy/exchange.h"
 
 #define RESPONSE_FIELDS_MAX 256
-#define READS_PER_TURN 4
+#define READS_PER_ITERATION 4
 
 typedef struct exchange_mirror {
     fc_lease lease;
@@ -75,7 +75,7 @@ static void fail(mirror *m)
         /* The target is not at fault if it gave up on a stalled upload or rejected the request. */
         bool at_fault = m->request_done && !fc_h2_rejected(&m->lease.conn->conn);
         if (at_fault)
-            fc_lease_told(&m->lease, FC_OUTCOME_FAILURE);
+            fc_lease_record(&m->lease, FC_OUTCOME_FAILURE);
         fc_lease_release(&m->lease, false, 0, at_fault);
     }
     free_mirror(m);
@@ -88,8 +88,7 @@ static void fail_closed(mirror *m)
     fail(m);
 }
 
-/* --- towards the target ----------------------------------------------------------------------------------------------
- */
+/* --- towards the target ------------------------------------------------------------------------------------------- */
 
 static fc_outq *queue(mirror *m) { return m->ready ? &m->lease.conn->conn.out : &m->pending; }
 
@@ -192,7 +191,7 @@ void exchange_mirror_body_end(fc_exchange *ex)
         m->leased_ns = m->lease.started_ns;
 }
 
-void exchange_mirror_leave(fc_exchange *ex)
+void exchange_mirror_detach(fc_exchange *ex)
 {
     mirror *m = ex->mirror;
     ex->mirror = NULL;
@@ -201,11 +200,11 @@ void exchange_mirror_leave(fc_exchange *ex)
         drop(m);
 }
 
-/* --- draining the response, so that the connection can be reused --- */
+/* --- draining the response, so that the connection can be reused -------------------------------------------------- */
 
 static void complete(mirror *m, bool clean)
 {
-    count(m->proxy, FC_CELL_MIRRORS_ANSWERED, 1);
+    count(m->proxy, FC_CELL_MIRRORS_COMPLETED, 1);
     fc_lease_release(&m->lease, clean && m->reusable && m->request_done,
                      m->request_done ? m->first_byte_ns - m->leased_ns : 0, false);
     free_mirror(m);
@@ -273,7 +272,7 @@ static bool parse_head(mirror *m)
         return rest == 0 || parse_head(m);
     }
     if (m->request_done)
-        fc_lease_told_status(&m->lease, head.status);
+        fc_lease_record_status(&m->lease, head.status);
     m->first_byte_ns = m->lease.conn->conn.loop->now_ns;
     m->response_started = true;
     m->framing_in = head.framing;
@@ -290,7 +289,7 @@ static void on_read(fc_lease *lease)
     mirror *m = mirror_of(lease);
     fc_conn *c = &lease->conn->conn;
     for (int i = 0; c->readable; i++) {
-        if (i == READS_PER_TURN) {
+        if (i == READS_PER_ITERATION) {
             fc_conn_again(c);
             return;
         }
@@ -358,14 +357,14 @@ static const fc_lease_ops lease_ops = {
     .broken = on_broken,
 };
 
-/* --- lifecycle --- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
 {
     fc_proxy *proxy = proxy_of(ex->req);
     if (ex->upgrade || fc_hash_next(&proxy->random) >> 32 >= spec->share)
         return;
-    mirror *m = proxy->mirrors_len < spec->at_once ? calloc(1, sizeof *m) : NULL;
+    mirror *m = proxy->mirrors_len < spec->max_concurrent ? calloc(1, sizeof *m) : NULL;
     if (!m) {
         count(proxy, FC_CELL_MIRRORS_DROPPED, 1);
         return;

@@ -27,7 +27,7 @@ bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
     if (deadline_ms && elapsed_ms(ex, ex->req->started_ns) + DEADLINE_SLACK_MS >= deadline_ms)
         return false;
     switch (problem) {
-    case PROBLEM_BAD_ANSWER:
+    case PROBLEM_BAD_RESPONSE:
     case PROBLEM_UPSTREAM_CLOSED: /* During an upload, these may be the upstream's own timeout or size limit. */
         return ex->request_done && !fc_h2_rejected(&lease->conn->conn);
     case PROBLEM_SEND_TIMEOUT:
@@ -47,20 +47,20 @@ bool exchange_report_error(fc_exchange *ex, enum problem problem)
     if (failed && problem == PROBLEM_UPSTREAM_CLOSED)
         fc_lease_report_close(&ex->lease);
     else if (failed && ex->lease.conn)
-        fc_lease_told(&ex->lease, FC_OUTCOME_FAILURE);
+        fc_lease_record(&ex->lease, FC_OUTCOME_FAILURE);
     return failed;
 }
 
 bool exchange_report_status(fc_exchange *ex, uint32_t status)
 {
     fc_lease *lease = &ex->lease;
-    bool counts = status < 300 || exchange_upstream_at_fault(ex, PROBLEM_BAD_ANSWER);
+    bool counts = status < 300 || exchange_upstream_at_fault(ex, PROBLEM_BAD_RESPONSE);
     uint64_t since = lease->started_ns > ex->leased_ns ? lease->started_ns : ex->leased_ns;
     ex->latency_ns = counts && ex->request_done ? exchange_loop(ex)->now_ns - since : 0;
     if (counts) {
         if (FC_UNLIKELY(!lease->started_ns))
             fc_lease_resume(lease); /* An early success may close a half-open breaker. */
-        fc_lease_told_status(lease, status);
+        fc_lease_record_status(lease, status);
     }
     fc_lease_suspend(lease); /* From here on, the client sets the pace. */
     return counts;

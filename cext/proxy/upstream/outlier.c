@@ -10,7 +10,7 @@ static uint64_t make(uint32_t ejections, uint32_t streak, uint64_t until)
     return (uint64_t)ejections | (uint64_t)streak << 8 | until << 22;
 }
 
-uint64_t fc_outlier_told(uint64_t word, uint64_t now, bool failed)
+uint64_t fc_outlier_record(uint64_t word, uint64_t now, bool failed)
 {
     if (fc_outlier_ejected(word, now))
         return word;
@@ -19,7 +19,7 @@ uint64_t fc_outlier_told(uint64_t word, uint64_t now, bool failed)
                 fc_outlier_until_ms(word));
 }
 
-bool fc_outlier_deserves(const fc_outlier_settings *s, uint64_t word, uint64_t now)
+bool fc_outlier_should_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now)
 {
     return s->failures && streak_of(word) >= s->failures && !fc_outlier_ejected(word, now);
 }
@@ -39,12 +39,12 @@ uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t 
     return make(ejections < EJECTIONS_MAX ? ejections + 1 : ejections, 0, now + duration);
 }
 
-uint32_t fc_outlier_places(const fc_outlier_settings *s, uint32_t targets)
+uint32_t fc_outlier_max_ejected(const fc_outlier_settings *s, uint32_t targets)
 {
     return (uint32_t)((uint64_t)targets * s->max_percent / 100);
 }
 
-bool fc_outlier_rate_deserves(const fc_outlier_settings *s, uint64_t counts)
+bool fc_outlier_rate_exceeded(const fc_outlier_settings *s, uint64_t counts)
 {
     uint64_t total = counts >> 32, failed = counts & UINT32_MAX;
     return s->percent && total && total >= s->volume && failed * 100 >= total * s->percent;

@@ -23,7 +23,8 @@ static uint64_t key_of(const char *upstream, const char *endpoint)
     return key ? key : 1;
 }
 
-int fc_upstream_watch(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table, uint32_t pid)
+int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
+                             uint32_t pid)
 {
     fc_upstream_health *h = calloc(1, sizeof *h);
     if (!h)
@@ -63,41 +64,40 @@ void fc_upstream_touch(fc_upstream *u)
     }
 }
 
-/* --- breakers ------------------------------------------------------------------------------------------------------
- */
+/* --- breakers ----------------------------------------------------------------------------------------------------- */
 
-bool fc_lease_ask_upstream(fc_lease *lease)
+bool fc_lease_admit_upstream(fc_lease *lease)
 {
     fc_upstream *u = lease->upstream;
     const fc_breaker_settings *s = &u->health->settings.upstream_breaker;
     lease->trials = 0;
-    if (!fc_breaker_used(s))
+    if (!fc_breaker_enabled(s))
         return true;
-    fc_breaker_pass decision = fc_health_ask(s, u->health->cell, now_of(u));
+    fc_breaker_decision decision = fc_health_breaker_admit(s, u->health->cell, now_of(u));
     lease->trials = decision == FC_BREAKER_TRIAL ? TRIAL_UPSTREAM : 0;
-    u->health->stopped += decision == FC_BREAKER_STOP;
-    return decision != FC_BREAKER_STOP;
+    u->health->breaker_rejections += decision == FC_BREAKER_REJECT;
+    return decision != FC_BREAKER_REJECT;
 }
 
-bool fc_upstream_stops(const fc_upstream *u)
+bool fc_upstream_breaker_rejects(const fc_upstream *u)
 {
-    if (!u->health || !fc_breaker_used(&u->health->settings.upstream_breaker))
+    if (!u->health || !fc_breaker_enabled(&u->health->settings.upstream_breaker))
         return false;
     uint64_t word = __atomic_load_n(&u->health->cell->breaker, __ATOMIC_RELAXED);
-    return fc_breaker_ask(&u->health->settings.upstream_breaker, &word, now_of(u)) == FC_BREAKER_STOP;
+    return fc_breaker_admit(&u->health->settings.upstream_breaker, &word, now_of(u)) == FC_BREAKER_REJECT;
 }
 
-bool fc_lease_ask_endpoint(fc_lease *lease, fc_endpoint *e)
+bool fc_lease_admit_endpoint(fc_lease *lease, fc_endpoint *e)
 {
     const fc_breaker_settings *s = &e->upstream->health->settings.target_breaker;
-    lease->told = false;
+    lease->outcome_recorded = false;
     lease->trials &= (uint8_t)~TRIAL_ENDPOINT;
-    if (!fc_breaker_used(s))
+    if (!fc_breaker_enabled(s))
         return true;
-    fc_breaker_pass decision = fc_health_ask(s, e->cell, now_of(e->upstream));
+    fc_breaker_decision decision = fc_health_breaker_admit(s, e->cell, now_of(e->upstream));
     if (decision == FC_BREAKER_TRIAL)
         lease->trials |= TRIAL_ENDPOINT;
-    return decision != FC_BREAKER_STOP;
+    return decision != FC_BREAKER_REJECT;
 }
 
 uint64_t fc_upstream_wait_ms(const fc_upstream *u)
@@ -106,7 +106,7 @@ uint64_t fc_upstream_wait_ms(const fc_upstream *u)
     if (!h)
         return 0;
     uint64_t now = now_of(u), min_wait = UINT64_MAX;
-    if (fc_breaker_used(&h->settings.upstream_breaker)) {
+    if (fc_breaker_enabled(&h->settings.upstream_breaker)) {
         uint64_t wait = fc_breaker_wait_ms(&h->settings.upstream_breaker, h->cell->breaker, now);
         if (wait)
             return wait;
@@ -118,8 +118,7 @@ uint64_t fc_upstream_wait_ms(const fc_upstream *u)
     return min_wait == UINT64_MAX ? 0 : min_wait;
 }
 
-/* --- ejection ------------------------------------------------------------------------------------------------------
- */
+/* --- ejection ----------------------------------------------------------------------------------------------------- */
 
 static uint32_t count_ejected(const fc_upstream *u, uint64_t now, uint32_t *targets)
 {
@@ -140,9 +139,9 @@ static void eject(fc_endpoint *e)
     const fc_outlier_settings *s = &u->health->settings.outlier;
     uint64_t now = now_of(u), before;
     uint32_t targets, out = count_ejected(u, now, &targets);
-    if (out >= fc_outlier_places(s, targets) || !fc_health_eject(s, e->cell, now, &before))
+    if (out >= fc_outlier_max_ejected(s, targets) || !fc_health_eject(s, e->cell, now, &before))
         return;
-    if (count_ejected(u, now, &targets) > fc_outlier_places(s, targets))
+    if (count_ejected(u, now, &targets) > fc_outlier_max_ejected(s, targets))
         fc_health_uneject(e->cell, now, before);
     else
         e->ejections++;
@@ -155,20 +154,20 @@ static void check_failure_rates(fc_upstream *u)
         return;
     for (uint32_t i = 0; i < u->endpoints_len; i++) {
         uint64_t counts = __atomic_exchange_n(&u->endpoints[i]->cell->counts, 0, __ATOMIC_RELAXED);
-        if (fc_outlier_rate_deserves(s, counts))
+        if (fc_outlier_rate_exceeded(s, counts))
             eject(u->endpoints[i]);
     }
 }
 
-/* --- attempt outcomes --- */
+/* --- attempt outcomes --------------------------------------------------------------------------------------------- */
 
 static void record_upstream(fc_lease *lease, fc_outcome outcome)
 {
     fc_upstream_health *h = lease->upstream->health;
     bool opened = false;
-    if (fc_breaker_used(&h->settings.upstream_breaker))
-        fc_health_told(&h->settings.upstream_breaker, h->cell, now_of(lease->upstream), lease->trials & TRIAL_UPSTREAM,
-                       outcome, &opened);
+    if (fc_breaker_enabled(&h->settings.upstream_breaker))
+        fc_health_breaker_record(&h->settings.upstream_breaker, h->cell, now_of(lease->upstream),
+                                 lease->trials & TRIAL_UPSTREAM, outcome, &opened);
     h->opened += opened;
     lease->trials &= (uint8_t)~TRIAL_UPSTREAM;
 }
@@ -180,47 +179,50 @@ static void record_endpoint(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
     lease->trials &= (uint8_t)~TRIAL_ENDPOINT;
     if (e->index < 0) /* The endpoint was removed, and its cell may have been reassigned. */
         return;
-    if (fc_breaker_used(&s->target_breaker))
-        fc_health_told(&s->target_breaker, e->cell, now_of(e->upstream), trial, outcome, &opened);
+    if (fc_breaker_enabled(&s->target_breaker))
+        fc_health_breaker_record(&s->target_breaker, e->cell, now_of(e->upstream), trial, outcome, &opened);
     e->opened += opened;
-    if (!fc_outlier_used(&s->outlier) || outcome == FC_OUTCOME_NONE)
+    if (!fc_outlier_enabled(&s->outlier) || outcome == FC_OUTCOME_NONE)
         return;
     if (fc_health_count(&s->outlier, e->cell, now_of(e->upstream), outcome == FC_OUTCOME_FAILURE))
         eject(e);
     check_failure_rates(e->upstream);
 }
 
-void fc_lease_told_of(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
+void fc_lease_record_for(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
 {
-    if (!lease->upstream->health || lease->told)
+    if (!lease->upstream->health || lease->outcome_recorded)
         return;
-    lease->told = true;
+    lease->outcome_recorded = true;
     record_endpoint(lease, e, outcome);
     record_upstream(lease, outcome);
 }
 
-void fc_lease_told(fc_lease *lease, fc_outcome outcome) { fc_lease_told_of(lease, lease->conn->endpoint, outcome); }
+void fc_lease_record(fc_lease *lease, fc_outcome outcome)
+{
+    fc_lease_record_for(lease, lease->conn->endpoint, outcome);
+}
 
 void fc_endpoint_report_failure(fc_endpoint *e)
 {
     fc_lease lease = {.upstream = e->upstream, .trials = TRIAL_ENDPOINT | TRIAL_UPSTREAM};
-    fc_lease_told_of(&lease, e, FC_OUTCOME_FAILURE);
+    fc_lease_record_for(&lease, e, FC_OUTCOME_FAILURE);
 }
 
-void fc_lease_told_status(fc_lease *lease, uint32_t status)
+void fc_lease_record_status(fc_lease *lease, uint32_t status)
 {
     fc_upstream_health *h = lease->upstream->health;
     if (h)
-        fc_lease_told(lease, fc_status_has(&h->settings.failures, status) ? FC_OUTCOME_FAILURE : FC_OUTCOME_SUCCESS);
+        fc_lease_record(lease, fc_status_has(&h->settings.failures, status) ? FC_OUTCOME_FAILURE : FC_OUTCOME_SUCCESS);
 }
 
-void fc_lease_forget_endpoint(fc_lease *lease, fc_endpoint *e)
+void fc_lease_drop_endpoint_trial(fc_lease *lease, fc_endpoint *e)
 {
-    if (lease->upstream->health && !lease->told && (lease->trials & TRIAL_ENDPOINT))
+    if (lease->upstream->health && !lease->outcome_recorded && (lease->trials & TRIAL_ENDPOINT))
         record_endpoint(lease, e, FC_OUTCOME_NONE);
 }
 
-void fc_lease_forget_upstream(fc_lease *lease)
+void fc_lease_drop_upstream_trial(fc_lease *lease)
 {
     if (lease->upstream && lease->upstream->health && (lease->trials & TRIAL_UPSTREAM))
         record_upstream(lease, FC_OUTCOME_NONE);
@@ -229,14 +231,14 @@ void fc_lease_forget_upstream(fc_lease *lease)
 void fc_lease_suspend(fc_lease *lease)
 {
     lease->started_ns = 0;
-    fc_lease_forget_endpoint(lease, lease->conn->endpoint);
-    fc_lease_forget_upstream(lease);
+    fc_lease_drop_endpoint_trial(lease, lease->conn->endpoint);
+    fc_lease_drop_upstream_trial(lease);
 }
 
 static void take_trial(fc_lease *lease, uint8_t trial, const fc_breaker_settings *s, fc_health_cell *cell)
 {
-    if (!(lease->trials & trial) && fc_breaker_used(s) &&
-        fc_health_ask(s, cell, now_of(lease->upstream)) == FC_BREAKER_TRIAL)
+    if (!(lease->trials & trial) && fc_breaker_enabled(s) &&
+        fc_health_breaker_admit(s, cell, now_of(lease->upstream)) == FC_BREAKER_TRIAL)
         lease->trials |= trial;
 }
 
@@ -245,15 +247,14 @@ void fc_lease_resume(fc_lease *lease)
     fc_upstream_health *h = lease->upstream->health;
     fc_endpoint *e = lease->conn->endpoint;
     lease->started_ns = lease->upstream->loop->now_ns;
-    if (!h || lease->told)
+    if (!h || lease->outcome_recorded)
         return;
     take_trial(lease, TRIAL_UPSTREAM, &h->settings.upstream_breaker, h->cell);
     if (e->index >= 0)
         take_trial(lease, TRIAL_ENDPOINT, &h->settings.target_breaker, e->cell);
 }
 
-/* --- retries -------------------------------------------------------------------------------------------------------
- */
+/* --- retries ------------------------------------------------------------------------------------------------------ */
 
 void fc_upstream_count_request(fc_upstream *u)
 {
@@ -266,6 +267,6 @@ bool fc_upstream_may_retry(fc_upstream *u)
     if (!u->health || !u->health->settings.budget.burst)
         return true;
     bool allowed = fc_health_spend(&u->health->settings.budget, u->health->cell, now_of(u));
-    u->health->denied += !allowed;
+    u->health->retries_denied += !allowed;
     return allowed;
 }

@@ -102,12 +102,12 @@ void fc_lease_report_close(fc_lease *lease)
 {
     fc_upstream *u = lease->upstream;
     fc_endpoint *e = lease->conn->endpoint;
-    if (!u->health || lease->told)
+    if (!u->health || lease->outcome_recorded)
         return;
-    fc_lease_told(lease, FC_OUTCOME_NONE);
+    fc_lease_record(lease, FC_OUTCOME_NONE);
     const fc_health_settings *s = &u->health->settings;
-    bool counted =
-        fc_breaker_used(&s->upstream_breaker) || fc_breaker_used(&s->target_breaker) || fc_outlier_used(&s->outlier);
+    bool counted = fc_breaker_enabled(&s->upstream_breaker) || fc_breaker_enabled(&s->target_breaker) ||
+                   fc_outlier_enabled(&s->outlier);
     /* HTTP/2 needs no ping: a dead endpoint sends no SETTINGS on the next connection, which is a failed connect. */
     if (!counted || u->settings.h2 || e->index < 0)
         return;

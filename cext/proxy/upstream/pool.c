@@ -34,7 +34,7 @@ fc_upstream_settings fc_upstream_settings_default(void)
     };
 }
 
-/* --- idle connections -------------------------------------------------------------------------------------------- */
+/* --- idle connections --------------------------------------------------------------------------------------------- */
 
 static void idle_remove(fc_upconn *c)
 {
@@ -83,7 +83,7 @@ static bool close_one_idle(fc_fd_pool *pool)
     return false;
 }
 
-/* --- leasing ----------------------------------------------------------------------------------------------------- */
+/* --- leasing ------------------------------------------------------------------------------------------------------ */
 
 static void lease_attach(fc_lease *lease, fc_upconn *c)
 {
@@ -106,7 +106,7 @@ static void lease_attach(fc_lease *lease, fc_upconn *c)
 static void lease_detach(fc_upconn *c, uint64_t latency_ns, bool failed)
 {
     fc_endpoint *e = c->endpoint;
-    fc_lease_forget_endpoint(c->lease, e);
+    fc_lease_drop_endpoint_trial(c->lease, e);
     uint64_t now = c->conn.loop->now_ns;
     if (!latency_ns &&
         c->lease->started_ns) /* Abandoned before a response, which would have taken at least this long. */
@@ -151,7 +151,7 @@ int fc_endpoint_secure(fc_endpoint *e, fc_conn *c)
 static int open_transport(fc_endpoint *e, const fc_lease *lease, fc_upconn *c)
 {
     if (e->upstream->settings.h2)
-        return fc_trunk_open(e, lease, c, &conn_ops);
+        return fc_endpoint_open_stream(e, lease, c, &conn_ops);
     if (!fc_fd_available(e->upstream->loop, FC_FD_UPSTREAM))
         return -EMFILE;
     int rc =
@@ -205,7 +205,7 @@ static void mark_down(fc_endpoint *e)
 
 static void fail(fc_lease *lease, fc_lease_failure why)
 {
-    fc_lease_forget_upstream(lease);
+    fc_lease_drop_upstream_trial(lease);
     lease->ops->failed(lease, why);
 }
 
@@ -214,7 +214,9 @@ static fc_lease_failure failure_of(const fc_lease *lease, fc_choice choice, bool
 {
     if (lease->attempts)
         return timed_out ? FC_LEASE_TIMEOUT : FC_LEASE_UNREACHABLE;
-    return choice == FC_CHOICE_BROKEN ? FC_LEASE_OPEN : choice == FC_CHOICE_SICK ? FC_LEASE_SICK : FC_LEASE_NO_ENDPOINT;
+    return choice == FC_CHOICE_BREAKER_OPEN ? FC_LEASE_BREAKER_OPEN
+           : choice == FC_CHOICE_UNHEALTHY  ? FC_LEASE_UNHEALTHY
+                                            : FC_LEASE_NO_ENDPOINT;
 }
 
 static void wait_remove(fc_lease *lease)
@@ -291,7 +293,7 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
                 defer(u, lease);
             return true;
         }
-        if (u->health && !fc_lease_ask_endpoint(lease, e))
+        if (u->health && !fc_lease_admit_endpoint(lease, e))
             continue; /* Another worker took the last half-open permit, so the next pick skips this endpoint. */
         if (e->idle && !lease->fresh) {
             fc_upconn *c = e->idle;
@@ -309,19 +311,19 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
             return true;
         /* A local shortage says nothing about the endpoint's health. */
         if (rc == -EMFILE || rc == -ENFILE) {
-            fc_lease_forget_endpoint(lease, e);
+            fc_lease_drop_endpoint_trial(lease, e);
             u->out_of_descriptors = true;
             return false;
         }
         if (rc == -ENOMEM || rc == -ENOBUFS) {
-            fc_lease_forget_endpoint(lease, e);
+            fc_lease_drop_endpoint_trial(lease, e);
             fail(lease, FC_LEASE_BUSY);
             return true;
         }
         lease->attempts++;
         memcpy(lease->label, e->spec.label, sizeof lease->label - 1);
         e->connect_failures++;
-        fc_lease_told_of(lease, e, FC_OUTCOME_FAILURE);
+        fc_lease_record_for(lease, e, FC_OUTCOME_FAILURE);
         mark_tried(lease, e);
         mark_down(e);
         timed_out = false;
@@ -412,9 +414,9 @@ void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *op
     lease->link = NULL;
     lease->hash = hash;
     lease->fresh = fresh;
-    lease->since_ms = lease->asked_ms = fc_loop_now_ms(u->loop);
-    if (u->health && !fc_lease_ask_upstream(lease)) {
-        lease->ops->failed(lease, FC_LEASE_OPEN);
+    lease->since_ms = lease->requested_ms = fc_loop_now_ms(u->loop);
+    if (u->health && !fc_lease_admit_upstream(lease)) {
+        lease->ops->failed(lease, FC_LEASE_BREAKER_OPEN);
         return;
     }
     /* Keep FIFO order: a new lease must not overtake waiting ones. */
@@ -427,7 +429,7 @@ void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool 
     fc_upconn *c = lease->conn;
     fc_endpoint *e = c->endpoint;
     fc_upstream *u = e->upstream;
-    fc_lease_forget_upstream(lease);
+    fc_lease_drop_upstream_trial(lease);
     lease_detach(c, latency_ns, failed);
     if (reusable)
         e->down_until_ms = 0;
@@ -450,7 +452,7 @@ void fc_lease_cancel(fc_lease *lease)
     if (lease->conn)
         fc_lease_release(lease, false, 0, false);
     else
-        fc_lease_forget_upstream(lease);
+        fc_lease_drop_upstream_trial(lease);
 }
 
 void fc_lease_avoid(fc_lease *lease, bool unreachable)
@@ -467,10 +469,10 @@ bool fc_lease_has_other(const fc_lease *lease)
     uint64_t from[FC_BALANCE_WORDS_MAX];
     mark_tried(&other, lease->conn->endpoint);
     fc_choice choice = fc_upstream_candidates(lease->upstream, &other, from);
-    return (choice == FC_CHOICE_SOME || choice == FC_CHOICE_WAIT) && !fc_upstream_stops(lease->upstream);
+    return (choice == FC_CHOICE_SOME || choice == FC_CHOICE_WAIT) && !fc_upstream_breaker_rejects(lease->upstream);
 }
 
-/* --- events ------------------------------------------------------------------------------------------------------ */
+/* --- events ------------------------------------------------------------------------------------------------------- */
 
 /* Handle a failed connect by trying the next endpoint. This is always safe, because nothing was sent. */
 static void connect_failed(fc_upconn *c, bool timed_out)
@@ -478,14 +480,14 @@ static void connect_failed(fc_upconn *c, bool timed_out)
     fc_lease *lease = c->lease;
     fc_upstream *u = c->endpoint->upstream;
     c->endpoint->connect_failures++;
-    lease->trouble = fc_conn_trouble(&c->conn);
-    fc_lease_told(lease, FC_OUTCOME_FAILURE);
+    lease->tls_error = fc_conn_trouble(&c->conn);
+    fc_lease_record(lease, FC_OUTCOME_FAILURE);
     fc_lease_avoid(lease, true);
     lease_detach(c, 0, true);
     drop(c);
     lease->fresh = false;
     lease->since_ms = fc_loop_now_ms(u->loop);
-    uint64_t spent_ms = fc_loop_now_ms(u->loop) - lease->asked_ms;
+    uint64_t spent_ms = fc_loop_now_ms(u->loop) - lease->requested_ms;
     bool may_continue = !timed_out || spent_ms < (uint64_t)CONNECT_ROUNDS * u->settings.connect_timeout_ms;
     if (!may_continue)
         fail(lease, FC_LEASE_TIMEOUT);
@@ -568,7 +570,7 @@ static const fc_conn_ops conn_ops = {
     .closed = on_closed,
 };
 
-/* --- the set of endpoints ---------------------------------------------------------------------------------------- */
+/* --- the set of endpoints ----------------------------------------------------------------------------------------- */
 
 fc_upstream *fc_upstream_new(fc_loop *loop, const char *name, const fc_upstream_settings *settings, uint64_t seed)
 {
@@ -597,7 +599,7 @@ static void retire(fc_endpoint *e)
     e->index = -1;
     while (e->idle)
         drop(e->idle);
-    fc_trunks_retire(e);
+    fc_endpoint_retire_sessions(e);
     fc_ping_stop(e);
     fc_endpoint_unref(e);
 }

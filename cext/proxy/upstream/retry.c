@@ -12,7 +12,7 @@ void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n)
     ex->body_sent = true;
     ex->replay.max =
         route->body_bytes_max && route->body_bytes_max < REPLAY_BYTES ? route->body_bytes_max : REPLAY_BYTES;
-    if (ex->body_lost || !route->upstream->settings.h2 || ex->state != EX_AWAIT || ex->unpack_request ||
+    if (ex->body_lost || !route->upstream->settings.h2 || ex->state != EX_AWAIT || ex->request_decoder ||
         !fc_grow_add(&ex->replay, p, n)) {
         ex->body_lost = true;
         fc_grow_reset(&ex->replay, 0);

@@ -13,7 +13,7 @@ static fc_slice key_of(const fc_exchange *ex, const fc_split *split, fc_addr *cl
     case FC_SPLIT_USER:
         return ex->subject;
     case FC_SPLIT_HEADER:
-        return exchange_field(ex->req, split->name);
+        return exchange_header(ex->req, split->name);
     case FC_SPLIT_COOKIE:
         return exchange_cookie(ex->req, split->name);
     case FC_SPLIT_QUERY:

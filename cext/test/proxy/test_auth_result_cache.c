@@ -12,7 +12,7 @@
 typedef struct client {
     fc_auth_wait wait;
     unsigned notified;
-    fc_auth_verdict result;
+    fc_auth_result result;
     struct client *cancels; /* A client to cancel from this client's callback. */
 } client;
 
@@ -25,13 +25,13 @@ static const fc_auth_provider one = {.id = 1, .fingerprint = "one"}, two = {.id 
 
 static void on_wake(fc_auth *a) { wakes += a == &auth; }
 
-static void on_settled(fc_auth_wait *wait, const fc_auth_verdict *result)
+static void on_complete(fc_auth_wait *wait, const fc_auth_result *result)
 {
     client *c = FC_CONTAINER_OF(wait, client, wait);
     c->notified++;
     c->result = *result;
     if (c->cancels)
-        fc_auth_leave(&c->cancels->wait);
+        fc_auth_cancel(&c->cancels->wait);
 }
 
 static void make_table(fc_cache *table)
@@ -49,9 +49,9 @@ static int enqueue(client *c, const fc_auth_provider *provider, const char *cred
     unsigned char key[FC_AUTH_KEY_BYTES];
     fc_slice s = {credential, strlen(credential)};
     memset(c, 0, sizeof *c);
-    c->wait.settled = on_settled;
+    c->wait.on_complete = on_complete;
     fc_auth_key(&auth, provider, s, key);
-    return fc_auth_park(&auth, &c->wait, provider, key, s);
+    return fc_auth_enqueue(&auth, &c->wait, provider, key, s);
 }
 
 /* Dequeue a credential, copy its key to `key`, and return whether it is the expected one. */
@@ -60,7 +60,7 @@ static bool dequeues(const char *credential, uint32_t id, unsigned char *key)
     uint32_t provider;
     const unsigned char *at;
     fc_slice c;
-    if (!fc_auth_take(&auth, &provider, &at, &c))
+    if (!fc_auth_dequeue(&auth, &provider, &at, &c))
         return false;
     memcpy(key, at, FC_AUTH_KEY_BYTES);
     return provider == id && c.n == strlen(credential) && memcmp(c.p, credential, c.n) == 0;
@@ -73,8 +73,8 @@ static void test_identical_credentials_share_one_verification_and_cancelled_wait
     uint32_t provider;
     const unsigned char *at;
     fc_slice credential;
-    fc_auth_verdict accepted = {.expires_s = 1, .reason = FC_AUTH_OK, .scopes = 5},
-                    rejected = {.reason = FC_AUTH_SIGNATURE};
+    fc_auth_result accepted = {.expires_s = 1, .reason = FC_AUTH_OK, .scopes = 5},
+                   rejected = {.reason = FC_AUTH_SIGNATURE};
     CHECK(enqueue(&a, &one, "x") == 0 && enqueue(&b, &one, "x") == 0 && enqueue(&c, &two, "x") == 0 &&
           enqueue(&d, &one, "y") == 0);
     CHECK(wakes == 1 && auth.pending_len == 3); /* Each provider verifies "x" separately. */
@@ -83,32 +83,32 @@ static void test_identical_credentials_share_one_verification_and_cancelled_wait
     CHECK(enqueue(&f, &one, "z") == 0 && auth.pending_len == PENDING_MAX);
     client over;
     CHECK(enqueue(&over, &one, "w") == -EBUSY && !over.wait.pending);
-    fc_auth_leave(&over.wait);
+    fc_auth_cancel(&over.wait);
     a.cancels = &b; /* `a` and `b` cancel each other, so exactly one of them is notified. */
     b.cancels = &a;
-    CHECK(fc_auth_settle(&auth, key, &accepted, sizeof accepted));
-    CHECK(!fc_auth_settle(&auth, key, &accepted, sizeof accepted));
+    CHECK(fc_auth_complete(&auth, key, &accepted, sizeof accepted));
+    CHECK(!fc_auth_complete(&auth, key, &accepted, sizeof accepted));
     CHECK(a.notified + b.notified == 0);
     fc_loop_run(loop, 1000, FC_NS_PER_S);
     CHECK(a.notified + b.notified == 1 && e.notified == 1 && c.notified == 0);
     CHECK(e.result.scopes == 5 && !e.wait.pending);
-    fc_auth_leave(&d.wait); /* Cancel "y" before it is dequeued. */
+    fc_auth_cancel(&d.wait); /* Cancel "y" before it is dequeued. */
     CHECK(dequeues("x", 2, other));
     CHECK(dequeues("z", 1, key));
-    CHECK(!fc_auth_take(&auth, &provider, &at, &credential));
-    fc_auth_leave(&f.wait); /* Cancel "z" during its verification. */
-    CHECK(fc_auth_settle(&auth, key, &rejected, sizeof rejected));
-    CHECK(!fc_auth_settle(&auth, other, &rejected, sizeof rejected - 1)); /* Truncated result. */
+    CHECK(!fc_auth_dequeue(&auth, &provider, &at, &credential));
+    fc_auth_cancel(&f.wait); /* Cancel "z" during its verification. */
+    CHECK(fc_auth_complete(&auth, key, &rejected, sizeof rejected));
+    CHECK(!fc_auth_complete(&auth, other, &rejected, sizeof rejected - 1)); /* Truncated result. */
     rejected.subject_len = 1;
-    CHECK(!fc_auth_settle(&auth, other, &rejected, sizeof rejected));
+    CHECK(!fc_auth_complete(&auth, other, &rejected, sizeof rejected));
     rejected.subject_len = 0;
-    CHECK(fc_auth_settle(&auth, other, &rejected, sizeof rejected));
+    CHECK(fc_auth_complete(&auth, other, &rejected, sizeof rejected));
     fc_loop_run(loop, 1000, FC_NS_PER_S);
     CHECK(c.notified == 1 && c.result.reason == FC_AUTH_SIGNATURE && f.notified == 0 && d.notified == 0 &&
           auth.pending_len == 0);
     CHECK(enqueue(&a, &one, "x") == 0 && wakes == 2); /* A completed credential is queued again as new. */
-    fc_auth_leave(&a.wait);
-    CHECK(!fc_auth_take(&auth, &provider, &at, &credential) && auth.pending_len == 0);
+    fc_auth_cancel(&a.wait);
+    CHECK(!fc_auth_dequeue(&auth, &provider, &at, &credential) && auth.pending_len == 0);
 }
 
 static void cache_result(fc_cache *table, const unsigned char *key, const void *value, size_t n, uint64_t ns)
@@ -124,31 +124,31 @@ static void test_cache_returns_only_complete_unexpired_results_of_same_provider(
 {
     unsigned char key[FC_AUTH_KEY_BYTES], other[FC_AUTH_KEY_BYTES];
     struct {
-        fc_auth_verdict v;
+        fc_auth_result v;
         char text[5];
     } value = {.v = {.subject_len = 2, .fields_len = 3}, .text = "me:::"};
-    uint64_t buffer[FC_AUTH_VERDICT_MAX / 8], wall = fc_wall_ns() / FC_NS_PER_S;
+    uint64_t buffer[FC_AUTH_RESULT_MAX / 8], wall = fc_wall_ns() / FC_NS_PER_S;
     size_t n = sizeof value.v + 5;
     fc_loop_touch(loop);
     fc_auth_key(&auth, &one, (fc_slice){"token", 5}, key);
     fc_auth_key(&auth, &two, (fc_slice){"token", 5}, other);
-    CHECK(!fc_auth_known(&auth, key, buffer));
+    CHECK(!fc_auth_lookup(&auth, key, buffer));
     value.v.expires_s = wall + 100;
     cache_result(&verified, key, &value, n, FC_NS_PER_S);
-    CHECK(fc_auth_known(&auth, key, buffer) && memcmp(buffer, &value, n) == 0);
-    CHECK(!fc_auth_known(&auth, other, buffer)); /* Providers do not share results. */
-    value.v.expires_s = wall;                    /* Expired by the wall clock, but not in the table. */
+    CHECK(fc_auth_lookup(&auth, key, buffer) && memcmp(buffer, &value, n) == 0);
+    CHECK(!fc_auth_lookup(&auth, other, buffer)); /* Providers do not share results. */
+    value.v.expires_s = wall;                     /* Expired by the wall clock, but not in the table. */
     cache_result(&verified, key, &value, n, FC_NS_PER_S);
-    CHECK(!fc_auth_known(&auth, key, buffer));
+    CHECK(!fc_auth_lookup(&auth, key, buffer));
     value.v.expires_s = wall + 100;
     cache_result(&verified, key, &value, n - 1, FC_NS_PER_S); /* Truncated result. */
-    CHECK(!fc_auth_known(&auth, key, buffer));
+    CHECK(!fc_auth_lookup(&auth, key, buffer));
     cache_result(&verified, key, &value, n, 1);
     loop->now_ns += 2; /* Expired by the table's clock. */
-    CHECK(!fc_auth_known(&auth, key, buffer));
-    fc_auth_verdict rejected = {.reason = FC_AUTH_SIGNATURE, .expires_s = wall + 100};
+    CHECK(!fc_auth_lookup(&auth, key, buffer));
+    fc_auth_result rejected = {.reason = FC_AUTH_SIGNATURE, .expires_s = wall + 100};
     cache_result(&refused, key, &rejected, sizeof rejected, FC_NS_PER_S);
-    CHECK(fc_auth_known(&auth, key, buffer) && ((fc_auth_verdict *)(void *)buffer)->reason == FC_AUTH_SIGNATURE);
+    CHECK(fc_auth_lookup(&auth, key, buffer) && ((fc_auth_result *)(void *)buffer)->reason == FC_AUTH_SIGNATURE);
 }
 
 int main(void)

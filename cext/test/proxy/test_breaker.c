@@ -12,36 +12,36 @@ static void test_breaker_opens_after_consecutive_failures_and_closes_after_succe
 {
     const fc_breaker_settings *s = &consecutive;
     uint64_t word = 0, t = 1000000;
-    CHECK(fc_breaker_ask(s, &word, t) == FC_BREAKER_GO && word == 0);
-    word = fc_breaker_told(s, word, t, false, FC_OUTCOME_FAILURE);
-    word = fc_breaker_told(s, word, t, false, FC_OUTCOME_FAILURE);
-    word = fc_breaker_told(s, word, t, false, FC_OUTCOME_SUCCESS);
-    word = fc_breaker_told(s, word, t, false, FC_OUTCOME_FAILURE);
-    word = fc_breaker_told(s, word, t, false, FC_OUTCOME_NONE);
-    word = fc_breaker_told(s, word, t, false, FC_OUTCOME_FAILURE);
+    CHECK(fc_breaker_admit(s, &word, t) == FC_BREAKER_ALLOW && word == 0);
+    word = fc_breaker_record(s, word, t, false, FC_OUTCOME_FAILURE);
+    word = fc_breaker_record(s, word, t, false, FC_OUTCOME_FAILURE);
+    word = fc_breaker_record(s, word, t, false, FC_OUTCOME_SUCCESS);
+    word = fc_breaker_record(s, word, t, false, FC_OUTCOME_FAILURE);
+    word = fc_breaker_record(s, word, t, false, FC_OUTCOME_NONE);
+    word = fc_breaker_record(s, word, t, false, FC_OUTCOME_FAILURE);
     CHECK(fc_breaker_state_at(word, t) == FC_BREAKER_CLOSED);
-    word = fc_breaker_told(s, word, t, false, FC_OUTCOME_FAILURE);
+    word = fc_breaker_record(s, word, t, false, FC_OUTCOME_FAILURE);
     CHECK(fc_breaker_state_at(word, t) == FC_BREAKER_OPEN && fc_breaker_wait_ms(s, word, t) == 1000);
     uint64_t open = word;
-    CHECK(fc_breaker_ask(s, &word, t + 999) == FC_BREAKER_STOP && word == open);
-    CHECK(fc_breaker_told(s, word, t + 1, false, FC_OUTCOME_SUCCESS) == open);
+    CHECK(fc_breaker_admit(s, &word, t + 999) == FC_BREAKER_REJECT && word == open);
+    CHECK(fc_breaker_record(s, word, t + 1, false, FC_OUTCOME_SUCCESS) == open);
     CHECK(fc_breaker_state_at(word, t + 1000) == FC_BREAKER_HALF_OPEN);
-    CHECK(fc_breaker_ask(s, &word, t + 1000) == FC_BREAKER_TRIAL);
-    CHECK(fc_breaker_ask(s, &word, t + 1001) == FC_BREAKER_TRIAL);
-    CHECK(fc_breaker_ask(s, &word, t + 1002) == FC_BREAKER_STOP);
+    CHECK(fc_breaker_admit(s, &word, t + 1000) == FC_BREAKER_TRIAL);
+    CHECK(fc_breaker_admit(s, &word, t + 1001) == FC_BREAKER_TRIAL);
+    CHECK(fc_breaker_admit(s, &word, t + 1002) == FC_BREAKER_REJECT);
     CHECK(fc_breaker_wait_ms(s, word, t + 1001) == 5000);
     uint64_t half = word;
     /* Only trials affect a half-open breaker. */
-    CHECK(fc_breaker_told(s, half, t + 1003, false, FC_OUTCOME_SUCCESS) == half);
-    CHECK(fc_breaker_state_at(fc_breaker_told(s, half, t, true, FC_OUTCOME_FAILURE), t) == FC_BREAKER_OPEN);
-    word = fc_breaker_told(s, word, t + 1003, true, FC_OUTCOME_NONE); /* A cancelled trial releases its permit. */
-    CHECK(fc_breaker_ask(s, &word, t + 1004) == FC_BREAKER_TRIAL);
-    word = fc_breaker_told(s, word, t + 1005, true, FC_OUTCOME_SUCCESS);
+    CHECK(fc_breaker_record(s, half, t + 1003, false, FC_OUTCOME_SUCCESS) == half);
+    CHECK(fc_breaker_state_at(fc_breaker_record(s, half, t, true, FC_OUTCOME_FAILURE), t) == FC_BREAKER_OPEN);
+    word = fc_breaker_record(s, word, t + 1003, true, FC_OUTCOME_NONE); /* A cancelled trial releases its permit. */
+    CHECK(fc_breaker_admit(s, &word, t + 1004) == FC_BREAKER_TRIAL);
+    word = fc_breaker_record(s, word, t + 1005, true, FC_OUTCOME_SUCCESS);
     CHECK(fc_breaker_state_at(word, t + 1005) == FC_BREAKER_HALF_OPEN);
     for (int i = 0; i < 2; i++) /* The abandoned trial has doubled the limit. */
-        CHECK(fc_breaker_ask(s, &word, t + 1005) == FC_BREAKER_TRIAL);
-    CHECK(fc_breaker_ask(s, &word, t + 1005) == FC_BREAKER_STOP);
-    word = fc_breaker_told(s, word, t + 1006, true, FC_OUTCOME_SUCCESS);
+        CHECK(fc_breaker_admit(s, &word, t + 1005) == FC_BREAKER_TRIAL);
+    CHECK(fc_breaker_admit(s, &word, t + 1005) == FC_BREAKER_REJECT);
+    word = fc_breaker_record(s, word, t + 1006, true, FC_OUTCOME_SUCCESS);
     CHECK(fc_breaker_state_at(word, t + 1006) == FC_BREAKER_CLOSED && fc_breaker_closed_since_ms(word) == t + 1006);
 }
 
@@ -52,21 +52,20 @@ static void test_one_client_cannot_hold_all_trials(bool cancels)
     uint64_t now = 1000000, word = fc_breaker_trip(s, 0, now - s->open_ms);
     for (int round = 0; round < 10; round++) {
         for (int i = 0; i < 5000; i++)
-            fc_breaker_ask(s, &word, now);
+            fc_breaker_admit(s, &word, now);
         if (cancels)
-            word = fc_breaker_told(s, word, now, true, FC_OUTCOME_NONE);
+            word = fc_breaker_record(s, word, now, true, FC_OUTCOME_NONE);
         else
             now += s->trial_ms;
     }
     for (int i = 0; i < 5000; i++)
-        CHECK(fc_breaker_ask(s, &word, now) == FC_BREAKER_TRIAL);
+        CHECK(fc_breaker_admit(s, &word, now) == FC_BREAKER_TRIAL);
     for (uint32_t i = 0; i < s->trials; i++)
-        word = fc_breaker_told(s, word, now, true, FC_OUTCOME_SUCCESS);
+        word = fc_breaker_record(s, word, now, true, FC_OUTCOME_SUCCESS);
     CHECK(fc_breaker_state_at(word, now) == FC_BREAKER_CLOSED);
 }
 
-/* --- against a model -----------------------------------------------------------------------------------------------
- */
+/* --- against a model ---------------------------------------------------------------------------------------------- */
 
 #define REQUESTS 64
 
@@ -97,20 +96,20 @@ static void expire_trials(model *m)
 
 static void double_limit(model *m) { m->limit *= m->limit <= FC_BREAKER_TRIALS_MAX ? 2 : 1; }
 
-static fc_breaker_pass model_admit(model *m, const fc_breaker_settings *s, uint64_t now)
+static fc_breaker_decision model_admit(model *m, const fc_breaker_settings *s, uint64_t now)
 {
     if (m->state == FC_BREAKER_CLOSED)
-        return FC_BREAKER_GO;
+        return FC_BREAKER_ALLOW;
     if (m->state == FC_BREAKER_OPEN) {
         if (now < m->opened + s->open_ms)
-            return FC_BREAKER_STOP;
+            return FC_BREAKER_REJECT;
         m->state = FC_BREAKER_HALF_OPEN;
         m->succeeded = 0;
         m->limit = s->trials;
         expire_trials(m);
     } else if (trials_of(m) + m->succeeded >= m->limit) {
         if (now < m->last_trial + s->trial_ms)
-            return FC_BREAKER_STOP;
+            return FC_BREAKER_REJECT;
         expire_trials(m);
         double_limit(m);
     }
@@ -169,16 +168,16 @@ static void test_breaker_matches_reference_model(uint64_t seed)
         healthy ^= draw % 97 == 0;
         request *r = &m.requests[draw >> 32 & (REQUESTS - 1)];
         if (!r->used) {
-            fc_breaker_pass pass = fc_breaker_ask(&s, &word, now), expected = model_admit(&m, &s, now);
+            fc_breaker_decision pass = fc_breaker_admit(&s, &word, now), expected = model_admit(&m, &s, now);
             CHECK(pass == expected);
-            if (pass != FC_BREAKER_STOP)
+            if (pass != FC_BREAKER_REJECT)
                 *r = (request){.used = true, .trial = pass == FC_BREAKER_TRIAL};
             CHECK(m.state != FC_BREAKER_HALF_OPEN || trials_of(&m) + m.succeeded <= m.limit);
         } else if (draw >> 16 & 7) {
             fc_outcome outcome = (draw >> 20 & 7) == 0 ? FC_OUTCOME_NONE
                                  : healthy             ? FC_OUTCOME_SUCCESS
                                                        : FC_OUTCOME_FAILURE;
-            word = fc_breaker_told(&s, word, now, r->trial, outcome);
+            word = fc_breaker_record(&s, word, now, r->trial, outcome);
             model_record(&m, &s, now, r, outcome);
         } else if (r->trial) {
             /* Simulate a killed worker: no outcome is reported, and both the model and the breaker keep counting the
@@ -189,16 +188,15 @@ static void test_breaker_matches_reference_model(uint64_t seed)
     /* Abandon all in-flight requests. Successful new requests must still close the breaker in bounded time. */
     uint64_t until = now + s.open_ms + (uint64_t)s.trials * (s.trial_ms + 10);
     while (fc_breaker_state_at(word, now) != FC_BREAKER_CLOSED && now <= until) {
-        fc_breaker_pass pass = fc_breaker_ask(&s, &word, now);
-        if (pass != FC_BREAKER_STOP)
-            word = fc_breaker_told(&s, word, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS);
+        fc_breaker_decision pass = fc_breaker_admit(&s, &word, now);
+        if (pass != FC_BREAKER_REJECT)
+            word = fc_breaker_record(&s, word, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS);
         now += 5;
     }
     CHECK(fc_breaker_state_at(word, now) == FC_BREAKER_CLOSED);
 }
 
-/* --- the window ----------------------------------------------------------------------------------------------------
- */
+/* --- the window --------------------------------------------------------------------------------------------------- */
 
 static void test_rolling_window_totals_match_event_log(uint64_t seed)
 {

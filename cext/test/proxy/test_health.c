@@ -56,26 +56,30 @@ static void test_target_availability_follows_probes_ejection_and_breaker(void)
     fc_health_cell c = {0};
     uint64_t now = 10000, before;
     bool opened;
-    CHECK(fc_health_gate_of(&s, &c, now) == FC_GATE_FREE && fc_health_share(&s, &c, now) == 65536);
-    CHECK(fc_health_probed(&s.probe, &c, now, false) == FC_PROBE_UNHEALTHY);
-    CHECK(fc_health_gate_of(&s, &c, now) == FC_GATE_SICK);
+    CHECK(fc_health_target_status(&s, &c, now) == FC_HEALTH_AVAILABLE &&
+          fc_health_slow_start_factor(&s, &c, now) == 65536);
+    CHECK(fc_health_record_probe(&s.probe, &c, now, false) == FC_PROBE_UNHEALTHY);
+    CHECK(fc_health_target_status(&s, &c, now) == FC_HEALTH_UNHEALTHY);
     fc_health_settings unprobed = s;
     unprobed.probe.unhealthy = 0;
     /* Old results are ignored once checks are disabled. */
-    CHECK(fc_health_gate_of(&unprobed, &c, now) == FC_GATE_FREE);
-    fc_health_probed(&s.probe, &c, now, true);
-    CHECK(fc_health_probed(&s.probe, &c, now, true) == FC_PROBE_HEALTHY);
-    CHECK(fc_health_gate_of(&s, &c, now) == FC_GATE_FREE && fc_health_share(&s, &c, now) == 6554);
-    CHECK(fc_health_share(&s, &c, now + 500) == 32768 && fc_health_share(&s, &c, now + 1000) == 65536);
+    CHECK(fc_health_target_status(&unprobed, &c, now) == FC_HEALTH_AVAILABLE);
+    fc_health_record_probe(&s.probe, &c, now, true);
+    CHECK(fc_health_record_probe(&s.probe, &c, now, true) == FC_PROBE_HEALTHY);
+    CHECK(fc_health_target_status(&s, &c, now) == FC_HEALTH_AVAILABLE &&
+          fc_health_slow_start_factor(&s, &c, now) == 6554);
+    CHECK(fc_health_slow_start_factor(&s, &c, now + 500) == 32768 &&
+          fc_health_slow_start_factor(&s, &c, now + 1000) == 65536);
     CHECK(fc_health_count(&s.outlier, &c, now, true) && fc_health_eject(&s.outlier, &c, now, &before));
-    CHECK(!fc_health_eject(&s.outlier, &c, now, &before) && fc_health_gate_of(&s, &c, now) == FC_GATE_SICK);
-    CHECK(fc_health_gate_of(&s, &c, now + 100) == FC_GATE_FREE);
-    fc_health_told(&s.target_breaker, &c, now, false, FC_OUTCOME_FAILURE, &opened);
-    CHECK(opened && fc_health_gate_of(&s, &c, now) == FC_GATE_BROKEN);
-    CHECK(fc_health_gate_of(&s, &c, now + 100) == FC_GATE_FREE);
-    CHECK(fc_health_ask(&s.target_breaker, &c, now + 100) == FC_BREAKER_TRIAL);
-    CHECK(fc_health_gate_of(&s, &c, now + 101) == FC_GATE_BROKEN); /* The only trial is in flight. */
-    CHECK(fc_health_gate_of(&s, &c, now + 140) == FC_GATE_FREE);   /* The trial has expired. */
+    CHECK(!fc_health_eject(&s.outlier, &c, now, &before) &&
+          fc_health_target_status(&s, &c, now) == FC_HEALTH_UNHEALTHY);
+    CHECK(fc_health_target_status(&s, &c, now + 100) == FC_HEALTH_AVAILABLE);
+    fc_health_breaker_record(&s.target_breaker, &c, now, false, FC_OUTCOME_FAILURE, &opened);
+    CHECK(opened && fc_health_target_status(&s, &c, now) == FC_HEALTH_BREAKER_OPEN);
+    CHECK(fc_health_target_status(&s, &c, now + 100) == FC_HEALTH_AVAILABLE);
+    CHECK(fc_health_breaker_admit(&s.target_breaker, &c, now + 100) == FC_BREAKER_TRIAL);
+    CHECK(fc_health_target_status(&s, &c, now + 101) == FC_HEALTH_BREAKER_OPEN); /* The only trial is in flight. */
+    CHECK(fc_health_target_status(&s, &c, now + 140) == FC_HEALTH_AVAILABLE);    /* The trial has expired. */
 }
 
 static void test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing(void)
@@ -86,17 +90,17 @@ static void test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_cl
     uint64_t now = 100000;
     bool opened = false;
     for (int i = 0; i < 9; i++) {
-        fc_health_told(&s, &c, now, false, FC_OUTCOME_FAILURE, &opened);
+        fc_health_breaker_record(&s, &c, now, false, FC_OUTCOME_FAILURE, &opened);
         CHECK(!opened);
     }
-    fc_health_told(&s, &c, now, false, FC_OUTCOME_FAILURE, &opened);
-    CHECK(opened && fc_health_ask(&s, &c, now) == FC_BREAKER_STOP);
+    fc_health_breaker_record(&s, &c, now, false, FC_OUTCOME_FAILURE, &opened);
+    CHECK(opened && fc_health_breaker_admit(&s, &c, now) == FC_BREAKER_REJECT);
     now += 100;
-    CHECK(fc_health_ask(&s, &c, now) == FC_BREAKER_TRIAL);
-    fc_health_told(&s, &c, now, true, FC_OUTCOME_SUCCESS, &opened);
-    CHECK(fc_health_ask(&s, &c, now) == FC_BREAKER_GO);
-    fc_health_told(&s, &c, now, false, FC_OUTCOME_FAILURE, &opened);
-    CHECK(!opened && fc_health_ask(&s, &c, now) == FC_BREAKER_GO);
+    CHECK(fc_health_breaker_admit(&s, &c, now) == FC_BREAKER_TRIAL);
+    fc_health_breaker_record(&s, &c, now, true, FC_OUTCOME_SUCCESS, &opened);
+    CHECK(fc_health_breaker_admit(&s, &c, now) == FC_BREAKER_ALLOW);
+    fc_health_breaker_record(&s, &c, now, false, FC_OUTCOME_FAILURE, &opened);
+    CHECK(!opened && fc_health_breaker_admit(&s, &c, now) == FC_BREAKER_ALLOW);
 }
 
 static void test_concurrent_claims_for_different_keys_get_different_cells(void)
@@ -135,15 +139,15 @@ static void run_worker(const fc_health_table *t, const fc_health_settings *s, ui
         fc_health_cell *c = fc_health_claim(t, 1 + draw % 4, now, &own);
         uint64_t before;
         bool opened;
-        fc_breaker_pass pass = fc_health_ask(&s->target_breaker, c, now);
-        if (pass != FC_BREAKER_STOP)
-            fc_health_told(&s->target_breaker, c, now, pass == FC_BREAKER_TRIAL,
-                           draw & 32 ? FC_OUTCOME_SUCCESS : FC_OUTCOME_FAILURE, &opened);
+        fc_breaker_decision pass = fc_health_breaker_admit(&s->target_breaker, c, now);
+        if (pass != FC_BREAKER_REJECT)
+            fc_health_breaker_record(&s->target_breaker, c, now, pass == FC_BREAKER_TRIAL,
+                                     draw & 32 ? FC_OUTCOME_SUCCESS : FC_OUTCOME_FAILURE, &opened);
         if (fc_health_count(&s->outlier, c, now, draw & 64) && fc_health_eject(&s->outlier, c, now, &before) &&
             draw & 128)
             fc_health_uneject(c, now, before);
-        fc_health_probed(&s->probe, c, now, draw & 256);
-        fc_health_lead(c, (uint32_t)getpid(), now);
+        fc_health_record_probe(&s->probe, c, now, draw & 256);
+        fc_health_acquire_leader(c, (uint32_t)getpid(), now);
         fc_health_due(&s->outlier, c, now);
     }
 }
@@ -185,17 +189,18 @@ static void test_health_state_recovers_after_workers_are_killed(void)
             uint64_t now = *clock;
             fc_health_cell *c = fc_health_claim(&t, key, now, &own);
             CHECK(c != &own && c->key == key);
-            CHECK(fc_health_lead(c, (uint32_t)getpid(), now));
+            CHECK(fc_health_acquire_leader(c, (uint32_t)getpid(), now));
             fc_health_resign(c, (uint32_t)getpid());
             CHECK(c->lead == 0);
             uint64_t until = now + 500;
             bool opened, healthy = false;
             for (; !healthy && now < until; now++) {
-                fc_health_probed(&s.probe, c, now, true);
-                fc_breaker_pass pass = fc_health_ask(&s.target_breaker, c, now);
-                if (pass != FC_BREAKER_STOP)
-                    fc_health_told(&s.target_breaker, c, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS, &opened);
-                healthy = fc_health_gate_of(&s, c, now) == FC_GATE_FREE &&
+                fc_health_record_probe(&s.probe, c, now, true);
+                fc_breaker_decision pass = fc_health_breaker_admit(&s.target_breaker, c, now);
+                if (pass != FC_BREAKER_REJECT)
+                    fc_health_breaker_record(&s.target_breaker, c, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS,
+                                             &opened);
+                healthy = fc_health_target_status(&s, c, now) == FC_HEALTH_AVAILABLE &&
                           fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
             }
             CHECK(healthy);

@@ -48,7 +48,7 @@ static uint64_t fingerprint(uint64_t scope, uint32_t n, const char *a, const cha
 {
     fc_limit limit = {.scope = scope, .key = &key, .parts_len = n};
     uint64_t hashes[2] = {fc_hash(&key, a, strlen(a)), fc_hash(&key, b, strlen(b))};
-    return fc_limit_print(&limit, hashes);
+    return fc_limit_fingerprint(&limit, hashes);
 }
 
 static void test_key_fingerprint_depends_on_scope_and_each_part(void)
@@ -84,30 +84,34 @@ static fc_limit_use use(const fc_limit *limit, bool allowed, uint64_t remaining,
 {
     return (fc_limit_use){
         .limit = limit,
-        .answer = {.allowed = allowed, .remaining = remaining, .retry_ns = retry_ns, .reset_ns = reset_ns},
-        .place = -1};
+        .result = {.allowed = allowed, .remaining = remaining, .retry_ns = retry_ns, .reset_ns = reset_ns},
+        .permit = -1};
 }
 
 static bool fields_are(const fc_limit_use *uses, uint32_t n, bool all, const char *expected)
 {
     char text[2048];
     fc_text out = fc_text_at(text, sizeof text);
-    fc_limit_put_fields(&out, uses, n, all);
+    fc_limit_put_headers(&out, uses, n, all);
     bool matches =
         !out.overflow && fc_text_len(&out) == strlen(expected) && memcmp(text, expected, strlen(expected)) == 0;
     if (!matches)
         fprintf(stderr, "got %.*s\n", (int)fc_text_len(&out), text);
-    return matches && fc_text_len(&out) <= fc_limit_fields_room(n);
+    return matches && fc_text_len(&out) <= fc_limit_headers_size(n);
 }
 
 static void test_ratelimit_headers_list_enforced_limits_and_omit_dry_runs(void)
 {
     fc_limit reported = {
-        .name = SLICE("per_ip"), .policy = SLICE("\"per_ip\";q=100;w=60"), .table = &table, .tells = true};
+        .name = SLICE("per_ip"), .policy = SLICE("\"per_ip\";q=100;w=60"), .table = &table, .send_headers = true};
     fc_limit quiet = {.name = SLICE("b"), .policy = SLICE("\"b\";q=1;w=1"), .table = &table};
-    fc_limit dry = {
-        .name = SLICE("dry"), .policy = SLICE("\"dry\";q=1;w=1"), .table = &table, .tells = true, .dry_run = true};
-    fc_limit concurrency = {.name = SLICE("c"), .policy = SLICE("\"c\";q=5;qu=\"concurrent-requests\""), .tells = true};
+    fc_limit dry = {.name = SLICE("dry"),
+                    .policy = SLICE("\"dry\";q=1;w=1"),
+                    .table = &table,
+                    .send_headers = true,
+                    .dry_run = true};
+    fc_limit concurrency = {
+        .name = SLICE("c"), .policy = SLICE("\"c\";q=5;qu=\"concurrent-requests\""), .send_headers = true};
     fc_limit_use uses[] = {
         use(&reported, true, 7, 0, 1),
         use(&quiet, false, 0, 2000000001, 5000000000),

@@ -12,33 +12,34 @@ static void test_outlier_is_ejected_at_threshold_with_exponential_backoff(void)
     const uint64_t durations[] = {100, 200, 400, 700, 700};
     for (unsigned i = 0; i < FC_ARRAY_LEN(durations); i++) {
         for (int k = 0; k < 3; k++) {
-            CHECK(!fc_outlier_deserves(&s, word, now));
-            word = fc_outlier_told(word, now, true);
+            CHECK(!fc_outlier_should_eject(&s, word, now));
+            word = fc_outlier_record(word, now, true);
         }
-        CHECK(fc_outlier_deserves(&s, word, now) && !fc_outlier_ejected(word, now));
+        CHECK(fc_outlier_should_eject(&s, word, now) && !fc_outlier_ejected(word, now));
         word = fc_outlier_eject(&s, word, now);
         CHECK(fc_outlier_until_ms(word) == now + durations[i]);
-        CHECK(fc_outlier_told(word, now, true) == word && fc_outlier_eject(&s, word, now + 1) == word);
+        CHECK(fc_outlier_record(word, now, true) == word && fc_outlier_eject(&s, word, now + 1) == word);
         CHECK(fc_outlier_ejected(word, now + durations[i] - 1) && !fc_outlier_ejected(word, now + durations[i]));
         now += durations[i];
-        word = fc_outlier_told(word, now, true);
-        word = fc_outlier_told(word, now, false); /* A success resets the consecutive failures. */
+        word = fc_outlier_record(word, now, true);
+        word = fc_outlier_record(word, now, false); /* A success resets the consecutive failures. */
     }
     now += 300; /* The ejection count decays from five to two. */
     CHECK(fc_outlier_until_ms(fc_outlier_eject(&s, word, now)) == now + 400);
     now += 100000;
     CHECK(fc_outlier_until_ms(fc_outlier_eject(&s, word, now)) == now + 100);
-    CHECK(fc_outlier_places(&s, 1) == 0 && fc_outlier_places(&s, 2) == 1 && fc_outlier_places(&s, 3) == 1);
+    CHECK(fc_outlier_max_ejected(&s, 1) == 0 && fc_outlier_max_ejected(&s, 2) == 1 &&
+          fc_outlier_max_ejected(&s, 3) == 1);
     s.max_percent = 100;
-    CHECK(fc_outlier_places(&s, 1) == 1);
+    CHECK(fc_outlier_max_ejected(&s, 1) == 1);
     fc_outlier_settings share = {.percent = 30, .volume = 10};
     uint64_t counts = 0;
     for (int i = 0; i < 9; i++)
         counts += fc_outlier_count(i < 3);
-    CHECK(!fc_outlier_rate_deserves(&share, counts)); /* Below the minimum request volume. */
-    CHECK(fc_outlier_rate_deserves(&share, counts + fc_outlier_count(false)));
-    CHECK(!fc_outlier_rate_deserves(&share, counts + 2 * fc_outlier_count(false)));
-    CHECK(!fc_outlier_rate_deserves(&share, 0));
+    CHECK(!fc_outlier_rate_exceeded(&share, counts)); /* Below the minimum request volume. */
+    CHECK(fc_outlier_rate_exceeded(&share, counts + fc_outlier_count(false)));
+    CHECK(!fc_outlier_rate_exceeded(&share, counts + 2 * fc_outlier_count(false)));
+    CHECK(!fc_outlier_rate_exceeded(&share, 0));
 }
 
 static void test_health_check_state_matches_reference_model(uint64_t seed)
@@ -62,19 +63,19 @@ static void test_health_check_state_matches_reference_model(uint64_t seed)
             state = FC_PROBE_HEALTHY;
             since = now;
         }
-        word = fc_probe_told(&s, word, now, passed);
+        word = fc_probe_record(&s, word, now, passed);
         CHECK(fc_probe_state_of(word) == state && fc_probe_since_ms(word) == since);
     }
 }
 
 static void test_leader_lease_is_taken_over_only_after_expiry_or_holder_death(void)
 {
-    uint64_t word = fc_lead_take(0, 4194303, 1000, 300, false);
-    CHECK(fc_lead_pid(word) == 4194303 && fc_lead_until_ms(word) == 1300);
-    CHECK(fc_lead_take(word, 8, 1299, 300, false) == 0);
-    CHECK(fc_lead_pid(fc_lead_take(word, 8, 1300, 300, false)) == 8);
-    CHECK(fc_lead_pid(fc_lead_take(word, 8, 1001, 300, true)) == 8); /* the holder is dead */
-    CHECK(fc_lead_until_ms(fc_lead_take(word, 4194303, 1200, 300, false)) == 1500);
+    uint64_t word = fc_leader_acquire(0, 4194303, 1000, 300, false);
+    CHECK(fc_leader_pid(word) == 4194303 && fc_leader_until_ms(word) == 1300);
+    CHECK(fc_leader_acquire(word, 8, 1299, 300, false) == 0);
+    CHECK(fc_leader_pid(fc_leader_acquire(word, 8, 1300, 300, false)) == 8);
+    CHECK(fc_leader_pid(fc_leader_acquire(word, 8, 1001, 300, true)) == 8); /* the holder is dead */
+    CHECK(fc_leader_until_ms(fc_leader_acquire(word, 4194303, 1200, 300, false)) == 1500);
 }
 
 static void test_retries_never_exceed_budget(uint64_t seed)

@@ -3,7 +3,7 @@ from libc.stdint cimport int32_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.hashing cimport fc_hash_key
 from fastcore._internal.pikevm cimport fc_slice
-from fastcore.proxy.limits cimport fc_quota_line, fc_route_limits
+from fastcore.proxy.limits cimport fc_quota_queue, fc_route_limits
 from fastcore.reactor cimport fc_loop
 from fastcore.proxy.resilience cimport fc_health_cell, fc_health_settings, fc_health_table, fc_status_set, fc_upstream_health
 from fastcore.proxy.router cimport fc_router, fc_router_scratch
@@ -77,7 +77,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
     void fc_upstream_free(fc_upstream *u)
     int fc_upstream_adapt(fc_upstream *u, const fc_adaptive_options *options)
     int fc_upstream_set_endpoints(fc_upstream *u, const fc_endpoint_spec *specs, uint32_t n)
-    int fc_upstream_watch(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table, uint32_t pid)
+    int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table, uint32_t pid)
     void fc_upstream_touch(fc_upstream *u)
 
 
@@ -124,7 +124,7 @@ cdef extern from "fc/base/logfile.h" nogil:
 cdef extern from "fc/proxy/auth.h" nogil:
     enum:
         FC_AUTH_KEY_BYTES
-    size_t FC_AUTH_VERDICT_MAX
+    size_t FC_AUTH_RESULT_MAX
     ctypedef enum fc_auth_source:
         FC_AUTH_BEARER
         FC_AUTH_HEADER
@@ -138,7 +138,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
         fc_auth_source source
         fc_slice name
         bint forward
-    ctypedef struct fc_auth_verdict:
+    ctypedef struct fc_auth_result:
         uint64_t expires_s, scopes
         uint16_t subject_len, fields_len
         uint8_t reason
@@ -150,14 +150,14 @@ cdef extern from "fc/proxy/auth.h" nogil:
     int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const fc_cache *refused,
                      const fc_hash_key *secret, uint32_t pending_max)
     void fc_auth_close(fc_auth *auth)
-    bint fc_auth_take(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential)
-    bint fc_auth_settle(fc_auth *auth, const unsigned char *key, const void *verdict, size_t n)
+    bint fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential)
+    bint fc_auth_complete(fc_auth *auth, const unsigned char *key, const void *verdict, size_t n)
 
 
 cdef extern from "fc/proxy/edit.h" nogil:
     enum:
         FC_EDITS_MAX
-        FC_FIXED_BODY_MAX
+        FC_DIRECT_BODY_MAX
     ctypedef enum fc_value_kind:
         FC_VALUE_LITERAL
         FC_VALUE_PARAM
@@ -199,7 +199,7 @@ cdef extern from "fc/proxy/edit.h" nogil:
         FC_EDIT_QUERY
     ctypedef struct fc_edits:
         const fc_edit *edits
-        uint32_t len, room, dynamic
+        uint32_t len, static_size, dynamic
         fc_edit_target target
     ctypedef struct fc_origin:
         fc_slice text, after
@@ -210,7 +210,7 @@ cdef extern from "fc/proxy/edit.h" nogil:
         bint any, credentials
         fc_slice methods, headers, expose
         uint32_t max_age_s
-    ctypedef struct fc_fixed:
+    ctypedef struct fc_direct_response:
         uint16_t status
         fc_slice type, body
         fc_value location
@@ -266,13 +266,13 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         FC_SPLIT_HEADER
         FC_SPLIT_COOKIE
         FC_SPLIT_QUERY
-    ctypedef struct fc_share:
+    ctypedef struct fc_split_branch:
         uint32_t weight
         const fc_route *route
     ctypedef struct fc_split:
         fc_split_on on
         fc_slice name
-        const fc_share *shares
+        const fc_split_branch *shares
         uint32_t total
     ctypedef struct fc_grow:
         char *p
@@ -280,11 +280,11 @@ cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_route_hooks:
         int32_t request, response
         uint32_t request_body_max, response_body_max
-        bint passes "pass"
-    ctypedef enum fc_hook_verdict:
+        bint fail_open
+    ctypedef enum fc_hook_result:
         FC_HOOK_UNCHANGED
         FC_HOOK_CHANGED
-        FC_HOOK_ANSWER
+        FC_HOOK_RESPOND
         FC_HOOK_FAILED
     ctypedef struct fc_hook_call:
         void *owner
@@ -299,20 +299,20 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         void (*wake)(fc_hooks *hooks) noexcept
         uint64_t *calls
     void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
-    fc_hook_call *fc_hooks_take(fc_hooks *hooks)
-    void fc_hooks_settle(fc_hook_call *call, fc_hook_verdict verdict, fc_slice head, fc_slice body)
+    fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks)
+    void fc_hooks_complete(fc_hook_call *call, fc_hook_result verdict, fc_slice head, fc_slice body)
     ctypedef struct fc_coding_policy:
         const fc_slice *types
         uint32_t types_len
-        uint64_t least_bytes
+        uint64_t min_bytes
         uint8_t gzip_level
         signed char br_quality
-        bint unpack_requests
-        bint unpack
+        bint decompress_requests
+        bint decompress_responses
     ctypedef struct fc_mirror:
         const fc_route *route
         uint64_t share
-        uint32_t at_once
+        uint32_t max_concurrent
     ctypedef struct fc_route:
         const fc_split *split
         const fc_mirror *mirror
@@ -334,7 +334,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         bint log
         const fc_route_limits *limits
         const fc_route_auth *auth
-        const fc_fixed *fixed
+        const fc_direct_response *fixed
         const fc_edits *request_edits
         const fc_edits *query_edits
         const fc_edits *reply_edits
@@ -347,8 +347,8 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_router *router
         fc_route *routes
         uint32_t routes_len
-        const fc_slice *claimed
-        uint32_t claimed_len
+        const fc_slice *identity_headers
+        uint32_t identity_headers_len
         const fc_slice *secret_parameters
         uint32_t secret_parameters_len
         bint has_cors
@@ -381,7 +381,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         fc_route_table *table
         fc_logfile *log
         fc_hooks *hooks
-        fc_quota_line *quotas
+        fc_quota_queue *quotas
         fc_cache *cache
         fc_auth *auth
         fc_proxy_metrics metrics

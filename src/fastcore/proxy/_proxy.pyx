@@ -18,9 +18,9 @@ from fastcore.metrics cimport Counter, Histogram, Metrics
 from fastcore.proxy.limits cimport Limits, QuotaLine
 from fastcore.reactor cimport Reactor
 from fastcore.proxy.resilience cimport (
-    fc_health_lead,
+    fc_health_acquire_leader,
     fc_health_open,
-    fc_health_probed,
+    fc_health_record_probe,
     fc_health_resign,
     fc_health_settings,
     fc_health_size,
@@ -444,7 +444,7 @@ cdef class Proxy:
         if health is not None:
             fill(&watch, health)
             upstream.region = self.region
-            if fc_upstream_watch(upstream.handle, &watch, &self.health, os.getpid()) < 0:
+            if fc_upstream_track_health(upstream.handle, &watch, &self.health, os.getpid()) < 0:
                 raise MemoryError
         return upstream
 

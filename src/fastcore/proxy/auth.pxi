@@ -36,10 +36,10 @@ class RouteAuth:
 def pack_verdict(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b""):
     """A verdict as the tables hold it. reason: a word of REASONS; expires: seconds since 1970; fields: complete header lines.
     ValueError: too long, or a line that is none."""
-    cdef fc_auth_verdict v
+    cdef fc_auth_result v
     memset(&v, 0, sizeof(v))
-    if len(subject) + len(fields) + sizeof(v) > FC_AUTH_VERDICT_MAX:
-        raise ValueError(f"subject and fields together have {len(subject) + len(fields)} bytes; {FC_AUTH_VERDICT_MAX - sizeof(v)} fit")
+    if len(subject) + len(fields) + sizeof(v) > FC_AUTH_RESULT_MAX:
+        raise ValueError(f"subject and fields together have {len(subject) + len(fields)} bytes; {FC_AUTH_RESULT_MAX - sizeof(v)} fit")
     if fields and (not fields.endswith(b"\r\n") or any(b < 32 or b == 127 for line in fields.removesuffix(b"\r\n").split(b"\r\n") for b in line)):
         raise ValueError("fields are header lines, each with CRLF")
     v.reason = REASONS.index(reason)
@@ -100,7 +100,7 @@ cdef class Authenticator:
         cdef uint32_t provider
         cdef const unsigned char *key
         cdef fc_slice credential
-        if not fc_auth_take(&self.owned.auth, &provider, &key, &credential):
+        if not fc_auth_dequeue(&self.owned.auth, &provider, &key, &credential):
             return None
         return provider, (<const char *>key)[:FC_AUTH_KEY_BYTES], credential.p[:credential.n]
 
@@ -108,7 +108,7 @@ cdef class Authenticator:
         """Tell everybody who waits for this key; they hear it in the reactor's next round. False: nobody took it."""
         if PyBytes_GET_SIZE(key) != FC_AUTH_KEY_BYTES:
             raise ValueError(f"a key has {FC_AUTH_KEY_BYTES} bytes")
-        return fc_auth_settle(&self.owned.auth, <const unsigned char *>PyBytes_AS_STRING(key), PyBytes_AS_STRING(verdict),
+        return fc_auth_complete(&self.owned.auth, <const unsigned char *>PyBytes_AS_STRING(key), PyBytes_AS_STRING(verdict),
                               PyBytes_GET_SIZE(verdict))
 
     @property

@@ -114,9 +114,9 @@ cdef class _Changes:
             made[i].name = self.slice(edit.name)
             made[i].secure_only = edit.secure_only
             self.value(&made[i].value, edit.value)
-            edits.room += <uint32_t>made[i].name.n + 4
+            edits.static_size += <uint32_t>made[i].name.n + 4
             for k in range(made[i].value.parts_len):
-                edits.room += <uint32_t>made[i].value.parts[k].text.n
+                edits.static_size += <uint32_t>made[i].value.parts[k].text.n
                 edits.dynamic += made[i].value.parts[k].kind != FC_VALUE_LITERAL
         edits.edits = made
         edits.len = len(asked)
@@ -158,7 +158,7 @@ cdef class _Changes:
         hooks.response = -1 if asked.response is None else asked.response
         hooks.request_body_max = _count(asked.request_body, "request_body")
         hooks.response_body_max = _count(asked.response_body, "response_body")
-        hooks.passes = asked.passes
+        hooks.fail_open = asked.passes
         return hooks
 
     cdef const fc_coding_policy *coding(self, object asked) except? NULL:
@@ -177,11 +177,11 @@ cdef class _Changes:
                 raise ValueError("an empty media type")
         coding.types = types
         coding.types_len = len(asked.types)
-        coding.least_bytes = asked.least_bytes
+        coding.min_bytes = asked.least_bytes
         coding.gzip_level = asked.gzip
         coding.br_quality = asked.br
-        coding.unpack = asked.unpack
-        coding.unpack_requests = asked.unpack_requests
+        coding.decompress_responses = asked.unpack
+        coding.decompress_requests = asked.unpack_requests
         return coding
 
     cdef const fc_cache_policy *policy(self, object asked) except? NULL:
@@ -192,13 +192,13 @@ cdef class _Changes:
         fill_policy(policy, asked)
         return policy
 
-    cdef const fc_fixed *fixed(self, object asked) except? NULL:
-        cdef fc_fixed *fixed
+    cdef const fc_direct_response *fixed(self, object asked) except? NULL:
+        cdef fc_direct_response *fixed
         if asked is None:
             return NULL
-        if len(asked.body) > FC_FIXED_BODY_MAX:
-            raise ValueError(f"a fixed answer has {len(asked.body)} bytes; at most {FC_FIXED_BODY_MAX} fit")
-        fixed = <fc_fixed *>self.room(sizeof(fc_fixed))
+        if len(asked.body) > FC_DIRECT_BODY_MAX:
+            raise ValueError(f"a fixed answer has {len(asked.body)} bytes; at most {FC_DIRECT_BODY_MAX} fit")
+        fixed = <fc_direct_response *>self.room(sizeof(fc_direct_response))
         fixed.status = asked.status
         fixed.type = self.slice(asked.content_type)
         fixed.body = self.bytes_of(asked.body)

@@ -40,7 +40,7 @@ cdef class HookCall:
         if self.call is not NULL:
             self._settle(FC_HOOK_FAILED, b"", b"")
 
-    cdef int _settle(self, fc_hook_verdict verdict, bytes head, bytes body) except -1:
+    cdef int _settle(self, fc_hook_result verdict, bytes head, bytes body) except -1:
         cdef fc_slice h, b
         cdef fc_hook_call *call = self.call
         if call is NULL:
@@ -48,7 +48,7 @@ cdef class HookCall:
         self.call = NULL
         h.p, h.n = PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head)
         b.p, b.n = PyBytes_AS_STRING(body), PyBytes_GET_SIZE(body)
-        fc_hooks_settle(call, verdict, h, b)
+        fc_hooks_complete(call, verdict, h, b)
         return 0
 
     def go_on(self):
@@ -62,7 +62,7 @@ cdef class HookCall:
 
     def answer(self, bytes head, bytes body=b""):
         """Of a request: answer it. The head ends with its last line."""
-        self._settle(FC_HOOK_ANSWER, head, body)
+        self._settle(FC_HOOK_RESPOND, head, body)
 
     def fail(self):
         self._settle(FC_HOOK_FAILED, b"", b"")
@@ -136,7 +136,7 @@ cdef class Hooks:
 
     def take(self):
         """The next HookCall; None when the line is empty."""
-        cdef fc_hook_call *call = fc_hooks_take(&self.owned.hooks)
+        cdef fc_hook_call *call = fc_hooks_dequeue(&self.owned.hooks)
         cdef HookCall taken
         if call is NULL:
             return None

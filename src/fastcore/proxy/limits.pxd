@@ -48,29 +48,29 @@ cdef extern from "fc/proxy/quota_queue.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len
-    ctypedef struct fc_quota_ask:
-        uint64_t fingerprint "print"
+    ctypedef struct fc_quota_request:
+        uint64_t fingerprint
         uint64_t cost, lease_ns
         fc_gcra quota
-        bint full_refuses
+        bint reject_when_full
         uint32_t name_at, name_len, text_at, text_len
     ctypedef struct fc_quota_wait:
         fc_quota_wait *next
         uint32_t n
-        fc_quota_ask *asks
+        fc_quota_request *requests
         fc_grow text
         void *owner
-    ctypedef struct fc_quota_line:
+    ctypedef struct fc_quota_queue:
         uint32_t waiting
         bint posted
         uint64_t retry_ns
-        void (*wake)(fc_quota_line *line) noexcept with gil
-    void fc_quota_line_init(fc_quota_line *line, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch)
-    uint64_t fc_quota_epoch(const fc_quota_line *line)
-    bint fc_quota_gone(const fc_quota_line *line)
-    bint fc_quota_turn(fc_quota_line *line, uint64_t epoch)
-    fc_quota_wait *fc_quota_take(fc_quota_line *line)
-    void fc_quota_settle(fc_quota_wait *wait)
+        void (*wake)(fc_quota_queue *line) noexcept with gil
+    void fc_quota_queue_init(fc_quota_queue *line, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch)
+    uint64_t fc_quota_epoch(const fc_quota_queue *line)
+    bint fc_quota_unreachable(const fc_quota_queue *line)
+    bint fc_quota_advance_epoch(fc_quota_queue *line, uint64_t epoch)
+    fc_quota_wait *fc_quota_dequeue_all(fc_quota_queue *line)
+    void fc_quota_complete(fc_quota_wait *wait)
 
 
 cdef extern from "fc/proxy/limit.h" nogil:
@@ -88,10 +88,10 @@ cdef extern from "fc/proxy/limit.h" nogil:
         FC_LIMIT_HEADER
         FC_LIMIT_QUERY
         FC_LIMIT_COOKIE
-    ctypedef enum fc_limit_gone:
-        FC_LIMIT_GONE_LOCAL
-        FC_LIMIT_GONE_ADMIT
-        FC_LIMIT_GONE_REFUSE
+    ctypedef enum fc_limit_fallback:
+        FC_LIMIT_FALLBACK_LOCAL
+        FC_LIMIT_FALLBACK_ADMIT
+        FC_LIMIT_FALLBACK_REJECT
     ctypedef struct fc_limit_part:
         fc_limit_by by
         fc_slice name
@@ -101,7 +101,7 @@ cdef extern from "fc/proxy/limit.h" nogil:
         fc_limit_part *parts
         uint32_t parts_len
         uint8_t ipv4_bits, ipv6_bits
-        bint needs_user, dry_run, tells, full_refuses
+        bint needs_user, dry_run, send_headers, reject_when_full
         const fc_hash_key *key
         fc_limiter *table
         fc_gcra quota
@@ -109,15 +109,15 @@ cdef extern from "fc/proxy/limit.h" nogil:
         fc_limiter *allowances
         fc_slice shared_name
         uint64_t lease_ns
-        fc_limit_gone when_gone
-        fc_inflight *places
-        uint32_t at_once
+        fc_limit_fallback on_redis_error
+        fc_inflight *inflight
+        uint32_t max_concurrent
         uint32_t *cells
     ctypedef struct fc_route_limits:
         const fc_limit *const *limits
         uint32_t len
     void fc_limit_mask(const fc_limit *limit, fc_addr *client)
-    uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes)
+    uint64_t fc_limit_fingerprint(const fc_limit *limit, const uint64_t *hashes)
 
 
 cdef struct tables:
@@ -126,7 +126,7 @@ cdef struct tables:
 
 
 cdef struct owned_line:
-    fc_quota_line line
+    fc_quota_queue line
     PyObject *owner
 
 
@@ -137,7 +137,7 @@ cdef class QuotaLine
 cdef class Question:
     cdef QuotaLine line
     cdef uint64_t fingerprint
-    cdef bint full_refuses
+    cdef bint reject_when_full
     cdef readonly bytes name, key
     cdef readonly uint64_t cost, interval, span, burst, lease, debt
     cdef public uint64_t waiting
@@ -154,7 +154,7 @@ cdef class QuotaLine:
     cdef object wake
     cdef uint32_t pinned
 
-    cdef Question _question(self, fc_quota_wait *wait, fc_quota_ask *ask)
+    cdef Question _question(self, fc_quota_wait *wait, fc_quota_request *ask)
 
 
 @cython.final

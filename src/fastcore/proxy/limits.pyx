@@ -76,7 +76,7 @@ cdef dict BY = {
     "cookie": FC_LIMIT_COOKIE,
 }
 
-cdef dict GONE = {"local": FC_LIMIT_GONE_LOCAL, "admit": FC_LIMIT_GONE_ADMIT, "refuse": FC_LIMIT_GONE_REFUSE}
+cdef dict GONE = {"local": FC_LIMIT_FALLBACK_LOCAL, "admit": FC_LIMIT_FALLBACK_ADMIT, "refuse": FC_LIMIT_FALLBACK_REJECT}
 
 OUTCOMES = ("admitted", "refused", "dry_run")
 
@@ -169,7 +169,7 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint s
     return 1 + shares
 
 
-cdef void _wake_line(fc_quota_line *line) noexcept with gil:
+cdef void _wake_line(fc_quota_queue *line) noexcept with gil:
     cdef QuotaLine owner = <QuotaLine>(<owned_line *>line).owner
     try:
         owner.wake()
@@ -198,7 +198,7 @@ cdef class Question:
 
     cdef void learn(self, uint64_t now, uint64_t debt) noexcept:
         cdef uint64_t tat = now + debt
-        fc_limiter_update(&self.line.held.rates[1 if self.full_refuses else 0], self.fingerprint, now, _later, &tat)
+        fc_limiter_update(&self.line.held.rates[1 if self.reject_when_full else 0], self.fingerprint, now, _later, &tat)
 
 
 cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
@@ -224,7 +224,7 @@ cdef class Batch:
         self.waits = NULL
         while wait is not NULL:
             after = wait.next
-            fc_quota_settle(wait)
+            fc_quota_complete(wait)
             wait = after
 
 
@@ -251,7 +251,7 @@ cdef class QuotaLine:
             raise MemoryError
         base = region.address("limits.epoch", sizeof(uint64_t), 0)
         self.pinned += 1
-        fc_quota_line_init(&self.owned.line, reactor.loop, waiting, <uint64_t *>base)
+        fc_quota_queue_init(&self.owned.line, reactor.loop, waiting, <uint64_t *>base)
         self.owned.line.retry_ns = <uint64_t>(retry * 1e9)
         self.owned.owner = <PyObject *>self
         self.owned.line.wake = _wake_line
@@ -267,27 +267,27 @@ cdef class QuotaLine:
     def take(self):
         """All who wait, as a Batch; it may be of nobody."""
         cdef Batch batch = Batch.__new__(Batch)
-        cdef fc_quota_wait *wait = fc_quota_take(&self.owned.line)
+        cdef fc_quota_wait *wait = fc_quota_dequeue_all(&self.owned.line)
         cdef Question question
         cdef dict found = {}
         cdef uint32_t i
         batch.line, batch.waits = self, wait
         while wait is not NULL:
             for i in range(wait.n if wait.owner is not NULL else 0):
-                at = (wait.asks[i].fingerprint, wait.asks[i].cost)
+                at = (wait.requests[i].fingerprint, wait.requests[i].cost)
                 question = found.get(at)
                 if question is None:
-                    found[at] = question = self._question(wait, &wait.asks[i])
+                    found[at] = question = self._question(wait, &wait.requests[i])
                 question.waiting += 1
             wait = wait.next
         batch.questions = list(found.values())
         return batch
 
-    cdef Question _question(self, fc_quota_wait *wait, fc_quota_ask *ask):
+    cdef Question _question(self, fc_quota_wait *wait, fc_quota_request *ask):
         cdef Question question = Question.__new__(Question)
         cdef fc_gcra_answer known
         fc_limiter_peek(&self.held.rates[0], &ask.quota, ask.fingerprint, fc_monotonic_ns(), 1, &known)
-        question.line, question.fingerprint, question.full_refuses = self, ask.fingerprint, ask.full_refuses
+        question.line, question.fingerprint, question.reject_when_full = self, ask.fingerprint, ask.reject_when_full
         question.name = wait.text.p[ask.name_at:ask.name_at + ask.name_len]
         question.key = wait.text.p[ask.text_at:ask.text_at + ask.text_len] if ask.text_len else b""
         question.cost, question.lease, question.debt = ask.cost, ask.lease_ns, known.reset_ns
@@ -297,7 +297,7 @@ cdef class QuotaLine:
     @property
     def gone(self):
         """Nobody can be asked, as far as any process knows: each limit's own policy decides."""
-        return bool(fc_quota_gone(&self.owned.line))
+        return bool(fc_quota_unreachable(&self.owned.line))
 
     @property
     def epoch(self):
@@ -306,11 +306,11 @@ cdef class QuotaLine:
 
     def lose(self, uint64_t epoch):
         """Nobody could be asked in this epoch: gone, for all processes. False: it had ended already."""
-        return not epoch & 1 and fc_quota_turn(&self.owned.line, epoch)
+        return not epoch & 1 and fc_quota_advance_epoch(&self.owned.line, epoch)
 
     def find(self, uint64_t epoch):
         """Somebody answers again, for all processes."""
-        return epoch & 1 and fc_quota_turn(&self.owned.line, epoch)
+        return epoch & 1 and fc_quota_advance_epoch(&self.owned.line, epoch)
 
     @property
     def waiting(self):
@@ -398,13 +398,13 @@ cdef class Limits:
             limit.needs_user |= kind == "user"
         limit.parts_len = len(spec.by)
         limit.ipv4_bits, limit.ipv6_bits = spec.ipv4_prefix, spec.ipv6_prefix
-        limit.dry_run, limit.tells = spec.dry_run, spec.tells
-        limit.full_refuses = spec.when_full == "refuse"
+        limit.dry_run, limit.send_headers = spec.dry_run, spec.tells
+        limit.reject_when_full = spec.when_full == "refuse"
         if spec.at_once:
             if not 0 < spec.at_once <= FC_INFLIGHT_WAYS:
                 raise ValueError(f"{spec.name}: at_once is 1 to {FC_INFLIGHT_WAYS}")
-            limit.at_once = spec.at_once
-            limit.places = &self.places
+            limit.max_concurrent = spec.at_once
+            limit.inflight = &self.places
             return 0
         quota, lease = spec.share()
         rate, period_ns = quota.whole()
@@ -414,7 +414,7 @@ cdef class Limits:
             limit.allowances = &self.held.allowances
             limit.lease_ns = lease
             limit.shared_name = self.slice(spec.shared_name())
-            limit.when_gone = <fc_limit_gone><int>GONE[spec.when_gone]
+            limit.on_redis_error = <fc_limit_fallback><int>GONE[spec.when_gone]
         if not 0 < spec.cost <= quota.burst:
             raise ValueError(f"{spec.name}: a request of cost {spec.cost} would never fit into a burst of {quota.burst}")
         if not (period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64
@@ -422,7 +422,7 @@ cdef class Limits:
             raise ValueError(f"{spec.name}: the period and the time of the whole burst are at most 146 years")
         limit.quota.back_ns = <uint64_t>-1  # the monotonic clock never steps
         limit.cost = spec.cost
-        limit.table = &self.held.rates[1 if limit.full_refuses else 0]
+        limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
         return 0
 
     cdef int _count(self, fc_limit *limit, str name, Metrics metrics, str prefix) except -1:
@@ -470,7 +470,7 @@ cdef class Limits:
         cdef uint32_t i
         for i, data in enumerate(self._values(limit, self.specs[self.numbers[name]], values)):
             hashes[i] = fc_hash(limit.key, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
-        key = fc_limit_print(limit, hashes)
+        key = fc_limit_fingerprint(limit, hashes)
         if limit.allowances is not NULL:
             fc_limiter_reset(limit.allowances, key, fc_monotonic_ns())
         return fc_limiter_reset(limit.table, key, fc_monotonic_ns())

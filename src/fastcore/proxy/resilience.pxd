@@ -40,16 +40,16 @@ cdef extern from "fc/proxy/health.h" nogil:
         uint32_t panic_percent, slow_start_ms
     ctypedef struct fc_health_table:
         pass
-    bint fc_breaker_used(const fc_breaker_settings *s)
-    bint fc_outlier_used(const fc_outlier_settings *s)
+    bint fc_breaker_enabled(const fc_breaker_settings *s)
+    bint fc_outlier_enabled(const fc_outlier_settings *s)
     fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now_ms)
     uint64_t fc_outlier_until_ms(uint64_t word)
     fc_probe_state fc_probe_state_of(uint64_t word)
-    uint32_t fc_lead_pid(uint64_t word)
+    uint32_t fc_leader_pid(uint64_t word)
     uint64_t fc_health_size(uint32_t cells)
     int fc_health_open(fc_health_table *t, void *base, uint64_t size, uint32_t cells)
-    fc_probe_state fc_health_probed(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms, bint passed)
-    bint fc_health_lead(fc_health_cell *cell, uint32_t pid, uint64_t now_ms)
+    fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms, bint passed)
+    bint fc_health_acquire_leader(fc_health_cell *cell, uint32_t pid, uint64_t now_ms)
     void fc_health_resign(fc_health_cell *cell, uint32_t pid)
 
 
@@ -58,7 +58,7 @@ cdef extern from "fc/proxy/upstream.h" nogil:
         fc_health_settings settings
         fc_health_cell *cell
         uint32_t pid
-        uint64_t opened, stopped, denied
+        uint64_t opened, breaker_rejections, retries_denied
 
 
 cdef int fill(fc_health_settings *s, object health) except -1

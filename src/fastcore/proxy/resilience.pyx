@@ -152,18 +152,18 @@ cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, u
     view = {}
     if s.probe.unhealthy:
         view["check"] = probe_name(fc_probe_state_of(cell.probe))
-    if fc_outlier_used(&s.outlier):
+    if fc_outlier_enabled(&s.outlier):
         view["ejected_for"] = max(0, <int64_t>fc_outlier_until_ms(cell.eject) - <int64_t>now_ms) / 1000.0
-    if fc_breaker_used(&s.target_breaker):
+    if fc_breaker_enabled(&s.target_breaker):
         view["breaker"] = _breaker_name(cell.breaker, now_ms)
     return view
 
 
 cdef dict upstream_view(const fc_upstream_health *h, uint64_t now_ms):
     """Of what is watched only: breaker, checker_pid (pid). And this worker's counts."""
-    view = {"opened": h.opened, "stopped": h.stopped, "denied": h.denied}
-    if fc_breaker_used(&h.settings.upstream_breaker):
+    view = {"opened": h.opened, "stopped": h.breaker_rejections, "denied": h.retries_denied}
+    if fc_breaker_enabled(&h.settings.upstream_breaker):
         view["breaker"] = _breaker_name(h.cell.breaker, now_ms)
     if h.settings.probe.unhealthy:
-        view["checker_pid"] = fc_lead_pid(h.cell.lead)
+        view["checker_pid"] = fc_leader_pid(h.cell.lead)
     return view

@@ -45,7 +45,7 @@ cdef extern from "fc/proxy/router.h" nogil:
         FC_ROUTER_TEMPLATE
         FC_ROUTER_REGEX
         FC_ROUTER_PREFIX
-    ctypedef enum fc_cond_place:
+    ctypedef enum fc_cond_source:
         FC_COND_HEADER
         FC_COND_QUERY
     ctypedef enum fc_cond_test:
@@ -54,7 +54,7 @@ cdef extern from "fc/proxy/router.h" nogil:
         FC_COND_EQUALS
         FC_COND_REGEX
     ctypedef struct fc_router_cond:
-        fc_cond_place place
+        fc_cond_source source
         fc_cond_test test
         fc_slice name
         fc_slice value
@@ -116,7 +116,7 @@ cdef extern from "fc/proxy/router.h" nogil:
     ctypedef struct fc_router_param:
         fc_slice name
         fc_span value
-    ctypedef enum fc_router_answer:
+    ctypedef enum fc_router_result:
         FC_ROUTER_FOUND
         FC_ROUTER_NONE
         FC_ROUTER_METHOD
@@ -144,7 +144,7 @@ cdef extern from "fc/proxy/router.h" nogil:
     fc_router_scratch *fc_router_scratch_new()
     int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
     void fc_router_scratch_free(fc_router_scratch *s)
-    fc_router_answer fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
+    fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
                                     fc_router_scratch *s)
 
 

@@ -106,9 +106,9 @@ cdef class _Conditions:
     def __dealloc__(self):
         free(self.items)
 
-    cdef append(self, fc_cond_place place, bytes name, object wanted):
+    cdef append(self, fc_cond_source source, bytes name, object wanted):
         cdef fc_router_cond *item = &self.items[self.length]
-        item.place = place
+        item.source = source
         item.name = as_slice(name)
         if isinstance(wanted, bool):
             item.test = FC_COND_PRESENT if wanted else FC_COND_ABSENT

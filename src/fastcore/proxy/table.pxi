@@ -18,7 +18,7 @@ cdef class _Table:
     cdef _Credentials credentials
     cdef _Changes changes
     cdef fc_split *splits
-    cdef fc_share *shares
+    cdef fc_split_branch *shares
     cdef fc_mirror *mirrors
     cdef fc_slice *names  # claimed fields, then secret parameters
 
@@ -96,7 +96,7 @@ cdef class _Table:
             mirror = &self.mirrors[m]
             mirror.route = &self.table.routes[next + m]
             mirror.share = <uint64_t>(spec.percent / 100 * 4294967296.0)
-            mirror.at_once = _count(spec.at_once, "at_once")
+            mirror.max_concurrent = _count(spec.at_once, "at_once")
             self.table.routes[i].mirror = mirror
             m += 1
         return 0
@@ -105,7 +105,7 @@ cdef class _Table:
         cdef uint32_t i, k, s = 0, next = 0, splits = sum(route.split is not None for route in routes[:shown])
         cdef fc_split *split
         self.splits = <fc_split *>PyMem_Calloc(splits + 1, sizeof(fc_split))
-        self.shares = <fc_share *>PyMem_Calloc(len(routes) - shown + 1, sizeof(fc_share))
+        self.shares = <fc_split_branch *>PyMem_Calloc(len(routes) - shown + 1, sizeof(fc_split_branch))
         if self.splits is NULL or self.shares is NULL:
             raise MemoryError
         for i in range(shown):
@@ -136,8 +136,8 @@ cdef class _Table:
             raise MemoryError
         for i, name in enumerate(claimed + secret):
             self.names[i] = self.slice(name)
-        self.table.claimed = self.names
-        self.table.claimed_len = len(claimed)
+        self.table.identity_headers = self.names
+        self.table.identity_headers_len = len(claimed)
         self.table.secret_parameters = self.names + len(claimed)
         self.table.secret_parameters_len = len(secret)
         return 0

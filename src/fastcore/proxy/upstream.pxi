@@ -146,7 +146,7 @@ cdef class Upstream:
         """Does this worker make the checks for the next seconds? Asking renews it."""
         if self.handle.health is NULL:
             return False
-        return fc_health_lead(self.handle.health.cell, self.handle.health.pid, self.now_ms())
+        return fc_health_acquire_leader(self.handle.health.cell, self.handle.health.pid, self.now_ms())
 
     def resign(self):
         """Leave the checks to another worker."""
@@ -163,7 +163,7 @@ cdef class Upstream:
         for i in range(self.handle.endpoints_len):
             e = self.handle.endpoints[i]
             if <bytes>e.spec.label == label:
-                return probe_name(fc_health_probed(&self.handle.health.settings.probe, e.cell, self.now_ms(), passed))
+                return probe_name(fc_health_record_probe(&self.handle.health.settings.probe, e.cell, self.now_ms(), passed))
         return None
 
     def adaptive(self):

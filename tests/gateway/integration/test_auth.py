@@ -49,7 +49,7 @@ def test_a_bad_token_is_looked_at_once(gateway: Gateway) -> None:
         answer = ask(gateway, "/token", bearer(damaged))
         assert answer.status == 401
         assert answer["www-authenticate"] == (
-            'Bearer realm="fastcore", error="invalid_token", error_description="the token\'s signature is wrong"'
+            'Bearer realm="fastcore", error="invalid_token", error_description="the token\'s signature is invalid"'
         )
     figures = settled(gateway)
     assert figures["auth_parked_total"] == 1 and figures["auth_verified_total"] == 0
@@ -70,7 +70,8 @@ def test_what_clients_are_told(shared: tuple[Gateway, RawUpstream]) -> None:
     status, kind, challenge = told("/two", bearer(made(scope="write")))
     assert (status, kind) == (403, "insufficient-scope")
     assert challenge == (
-        'Bearer realm="fastcore", error="insufficient_scope", error_description="the credential does not cover this route", '
+        'Bearer realm="fastcore", error="insufficient_scope", '
+        'error_description="the credential lacks a scope that this route requires", '
         'scope="read write"'
     )
     for lines in ((bearer("a b"),), (bearer(made()), bearer(made())), (bearer(made()), "Authorization: Basic x")):

@@ -112,7 +112,7 @@ def test_the_total_timeout_counts_while_parked(
     issuer.mode = "hang"
     gateway = start_gateway(settings(issuer, upstream, route="timeouts: {total: 300ms}"))
     answer = ask(gateway, "/token", bearer(made()))
-    assert answer.status == 503 and "took too long" in answer.problem["detail"]
+    assert answer.status == 503 and "verification timed out" in answer.problem["detail"]
     issuer.release()
     eventually(lambda: ask(gateway, "/token", bearer(made())).status == 200)
 

@@ -147,7 +147,7 @@ def test_the_limit_is_about_what_it_makes(gateway: Gateway, target: Target) -> N
     assert gateway.request(post("/small", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
     assert target.got.pop().body == TEXT
     got = gateway.request(post("/small", gzip.compress(bytes(10_000_000)), "Content-Encoding: gzip"))
-    assert got.status == 413 and "unpacks to more" in got.problem["detail"]
+    assert got.status == 413 and "decompressed request body is larger" in got.problem["detail"]
     assert target.got == []
 
 

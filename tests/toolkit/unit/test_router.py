@@ -325,28 +325,28 @@ def test_rule_paths_are_normalised_too():
     ("rule", "words"),
     [
         ({"template": "/a/{id}/{id}"}, "two parameters named 'id'"),
-        ({"template": "/a/x{id}"}, "the segment 'x{id}' is not one whole parameter"),
-        ({"template": "/a/{}"}, "the segment '{}' is not one whole parameter"),
-        ({"template": "/a/{1d}"}, "not a name like {id}"),
-        ({"template": "/a/{r*}/b"}, r"catch-all '{r\*}' is not the last"),
+        ({"template": "/a/x{id}"}, "the segment 'x{id}' must be exactly one parameter"),
+        ({"template": "/a/{}"}, "the segment '{}' must be exactly one parameter"),
+        ({"template": "/a/{1d}"}, "must be identifiers, such as {id}"),
+        ({"template": "/a/{r*}/b"}, r"catch-all '{r\*}' must be the last"),
         ({"template": "/" + "/".join(f"{{p{i}}}" for i in range(17))}, "more than 16 parameters"),
         ({"path": "/" + "/".join("a" * 33)}, "more than 32 segments"),
-        ({"path": "/a/{id}"}, "braces, which belong in a template"),
+        ({"path": "/a/{id}"}, "must not contain braces; use a template"),
         ({"path": "a"}, "does not begin with '/'"),
         ({"path": ""}, "does not begin with '/'"),
         ({"path": "/a%4"}, "two hexadecimal digits, at offset 2"),
-        ({"path": "/a?b=1"}, "query conditions are given apart"),
+        ({"path": "/a?b=1"}, "use query conditions instead"),
         ({"regex": "a(?=b)"}, "lookaround is not supported at position 1"),
         ({"path": "/a", "prefix": "/b"}, "give exactly one of path, prefix, template and regex, not 2"),
         ({}, "give exactly one of path, prefix, template and regex, not 0"),
-        ({"path": "/", "hosts": ["a.com:80"]}, "the host 'a.com:80' is not a name without port"),
+        ({"path": "/", "hosts": ["a.com:80"]}, "the host 'a.com:80' must be a name without a port"),
         ({"path": "/", "hosts": ["a..com"]}, "the host 'a..com'"),
         ({"path": "/", "hosts": ["a.*.com"]}, "the host"),
         ({"path": "/", "hosts": ["*"]}, "the host"),
         ({"path": "/", "hosts": [""]}, "the host ''"),
         ({"path": "/", "hosts": ["[::1"]}, "the host"),
-        ({"path": "/", "headers": {"": True}}, "has no name"),
-        ({"path": "/", "methods": [f"M{i}" for i in range(17)]}, "more than 16 methods"),
+        ({"path": "/", "headers": {"": True}}, "must have a name"),
+        ({"path": "/", "methods": [f"M{i}" for i in range(17)]}, "more than 16 non-standard methods"),
     ],
 )
 def test_bad_rules_name_the_route(rule, words):
@@ -404,7 +404,7 @@ def test_work_per_request_is_bounded_when_the_table_is_built():
     deep = [{"template": "/" + "/".join(f"{{p{i}}}" if n >> i & 1 else "a" for i in range(6))} for n in range(64)]
     router = table(*deep)
     assert router.stats["visits_worst"] == 127 + 64  # a binary tree of depth 6 and its 64 rules
-    with pytest.raises(ValueError, match="could have to try 191 nodes and rules, the most allowed is 190"):
+    with pytest.raises(ValueError, match="could visit 191 nodes and rules, but the limit is 190"):
         table(*deep, visits_max=190)
     with pytest.raises(ValueError, match="too many rules share"):
         table(*({"regex": f".*{n}"} for n in range(5000)))

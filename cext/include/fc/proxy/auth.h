@@ -1,12 +1,12 @@
 /* Authentication: credential extraction, a result cache shared by all workers, and a queue of pending verifications.
  *
  * Each credential (a bearer token or API key) is verified once, outside this module. The verifier dequeues it with
- * fc_auth_take and delivers the result with fc_auth_settle. Results are cached in two shared-memory tables
+ * fc_auth_dequeue and delivers the result with fc_auth_complete. Results are cached in two shared-memory tables
  * (fc/shm/cache.h), `verified` and `refused`. They are separate so that an attacker who sends invalid credentials
  * cannot evict valid ones.
  *
  *     key    16 bytes of fc_hash128(credential), then the provider's 16-byte fingerprint
- *     value  fc_auth_verdict, then the subject, then header lines for the upstream
+ *     value  fc_auth_result, then the subject, then header lines for the upstream
  *
  * Comparing hashes is safe because fc_hash128 is a keyed pseudo-random function (SipHash-2-4 with 128-bit output). Its
  * random key is created with the shared region, and neither the key nor the hashes are ever exposed. A forged token
@@ -18,7 +18,7 @@
  * Invariants
  *  1. A cache hit costs two hashes, one lock-free read and one buffer. It does not enter the Python interpreter.
  *  2. At most `pending_max` distinct credentials are pending. Identical credentials share one verification.
- *  3. Every waiter receives exactly one result, unless it cancels with fc_auth_leave.
+ *  3. Every waiter receives exactly one result, unless it cancels with fc_auth_cancel.
  *  4. Expiry is also checked against the wall clock, because the tables' CLOCK_MONOTONIC stops during suspend.
  *
  * Thread safety: apart from the shared tables, an fc_auth must be used only from its event loop. */
@@ -33,9 +33,9 @@
 
 #define FC_AUTH_KEY_BYTES 32
 #define FC_AUTH_CREDENTIAL_MAX 16384u /* In bytes. Exceeds what fits in a request head of the default size. */
-#define FC_AUTH_VERDICT_MAX 3072u     /* In bytes, including the subject and headers. Fits in a small buffer. */
+#define FC_AUTH_RESULT_MAX 3072u      /* In bytes, including the subject and headers. Fits in a small buffer. */
 
-/* --- credential extraction --- */
+/* --- credential extraction ---------------------------------------------------------------------------------------- */
 
 typedef enum fc_auth_source {
     FC_AUTH_BEARER,      /* Authorization: Bearer, RFC 6750 2.1 */
@@ -64,7 +64,7 @@ typedef struct fc_auth_provider {
 fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
                            fc_slice *credential);
 
-/* --- verification results --- */
+/* --- verification results ----------------------------------------------------------------------------------------- */
 
 typedef enum fc_auth_reason {
     FC_AUTH_OK = 0,
@@ -88,15 +88,15 @@ typedef enum fc_auth_reason {
     FC_AUTH_REASON_COUNT
 } fc_auth_reason;
 
-typedef struct fc_auth_verdict {
+typedef struct fc_auth_result {
     uint64_t expires_s; /* Unix time in seconds. */
     uint64_t scopes;    /* Bitmask of granted scopes, with one bit for each scope that a route requires. */
     uint16_t subject_len, fields_len;
     uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
     uint8_t zero[3];
-} fc_auth_verdict;
+} fc_auth_result;
 
-/* --- pending verifications --- */
+/* --- pending verifications ---------------------------------------------------------------------------------------- */
 
 typedef struct fc_auth fc_auth;
 typedef struct fc_auth_pending fc_auth_pending;
@@ -108,14 +108,14 @@ struct fc_auth_wait {
     fc_auth_wait *next, **link;
     /* Completion callback. The subject and header lines follow `result` in memory, and are valid only during the
      * call. */
-    void (*settled)(fc_auth_wait *wait, const fc_auth_verdict *result);
+    void (*on_complete)(fc_auth_wait *wait, const fc_auth_result *result);
 };
 
 typedef enum fc_auth_cell {
-    FC_AUTH_CELL_KNOWN,     /* Requests authenticated from the cache. */
-    FC_AUTH_CELL_PARKED,    /* Requests that waited for verification. */
-    FC_AUTH_CELL_ANONYMOUS, /* requests without a credential where none is required */
-    FC_AUTH_CELL_REFUSED,   /* First of the rejection counters, one per fc_auth_reason. */
+    FC_AUTH_CELL_CACHE_HITS, /* Requests authenticated from the cache. */
+    FC_AUTH_CELL_QUEUED,     /* Requests that waited for verification. */
+    FC_AUTH_CELL_ANONYMOUS,  /* requests without a credential where none is required */
+    FC_AUTH_CELL_REFUSED,    /* First of the rejection counters, one per fc_auth_reason. */
     FC_AUTH_CELL_COUNT = FC_AUTH_CELL_REFUSED + FC_AUTH_REASON_COUNT
 } fc_auth_cell;
 
@@ -125,8 +125,8 @@ struct fc_auth {
     fc_hash_key key;
     uint32_t pending_max, pending_len, mask;
     fc_auth_pending **buckets;
-    fc_auth_pending *line, **line_end;       /* Credentials that the verifier has not dequeued yet. */
-    fc_auth_pending *settled, **settled_end; /* Results to deliver in the next loop iteration. */
+    fc_auth_pending *queue, **queue_end;         /* Credentials that the verifier has not dequeued yet. */
+    fc_auth_pending *completed, **completed_end; /* Results to deliver in the next loop iteration. */
     bool posted;
     fc_job job;
     void (*wake)(fc_auth *auth);       /* Called when the queue becomes non-empty. */
@@ -136,27 +136,28 @@ struct fc_auth {
 /* Initialize `auth`. `secret` must be the same in all workers and must not be exposed. Returns 0 or -ENOMEM. */
 int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const fc_cache *refused,
                  const fc_hash_key *secret, uint32_t pending_max);
-/* Free the pending credentials. REQUIRES: there are no waiters, and the loop has run since the last fc_auth_settle. */
+/* Free the pending credentials. REQUIRES: there are no waiters, and the loop has run since the last fc_auth_complete.
+ */
 void fc_auth_close(fc_auth *auth);
 
 /* Compute the cache key for a provider's credential. */
 void fc_auth_key(const fc_auth *auth, const fc_auth_provider *provider, fc_slice credential,
                  unsigned char key[FC_AUTH_KEY_BYTES]);
-/* Copy the cached result for `key` to `out`, which must hold FC_AUTH_VERDICT_MAX bytes. Returns false if it is missing
+/* Copy the cached result for `key` to `out`, which must hold FC_AUTH_RESULT_MAX bytes. Returns false if it is missing
  * or has expired. */
-bool fc_auth_known(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *out);
+bool fc_auth_lookup(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *out);
 /* Queue a credential for verification and register `wait` for the result. Returns 0, -ENOMEM, or -EBUSY if pending_max
  * other credentials are pending. */
-int fc_auth_park(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
-                 const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential);
+int fc_auth_enqueue(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
+                    const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential);
 /* Unregister a waiter. Does nothing if it is not waiting. */
-void fc_auth_leave(fc_auth_wait *wait);
+void fc_auth_cancel(fc_auth_wait *wait);
 
 /* Dequeue the next credential that still has a waiter. Returns false if there is none. *key and *credential stay valid
- * until fc_auth_settle. */
-bool fc_auth_take(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential);
+ * until fc_auth_complete. */
+bool fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential);
 /* Submit the `n`-byte result for a dequeued key. Its waiters are notified in the next loop iteration. Returns false if
  * the key was not dequeued or the result is malformed. */
-bool fc_auth_settle(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n);
+bool fc_auth_complete(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n);
 
 #endif

@@ -44,18 +44,19 @@ typedef struct fc_breaker_settings {
 } fc_breaker_settings;
 
 typedef enum fc_breaker_state { FC_BREAKER_CLOSED, FC_BREAKER_OPEN, FC_BREAKER_HALF_OPEN } fc_breaker_state;
-typedef enum fc_breaker_pass { FC_BREAKER_STOP, FC_BREAKER_GO, FC_BREAKER_TRIAL } fc_breaker_pass;
+typedef enum fc_breaker_decision { FC_BREAKER_REJECT, FC_BREAKER_ALLOW, FC_BREAKER_TRIAL } fc_breaker_decision;
 typedef enum fc_outcome { FC_OUTCOME_NONE, FC_OUTCOME_SUCCESS, FC_OUTCOME_FAILURE } fc_outcome;
 
-static inline bool fc_breaker_used(const fc_breaker_settings *s) { return s->failures || s->percent; }
+static inline bool fc_breaker_enabled(const fc_breaker_settings *s) { return s->failures || s->percent; }
 
 /* Return the state at `now_ms`. An OPEN breaker whose open period has elapsed is reported as HALF_OPEN. */
 fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now_ms);
 /* Decide whether a request may proceed. Updates *word only if the request is a half-open trial. */
-fc_breaker_pass fc_breaker_ask(const fc_breaker_settings *s, uint64_t *word, uint64_t now_ms);
-/* Record a request's outcome and return the new state word. `trial` is whether fc_breaker_ask returned FC_BREAKER_TRIAL
- * for it. FC_OUTCOME_NONE counts as neither success nor failure. */
-uint64_t fc_breaker_told(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms, bool trial, fc_outcome outcome);
+fc_breaker_decision fc_breaker_admit(const fc_breaker_settings *s, uint64_t *word, uint64_t now_ms);
+/* Record a request's outcome and return the new state word. `trial` is whether fc_breaker_admit returned
+ * FC_BREAKER_TRIAL for it. FC_OUTCOME_NONE counts as neither success nor failure. */
+uint64_t fc_breaker_record(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms, bool trial,
+                           fc_outcome outcome);
 /* Open a closed breaker and return the new state word. Other states are unchanged. */
 uint64_t fc_breaker_trip(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms);
 /* Return the estimated time until the breaker admits a request, or 0 if it does now. */

@@ -72,9 +72,9 @@ typedef enum fc_edit_target {
  * afterwards. */
 typedef struct fc_edits {
     const fc_edit *edits;
-    uint32_t len;     /* at most FC_EDITS_MAX */
-    uint32_t room;    /* Upper bound on the bytes needed for names and literals. */
-    uint32_t dynamic; /* Number of value parts whose length depends on the request. */
+    uint32_t len;         /* at most FC_EDITS_MAX */
+    uint32_t static_size; /* Upper bound on the bytes needed for names and literals. */
+    uint32_t dynamic;     /* Number of value parts whose length depends on the request. */
     fc_edit_target target;
 } fc_edits;
 
@@ -101,15 +101,15 @@ typedef struct fc_cors {
  * canonical form. */
 bool fc_cors_allows(const fc_cors *cors, fc_slice origin);
 
-/* --- direct responses --- */
+/* --- direct responses --------------------------------------------------------------------------------------------- */
 
-#define FC_FIXED_BODY_MAX (256u * 1024u)
+#define FC_DIRECT_BODY_MAX (256u * 1024u)
 
-typedef struct fc_fixed {
+typedef struct fc_direct_response {
     uint16_t status;
     fc_slice type; /* Content-Type, or empty to omit it. */
     fc_slice body;
     fc_value location; /* Location of a redirect; omitted if it has no parts. */
-} fc_fixed;
+} fc_direct_response;
 
 #endif

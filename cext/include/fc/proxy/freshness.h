@@ -19,7 +19,7 @@ typedef struct fc_cache_control {
     bool has_max_age, has_s_maxage, has_min_fresh, has_max_stale, max_stale_any;
     bool has_while_revalidate, has_if_error;
     uint32_t max_age, s_maxage, min_fresh, max_stale, while_revalidate, if_error;
-    bool contradicts; /* A directive has conflicting values or an invalid number. */
+    bool invalid; /* A directive has conflicting values or an invalid number. */
 } fc_cache_control;
 
 /* Parse one Cache-Control header value and merge its directives into `cc`. */
@@ -28,7 +28,7 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice value);
 /* Returns the Unix time of an HTTP-date in any of its three forms (RFC 9110 5.6.7), or -1 if `text` is invalid. */
 int64_t fc_http_date(fc_slice text);
 
-typedef struct fc_reply_facts {
+typedef struct fc_response_info {
     uint16_t status;
     fc_cache_control cc;   /* From CDN-Cache-Control if present and valid, otherwise from Cache-Control. */
     int64_t date;          /* The Date header, or the time of receipt if it is missing or invalid. */
@@ -39,21 +39,21 @@ typedef struct fc_reply_facts {
     fc_slice etag, last_modified_text;
     uint32_t vary_len;
     fc_slice vary[FC_VARY_MAX];
-} fc_reply_facts;
+} fc_response_info;
 
 /* Extract the caching-related headers of a response received at `now`. Slices in the result point into `base`. */
-void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now, fc_reply_facts *facts);
+void fc_response_info_parse(const fc_http1_head *head, const char *base, int64_t now, fc_response_info *info);
 
-typedef struct fc_request_facts {
+typedef struct fc_request_info {
     fc_cache_control cc;
     bool authorized; /* The request has an Authorization header, or its route uses authentication. */
     bool has_cookie;
     bool has_identity;     /* Another header may identify the user. Set by the caller. */
     bool has_precondition; /* If-Match or If-Unmodified-Since, which only the upstream can evaluate (4.3.2). */
-} fc_request_facts;
+} fc_request_info;
 
 /* Extract the caching-related headers of a request. */
-void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request_facts *facts);
+void fc_request_info_parse(const fc_http1_head *head, const char *base, fc_request_info *info);
 
 /* A route's cache configuration. */
 typedef struct fc_cache_policy {
@@ -76,27 +76,27 @@ typedef struct fc_cache_policy {
 /* Returns whether the upstream declared the response reusable, with a lifetime or `public`, and without revalidation
  * for some time. Any other response may be for one user only, and is therefore neither stored from nor used for a
  * personal request. Revalidation would not make that safe: two users' responses can have the same validators. */
-bool fc_reuse_declared(const fc_reply_facts *reply, const fc_cache_policy *policy);
+bool fc_reuse_declared(const fc_response_info *reply, const fc_cache_policy *policy);
 /* Returns whether the request carries credentials or cookies that may identify a user. */
-bool fc_request_is_personal(const fc_request_facts *request, const fc_cache_policy *policy);
+bool fc_request_is_personal(const fc_request_info *request, const fc_cache_policy *policy);
 
 /* Return whether the response may be stored (RFC 9111 3). If not, *why is set to a static token for the `detail`
  * parameter of Cache-Status. */
-bool fc_may_store(const fc_request_facts *request, const fc_reply_facts *reply, const fc_cache_policy *policy,
+bool fc_may_store(const fc_request_info *request, const fc_response_info *reply, const fc_cache_policy *policy,
                   const char **why);
 /* Return the freshness lifetime in seconds (RFC 9111 4.2.1, 4.2.2). */
-uint32_t fc_lifetime(const fc_reply_facts *reply, const fc_cache_policy *policy);
+uint32_t fc_lifetime(const fc_response_info *reply, const fc_cache_policy *policy);
 /* Return the corrected initial age in seconds (RFC 9111 4.2.3). `delay_s` is the time between request and response. */
-uint32_t fc_initial_age(const fc_reply_facts *reply, int64_t now, uint32_t delay_s);
+uint32_t fc_initial_age(const fc_response_info *reply, int64_t now, uint32_t delay_s);
 
 /* The properties of a stored response that determine whether it can be reused. */
-typedef struct fc_stored_facts {
+typedef struct fc_stored_info {
     uint32_t lifetime, age; /* Freshness lifetime and current age, in seconds. */
     uint32_t while_revalidate, if_error;
     bool must_revalidate; /* must-revalidate, proxy-revalidate, s-maxage, no-cache (5.2.2) */
     bool no_cache;        /* Every reuse requires validation. */
     bool invalidated;     /* Soft-purged, and so stale regardless of age. */
-} fc_stored_facts;
+} fc_stored_info;
 
 typedef enum fc_reuse {
     FC_REUSE_FRESH,
@@ -106,9 +106,9 @@ typedef enum fc_reuse {
 } fc_reuse;
 
 /* Decide how a stored response may be used for a request with these directives (RFC 9111 4). */
-fc_reuse fc_may_reuse(const fc_stored_facts *stored, const fc_cache_control *request, bool ignore_client);
+fc_reuse fc_may_reuse(const fc_stored_info *stored, const fc_cache_control *request, bool ignore_client);
 /* Return whether the stored response may be served after an origin error (RFC 5861 4). */
-bool fc_may_reuse_on_error(const fc_stored_facts *stored);
+bool fc_may_reuse_on_error(const fc_stored_info *stored);
 
 /* --- validators and ranges (RFC 9110 13, 14) ---------------------------------------------------------------------- */
 
@@ -118,13 +118,13 @@ bool fc_not_modified(const fc_http1_head *request, const char *base, fc_slice et
 
 /* Returns whether a 304 refers to the stored response with these validators (RFC 9111 4.3.4). One without validators
  * does. */
-bool fc_confirms(const fc_reply_facts *not_modified, fc_slice etag, int64_t last_modified);
+bool fc_confirms(const fc_response_info *not_modified, fc_slice etag, int64_t last_modified);
 
-typedef enum fc_range_answer { FC_RANGE_NONE, FC_RANGE_PART, FC_RANGE_UNSATISFIABLE } fc_range_answer;
+typedef enum fc_range_result { FC_RANGE_NONE, FC_RANGE_PART, FC_RANGE_UNSATISFIABLE } fc_range_result;
 
 /* Resolve the Range header against a body of `n` bytes, setting *from and *len for FC_RANGE_PART. Returns FC_RANGE_NONE
  * for multiple ranges, other units, invalid syntax or a failed If-Range (RFC 9110 14.2, 13.1.5). */
-fc_range_answer fc_range_of(const fc_http1_head *request, const char *base, fc_slice etag, fc_slice last_modified,
+fc_range_result fc_range_of(const fc_http1_head *request, const char *base, fc_slice etag, fc_slice last_modified,
                             uint64_t n, uint64_t *from, uint64_t *len);
 
 #endif

@@ -1,4 +1,4 @@
-/* fc/proxy/header_name.h - request header names as upstreams read them.
+/* Request header names as upstreams read them.
  *
  * CGI and WSGI servers turn a name into a variable (RFC 3875 4.1.18): X-User and X_User, and with PHP or lighttpd also
  * X.User, all become HTTP_X_USER. A rule that sets or removes a request header must therefore apply to all of these

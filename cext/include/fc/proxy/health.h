@@ -28,7 +28,7 @@
 #define FC_HEALTH_STALE_MS 60000u
 /* Lease duration of the health-check leader. A round of checks takes under a second; a stopped leader is replaced after
  * this long. */
-#define FC_HEALTH_LEAD_MS 3000u
+#define FC_HEALTH_LEADER_LEASE_MS 3000u
 
 enum {
     FC_HEALTH_ESIZE = -1,    /* The cell count is invalid, or the memory is too small. */
@@ -81,24 +81,24 @@ bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now_ms);
 
 /* --- a target ----------------------------------------------------------------------------------------------------- */
 
-typedef enum fc_health_gate {
-    FC_GATE_FREE,
-    FC_GATE_SICK,   /* Failed its health checks or was ejected; used only in panic mode. */
-    FC_GATE_BROKEN, /* Its breaker is open; not used even in panic mode. */
-} fc_health_gate;
+typedef enum fc_target_status {
+    FC_HEALTH_AVAILABLE,
+    FC_HEALTH_UNHEALTHY,    /* Failed its health checks or was ejected; used only in panic mode. */
+    FC_HEALTH_BREAKER_OPEN, /* Its breaker is open; not used even in panic mode. */
+} fc_target_status;
 
 /* Return whether a target may receive requests, or the reason why not. */
-fc_health_gate fc_health_gate_of(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
+fc_target_status fc_health_target_status(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
 /* Return a target's slow-start factor in units of 1/65536. It grows with the time since recovery, from a minimum of 10%
  * so that the target always gets some traffic. */
-uint32_t fc_health_share(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
+uint32_t fc_health_slow_start_factor(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
 
 /* Decide whether the cell's breaker admits a request. FC_BREAKER_TRIAL reserves a half-open permit, which
- * fc_health_told releases. */
-fc_breaker_pass fc_health_ask(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms);
+ * fc_health_breaker_record releases. */
+fc_breaker_decision fc_health_breaker_admit(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms);
 /* Record a request's outcome in the cell's breaker. Sets *opened to whether this call opened it. */
-void fc_health_told(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms, bool trial, fc_outcome outcome,
-                    bool *opened);
+void fc_health_breaker_record(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms, bool trial,
+                              fc_outcome outcome, bool *opened);
 /* Record a request for outlier detection. Returns true if the target has reached the consecutive failure threshold. */
 bool fc_health_count(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms, bool failed);
 /* Eject the target and store its previous state in *before. Returns false if it is already ejected. */
@@ -106,12 +106,12 @@ bool fc_health_eject(const fc_outlier_settings *s, fc_health_cell *cell, uint64_
 /* Undo an ejection by restoring the state that fc_health_eject saved. */
 void fc_health_uneject(fc_health_cell *cell, uint64_t now_ms, uint64_t before);
 /* Record the result of an active health check and return the new state. */
-fc_probe_state fc_health_probed(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms, bool passed);
+fc_probe_state fc_health_record_probe(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms, bool passed);
 
 /* --- an upstream -------------------------------------------------------------------------------------------------- */
 
 /* Acquire or renew the lease to run the upstream's health checks. Returns whether `pid` holds it. */
-bool fc_health_lead(fc_health_cell *cell, uint32_t pid, uint64_t now_ms);
+bool fc_health_acquire_leader(fc_health_cell *cell, uint32_t pid, uint64_t now_ms);
 /* Release the health-check lease if `pid` holds it. */
 void fc_health_resign(fc_health_cell *cell, uint32_t pid);
 /* Return true to one caller per interval, which must then evaluate the targets' failure rates. */

@@ -1,14 +1,14 @@
 /* Queue of calls to user-defined Python hooks.
  *
  * A route may have a request hook and a response hook. A call carries the message head as text and optionally the whole
- * body, and the exchange is suspended until the call completes. The hook runner dequeues calls with fc_hooks_take and
- * must complete each exactly once with fc_hooks_settle, even if it has been cancelled. A modified head is validated by
- * the strict HTTP parser before use.
+ * body, and the exchange is suspended until the call completes. The hook runner dequeues calls with fc_hooks_dequeue
+ * and must complete each exactly once with fc_hooks_complete, even if it has been cancelled. A modified head is
+ * validated by the strict HTTP parser before use.
  *
  * Invariants
  *  1. A route without hooks costs one comparison.
  *  2. At most waiting_max calls are queued or running.
- *  3. The completion callback runs in the next loop iteration, never inside fc_hooks_settle.
+ *  3. The completion callback runs in the next loop iteration, never inside fc_hooks_complete.
  *
  * Thread safety: use only from the owning event loop. */
 #ifndef FC_PROXY_HOOK_H
@@ -25,35 +25,35 @@ typedef struct fc_hook_call fc_hook_call;
 typedef struct fc_route_hooks {
     int32_t request, response;                    /* Hook IDs, or -1 for none. */
     uint32_t request_body_max, response_body_max; /* Maximum body size in bytes; 0 if the hook gets only the head. */
-    bool pass; /* If a hook fails, forward the message unchanged instead of responding with an error. */
+    bool fail_open; /* If a hook fails, forward the message unchanged instead of responding with an error. */
 } fc_route_hooks;
 
-typedef enum fc_hook_verdict {
+typedef enum fc_hook_result {
     FC_HOOK_UNCHANGED,
     FC_HOOK_CHANGED, /* The hook replaced the head, and the body if it received one. */
-    FC_HOOK_ANSWER,  /* Request hooks only: respond with this head (without the final empty line) and body. */
+    FC_HOOK_RESPOND, /* Request hooks only: respond with this head (without the final empty line) and body. */
     FC_HOOK_FAILED,
-} fc_hook_verdict;
+} fc_hook_result;
 
 struct fc_hook_call {
     fc_hook_call *next;
     fc_hooks *hooks;
-    void *owner;                         /* NULL once the call is cancelled. */
-    void (*settled)(fc_hook_call *call); /* Completion callback. The call is freed after it returns. */
+    void *owner;                             /* NULL once the call is cancelled. */
+    void (*on_complete)(fc_hook_call *call); /* Completion callback. The call is freed after it returns. */
     int32_t function;
     bool response, has_body, done;
     fc_grow head, body;
     fc_grow subject;
     char client[FC_ADDR_TEXT_MAX];
     uint8_t client_len;
-    fc_hook_verdict verdict;
+    fc_hook_result result;
     fc_grow new_head, new_body;
 };
 
 struct fc_hooks {
     fc_loop *loop;
-    fc_hook_call *line, **line_end;
-    fc_hook_call *settled, **settled_end;
+    fc_hook_call *queue, **queue_end;
+    fc_hook_call *completed, **completed_end;
     uint32_t waiting, waiting_max;
     bool posted;
     fc_job job;
@@ -65,16 +65,16 @@ void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max);
 
 /* Allocate a call. The caller fills in `head` and up to `body_max` bytes of `body`, and then submits it. Returns NULL
  * if waiting_max is reached or allocation fails. */
-fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*settled)(fc_hook_call *call), int32_t function,
+fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*on_complete)(fc_hook_call *call), int32_t function,
                           size_t body_max);
 /* Enqueue a call whose head and body are complete. */
 void fc_hook_submit(fc_hook_call *call);
 /* Cancel a call, so that its callback does not run. `submitted` is whether fc_hook_submit was called. */
-void fc_hook_leave(fc_hook_call *call, bool submitted);
+void fc_hook_cancel(fc_hook_call *call, bool submitted);
 
 /* Dequeue the next call that has not been cancelled. Returns NULL if there is none. */
-fc_hook_call *fc_hooks_take(fc_hooks *hooks);
+fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks);
 /* Complete a call, copying `head` and `body`. The result becomes FC_HOOK_FAILED if allocation fails. */
-void fc_hooks_settle(fc_hook_call *call, fc_hook_verdict verdict, fc_slice head, fc_slice body);
+void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body);
 
 #endif

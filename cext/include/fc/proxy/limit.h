@@ -53,7 +53,11 @@ typedef struct fc_limit_part {
 typedef enum fc_limit_cell { FC_LIMIT_ADMITTED, FC_LIMIT_REFUSED, FC_LIMIT_DRY, FC_LIMIT_CELLS } fc_limit_cell;
 
 /* How a distributed limit treats requests while Redis is unreachable. */
-typedef enum fc_limit_gone { FC_LIMIT_GONE_LOCAL, FC_LIMIT_GONE_ADMIT, FC_LIMIT_GONE_REFUSE } fc_limit_gone;
+typedef enum fc_limit_fallback {
+    FC_LIMIT_FALLBACK_LOCAL,
+    FC_LIMIT_FALLBACK_ADMIT,
+    FC_LIMIT_FALLBACK_REJECT
+} fc_limit_fallback;
 
 typedef struct fc_limit {
     fc_slice name;   /* Restricted to [A-Za-z0-9_.-], so it needs no escaping in headers or JSON. */
@@ -63,8 +67,8 @@ typedef struct fc_limit {
     uint32_t parts_len;
     uint8_t ipv4_bits, ipv6_bits;
     bool needs_user, dry_run;
-    bool tells;             /* Also send RateLimit headers for admitted requests. */
-    bool full_refuses;      /* Reject requests when the table is full. */
+    bool send_headers;      /* Also send RateLimit headers for admitted requests. */
+    bool reject_when_full;  /* Reject requests when the table is full. */
     const fc_hash_key *key; /* The table's secret hash key. */
     fc_limiter *table;      /* Rate limiter state; NULL for a concurrency limit. */
     fc_gcra quota;
@@ -72,9 +76,9 @@ typedef struct fc_limit {
     fc_limiter *allowances; /* Units leased from Redis; NULL unless the limit is distributed. */
     fc_slice shared_name;   /* The limit's name in Redis, derived from its name, key parts and quota. */
     uint64_t lease_ns;      /* Lifetime of leased units. If 0, units are fetched per request and last until used. */
-    fc_limit_gone when_gone;
-    fc_inflight *places;
-    uint32_t at_once;
+    fc_limit_fallback on_redis_error;
+    fc_inflight *inflight;
+    uint32_t max_concurrent;
     uint32_t cells[FC_LIMIT_CELLS]; /* Counter indexes in the metrics row. */
 } fc_limit;
 
@@ -86,9 +90,9 @@ typedef struct fc_route_limits {
 /* The result of checking one limit for one request. */
 typedef struct fc_limit_use {
     const fc_limit *limit;
-    uint64_t print;
-    fc_gcra_answer answer;
-    int64_t place; /* The concurrency permit held, or -1. */
+    uint64_t fingerprint;
+    fc_gcra_answer result;
+    int64_t permit; /* The concurrency permit held, or -1. */
     bool charged;
     bool allowance; /* The charge came from units leased from Redis. */
     bool decided;   /* Already evaluated, so the dry-run pass skips it. */
@@ -97,14 +101,14 @@ typedef struct fc_limit_use {
 /* Clear the address bits beyond the limit's prefix length, in place. */
 void fc_limit_mask(const fc_limit *limit, fc_addr *client);
 /* Combine one hash per key part into the key's fingerprint, which is never 0. */
-uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes);
+uint64_t fc_limit_fingerprint(const fc_limit *limit, const uint64_t *hashes);
 
 /* Write CRLF-terminated RateLimit-Policy and RateLimit headers (draft-ietf-httpapi-ratelimit-headers-11). Dry-run
  * limits are skipped, as are limits without `send_headers` unless `all` is true. Writes nothing if no limit remains.
  * See fastcore.limiter.headers for the meaning of the values. */
-void fc_limit_put_fields(fc_text *out, const fc_limit_use *uses, uint32_t n, bool all);
-/* Return the maximum number of bytes that fc_limit_put_fields writes for `n` limits. */
-size_t fc_limit_fields_room(uint32_t n);
+void fc_limit_put_headers(fc_text *out, const fc_limit_use *uses, uint32_t n, bool all);
+/* Return the maximum number of bytes that fc_limit_put_headers writes for `n` limits. */
+size_t fc_limit_headers_size(uint32_t n);
 /* Return the Retry-After value for a rejected request, in seconds and at least 1. */
 uint64_t fc_limit_retry_after(const fc_limit_use *uses, uint32_t n);
 

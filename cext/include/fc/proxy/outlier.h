@@ -14,7 +14,7 @@
  * Invariants
  *   1. An ejection expires without any process having to act.
  *   2. The outcomes of in-flight requests to an ejected target are ignored.
- *   3. The caller enforces the maximum number of ejected targets (fc_outlier_places). */
+ *   3. The caller enforces the maximum number of ejected targets (fc_outlier_max_ejected). */
 #ifndef FC_PROXY_OUTLIER_H
 #define FC_PROXY_OUTLIER_H
 
@@ -31,25 +31,25 @@ typedef struct fc_outlier_settings {
     uint32_t max_percent; /* Maximum percentage of targets that are ejected at the same time. */
 } fc_outlier_settings;
 
-static inline bool fc_outlier_used(const fc_outlier_settings *s) { return s->failures || s->percent; }
+static inline bool fc_outlier_enabled(const fc_outlier_settings *s) { return s->failures || s->percent; }
 
 static inline uint64_t fc_outlier_until_ms(uint64_t word) { return word >> 22; }
 static inline bool fc_outlier_ejected(uint64_t word, uint64_t now_ms) { return now_ms < fc_outlier_until_ms(word); }
 
 /* Record a request's outcome and return the new state word. */
-uint64_t fc_outlier_told(uint64_t word, uint64_t now_ms, bool failed);
+uint64_t fc_outlier_record(uint64_t word, uint64_t now_ms, bool failed);
 /* Return whether the target has reached the consecutive failure threshold and is not ejected yet. */
-bool fc_outlier_deserves(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
+bool fc_outlier_should_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
 /* Eject the target and return the new state word, which is unchanged if it is already ejected. */
 uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
 /* Return how many targets may be ejected at once. The result is rounded down, so a sole target can be ejected only if
  * max_percent is 100. */
-uint32_t fc_outlier_places(const fc_outlier_settings *s, uint32_t targets);
+uint32_t fc_outlier_max_ejected(const fc_outlier_settings *s, uint32_t targets);
 
 /* Return one request's increment for a packed counter, which has requests in the high 32 bits and failures in the low
  * 32. */
 static inline uint64_t fc_outlier_count(bool failed) { return 1ull << 32 | failed; }
 /* Return whether an interval's packed counter reaches the failure rate threshold. */
-bool fc_outlier_rate_deserves(const fc_outlier_settings *s, uint64_t counts);
+bool fc_outlier_rate_exceeded(const fc_outlier_settings *s, uint64_t counts);
 
 #endif

@@ -1,4 +1,4 @@
-/* fc/proxy/path_variant.h - the different ways in which upstreams read one request path.
+/* The different ways in which upstreams read one request path.
  *
  * The canonical form is nginx's: every escape decoded once, then repeated slashes merged. A variant is a set of the
  * flags below, each of which is one way to deviate from it; variant 0 is the canonical form. The router compares the

@@ -44,7 +44,7 @@ typedef struct fc_route fc_route;
 typedef struct fc_route_table fc_route_table;
 typedef struct fc_exchange fc_exchange;
 
-/* --- routes --- */
+/* --- routes ------------------------------------------------------------------------------------------------------- */
 
 typedef enum fc_host_mode { FC_HOST_PRESERVE, FC_HOST_UPSTREAM, FC_HOST_LITERAL } fc_host_mode;
 
@@ -69,7 +69,7 @@ typedef struct fc_path_part {
 
 /* A route's authentication requirements. */
 typedef struct fc_route_auth {
-    const fc_auth_provider *const *providers; /* tried in this order */
+    const fc_auth_provider *const *providers; /* Providers are tried in this order. */
     uint32_t providers_len;
     bool required;       /* If false, requests without a credential proceed anonymously. */
     uint64_t scopes;     /* Bitmask of required scopes. */
@@ -103,15 +103,15 @@ typedef enum fc_split_on {
     FC_SPLIT_QUERY,
 } fc_split_on;
 
-typedef struct fc_share {
+typedef struct fc_split_branch {
     uint32_t weight;
     const fc_route *route; /* Must not have a split itself. */
-} fc_share;
+} fc_split_branch;
 
 typedef struct fc_split {
     fc_split_on on; /* Requests that lack the key are assigned at random. */
     fc_slice name;
-    const fc_share *shares;
+    const fc_split_branch *shares;
     uint32_t total; /* Sum of the weights; must be positive. */
 } fc_split;
 
@@ -119,24 +119,24 @@ typedef struct fc_split {
 typedef struct fc_coding_policy {
     const fc_slice *types; /* Media types to compress, such as "text/html", or prefixes such as "text/". */
     uint32_t types_len;
-    uint64_t least_bytes; /* Responses with a smaller Content-Length are not compressed. */
-    uint8_t gzip_level;   /* 0 disables gzip. */
-    int8_t br_quality;    /* -1 disables Brotli. */
-    bool unpack_requests; /* Decompress gzip and Brotli request bodies. */
-    bool unpack;          /* Decompress responses whose encoding the client does not accept. */
+    uint64_t min_bytes;        /* Responses with a smaller Content-Length are not compressed. */
+    uint8_t gzip_level;        /* 0 disables gzip. */
+    int8_t br_quality;         /* -1 disables Brotli. */
+    bool decompress_requests;  /* Decompress gzip and Brotli request bodies. */
+    bool decompress_responses; /* Decompress responses whose encoding the client does not accept. */
 } fc_coding_policy;
 
 /* A route's request mirroring settings. */
 typedef struct fc_mirror {
-    const fc_route *route; /* Copy of the parent route that uses the mirror's upstream. */
-    uint64_t share;        /* Fraction of requests to mirror, scaled by 2^32. */
-    uint32_t at_once;      /* Maximum in-flight mirrored requests per worker. */
+    const fc_route *route;   /* Copy of the parent route that uses the mirror's upstream. */
+    uint64_t share;          /* Fraction of requests to mirror, scaled by 2^32. */
+    uint32_t max_concurrent; /* Maximum in-flight mirrored requests per worker. */
 } fc_mirror;
 
 struct fc_route {
     fc_slice name;
     fc_upstream *upstream; /* NULL if the route has a direct response or a traffic split. */
-    const fc_fixed *fixed;
+    const fc_direct_response *fixed;
     const fc_split *split;
     const fc_mirror *mirror;        /* Optional. */
     const fc_route_hooks *hooks;    /* Optional; requires fc_proxy.hooks. A response hook excludes `cache`. */
@@ -170,8 +170,8 @@ struct fc_route_table {
     fc_route *routes;
     uint32_t routes_len;
     /* Identity headers that auth providers set. Client-sent ones are stripped on all routes. */
-    const fc_slice *claimed;
-    uint32_t claimed_len;
+    const fc_slice *identity_headers;
+    uint32_t identity_headers_len;
     const fc_slice *secret_parameters; /* query parameters that carry credentials: their values are not logged */
     uint32_t secret_parameters_len;
     bool has_cors; /* At least one route has a CORS policy. */
@@ -179,7 +179,7 @@ struct fc_route_table {
     void (*release)(fc_route_table *table);
 };
 
-/* --- counters ---------------------------------------------------------------------------------------------------- */
+/* --- counters ----------------------------------------------------------------------------------------------------- */
 
 /* Cells of the process's metrics row (fc/shm/metrics.h) that are not per route. */
 typedef enum fc_proxy_cell {
@@ -200,16 +200,16 @@ typedef enum fc_proxy_cell {
     FC_CELL_CACHE_STALE,       /* Stale responses served. */
     FC_CELL_CACHE_REVALIDATED, /* hits that the origin confirmed */
     FC_CELL_CACHE_STORED,
-    FC_CELL_CACHE_COLLAPSED,  /* Requests that waited for another request's fetch. */
-    FC_CELL_SPANS,            /* sampled exchanges handed to the exporter */
-    FC_CELL_SPANS_DROPPED,    /* Spans dropped because the export queue was full. */
-    FC_CELL_MIRRORS,          /* Mirrored requests started. */
-    FC_CELL_MIRRORS_ANSWERED, /* Mirrored requests that got a response, with any status. */
-    FC_CELL_MIRRORS_FAILED,   /* Mirrored requests that failed at the upstream. */
-    FC_CELL_MIRRORS_DROPPED,  /* Mirrored requests dropped on overload, backpressure or client disconnect. */
-    FC_CELL_ENCODED,          /* Responses compressed. */
-    FC_CELL_UNPACKED,         /* Responses decompressed. */
-    FC_CELL_UNPACKED_REQUESTS,
+    FC_CELL_CACHE_COLLAPSED,   /* Requests that waited for another request's fetch. */
+    FC_CELL_SPANS,             /* sampled exchanges handed to the exporter */
+    FC_CELL_SPANS_DROPPED,     /* Spans dropped because the export queue was full. */
+    FC_CELL_MIRRORS,           /* Mirrored requests started. */
+    FC_CELL_MIRRORS_COMPLETED, /* Mirrored requests that got a response, with any status. */
+    FC_CELL_MIRRORS_FAILED,    /* Mirrored requests that failed at the upstream. */
+    FC_CELL_MIRRORS_DROPPED,   /* Mirrored requests dropped on overload, backpressure or client disconnect. */
+    FC_CELL_COMPRESSED,        /* Responses compressed. */
+    FC_CELL_DECOMPRESSED,      /* Responses decompressed. */
+    FC_CELL_DECOMPRESSED_REQUESTS,
     FC_CELL_HOOKS, /* Hook calls. */
     FC_CELL_COUNT
 } fc_proxy_cell;
@@ -221,7 +221,7 @@ typedef struct fc_proxy_metrics {
     uint32_t duration_us;                 /* Like fc_route.duration_us, for requests without a route. */
 } fc_proxy_metrics;
 
-/* --- the proxy --------------------------------------------------------------------------------------------------- */
+/* --- the proxy ---------------------------------------------------------------------------------------------------- */
 
 typedef struct fc_proxy_settings {
     fc_http_settings http;
@@ -250,10 +250,10 @@ struct fc_proxy {
     fc_route_table *table;
     fc_router_scratch *scratch;
     fc_logfile *log;
-    fc_cache *cache;       /* Required if any route uses caching. */
-    fc_hooks *hooks;       /* Required if any route has hooks. */
-    fc_auth *auth;         /* Required if any route uses authentication. */
-    fc_quota_line *quotas; /* Required if any route has a distributed rate limit. */
+    fc_cache *cache;        /* Required if any route uses caching. */
+    fc_hooks *hooks;        /* Required if any route has hooks. */
+    fc_auth *auth;          /* Required if any route uses authentication. */
+    fc_quota_queue *quotas; /* Required if any route has a distributed rate limit. */
     fc_proxy_metrics metrics;
     fc_proxy_tracing tracing;
     uint64_t random;      /* Non-cryptographic RNG state, for sampling and balancing. */

@@ -1,4 +1,4 @@
-/* fc/proxy/query.h - query strings as upstreams read them: application/x-www-form-urlencoded (WHATWG URL, section 5.1).
+/* Query strings as upstreams read them: application/x-www-form-urlencoded (WHATWG URL, section 5.1).
  *
  * Route conditions, transforms, credentials and rate-limit keys all split and compare parameters with these functions,
  * so "%6b" is the name "k" for each of them. '+' is a space, and a '%' without two hex digits stands for itself.

@@ -86,9 +86,9 @@ const char *fc_regex_load(fc_regex *re, const void *program, size_t n);
 void fc_regex_ignore_literal_case(fc_regex *re);
 
 typedef enum fc_regex_mode {
-    FC_REGEX_FULL = 0, /* the whole text */
-    FC_REGEX_PREFIX,   /* from the start of the text */
-    FC_REGEX_SEARCH,   /* anywhere, leftmost */
+    FC_REGEX_FULL = 0, /* Match the whole text. */
+    FC_REGEX_PREFIX,   /* Match at the start of the text. */
+    FC_REGEX_SEARCH,   /* Find the leftmost match. */
 } fc_regex_mode;
 
 typedef struct fc_regex_scratch fc_regex_scratch;

@@ -75,7 +75,7 @@
 #include "fc/proto/http1.h"
 #include "fc/proxy/path.h"
 
-/* --- building --------------------------------------------------------------------------------------------------- */
+/* --- building ----------------------------------------------------------------------------------------------------- */
 
 #define FC_ROUTER_PARAMS_MAX 16u  /* Maximum parameters per template. */
 #define FC_ROUTER_METHODS_MAX 16u /* Maximum extension methods per rule and per match. */
@@ -88,11 +88,11 @@ typedef enum fc_router_kind { /* in order of precedence */
                               FC_ROUTER_KIND_COUNT
 } fc_router_kind;
 
-typedef enum fc_cond_place { FC_COND_HEADER = 0, FC_COND_QUERY } fc_cond_place;
+typedef enum fc_cond_source { FC_COND_HEADER = 0, FC_COND_QUERY } fc_cond_source;
 typedef enum fc_cond_test { FC_COND_PRESENT = 0, FC_COND_ABSENT, FC_COND_EQUALS, FC_COND_REGEX } fc_cond_test;
 
 typedef struct fc_router_cond {
-    fc_cond_place place;
+    fc_cond_source source;
     fc_cond_test test;
     fc_slice name;    /* Header name in any case, or decoded query parameter name. */
     fc_slice value;   /* Expected value for FC_COND_EQUALS; decoded for query conditions. */
@@ -112,7 +112,7 @@ typedef struct fc_router_rule {
     uint32_t other_methods_len; /* If this and `methods` are both 0, any method matches. */
     const fc_router_cond *conds;
     uint32_t conds_len;
-    const uint32_t *guards; /* in ascending order */
+    const uint32_t *guards; /* IDs of the rule's protections, in ascending order. */
     uint32_t guards_len;
     const uint32_t *access_guards; /* those of `guards` that can deny access, in ascending order */
     uint32_t access_guards_len;
@@ -162,7 +162,7 @@ typedef struct fc_router_stats {
 
 fc_router_stats fc_router_get_stats(const fc_router *r);
 
-/* --- matching --------------------------------------------------------------------------------------------------- */
+/* --- matching ----------------------------------------------------------------------------------------------------- */
 
 /* The header names of the conditions that were evaluated for a request. Starts zeroed; the names belong to the router.
  */
@@ -197,13 +197,13 @@ typedef struct fc_router_param {
 
 #define FC_ROUTER_UNSET UINT32_MAX
 
-typedef enum fc_router_answer {
+typedef enum fc_router_result {
     FC_ROUTER_FOUND = 0,
     FC_ROUTER_NONE,      /* 404 */
     FC_ROUTER_METHOD,    /* 405 with allowed and other_methods */
     FC_ROUTER_BAD_PATH,  /* 400, or 414 for FC_PATH_TOO_LONG: path_error and error_at */
     FC_ROUTER_AMBIGUOUS, /* 400 */
-} fc_router_answer;
+} fc_router_result;
 
 typedef struct fc_router_match {
     uint32_t index;
@@ -227,7 +227,7 @@ void fc_router_scratch_free(fc_router_scratch *s);
 
 /* Find the route for request `q`. Sets only the members of *out that apply to the result. REQUIRES:
  * fc_router_scratch_fit(s, r) has succeeded. */
-fc_router_answer fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
+fc_router_result fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
                                 fc_router_scratch *s);
 
 /* Return whether it is safe to forward a request that gave `match` with the rewritten path in q->path. It is not if any

@@ -10,7 +10,7 @@
  *  2. An idle connection that becomes readable (EOF or unsolicited data) is closed.
  *  3. A connection is pooled only if it stopped exactly at a message boundary, which prevents response smuggling.
  *  4. An unreachable endpoint is avoided for fail_timeout_ms, as long as others remain.
- *  5. After fc_upstream_watch, outcomes are shared between workers (fc/proxy/health.h), and endpoints are
+ *  5. After fc_upstream_track_health, outcomes are shared between workers (fc/proxy/health.h), and endpoints are
  *     skipped while they are unhealthy, ejected or blocked by a circuit breaker.
  *
  * Thread safety: use only from the owning event loop. Each worker has its own pools. */
@@ -34,7 +34,7 @@ typedef struct fc_upstream_settings {
     fc_balance_policy balance;
     double load_factor;       /* Load bound for FC_BALANCE_HASH; 0 disables it. */
     uint32_t keepalive;       /* idle connections kept per endpoint */
-    uint32_t connections_max; /* per endpoint; 0: no limit */
+    uint32_t connections_max; /* Maximum connections per endpoint; 0 means unlimited. */
     uint32_t pending_max;     /* callers that may wait for a connection, per upstream */
     uint32_t connect_timeout_ms;
     uint32_t idle_timeout_ms; /* How long an unused connection stays in the pool. */
@@ -60,9 +60,9 @@ typedef struct fc_endpoint_spec {
 struct fc_endpoint {
     fc_endpoint_spec spec;
     fc_upstream *upstream;
-    fc_upconn *idle;         /* Idle connections in LIFO order, so that surplus ones time out. */
-    struct fc_trunk *trunks; /* HTTP/2 sessions. */
-    struct fc_ping *ping;    /* In flight, or NULL; see fc_lease_report_close. */
+    fc_upconn *idle;                      /* Idle connections in LIFO order, so that surplus ones time out. */
+    struct fc_upstream_session *sessions; /* HTTP/2 sessions. */
+    struct fc_ping *ping;                 /* In flight, or NULL; see fc_lease_report_close. */
     uint32_t idle_count, open, in_use;
     uint32_t refs; /* One per connection, plus one while the upstream lists the endpoint. */
     int32_t index; /* Index in the balancer, or -1 once removed. */
@@ -82,9 +82,9 @@ typedef struct fc_upstream_health {
     uint64_t key;
     uint64_t random; /* RNG state for slow start. */
     uint32_t pid;
-    uint64_t opened;  /* times this worker opened the breaker */
-    uint64_t stopped; /* Requests rejected by the breaker. */
-    uint64_t denied;  /* retries the budget did not allow */
+    uint64_t opened;             /* times this worker opened the breaker */
+    uint64_t breaker_rejections; /* Requests rejected by the breaker. */
+    uint64_t retries_denied;     /* retries the budget did not allow */
 } fc_upstream_health;
 
 typedef struct fc_lease_queue {
@@ -117,8 +117,8 @@ typedef enum fc_lease_failure {
     FC_LEASE_UNREACHABLE,     /* every endpoint has been tried, and the last one refused */
     FC_LEASE_BUSY,            /* pending_max reached, no memory left, or no descriptor became free in time */
     FC_LEASE_TIMEOUT,         /* waited connect_timeout_ms for a free connection, or for the last untried endpoint */
-    FC_LEASE_SICK,            /* All remaining endpoints are unhealthy, and panic mode is not active. */
-    FC_LEASE_OPEN,            /* The upstream's breaker is open, or those of the remaining endpoints are. */
+    FC_LEASE_UNHEALTHY,       /* All remaining endpoints are unhealthy, and panic mode is not active. */
+    FC_LEASE_BREAKER_OPEN,    /* The upstream's breaker is open, or those of the remaining endpoints are. */
 } fc_lease_failure;
 
 /* Callbacks of a lease, which represents a caller's exclusive use of a connection. */
@@ -139,9 +139,9 @@ struct fc_lease {
     fc_upconn *conn;                      /* NULL while waiting */
     fc_lease *next, **link;               /* Wait queue links. `link` is NULL if not queued. */
     fc_lease_queue *queue;                /* Valid while link is set. */
-    uint64_t asked_ms;                    /* Time of the fc_upstream_acquire call. */
+    uint64_t requested_ms;                /* Time of the fc_upstream_acquire call. */
     uint64_t since_ms;                    /* Start of the current wait. */
-    uint64_t hash;                        /* for consistent hashing */
+    uint64_t hash;                        /* Key hash for consistent hashing. */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
     uint64_t started_ns;       /* Since when the attempt has been waiting for the endpoint; 0 while it is not. */
     uint32_t attempts;         /* connections taken or tried so far */
@@ -152,8 +152,8 @@ struct fc_lease {
     bool is_extra;        /* Its connection counts in extra_leases. */
     bool may_have_trailers; /* Set by the caller. nginx treats HTTP/2 request trailers as a connection error. */
     uint8_t trials;         /* Bitmask of the half-open breaker permits held. */
-    bool told;              /* This attempt's outcome has been recorded. */
-    const char *trouble;    /* Static message for the last TLS handshake failure, or NULL. */
+    bool outcome_recorded;  /* This attempt's outcome has been recorded. */
+    const char *tls_error;  /* Static message for the last TLS handshake failure, or NULL. */
     char label[64];         /* Truncated label of the last endpoint tried; initially empty. */
 };
 
@@ -161,7 +161,7 @@ struct fc_upconn {
     fc_conn conn;
     fc_endpoint *endpoint;
     fc_lease *lease;         /* NULL while idle */
-    fc_upconn *next, **link; /* in the idle list */
+    fc_upconn *next, **link; /* Links in the endpoint's idle list. */
     uint32_t requests;       /* leases so far: > 1 means the connection was pooled */
     bool established;
 };
@@ -189,17 +189,18 @@ void fc_lease_avoid(fc_lease *lease, bool unreachable);
 /* Return whether an untried endpoint other than the leased one is eligible for a retry. */
 bool fc_lease_has_other(const fc_lease *lease);
 
-/* --- shared health tracking (fc/proxy/health.h) --- */
+/* --- shared health tracking (fc/proxy/health.h) ------------------------------------------------------------------- */
 
 /* Enable health tracking. Call this before setting endpoints. `table` is copied, but its shared memory must outlive the
  * upstream. Returns 0 or -ENOMEM. */
-int fc_upstream_watch(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table, uint32_t pid);
+int fc_upstream_track_health(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table,
+                             uint32_t pid);
 /* Keep the upstream's health cells from being reclaimed. Call this at least every FC_HEALTH_STALE_MS / 2. */
 void fc_upstream_touch(fc_upstream *u);
 /* Record the outcome of the current attempt. Only the first call per attempt has an effect. */
-void fc_lease_told(fc_lease *lease, fc_outcome outcome);
+void fc_lease_record(fc_lease *lease, fc_outcome outcome);
 /* Record a success or failure, depending on the response status. */
-void fc_lease_told_status(fc_lease *lease, uint32_t status);
+void fc_lease_record_status(fc_lease *lease, uint32_t status);
 /* The endpoint closed the connection or reset the stream without a response. The request may have provoked that, so it
  * counts as a failure only later, if the endpoint does not respond to a ping either. */
 void fc_lease_report_close(fc_lease *lease);
