@@ -28,7 +28,7 @@ class Client:
         self.done = 0
         self._permits = gevent.lock.Semaphore(AHEAD)
         self._news = gevent.event.Event()
-        self.store.woken = self._news.set
+        self.store.on_change = self._news.set
 
     def produce(self) -> None:
         while True:

@@ -10,13 +10,13 @@ import pytest
 from fastcore_services.tasks.core.job import Job, read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.store.interface import Filter, JobStore, Refused, Rules, State
+from fastcore_services.tasks.store.interface import Filter, JobStore, RejectedError, State, StoreRules
 from fastcore_services.tasks.store.postgres.sessions import reconnect_ms
 
 NOW = 1_800_000_000_000
 S = 1000  # a second
 
-Open = Callable[[Rules, Callable[[], int]], JobStore]
+Open = Callable[[StoreRules, Callable[[], int]], JobStore]
 """Opens the store of this test, each time with the same jobs in it. The clock is for what has no time from its caller.
 Its dice always show 0."""
 
@@ -25,7 +25,7 @@ class Bench:
     """Does one thing after another, each of them durable."""
 
     def __init__(self, open_store: Open, wid: str = "w", **rules: Any):
-        self.open_store, self.wid, self.rules = open_store, wid, Rules(**rules)
+        self.open_store, self.wid, self.rules = open_store, wid, StoreRules(**rules)
         self.now = NOW
         self.start()
 
@@ -50,7 +50,7 @@ class Bench:
         if refused is not None and refused.code != "DUPLICATE":
             raise refused
 
-    def push_all(self, *jobs: dict[str, Any]) -> list[Refused | None]:
+    def push_all(self, *jobs: dict[str, Any]) -> list[RejectedError | None]:
         read = [read_job(json.dumps({"jobtype": "t", "args": [], **job}).encode(), self.now) for job in jobs]
         answers = self.store.push(read, self.now)
         self.store.sync()
@@ -63,8 +63,8 @@ class Bench:
 
     def leave(self, worker: Worker, gave_notice: bool = False) -> None:
         """Close a connection. After the last one, let the time to reconnect pass if the store allows any."""
-        self.store.left(worker, self.now, gave_notice)
-        if self.store.waits and not gave_notice and worker.connections <= 0:
+        self.store.disconnect(worker, self.now, gave_notice)
+        if self.store.is_remote and not gave_notice and worker.connections <= 0:
             self.later(reconnect_ms(worker.timeout) / S)
         self.store.sync()
 
@@ -116,7 +116,7 @@ class Bench:
         return [job.jid for job in self.jobs(state, **chosen)]
 
     def why(self, jid: str) -> str:
-        told = self.store.why(jid, self.now)
+        told = self.store.explain(jid, self.now)
         return "" if told is None else f"{told['state']}: {'; '.join(told['reasons'])}"
 
 

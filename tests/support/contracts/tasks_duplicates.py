@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.tasks_bench import Bench, Contract, Open, S
 
 
@@ -25,7 +25,7 @@ class Duplicates(Contract):
         assert outcomes(bench, job("a"), job("b"), job("c")) == ["DUPLICATE", "DUPLICATE", "created"]
         bench.ack("a")
         assert outcomes(bench, job("a")) == ["created"]
-        assert bench.store.figures.pushed["default"] == 4
+        assert bench.store.counters.pushed["default"] == 4
 
     def test_duplicate_is_reported_when_the_store_is_full(self, open_store: Open) -> None:
         bench = Bench(open_store, jobs_max=1)
@@ -86,7 +86,7 @@ class Duplicates(Contract):
         assert outcomes(bench, *pushes) == ["FULL", "FULL", "DUPLICATE", "created"]
         assert outcomes(bench, job(enqueue_token="mine")) == ["created"]
         assert store_key("k") == record
-        with pytest.raises(Refused, match=r"limits\.receipts"):
+        with pytest.raises(RejectedError, match=r"limits\.receipts"):
             store_key("other")
         assert bench.counts() == {"ready": 1}
         bench.later(900)

@@ -165,7 +165,7 @@ class Limits(Contract):
         assert bench.taken() == "a" and bench.fetch() is None
         assert "limit of 'tenant' is reached: 1 run, until one of them ends, by a" in bench.why("b")
         bench.store.limit_queue("default", Limit("default", concurrency=1))
-        assert "limit of its queue is reached: 1 run" in bench.why("b")
+        assert "limit of the queue is reached: 1 running" in bench.why("b")
         assert [queue.held_back for queue in bench.store.queues(bench.now)] == [1]
 
     def test_jobs_of_one_limit_go_together(self, bench: Bench) -> None:

@@ -9,8 +9,8 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
-from fastcore_services.tasks.core.timestamps import text_of
-from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.tasks_bench import NOW, Bench, Contract, S
 
 
@@ -26,7 +26,7 @@ class Links(Contract):
         like = {"args": [1], "custom": {"unique_for": 60, "unique_until": until}}
         bench.push("a", **like)
         bench.push("a", **like)  # the same one
-        with pytest.raises(Refused, match="a job like it is there: a") as refused:
+        with pytest.raises(RejectedError, match="the unique key is held by job a") as refused:
             bench.push("b", **like)
         assert refused.value.code == "NOTUNIQUE"
         bench.push("other", args=[2], custom=like["custom"])
@@ -36,7 +36,7 @@ class Links(Contract):
         def may_come(jid: str) -> bool:
             try:
                 bench.push(jid, **like)
-            except Refused:
+            except RejectedError:
                 return False
             return True
 
@@ -60,7 +60,7 @@ class Links(Contract):
         assert bench.taken() == "a"
         bench.ack("a")
         assert bench.taken() == "b"
-        with pytest.raises(Refused, match="a job like it is there: b"):
+        with pytest.raises(RejectedError, match="the unique key is held by job b"):
             bench.push("c", **like)
 
     def test_one_of_many_that_come_together(self, bench: Bench) -> None:
@@ -76,7 +76,7 @@ class Links(Contract):
         bench.push("b", **like)
         assert bench.taken() == "a"
         bench.ack("a")  # gives free what is "b"'s? No:
-        with pytest.raises(Refused):
+        with pytest.raises(RejectedError):
             bench.push("c", **like)
         bench.store.discard("b", bench.now)
         bench.push("c", **like)
@@ -89,7 +89,7 @@ class Links(Contract):
             return json.loads(msgspec.json.encode(told))
 
         assert track() == {"jid": "a", "state": "unknown"}
-        bench.push("a", at=text_of(NOW + S), custom={"track": 60})
+        bench.push("a", at=format_time(NOW + S), custom={"track": 60})
         assert track() == {"jid": "a", "state": "scheduled"}
         bench.now += S
         assert track()["state"] == "enqueued"
@@ -99,7 +99,7 @@ class Links(Contract):
         bench.store.progress("a", None, None, bench.now, bench.now + 90_000)  # more time, and nothing said
         told = track()
         assert (told["state"], told["percent"], told["desc"]) == ("working", 40, "half\0way")
-        assert told["updated_at"] == text_of(bench.now)
+        assert told["updated_at"] == format_time(bench.now)
         bench.fail("a", retry_in=0)
         told = track()
         assert told["state"] == "failed" and told["failure"]["message"] == "broke"
@@ -112,7 +112,7 @@ class Links(Contract):
         assert (told["state"], told["result"], told["updated_at"]) == (
             "success",
             {"x": ["\0", 1.5]},
-            text_of(bench.now),
+            format_time(bench.now),
         )
         bench.now += 60 * S
         assert track() == {"jid": "a", "state": "unknown"}
@@ -187,9 +187,9 @@ class Links(Contract):
         assert told.state == "dead" and told.failure is not None
         assert (told.failure["errtype"], told.failure["message"]) == (
             "NotUnique",
-            "it could not follow: a job like it is there: x",
+            "could not be enqueued: the unique key is held by job x",
         )
-        assert "job b (t) is dead: it could not follow" in caplog.text
+        assert "job b (t) is dead: could not be enqueued" in caplog.text
         bench.restart()
         bench.ack("x")
         bench.store.requeue("b", bench.now)
@@ -260,12 +260,12 @@ class Links(Contract):
         bench.ack("b")
         assert bench.counts() == {}  # more may come
         told = bench.store.group("g")
-        assert told is not None and told.told()["total"] == 2 and told.told()["pending"] == 0
+        assert told is not None and told.status()["total"] == 2 and told.status()["pending"] == 0
         bench.store.commit_group("g", bench.now)
         assert sorted(bench.all_taken()) == ["complete", "success"]
-        with pytest.raises(Refused, match="its callbacks have been pushed"):
+        with pytest.raises(RejectedError, match="its callbacks have been pushed"):
             bench.store.open_group(group, bench.now)
-        with pytest.raises(Refused, match="there is no open batch g") as refused:
+        with pytest.raises(RejectedError, match="there is no open batch g") as refused:
             bench.push("late", custom={"bid": "g"})
         assert refused.value.code == "ERR"
         bench.store.commit_group("g", bench.now)
@@ -283,7 +283,7 @@ class Links(Contract):
         bench.ack("a")
         assert bench.taken() == "complete" and bench.fetch() is None
         told = bench.store.group("g")
-        assert told is not None and told.told()["failed"] == 1
+        assert told is not None and told.status()["failed"] == 1
         bench.restart()
         bench.store.requeue("b", bench.now)
         assert bench.taken() == "b"
@@ -332,7 +332,7 @@ class Links(Contract):
     def test_members_that_go_otherwise(self, bench: Bench) -> None:
         bench.store.open_group(Group("g", bench.now, complete=job("complete", jid="complete")), bench.now)
         bench.push("cancelled", custom={"bid": "g"})
-        bench.push("expired", custom={"bid": "g", "expires_at": text_of(NOW + S)})
+        bench.push("expired", custom={"bid": "g", "expires_at": format_time(NOW + S)})
         bench.push("dropped", retry=0, custom={"bid": "g"})
         bench.push("discarded", queue="q", custom={"bid": "g"})
         bench.store.commit_group("g", bench.now)
@@ -348,7 +348,7 @@ class Links(Contract):
         bench.store.open_group(Group("g", bench.now, success=job("success", jid="success")), bench.now)
         bench.store.commit_group("g", bench.now)
         assert bench.taken() == "success"
-        with pytest.raises(Refused, match="there is no batch none"):
+        with pytest.raises(RejectedError, match="no such batch: none"):
             bench.store.commit_group("none", bench.now)
         assert bench.store.group("none") is None
 

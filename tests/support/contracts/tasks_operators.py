@@ -1,14 +1,14 @@
 """What operators see, and what they change by hand."""
 
 from fastcore_services.tasks.core.reports import Done, Failed
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Filter, State
 from tests.support.contracts.tasks_bench import NOW, Bench, Contract, S
 
 
 class Operators(Contract):
     def test_they_look_and_change(self, bench: Bench) -> None:
-        bench.push("soon", at=text_of(NOW + 60 * S))
+        bench.push("soon", at=format_time(NOW + 60 * S))
         bench.push("ready")
         bench.push("retry")
         assert bench.all_taken() == ["ready", "retry"]
@@ -26,7 +26,7 @@ class Operators(Contract):
         assert bench.taken() == "soon"
         for change in (bench.store.requeue, bench.store.kill, bench.store.discard):
             assert not change("soon", bench.now)  # somebody has it
-        bench.push("gone", at=text_of(NOW + 60 * S))
+        bench.push("gone", at=format_time(NOW + 60 * S))
         assert bench.store.discard("gone", bench.now) and not bench.store.discard("gone", bench.now)
         assert bench.counts() == {"leased": 2}
         bench.store.kill("soon", bench.now)
@@ -58,7 +58,7 @@ class Operators(Contract):
 
     def test_queues_are_emptied(self, bench: Bench) -> None:
         for number in range(5):
-            bench.push(f"a{number}", queue="a", at=text_of(NOW + number * S))
+            bench.push(f"a{number}", queue="a", at=format_time(NOW + number * S))
             bench.push(f"b{number}", queue="b")
         assert bench.taken("a") == "a0"
         bench.store.remove_queues(["a", "none"])
@@ -73,7 +73,7 @@ class Operators(Contract):
         for number in range(4):
             bench.push(str(number), custom={"priority": number})
             bench.now += S
-        bench.push("later", at=text_of(bench.now + S))
+        bench.push("later", at=format_time(bench.now + S))
         assert bench.all_taken(n=2) == ["3", "2"]
         bench.now += 2 * S
         bench.ack("3")
@@ -110,7 +110,7 @@ class Operators(Contract):
                 bench.now += 1
                 jid = f"{state}{number}"
                 expected[state].append(jid)
-                at = {"at": text_of(bench.now + 1000 * S)} if state == "scheduled" else {}
+                at = {"at": format_time(bench.now + 1000 * S)} if state == "scheduled" else {}
                 bench.push(jid, queue="q" if state == "ready" else state, **at)
                 if state in ("leased", "retries", "dead"):
                     bench.taken(state)
@@ -149,25 +149,25 @@ class Operators(Contract):
 
     def test_why(self, bench: Bench) -> None:
         assert bench.why("a") == ""
-        bench.push("a", at=text_of(NOW + S), custom={"expires_at": text_of(NOW + S)})
+        bench.push("a", at=format_time(NOW + S), custom={"expires_at": format_time(NOW + S)})
         assert bench.why("a") == (
-            f"waiting: it is not due before {text_of(NOW + S)}; no living worker fetches from its queue"
+            f"waiting: the job is not due before {format_time(NOW + S)}; no live worker fetches from the queue"
         )
         bench.fetch()
         bench.now += S
-        assert bench.why("a") == "waiting: it has expired, and is dropped when its turn comes"
+        assert bench.why("a") == "waiting: the job has expired and will be dropped instead of being fetched"
         bench.push("b")
-        assert bench.why("b") == "waiting: 2 jobs of its queue are due, and it is among them"
+        assert bench.why("b") == "waiting: the job is one of 2 ready jobs in the queue"
         bench.store.pause(["default"], True)
-        assert bench.why("b") == "waiting: its queue is paused"
+        assert bench.why("b") == "waiting: the queue is paused"
         bench.store.pause(["default"], False)
         assert bench.taken() == "b"
-        assert bench.why("b") == f"leased: worker w has it, until {text_of(bench.now + 1800 * S)} at the latest"
+        assert bench.why("b") == f"leased: the job is leased to worker w until {format_time(bench.now + 1800 * S)}"
         bench.store.cancel(["b"], bench.now)
-        assert bench.why("b").endswith("it is told to give it up")
+        assert bench.why("b").endswith("cancellation was requested")
         bench.push("c")
         bench.taken()
         bench.fail("c")
         assert bench.why("c").endswith("after failure 1")
         bench.store.kill("c", bench.now)
-        assert bench.why("c") == f"dead: it is dead since {text_of(bench.now)}: broke"
+        assert bench.why("c") == f"dead: the job has been dead since {format_time(bench.now)}: broke"

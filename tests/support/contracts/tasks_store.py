@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
-from fastcore_services.tasks.core.timestamps import text_of
-from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.contracts.tasks_bench import NOW, Bench, Contract, Open, S
 from tests.support.contracts.tasks_duplicates import Duplicates
 from tests.support.contracts.tasks_limits import Limits
@@ -78,8 +78,8 @@ class Jobs(Contract):
         assert "low" in [bench.taken() for _ in range(32)]
 
     def test_delays_are_exact(self, bench: Bench) -> None:
-        bench.push("b", at=text_of(NOW + 1501))
-        bench.push("a", at=text_of(NOW + 1500))
+        bench.push("b", at=format_time(NOW + 1501))
+        bench.push("a", at=format_time(NOW + 1500))
         assert bench.counts() == {"scheduled": 2}
         assert bench.store.next_due(["default"], bench.now) == NOW + 1500
         bench.now = NOW + 1499
@@ -115,7 +115,7 @@ class Jobs(Contract):
             bench.restart()
             assert bench.counts() == {"ready": 1}
             [job] = bench.jobs("ready")
-            assert job.told_failure()["retry_count"] == failures - 1
+            assert job.failure_info()["retry_count"] == failures - 1
         got = bench.fetch()
         assert got is not None and (got["failure"]["message"], got["failure"]["backtrace"]) == ("broke", ["one", "two"])
         bench.fail("a")
@@ -185,13 +185,13 @@ class Jobs(Contract):
         bench.later(59.999)
         assert bench.counts() == {"leased": 1}
         bench.later(0.001)
-        with pytest.raises(Refused, match="waits for another worker") as refused:
+        with pytest.raises(RejectedError, match="the job was requeued") as refused:
             bench.ack("a", other)
         assert refused.value.code == "STALE"
         third = bench.join("third")
         assert bench.taken(worker=third) == "a"
         for late in (bench.ack, bench.fail):
-            with pytest.raises(Refused, match="another worker has the lease"):
+            with pytest.raises(RejectedError, match="another worker holds the lease"):
                 late("a", other)
         bench.ack("a", third)
         assert bench.counts() == {}
@@ -202,7 +202,7 @@ class Jobs(Contract):
         first = (bench.fetch() or {})["custom"]["fencing_token"]
         bench.release("a")
         second = (bench.fetch() or {})["custom"]["fencing_token"]
-        with pytest.raises(Refused, match="another worker has the lease"):
+        with pytest.raises(RejectedError, match="another worker holds the lease"):
             bench.ack("a", token=first)
         bench.ack("a", token=second)
         assert bench.counts() == {}
@@ -222,7 +222,7 @@ class Jobs(Contract):
         bench.push("a")
         assert bench.taken(worker=old) == "a"  # its first connection was open all the time
         bench.leave(new)
-        if bench.store.waits:  # A shared store remembers the open connection of a worker that timed out.
+        if bench.store.is_remote:  # A shared store remembers the open connection of a worker that timed out.
             bench.leave(old)
         assert bench.taken(worker=bench.join("w2")) == "a"
 
@@ -279,7 +279,7 @@ class Jobs(Contract):
         leaving = bench.join("leaving")
         bench.join("leaving")  # on two connections; it gives notice once
         bench.taken(worker=leaving)
-        bench.leave(leaving, gave_notice=True)
+        bench.leave(leaving, graceful=True)
         assert bench.taken() == "a"
 
     def test_leases_outlive_a_restart(self, bench: Bench) -> None:
@@ -292,7 +292,7 @@ class Jobs(Contract):
         again = bench.join("other")  # reconnects, and is done with one
         bench.ack("a", again)
         bench.leave(again)
-        if bench.store.waits:  # Its session with the stopped broker lasts for the full timeout.
+        if bench.store.is_remote:  # Its session with the stopped broker lasts for the full timeout.
             bench.later(40)
         assert bench.taken() == "b" and taken == {"a", "b"}
         bench.restart()
@@ -314,7 +314,7 @@ class Jobs(Contract):
     # --- ends that are nobody's work ---
 
     def test_expired_jobs_are_never_handed_out(self, bench: Bench) -> None:
-        bench.push("a", custom={"expires_at": text_of(NOW + S)})
+        bench.push("a", custom={"expires_at": format_time(NOW + S)})
         bench.push("b")
         bench.now += S
         assert bench.taken() == "b"
@@ -338,7 +338,7 @@ class Jobs(Contract):
         bench = Bench(open_store, jobs_max=2)
         bench.push("a")
         bench.push("b")
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(RejectedError) as refused:
             bench.push("c")
         assert refused.value.code == "FULL"
         bench.push("a")  # it is there

@@ -13,10 +13,10 @@ from fastcore_services.tasks.control.history import History
 from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Report
 from fastcore_services.tasks.data.server import TaskServer
-from fastcore_services.tasks.metrics import Figures
+from fastcore_services.tasks.metrics import MetricsPublisher
 from fastcore_services.tasks.service import TaskService
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.interface import Rules
+from fastcore_services.tasks.store.interface import StoreRules
 
 NOW = 1_800_000_000_000  # 2027-01-15T08:00:00Z
 
@@ -28,12 +28,12 @@ class ControlPlane:
         assert made is not None
         self.service = TaskService(made)
         self.disk = SimDisk(1)
-        self.store = EmbeddedStore(self.disk, Rules(**rules), NOW, dice=lambda: 0.0, segment_bytes=1 << 20)
+        self.store = EmbeddedStore(self.disk, StoreRules(**rules), NOW, rng=lambda: 0.0, segment_bytes=1 << 20)
         self.service.server = self.server = TaskServer(self.store, clock=lambda: self.now)
         self.service.metrics = Metrics()
-        self.service.figures = Figures(self.store, self.server.demand, self.service.metrics, 5.0)
+        self.service.publisher = MetricsPublisher(self.store, self.server.demand, self.service.metrics, 5.0)
         self.service.history = self.history = History(
-            self.store, self.server.demand, self.server.carrier.lock, self.server.clock
+            self.store, self.server.demand, self.server.executor.lock, self.server.clock
         )
         self.client = falcon.testing.TestClient(create_app(self.service), headers={"Host": "localhost"})
 

@@ -18,15 +18,15 @@ from fastcore.disk import SimDisk
 from fastcore.lsm import StoreError
 from fastcore.reactor import WriteState
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.data.connection import Peer
+from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.interface import Filter, Rules
+from fastcore_services.tasks.store.interface import Filter, StoreRules
 from tests.support.models.tasks_clients import Client, Producer, Worker, pausing
 from tests.support.models.tasks_history import Recorder, Verdict, check, read
 
 NOW = 1_800_000_000_000
-RULES = Rules(crashes_max=1_000_000, worker_timeout=60_000)
+RULES = StoreRules(crashes_max=1_000_000, worker_timeout=60_000)
 FAULTS: dict[str, dict[str, Any]] = {
     "power": {},
     "full disk": {"capacity": 4_000_000},
@@ -48,8 +48,8 @@ class Line:
         self.down: deque[bytes] = deque()
         self.closed = False
         self.end = End(self)
-        self.peer = Peer(server)
-        server.peers.add(self.peer)
+        self.peer = ClientConnection(server)
+        server.clients.add(self.peer)
         self.peer.connection_made(self)  # type: ignore[arg-type]
 
     @property
@@ -164,7 +164,7 @@ class Simulation:
             self.disk.faults(self.dice.randrange(1 << 30), **self.fault, crash_at=self.dice.randrange(50, 1500))
             for _ in range(STEPS):
                 self._step()
-                if self.server.carrier.failed:
+                if self.server.executor.failed:
                     break
             self._stop()
             self._start()
@@ -178,20 +178,20 @@ class Simulation:
 
     def _start(self) -> None:
         self.disk.faults()
-        self.store = Store(self.disk, RULES, self.now, dice=self.dice.random, segment_bytes=1 << 20)
+        self.store = Store(self.disk, RULES, self.now, rng=self.dice.random, segment_bytes=1 << 20)
         self.server = TaskServer(self.store, clock=lambda: self.now)
         self.server.start(None, [])  # type: ignore[arg-type]
         self._up.set()
 
     def _stop(self) -> None:
         self._up.clear()
-        if self.server.carrier.failed or self.dice.random() < 0.7:
+        if self.server.executor.failed or self.dice.random() < 0.7:
             self.counts["killed"] += 1
             self.disk.crash()
             for line in self._lines:
                 line.closed = True
                 line.up.clear()
-            self.server.carrier.stop()
+            self.server.executor.stop()
         else:
             self.counts["stopped"] += 1
             self.server.stop()
@@ -252,7 +252,7 @@ class Simulation:
         self.now += ms
         later, self._later = self._later, gevent.event.Event()
         later.set()
-        self.server.carrier.came()
+        self.server.executor.wake()
 
     def _kill_worker(self) -> None:
         number, (worker, greenlet) = self.dice.choice(

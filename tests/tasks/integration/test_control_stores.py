@@ -74,7 +74,7 @@ def test_later_step_of_a_chain_is_pending(broker: BrokerProcess) -> None:
     last = {"jid": "last", "jobtype": "t", "args": []}
     broker.post("/jobs", {**last, "jid": "first", "custom": {"then": [last]}})
     assert broker.get("/jobs/last") == {"jid": "last", "state": "pending", "waits_for": "first"}
-    assert broker.get("/why?jid=last")["reasons"] == ["it is a workflow step that waits for first"]
+    assert broker.get("/why?jid=last")["reasons"] == ["the job is a workflow step that waits for first"]
     with pytest.raises(urllib.error.HTTPError, match="409"):
         broker.post("/jobs/last/cancel", {})
     broker.ask("DELETE", "/jobs/first")
@@ -127,7 +127,7 @@ def test_hostile_values_do_not_affect_the_store(broker: BrokerProcess) -> None:
             try:
                 peer.ask(verb, argument)
             except OSError as error:
-                if not str(error).startswith("ERR") or "in its log" in str(error):
+                if not str(error).startswith("ERR") or "internal error" in str(error):
                     failures.append((request[:40], str(error)[:100]))
         assert failures == []
         with pytest.raises(OSError, match="queue name must"):

@@ -72,13 +72,13 @@ def test_queues_are_shown_and_paused(browser: Browser, broker: BrokerProcess) ->
     browser.click("Resume")
     eventually(lambda: not broker.get("/queues/mail")["paused"])
     browser.click("mail")
-    browser.wait_for("the oldest has waited")
+    browser.wait_for("oldest job age")
     eventually(lambda: browser.run("document.querySelectorAll('.chart path').length") >= 12, "charts")
     browser.click("Limit…")
     browser.run("document.querySelector('[name=concurrency]').focus()")
     browser.type("3")
     browser.press("Enter")
-    browser.wait_for("3 at once")
+    browser.wait_for("3 running max")
     assert broker.get("/queues/mail")["limit"]["concurrency"] == 3
 
 
@@ -95,15 +95,15 @@ def test_dead_jobs_are_looked_at_replayed_and_discarded(browser: Browser, broker
     assert browser.sees("123456789012345678901"), "as it was sent"
     go(browser, "jobs/dead")
     browser.click("Discard all…")
-    browser.wait_for("gone for good")
+    browser.wait_for("permanently deleted")
     assert browser.run("document.activeElement.innerText") == "Cancel", "Enter by mistake does no harm"
     browser.press("Enter")
     eventually(lambda: browser.run("!document.querySelector('dialog')"))
     assert broker.counts()["dead"] == 2
     browser.click("Discard all…")
     browser.click("Discard all", "dialog")
-    browser.wait_for("2 jobs are gone.")
-    browser.wait_for("No job is dead")
+    browser.wait_for("2 jobs discarded.")
+    browser.wait_for("No dead jobs")
     assert broker.counts() == {"ready": 1}
 
 
@@ -120,15 +120,15 @@ def test_a_job_is_pushed_and_found_by_keyboard(browser: Browser, broker: BrokerP
     browser.wait_for("malformed")  # said in the dialog, which stays
     browser.type("]")
     browser.click("Push", "dialog")
-    browser.wait_for("no living worker fetches from its queue")
+    browser.wait_for("no live worker fetches from the queue")
     [job] = broker.get("/jobs?state=ready")
     assert (job["jobtype"], job["arguments"]) == ("paint", '["red"]')
     go(browser, "jobs/dead")
-    browser.wait_for("No job is dead")
+    browser.wait_for("No dead jobs")
     browser.press("/")
     browser.type(job["jid"])
     browser.press("Enter")
-    browser.wait_for("no living worker fetches from its queue")
+    browser.wait_for("no live worker fetches from the queue")
 
 
 @pytest.mark.full
@@ -145,7 +145,7 @@ def test_schedules(browser: Browser, broker: BrokerProcess) -> None:
     browser.wait_for("Pushed as cron-nightly-")
     browser.click("Remove…")
     browser.click("Remove", "dialog")
-    browser.wait_for("No job comes by the clock")
+    browser.wait_for("No schedules yet")
     assert broker.get("/schedules") == [] and broker.counts() == {"ready": 1}
 
 
@@ -195,7 +195,7 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, broker: B
     try:
         for page, text in {
             "queues": "default", "queue/default": "Backlog", "jobs/dead": "no such colour", f"job/{'d' * 200}": "in mix",
-            "workers": "Workers", "schedules": "No job comes",
+            "workers": "Workers", "schedules": "No schedules",
         }.items():  # fmt: skip
             go(browser, page)
             browser.wait_for(text)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from fastcore_services.tasks.store.interface import JobStore, Rules
+from fastcore_services.tasks.store.interface import JobStore, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
 from tests.support.contracts.tasks_bench import Open
@@ -38,9 +38,9 @@ class TestPostgresStore(StoreContract):
         server.forget("fastcore")
         opened: list[PostgresStore] = []
 
-        def open_store(rules: Rules, clock: Callable[[], int]) -> JobStore:
+        def open_store(rules: StoreRules, clock: Callable[[], int]) -> JobStore:
             # However long the first count takes, it is taken for quick, and jobs are counted whenever a test asks.
-            opened.append(PostgresStore(dsn, rules, clock=clock, timer=lambda: 0.0, dice=lambda: 0.0))
+            opened.append(PostgresStore(dsn, rules, clock=clock, timer=lambda: 0.0, rng=lambda: 0.0))
             return opened[-1]
 
         yield open_store

@@ -12,7 +12,7 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.limits import Limit
-from fastcore_services.tasks.store.interface import JobStore, Refused, Rules
+from fastcore_services.tasks.store.interface import JobStore, RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
 from tests.support.contracts.tasks_bench import Bench, S
@@ -38,14 +38,14 @@ class Brokers:
         self._server, self._schema = server, f"brokers{next(numbers)}"
         self.opened: list[PostgresStore] = []
 
-    def _open(self, rules: Rules, clock: Callable[[], int]) -> JobStore:
+    def _open(self, rules: StoreRules, clock: Callable[[], int]) -> JobStore:
         store = PostgresStore(
             self._server.dsn,
             rules,
             schema=self._schema,
             clock=clock,
             timer=lambda: 0.0,
-            dice=lambda: 0.0,
+            rng=lambda: 0.0,
             lease=LEASE * S,
         )
         self.opened.append(store)
@@ -85,7 +85,7 @@ def test_what_one_takes_the_other_gives(brokers: Brokers) -> None:
     assert other.fetch("new") is None
     one.push("a", queue="new")
     assert sooner_or_later(other, "new") == "a" and one.fetch("new") is None
-    with pytest.raises(Refused, match="another worker has the lease"):
+    with pytest.raises(RejectedError, match="another worker holds the lease"):
         one.ack("a")
     other.ack("a")
     assert one.counts() == {}
@@ -97,7 +97,7 @@ def test_who_waits_at_one_hears_what_another_does(brokers: Brokers) -> None:
         bench.later(LEASE / 2)  # it learns that it is not alone
     eventually(lambda: other.store.health()["is_notified"], "it listens")
     woken = threading.Event()
-    other.store.woken = woken.set
+    other.store.on_change = woken.set
     one.push("a", custom={"track": 60})
     assert woken.wait(SECONDS)
     assert sooner_or_later(other) == "a"
@@ -159,7 +159,7 @@ def test_live_worker_keeps_its_job_without_the_connection_that_fetched_it(broker
     if event == "stopped":
         first.store.close()
     elif event == "connection-closed":
-        first.store.left(first.worker, first.now)
+        first.store.disconnect(first.worker, first.now)
     pass_time(150, second, *[first] * (event == "connection-closed"), beating=second)
     assert second.counts() == {"leased": 1}
     second.ack("a")
@@ -172,7 +172,7 @@ def test_worker_without_connections_has_time_to_reconnect(brokers: Brokers) -> N
     for wid in ("returns", "dead"):
         worker = first.join(wid)
         first.taken(worker=worker)
-        first.store.left(worker, first.now)
+        first.store.disconnect(worker, first.now)
     pass_time(15, first, second)
     second.join("returns")
     assert second.counts() == {"leased": 2}
@@ -189,7 +189,7 @@ def test_jobs_return_when_worker_and_broker_die_together(brokers: Brokers) -> No
     pass_time(5, other)
     [job] = other.jobs("ready")
     assert job.crashes == 1
-    with pytest.raises(Refused, match="waits for another worker"):
+    with pytest.raises(RejectedError, match="the job was requeued"):
         killed.ack("a")
 
 

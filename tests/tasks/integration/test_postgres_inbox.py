@@ -11,10 +11,10 @@ import pytest
 
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.store.interface import StoreFailed, Track
+from fastcore_services.tasks.store.interface import StoreUnavailableError, Track
 from fastcore_services.tasks.store.postgres import PostgresStore, lanes
-from fastcore_services.tasks.store.postgres.committer import Turns
-from fastcore_services.tasks.store.postgres.transaction import Turn
+from fastcore_services.tasks.store.postgres.committer import Committer
+from fastcore_services.tasks.store.postgres.transaction import Transaction
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.control_plane import ControlPlane
@@ -262,14 +262,14 @@ def test_refused_job_survives_a_broker_failure_after_any_commit(
         bench.push("a")
         bench.fail(bench.taken(), final=True)
     connection.commit()
-    commit = Turns.commit
+    commit = Committer.commit
 
-    def commit_and_fail(turns: Turns, turn: Turn) -> None:
+    def commit_and_fail(turns: Committer, turn: Transaction) -> None:
         commit(turns, turn)
-        raise StoreFailed
+        raise StoreUnavailableError
 
-    with monkeypatch.context() as patch, pytest.raises(StoreFailed):
-        patch.setattr(Turns, "commit", commit_and_fail)
+    with monkeypatch.context() as patch, pytest.raises(StoreUnavailableError):
+        patch.setattr(Committer, "commit", commit_and_fail)
         bench.later(1)
     bench.restart()
     bench.later(1)

@@ -14,10 +14,10 @@ import msgspec
 import pytest
 
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.store.interface import StoreFailed
+from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import Missed
+from fastcore_services.tasks.store.postgres.pool import ConflictError
 from fastcore_services.tasks.store.postgres.store import now_ms
 from tests.support.contracts.tasks_bench import Bench, S
 from tests.support.postgres_server import PostgresServer
@@ -43,18 +43,18 @@ class Stopped:
         self._db, self._run = bench.store._db, bench.store._db.run  # type: ignore[attr-defined]
         self._held_back: tuple[Any, ...] = ()
         self._db.run = self._hold_back
-        with pytest.raises(StoreFailed, match="stopped"):
+        with pytest.raises(StoreUnavailableError, match="stopped"):
             while True:
                 bench.later(1)
 
     def _hold_back(self, statement: str, *parameters: Any) -> Any:
         if "ticks" in statement:
             self._held_back = (statement, *parameters)
-            raise StoreFailed("stopped")
+            raise StoreUnavailableError("stopped")
         return self._run(statement, *parameters)
 
     def go_on(self) -> None:
-        with pytest.raises(Missed):
+        with pytest.raises(ConflictError):
             self._run(*self._held_back)
         self._db.run = self._run
 

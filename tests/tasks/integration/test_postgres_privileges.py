@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
-from fastcore_services.tasks.store.postgres.pool import Connections
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
@@ -59,7 +59,7 @@ def test_upgrade_revokes_push_from_every_role(
     previous_release = migrations.known_migrations()[:2]
     with monkeypatch.context() as patch:
         patch.setattr(migrations, "known_migrations", lambda: previous_release)
-        migrations.migrate(Connections(server.dsn, "upgraded"))
+        migrations.migrate(ConnectionPool(server.dsn, "upgraded"))
     analyst.execute("SELECT upgraded.push(%s)", [[JOB]])
     open_broker(server, "upgraded").store.close()
     with pytest.raises(psycopg.errors.InsufficientPrivilege):

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.job import read_job
-from fastcore_services.tasks.store.interface import StoreFailed
+from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.migrations import known_migrations
-from fastcore_services.tasks.store.postgres.pool import Connections
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import encode_job
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
@@ -47,23 +47,23 @@ def test_many_brokers_that_come_first(server: PostgresServer) -> None:
 def test_a_newer_schema_is_refused(server: PostgresServer) -> None:
     PostgresStore(server.dsn, schema="newer").close()
     server.run("INSERT INTO newer.migrations (version) VALUES (1000)")
-    with pytest.raises(StoreFailed, match=r"schema 'newer' has version 1000.*Install that version or a later one"):
+    with pytest.raises(StoreUnavailableError, match=r"schema 'newer' has version 1000.*install a newer release"):
         PostgresStore(server.dsn, schema="newer")
 
 
 def test_what_cannot_be_used_says_why(server: PostgresServer) -> None:
-    with pytest.raises(ValueError, match=r"schema: 'a\.b' must be a letter"):
+    with pytest.raises(ValueError, match=r"schema: 'a\.b' must be 1 to 63 letters"):
         PostgresStore(server.dsn, schema="a.b")
-    with pytest.raises(StoreFailed, match="nobody"):
+    with pytest.raises(StoreUnavailableError, match="nobody"):
         PostgresStore(f"{server.dsn} user=nobody")
     server.run("CREATE ROLE strict LOGIN SUPERUSER")
     server.run("ALTER ROLE strict SET default_transaction_isolation = 'serializable'")
-    with pytest.raises(StoreFailed, match="ALTER ROLE"):
+    with pytest.raises(StoreUnavailableError, match="ALTER ROLE"):
         PostgresStore(f"{server.dsn} user=strict")
 
 
 def fails(change: Callable[[], Any]) -> None:
-    with pytest.raises(StoreFailed, match="the database cannot be used: "):
+    with pytest.raises(StoreUnavailableError, match="the database cannot be used: "):
         change()
 
 
@@ -112,12 +112,12 @@ def before_the_answer(bench: Bench, function: str, happen: Callable[[], Any]) ->
 
 def test_jobs_that_were_claimed_and_never_arrived(bench: Bench) -> None:
     def breaks() -> None:
-        raise StoreFailed("the connection broke")
+        raise StoreUnavailableError("the connection broke")
 
     for number in range(3):
         bench.push(str(number))
     before_the_answer(bench, "claim", breaks)
-    with pytest.raises(StoreFailed):
+    with pytest.raises(StoreUnavailableError):
         bench.fetch_many(2)
     assert bench.all_taken() == ["2"]
     bench.later(3)  # The broker looks for such leases when it next renews its membership.
@@ -132,7 +132,7 @@ def test_claim_that_is_resent_keeps_only_the_jobs_that_arrived(bench: Bench) -> 
     def run_twice(statement: str, *parameters: Any) -> Any:
         if "fastcore.claim(" in statement:
             connections.run = run
-            connections.lost_answers += 1
+            connections.lost_results += 1
             run(statement, *parameters)
         return run(statement, *parameters)
 
@@ -146,7 +146,7 @@ def test_claim_that_is_resent_keeps_only_the_jobs_that_arrived(bench: Bench) -> 
 def test_worker_that_leaves_during_its_claim_loses_the_job(bench: Bench) -> None:
     bench.push("a")
     going = bench.join("going")
-    before_the_answer(bench, "claim", lambda: bench.leave(going, gave_notice=True))
+    before_the_answer(bench, "claim", lambda: bench.leave(going, graceful=True))
     bench.fetch(worker=going)
     assert bench.taken() == "a"
 
@@ -156,7 +156,7 @@ def test_worker_gets_no_job_while_it_leaves(bench: Bench) -> None:
     going = bench.join("going")
     bench.taken(worker=going)
     before_the_answer(bench, "change", lambda: bench.fetch_many(2, worker=going))
-    bench.leave(going, gave_notice=True)
+    bench.leave(going, graceful=True)
     assert sorted(bench.all_taken()) == ["a", "b"]
 
 
@@ -179,13 +179,13 @@ def test_upgrade_waits_for_earlier_brokers_and_keeps_their_leases(
     earlier = known_migrations()[:3]
     with monkeypatch.context() as patch:
         patch.setattr(migrations, "known_migrations", lambda: earlier)
-        migrations.migrate(Connections(server.dsn, "earlier"))
+        migrations.migrate(ConnectionPool(server.dsn, "earlier"))
     server.run("SELECT earlier.join('running', 3600000)")
     server.run("INSERT INTO earlier.lanes (queue, priority) VALUES ('default', 128)")
     for wid in ("returns", "dead"):
         job = encode_job(read_job(b'{"jid":"%b","jobtype":"t","args":[]}' % wid.encode(), 0))
         server.run("INSERT INTO earlier.jobs VALUES (1, 0, 1, 1, 1, 'l', false, %s, NULL, %s, %s)", wid, wid, job)
-    with pytest.raises(StoreFailed, match="Stop all of them"):
+    with pytest.raises(StoreUnavailableError, match="Stop all of them"):
         PostgresStore(server.dsn, schema="earlier")
     assert server.run("SELECT max(version) FROM earlier.migrations") == [(3,)]
     server.run("UPDATE earlier.brokers SET lost = 1")  # An earlier broker does this when it stops.

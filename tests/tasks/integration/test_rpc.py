@@ -130,12 +130,12 @@ def test_backoffs(client: Client, backoff: dict[str, Any], kept: dict[str, Any])
         ({"args": b"[1], 2"}, "args: .*trailing"),
         ({"args": b'["\xff"]'}, "args: not UTF-8"),
         ({"args": b"{}"}, "Expected `array`"),
-        ({"args_list": [2**53 + 1]}, "args_list cannot say"),
-        ({"args_list": [float("inf")]}, "args_list cannot say"),
+        ({"args_list": [2**53 + 1]}, "args_list cannot represent"),
+        ({"args_list": [float("inf")]}, "args_list cannot represent"),
         ({"custom": b"[]"}, "custom: Expected `object`"),
-        ({"backoff": {"max_age": {"seconds": 1}}}, "backoff: say which"),
+        ({"backoff": {"max_age": {"seconds": 1}}}, "backoff: the kind must be set"),
         ({"priority": 256}, "priority"),
-        ({"expires_at": {"seconds": 1 << 50}}, "a time lies between"),
+        ({"expires_at": {"seconds": 1 << 50}}, "a timestamp must be between"),
         ({"args": b'["' + b"x" * (1 << 20) + b'"]'}, "too long"),
         ({"id": "a\r\nFLUSH"}, "printable"),
     ],
@@ -160,7 +160,7 @@ def test_each_refusal_has_its_status(client: Client) -> None:
     with pytest.raises(Refused, match="ALREADY_EXISTS REASON_NOT_UNIQUE"):
         client.enqueue("b", **once)
     with pytest.raises(Refused, match="NOT_FOUND REASON_NOT_FOUND"):
-        client.call("Queue/GetJob", id="never came")
+        client.call("Queue/GetJob", id="never enqueued")
     many = client.call("Queue/EnqueueMany", jobs=[{"job_type": "t"}] * 5001)
     assert len(many["ids"]) == len(set(many["ids"])) == 5001
     assert {refused["reason"] for refused in many["refused"]} == {"REASON_FULL"} and len(many["refused"]) == 2

@@ -17,7 +17,7 @@ from fastcore.tasks import App, TasksError, Unavailable
 from fastcore.tasks.client import Client
 from fastcore.tasks.testing import work
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
-from fastcore_services.tasks.store.postgres.pool import Connections
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
@@ -169,7 +169,7 @@ def test_expired_receipts_and_idempotency_keys_are_deleted(
 
 
 def test_upgrade_keeps_the_grant_on_push(server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    db, known = Connections(server.dsn, "granted"), migrations.known_migrations()
+    db, known = ConnectionPool(server.dsn, "granted"), migrations.known_migrations()
     with monkeypatch.context() as patched:
         patched.setattr(migrations, "known_migrations", lambda: known[:3])
         migrations.migrate(db)

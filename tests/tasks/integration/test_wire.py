@@ -15,7 +15,7 @@ import pytest
 import trustme
 
 from fastcore.tasks.client import Client
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.core.timestamps import format_time
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess, Peer
@@ -111,12 +111,12 @@ def test_a_fetch_waits_for_a_job_and_no_longer_than_two_seconds(broker: BrokerPr
         assert [json.loads(reply)["jid"] for reply in replies if reply is not None] == ["a"]
         # The embedded store serves the longest-waiting fetch. On PostgreSQL, both fetches claim concurrently.
         assert replies[0] is not None or "store: postgresql" in broker.file.read_text()
-        producer.push("b", queue="q", at=text_of(int(time.time() * 1000) + 300))
+        producer.push("b", queue="q", at=format_time(int(time.time() * 1000) + 300))
         assert second.fetch("q") is not None
         # A queue that is paused with a job in it does not hide when another's is due.
         producer.push("held", queue="paused")
         assert producer.ask("QUEUE", "PAUSE paused") == "OK"
-        producer.push("c", queue="q", at=text_of(int(time.time() * 1000) + 300))
+        producer.push("c", queue="q", at=format_time(int(time.time() * 1000) + 300))
         [job] = json.loads(second.ask("FETCHB", {"queues": ["paused", "q"], "wait": LONG_FETCH_SECONDS}))
         assert job["jid"] == "c"
 
@@ -144,12 +144,12 @@ def test_pipelined_requests_are_answered_in_order(broker: BrokerProcess) -> None
         ('PUSH {"jid":"x","jobtype":"t","args":["\\xff"]}', "invalid escaped"),
         ('PUSH {"jid":"x","jobtype":"t","args":5}', "Expected `array`.*args"),
         ("PUSHB {}", "Expected `array`"),
-        ("FETCH q", "say HELLO with a wid"),
+        ("FETCH q", "HELLO must include a wid"),
         ("ACK {}", "missing required field `jid`"),
-        ('BEAT {"wid":"nobody"}', "say HELLO again"),
-        ("QUEUE PAUSE", "names of queues"),
+        ('BEAT {"wid":"nobody"}', "send HELLO again"),
+        ("QUEUE PAUSE", "followed by queue names"),
         ("QUEUE BREAK q", "PAUSE, RESUME, REMOVE"),
-        ('MUTATE {"cmd":"eat","target":"dead"}', "takes cmd"),
+        ('MUTATE {"cmd":"eat","target":"dead"}', "cmd must be one of"),
         ('MUTATE {"cmd":"kill","target":"dead","filter":5}', r"Expected `object.*filter"),
         ("DANCE", "unknown command DANCE"),
         ("", "unknown command"),
@@ -293,13 +293,13 @@ def test_the_control_plane_takes_jobs_and_tells(broker: BrokerProcess) -> None:
     with broker.connect("w") as peer:
         peer.send("FETCH", "q")
         assert broker.post("/jobs", {"jid": "a", "jobtype": "t", "args": [], "queue": "q"}) == {
-            "taken": 1,
+            "created": 1,
             "jids": ["a"],
             "errors": {},
         }
         assert json.loads(peer.answer())["jid"] == "a"
     told = broker.post("/jobs", [{"jid": "b", "jobtype": "t", "args": []}, {"jid": "c"}])
-    assert told["taken"] == 1 and "jobtype" in told["errors"]["1"]
+    assert told["created"] == 1 and "jobtype" in told["errors"]["1"]
     for wrong in ({"jid": "c"}, 5):
         with pytest.raises(urllib.error.HTTPError, match="400"):
             broker.post("/jobs", wrong)
@@ -317,7 +317,7 @@ def test_everything_is_there_after_a_stop_and_after_a_kill(start: Callable[..., 
     with broker.connect("w") as peer:
         for jid in "abcd":
             peer.push(jid)
-        peer.push("later", at=text_of(int(time.time() * 1000) + 3_600_000))
+        peer.push("later", at=format_time(int(time.time() * 1000) + 3_600_000))
         first, second = peer.fetch(), peer.fetch()
         assert first is not None and second is not None
         assert peer.ask("ACK", {"jid": first["jid"]}) == "OK"

@@ -24,9 +24,9 @@ def jids(plane: ControlPlane, path: str) -> list[str]:
 
 def test_one_job_and_many(plane: ControlPlane) -> None:
     made = plane.ask("POST", "/jobs", {"jobtype": "t", "args": [1]}).json
-    assert made["taken"] == 1 and re.fullmatch("[0-9a-f]{24}", made["jids"][0])
+    assert made["created"] == 1 and re.fullmatch("[0-9a-f]{24}", made["jids"][0])
     told = plane.ask("POST", "/jobs", [{"jid": "a", "jobtype": "t", "args": []}, {"jid": "b"}, 5]).json
-    assert (told["taken"], told["jids"]) == (1, ["a", None, None])
+    assert (told["created"], told["jids"]) == (1, ["a", None, None])
     assert "jobtype" in told["errors"]["1"] and "object" in told["errors"]["2"]
     assert jids(plane, "/jobs?state=ready") == [made["jids"][0], "a"]
 
@@ -44,7 +44,7 @@ def test_numbers_stay_as_they_were_sent(plane: ControlPlane) -> None:
         (b'{"jid":"a"}', "jobtype"),
         (b'{"jobtype":"t","args":5}', r"\$\.args"),
         (b'{"jobtype":"t","args":[],"custom":{"priority":999}}', r"\$\.custom\.priority"),
-        (b'{"jobtype":"t","args":["\xff"]}', "byte 24 of the body is no UTF-8"),
+        (b'{"jobtype":"t","args":["\xff"]}', "the request body has invalid UTF-8 at byte 24"),
         (b"[1,", "truncated"),
         (b"", "truncated"),
         (json.dumps([{}] * 1001).encode(), "at most 1000 jobs"),
@@ -112,7 +112,7 @@ def test_a_search_goes_on_in_pieces(plane: ControlPlane, monkeypatch: pytest.Mon
         plane.push(f"j{number}")
     plane.push("last", jobtype="rare")
     assert jids(plane, "/jobs?state=ready&jobtype=rare") == ["last"]
-    monkeypatch.setattr(store_access, "SECONDS", 1e-9)
+    monkeypatch.setattr(store_access, "TIME_BUDGET_SECONDS", 1e-9)
     answer = plane.ask("GET", "/jobs?state=ready&jobtype=rare")
     assert answer.json == [] and "after=" in answer.headers["link"]
 
@@ -125,7 +125,7 @@ def test_a_job_whole(plane: ControlPlane) -> None:
     assert plane.take() == "a/b"
     plane.store.progress("a/b", 40, "half", plane.now)
     told = plane.get("/jobs/a%2Fb")
-    assert (told["state"], told["args"], told["custom"]["tenant"], told["more"]) == (
+    assert (told["state"], told["args"], told["custom"]["tenant"], told["extra_fields"]) == (
         "leased",
         [{"x": 1}],
         5,
@@ -180,8 +180,8 @@ def test_dead_jobs_are_replayed_and_purged_by_filter(plane: ControlPlane, monkey
         plane.bury(f"b{number}", jobtype="b", queue="q")
     chosen: dict[str, Any] = {"state": "dead", "jobtype": "a"}
     assert plane.ask("POST", "/bulk/retry", {**chosen, "jids": ["a1", "b1"]}).json == {"changed": 1, "after": None}
-    monkeypatch.setattr(store_access, "SECONDS", 1e-9)
-    monkeypatch.setattr(job_actions, "AT_ONCE", 3)
+    monkeypatch.setattr(store_access, "TIME_BUDGET_SECONDS", 1e-9)
+    monkeypatch.setattr(job_actions, "CHUNK_SIZE", 3)
     first = plane.ask("POST", "/bulk/retry", chosen).json
     assert first["changed"] == 3 and first["after"]
     second = plane.ask("POST", "/bulk/retry", {**chosen, "after": first["after"]}).json

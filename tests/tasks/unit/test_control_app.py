@@ -138,7 +138,7 @@ def test_figures() -> None:
     plane.now += 500
     plane.fail("a")
     plane.take("q")
-    plane.store.left(plane.store.workers.by_wid["w"], plane.now)
+    plane.store.disconnect(plane.store.workers.by_wid["w"], plane.now)
     plane.store.remove_queues(["q"])
     found = figures(plane)
     assert found["fastcore_tasks_service_seconds_sum q"] == pytest.approx(0.5, rel=0.01)

@@ -10,13 +10,13 @@ from tests.support.tasks.control_plane import ControlPlane
 def plane() -> ControlPlane:
     made = ControlPlane()
     made.push("first", queue="a")
-    made.history.look()
+    made.history.sample()
     return made
 
 
 def later(plane: ControlPlane, seconds: float) -> None:
     plane.now += int(seconds * 1000)
-    plane.history.look()
+    plane.history.sample()
 
 
 def test_a_row_is_what_there_is_and_what_came_since_the_last(plane: ControlPlane) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from fastcore.tasks import App, IdInUse, Job, ManyRefused, Refused, Snooze, chain, chord, current, group
 from fastcore_services.tasks.control import idempotency
-from fastcore_services.tasks.store.interface import StoreFailed
+from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.testing import Broker
 from tests.support.tasks.control_plane import ControlPlane
 
@@ -161,7 +161,7 @@ def test_plain_duplicates_are_reported_to_clients_that_know_the_extensions(broke
 
 
 def test_faktory_client_sees_an_error_only_if_work_would_be_lost(broker: Broker) -> None:
-    broker._peer.knows_extensions = False
+    broker._client.supports_extensions = False
     a = {"jid": "a", **JOB}
     assert [push(broker, "PUSH", a), push(broker, "PUSH", a), push(broker, "PUSHB", [a])] == [b"OK", b"OK", {}]
     broker.fetch(["default"])
@@ -198,7 +198,7 @@ def ready(plane: ControlPlane) -> int:
 
 def test_http_response_lists_duplicates(plane: ControlPlane) -> None:
     response = plane.ask("POST", "/jobs", [{"jid": jid, **JOB} for jid in "aba"]).json
-    assert response == {"taken": 2, "jids": ["a", "b", "a"], "errors": {}, "duplicates": [2]}
+    assert response == {"created": 2, "jids": ["a", "b", "a"], "errors": {}, "duplicates": [2]}
 
 
 @pytest.mark.parametrize("remedy", ["retry", "delete"])
@@ -210,7 +210,7 @@ def test_dead_id_can_run_after_the_remedy_in_the_error(plane: ControlPlane, reme
         plane.ask("POST", "/jobs/invoice-7/retry", {})
     else:
         plane.ask("DELETE", "/jobs/invoice-7")
-        assert plane.ask("POST", "/jobs", {"jid": "invoice-7", **JOB}).json["taken"] == 1
+        assert plane.ask("POST", "/jobs", {"jid": "invoice-7", **JOB}).json["created"] == 1
     assert plane.take() == "invoice-7"
 
 
@@ -229,7 +229,7 @@ def test_idempotency_key_replays_the_response_until_it_expires(plane: ControlPla
 def test_idempotency_key_is_bound_to_one_request(plane: ControlPlane) -> None:
     post(plane, JOB)
     assert post(plane, JOB | {"args": [1]}).status_code == post(plane, JOB, path="/batches").status_code == 422
-    assert post(plane, JOB | {"args": [1]}, "new key").json["taken"] == 1
+    assert post(plane, JOB | {"args": [1]}, "new key").json["created"] == 1
     assert [post(plane, JOB, key).status_code for key in ("", '""', "x" * 256, "é")] == [400] * 4
     assert ready(plane) == 2
 
@@ -256,7 +256,7 @@ def test_request_to_a_full_queue_can_be_retried_with_its_key() -> None:
     plane.push("a")
     assert post(plane, JOB).status_code == 507
     plane.done(plane.take())
-    assert post(plane, JOB).json["taken"] == 1
+    assert post(plane, JOB).json["created"] == 1
 
 
 @pytest.mark.parametrize("body", [JOB, {"jid": "a", **JOB}], ids=["random id", "chosen id"])
@@ -267,16 +267,16 @@ def test_retry_after_a_crash_before_the_response_creates_no_second_job(
 
     def crash_on_response(key: str, expected: bytes | None, *rest: Any) -> Any:
         if expected is not None:
-            raise StoreFailed("killed")
+            raise StoreUnavailableError("killed")
         return swap(key, expected, *rest)
 
     with monkeypatch.context() as patched:
         patched.setattr(plane.store, "swap_idempotency_record", crash_on_response)
-        patched.setattr(plane.server.carrier, "fail", lambda why: None)
+        patched.setattr(plane.server.executor, "fail", lambda why: None)
         assert post(plane, body).status_code == 503
     plane.done(jid := plane.take())
     busy = post(plane, body)
     assert (busy.status_code, busy.headers["Retry-After"]) == (409, "1")
     plane.now += idempotency.LOCK_MS
-    assert post(plane, body).json == {"taken": 1, "jids": [jid], "errors": {}}
+    assert post(plane, body).json == {"created": 1, "jids": [jid], "errors": {}}
     assert ready(plane) == 0

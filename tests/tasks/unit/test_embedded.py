@@ -8,7 +8,7 @@ import pytest
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX
-from fastcore_services.tasks.store.interface import JobStore, Rules, StoreFailed
+from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
 from tests.support.contracts.tasks_bench import NOW, Bench, S
 
 
@@ -18,8 +18,8 @@ def disk() -> SimDisk:
 
 
 def bench_on(disk: SimDisk, dead_days: float = 180) -> Bench:
-    def open_store(rules: Rules, clock: Callable[[], int]) -> JobStore:
-        return EmbeddedStore(disk, rules, clock(), dice=lambda: 0.0, segment_bytes=1 << 20)
+    def open_store(rules: StoreRules, clock: Callable[[], int]) -> JobStore:
+        return EmbeddedStore(disk, rules, clock(), rng=lambda: 0.0, segment_bytes=1 << 20)
 
     return Bench(open_store, dead_days=dead_days)
 
@@ -78,9 +78,9 @@ def test_what_could_not_be_written_has_not_happened(disk: SimDisk) -> None:
         bench.fetch,
         lambda: bench.ack("a"),
         lambda: bench.fail("b"),
-        lambda: bench.store.left(bench.worker, bench.now),
+        lambda: bench.store.disconnect(bench.worker, bench.now),
     ):
-        with pytest.raises(StoreFailed):
+        with pytest.raises(StoreUnavailableError):
             change()
     disk.faults()
     disk.crash()
@@ -97,7 +97,7 @@ def test_a_push_and_the_lease_that_follows_take_one_sync(tmp_path: Path) -> None
     for number in range(10):
         store.sync()
         before = log.stats().log.syncs
-        with store.together():
+        with store.group_commit():
             store.push_text(b'{"jid":"%d","jobtype":"t","args":[]}' % number, NOW)
             assert len(store.claim(worker, ["default"], 1, NOW)) == 1
         store.sync()

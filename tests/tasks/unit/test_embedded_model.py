@@ -10,15 +10,15 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.interface import Filter, Rules
+from fastcore_services.tasks.store.interface import Filter, StoreRules
 
 NOW = 1_800_000_000_000
 JIDS = [f"j{n}" for n in range(8)]
 WIDS = ["w0", "w1", "w2"]
 QUEUES = ["a", "b"]
-RULES = Rules(crashes_max=3, worker_timeout=60_000, jobs_max=6)
+RULES = StoreRules(crashes_max=3, worker_timeout=60_000, jobs_max=6)
 KEY = {"key": "k", "concurrency": 2}
 
 
@@ -35,7 +35,7 @@ class StoreMachine(RuleBasedStateMachine):
         self._open()
 
     def _open(self) -> None:
-        self.store = EmbeddedStore(self.disk, RULES, self.now, dice=lambda: 0.0, segment_bytes=1 << 20)
+        self.store = EmbeddedStore(self.disk, RULES, self.now, rng=lambda: 0.0, segment_bytes=1 << 20)
         self.workers: dict[str, Any] = {}
 
     def _worker(self, wid: str) -> Any:
@@ -58,7 +58,7 @@ class StoreMachine(RuleBasedStateMachine):
         custom = {"priority": priority, "backoff": {"kind": "fixed", "delay": 5}, **({"limit": KEY} if limited else {})}
         told = {"jid": jid, "jobtype": "t", "args": [jid], "queue": queue, "retry": retry, "custom": custom}
         if delay:
-            told["at"] = text_of(self.now + delay)
+            told["at"] = format_time(self.now + delay)
         alive = sum(other["state"] != "dead" for other in self.jobs.values())
         [refused] = self.store.push([read_job(json.dumps(told).encode(), self.now)], self.now)
         if jid in self.jobs:
@@ -171,7 +171,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def leave(self, data: Any) -> None:
         wid = data.draw(st.sampled_from(sorted(self.workers)))
-        self.store.left(self.workers.pop(wid), self.now)
+        self.store.disconnect(self.workers.pop(wid), self.now)
         self._lost(wid)
 
     @rule(seconds=st.sampled_from([0.4, 5, 30, 61]), beating=st.booleans())
@@ -180,7 +180,7 @@ class StoreMachine(RuleBasedStateMachine):
         if beating:
             for worker in self.workers.values():
                 self.store.beat(worker, self.now)
-        dead = [worker.wid for worker in self.store.workers.by_wid.values() if worker.dies <= self.now]
+        dead = [worker.wid for worker in self.store.workers.by_wid.values() if worker.expires_at <= self.now]
         self.store.tick(self.now)
         for wid in dead:
             self.workers.pop(wid, None)

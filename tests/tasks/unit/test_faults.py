@@ -13,7 +13,7 @@ from fastcore.disk import SimDisk
 from fastcore.lsm import DiskFullError
 from fastcore_services.tasks.core.reports import Done, Report
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.endurance import repeatable, seeds
 from tests.support.tasks.simulation import FAULTS, NOW, Simulation
 
@@ -40,7 +40,7 @@ def test_a_full_disk_stops_producers_and_not_workers() -> None:
                 pass
 
     pushed = 0
-    with pytest.raises(Refused, match="free some disk space") as refused:
+    with pytest.raises(RejectedError, match="free some disk space") as refused:
         for pushed in range(10_000):
             store.push_text(b'{"jid":"j%d","jobtype":"t","args":["%b"]}' % (pushed, b"x" * 2000), NOW)
             settle()

@@ -10,8 +10,8 @@ import pytest
 
 from fastcore_services.tasks.core.reports import Released, Report
 from fastcore_services.tasks.data import protocol
-from fastcore_services.tasks.data.greenlet_executor import Greenlets
-from fastcore_services.tasks.data.replies import Later
+from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
+from fastcore_services.tasks.data.replies import DeferredReply
 
 JOB = protocol.bulk(b'{"jid":"a","jobtype":"t","args":[],"custom":{"fencing_token":7}}')
 
@@ -21,11 +21,11 @@ class Asking:
 
     def __init__(self) -> None:
         self.requests = deque([b"FETCHB"])
-        self.busy = self.ended = self.has_left = False
-        self.greeted, self.worker = True, "its worker"
+        self.busy = self.ended = self.disconnect_recorded = False
+        self.authenticated, self.worker = True, "its worker"
         self.heard: list[bytes] = []
 
-    def answer(self, answers: list[bytes]) -> None:
+    def send_replies(self, answers: list[bytes]) -> None:
         self.heard += answers
 
 
@@ -37,7 +37,7 @@ class Store:
         self.before_the_next_turn: Callable[[], None] | None = None
         self.released: list[Released] = []
 
-    def left(self, worker: str, now: int) -> None:
+    def disconnect(self, worker: str, now: int) -> None:
         """It has another connection."""
 
     def report(self, worker: str, report: Report, now: int) -> None:
@@ -60,9 +60,9 @@ class Commands:
         self.claimed = 0
         self.while_it_claims: Callable[[], None] = lambda: None
 
-    def answer_to(self, peer: Asking, request: bytes, now: int) -> Later:
+    def execute(self, peer: Asking, request: bytes, now: int) -> DeferredReply:
         self.goes_on.wait()
-        return Later(3600, self.claim, b"nothing", ("q",))
+        return DeferredReply(3600, self.claim, b"nothing", ("q",))
 
     def claim(self, now: int) -> bytes:
         self.claimed += 1
@@ -73,26 +73,26 @@ class Commands:
 class Broker:
     def __init__(self) -> None:
         self.store, self.commands, self.peer = Store(), Commands(), Asking()
-        self.carrier = Greenlets(self.store, self.commands, lambda: 1000)
+        self.executor = GreenletExecutor(self.store, self.commands, lambda: 1000)
 
     def lose_peer(self) -> None:
         self.peer.ended = True
-        self.carrier.lost(self.peer)
+        self.executor.on_disconnect(self.peer)
 
     def go_on(self) -> None:
         for _ in range(10):
-            self.carrier.came()
+            self.executor.wake()
             gevent.sleep(0)
 
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
     made = Broker()
-    made.carrier.start()
-    made.carrier.has_requests(made.peer)
+    made.executor.start()
+    made.executor.on_requests(made.peer)
     made.go_on()
     yield made
-    made.carrier.stop()
+    made.executor.stop()
 
 
 def test_who_waits_gets_a_job(broker: Broker) -> None:
@@ -141,10 +141,10 @@ def test_waiter_wakes_up_if_the_job_ends_while_the_store_is_read(broker: Broker,
             broker.go_on()
         return b"success" if number > reads_before_the_end else None
 
-    broker.commands.answer_to = lambda *_: read(0) or Later(3600, read, b"working", ids=("a",))
+    broker.commands.execute = lambda *_: read(0) or DeferredReply(3600, read, b"working", ids=("a",))
     broker.commands.goes_on.set()
     broker.peer = Asking()
-    broker.carrier.has_requests(broker.peer)
+    broker.executor.on_requests(broker.peer)
     for _ in range(3):
         broker.go_on()
     assert broker.peer.heard == [b"success"]

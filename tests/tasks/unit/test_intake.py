@@ -9,7 +9,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from fastcore.disk import SimDisk
-from fastcore_services.tasks.core.job import BadJob, Job, read_job
+from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 
 NOW = 1_800_000_000_000
@@ -52,7 +52,7 @@ def taken_by_c(store: EmbeddedStore, text: bytes) -> Job | None:
 def told(job: Job) -> dict[str, Any]:
     """Without what its texts look like: blanks between members may stay or go."""
     members = msgspec.structs.asdict(job)
-    handed = json.loads(job.handed_out(1), parse_float=str, parse_int=str)
+    handed = json.loads(job.to_wire(1), parse_float=str, parse_int=str)
     return {**members, "members": None, "custom": None, "handed": handed}
 
 
@@ -72,7 +72,7 @@ def test_both_make_the_same_of_it(store: EmbeddedStore, job: dict[str, Any], asc
 def test_a_number_that_no_double_holds_is_refused_by_each_way(store: EmbeddedStore, push: str) -> None:
     text = b'{"jid":"huge","jobtype":"t","args":[1e999]}'
     if push == "push_text":
-        with pytest.raises(BadJob, match="out of range"):
+        with pytest.raises(InvalidJobError, match="out of range"):
             store.push_text(text, NOW)
     elif push == "push_texts":
         assert "out of range" in str(store.push_texts([text], NOW))
@@ -119,12 +119,12 @@ def test_arrays(store: EmbeddedStore, jobs: list[dict[str, Any]]) -> None:
     for place, job in enumerate(jobs):
         try:
             good.add(read_job(json.dumps(job).encode(), NOW).jid)
-        except BadJob:
+        except InvalidJobError:
             assert (job["jid"] if isinstance(job["jid"], str) and job["jid"] else str(place)) in errors
-    assert there == good and len(store._held.waiting) == len(good)
+    assert there == good and len(store._memory.waiting) == len(good)
 
 
 @pytest.mark.parametrize("text", [b"", b"{}", b"[", b"[{}", b"[1,]", b"[,1]", b"[1 2]", b"[] x", b"null"])
 def test_what_is_no_array(store: EmbeddedStore, text: bytes) -> None:
-    with pytest.raises(BadJob):
+    with pytest.raises(InvalidJobError):
         store.push_array(text, NOW)

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fastcore_services.tasks.core import chains, retry
-from fastcore_services.tasks.core.job import BadJob, Custom, Failure, Job, likeness, policy, read_job
+from fastcore_services.tasks.core.job import Custom, Failure, InvalidJobError, Job, read_job, retry_policy, unique_key
 from fastcore_services.tasks.core.nesting import NESTING_MAX
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.core.timestamps import format_time
 
 NOW = 1_800_000_000_000
 
@@ -39,17 +39,17 @@ def test_what_is_said() -> None:
     sent = {"queue": "q", "at": "2027-01-15T08:00:05.1239Z", "reserve_for": 90.0, "retry": -1}
     job = read(**sent, created_at="2027-01-01T00:00:00", custom=custom, failure={"old": 1}, state="x")
     assert (job.queue, job.priority, job.reserve, job.retry) == ("q", 0, 90, -1)
-    assert text_of(job.run_at) == "2027-01-15T08:00:05.124Z"
-    assert text_of(job.created) == "2027-01-01T00:00:00.000Z"
-    assert text_of(job.expires or 0) == "2027-01-31T23:00:00.000Z"
+    assert format_time(job.run_at) == "2027-01-15T08:00:05.124Z"
+    assert format_time(job.created) == "2027-01-01T00:00:00.000Z"
+    assert format_time(job.expires or 0) == "2027-01-31T23:00:00.000Z"
     assert len(job.unique) == 16 and job.linked and job.options.unique_until == "start"
     job.failure, job.failures = Failure(NOW, "E", "it broke", ["line"]), 1
-    got = json.loads(job.handed_out(7))
+    got = json.loads(job.to_wire(7))
     assert got["custom"] == {**custom, "fencing_token": 7}
     assert got["failure"] == {
         "retry_count": 0,
-        "failed_at": text_of(NOW),
-        "next_at": text_of(job.run_at),
+        "failed_at": format_time(NOW),
+        "next_at": format_time(job.run_at),
         "message": "it broke",
         "errtype": "E",
         "backtrace": ["line"],
@@ -70,9 +70,9 @@ def test_what_is_said() -> None:
         ({"args": {}}, r"Expected `array`.*\$\.args"),
         ({"args": None}, r"\$\.args"),
         ({"queue": []}, r"\$\.queue"),
-        ({"at": "tomorrow"}, r"time by RFC 3339.*\$\.at"),
+        ({"at": "tomorrow"}, r"RFC 3339 time.*\$\.at"),
         ({"at": 5}, r"\$\.at"),
-        ({"at": "1969-12-31T23:59:59Z"}, "from 1970 on"),
+        ({"at": "1969-12-31T23:59:59Z"}, "not before 1970"),
         ({"retry": "5"}, r"\$\.retry"),
         ({"retry": -2}, r"\$\.retry"),
         ({"retry": True}, r"\$\.retry"),
@@ -89,7 +89,7 @@ def test_what_is_said() -> None:
     ],
 )
 def test_what_is_refused(members: dict[str, Any], said: str) -> None:
-    with pytest.raises(BadJob, match=said):
+    with pytest.raises(InvalidJobError, match=said):
         read(**members)
 
 
@@ -98,13 +98,13 @@ def test_what_is_refused(members: dict[str, Any], said: str) -> None:
     [(b'"args":[1,[1e999]]', "args[1][0]"), (b'"args":[],"custom":{"limit":null,"mine":-1E400}', "custom[...]")],
 )
 def test_a_number_that_no_double_holds(members: bytes, place: str) -> None:
-    with pytest.raises(BadJob, match=re.escape(f"Number out of range - at `$.{place}`")):
+    with pytest.raises(InvalidJobError, match=re.escape(f"Number out of range - at `$.{place}`")):
         read_job(b'{"jid":"a","jobtype":"t",%b}' % members, NOW)
 
 
 @pytest.mark.parametrize("text", [b"null", b"[]", b'"job"', b"{", b'{"jid":"a"}'])
 def test_what_is_no_job(text: bytes) -> None:
-    with pytest.raises(BadJob):
+    with pytest.raises(InvalidJobError):
         read_job(text, NOW)
 
 
@@ -134,7 +134,7 @@ def test_what_is_not_ours_comes_back_as_it_was(args: list[Any], more: dict[str, 
     except UnicodeEncodeError:
         return
     job = msgspec.msgpack.decode(msgspec.msgpack.encode(read_job(sent, NOW)), type=Job)
-    got = json.loads(job.handed_out(token))
+    got = json.loads(job.to_wire(token))
     assert got["args"] == args
     assert got["custom"] == {**told.get("custom", {}), "fencing_token": token}
     assert all(got[name] == value for name, value in more.items())
@@ -142,12 +142,17 @@ def test_what_is_not_ours_comes_back_as_it_was(args: list[Any], more: dict[str, 
 
 def test_numbers_arrive_as_they_were_written() -> None:
     job = read_job(b'{"jid":"a","jobtype":"t","args":[1e308,0.10,123456789012345678901234567890]}', NOW)
-    assert b"[1e308,0.10,123456789012345678901234567890]" in job.handed_out(1)
+    assert b"[1e308,0.10,123456789012345678901234567890]" in job.to_wire(1)
 
 
 def test_likeness() -> None:
-    assert likeness("t", "q", [{"a": 1, "b": 2}]) == likeness("t", "q", [{"b": 2, "a": 1}])
-    different = [likeness("t", "q", [1]), likeness("t", "q", ["1"]), likeness("t", "r", [1]), likeness("u", "q", [1])]
+    assert unique_key("t", "q", [{"a": 1, "b": 2}]) == unique_key("t", "q", [{"b": 2, "a": 1}])
+    different = [
+        unique_key("t", "q", [1]),
+        unique_key("t", "q", ["1"]),
+        unique_key("t", "r", [1]),
+        unique_key("u", "q", [1]),
+    ]
     assert len(set(different)) == 4
     key = {"unique_for": 5, "unique_key": "k"}
     assert read(args=[1], custom=key).unique == read(args=[2], custom=key).unique != read(args=[1]).unique
@@ -158,17 +163,17 @@ def test_a_chain_hands_on_what_is_left_and_the_result() -> None:
         msgspec.Raw(b'{"jobtype":"b","args":[1],"custom":{"takes_result":true}}'),
         msgspec.Raw(b'{"jid":"c","jobtype":"c","args":[]}'),
     ]
-    second = json.loads(chains.following(then, b'{"x":1}'))
+    second = json.loads(chains.next_step(then, b'{"x":1}'))
     assert (second["jobtype"], second["args"], len(second["jid"])) == ("b", [{"x": 1}, 1], 24)
     [third] = second["custom"]["then"]
-    assert json.loads(chains.following([msgspec.Raw(json.dumps(third).encode())], b"5"))["args"] == []
+    assert json.loads(chains.next_step([msgspec.Raw(json.dumps(third).encode())], b"5"))["args"] == []
 
 
 # --- how long failures wait ---
 
 
 def policy_of(told: Any) -> retry.Policy:
-    return policy(read(custom={"backoff": told}))
+    return retry_policy(read(custom={"backoff": told}))
 
 
 @pytest.mark.parametrize(
@@ -214,7 +219,7 @@ def test_jitter_is_full_and_nothing_is_endless() -> None:
     ],
 )
 def test_bad_policies(told: Any, said: str) -> None:
-    with pytest.raises(BadJob, match=said):
+    with pytest.raises(InvalidJobError, match=said):
         policy_of(told)
 
 
@@ -225,5 +230,5 @@ def test_nesting_limit_is_exact_and_ignores_brackets_in_strings(text: str) -> No
         return b'{"jid":"a","jobtype":"t","note":%b,"args":%b}' % (json.dumps(text).encode(), args)
 
     read_job(job(NESTING_MAX), 0)
-    with pytest.raises(BadJob, match="nested more than"):
+    with pytest.raises(InvalidJobError, match="nested more than"):
         read_job(job(NESTING_MAX + 1), 0)

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.tasks.core.limits import SLICES, Limit, Usage, opens_at, remembered_until, room, start
+from fastcore_services.tasks.core.limits import SLICES, Limit, Usage, available, next_available_at, start, window_end
 
 
 @given(
@@ -18,15 +18,15 @@ def test_no_window_has_more_than_its_rate(rate: int, per: float, steps: list[tup
     started: list[int] = []
     for passed, wanted in steps:
         now += passed
-        free = room(limit, usage, now)
+        free = available(limit, usage, now)
         assert rate - sum(at > now - window - late for at in started) <= free
         assert free <= rate - sum(at > now - window for at in started)
         for _ in range(min(free, wanted)):
             start(limit, usage, now)
             started.append(now)
-        assert room(limit, usage, now) == free - min(free, wanted)
-        opens = opens_at(limit, usage, now)
-        assert opens is not None and room(limit, usage, opens) > 0
-        assert opens == now or room(limit, usage, opens - 1) == 0
-        assert room(limit, usage, max(now, remembered_until(limit, usage))) == rate
+        assert available(limit, usage, now) == free - min(free, wanted)
+        opens = next_available_at(limit, usage, now)
+        assert opens is not None and available(limit, usage, opens) > 0
+        assert opens == now or available(limit, usage, opens - 1) == 0
+        assert available(limit, usage, max(now, window_end(limit, usage))) == rate
         assert len(usage.starts) <= SLICES + 1

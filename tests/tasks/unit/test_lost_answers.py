@@ -13,11 +13,11 @@ from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.reports import Done, Report
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.data.dispatch import Commands
-from fastcore_services.tasks.data.inline_executor import FULL_MS, Turns
+from fastcore_services.tasks.data.dispatch import Dispatcher
+from fastcore_services.tasks.data.inline_executor import DISK_FULL_RETRY_MS, InlineExecutor
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.store.interface import RejectedError
 from tests.support.tasks.simulation import Line
 
 NOW = 1_800_000_000_000
@@ -57,7 +57,7 @@ class Bench:
 
 
 def full(*_: object, **__: object) -> None:
-    raise Refused("FULL", "the disk is full")
+    raise RejectedError("FULL", "the disk is full")
 
 
 @pytest.fixture
@@ -130,8 +130,8 @@ def test_a_connection_that_breaks_behind_an_answer(bench: Bench) -> None:
     assert bench.claim(worker) == ["a"]
     bench.later(S, worker)
     assert bench.claim(worker) == ["b"]
-    bench.store.left(worker, bench.now)
-    bench.store.doubt(worker, "a", bench.now)
+    bench.store.disconnect(worker, bench.now)
+    bench.store.mark_unconfirmed(worker, "a", bench.now)
     bench.later(GRACE, worker)
     assert bench.claim(worker) == ["a"]
 
@@ -147,7 +147,7 @@ def test_the_job_in_the_last_answer_of_a_connection(bench: Bench, sends_epoch: b
         until = time.monotonic() + 20
         while not what():
             assert time.monotonic() < until
-            server.carrier.came()
+            server.executor.wake()
             gevent.sleep(0.001)
 
     def ask(line: Line, request: bytes) -> bytes:
@@ -163,7 +163,7 @@ def test_the_job_in_the_last_answer_of_a_connection(bench: Bench, sends_epoch: b
     assert b'"jid":"b"' in ask(other, b"FETCH")
     assert ask(other, b'BEAT {"wid":"w"}') == b"+OK\r\n"  # it has heard of "b"
     broken.close()
-    await_(lambda: len(server.peers) == 1 and bench.store.workers.by_wid["w"].connections == 1)
+    await_(lambda: len(server.clients) == 1 and bench.store.workers.by_wid["w"].connections == 1)
     for _ in range(2):
         bench.now += GRACE // 2
         ask(other, b'BEAT {"wid":"w"}')
@@ -179,7 +179,7 @@ def test_a_dead_worker_is_found_again_when_the_disk_was_full(bench: Bench, monke
     bench.claim(bench.worker())
     with monkeypatch.context() as patched:
         patched.setattr(bench.store._db, "write", full)
-        with pytest.raises(Refused):
+        with pytest.raises(RejectedError):
             bench.later(GRACE)
     bench.later(1)
     assert bench.store.counts(bench.now)["leased"] == 0
@@ -189,12 +189,12 @@ def test_a_tick_without_room_for_its_job_comes_later(bench: Bench, monkeypatch: 
     schedule = Schedule("s", Raw(b'{"jobtype":"t","args":[]}'), every=3600)
     bench.store.set_schedule(schedule, bench.now)
     due = (NOW // 3_600_000 + 1) * 3_600_000
-    turns = Turns(bench.store, Commands(bench.store, None), lambda: bench.now)  # type: ignore[arg-type]
+    turns = InlineExecutor(bench.store, Dispatcher(bench.store, None), lambda: bench.now)  # type: ignore[arg-type]
     with monkeypatch.context() as patched:
         patched.setattr(bench.store._db, "write", full)
         bench.now = due
-        turns._carry_out(bench.now)
-        assert turns._next_tick() == bench.now + FULL_MS  # it goes on, and is not busy with that alone
-    bench.now += FULL_MS
-    turns._carry_out(bench.now)
+        turns._run_iteration(bench.now)
+        assert turns._next_tick() == bench.now + DISK_FULL_RETRY_MS  # it goes on, and is not busy with that alone
+    bench.now += DISK_FULL_RETRY_MS
+    turns._run_iteration(bench.now)
     assert bench.store.job(f"cron-s-{due // 1000}") is not None

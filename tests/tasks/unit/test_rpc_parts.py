@@ -12,7 +12,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.rpc import DESCRIPTORS, PROTO
-from fastcore_services.tasks.rpc.chunking import filled
+from fastcore_services.tasks.rpc.chunking import split_by_size
 from fastcore_services.tasks.rpc.inbox import BYTES_MAX, Inbox
 from fastcore_services.tasks.rpc.process import server_settings
 from tests.support.processes import ROOT
@@ -40,12 +40,12 @@ def test_the_command_prints_the_proto() -> None:
 
 
 def test_as_many_as_have_room() -> None:
-    assert list(filled([b"aa", b"bbb", b"c", b"dddddddd", b"e"], 9, len)) == [
+    assert list(split_by_size([b"aa", b"bbb", b"c", b"dddddddd", b"e"], 9, len)) == [
         [b"aa", b"bbb", b"c"],
         [b"dddddddd"],
         [b"e"],
     ]
-    assert list(filled([], 9, len)) == []
+    assert list(split_by_size([], 9, len)) == []
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from collections.abc import Callable
 import pytest
 
 from fastcore.tasks.worker.autoscale import CALM_SECONDS, Size
-from fastcore_services.tasks.core.scaling import Average, Load, wanted, workers
+from fastcore_services.tasks.core.scaling import DecayingRate, Load, wanted, workers
 
 START = 1_700_000_000_000  # ms since 1970
 COMES_WITHIN = 2.0  # seconds a new worker takes until it works
@@ -163,7 +163,7 @@ class TestLoad:
         assert workers(wanted([(load, 1) for load in loads], START, 0.0, 5.0), 1) == 1
 
     def test_an_average_forgets(self) -> None:
-        average = Average(10_000)
+        average = DecayingRate(10_000)
         average.add(START, 100)
         assert average.at(START) == 10
         assert average.at(START + 10_000) == pytest.approx(10 / math.e)

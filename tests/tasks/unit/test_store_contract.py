@@ -6,7 +6,7 @@ import pytest
 
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.interface import JobStore, Rules
+from fastcore_services.tasks.store.interface import JobStore, StoreRules
 from tests.support.contracts.tasks_bench import Open
 from tests.support.contracts.tasks_store import StoreContract
 
@@ -17,8 +17,8 @@ class TestEmbeddedStore(StoreContract):
         disk = SimDisk(1)
         opened: list[EmbeddedStore] = []
 
-        def open_store(rules: Rules, clock: Callable[[], int]) -> JobStore:
-            opened.append(EmbeddedStore(disk, rules, clock(), dice=lambda: 0.0))
+        def open_store(rules: StoreRules, clock: Callable[[], int]) -> JobStore:
+            opened.append(EmbeddedStore(disk, rules, clock(), rng=lambda: 0.0))
             return opened[-1]
 
         yield open_store

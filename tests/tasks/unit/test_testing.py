@@ -86,7 +86,7 @@ def test_who_waits_for_a_result_lets_time_pass(app: App, broker: Broker) -> None
 
 def test_a_job_that_nothing_makes_end_says_why(app: App, broker: Broker) -> None:
     handle = app.tasks["look"].options(queue="elsewhere").enqueue()
-    with pytest.raises(RuntimeError, match="no living worker fetches from its queue"):
+    with pytest.raises(RuntimeError, match="no live worker fetches from the queue"):
         handle.get()
     with Broker(app, queues=["elsewhere"]):
         assert app.tasks["look"].options(queue="elsewhere").enqueue().get() == 1

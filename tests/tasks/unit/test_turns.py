@@ -7,8 +7,8 @@ from typing import Any
 import gevent
 import gevent.event
 
-from fastcore_services.tasks.data.inline_executor import Turns
-from fastcore_services.tasks.data.replies import Later
+from fastcore_services.tasks.data.inline_executor import InlineExecutor
+from fastcore_services.tasks.data.replies import DeferredReply
 
 HOUR = 3600.0
 
@@ -19,10 +19,10 @@ class Asking:
     def __init__(self) -> None:
         self.requests = deque([b"FETCHB"])
         self.busy = self.ended = False
-        self.greeted, self.worker = True, None
+        self.authenticated, self.worker = True, None
         self.heard: Any = gevent.event.AsyncResult()
 
-    def answer(self, answers: list[bytes]) -> None:
+    def send_replies(self, answers: list[bytes]) -> None:
         self.heard.set(answers)
 
 
@@ -36,7 +36,7 @@ class Store:
     def next_at(self) -> None:
         return None
 
-    def together(self) -> AbstractContextManager[None]:
+    def group_commit(self) -> AbstractContextManager[None]:
         return nullcontext()
 
     def next_due(self, queues: list[str], now: int) -> int:
@@ -48,16 +48,16 @@ class Store:
 
 
 class Commands:
-    def answer_to(self, peer: Asking, request: bytes, now: int) -> Later:
-        return Later(HOUR, lambda now: b"the job", b"nothing", ("q",))
+    def execute(self, peer: Asking, request: bytes, now: int) -> DeferredReply:
+        return DeferredReply(HOUR, lambda now: b"the job", b"nothing", ("q",))
 
 
 def test_a_job_that_becomes_due_during_a_turn_is_handed_out_by_the_next() -> None:
     store, peer = Store(), Asking()
-    turns = Turns(store, Commands(), lambda: store.now)
+    turns = InlineExecutor(store, Commands(), lambda: store.now)
     turns.start()
     try:
-        turns.has_requests(peer)
+        turns.on_requests(peer)
         assert peer.heard.get(timeout=10) == [b"the job"]
     finally:
         turns.stop()

@@ -1,4 +1,4 @@
-"""How many workers queues need, from what is seen of them once a second: the answer to SCALE, and a figure."""
+"""Estimates how many workers each queue needs, for the SCALE command and the `wanted_slots` metric."""
 
 from collections.abc import Collection, Iterable
 from typing import Any
@@ -7,48 +7,54 @@ from msgspec import Struct
 
 from fastcore_services.tasks.core import scaling
 from fastcore_services.tasks.core.scaling import Load
-from fastcore_services.tasks.store.interface import QueueFigures
+from fastcore_services.tasks.store.interface import QueueStats
 
 
-class Seen(Struct):
-    here: int
-    """Jobs that could run or do."""
+class QueueSample(Struct):
+    """A queue's job counts at the time of one sample."""
+
+    active: int
+    """Number of ready or leased jobs."""
     leased: int
     ended: int
 
 
-class Demand:
+class DemandEstimator:
+    """Tracks the load of every queue from periodic samples of its statistics."""
+
     def __init__(self) -> None:
         self._loads: dict[str, Load] = {}
-        self._seen: dict[str, Seen] = {}
+        self._samples: dict[str, QueueSample] = {}
 
-    def look(self, now: int, queues: Iterable[QueueFigures]) -> None:
-        """What came and went since the last look."""
-        found = {}
+    def sample(self, now: int, queues: Iterable[QueueStats]) -> None:
+        """Update each queue's load with the arrivals, starts and completions since the previous sample."""
+        samples = {}
         for queue in queues:
-            seen = found[queue.name] = Seen(queue.ready + queue.leased, queue.leased, queue.done + queue.failed)
-            before = self._seen.get(queue.name, seen)
+            sample = samples[queue.name] = QueueSample(
+                queue.ready + queue.leased, queue.leased, queue.done + queue.failed
+            )
+            previous = self._samples.get(queue.name, sample)
             load = self._loads.setdefault(queue.name, Load())
-            ended = seen.ended - before.ended
-            if (came := seen.here - before.here + ended) > 0:
-                load.arrived(now, came)
-            if (started := seen.leased - before.leased + ended) > 0:
+            ended = sample.ended - previous.ended
+            if (arrived := sample.active - previous.active + ended) > 0:
+                load.arrived(now, arrived)
+            if (started := sample.leased - previous.leased + ended) > 0:
                 load.started(now, started)
             if ended > 0:
                 load.finished(now, queue.service_seconds, ended)
-        self._seen = found
-        for name in self._loads.keys() - found.keys():
+        self._samples = samples
+        for name in self._loads.keys() - samples.keys():
             del self._loads[name]
 
-    def slots(self, queues: Collection[QueueFigures], now: int, wait: float) -> float:
-        """How many of their jobs must run at a time, so that 19 of 20 wait no longer than `wait` seconds."""
+    def slots(self, queues: Collection[QueueStats], now: int, wait: float) -> float:
+        """Return the concurrency needed for 95% of the queues' jobs to wait at most `wait` seconds."""
         known = [queue for queue in queues if queue.name in self._loads]
         oldest = min((queue.oldest for queue in known if queue.oldest is not None), default=now)
         loads = [(self._loads[queue.name], queue.ready) for queue in known]
         return scaling.wanted(loads, now, max(0, now - oldest) / 1000, wait)
 
-    def answer(self, queues: Collection[QueueFigures], now: int, wait: float, slots: int) -> dict[str, Any]:
-        """To SCALE."""
+    def scale_reply(self, queues: Collection[QueueStats], now: int, wait: float, slots: int) -> dict[str, Any]:
+        """Return the SCALE reply for workers that each run `slots` jobs concurrently."""
         loads = [self._loads[queue.name] for queue in queues if queue.name in self._loads]
         arrivals = sum(load.arrivals(now) for load in loads)
         work = sum(load.arrivals(now) * load.service(now) for load in loads)

@@ -1,4 +1,4 @@
-"""Settings of the task queue, and how they are loaded."""
+"""Configuration schema and loader of the task queue."""
 
 import importlib.util
 from collections.abc import Iterator, Mapping
@@ -20,9 +20,9 @@ CONFIG_VARIABLE = "FASTCORE_TASKS_CONFIG"
 SCHEMES = ("postgresql://", "postgres://")
 
 
-def _longer_than_a_fetch(milliseconds: int) -> int:
+def _check_worker_timeout(milliseconds: int) -> int:
     if milliseconds < 3000:
-        raise ValueError("a FETCH that waits takes 2 s: write 3s or more")
+        raise ValueError("must be at least 3s, because a blocking FETCH takes 2s")
     return milliseconds
 
 
@@ -34,13 +34,14 @@ def _store_url(url: SecretStr) -> SecretStr:
 
 class Timeouts(Section):
     hello: Timeout = 5_000
-    """From connecting to HELLO."""
-    worker: Annotated[Timeout, AfterValidator(_longer_than_a_fetch)] = 60_000
-    """A worker of which nothing is heard for so long is taken for dead, and its jobs wait again. Faktory's clients beat
-    every 15 s; a HELLO may name a shorter time. With PostgreSQL, a worker whose connections have all closed has a third
-    of this time, but at least 5 s, to reconnect."""
+    """Time allowed for a new connection to send HELLO."""
+    worker: Annotated[Timeout, AfterValidator(_check_worker_timeout)] = 60_000
+    """A worker that sends nothing for this long is considered dead, and its jobs are requeued. Faktory clients send a
+    heartbeat every 15 s. A worker can request another timeout in HELLO. With PostgreSQL, a worker whose connections
+    have all closed has a third of this time, but at least 5 s, to reconnect.
+    """
     drain: Timeout = 10_000
-    """When stopping: answers that wait for the disk."""
+    """Time allowed at shutdown to sync pending writes and send their replies."""
 
 
 class Limits(Section):
@@ -48,24 +49,31 @@ class Limits(Section):
     """Maximum number of connections to each address of `listen`. Further ones receive `-UNAVAILABLE` and are closed.
     The limit on open files can lower it."""
     line_bytes: Size = 1 << 20
-    """A request, that is a job or a batch of them; longer ones are refused and end their connection."""
+    """Maximum size of a request, such as a job or an array of jobs. A larger request is rejected and its connection is
+    closed.
+    """
     jobs: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 10_000_000
-    """Jobs that wait or are leased; a PUSH beyond it is answered `-FULL`. A waiting one takes up to 110 bytes."""
+    """Maximum number of waiting and leased jobs. Further pushes receive `-FULL`. A waiting job uses up to 110 bytes of
+    memory.
+    """
     receipts: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 10_000_000
     """Maximum number of ended jobs and `Idempotency-Key`s that are remembered for deduplication. At the limit, none is
     forgotten early: new keys, and new jobs that need deduplication, are refused with `-FULL` or 507 until some expire.
     Jobs that were already accepted still add theirs."""
     crashes: Annotated[int, Field(ge=1, le=1000), Whole] = 5
-    """A job whose worker was lost so often while it ran is dead."""
+    """A job is moved to the dead set after its worker has crashed or disconnected this many times while running it."""
     dead_days: Annotated[float, Field(gt=0, le=36_500)] = 180.0
-    """Dead jobs are forgotten after so many days."""
+    """Number of days after which dead jobs are deleted."""
 
 
 class Tasks(Section):
+    renamed_keys = {"wait": "target_wait"}
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
         Address("127.0.0.1", 7419),
     )
-    """Addresses that speak Faktory's protocol: `host:port`, `[ipv6]:port`, `:port` (every interface), `unix:/path`."""
+    """Addresses that serve the Faktory protocol: `host:port`, `[ipv6]:port`, `:port` (every interface),
+    `unix:/path`.
+    """
     control: SocketAddress = Address("127.0.0.1", 7420)
     """Address of the control plane: health, metrics, queues."""
     control_tls: Tls | None = None
@@ -74,45 +82,49 @@ class Tasks(Section):
     """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
     `password` serves as the token for everything but monitoring."""
     control_token_file: str | None = None
-    """File that holds the token, as secret stores mount them."""
+    """File that contains `control_token`, such as a mounted secret."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
-    """Host names the control plane answers to besides its own address and localhost (against DNS rebinding)."""
+    """Host names that the control plane accepts besides its own address and localhost. Prevents DNS rebinding."""
     audit_log: Annotated[str, Field(min_length=1)] = "-"
-    """Who changed what through the control plane: `-` for the log, `off`, or the path of a file that is appended to.
-    One JSON object a line, on the disk before the change is answered."""
+    """Where to record changes made through the control plane: `-` for the server log, `off`, or a file to append to.
+    Each change is one line of JSON, written before the response is sent.
+    """
     data: Annotated[str, Field(min_length=1)] = "var/tasks"
-    """Directory of the jobs; made when it is not there. One broker has it at a time."""
+    """Data directory of the embedded store, created if missing. Only one broker can use it at a time."""
     store: Annotated[SecretStr, AfterValidator(_store_url)] | None = None
-    """`postgresql://user@host/database`: the jobs are there and not in `data`, and any number of brokers may share
-    them. What it leaves out comes from the environment and files of libpq (PGPASSWORD, ~/.pgpass)."""
+    """PostgreSQL URL, such as `postgresql://user@host/database`. If set, jobs are stored in the database instead of
+    `data`, and any number of brokers can share them. Omitted parameters come from libpq's environment variables and
+    files (PGPASSWORD, ~/.pgpass).
+    """
     store_schema: Annotated[str, Field(pattern=r"^[A-Za-z_][A-Za-z0-9_]{0,62}$")] = "fastcore"
-    """Of its tables; made when it is not there."""
+    """PostgreSQL schema for the broker's tables, created if missing."""
     password: SecretStr | None = None
-    """What clients must know; required when `listen` is reachable from other machines."""
+    """Password that clients must authenticate with. Required if `listen` is reachable from other machines."""
     password_file: str | None = None
     """File that holds the password."""
     tls: Tls | None = None
-    """With it all addresses of `listen` speak TLS, but unix sockets: clients say `tcp+tls://`."""
+    """Enables TLS on all TCP addresses in `listen`. Clients then connect with `tcp+tls://`."""
     grpc: Annotated[Grpc, short_for("listen")] = Grpc()
-    """gRPC, by a process beside the broker; an address alone will do."""
+    """Settings of the gRPC server, which runs as a child process. A bare address is short for `listen`."""
     pid_file: str | None = None
     """The master writes its process id here."""
-    wait: Timeout = 5_000
-    """What 19 of 20 jobs may wait for a worker: `fastcore_tasks_wanted_slots` says how many of a queue's must run at a
-    time for that, to whatever starts workers."""
+    target_wait: Timeout = 5_000
+    """Target for the 95th percentile of queue wait time. The metric `fastcore_tasks_wanted_slots` gives autoscalers the
+    concurrency that each queue needs to meet it.
+    """
     idempotency_ttl: Annotated[Duration, Field(ge=1000, le=366 * 86_400_000)] = 86_400_000
     """How long the HTTP API remembers a request's `Idempotency-Key` and its response. From 1s to 366 days."""
     timeouts: Timeouts = Timeouts()
-    """How long is waited for whom."""
+    """Handshake, heartbeat and shutdown timeouts."""
     limits: Limits = Limits()
-    """Bounds, each with what happens beyond it."""
+    """Resource and retention limits."""
 
     def addresses(self) -> tuple[Address, ...]:
         """Return every address that the workers listen on."""
         return (*self.listen, self.control)
 
 
-def _findings(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
+def _validate(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
     has_token = settings.control_token is not None or settings.control_token_file is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
     has_password = settings.password is not None or settings.password_file is not None
@@ -126,15 +138,15 @@ def _findings(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
     if not has_password:
         for number, address in enumerate(settings.listen):
             if not address.is_loopback:
-                message = f"{address} can be reached from other machines, so clients need password or password_file"
+                message = f"{address} is reachable from other machines, so password or password_file must be set"
                 yield ("listen", number), message
     if settings.store is not None and not settings.store.get_secret_value().startswith(SCHEMES):
         yield ("store",), "must begin with postgresql://"
     elif settings.store is not None and importlib.util.find_spec("psycopg") is None:
         yield ("store",), "PostgreSQL requires the package psycopg: pip install 'fastcore-services[postgres]'"
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():
-        yield ("data",), f"{settings.data} is no directory"
+        yield ("data",), f"{settings.data} is not a directory"
 
 
-_settings = ServiceSettings(Tasks, PREFIX, _findings, ("control_token", "password"))
+_settings = ServiceSettings(Tasks, PREFIX, _validate, ("control_token", "password"))
 load_settings, checked = _settings.load, _settings.checked

@@ -1,47 +1,47 @@
-"""The broker's figures for Prometheus."""
+"""The broker's Prometheus metrics."""
 
 import math
 from collections import Counter
 
 from fastcore.metrics import Metrics
-from fastcore_services.tasks.autoscaling import Demand
+from fastcore_services.tasks.autoscaling import DemandEstimator
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.store.interface import STATES, JobStore, QueueFigures
+from fastcore_services.tasks.store.interface import STATES, JobStore, QueueStats
 
 PREFIX = "fastcore_tasks"
 
 COUNTERS = {
-    "pushed": "Jobs taken from producers",
-    "done": "Jobs done",
-    "failed": "Failures that workers reported, or whose time was over",
-    "lost": "Leases that ended because their worker was gone",
+    "pushed": "Jobs enqueued",
+    "done": "Jobs completed successfully",
+    "failed": "Job attempts that failed or whose lease expired",
+    "lost": "Leases that ended because the worker disconnected or timed out",
 }
 
 
-def fetching(workers: list[Worker]) -> Counter[str]:
-    """By queue, how many workers fetch from it and take jobs."""
+def workers_per_queue(workers: list[Worker]) -> Counter[str]:
+    """Return the number of workers that actively fetch from each queue."""
     return Counter(queue for worker in workers if not worker.quiet for queue in worker.queues)
 
 
-class Figures:
-    """Counted by the store, and put into the registry when somebody asks. Of a queue that is gone there is 0."""
+class MetricsPublisher:
+    """Copies the store's statistics into the metrics registry on each scrape. Deleted queues report 0."""
 
-    def __init__(self, store: JobStore, demand: Demand, metrics: Metrics, wait: float):
-        """wait: seconds that jobs may wait."""
+    def __init__(self, store: JobStore, demand: DemandEstimator, metrics: Metrics, wait: float):
+        """Register the metrics. `wait` is the target queue wait time, in seconds."""
         self._store, self._demand, self._metrics, self._wait = store, demand, metrics, wait
-        store.figures.measure_in(metrics)
-        self._told: Counter[tuple[str, str]] = Counter()
+        store.counters.use_registry(metrics)
+        self._published: Counter[tuple[str, str]] = Counter()
         self._labels: set[str] = set()
         self._states = {
-            state: metrics.gauge(f"{PREFIX}_jobs", "Jobs there are, by what they wait for", state=state)
-            for state in STATES
+            state: metrics.gauge(f"{PREFIX}_jobs", "Number of jobs by state", state=state) for state in STATES
         }
-        self._workers = metrics.gauge(f"{PREFIX}_workers", "Workers that are known to live")
-        self._read_only = metrics.gauge(f"{PREFIX}_store_read_only", "1 when the store failed: nothing can be written")
+        self._workers = metrics.gauge(f"{PREFIX}_workers", "Number of live workers")
+        self._read_only = metrics.gauge(f"{PREFIX}_store_read_only", "1 if the store has failed and rejects writes")
 
     def publish(self, now: int, failed: bool) -> None:
-        label_of = self._store.figures.labels
-        queues: dict[str, list[QueueFigures]] = {label: [] for label in self._labels}
+        """Update all metrics from the store. `failed` is whether the store is unusable."""
+        label_of = self._store.counters.labels
+        queues: dict[str, list[QueueStats]] = {label: [] for label in self._labels}
         for queue in self._store.queues(now):
             queues.setdefault(label_of(queue.name), []).append(queue)
         self._labels |= queues.keys()
@@ -49,8 +49,8 @@ class Figures:
             self._count(name, text)
         alive = self._store.list_workers(now)
         workers = Counter(label for worker in alive if not worker.quiet for label in set(map(label_of, worker.queues)))
-        for label, its in queues.items():
-            self._publish(label, its, workers[label], now)
+        for label, stats in queues.items():
+            self._publish(label, stats, workers[label], now)
         for state, number in self._store.counts(now).items():
             self._states[state].set(number)
         self._workers.set(len(alive))
@@ -58,26 +58,26 @@ class Figures:
 
     def _count(self, name: str, text: str) -> None:
         counts = dict.fromkeys(self._labels, 0)
-        for queue, value in getattr(self._store.figures, name).items():
-            label = self._store.figures.labels(queue)
+        for queue, value in getattr(self._store.counters, name).items():
+            label = self._store.counters.labels(queue)
             counts[label] = counts.get(label, 0) + value
         for label, value in counts.items():
-            self._metrics.counter(f"{PREFIX}_{name}_jobs", text, queue=label).inc(value - self._told[name, label])
-            self._told[name, label] = value
+            self._metrics.counter(f"{PREFIX}_{name}_jobs", text, queue=label).inc(value - self._published[name, label])
+            self._published[name, label] = value
 
-    def _publish(self, label: str, queues: list[QueueFigures], workers: int, now: int) -> None:
-        """Of one queue, or of all that are told together."""
+    def _publish(self, label: str, queues: list[QueueStats], workers: int, now: int) -> None:
+        """Set the gauges for one `queue` label, which may aggregate several queues."""
         for state in ("ready", "delayed", "held_back", "leased"):
-            text = "Jobs of a queue: due, waiting for their time, held back by a limit of their own, with workers"
+            text = "Number of jobs in the queue by state: ready, delayed, held_back (by custom.limit) or leased"
             self._set("queue_jobs", text, sum(getattr(queue, state) for queue in queues), queue=label, state=state)
         oldest = min((queue.oldest for queue in queues if queue.oldest is not None), default=now)
-        text = "How long the first due job has waited"
+        text = "Time that the oldest ready job has waited"
         self._set("queue_oldest_seconds", text, max(0, now - oldest) // 1000, queue=label)
-        self._set("queue_paused", "1: its jobs wait", sum(queue.paused for queue in queues), queue=label)
+        self._set("queue_paused", "1 if the queue is paused", sum(queue.paused for queue in queues), queue=label)
         wanted = math.ceil(self._demand.slots(queues, now, self._wait))
-        text = "How many of its jobs must run at a time so that none waits too long"
+        text = "Concurrency that the queue needs to meet target_wait"
         self._set("wanted_slots", text, wanted, queue=label)
-        self._set("queue_workers", "Workers that fetch from it", workers, queue=label)
+        self._set("queue_workers", "Number of workers that fetch from the queue", workers, queue=label)
 
     def _set(self, name: str, text: str, value: int, **labels: str) -> None:
         self._metrics.gauge(f"{PREFIX}_{name}", text, **labels).set(value)

@@ -1,4 +1,4 @@
-"""What the one worker runs: store, broker, raw socket, and the WSGI callable of the control plane."""
+"""The task queue service, which runs the store, the protocol server and the control plane in one process."""
 
 import logging
 import socket
@@ -21,18 +21,18 @@ from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control import create_app
 from fastcore_services.tasks.control.history import History
 from fastcore_services.tasks.data.server import TaskServer, now_ms
-from fastcore_services.tasks.metrics import Figures
+from fastcore_services.tasks.metrics import MetricsPublisher
 from fastcore_services.tasks.rpc.process import GrpcProcess
 from fastcore_services.tasks.store.embedded import EmbeddedStore
-from fastcore_services.tasks.store.interface import JobStore, Rules, StoreFailed
+from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
 
 log = logging.getLogger("fastcore.tasks")
 
-LEAVING_SECONDS = 5.0  # more than it may take a worker to end
+EXIT_GRACE_SECONDS = 5.0  # Time allowed for the previous worker process to exit, beyond its drain timeout.
 
 
 class TaskService:
-    """`fastcore.worker.Service`: started by the worker after fork."""
+    """Implements `fastcore.worker.Service`. The gunicorn worker starts it after forking."""
 
     def __init__(self, settings: Tasks, file: str | None = None, flags: Flags | None = None):
         self.settings, self.file, self.flags = settings, file, flags
@@ -45,9 +45,12 @@ class TaskService:
         self._disk_logger: gevent.Greenlet[..., None] | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        """Ends the process, and with it the master, when the store cannot be used."""
+        """Open the store, start serving, and return the listeners used for the Faktory protocol.
+
+        If the store cannot be opened, the process exits with a boot error, which also stops the gunicorn master.
+        """
         settings, limits = self.settings, self.settings.limits
-        rules = Rules(
+        rules = StoreRules(
             jobs_max=limits.jobs,
             receipts_max=limits.receipts,
             crashes_max=limits.crashes,
@@ -66,41 +69,41 @@ class TaskService:
         )
         worker.tls = control_context(settings.control_tls, worker.region)
         self.metrics = worker.metrics
-        self.figures = Figures(self._store, self.server.demand, worker.metrics, settings.wait / 1000)
+        self.publisher = MetricsPublisher(self._store, self.server.demand, worker.metrics, settings.target_wait / 1000)
         assigned = assign_addresses(listeners, settings.addresses())
-        taken = [sock for sock, address in assigned.items() if address in settings.listen]
+        data_listeners = [sock for sock, address in assigned.items() if address in settings.listen]
         if settings.grpc.listen:
             self.grpc = GrpcProcess(settings, worker.metrics, wsgi_server(worker, reactor))
-        self.server.start(reactor, [*taken, self.grpc.socket] if self.grpc is not None else taken)
-        self.history = History(self._store, self.server.demand, self.server.carrier.lock, self.server.clock)
+        self.server.start(reactor, [*data_listeners, self.grpc.socket] if self.grpc is not None else data_listeners)
+        self.history = History(self._store, self.server.demand, self.server.executor.lock, self.server.clock)
         self.history.start()
         if isinstance(self._store, EmbeddedStore):
             self._disk_logger = background.spawn(log_disk_space, settings.data, self._store.is_disk_full)
-        return taken
+        return data_listeners
 
-    def _open_store(self, rules: Rules, is_first: bool) -> JobStore:
-        """is_first: of this master's workers."""
+    def _open_store(self, rules: StoreRules, is_first: bool) -> JobStore:
+        """Open the configured store, or exit. `is_first` is true for the master's first worker process."""
         settings = self.settings
         try:
             if settings.store is not None:
-                from fastcore_services.tasks.store.postgres import PostgresStore  # psycopg is an extra
+                from fastcore_services.tasks.store.postgres import PostgresStore  # psycopg is an optional dependency.
 
                 return PostgresStore(settings.store.get_secret_value(), rules, schema=settings.store_schema)
             in_thread(durable.make_directory, settings.data)
-            return self._open_folder(rules, 0.0 if is_first else settings.timeouts.drain / 1000 + LEAVING_SECONDS)
+            return self._open_embedded(rules, 0.0 if is_first else settings.timeouts.drain / 1000 + EXIT_GRACE_SECONDS)
         except lsm.LockedError:
             log.critical(DIRECTORY_IN_USE, settings.data)
         except OSError as error:
             log.critical("data: %s: %s", settings.data, error.strerror or error)
         except ImportError as error:
             log.critical("store: %s; pip install 'fastcore-services[postgres]'", error)
-        except StoreFailed as error:
+        except StoreUnavailableError as error:
             log.critical("store: %s", error)
-        sys.exit(Arbiter.WORKER_BOOT_ERROR)  # another try would find the same
+        sys.exit(Arbiter.WORKER_BOOT_ERROR)  # Restarting the worker would fail in the same way.
 
-    def _open_folder(self, rules: Rules, patience: float) -> EmbeddedStore:
-        """patience: seconds for the worker before, which a reload has told to end."""
-        until = time.monotonic() + patience
+    def _open_embedded(self, rules: StoreRules, timeout: float) -> EmbeddedStore:
+        """Open the embedded store, waiting up to `timeout` seconds for the previous process to release its lock."""
+        until = time.monotonic() + timeout
         while True:
             try:
                 return EmbeddedStore(self.settings.data, rules, now_ms())
@@ -115,7 +118,7 @@ class TaskService:
             self.server.stop_accepting()
 
     def drained(self) -> bool:
-        """Connections stay open for as long as workers like: what was answered is on the disk, and that is enough."""
+        """Return True. Acknowledged changes are durable, so shutdown need not wait for clients to disconnect."""
         return True
 
     def stop(self) -> None:
@@ -130,9 +133,11 @@ class TaskService:
             self.grpc.stop()
 
     def reopen_logs(self) -> None:
-        pass  # all of it goes to standard error
+        pass  # All logs go to standard error.
 
 
 class TasksApp(ServiceApp[TaskService]):
+    """The WSGI application that gunicorn loads to run the task queue."""
+
     def __init__(self, settings: Tasks, file: str | None = None, flags: Flags | None = None):
         super().__init__(TaskService(settings, file, flags), create_app)

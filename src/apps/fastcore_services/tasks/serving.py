@@ -1,4 +1,4 @@
-"""How the task queue is started, by the `fastcore` command or by stock gunicorn."""
+"""Startup of the task queue, from the `fastcore` command or from stock gunicorn."""
 
 import functools
 from typing import Any
@@ -14,7 +14,7 @@ from fastcore_services.tasks.service import TasksApp
 
 
 def gunicorn_options(settings: Tasks) -> dict[str, Any]:
-    """gunicorn's settings for these of ours: one worker, for the store is one process's at a time."""
+    """Return gunicorn's options. There is one worker process, because the embedded store cannot be shared."""
     return service_options(
         "tasks",
         settings.addresses(),

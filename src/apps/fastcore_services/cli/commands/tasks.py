@@ -1,4 +1,4 @@
-"""`fastcore tasks`: the task queue in the foreground."""
+"""`fastcore tasks`: run the task queue broker in the foreground."""
 
 import argparse
 
@@ -8,25 +8,26 @@ from fastcore_services.tasks.config import CONFIG_VARIABLE
 from fastcore_services.tasks.serving import SERVICE
 
 EXAMPLES = """\
-  fastcore tasks                                   jobs in var/tasks, Faktory's protocol on 127.0.0.1:7419
-  fastcore tasks --data /srv/tasks                 jobs elsewhere
-  fastcore tasks --store postgresql:///jobs        jobs in a database, which any number of brokers share
-  fastcore tasks -c tasks.yaml --listen :7419      for other machines: needs `password_file` in the file
+  fastcore tasks                                   store jobs in var/tasks and listen on 127.0.0.1:7419
+  fastcore tasks --data /srv/tasks                 use another data directory
+  fastcore tasks --store postgresql:///jobs        store jobs in a database that brokers can share
+  fastcore tasks -c tasks.yaml --listen :7419      accept remote clients (requires `password_file`)
 
-  curl 127.0.0.1:7420/queues                       how long they are        curl '127.0.0.1:7420/why?jid=JID'
-  kill -TERM <pid>                                 stop; what was answered is on the disk"""
+  curl 127.0.0.1:7420/queues                       show queue depths
+  curl '127.0.0.1:7420/why?jid=JID'                explain why a job is not running
+  kill -TERM <pid>                                 stop; acknowledged jobs are already on disk"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "tasks", "Run the task queue, which clients of Faktory can talk to.", EXAMPLES)
-    parser.add_argument("-c", "--config", metavar="FILE", help=f"settings in YAML (or environment {CONFIG_VARIABLE})")
-    parser.add_argument("--data", metavar="DIR", help="where the jobs are (var/tasks)")
-    parser.add_argument("--store", metavar="URL", help="postgresql://user@host/database: jobs there, for many brokers")
+    parser = command(subparsers, "tasks", "Run the Faktory-compatible task queue broker.", EXAMPLES)
+    parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (env: {CONFIG_VARIABLE})")
+    parser.add_argument("--data", metavar="DIR", help="data directory of the embedded store (default: var/tasks)")
+    parser.add_argument("--store", metavar="URL", help="store jobs in PostgreSQL: postgresql://user@host/database")
     parser.add_argument(
         "--listen", metavar="ADDRESS", action="append", help="host:port, [ipv6]:port or unix:/path; may be repeated"
     )
-    parser.add_argument("--control", metavar="ADDRESS", help="address of health, metrics, queues and jobs")
-    parser.add_argument("--grpc", metavar="ADDRESS", help="gRPC as well, as on 127.0.0.1:7421")
+    parser.add_argument("--control", metavar="ADDRESS", help="address of the HTTP API, web UI and metrics")
+    parser.add_argument("--grpc", metavar="ADDRESS", help="also serve gRPC on this address, e.g. 127.0.0.1:7421")
     parser.set_defaults(run=run)
 
 

@@ -1,4 +1,4 @@
-"""`fastcore tasks-grpc`: the task queue's gRPC server by itself, in front of a broker elsewhere."""
+"""`fastcore tasks-grpc`: run a standalone gRPC server in front of a remote broker."""
 
 import argparse
 import os
@@ -13,22 +13,26 @@ from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, CommandError
 
 EXAMPLES = """\
-  fastcore tasks-grpc --proto > fastcore_tasks_v1.proto      what clients are made of
-  fastcore tasks --grpc 127.0.0.1:7421                       a broker that speaks gRPC needs none of the rest
-  fastcore tasks-grpc --broker tcp://10.0.0.5:7419           for this machine
+  fastcore tasks-grpc --proto > fastcore_tasks_v1.proto      export the schema to generate clients
+  fastcore tasks --grpc 127.0.0.1:7421                       alternative: serve gRPC from the broker itself
+  fastcore tasks-grpc --broker tcp://10.0.0.5:7419           serve local clients
   FASTCORE_TASKS_URL=tls://:PASSWORD@queue.example:7419 fastcore tasks-grpc --listen :7421"""
 CONFIG_VARIABLE = "FASTCORE_TASKS_GRPC_CONFIG"
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "tasks-grpc", "Speak gRPC for a task queue that runs elsewhere.", EXAMPLES)
-    parser.add_argument("-c", "--config", metavar="FILE", help=f"settings in YAML (or environment {CONFIG_VARIABLE})")
-    parser.add_argument("--broker", metavar="URL", help="tcp://host:7419, tls:// or unix:// (FASTCORE_TASKS_URL)")
+    parser = command(subparsers, "tasks-grpc", "Run a gRPC front end for a remote task queue broker.", EXAMPLES)
+    parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (env: {CONFIG_VARIABLE})")
     parser.add_argument(
-        "--listen", metavar="ADDRESS", action="append", help="host:port (127.0.0.1:7421); may be repeated"
+        "--broker", metavar="URL", help="broker URL: tcp://host:7419, tls:// or unix:// (env: FASTCORE_TASKS_URL)"
     )
-    parser.add_argument("--control", metavar="ADDRESS", help="the broker's control plane (port 7420 there)")
-    parser.add_argument("--proto", action="store_true", help="print the .proto instead")
+    parser.add_argument(
+        "--listen", metavar="ADDRESS", action="append", help="host:port (default: 127.0.0.1:7421); may be repeated"
+    )
+    parser.add_argument(
+        "--control", metavar="ADDRESS", help="the broker's control plane (default: port 7420 on the broker's host)"
+    )
+    parser.add_argument("--proto", action="store_true", help="print the .proto file and exit")
     parser.set_defaults(run=run)
 
 
@@ -39,7 +43,7 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.proto:
         sys.stdout.write(PROTO.read_text())
         return OK
-    # Only here: neither gRPC nor the SDK is anything to the other commands.
+    # This import is deferred so that other commands do not load gRPC or the SDK.
     from fastcore_services.tasks.rpc.server_config import checked
 
     given = dict(flags(arguments))

@@ -1,4 +1,3 @@
-"""The control plane of the task queue: an API over HTTP for operators, and for producers without another client, and
-the pages that use it."""
+"""The task queue's control plane: an HTTP API for operators and producers, and the web UI."""
 
 from fastcore_services.tasks.control.app import create_app as create_app

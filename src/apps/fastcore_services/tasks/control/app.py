@@ -1,6 +1,6 @@
-"""The Falcon app: health and figures, and the tables of all others."""
+"""Assembles the control plane's Falcon app from its endpoint groups."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import falcon
 import msgspec
@@ -14,28 +14,27 @@ from fastcore_services.common.ui import pages
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.control.batches import BatchViews
 from fastcore_services.tasks.control.idempotency import Idempotency
-from fastcore_services.tasks.control.job_actions import ChangeViews
+from fastcore_services.tasks.control.job_actions import JobActionViews
 from fastcore_services.tasks.control.jobs import JobViews
 from fastcore_services.tasks.control.queues import QueueViews
 from fastcore_services.tasks.control.schedules import ScheduleViews
+from fastcore_services.tasks.control.service_state import ServiceState
 from fastcore_services.tasks.control.statistics import StatisticsViews
-from fastcore_services.tasks.control.store_access import Access, describe_failure
+from fastcore_services.tasks.control.store_access import StoreAccess, describe_failure
 from fastcore_services.tasks.control.workers import WorkerViews
 
-if TYPE_CHECKING:
-    from fastcore_services.tasks.service import TaskService
-
-PRODUCERS = ("/jobs", "/batches", "/batches/{bid}/commit")
-"""What they push is no change of an operator's."""
+PRODUCER_PATHS = ("/jobs", "/batches", "/batches/{bid}/commit")
+"""Producer endpoints, which are excluded from the audit log."""
 
 
-def create_app(service: "TaskService") -> "falcon.App[Any, Any]":
-    access = Access(service)
+def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
+    """Return the WSGI app that serves the HTTP API and web UI of `service`."""
+    access = StoreAccess(service)
     idempotency = Idempotency(access, service.settings.idempotency_ttl)
     endpoints = [
         *QueueViews(access).endpoints,
         *JobViews(access).endpoints,
-        *ChangeViews(access).endpoints,
+        *JobActionViews(access).endpoints,
         *WorkerViews(access).endpoints,
         *ScheduleViews(access).endpoints,
         *BatchViews(access).endpoints,
@@ -44,11 +43,11 @@ def create_app(service: "TaskService") -> "falcon.App[Any, Any]":
     ]
     app = create_control_app(
         "fastcore tasks: control plane",
-        Plane(service, access),
+        BrokerStatus(service, access),
         [idempotency.protect(endpoint) for endpoint in endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(service.settings.password, service.settings.tls),
-        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, exclude=PRODUCERS)],
+        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, exclude=PRODUCER_PATHS)],
     )
     app.resp_options.media_handlers[falcon.MEDIA_JSON] = falcon.media.JSONHandler(dumps=_serialize)
     return app
@@ -59,10 +58,10 @@ def _serialize(media: Any) -> str:
     return mask_secrets(msgspec.json.encode(media).decode())
 
 
-class Plane:
-    """Implements the `Plane` protocol of the shared control plane."""
+class BrokerStatus:
+    """Supplies the broker's readiness, status and metrics to the shared control plane endpoints."""
 
-    def __init__(self, service: "TaskService", access: Access):
+    def __init__(self, service: ServiceState, access: StoreAccess):
         self._service, self._access = service, access
         self.settings, self.started = service.settings, service.started
 
@@ -72,16 +71,16 @@ class Plane:
             return ["the service has not started"]
         return [
             *(["stopping"] if self._service.draining else []),
-            *([describe_failure(server, server.carrier.failed)] if server.carrier.failed else []),
+            *([describe_failure(server, server.executor.failed)] if server.executor.failed else []),
         ]
 
     def status(self) -> dict[str, Any]:
         return {
-            "connections": len(self._access.server.peers),
+            "connections": len(self._access.server.clients),
             "jobs": self._access.read(lambda store, now: store.counts(now)),
         }
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
-        failed = bool(self._access.server.carrier.failed)
-        self._access.read(lambda store, now: self._service.figures.publish(now, failed))
+        failed = bool(self._access.server.executor.failed)
+        self._access.read(lambda store, now: self._service.publisher.publish(now, failed))
         return self._service.metrics.exposition(accept)

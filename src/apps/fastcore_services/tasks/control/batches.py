@@ -1,23 +1,25 @@
-"""Batches: jobs that belong together, and what is pushed when all have run."""
+"""HTTP endpoints for batches: groups of jobs with completion callbacks."""
 
 import falcon
 from msgspec import UNSET, Struct, UnsetType
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.job_schemas import SentJob, check_sent_job
-from fastcore_services.tasks.control.store_access import Access, known, sent
+from fastcore_services.tasks.control.job_schemas import JobRequest, check_job_request
+from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.data.extension_commands import Batch, new_group
-from fastcore_services.tasks.data.protocol import BadRequest
+from fastcore_services.tasks.data.protocol import BadRequestError
 from fastcore_services.tasks.store.interface import JobStore
 
 
-class SentBatch(Struct):
+class BatchRequest(Struct):
+    """The definition of a new batch."""
+
     description: str = ""
-    complete: SentJob | UnsetType = UNSET
-    """Pushed when each of its jobs has ended."""
-    success: SentJob | UnsetType = UNSET
-    """Pushed when each of its jobs is done."""
+    complete: JobRequest | UnsetType = UNSET
+    """Callback job to enqueue when all jobs in the batch have ended, successfully or not."""
+    success: JobRequest | UnsetType = UNSET
+    """Callback job to enqueue when all jobs in the batch have succeeded."""
 
 
 class _StrictBatch(Batch, forbid_unknown_fields=True):
@@ -25,6 +27,8 @@ class _StrictBatch(Batch, forbid_unknown_fields=True):
 
 
 class BatchState(Struct):
+    """The progress of a batch."""
+
     bid: str
     total: int
     pending: int
@@ -32,57 +36,59 @@ class BatchState(Struct):
     created_at: str
     description: str
     complete_st: str
-    """ "1": the job for when each has ended was pushed."""
+    """Set to "1" once the `complete` callback has been enqueued."""
     success_st: str
-    """ "1": the job for when each is done was pushed."""
+    """Set to "1" once the `success` callback has been enqueued."""
 
 
 class BatchViews:
-    def __init__(self, access: Access):
+    """Handlers for `/batches`."""
+
+    def __init__(self, access: StoreAccess):
         self._access = access
-        none = {404: "there is no such batch"}
+        not_found = {404: "no such batch"}
         self.endpoints = (
             Endpoint(
                 "/batches",
-                "Opens one: push its jobs with its `bid` as `custom.bid`, then commit it.",
+                "Create a batch. Enqueue its jobs with the returned `bid` as `custom.bid`, then commit it.",
                 self.open,
                 schema=BatchState,
                 method="POST",
-                body=SentBatch,
+                body=BatchRequest,
             ),
-            Endpoint("/batches/{bid}", "How far it is.", self.show, schema=BatchState, errors=none),
+            Endpoint("/batches/{bid}", "Get the progress of a batch.", self.show, schema=BatchState, errors=not_found),
             Endpoint(
                 "/batches/{bid}/commit",
-                "All of its jobs have been pushed.",
+                "Close a batch to new jobs, which allows its callbacks to run.",
                 self.commit,
                 schema=BatchState,
                 method="POST",
-                errors=none,
+                errors=not_found,
             ),
         )
 
     def open(self, req: falcon.Request, resp: falcon.Response) -> None:
-        asked = sent(req, _StrictBatch)
+        request = decode_body(req, _StrictBatch)
 
-        def do(store: JobStore, now: int) -> Group:
-            check_sent_job(bytes(asked.complete))
-            check_sent_job(bytes(asked.success))
-            group = new_group(asked, now)
+        def update(store: JobStore, now: int) -> Group:
+            check_job_request(bytes(request.complete))
+            check_job_request(bytes(request.success))
+            group = new_group(request, now)
             store.open_group(group, now)
             return group
 
         try:
-            resp.media = self._access.change(do).told()
-        except BadRequest as problem:
-            raise falcon.HTTPBadRequest(description=str(problem)) from None
+            resp.media = self._access.change(update).status()
+        except BadRequestError as error:
+            raise falcon.HTTPBadRequest(description=str(error)) from None
 
     def show(self, req: falcon.Request, resp: falcon.Response, bid: str) -> None:
-        resp.media = self._access.read(lambda store, now: known(store.group(bid), "batch").told())
+        resp.media = self._access.read(lambda store, now: require_found(store.group(bid), "batch").status())
 
     def commit(self, req: falcon.Request, resp: falcon.Response, bid: str) -> None:
-        def do(store: JobStore, now: int) -> Group:
-            known(store.group(bid), "batch")
+        def update(store: JobStore, now: int) -> Group:
+            require_found(store.group(bid), "batch")
             store.commit_group(bid, now)
-            return known(store.group(bid), "batch")
+            return require_found(store.group(bid), "batch")
 
-        resp.media = self._access.change(do).told()
+        resp.media = self._access.change(update).status()

@@ -17,7 +17,7 @@ from msgspec import Raw, Struct
 
 from fastcore.tasks.job import new_jid
 from fastcore_services.common.control.openapi import Endpoint, Handler
-from fastcore_services.tasks.control.store_access import Access, body
+from fastcore_services.tasks.control.store_access import StoreAccess, read_body
 from fastcore_services.tasks.core.job import to_json
 
 HEADER = "Idempotency-Key"
@@ -28,7 +28,7 @@ _members = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
 class Record(Struct, array_like=True):
-    """Times are milliseconds since 1970."""
+    """The stored state of an idempotency key. Times are Unix milliseconds."""
 
     fingerprint: bytes
     seed: str
@@ -36,7 +36,7 @@ class Record(Struct, array_like=True):
     owner: str
     """Makes each attempt's lock unique."""
     status: int = 0
-    """0 until there is a response."""
+    """HTTP status of the stored response, or 0 if there is none yet."""
     response: bytes = b""
     """The JSON of a success, or the description of an error."""
 
@@ -46,8 +46,10 @@ _decode = msgspec.msgpack.Decoder(Record).decode
 
 
 class Idempotency:
-    def __init__(self, access: Access, ttl: int):
-        """`ttl` is in milliseconds."""
+    """Wraps POST endpoints so that a retry with the same key replays the first response."""
+
+    def __init__(self, access: StoreAccess, ttl: int):
+        """Keep each key and its response for `ttl` milliseconds."""
         self._access, self._ttl = access, ttl
 
     def protect(self, endpoint: Endpoint) -> Endpoint:
@@ -74,7 +76,7 @@ class Idempotency:
         if (match := _KEY.fullmatch(header)) is None:
             raise falcon.HTTPBadRequest(description=f"{HEADER} must be 1 to 255 printable ASCII characters")
         key = match[1] or match[2]
-        record = self._lock(key, hashlib.sha256(to_json(req.relative_uri) + body(req)).digest())
+        record = self._lock(key, hashlib.sha256(to_json(req.relative_uri) + read_body(req)).digest())
         if record.status:
             resp.set_header("Idempotent-Replayed", "true")
             if record.status >= 400:

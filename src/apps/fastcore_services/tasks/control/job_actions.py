@@ -1,4 +1,4 @@
-"""Changing jobs by hand: one, or all that a filter chooses."""
+"""HTTP endpoints that retry, kill, cancel or delete jobs, individually or in bulk."""
 
 from collections.abc import Callable
 from typing import Literal
@@ -10,54 +10,66 @@ from msgspec import Struct
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.job_schemas import describe_deferral
-from fastcore_services.tasks.control.jobs import filter_of, page_of
-from fastcore_services.tasks.control.store_access import SECONDS, Access, known, pieces, sent
+from fastcore_services.tasks.control.jobs import build_filter, read_page
+from fastcore_services.tasks.control.store_access import (
+    TIME_BUDGET_SECONDS,
+    StoreAccess,
+    decode_body,
+    require_found,
+    time_slices,
+)
 from fastcore_services.tasks.store.interface import Filter, JobStore, State
 
-AT_ONCE = 50  # jobs that are changed while the broker does nothing else
+CHUNK_SIZE = 50  # Number of jobs changed per acquisition of the store lock.
 
 
 class NewState(Struct):
+    """A job's state after an action."""
+
     jid: str
     state: str
 
 
-class Chosen(Struct, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """All that is said must be so."""
+class BulkRequest(Struct, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Selects the jobs that match all of the given fields."""
 
     state: Literal["ready", "scheduled", "retries", "dead"]
     jids: list[str] | None = None
     queue: str | None = None
     jobtype: str | None = None
     text: str | None = None
-    """Found anywhere in its JSON."""
+    """Substring to search for in the job's JSON."""
     after: str | None = None
-    """From an answer: goes on from there."""
+    """Cursor from the previous response."""
 
 
-class Changed(Struct):
+class BulkResponse(Struct):
+    """The number of jobs that a bulk action changed, and where to continue."""
+
     changed: int
     after: str | None
-    """There may be more: send this with the same choice."""
+    """Cursor to send with the same filter to continue, or null if no jobs remain."""
 
 
-class ChangeViews:
-    def __init__(self, access: Access):
+class JobActionViews:
+    """Handlers for actions on one job and for `/bulk`."""
+
+    def __init__(self, access: StoreAccess):
         self._access = access
-        none = {404: "there is no such job"}
-        running = {**none, 409: "it is running, or is not enqueued yet"}
+        not_found = {404: "no such job"}
+        running = {**not_found, 409: "the job is running, or is not enqueued yet"}
         self.endpoints = (
             Endpoint(
                 "/jobs/{jid}",
-                "Takes a job away that waits or is dead.",
+                "Delete a waiting or dead job.",
                 self.discard,
                 method="DELETE",
-                responses={204: "it is gone"},
+                responses={204: "the job was deleted"},
                 errors=running,
             ),
             Endpoint(
                 "/jobs/{jid}/retry",
-                "It waits for nothing but its turn.",
+                "Make a waiting or dead job ready to run now.",
                 self.retry,
                 schema=NewState,
                 method="POST",
@@ -65,7 +77,7 @@ class ChangeViews:
             ),
             Endpoint(
                 "/jobs/{jid}/kill",
-                "One that waits is dead.",
+                "Move a waiting job to the dead set.",
                 self.kill,
                 schema=NewState,
                 method="POST",
@@ -73,26 +85,26 @@ class ChangeViews:
             ),
             Endpoint(
                 "/jobs/{jid}/cancel",
-                "It does not run; one that does is told to stop, and is not tried again.",
+                "Cancel a job. A running job is signalled to stop and is not retried.",
                 self.cancel,
                 schema=NewState,
                 method="POST",
-                responses={200: "it is gone", 202: "its worker is told"},
-                errors={**none, 409: "it is dead, or is a workflow step that is not enqueued yet"},
+                responses={200: "the job was cancelled", 202: "the job's worker will be notified"},
+                errors={**not_found, 409: "the job is dead, or is a workflow step that is not enqueued yet"},
             ),
             *(
                 Endpoint(
                     f"/bulk/{action}",
-                    f"{text} For up to {SECONDS:g} seconds; `after` in the answer says where to go on.",
+                    f"{text} Runs for up to {TIME_BUDGET_SECONDS:g} s, then returns the cursor `after` to continue.",
                     self._bulk(action),
                     method="POST",
-                    body=Chosen,
-                    schema=Changed,
+                    body=BulkRequest,
+                    schema=BulkResponse,
                 )
                 for action, text in (
-                    ("retry", "All chosen jobs wait for nothing but their turn: replays dead ones."),
-                    ("kill", "All chosen jobs are dead."),
-                    ("discard", "Takes all chosen jobs away: purges dead ones."),
+                    ("retry", "Make all matching jobs ready to run now, for example to replay dead jobs."),
+                    ("kill", "Move all matching jobs to the dead set."),
+                    ("discard", "Delete all matching jobs, for example to purge dead jobs."),
                 )
             ),
         )
@@ -110,49 +122,53 @@ class ChangeViews:
         resp.media = NewState(jid, "dead")
 
     def _change(self, jid: str, change: Callable[[JobStore, int], bool]) -> None:
-        def do(store: JobStore, now: int) -> bool:
+        def update(store: JobStore, now: int) -> bool:
             _require_enqueued(store, now, jid)
             return change(store, now)
 
-        if not self._access.change(do):
-            raise falcon.HTTPConflict(description="a worker has it: cancel it, or wait")
+        if not self._access.change(update):
+            raise falcon.HTTPConflict(description="the job is running; cancel it or wait until it ends")
 
     def cancel(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
-        def do(store: JobStore, now: int) -> str:
+        def update(store: JobStore, now: int) -> str:
             if (outcome := store.cancel([jid], now)[jid]) == "unknown":
                 _require_enqueued(store, now, jid)
             return outcome
 
-        done = self._access.change(do)
+        done = self._access.change(update)
         if done == "unknown":
-            raise falcon.HTTPConflict(description="it is dead and does not run: DELETE takes it away")
+            raise falcon.HTTPConflict(description="a dead job cannot be cancelled; use DELETE to remove it")
         resp.status = falcon.HTTP_202 if done == "told" else falcon.HTTP_200
         resp.media = NewState(jid, "leased" if done == "told" else "cancelled")
 
     def _bulk(self, action: str) -> Callable[..., None]:
-        def answer(req: falcon.Request, resp: falcon.Response) -> None:
-            asked = sent(req, Chosen)
-            chosen = filter_of(asked.queue, asked.jobtype, asked.text, asked.jids)
-            made = Changed(0, asked.after)
-            for _ in pieces():
-                self._access.change(lambda store, now: _change_page(store, now, action, asked.state, chosen, made))
-                if made.after is None:
+        def handle(req: falcon.Request, resp: falcon.Response) -> None:
+            request = decode_body(req, BulkRequest)
+            job_filter = build_filter(request.queue, request.jobtype, request.text, request.jids)
+            response = BulkResponse(0, request.after)
+            for _ in time_slices():
+                self._access.change(
+                    lambda store, now: _change_page(store, now, action, request.state, job_filter, response)
+                )
+                if response.after is None:
                     break
-            details(req).update(msgspec.to_builtins(asked), changed=made.changed)
-            resp.media = made
+            details(req).update(msgspec.to_builtins(request), changed=response.changed)
+            resp.media = response
 
-        return answer
+        return handle
 
 
-def _change_page(store: JobStore, now: int, action: str, state: State, chosen: Filter, made: Changed) -> None:
+def _change_page(
+    store: JobStore, now: int, action: str, state: State, job_filter: Filter, response: BulkResponse
+) -> None:
     change = {"retry": store.requeue, "kill": store.kill, "discard": store.discard}[action]
-    page = page_of(store, now, state, chosen, made.after, AT_ONCE)
-    made.changed += sum(change(job.jid, now) for job in page.jobs)
-    made.after = page.after
+    page = read_page(store, now, state, job_filter, response.after, CHUNK_SIZE)
+    response.changed += sum(change(job.jid, now) for job in page.jobs)
+    response.after = page.after
 
 
 def _require_enqueued(store: JobStore, now: int, jid: str) -> None:
     """Raise 409 for a job that is not enqueued yet, and 404 for one that does not exist."""
     if (track := store.track(jid, now)).is_deferred:
         raise falcon.HTTPConflict(description=f"the job cannot be changed yet: {describe_deferral(track)}")
-    known(store.job(jid), "job")
+    require_found(store.job(jid), "job")

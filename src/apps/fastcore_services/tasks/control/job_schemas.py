@@ -1,4 +1,4 @@
-"""What is sent and answered of jobs."""
+"""Request and response schemas of the job endpoints."""
 
 from typing import Any
 
@@ -6,17 +6,17 @@ import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from fastcore.tasks.masking import MASKED
-from fastcore_services.tasks.core.job import BadJob, Job
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.core.job import InvalidJobError, Job
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Track
 
-START = 200  # characters of its arguments that a list shows of a job
+ARGS_PREVIEW_CHARS = 200  # Number of characters of a job's arguments shown in listings.
 
-STATE_OF: dict[str, str] = {"enqueued": "ready", "working": "leased", "failed": "retries"}
-"""What a track says, as lists say it; the others are called the same."""
+API_STATES: dict[str, str] = {"enqueued": "ready", "working": "leased", "failed": "retries"}
+"""Maps TRACK states to HTTP API states where their names differ."""
 
 
-class SentJob(Struct):
+class JobRequest(Struct):
     """A job as PROTOCOL.md describes it, with options such as `priority` in `custom`. Unknown members are rejected. A
     job without a `jid` gets a random one."""
 
@@ -25,19 +25,19 @@ class SentJob(Struct):
     jid: str | UnsetType = UNSET
     queue: str = "default"
     at: str | UnsetType = UNSET
-    """RFC 3339; it waits until then."""
+    """Earliest start time, in RFC 3339 format."""
     retry: int = 25
     reserve_for: int = 1800
     custom: dict[str, Any] = {}
 
 
-_SENT_MEMBERS = frozenset((*SentJob.__struct_fields__, "backtrace", "created_at", "enqueued_at"))
+_REQUEST_FIELDS = frozenset((*JobRequest.__struct_fields__, "backtrace", "created_at", "enqueued_at"))
 
 
-def check_sent_job(text: bytes) -> None:
-    """Reject the parts of a job that would have no effect. `read_job` reports all other errors. Raises BadJob."""
+def check_job_request(text: bytes) -> None:
+    """Raise InvalidJobError for unknown fields and masked secrets. `read_job` reports all other errors."""
     if MASKED.encode() in text:
-        raise BadJob("the job contains a masked secret; send the secret itself")
+        raise InvalidJobError("the job contains a masked secret; send the secret itself")
     try:
         pending = [msgspec.json.decode(text)]
     except (msgspec.DecodeError, RecursionError):
@@ -46,8 +46,8 @@ def check_sent_job(text: bytes) -> None:
         job = pending.pop()
         if not isinstance(job, dict):
             continue
-        if unknown := sorted(job.keys() - _SENT_MEMBERS):
-            raise BadJob(
+        if unknown := sorted(job.keys() - _REQUEST_FIELDS):
+            raise InvalidJobError(
                 f"unknown job member {unknown[0]!r}: use `at` for a start time, and `custom` for options such as"
                 " `priority` and for your own data"
             )
@@ -55,8 +55,10 @@ def check_sent_job(text: bytes) -> None:
             pending += custom["then"]
 
 
-class Taken(Struct, omit_defaults=True):
-    taken: int
+class EnqueueResponse(Struct, omit_defaults=True):
+    """The outcome of enqueueing one or more jobs."""
+
+    created: int
     """The number of jobs that were created."""
     jids: list[str | None]
     """In the order of the request; null for a job that was rejected."""
@@ -66,40 +68,43 @@ class Taken(Struct, omit_defaults=True):
     """The indexes of the jobs that were not created, because their ids are in use. Omitted if there are none."""
 
 
-class ListedJob(Struct):
+class JobSummary(Struct):
+    """A job in a listing."""
+
     jid: str
     jobtype: str
     queue: str
     priority: int
     arguments: str
-    """How its args begin."""
+    """The job's `args` as JSON, truncated."""
     created_at: str
     run_at: str
     failures: int
     crashes: int
     died_at: str | UnsetType = UNSET
     wid: str | UnsetType = UNSET
-    """The worker that has it."""
+    """Id of the worker that is running the job."""
     failure: dict[str, Any] | UnsetType = UNSET
-    """The last one."""
+    """The most recent failure."""
 
 
-class WholeJob(Struct, kw_only=True):
-    """Of one that has ended, and is tracked, there is only its state, progress and result."""
+class JobDetails(Struct, kw_only=True):
+    """Full details of a job. For a tracked job that has ended, only the state, progress and result remain."""
 
     jid: str
     state: str
-    """ready, scheduled, retries, leased, dead; success or cancelled: it has ended; pending: it is a later step of a
-    workflow, or was just committed in a transaction."""
+    """One of ready, scheduled, retries, leased, dead, success, cancelled or pending. A pending job is a later workflow
+    step, or was just committed in a transaction.
+    """
     reasons: list[str] | UnsetType = UNSET
-    """Why it does not run; the first is enough."""
+    """Reasons why the job is not running, most important first."""
     jobtype: str | UnsetType = UNSET
     queue: str | UnsetType = UNSET
     priority: int | UnsetType = UNSET
     args: Raw | UnsetType = UNSET
     custom: Raw | UnsetType = UNSET
-    more: dict[str, Raw] | UnsetType = UNSET
-    """Members that mean nothing to the broker."""
+    extra_fields: dict[str, Raw] | UnsetType = UNSET
+    """Top-level fields that the broker does not interpret."""
     created_at: str | UnsetType = UNSET
     enqueued_at: str | UnsetType = UNSET
     run_at: str | UnsetType = UNSET
@@ -113,7 +118,7 @@ class WholeJob(Struct, kw_only=True):
     wid: str | UnsetType = UNSET
     started_at: str | UnsetType = UNSET
     reserve_until: str | UnsetType = UNSET
-    """When its worker has had enough time."""
+    """When the lease expires."""
     waits_for: str | UnsetType = UNSET
     """For a later step of a workflow: the id of the job or batch that it waits for."""
     percent: int | UnsetType = UNSET
@@ -122,36 +127,39 @@ class WholeJob(Struct, kw_only=True):
     result: Raw | UnsetType = UNSET
 
 
-def members_of(job: Job) -> dict[str, Raw]:
+def decode_fields(job: Job) -> dict[str, Raw]:
+    """Return the producer's top-level fields of a job as raw JSON values."""
     return msgspec.json.decode(b"{%b}" % job.members, type=dict[str, Raw])
 
 
-def listed_job(job: Job, wid: str | None) -> ListedJob:
-    return ListedJob(
+def job_summary(job: Job, wid: str | None) -> JobSummary:
+    """Build a job's list entry. `wid` is the worker that runs it, if any."""
+    return JobSummary(
         job.jid,
         job.jobtype,
         job.queue,
         job.priority,
-        bytes(members_of(job)["args"])[: START * 4].decode(errors="ignore")[:START],
-        text_of(job.created),
-        text_of(job.run_at),
+        bytes(decode_fields(job)["args"])[: ARGS_PREVIEW_CHARS * 4].decode(errors="ignore")[:ARGS_PREVIEW_CHARS],
+        format_time(job.created),
+        format_time(job.run_at),
         job.failures,
         job.crashes,
-        text_of(job.died) if job.died else UNSET,
+        format_time(job.died) if job.died else UNSET,
         wid or UNSET,
-        UNSET if job.failure is None else job.told_failure(),
+        UNSET if job.failure is None else job.failure_info(),
     )
 
 
 def describe_deferral(track: Track) -> str:
     """Return why a job for which `Track.is_deferred` holds is not in a queue yet."""
     if track.waits_for is not None:
-        return f"it is a workflow step that waits for {track.waits_for}"
-    return "its transaction has committed, and it is about to be enqueued"
+        return f"the job is a workflow step that waits for {track.waits_for}"
+    return "the job's transaction has committed, and it is about to be enqueued"
 
 
-def whole_job(job: Job | None, track: Track, why: dict[str, Any] | None) -> WholeJob:
-    whole = WholeJob(jid=track.jid, state=STATE_OF.get(track.state, track.state))
+def job_details(job: Job | None, track: Track, explanation: dict[str, Any] | None) -> JobDetails:
+    """Combine a job, its status and its explanation. `job` is None if it has ended or is not enqueued yet."""
+    details = JobDetails(jid=track.jid, state=API_STATES.get(track.state, track.state))
     for name in (
         "percent",
         "desc",
@@ -164,19 +172,21 @@ def whole_job(job: Job | None, track: Track, why: dict[str, Any] | None) -> Whol
         "waits_for",
     ):
         if (value := getattr(track, name)) is not None:
-            setattr(whole, name, value)
+            setattr(details, name, value)
     if job is None:
-        return whole
-    members = members_of(job)
-    whole.args = members.pop("args")
-    whole.more = {name: value for name, value in members.items() if name not in (*whole.__struct_fields__, "at")}
-    whole.custom = Raw(b"{%b}" % job.custom)
-    whole.reasons = why["reasons"] if why else []
+        return details
+    members = decode_fields(job)
+    details.args = members.pop("args")
+    details.extra_fields = {
+        name: value for name, value in members.items() if name not in (*details.__struct_fields__, "at")
+    }
+    details.custom = Raw(b"{%b}" % job.custom)
+    details.reasons = explanation["reasons"] if explanation else []
     for name in ("jobtype", "queue", "priority", "retry", "failures", "crashes"):
-        setattr(whole, name, getattr(job, name))
-    whole.reserve_for = job.reserve
+        setattr(details, name, getattr(job, name))
+    details.reserve_for = job.reserve
     times = {"created_at": job.created, "enqueued_at": job.enqueued, "run_at": job.run_at}
     for name, ms in (times | {"expires_at": job.expires, "died_at": job.died}).items():
         if ms:
-            setattr(whole, name, text_of(ms))
-    return whole
+            setattr(details, name, format_time(ms))
+    return details

@@ -1,4 +1,4 @@
-"""Jobs: taking, finding and showing them."""
+"""HTTP endpoints that enqueue, list and inspect jobs."""
 
 import glob
 from typing import Any
@@ -10,98 +10,108 @@ from msgspec import Raw
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_schemas import (
-    ListedJob,
-    SentJob,
-    Taken,
-    WholeJob,
-    check_sent_job,
+    EnqueueResponse,
+    JobDetails,
+    JobRequest,
+    JobSummary,
+    check_job_request,
     describe_deferral,
-    listed_job,
-    whole_job,
+    job_details,
+    job_summary,
 )
-from fastcore_services.tasks.control.store_access import Access, body, only, pieces, refusal
-from fastcore_services.tasks.core.job import BadJob, Job, read_job
+from fastcore_services.tasks.control.store_access import (
+    StoreAccess,
+    check_parameters,
+    read_body,
+    time_slices,
+    to_http_error,
+)
+from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.duplicates import DUPLICATE
 from fastcore_services.tasks.store.interface import STATES, Filter, JobStore, Page, State, Track
 
-JOBS_MAX = 1000  # listed or sent at one time
-SENT_BYTES = 16 << 20
-NO_SUCH_JOB = "there is no such job: it was done, or never came"
+JOBS_MAX = 1000  # Maximum number of jobs listed or enqueued per request.
+BODY_BYTES_MAX = 16 << 20
+NO_SUCH_JOB = "no such job: it has finished or was never enqueued"
 
 FILTERS = {
-    "queue": "only of this queue",
-    "jobtype": "only of this type",
-    "text": "only those whose JSON has this text in it",
+    "queue": "filter by queue",
+    "jobtype": "filter by job type",
+    "text": "filter by a substring of the job's JSON",
 }
 
 
 class JobViews:
-    def __init__(self, access: Access):
+    """Handlers for `/jobs` and `/why`."""
+
+    def __init__(self, access: StoreAccess):
         self._access = access
-        listed = {
+        list_parameters = {
             "state": f"{', '.join(STATES)}; required",
             **FILTERS,
-            "order": "newest: of dead jobs, who died last comes first",
-            "limit": f"at most so many (100; up to {JOBS_MAX})",
-            "after": "the mark in the Link of the answer before",
+            "order": "`newest` lists dead jobs in reverse chronological order",
+            "limit": f"page size (default 100, maximum {JOBS_MAX})",
+            "after": "cursor from the Link header of the previous response",
         }
-        none = {404: "there is no such job"}
+        not_found = {404: "no such job"}
         self.endpoints = (
             Endpoint(
                 "/jobs",
-                'Jobs in a state, in the order in which they run or died. Link has the next page (rel="next").',
-                self.listed,
-                schema=list[ListedJob],
-                query=listed,
+                "List jobs in a state, in run order or by time of death. The Link header points to the next page.",
+                self.list_all,
+                schema=list[JobSummary],
+                query=list_parameters,
             ),
             Endpoint(
                 "/jobs",
-                "Takes a job, or an array of them.",
+                "Enqueue a job or an array of jobs.",
                 self.push,
-                responses={200: "which were taken: they are on the disk"},
+                responses={200: "the outcome for each job; accepted jobs are durable"},
                 errors={
-                    409: "one job: it is not unique, or its id belongs to a dead job",
-                    507: "one job: there are as many as may be",
+                    409: "single job only: it violates uniqueness, or its id belongs to a dead job",
+                    507: "single job only: the store is full",
                 },
-                schema=Taken,
+                schema=EnqueueResponse,
                 method="POST",
-                body=SentJob | list[SentJob],
-                body_bytes=SENT_BYTES,
+                body=JobRequest | list[JobRequest],
+                body_bytes=BODY_BYTES_MAX,
             ),
-            Endpoint("/jobs/{jid}", "A job whole.", self.show, schema=WholeJob, errors=none),
+            Endpoint("/jobs/{jid}", "Get the details of a job.", self.show, schema=JobDetails, errors=not_found),
             Endpoint(
                 "/why",
-                "Why does this job not run?",
+                "Explain why a job is not running.",
                 self.why,
-                query={"jid": "of the job"},
-                errors=none,
+                query={"jid": "job id"},
+                errors=not_found,
             ),
         )
 
-    # --- finding ---
+    # --- queries ---
 
-    def listed(self, req: falcon.Request, resp: falcon.Response) -> None:
-        only(req, ("state", *FILTERS, "order", "limit", "after"))
+    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
+        check_parameters(req, ("state", *FILTERS, "order", "limit", "after"))
         limit = req.get_param_as_int("limit", min_value=1, max_value=JOBS_MAX, default=100)
         state: Any = req.get_param("state", required=True)
         if state not in STATES:
-            raise falcon.HTTPBadRequest(description=f"state is one of {', '.join(STATES)}")
+            raise falcon.HTTPBadRequest(description=f"state must be one of {', '.join(STATES)}")
         order = req.get_param("order")
         if order not in (None, "newest") or (order and state != "dead"):
-            raise falcon.HTTPBadRequest(description="order is newest, and of dead jobs only")
-        chosen = filter_of(req.get_param("queue"), req.get_param("jobtype"), req.get_param("text"), None, bool(order))
-        found, after = self._look(state, chosen, req.get_param("after"), limit)
+            raise falcon.HTTPBadRequest(description="order must be 'newest', and requires state=dead")
+        job_filter = build_filter(
+            req.get_param("queue"), req.get_param("jobtype"), req.get_param("text"), None, bool(order)
+        )
+        found, after = self._scan(state, job_filter, req.get_param("after"), limit)
         workers = self._access.read(lambda store, now: store.list_workers(now, True)) if state == "leased" else []
         holders = {jid: worker.wid for worker in workers for jid in worker.jobs}
-        resp.media = [listed_job(job, holders.get(job.jid)) for job in found]
+        resp.media = [job_summary(job, holders.get(job.jid)) for job in found]
         if after is not None:
             resp.append_link(f"{req.path}?{falcon.to_query_str({**req.params, 'after': after}, prefix=False)}", "next")
 
-    def _look(self, state: State, chosen: Filter, after: str | None, limit: int) -> tuple[list[Job], str | None]:
+    def _scan(self, state: State, job_filter: Filter, after: str | None, limit: int) -> tuple[list[Job], str | None]:
         found: list[Job] = []
-        for _ in pieces():
-            most = limit - len(found)
-            page = self._access.read(lambda store, now: page_of(store, now, state, chosen, after, most))  # noqa: B023
+        for _ in time_slices():
+            remaining = limit - len(found)
+            page = self._access.read(lambda store, now: read_page(store, now, state, job_filter, after, remaining))  # noqa: B023
             found += page.jobs
             after = page.after
             if after is None or len(found) >= limit:
@@ -109,66 +119,68 @@ class JobViews:
         return found, after
 
     def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
-        resp.media = whole_job(*self._access.read(lambda store, now: _inspect(store, now, jid)))
+        resp.media = job_details(*self._access.read(lambda store, now: _inspect(store, now, jid)))
 
     def why(self, req: falcon.Request, resp: falcon.Response) -> None:
         jid = req.get_param("jid", required=True)
-        _, track, why = self._access.read(lambda store, now: _inspect(store, now, jid))
-        if why is None and not track.is_deferred:
+        _, track, explanation = self._access.read(lambda store, now: _inspect(store, now, jid))
+        if explanation is None and not track.is_deferred:
             raise falcon.HTTPNotFound(description=NO_SUCH_JOB)
-        resp.media = why or {"jid": jid, "state": track.state, "reasons": [describe_deferral(track)]}
+        resp.media = explanation or {"jid": jid, "state": track.state, "reasons": [describe_deferral(track)]}
 
-    # --- taking ---
+    # --- enqueueing ---
 
     def push(self, req: falcon.Request, resp: falcon.Response) -> None:
-        only(req, ())
-        text = body(req)
-        is_one = text.lstrip()[:1] != b"["
+        check_parameters(req, ())
+        text = read_body(req)
+        is_single = text.lstrip()[:1] != b"["
         try:
-            texts = [Raw(text)] if is_one else msgspec.json.decode(text, type=list[Raw])
-        except (msgspec.DecodeError, RecursionError) as problem:
-            raise falcon.HTTPBadRequest(description=str(problem)) from None
+            texts = [Raw(text)] if is_single else msgspec.json.decode(text, type=list[Raw])
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise falcon.HTTPBadRequest(description=str(error)) from None
         if len(texts) > JOBS_MAX:
-            raise falcon.HTTPBadRequest(description=f"an array has at most {JOBS_MAX} jobs")
+            raise falcon.HTTPBadRequest(description=f"the array must have at most {JOBS_MAX} jobs")
         now = self._access.server.clock()
         errors: dict[str, str] = {}
         jobs: dict[int, Job] = {}
-        for place, one in enumerate(texts):
+        for index, job_json in enumerate(texts):
             try:
-                check_sent_job(bytes(one))
-                jobs[place] = read_job(identify_job(req, bytes(one), place), now)
-            except BadJob as problem:
-                if is_one:
-                    raise falcon.HTTPBadRequest(description=str(problem)) from None
-                errors[str(place)] = str(problem)
-        answers = self._access.change(lambda store, now: store.push(list(jobs.values()), now))
+                check_job_request(bytes(job_json))
+                jobs[index] = read_job(identify_job(req, bytes(job_json), index), now)
+            except InvalidJobError as error:
+                if is_single:
+                    raise falcon.HTTPBadRequest(description=str(error)) from None
+                errors[str(index)] = str(error)
+        rejections = self._access.change(lambda store, now: store.push(list(jobs.values()), now))
         duplicates = []
-        for place, refused in zip(list(jobs), answers, strict=True):
+        for index, refused in zip(list(jobs), rejections, strict=True):
             if refused is not None and refused.code == DUPLICATE:
-                duplicates.append(place)
+                duplicates.append(index)
             elif refused is not None:
-                if is_one:
-                    raise refusal(refused)
-                errors[str(place)] = str(refused)
-                del jobs[place]
-        jids = [jobs[place].jid if place in jobs else None for place in range(len(texts))]
-        resp.media = Taken(len(jobs) - len(duplicates), jids, errors, duplicates)
+                if is_single:
+                    raise to_http_error(refused)
+                errors[str(index)] = str(refused)
+                del jobs[index]
+        jids = [jobs[index].jid if index in jobs else None for index in range(len(texts))]
+        resp.media = EnqueueResponse(len(jobs) - len(duplicates), jids, errors, duplicates)
 
 
-def page_of(store: JobStore, now: int, state: State, chosen: Filter, after: str | None, limit: int) -> Page:
+def read_page(store: JobStore, now: int, state: State, job_filter: Filter, after: str | None, limit: int) -> Page:
+    """Return one page of jobs from the store. Raise 400 if the cursor is invalid."""
     try:
-        return store.jobs(state, chosen, now, after, limit)
+        return store.jobs(state, job_filter, now, after, limit)
     except ValueError:
-        raise falcon.HTTPBadRequest(description="after is no mark of this list") from None
+        raise falcon.HTTPBadRequest(description="`after` is not a valid cursor for this listing") from None
 
 
-def filter_of(
+def build_filter(
     queue: str | None,
     jobtype: str | None,
     text: str | None,
     jids: list[str] | None = None,
     newest_first: bool = False,
 ) -> Filter:
+    """Build a store filter from request parameters. `text` is matched as a literal substring."""
     return Filter(
         jids=None if jids is None else frozenset(jids),
         jobtype=jobtype or None,
@@ -185,4 +197,4 @@ def _inspect(store: JobStore, now: int, jid: str) -> tuple[Job | None, Track, di
         raise falcon.HTTPNotFound(description=NO_SUCH_JOB)
     if job is None and not track.is_final:
         job = store.job(jid)
-    return job, track, store.why(jid, now)
+    return job, track, store.explain(jid, now)

@@ -1,4 +1,4 @@
-"""Queues: how they are, pausing, limiting and removing them."""
+"""HTTP endpoints that list, pause, limit and delete queues."""
 
 import falcon
 import msgspec
@@ -6,94 +6,100 @@ from msgspec import UNSET, Struct, UnsetType
 
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.store_access import Access, known, pieces, sent
+from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found, time_slices
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.data.faktory_commands import QueueLimit
-from fastcore_services.tasks.metrics import fetching
+from fastcore_services.tasks.metrics import workers_per_queue
 from fastcore_services.tasks.store.interface import Filter, JobStore, State
 
-AT_ONCE = 50  # jobs that are taken away while the broker does nothing else
-LINES: tuple[State, ...] = ("ready", "scheduled")
+CHUNK_SIZE = 50  # Number of jobs per state deleted per acquisition of the store lock.
+WAITING_STATES: tuple[State, ...] = ("ready", "scheduled")
 
 
 class Queue(Struct, kw_only=True):
+    """A queue's settings and statistics."""
+
     name: str
     ready: int
-    """Due, and waiting for a worker."""
+    """Number of jobs that are due and waiting for a worker."""
     delayed: int
     held_back: int
-    """Waiting for room in a limit of their own (`custom.limit`)."""
+    """Number of jobs blocked by their `custom.limit`."""
     leased: int
     workers: int
-    """Connected to this broker, and fetching from it."""
+    """Number of workers that fetch from the queue."""
     paused: bool
     oldest_seconds: float
-    """For so long the first of those that are due has been so; 0 while the queue is paused."""
+    """How long the oldest ready job has been due; 0 while the queue is paused."""
     service_seconds: float
-    """What a job took of late."""
+    """Moving average of job run time."""
     pushed: int
     done: int
     failed: int
-    """Since the broker started."""
+    """`pushed`, `done` and `failed` count jobs since the broker started."""
     limit: QueueLimit | UnsetType = UNSET
 
 
 class QueueViews:
-    def __init__(self, access: Access):
+    """Handlers for `/queues`."""
+
+    def __init__(self, access: StoreAccess):
         self._access = access
         self.endpoints = (
-            Endpoint("/queues", "Queues, and how they are.", self.listed, schema=list[Queue]),
-            Endpoint("/queues/{queue}", "One of them.", self.show, schema=Queue, errors={404: "there is none"}),
+            Endpoint("/queues", "List queues with their statistics.", self.list_all, schema=list[Queue]),
+            Endpoint(
+                "/queues/{queue}", "Get a queue's statistics.", self.show, schema=Queue, errors={404: "no such queue"}
+            ),
             Endpoint(
                 "/queues/{queue}",
-                "Takes it away, and the jobs that wait in it. Those that run go on.",
+                "Delete a queue and its waiting jobs. Running jobs are not affected.",
                 self.remove,
                 method="DELETE",
-                responses={204: "it is gone"},
-                errors={404: "there is none"},
+                responses={204: "the queue was deleted"},
+                errors={404: "no such queue"},
             ),
             Endpoint(
                 "/queues/{queue}/pause",
-                "Its jobs wait, also after a restart. Those that run go on.",
+                "Pause a queue. The pause survives restarts. Running jobs are not affected.",
                 self.pause,
                 method="PUT",
-                responses={204: "it is paused"},
+                responses={204: "the queue is paused"},
             ),
             Endpoint(
                 "/queues/{queue}/pause",
-                "Its jobs run again.",
+                "Resume a paused queue.",
                 self.resume,
                 method="DELETE",
-                responses={204: "it is not paused"},
+                responses={204: "the queue is not paused"},
             ),
             Endpoint(
                 "/queues/{queue}/limit",
-                "So many of its jobs run at once (`concurrency`), and so many (`rate`) start in `per` seconds.",
+                "Limit a queue to `concurrency` running jobs and to `rate` job starts in `per` seconds.",
                 self.limit,
                 method="PUT",
                 body=QueueLimit,
-                responses={204: "that holds"},
+                responses={204: "the limit was set"},
             ),
             Endpoint(
                 "/queues/{queue}/limit",
-                "It has no limit.",
-                self.unlimit,
+                "Remove a queue's limit.",
+                self.remove_limit,
                 method="DELETE",
-                responses={204: "it has none"},
+                responses={204: "the limit was removed"},
             ),
         )
 
-    def listed(self, req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = self._access.read(queues)
+    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
+        resp.media = self._access.read(list_queues)
 
     def show(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
-        resp.media = self._access.read(lambda store, now: known(find(store, now, queue), "queue"))
+        resp.media = self._access.read(lambda store, now: require_found(find_queue(store, now, queue), "queue"))
 
     def remove(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
-        self._access.read(lambda store, now: known(find(store, now, queue), "queue"))
-        # Its jobs first, some at a time: there may be millions, and the store would do nothing else meanwhile.
-        for _ in pieces(to_the_end=True):
-            if not self._access.change(lambda store, now: _empty(store, now, queue)):
+        self._access.read(lambda store, now: require_found(find_queue(store, now, queue), "queue"))
+        # Delete the jobs in chunks first, because deleting millions at once would block the store.
+        for _ in time_slices(unbounded=True):
+            if not self._access.change(lambda store, now: _discard_chunk(store, now, queue)):
                 break
         self._access.change(lambda store, now: store.remove_queues([queue]))
         resp.status = falcon.HTTP_204
@@ -107,32 +113,34 @@ class QueueViews:
         resp.status = falcon.HTTP_204
 
     def limit(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
-        asked = sent(req, QueueLimit)
-        if asked.concurrency is None and asked.rate is None:
-            raise falcon.HTTPBadRequest(description="a limit has concurrency, or rate and per, or both")
-        made = Limit(queue, asked.concurrency, asked.rate, asked.per)
-        self._access.change(lambda store, now: store.limit_queue(queue, made))
-        details(req).update(msgspec.to_builtins(asked))
+        request = decode_body(req, QueueLimit)
+        if request.concurrency is None and request.rate is None:
+            raise falcon.HTTPBadRequest(description="a limit must set concurrency, rate, or both")
+        limit = Limit(queue, request.concurrency, request.rate, request.per)
+        self._access.change(lambda store, now: store.limit_queue(queue, limit))
+        details(req).update(msgspec.to_builtins(request))
         resp.status = falcon.HTTP_204
 
-    def unlimit(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
+    def remove_limit(self, req: falcon.Request, resp: falcon.Response, queue: str) -> None:
         self._access.change(lambda store, now: store.limit_queue(queue, None))
         resp.status = falcon.HTTP_204
 
 
-def _empty(store: JobStore, now: int, queue: str) -> int:
-    """Takes some of its jobs away; answers how many."""
-    chosen = Filter(queue=queue)
-    found = [job for state in LINES for job in store.jobs(state, chosen, now, None, AT_ONCE).jobs]
+def _discard_chunk(store: JobStore, now: int, queue: str) -> int:
+    """Delete one chunk of the queue's waiting jobs and return how many were deleted."""
+    job_filter = Filter(queue=queue)
+    found = [job for state in WAITING_STATES for job in store.jobs(state, job_filter, now, None, CHUNK_SIZE).jobs]
     return sum(store.discard(job.jid, now) for job in found)
 
 
-def find(store: JobStore, now: int, name: str) -> Queue | None:
-    return next((queue for queue in queues(store, now) if queue.name == name), None)
+def find_queue(store: JobStore, now: int, name: str) -> Queue | None:
+    """Return the API representation of a queue, or None if it does not exist."""
+    return next((queue for queue in list_queues(store, now) if queue.name == name), None)
 
 
-def queues(store: JobStore, now: int) -> list[Queue]:
-    workers = fetching(store.list_workers(now))
+def list_queues(store: JobStore, now: int) -> list[Queue]:
+    """Return the API representation of all queues."""
+    workers = workers_per_queue(store.list_workers(now))
     return [
         Queue(
             name=queue.name,

@@ -1,4 +1,4 @@
-"""Schedules: jobs that come by the clock."""
+"""HTTP endpoints for periodic job schedules."""
 
 import falcon
 import msgspec
@@ -7,80 +7,94 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from fastcore.tasks.masking import MASKED, mask_secrets
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.idempotency import identify_job
-from fastcore_services.tasks.control.job_schemas import check_sent_job
-from fastcore_services.tasks.control.store_access import Access, known, refusal, sent
-from fastcore_services.tasks.core.cron import Schedule as Kept
+from fastcore_services.tasks.control.job_schemas import check_job_request
+from fastcore_services.tasks.control.store_access import StoreAccess, decode_body, require_found, to_http_error
+from fastcore_services.tasks.core.cron import Schedule as StoredSchedule
 from fastcore_services.tasks.core.job import read_job, to_json
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import JobStore
 
 
 class Schedule(Struct, kw_only=True, forbid_unknown_fields=True):
-    """Either `cron` or `every` says when. What GET answers may be sent back: `name`, `last_at` and `next_at` say
-    nothing then."""
+    """A periodic job, timed by either `cron` or `every`. PUT ignores `name`, `last_at` and `next_at`, so a GET response
+    can be sent back unchanged.
+    """
 
     name: str | UnsetType = UNSET
     job: Raw
-    """Without `jid` and `at`."""
+    """The job to enqueue, without `jid` and `at`."""
     cron: str | UnsetType = UNSET
-    """Five fields, as `30 2 * * *`, or @hourly and its like."""
+    """A five-field cron expression such as `30 2 * * *`, or an alias such as @hourly."""
     tz: str = "UTC"
-    """As Europe/Berlin."""
+    """IANA time zone, such as Europe/Berlin."""
     every: int | UnsetType = UNSET
-    """Seconds, counted from 1970 on."""
+    """Interval in seconds, aligned to the Unix epoch."""
     missed: int = 1
-    """Ticks for which no broker was there: so many of the newest are made up for."""
+    """Maximum number of missed runs to catch up on after downtime."""
     paused: bool = False
     last_at: str | UnsetType = UNSET
     next_at: str | UnsetType = UNSET
 
 
 class ScheduleViews:
-    def __init__(self, access: Access):
+    """Handlers for `/schedules`."""
+
+    def __init__(self, access: StoreAccess):
         self._access = access
-        path, none = "/schedules/{name}", {404: "there is none"}
-        done = {204: "that holds"}
+        path, not_found = "/schedules/{name}", {404: "no such schedule"}
+        done = {204: "the change was applied"}
         self.endpoints = (
-            Endpoint("/schedules", "All, by name.", self.listed, schema=list[Schedule]),
-            Endpoint(path, "One of them.", self.show, schema=Schedule, errors=none),
-            Endpoint(path, "Makes it or changes it.", self.put, method="PUT", body=Schedule, responses=done),
-            Endpoint(path, "Takes it away.", self.remove, method="DELETE", responses=done, errors=none),
-            Endpoint(f"{path}/pause", "Its ticks pass.", self.pause, method="PUT", responses=done, errors=none),
-            Endpoint(f"{path}/pause", "It goes on.", self.resume, method="DELETE", responses=done, errors=none),
-            Endpoint(f"{path}/run", "Pushes its job now as well.", self.run, method="POST", errors=none),
+            Endpoint("/schedules", "List schedules, sorted by name.", self.list_all, schema=list[Schedule]),
+            Endpoint(path, "Get a schedule.", self.show, schema=Schedule, errors=not_found),
+            Endpoint(path, "Create or replace a schedule.", self.put, method="PUT", body=Schedule, responses=done),
+            Endpoint(path, "Delete a schedule.", self.remove, method="DELETE", responses=done, errors=not_found),
+            Endpoint(
+                f"{path}/pause",
+                "Pause a schedule, skipping its runs.",
+                self.pause,
+                method="PUT",
+                responses=done,
+                errors=not_found,
+            ),
+            Endpoint(
+                f"{path}/pause", "Resume a schedule.", self.resume, method="DELETE", responses=done, errors=not_found
+            ),
+            Endpoint(f"{path}/run", "Enqueue a schedule's job now.", self.run, method="POST", errors=not_found),
         )
 
-    def listed(self, req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = self._access.read(lambda store, now: [_told(schedule, now) for schedule in store.schedules()])
+    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
+        resp.media = self._access.read(
+            lambda store, now: [_to_response(schedule, now) for schedule in store.schedules()]
+        )
 
     def show(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        resp.media = self._access.read(lambda store, now: _told(_find(store, name), now))
+        resp.media = self._access.read(lambda store, now: _to_response(_find(store, name), now))
 
     def put(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        asked = sent(req, Schedule)
+        request = decode_body(req, Schedule)
         members = {
             member: value
-            for member, value in msgspec.structs.asdict(asked).items()
+            for member, value in msgspec.structs.asdict(request).items()
             if member not in ("last_at", "next_at") and value is not UNSET
         }
 
-        def do(store: JobStore, now: int) -> None:
-            schedule = msgspec.convert(members | {"name": name}, Kept)
+        def update(store: JobStore, now: int) -> None:
+            schedule = msgspec.convert(members | {"name": name}, StoredSchedule)
             schedule.check(now)
             if (stored := _stored_job_if_unchanged(store, schedule)) is not None:
                 schedule.job = stored
             else:
-                check_sent_job(bytes(schedule.job))
+                check_job_request(bytes(schedule.job))
             store.set_schedule(schedule, now)
 
         try:
-            self._access.change(do)
-        except msgspec.ValidationError as problem:
-            raise falcon.HTTPBadRequest(description=str(problem)) from None
+            self._access.change(update)
+        except msgspec.ValidationError as error:
+            raise falcon.HTTPBadRequest(description=str(error)) from None
         resp.status = falcon.HTTP_204
 
     def remove(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        self._access.change(lambda store, now: known(store.remove_schedule(name) or None, "schedule"))
+        self._access.change(lambda store, now: require_found(store.remove_schedule(name) or None, "schedule"))
         resp.status = falcon.HTTP_204
 
     def pause(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
@@ -90,30 +104,30 @@ class ScheduleViews:
         self._pause(resp, name, False)
 
     def _pause(self, resp: falcon.Response, name: str, paused: bool) -> None:
-        def do(store: JobStore, now: int) -> None:
+        def update(store: JobStore, now: int) -> None:
             schedule = msgspec.structs.replace(_find(store, name), paused=paused)
             store.set_schedule(schedule, now)
 
-        self._access.change(do)
+        self._access.change(update)
         resp.status = falcon.HTTP_204
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
-        def do(store: JobStore, now: int) -> str:
+        def update(store: JobStore, now: int) -> str:
             text = to_json(_find(store, name).job_members())
             job = read_job(identify_job(req, text, 0, f"cron-{name}-"), now)
             [refused] = store.push([job], now)
             if refused is not None:
-                raise refusal(refused)
+                raise to_http_error(refused)
             return job.jid
 
-        resp.media = {"jid": self._access.change(do)}
+        resp.media = {"jid": self._access.change(update)}
 
 
-def _find(store: JobStore, name: str) -> Kept:
-    return known(next((schedule for schedule in store.schedules() if schedule.name == name), None), "schedule")
+def _find(store: JobStore, name: str) -> StoredSchedule:
+    return require_found(next((schedule for schedule in store.schedules() if schedule.name == name), None), "schedule")
 
 
-def _stored_job_if_unchanged(store: JobStore, sent: Kept) -> Raw | None:
+def _stored_job_if_unchanged(store: JobStore, sent: StoredSchedule) -> Raw | None:
     """Return the stored job if `sent` repeats what GET returned, so that saving a schedule keeps its secrets."""
     for stored in store.schedules():
         if stored.name == sent.name and MASKED.encode() in bytes(sent.job):
@@ -124,7 +138,7 @@ def _stored_job_if_unchanged(store: JobStore, sent: Kept) -> Raw | None:
     return None
 
 
-def _told(schedule: Kept, now: int) -> Schedule:
+def _to_response(schedule: StoredSchedule, now: int) -> Schedule:
     next_at = None if schedule.paused else schedule.next(max(now, schedule.last))
     return Schedule(
         name=schedule.name,
@@ -134,6 +148,6 @@ def _told(schedule: Kept, now: int) -> Schedule:
         every=schedule.every or UNSET,
         missed=schedule.missed,
         paused=schedule.paused,
-        last_at=text_of(schedule.last) if schedule.last else UNSET,
-        next_at=UNSET if next_at is None else text_of(next_at),
+        last_at=format_time(schedule.last) if schedule.last else UNSET,
+        next_at=UNSET if next_at is None else format_time(next_at),
     )

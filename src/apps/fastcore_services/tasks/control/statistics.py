@@ -1,24 +1,22 @@
-"""What was, for charts."""
+"""HTTP endpoints that serve time series for the web UI's charts."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import falcon
 from msgspec import Struct
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.history import Figures, Span
-from fastcore_services.tasks.control.store_access import known, only
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.control.history import Columns, TimeSeries
+from fastcore_services.tasks.control.service_state import ServiceState
+from fastcore_services.tasks.control.store_access import check_parameters, require_found
+from fastcore_services.tasks.core.timestamps import format_time
 
-if TYPE_CHECKING:
-    from fastcore_services.tasks.service import TaskService
-
-SPANS = "5m (by the second), 1h (by ten seconds) or 24h (by five minutes)"
-DEPTHS = 60  # about so many for each queue
+SPANS = "5m (1 s resolution), 1h (10 s resolution) or 24h (5 min resolution)"
+DEPTH_POINTS = 60  # Approximate number of points per queue in a depth chart.
 
 
-class Lines(Struct, kw_only=True):
-    """Lists of one length."""
+class Statistics(Struct, kw_only=True):
+    """Parallel arrays with one element per sample time."""
 
     at: list[str]
     ready: list[float]
@@ -30,68 +28,72 @@ class Lines(Struct, kw_only=True):
     oldest: list[float]
     wait: list[float | None]
     service: list[float | None]
-    """null: no job has told."""
+    """`wait` and `service` are null for intervals without observations."""
 
 
 class Depths(Struct):
+    """Time series of queue depths."""
+
     at: list[str]
     ready: dict[str, list[float]]
-    """By queue. Of one that came later there are fewer: they are the newest."""
+    """Number of ready jobs by queue. A new queue has fewer points, which align with the end of `at`."""
 
 
 class StatisticsViews:
-    def __init__(self, service: "TaskService"):
+    """Handlers for `/statistics`."""
+
+    def __init__(self, service: ServiceState):
         self._service = service
         self.endpoints = (
             Endpoint(
                 "/statistics",
-                "How many jobs there were, came and ended (a second), and how long 19 of 20 waited and ran (seconds).",
-                self.lines,
-                schema=Lines,
+                "Get time series of job counts, rates per second, and p95 wait and run times in seconds.",
+                self.statistics,
+                schema=Statistics,
                 query={
                     "span": SPANS,
-                    "queue": "of this one; without it of all, with the times of the slowest",
+                    "queue": "queue name; by default all queues, with the times of the slowest",
                 },
-                errors={404: "that queue is not remembered"},
+                errors={404: "no history is recorded for this queue"},
             ),
             Endpoint(
                 "/statistics/depths",
-                "How many jobs were due in each queue.",
+                "Get a time series of the number of ready jobs in each queue.",
                 self.depths,
                 schema=Depths,
                 query={"span": SPANS},
             ),
         )
 
-    def lines(self, req: falcon.Request, resp: falcon.Response) -> None:
-        only(req, ("span", "queue"))
+    def statistics(self, req: falcon.Request, resp: falcon.Response) -> None:
+        check_parameters(req, ("span", "queue"))
         span, queue = self._span(req), req.get_param("queue")
-        rows = list(span.all if queue is None else known(span.queues.get(queue), "queue"))
+        rows = list(span.all if queue is None else require_found(span.queues.get(queue), "queue"))
         columns: Any = {
-            name: [round(row[place], 3) for row in rows] for place, name in enumerate(Figures.__struct_fields__)
+            name: [round(row[index], 3) for row in rows] for index, name in enumerate(Columns.__struct_fields__)
         }
-        resp.media = Lines(at=[text_of(at) for at in span.times][len(span.times) - len(rows) :], **columns)
+        resp.media = Statistics(at=[format_time(at) for at in span.times][len(span.times) - len(rows) :], **columns)
 
     def depths(self, req: falcon.Request, resp: falcon.Response) -> None:
-        only(req, ("span",))
+        check_parameters(req, ("span",))
         span = self._span(req)
-        each = max(1, (span.times.maxlen or 0) // DEPTHS)
-        # Always the same ones, whenever somebody asks: or lines would tremble.
-        chosen = [place for place, at in enumerate(span.times, -len(span.times)) if at // span.step % each == 0]
-        place_of_ready = Figures.__struct_fields__.index("ready")
+        stride = max(1, (span.times.maxlen or 0) // DEPTH_POINTS)
+        # Downsample by absolute time, so that the chart does not jitter between requests.
+        indexes = [index for index, at in enumerate(span.times, -len(span.times)) if at // span.step % stride == 0]
+        ready_column = Columns.__struct_fields__.index("ready")
         resp.media = Depths(
-            [text_of(span.times[place]) for place in chosen],
+            [format_time(span.times[index]) for index in indexes],
             {
-                name: [rows[place][place_of_ready] for place in chosen if -place <= len(rows)]
+                name: [rows[index][ready_column] for index in indexes if -index <= len(rows)]
                 for name, rows in span.queues.items()
             },
         )
 
-    def _span(self, req: falcon.Request) -> Span:
+    def _span(self, req: falcon.Request) -> TimeSeries:
         history = self._service.history
         if history is None:
-            raise falcon.HTTPServiceUnavailable(description="no broker runs in this process")
+            raise falcon.HTTPServiceUnavailable(description="the broker is not running in this process")
         span = history.spans.get(req.get_param("span", default="5m"))
         if span is None:
-            raise falcon.HTTPBadRequest(description=f"span is {SPANS}")
+            raise falcon.HTTPBadRequest(description=f"span must be {SPANS}")
         return span

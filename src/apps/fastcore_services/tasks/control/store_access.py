@@ -1,126 +1,129 @@
-"""What a request of the control plane does with the store: under its lock, durable before it is answered, and errors
-told as problems."""
+"""Store access for HTTP handlers: locking, syncing before the response, and mapping store errors to HTTP errors."""
 
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import falcon
 import gevent
 import msgspec
 
-from fastcore_services.tasks.core.job import BadJob
+from fastcore_services.tasks.control.service_state import ServiceState
+from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.data.server import TaskServer
-from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobStore, Refused, StoreFailed
-
-if TYPE_CHECKING:
-    from fastcore_services.tasks.service import TaskService
+from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobStore, RejectedError, StoreUnavailableError
 
 T = TypeVar("T")
 
-SECONDS = 2.0  # a request looks through jobs, or changes them, for so long, and says where to go on
+TIME_BUDGET_SECONDS = 2.0  # Time that a request may spend scanning or changing jobs before it returns a cursor.
 
 STATUS = {"NOTUNIQUE": 409, "DUPLICATE": 409, "IDINUSE": 409, "FULL": 507, "STALE": 409, "ERR": 409}
-"""Of what a store refuses."""
+"""HTTP status for each rejection code of the store."""
 
 
-class Access:
-    def __init__(self, service: "TaskService"):
+class StoreAccess:
+    """Runs store operations on behalf of HTTP handlers."""
+
+    def __init__(self, service: ServiceState):
         self._service = service
 
     @property
     def server(self) -> TaskServer:
         server = self._service.server
         if server is None:
-            raise falcon.HTTPServiceUnavailable(description="no broker runs in this process")
+            raise falcon.HTTPServiceUnavailable(description="the broker is not running in this process")
         return server
 
-    def read(self, ask: Callable[[JobStore, int], T]) -> T:
-        """ask: gets the store, and what time it is."""
+    def read(self, query: Callable[[JobStore, int], T]) -> T:
+        """Call `query(store, now)` under the store lock and return its result."""
         server = self.server
         try:
-            with server.carrier.lock:
-                return ask(server.store, server.clock())
-        except StoreFailed as failure:
-            if server.store.waits:
-                server.carrier.fail(str(failure))
+            with server.executor.lock:
+                return query(server.store, server.clock())
+        except StoreUnavailableError as failure:
+            if server.store.is_remote:
+                server.executor.fail(str(failure))
             raise _unavailable(server, str(failure)) from None
-        except Refused as refused:
-            raise refusal(refused) from None
+        except RejectedError as refused:
+            raise to_http_error(refused) from None
 
-    def change(self, do: Callable[[JobStore, int], T]) -> T:
-        """What it did is durable when this returns."""
+    def change(self, update: Callable[[JobStore, int], T]) -> T:
+        """Call `update(store, now)` under the store lock, make its changes durable, and return its result."""
         server = self.server
-        if server.carrier.failed:
-            raise _unavailable(server, server.carrier.failed)
+        if server.executor.failed:
+            raise _unavailable(server, server.executor.failed)
         try:
-            with server.carrier.lock:
-                made = do(server.store, server.clock())
-            server.carrier.came()
+            with server.executor.lock:
+                result = update(server.store, server.clock())
+            server.executor.wake()
             server.store.sync()
-        except StoreFailed as failure:
-            server.carrier.fail(str(failure))
+        except StoreUnavailableError as failure:
+            server.executor.fail(str(failure))
             raise _unavailable(server, str(failure)) from None
-        except Refused as refused:
-            raise refusal(refused) from None
-        except BadJob as problem:
-            raise falcon.HTTPBadRequest(description=str(problem)) from None
-        return made
+        except RejectedError as refused:
+            raise to_http_error(refused) from None
+        except InvalidJobError as error:
+            raise falcon.HTTPBadRequest(description=str(error)) from None
+        return result
 
 
-def pieces(*, to_the_end: bool = False) -> Iterator[None]:
-    """For what takes long, a piece each time: then others have the processor for as long as it took. After SECONDS
-    there are no more, unless it must come to its end."""
-    until = time.monotonic() + SECONDS
+def time_slices(*, unbounded: bool = False) -> Iterator[None]:
+    """Yield once per chunk of a long operation, sleeping after each chunk for as long as it used the CPU.
+
+    Iteration stops after TIME_BUDGET_SECONDS unless `unbounded` is true.
+    """
+    until = time.monotonic() + TIME_BUDGET_SECONDS
     while True:
         before = time.thread_time()
         yield
         gevent.sleep(time.thread_time() - before)
-        if time.monotonic() > until and not to_the_end:
+        if time.monotonic() > until and not unbounded:
             return
 
 
-def refusal(refused: Refused) -> falcon.HTTPError:
+def to_http_error(refused: RejectedError) -> falcon.HTTPError:
+    """Convert a store rejection to the corresponding HTTP error."""
     return falcon.HTTPError(STATUS[refused.code], description=str(refused))
 
 
-def describe_failure(server: TaskServer, why: str) -> str:
+def describe_failure(server: TaskServer, reason: str) -> str:
     """Return what clients may know about a failure of the store."""
-    return DATABASE_UNAVAILABLE if server.store.waits else f"the store is read-only: {why}"
+    return DATABASE_UNAVAILABLE if server.store.is_remote else f"the store is read-only: {reason}"
 
 
-def _unavailable(server: TaskServer, why: str) -> falcon.HTTPError:
-    return falcon.HTTPServiceUnavailable(description=describe_failure(server, why))
+def _unavailable(server: TaskServer, reason: str) -> falcon.HTTPError:
+    return falcon.HTTPServiceUnavailable(description=describe_failure(server, reason))
 
 
-def body(req: falcon.Request) -> bytes:
-    """JSON in UTF-8, as far as that can be told without reading it."""
+def read_body(req: falcon.Request) -> bytes:
+    """Return the request body. Raise 400 if it is not valid UTF-8."""
     if "body" not in req.context:
         req.context.body = req.bounded_stream.read()
-    sent: bytes = req.context.body
+    body: bytes = req.context.body
     try:
-        sent.decode()
-    except UnicodeDecodeError as problem:
-        raise falcon.HTTPBadRequest(description=f"byte {problem.start} of the body is no UTF-8") from None
-    return sent
+        body.decode()
+    except UnicodeDecodeError as error:
+        raise falcon.HTTPBadRequest(description=f"the request body has invalid UTF-8 at byte {error.start}") from None
+    return body
 
 
-def sent(req: falcon.Request, kind: type[T]) -> T:
-    """The body as what it must be; a problem names the member (`$.limit.rate`)."""
+def decode_body(req: falcon.Request, kind: type[T]) -> T:
+    """Decode the JSON body as `kind`. Raise 400 with the path of the invalid field if that fails."""
     try:
-        return msgspec.json.decode(body(req), type=kind)
-    except (msgspec.DecodeError, RecursionError) as problem:
-        raise falcon.HTTPBadRequest(description=str(problem)) from None
+        return msgspec.json.decode(read_body(req), type=kind)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise falcon.HTTPBadRequest(description=str(error)) from None
 
 
-def known(found: T | None, what: str) -> T:
+def require_found(found: T | None, resource: str) -> T:
+    """Return `found`, or raise 404 if it is None."""
     if found is None:
-        raise falcon.HTTPNotFound(description=f"there is no such {what}")
+        raise falcon.HTTPNotFound(description=f"no such {resource}")
     return found
 
 
-def only(req: falcon.Request, names: Any) -> None:
-    """A filter with a slip of the pen must not choose everything."""
+def check_parameters(req: falcon.Request, names: Any) -> None:
+    """Raise 400 for query parameters not in `names`, so that a misspelled filter does not select every job."""
     for name in req.params:
         if name not in names:
             supported = ", ".join(names) or "none"

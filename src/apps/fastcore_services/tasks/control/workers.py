@@ -1,4 +1,4 @@
-"""Workers: who lives, what they have, and asking them to end."""
+"""HTTP endpoints that list workers and signal them to stop."""
 
 from typing import Any, Literal
 
@@ -6,88 +6,90 @@ import falcon
 from msgspec import Struct
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.store_access import Access, known
-from fastcore_services.tasks.core.timestamps import text_of
-from fastcore_services.tasks.core.workers import Worker as Known
+from fastcore_services.tasks.control.store_access import StoreAccess, require_found
+from fastcore_services.tasks.core.timestamps import format_time
+from fastcore_services.tasks.core.workers import Worker as WorkerRecord
 
 
 class Worker(Struct, kw_only=True):
+    """A worker's identity, state and running jobs."""
+
     wid: str
     hostname: Any
     pid: Any
     labels: Any
-    """These three as it says them of itself."""
+    """`hostname`, `pid` and `labels` are reported by the worker and are not validated."""
     started: str
     seen: str
     connections: int
     state: str
-    """running, quiet (it takes no more jobs), terminate (it ends when its jobs have)."""
+    """One of running, quiet (fetches no new jobs) or terminate (exits after its current jobs)."""
     rss_kb: int
     queues: list[str]
     jobs: list[str]
-    """jids."""
+    """Ids of the jobs leased to the worker."""
 
 
 class WorkerViews:
-    """The workers of all brokers that share the store."""
+    """Endpoints for the workers of all brokers that share the store."""
 
-    def __init__(self, access: Access):
+    def __init__(self, access: StoreAccess):
         self._access = access
-        asked = {202: "it hears of it with its next BEAT"}
-        none = {404: "there is no such worker"}
+        accepted = {202: "the worker receives the signal with its next heartbeat"}
+        not_found = {404: "no such worker"}
         self.endpoints = (
-            Endpoint("/workers", "Workers, and what they have.", self.listed, schema=list[Worker]),
-            Endpoint("/workers/{wid}", "One of them.", self.show, schema=Worker, errors=none),
+            Endpoint("/workers", "List workers and their running jobs.", self.list_all, schema=list[Worker]),
+            Endpoint("/workers/{wid}", "Get a worker.", self.show, schema=Worker, errors=not_found),
             Endpoint(
                 "/workers/{wid}/quiet",
-                "It is to finish what it has, and to take no more.",
+                "Signal a worker to finish its current jobs and stop fetching.",
                 self.quiet,
                 schema=Worker,
                 method="POST",
-                responses=asked,
-                errors=none,
+                responses=accepted,
+                errors=not_found,
             ),
             Endpoint(
                 "/workers/{wid}/terminate",
-                "It is to end.",
+                "Signal a worker to exit.",
                 self.terminate,
                 schema=Worker,
                 method="POST",
-                responses=asked,
-                errors=none,
+                responses=accepted,
+                errors=not_found,
             ),
         )
 
-    def listed(self, req: falcon.Request, resp: falcon.Response) -> None:
-        resp.media = [_told(worker) for worker in self._known().values()]
+    def list_all(self, req: falcon.Request, resp: falcon.Response) -> None:
+        resp.media = [_to_response(worker) for worker in self._workers_by_id().values()]
 
     def show(self, req: falcon.Request, resp: falcon.Response, wid: str) -> None:
-        resp.media = _told(known(self._known().get(wid), "worker"))
+        resp.media = _to_response(require_found(self._workers_by_id().get(wid), "worker"))
 
     def quiet(self, req: falcon.Request, resp: falcon.Response, wid: str) -> None:
-        self._ask(resp, wid, "quiet")
+        self._signal(resp, wid, "quiet")
 
     def terminate(self, req: falcon.Request, resp: falcon.Response, wid: str) -> None:
-        self._ask(resp, wid, "terminate")
+        self._signal(resp, wid, "terminate")
 
-    def _ask(self, resp: falcon.Response, wid: str, state: Literal["quiet", "terminate"]) -> None:
-        known(self._known().get(wid), "worker")
+    def _signal(self, resp: falcon.Response, wid: str, state: Literal["quiet", "terminate"]) -> None:
+        require_found(self._workers_by_id().get(wid), "worker")
         self._access.change(lambda store, now: store.signal_worker(wid, state))
         resp.status = falcon.HTTP_202
-        resp.media = _told(known(self._known().get(wid), "worker"))
+        resp.media = _to_response(require_found(self._workers_by_id().get(wid), "worker"))
 
-    def _known(self) -> dict[str, Known]:
+    def _workers_by_id(self) -> dict[str, WorkerRecord]:
         return {worker.wid: worker for worker in self._access.read(lambda store, now: store.list_workers(now, True))}
 
 
-def _told(worker: Known) -> Worker:
+def _to_response(worker: WorkerRecord) -> Worker:
     return Worker(
         wid=worker.wid,
         hostname=worker.hello.get("hostname"),
         pid=worker.hello.get("pid"),
         labels=worker.hello.get("labels"),
-        started=text_of(worker.started),
-        seen=text_of(worker.seen),
+        started=format_time(worker.started),
+        seen=format_time(worker.seen),
         connections=worker.connections,
         state=worker.state or "running",
         rss_kb=worker.rss_kb,

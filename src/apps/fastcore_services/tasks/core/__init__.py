@@ -1,1 +1,1 @@
-"""What the broker decides. Pure: what happened and the time come in, what is to be kept and answered goes out."""
+"""The broker's domain logic. It performs no I/O and takes the current time as an argument."""

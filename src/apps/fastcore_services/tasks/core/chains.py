@@ -1,4 +1,4 @@
-"""Jobs that follow one another: `custom.then` of a job are those that come when it is done."""
+"""Job chains: `custom.then` lists the jobs to run, in order, after a job succeeds."""
 
 from collections.abc import Sequence
 
@@ -11,9 +11,13 @@ _members = msgspec.json.Decoder(dict[str, Raw]).decode
 _encode = msgspec.json.encode
 
 
-def following(then: list[Raw], result: bytes, bid: str | None = None) -> bytes:
-    """The JSON of the next job: the first of `then`, with the others as its own. result: JSON of the one before; bid:
-    of its batch, in which the next one takes its place."""
+def next_step(then: list[Raw], result: bytes, bid: str | None = None) -> bytes:
+    """Return the JSON of the first job in `then`, with the remaining steps as its own `custom.then`.
+
+    Args:
+        result: The previous job's result, as JSON.
+        bid: The previous job's batch, in which the new job replaces it.
+    """
     first, *others = then
     members = _members(first)
     custom = _members(members["custom"]) if "custom" in members else {}
@@ -22,11 +26,11 @@ def following(then: list[Raw], result: bytes, bid: str | None = None) -> bytes:
     if bid:
         custom["bid"] = Raw(_encode(bid))
     members["custom"] = Raw(_encode(custom))
-    return prepared(members, custom, result)
+    return encode_step(members, custom, result)
 
 
-def prepared(members: dict[str, Raw], custom: dict[str, Raw], result: bytes) -> bytes:
-    """With a jid, and with the result as its first argument when it takes one."""
+def encode_step(members: dict[str, Raw], custom: dict[str, Raw], result: bytes) -> bytes:
+    """Encode a job, adding a jid if it has none and prepending `result` to its args if it sets `takes_result`."""
     members.setdefault("jid", Raw(_encode(new_jid())))
     if bytes(custom.get("takes_result", b"")) == b"true":
         args = bytes(members["args"]).strip()[1:-1].strip()
@@ -35,12 +39,13 @@ def prepared(members: dict[str, Raw], custom: dict[str, Raw], result: bytes) -> 
 
 
 def callback(job: bytes, result: bytes) -> bytes:
-    """A job that a group pushes."""
+    """Return the JSON of a batch callback job, passing it `result` if it sets `takes_result`."""
     members = _members(job)
-    return prepared(members, _members(members["custom"]) if "custom" in members else {}, result)
+    return encode_step(members, _members(members["custom"]) if "custom" in members else {}, result)
 
 
 def takes_result(job: bytes) -> bool:
+    """Return whether a job's JSON sets `custom.takes_result`."""
     members = _members(job)
     custom = _members(members["custom"]) if "custom" in members else {}
     return bytes(custom.get("takes_result", b"")) == b"true"
@@ -59,11 +64,11 @@ _read_step = msgspec.json.Decoder(_Step).decode
 
 
 def step_ids(steps: Sequence[Raw | bytes]) -> list[str]:
-    """Return the jids of the jobs that will come from these steps. A step without a jid cannot be asked for."""
+    """Return the jids of the jobs that these steps will create, skipping steps that have no jid."""
     jids: list[str] = []
     remaining = [_read_step(step) for step in steps]
     while remaining:
         jids += [step.jid for step in remaining if step.jid]
-        custom = remaining[-1].custom  # `following` replaces the `then` of every other step.
+        custom = remaining[-1].custom  # `next_step` replaces the `then` of all but the last step.
         remaining = (custom and custom.then) or []
     return jids

@@ -1,8 +1,8 @@
-"""Jobs that come by the clock: cron expressions in a time zone, as Debian's cron reads them (`cronsim`).
+"""Periodic jobs, using cron expressions with Debian cron's semantics (through `cronsim`).
 
-Where clocks are set forward, what would have come in the lost hour comes right behind it; where they are set back, a
-job that comes at certain hours comes once, one of every hour or minute each time. A tick's job has the tick in its jid,
-so that it is pushed once whoever pushes it, and however often.
+When daylight saving time starts, runs in the skipped hour happen right after it. When it ends, jobs with a fixed hour
+run once, while hourly and more frequent jobs also run in the repeated hour. A job's id contains its scheduled time (its
+tick), so repeated pushes of one tick are deduplicated.
 """
 
 from collections import deque
@@ -15,60 +15,64 @@ import msgspec
 from cronsim import CronSim, CronSimError
 from msgspec import Meta, Raw, Struct
 
-from fastcore_services.tasks.core.job import BadJob, read_job
+from fastcore_services.tasks.core.job import InvalidJobError, read_job
 
 Name = Annotated[str, Meta(min_length=1, max_length=200)]
 
 
 class Schedule(Struct, omit_defaults=True):
-    """Either `cron` or `every` says when."""
+    """A periodic job, timed by either `cron` or `every`."""
 
     name: Name
     job: Raw
-    """Without `jid` and `at`."""
+    """The job to enqueue, without `jid` and `at`."""
     cron: str = ""
-    """Five fields, or @hourly and its like."""
+    """A five-field cron expression, or an alias such as @hourly."""
     tz: str = "UTC"
     every: Annotated[int, Meta(ge=1, le=366 * 86_400)] | None = None
-    """Seconds, counted from 1970 on: all 60 is at each full minute, whenever the broker was started."""
+    """Interval in seconds, aligned to the Unix epoch: 60 runs at the start of each minute."""
     missed: Annotated[int, Meta(ge=0, le=1000)] = 1
-    """Ticks that nobody was there for: so many of the newest are made up for."""
+    """Maximum number of missed runs to catch up on after downtime."""
     paused: bool = False
     last: int = 0
-    """The last tick that was pushed, in milliseconds since 1970: what came before is over."""
+    """Time of the last enqueued run, in Unix milliseconds."""
 
     def check(self, now: int) -> None:
-        """Raises BadJob."""
+        """Raise InvalidJobError if the schedule or its job is invalid."""
         if not self.name.isprintable():
-            raise BadJob("name must be printable")
+            raise InvalidJobError("name must be printable")
         if bool(self.cron) == bool(self.every):
-            raise BadJob("a schedule has either cron or every")
+            raise InvalidJobError("a schedule must set exactly one of cron or every")
         try:
             ZoneInfo(self.tz)
         except (KeyError, ValueError, OSError):
-            raise BadJob(f"tz: {self.tz!r} is no time zone, as Europe/Berlin is one") from None
+            raise InvalidJobError(
+                f"tz: unknown time zone {self.tz!r}; use an IANA name such as Europe/Berlin"
+            ) from None
         if self.cron:
             try:
                 next(CronSim(self.cron, datetime.now(UTC)))
             except (CronSimError, StopIteration):
-                raise BadJob(f"cron: {self.cron!r} is no cron expression of five fields that ever comes") from None
+                raise InvalidJobError(
+                    f"cron: {self.cron!r} must be a five-field cron expression that matches a future time"
+                ) from None
         try:
             members = msgspec.json.decode(self.job, type=dict[str, Raw])
-        except (msgspec.DecodeError, RecursionError) as problem:
-            raise BadJob(f"job: {problem}") from None
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise InvalidJobError(f"job: {error}") from None
         if "jid" in members or "at" in members:
-            raise BadJob("a schedule's job must have neither jid nor at, because each tick sets them")
+            raise InvalidJobError("a schedule's job must have neither jid nor at, because each tick sets them")
         read_job(self.job_at(now), now)
 
     def next(self, after: int) -> int | None:
-        """The first tick later than `after`."""
+        """Return the first run time later than `after`, or None if there is none."""
         if self.every is not None:
             step = self.every * 1000
             return (after // step + 1) * step
         return _tick(self.cron, self.tz, after)
 
     def due(self, now: int) -> list[int]:
-        """Ticks to be pushed now, at most `missed` and the one whose time it is; the last of them is the new `last`."""
+        """Return the run times to enqueue now, oldest first: the latest due run and up to `missed` earlier ones."""
         found: deque[int] = deque(maxlen=self.missed + 1)
         tick = self.next(self.last)
         while tick is not None and tick <= now:
@@ -77,7 +81,7 @@ class Schedule(Struct, omit_defaults=True):
         return list(found)
 
     def job_at(self, tick: int) -> bytes:
-        """The job's JSON, with a jid that is this tick's."""
+        """Return the JSON of the job for the run at `tick`, with a jid derived from that time."""
         return msgspec.json.encode({**self.job_members(), "jid": f"cron-{self.name}-{tick // 1000}"})
 
     def job_members(self) -> dict[str, Raw]:
@@ -86,7 +90,7 @@ class Schedule(Struct, omit_defaults=True):
         return {name: value for name, value in members.items() if name not in ("jid", "at")}
 
 
-@lru_cache(maxsize=10_000)  # to find one takes 0.3 ms, and at each tick all schedules are asked for theirs
+@lru_cache(maxsize=10_000)  # Each call takes 0.3 ms, and every schedule is evaluated on each tick.
 def _tick(cron: str, tz: str, after: int) -> int | None:
     try:
         return int(next(CronSim(cron, datetime.fromtimestamp(after / 1000, ZoneInfo(tz)))).timestamp()) * 1000

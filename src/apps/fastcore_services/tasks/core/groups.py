@@ -1,57 +1,59 @@
-"""Jobs that belong together (Faktory's batches): what is pushed when all of them have run, or all have been done."""
+"""Job groups (Faktory batches), which enqueue callback jobs when all members have ended or succeeded."""
 
 from typing import Any
 
 from msgspec import Struct
 
 from fastcore_services.tasks.core.chains import step_ids
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.core.timestamps import format_time
 
 
 class Group(Struct, array_like=True):
+    """The progress and callbacks of a batch."""
+
     bid: str
     created: int
     description: str = ""
     complete: bytes = b""
-    """JSON of the job to push when each member has ended: done, dead, or gone; empty: none."""
+    """JSON of the callback for when all members have ended, successfully or not. Empty if there is none."""
     success: bytes = b""
-    """JSON of the job to push when each member has been done."""
-    gathers: bool = False
-    """A callback takes the results of all members, in the order in which they were pushed."""
+    """JSON of the callback for when all members have succeeded."""
+    collects_results: bool = False
+    """Whether a callback receives the results of all members, in enqueue order."""
     total: int = 0
     ended: int = 0
     done: int = 0
-    """Members pushed, ended and done. One that is dead has ended; when it is requeued it has not."""
+    """Number of members that succeeded. `ended` also counts dead members, until they are requeued."""
     committed: bool = False
-    """No member comes any more."""
+    """Whether the group is closed to new members."""
     complete_state: str = ""
     success_state: str = ""
-    """Of the callbacks: "" not yet, "1" pushed."""
+    """Each state is "1" once its callback has been enqueued, and empty before."""
 
     def callbacks(self) -> list[bytes]:
-        """To be pushed now, each once."""
-        made = []
+        """Return the callback jobs that are now due, and mark them as enqueued."""
+        due = []
         if self.committed and self.ended >= self.total and not self.complete_state:
             self.complete_state = "1"
-            made.append(self.complete)
+            due.append(self.complete)
         if self.committed and self.done >= self.total and not self.success_state:
             self.success_state = "1"
-            made.append(self.success)
-        return [text for text in made if text]
+            due.append(self.success)
+        return [text for text in due if text]
 
     def pending_steps(self) -> dict[str, bool]:
         """Map the jids that will come from the callbacks not pushed yet to whether they require success."""
         callbacks = ((self.complete, self.complete_state, False), (self.success, self.success_state, True))
         return {jid: needs for text, state, needs in callbacks if text and not state for jid in step_ids([text])}
 
-    def told(self) -> dict[str, Any]:
-        """As BATCH STATUS says it."""
+    def status(self) -> dict[str, Any]:
+        """Return the reply to BATCH STATUS."""
         return {
             "bid": self.bid,
             "total": self.total,
             "pending": self.total - self.ended,
             "failed": self.ended - self.done,
-            "created_at": text_of(self.created),
+            "created_at": format_time(self.created),
             "description": self.description,
             "complete_st": self.complete_state,
             "success_st": self.success_state,

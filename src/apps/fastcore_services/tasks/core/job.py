@@ -1,7 +1,7 @@
-"""A job: what its producer said of it, read strictly, and what a broker keeps.
+"""The job model, and validation of the jobs that producers send.
 
-Texts of producers are kept as they came and handed on with what the broker adds, so that a member nobody here knows, or
-a number with more digits than a double has, arrives as it was sent.
+The producer's JSON is stored verbatim and forwarded with the broker's fields appended. Unknown fields, and numbers with
+more precision than a double, therefore reach the worker unchanged.
 """
 
 import hashlib
@@ -12,38 +12,38 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from fastcore_services.tasks.core import retry
-from fastcore_services.tasks.core.chains import following, step_ids
+from fastcore_services.tasks.core.chains import next_step, step_ids
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
 from fastcore_services.tasks.core.retry import Backoff
-from fastcore_services.tasks.core.timestamps import ms_of, text_of
+from fastcore_services.tasks.core.timestamps import format_time, parse_time
 
-NAME_MAX = 255  # bytes of a jid, jobtype or queue
-PRIORITY = 128
+NAME_MAX = 255  # Maximum length of a jid, job type or queue name, in bytes.
+DEFAULT_PRIORITY = 128
 RESERVE_SECONDS = 1800
 RESERVE_RANGE = (60, 86_400)
-RETRIES = 25
+DEFAULT_RETRIES = 25
 RETRIES_MAX = 1_000_000
 THEN_MAX = 100
 YEAR = 366 * 86_400
 TRACK_SECONDS = 1800
-"""How long `custom.track` keeps what became of a job, when it does not say how long."""
+"""Default retention of a tracked job's outcome."""
 
 ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
 
-#: Ours to say; what a producer wrote there is replaced.
-OURS = ("created_at", "enqueued_at", "failure", "state")
+# Fields that the broker sets. They are removed from the producer's JSON.
+BROKER_FIELDS = ("created_at", "enqueued_at", "failure", "state")
 
 
-class BadJob(ValueError):
-    """The text says which member, and what it may be."""
+class InvalidJobError(ValueError):
+    """A job or schedule is invalid. The message names the field and the allowed values."""
 
 
 Name = Annotated[str, Meta(min_length=1, max_length=NAME_MAX)]
 
 
 class Custom(Struct, omit_defaults=True):
-    """What a broker reads of a job's `custom`; everything else in it is the user's."""
+    """The options in a job's `custom` object that the broker interprets. Other fields are user data."""
 
     priority: Annotated[int, Meta(ge=0, le=255)] | None = None
     expires_at: str | None = None
@@ -62,30 +62,30 @@ class Custom(Struct, omit_defaults=True):
 
     @property
     def uses_receipts(self) -> bool:
-        """Whether its id is also compared with jobs that have ended; see `duplicates.py`."""
+        """Whether the job's id is also deduplicated against jobs that have ended; see `store/duplicates.py`."""
         return bool(self.dedupe_for or self.enqueue_token)
 
     @property
     def track_seconds(self) -> int:
-        """How long what became of it is kept; 0: not at all. Faktory's clients say 1 for yes."""
+        """Seconds to keep the job's outcome, or 0 if it is not tracked. Faktory clients send 1 to mean true."""
         return TRACK_SECONDS if self.track in (True, 1) else int(self.track or 0)
 
     @property
     def later_steps(self) -> list[str]:
-        """The jids of the jobs that follow it."""
+        """The jids of the jobs chained after this one."""
         return step_ids(self.then) if self.then else []
 
     @property
     def is_linked(self) -> bool:
-        """Whether its end concerns more than itself."""
+        """Whether ending the job affects other state: a unique key, limit, result, chain, batch or receipt."""
         return bool(self.unique_for or self.limit or self.track or self.then or self.bid or self.uses_receipts)
 
 
-NOTHING = Custom()
+DEFAULT_OPTIONS = Custom()
 
 
 class Failure(Struct, array_like=True):
-    """The last time it failed."""
+    """A job's most recent failure."""
 
     at: int
     errtype: str
@@ -93,15 +93,17 @@ class Failure(Struct, array_like=True):
     backtrace: list[str] = []
 
     @classmethod
-    def cut(cls, at: int, errtype: str, message: str, backtrace: list[str] | None = None) -> "Failure":
-        """Within what is kept."""
+    def truncated(cls, at: int, errtype: str, message: str, backtrace: list[str] | None = None) -> "Failure":
+        """Create a failure with each field truncated to its storage limit."""
         lines = [line[:LINE_MAX] for line in (backtrace or [])[:BACKTRACE_MAX]]
         return cls(at, errtype[:ERRTYPE_MAX], message[:MESSAGE_MAX], lines)
 
 
 class Job(Struct, array_like=True):
-    """What a broker keeps of a job. Times are milliseconds since 1970. New members come last and have defaults: stores
-    have older ones."""
+    """A stored job. Times are Unix milliseconds.
+
+    Fields are serialized by position, so new fields must come last and have defaults.
+    """
 
     jid: str
     jobtype: str
@@ -110,60 +112,62 @@ class Job(Struct, array_like=True):
     run_at: int
     retry: int
     reserve: int
-    """Seconds a worker may take."""
+    """Lease duration, in seconds."""
     created: int
     enqueued: int
     members: bytes
-    """Its JSON as it came, without braces, `custom` and what is the broker's to say."""
+    """The producer's JSON without the outer braces, `custom` and the fields that the broker sets."""
     custom: bytes = b""
-    """Members of `custom`, without braces."""
+    """The JSON of `custom` without the outer braces."""
     linked: bool = False
-    """Its end concerns more than itself: `Custom.is_linked`."""
+    """Cached value of `Custom.is_linked`."""
     expires: int | None = None
     unique: bytes = b""
-    """What no other job may be like meanwhile; empty: any may."""
+    """Uniqueness key, or empty if the job is not unique."""
     failures: int = 0
     crashes: int = 0
     failure: Failure | None = None
     died: int = 0
-    place: int = 0
-    """Among the members of its group. Jobs that follow one another have one place."""
+    batch_position: int = 0
+    """Position in the job's batch. All jobs of a chain share one position."""
 
     @property
     def options(self) -> Custom:
-        return _CUSTOM.decode(b"{%b}" % self.custom) if self.custom else NOTHING
+        """The broker options in `custom`, decoded on each access."""
+        return _CUSTOM.decode(b"{%b}" % self.custom) if self.custom else DEFAULT_OPTIONS
 
-    def handed_out(self, token: int) -> bytes:
-        """Its JSON for a worker. token: of the lease."""
-        failure = b"" if self.failure is None else b',"failure":' + to_json(self.told_failure())
+    def to_wire(self, token: int) -> bytes:
+        """Return the JSON to send to a worker, including the lease's fencing `token`."""
+        failure = b"" if self.failure is None else b',"failure":' + to_json(self.failure_info())
         return b'{%b,"created_at":"%b","enqueued_at":"%b"%b,"custom":{%b%b"fencing_token":%d}}' % (
             self.members,
-            text_of(self.created).encode(),
-            text_of(self.enqueued).encode(),
+            format_time(self.created).encode(),
+            format_time(self.enqueued).encode(),
             failure,
             self.custom,
             b"," if self.custom else b"",
             token,
         )
 
-    def told_failure(self) -> dict[str, Any]:
+    def failure_info(self) -> dict[str, Any]:
+        """Return the last failure in Faktory's wire format. The job must have failed at least once."""
         failure = self.failure
         assert failure is not None
-        made: dict[str, Any] = {
+        fields: dict[str, Any] = {
             "retry_count": max(0, self.failures - 1),
-            "failed_at": text_of(failure.at),
+            "failed_at": format_time(failure.at),
             "message": failure.message,
             "errtype": failure.errtype,
         }
         if not self.died:
-            made["next_at"] = text_of(self.run_at)
+            fields["next_at"] = format_time(self.run_at)
         if failure.backtrace:
-            made["backtrace"] = failure.backtrace
-        return made
+            fields["backtrace"] = failure.backtrace
+        return fields
 
 
-class _Sent(Struct, gc=False):
-    """A job as producers write it."""
+class _WireJob(Struct, gc=False):
+    """The wire format of a pushed job."""
 
     jid: Name
     jobtype: Name
@@ -184,11 +188,11 @@ class _ReadByWorkers(Struct):
     custom: Any = None
 
 
-_SENT = msgspec.json.Decoder(_Sent)
+_WIRE_JOB = msgspec.json.Decoder(_WireJob)
 _READ_BY_WORKERS = msgspec.json.Decoder(_ReadByWorkers)
 _CUSTOM = msgspec.json.Decoder(Custom)
 _MEMBERS = msgspec.json.Decoder(dict[str, Raw])
-_ANYTHING = msgspec.json.Decoder()
+_ANY_JSON = msgspec.json.Decoder()
 to_json = msgspec.json.Encoder().encode
 _sorted_json = msgspec.json.Encoder(order="deterministic").encode
 
@@ -197,107 +201,111 @@ def read_job(text: bytes, now: int) -> Job:
     """Parse a producer's job. `text` must be valid UTF-8.
 
     Raises:
-        BadJob: It is invalid, or workers could not read it: it is nested too deeply or has a number like 1e999.
+        InvalidJobError: The job is malformed, is nested too deeply, or has an out-of-range number such as 1e999.
     """
     if is_too_deep(text):
-        raise BadJob(TOO_DEEP)
+        raise InvalidJobError(TOO_DEEP)
     try:
-        job = made_job(text, now)
+        job = build_job(text, now)
         _READ_BY_WORKERS.decode(text)
-    except (msgspec.DecodeError, RecursionError) as problem:
-        raise BadJob(str(problem)) from None
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise InvalidJobError(str(error)) from None
     return job
 
 
-def made_job(text: bytes, now: int) -> Job:
-    """One that the broker has made of what producers and workers said. Raises BadJob."""
+def build_job(text: bytes, now: int) -> Job:
+    """Parse a job without the nesting and number checks of `read_job`. Raises InvalidJobError if it is invalid."""
     try:
-        sent = _SENT.decode(text)
-    except (msgspec.DecodeError, RecursionError) as problem:
-        raise BadJob(str(problem)) from None
-    for name in (sent.jid, sent.jobtype, sent.queue):
+        wire = _WIRE_JOB.decode(text)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise InvalidJobError(str(error)) from None
+    for name in (wire.jid, wire.jobtype, wire.queue):
         if not name.isprintable() or (not name.isascii() and len(name.encode()) > NAME_MAX):
-            raise BadJob(f"jid, jobtype and queue have at most {NAME_MAX} bytes, all printable")
-    if bytes(sent.args)[:1] != b"[":
-        raise BadJob("Expected `array` - at `$.args`")
+            raise InvalidJobError(f"jid, jobtype and queue must be printable and have at most {NAME_MAX} bytes")
+    if bytes(wire.args)[:1] != b"[":
+        raise InvalidJobError("Expected `array` - at `$.args`")
     job = Job(
-        sent.jid,
-        sent.jobtype,
-        sent.queue,
-        PRIORITY,
+        wire.jid,
+        wire.jobtype,
+        wire.queue,
+        DEFAULT_PRIORITY,
         now,
-        RETRIES if sent.retry is None else sent.retry,
+        DEFAULT_RETRIES if wire.retry is None else wire.retry,
         RESERVE_SECONDS,
         now,
         now,
         b"",
     )
-    if sent.at:
-        job.run_at = max(now, _time(sent.at, "at"))
-    if sent.reserve_for:
-        job.reserve = int(min(max(sent.reserve_for, RESERVE_RANGE[0]), RESERVE_RANGE[1]))
-    if sent.created_at:
-        job.created = _time(sent.created_at, "created_at")
-    if sent.custom is not UNSET and bytes(sent.custom) != b"null":
-        _read_custom(job, sent, sent.custom)
+    if wire.at:
+        job.run_at = max(now, _parse_time(wire.at, "at"))
+    if wire.reserve_for:
+        job.reserve = int(min(max(wire.reserve_for, RESERVE_RANGE[0]), RESERVE_RANGE[1]))
+    if wire.created_at:
+        job.created = _parse_time(wire.created_at, "created_at")
+    if wire.custom is not UNSET and bytes(wire.custom) != b"null":
+        _read_custom(job, wire, wire.custom)
     if (
-        sent.custom is UNSET
-        and sent.created_at is UNSET
-        and sent.enqueued_at is UNSET
-        and (sent.failure is UNSET and sent.state is UNSET)
+        wire.custom is UNSET
+        and wire.created_at is UNSET
+        and wire.enqueued_at is UNSET
+        and (wire.failure is UNSET and wire.state is UNSET)
     ):
         job.members = text.strip()[1:-1].strip()
     else:
-        job.members = _joined(_MEMBERS.decode(text), (*OURS, "custom"))
+        job.members = _encode_members(_MEMBERS.decode(text), (*BROKER_FIELDS, "custom"))
     return job
 
 
 def check_queue_names(names: Iterable[str]) -> None:
-    """Raise BadJob if no job can have one of these queue names."""
+    """Raise InvalidJobError if any of the queue names is invalid."""
     for name in names:
         if not name.isprintable() or not 1 <= len(name.encode()) <= NAME_MAX:
-            raise BadJob(f"a queue name must have 1 to {NAME_MAX} bytes, all printable, not {name[:50]!r}")
+            raise InvalidJobError(f"a queue name must have 1 to {NAME_MAX} bytes, all printable, not {name[:50]!r}")
 
 
-def _read_custom(job: Job, sent: _Sent, text: Raw) -> None:
+def _read_custom(job: Job, wire: _WireJob, text: Raw) -> None:
     try:
         custom = _CUSTOM.decode(text)
-    except msgspec.DecodeError as problem:
-        said = str(problem)
-        raise BadJob(said.replace("`$", "`$.custom") if "`$" in said else f"{said} - at `$.custom`") from None
-    job.custom = _joined(_MEMBERS.decode(text), ("fencing_token",))
+    except msgspec.DecodeError as error:
+        message = str(error)
+        raise InvalidJobError(
+            message.replace("`$", "`$.custom") if "`$" in message else f"{message} - at `$.custom`"
+        ) from None
+    job.custom = _encode_members(_MEMBERS.decode(text), ("fencing_token",))
     job.linked = custom.is_linked
     if custom.priority is not None:
         job.priority = custom.priority
     if custom.expires_at:
-        job.expires = _time(custom.expires_at, "custom.expires_at")
+        job.expires = _parse_time(custom.expires_at, "custom.expires_at")
     for number, then in enumerate(custom.then or ()):
         try:
-            made_job(following([then], b"null"), job.run_at)
+            build_job(next_step([then], b"null"), job.run_at)
             step_ids([then])  # Unlike the line above, this also reads the earlier values of a repeated member.
-        except (BadJob, KeyError, msgspec.DecodeError) as problem:
-            raise BadJob(f"{problem} - in `$.custom.then[{number}]`") from None
+        except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
+            raise InvalidJobError(f"{error} - in `$.custom.then[{number}]`") from None
     if custom.unique_for:
-        job.unique = likeness(sent.jobtype, sent.queue, custom.unique_key or _ANYTHING.decode(sent.args))
+        job.unique = unique_key(wire.jobtype, wire.queue, custom.unique_key or _ANY_JSON.decode(wire.args))
 
 
-def _joined(members: dict[str, Raw], without: tuple[str, ...]) -> bytes:
-    """An object's members as text, without braces."""
+def _encode_members(members: dict[str, Raw], without: tuple[str, ...]) -> bytes:
+    """Encode the members of a JSON object, except those in `without`, omitting the outer braces."""
     return b",".join([to_json(name) + b":" + bytes(text) for name, text in members.items() if name not in without])
 
 
-def likeness(jobtype: str, queue: str, args: Any) -> bytes:
-    """The same for jobs that do the same."""
+def unique_key(jobtype: str, queue: str, args: Any) -> bytes:
+    """Return a 16-byte uniqueness key derived from the job type, queue and arguments."""
     return hashlib.sha256(_sorted_json([jobtype, queue, args])).digest()[:16]
 
 
-def policy(job: Job) -> retry.Policy:
-    """How long it waits when it has failed."""
+def retry_policy(job: Job) -> retry.Policy:
+    """Return the job's retry backoff policy."""
     return job.options.backoff or retry.DEFAULT
 
 
-def _time(text: str, name: str) -> int:
+def _parse_time(text: str, name: str) -> int:
     try:
-        return ms_of(text)
+        return parse_time(text)
     except ValueError:
-        raise BadJob(f"Expected a time by RFC 3339 from 1970 on, as 2026-01-31T23:59:59.5Z - at `$.{name}`") from None
+        raise InvalidJobError(
+            f"Expected an RFC 3339 time not before 1970, such as 2026-01-31T23:59:59.5Z - at `$.{name}`"
+        ) from None

@@ -1,4 +1,4 @@
-"""How many jobs of a kind may run at once, and how many may start in a time: decided when a worker asks for one."""
+"""Concurrency limits and sliding-window rate limits, enforced when a worker fetches a job."""
 
 import math
 from typing import Annotated
@@ -6,78 +6,79 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 SLICES = 50
-"""Of `per`. Starts are remembered one by one up to this rate, above it by the slice: a place is then free again up to
-2 % of `per` late, and never early."""
+"""Number of buckets per rate window. Rates up to this value are tracked exactly. At higher rates, a permit is released
+up to 2% of the window late, but never early.
+"""
 
 Starts = list[tuple[int, int]]
-"""When, in milliseconds since 1970, and how many; oldest first, and at most SLICES + 1."""
+"""Recent job starts as (Unix milliseconds, count), oldest first. There are at most SLICES + 1 entries."""
 
 
 class Limit(Struct, omit_defaults=True, forbid_unknown_fields=True):
-    """Jobs with the same `key`, in whatever queues, share it. What the job that came last says holds."""
+    """A limit shared by all jobs with the same `key`, across queues. The most recently pushed job sets its values."""
 
     key: Annotated[str, Meta(min_length=1, max_length=255)]
     concurrency: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
-    """Jobs that run at the same time."""
+    """Maximum number of running jobs."""
     rate: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
-    """Jobs that start within any `per` seconds; all of them may start at once."""
+    """Maximum number of job starts in any window of `per` seconds. They may all happen in one burst."""
     per: Annotated[float, Meta(gt=0, le=366 * 86_400)] = 1.0
 
 
 class Usage(Struct):
-    """Of one limit."""
+    """The running jobs and recent starts that count against a limit."""
 
     running: int = 0
     starts: Starts = []
 
 
-def room(limit: Limit, usage: Usage, now: int) -> int:
-    """How many jobs may start now."""
-    most = 1 << 30
+def available(limit: Limit, usage: Usage, now: int) -> int:
+    """Return how many more jobs the limit allows to start now."""
+    permits = 1 << 30
     if limit.concurrency is not None:
-        most = max(0, limit.concurrency - usage.running)
+        permits = max(0, limit.concurrency - usage.running)
     if limit.rate is not None:
         since = now - _window(limit)
-        most = min(most, max(0, limit.rate - sum(n for at, n in usage.starts if at > since)))
-    return most
+        permits = min(permits, max(0, limit.rate - sum(n for at, n in usage.starts if at > since)))
+    return permits
 
 
 def start(limit: Limit, usage: Usage, now: int) -> None:
-    """One job starts."""
+    """Record the start of one job in `usage`."""
     usage.running += 1
     if limit.rate is None:
         return
     window = _window(limit)
     last, n = usage.starts[-1] if usage.starts else (0, 0)
-    now = max(now, last)  # clocks of several brokers
+    now = max(now, last)  # The clocks of different brokers may disagree.
     slice = 1 if limit.rate <= SLICES else math.ceil(window / SLICES)
-    usage.starts = [one for one in usage.starts if one[0] > now - window]
+    usage.starts = [entry for entry in usage.starts if entry[0] > now - window]
     if usage.starts and last // slice == now // slice:
         usage.starts[-1] = (now, n + 1)
     else:
         usage.starts.append((now, 1))
 
 
-def opens_at(limit: Limit, usage: Usage, now: int) -> int | None:
-    """When its rate lets one more start; None: only the end of a running one does."""
+def next_available_at(limit: Limit, usage: Usage, now: int) -> int | None:
+    """Return the earliest time at which another job may start, or None if a running job must end first."""
     if limit.concurrency is not None and usage.running >= limit.concurrency:
         return None
     if limit.rate is None:
         return now
-    left = sum(n for _, n in usage.starts)
+    remaining = sum(n for _, n in usage.starts)
     for at, n in usage.starts:
-        if left < limit.rate:
+        if remaining < limit.rate:
             break
-        left -= n
+        remaining -= n
         now = max(now, at + _window(limit))
     return now
 
 
-def remembered_until(limit: Limit, usage: Usage) -> int:
-    """From then on its rate is as if no job had started."""
+def window_end(limit: Limit, usage: Usage) -> int:
+    """Return the time at which the last recorded start leaves the rate window."""
     return usage.starts[-1][0] + _window(limit) if usage.starts else 0
 
 
 def _window(limit: Limit) -> int:
-    """Milliseconds."""
+    """Return the length of the rate window in milliseconds."""
     return math.ceil(limit.per * 1000)

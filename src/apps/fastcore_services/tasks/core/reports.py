@@ -1,4 +1,4 @@
-"""What workers say of jobs they have, and what that makes of a job: decided alike by every store."""
+"""Job outcomes that workers report, and the resulting state changes. Shared by both stores."""
 
 import logging
 from typing import Literal
@@ -6,7 +6,7 @@ from typing import Literal
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore_services.tasks.core.job import Failure, Job, policy
+from fastcore_services.tasks.core.job import Failure, Job, retry_policy
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.timestamps import time_after
@@ -17,63 +17,69 @@ log = logging.getLogger("fastcore.tasks")
 
 
 class Done(Struct):
+    """A job that succeeded."""
+
     jid: str
     token: int | None = None
-    """Of the lease; a report with the token of an earlier one is refused."""
+    """The lease's fencing token. A report with an outdated token is rejected."""
     result: Raw = Raw(b"")
-    """JSON; kept when the job is tracked or somebody takes it."""
+    """The result as JSON. It is kept only if the job is tracked or another job consumes it."""
     ran: float | None = None
-    """Seconds, from who has several jobs at a time: they wait there for each other."""
+    """Run time in seconds. Workers that prefetch send it, because their leases include local queueing time."""
 
 
 class Failed(Struct):
+    """A failed attempt to run a job."""
+
     jid: str
     token: int | None = None
     errtype: str = "unknown"
     message: str = ""
     backtrace: list[str] | None = None
     retry_in: float | None = None
-    """Seconds until the next try, in place of its policy's."""
+    """Seconds until the next attempt, overriding the backoff policy."""
     final: bool = False
-    """Trying again is of no use: it is dead."""
+    """Whether to move the job to the dead set without retrying."""
     crash: bool = False
-    """It ended its process. So many crashes make it dead, whatever its policy."""
+    """Whether the job crashed its process. Crashes count against `limits.crashes`, not against `retry`."""
     ran: float | None = None
 
 
 class Released(Struct):
-    """Given back: not done, and nobody's fault."""
+    """A job that the worker returns unfinished, without counting a failure."""
 
     jid: str
     token: int | None = None
     delay: float = 0.0
-    """Seconds until it waits again."""
+    """Seconds until the job is due again."""
 
 
 class Report(Struct):
+    """The outcomes of any number of jobs, from one worker."""
+
     done: list[Done] = []
     failed: list[Failed] = []
     released: list[Released] = []
 
 
-Fate = Literal["waiting", "dead", "gone"]
+NextState = Literal["waiting", "dead", "gone"]
 
 
-def fail(job: Job, told: Failed, now: int, random: Random, crashes_max: int) -> Fate:
-    """Changes the job as its failure does."""
-    job.failure = Failure.cut(now, told.errtype or "unknown", told.message, told.backtrace)
-    if told.crash:
+def fail(job: Job, report: Failed, now: int, random: Random, crashes_max: int) -> NextState:
+    """Record a failure on `job`, schedule its retry if one is allowed, and return the job's next state."""
+    job.failure = Failure.truncated(now, report.errtype or "unknown", report.message, report.backtrace)
+    if report.crash:
         job.crashes += 1
         job.run_at = now
         return "dead" if job.crashes >= crashes_max else "waiting"
-    backoff = policy(job)
-    seconds = backoff.wait(job.failures, random) if told.retry_in is None else told.retry_in
+    backoff = retry_policy(job)
+    seconds = backoff.wait(job.failures, random) if report.retry_in is None else report.retry_in
     job.failures += 1
-    if job.retry == 0 and not told.final:
+    if job.retry == 0 and not report.final:
         return "gone"
     run_at = time_after(now, seconds)
     too_old = backoff.max_age is not None and run_at > job.created + backoff.max_age * 1000
-    if told.final or too_old or job.failures > job.retry:
+    if report.final or too_old or job.failures > job.retry:
         return "dead"
     job.run_at = run_at
     return "waiting"
@@ -88,27 +94,28 @@ def reject_result(done: Done) -> Failed | None:
         return Failed(done.jid, done.token, "BadResult", TOO_DEEP, final=True)
     try:
         msgspec.json.decode(text)
-    except msgspec.DecodeError as problem:
-        return Failed(done.jid, done.token, "BadResult", str(problem), final=True)
+    except msgspec.DecodeError as error:
+        return Failed(done.jid, done.token, "BadResult", str(error), final=True)
     return None
 
 
-def took(told: Done | Failed, claimed: int, now: int) -> float:
+def run_time_ms(report: Done | Failed, claimed: int, now: int) -> float:
     """Return the milliseconds that the job ran, within the range that the metrics can record."""
-    return min(max(0.0, now - claimed if told.ran is None else told.ran * 1000), RAN_MAX_MS)
+    return min(max(0.0, now - claimed if report.ran is None else report.ran * 1000), RAN_MAX_MS)
 
 
-def lost(worker: str) -> Failed:
-    """What is said for a worker that is gone and says nothing."""
-    return Failed("", None, "WorkerLost", f"its worker was lost while it ran: {worker}", crash=True)
+def worker_lost(worker: str) -> Failed:
+    """Return the failure to record for a job whose worker disconnected or timed out."""
+    return Failed("", None, "WorkerLost", f"worker {worker} was lost while running the job", crash=True)
 
 
-def not_unique(job: Job, like: str, now: int) -> None:
-    """It follows another job, so that no producer is there to be refused: it is dead, where operators find it."""
-    why = f"it could not follow: a job like it is there: {like}"
-    log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, why)
-    job.failure, job.died = Failure.cut(now, "NotUnique", why), now
+def dead_letter_not_unique(job: Job, holder: str, now: int) -> None:
+    """Mark a chained job as dead because another job holds its unique key. It has no producer to reject it to."""
+    reason = f"could not be enqueued: the unique key is held by job {holder}"
+    log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, reason)
+    job.failure, job.died = Failure.truncated(now, "NotUnique", reason), now
 
 
-def overdue(job: Job) -> Failed:
-    return Failed(job.jid, None, "ReservationExpired", f"not done within the {job.reserve} s it had")
+def lease_expired(job: Job) -> Failed:
+    """Return the failure to record for a job whose lease expired."""
+    return Failed(job.jid, None, "ReservationExpired", f"the job did not finish within its {job.reserve} s lease")

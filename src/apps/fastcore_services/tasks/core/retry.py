@@ -1,4 +1,4 @@
-"""How long a job that failed waits before it is tried again: `custom.backoff` of a job, read and reckoned."""
+"""Retry backoff policies, selected by a job's `custom.backoff`."""
 
 import math
 from collections.abc import Callable
@@ -6,28 +6,28 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-#: What it may come to, whatever a policy says: a year.
+# Upper bound on any retry delay: one year.
 SECONDS_MAX = 366 * 86_400.0
 
 Random = Callable[[], float]
-"""Uniform over [0, 1)."""
+"""A source of uniform random numbers in [0, 1)."""
 
 Seconds = Annotated[float, Meta(ge=0, le=SECONDS_MAX)]
 
 
 class Policy(Struct, tag_field="kind", forbid_unknown_fields=True, frozen=True, kw_only=True):
-    """`wait(n, random)`: seconds before the next try when n failures lie behind the one of now."""
+    """Base class of backoff policies. It implements the default: Faktory's polynomial backoff with jitter."""
 
     max_age: Seconds | None = None
-    """Seconds after the job was made past which it is not tried again."""
+    """Seconds after the job's creation beyond which it is not retried."""
 
     def wait(self, failures: int, random: Random) -> float:
-        """Faktory's curve, with its jitter."""
+        """Return the retry delay in seconds, given the number of `failures` before the current one."""
         return min(SECONDS_MAX, float(failures**4 + 15 + int(random() * 30) * (failures + 1)))
 
 
 class Exponential(Policy, tag="exponential", frozen=True, kw_only=True):
-    """With jitter uniform from 0 to the curve ("full jitter"), so that jobs that failed together come back apart."""
+    """Exponential backoff. "Full jitter" spreads out the retries of jobs that failed together."""
 
     first: Seconds = 1.0
     base: Annotated[float, Meta(ge=1, le=1000)] = 2.0
@@ -35,13 +35,15 @@ class Exponential(Policy, tag="exponential", frozen=True, kw_only=True):
     jitter: bool = True
 
     def wait(self, failures: int, random: Random) -> float:
-        # In logarithms: 2.0 ** 2000 does not exist.
-        most = math.log(max(self.first, 1e-9)) + failures * math.log(self.base)
-        whole = self.cap if most > math.log(SECONDS_MAX) else min(self.cap, math.exp(most))
-        return whole * random() if self.jitter else whole
+        # Use logarithms, because a power such as 2.0 ** 2000 overflows.
+        log_delay = math.log(max(self.first, 1e-9)) + failures * math.log(self.base)
+        delay = self.cap if log_delay > math.log(SECONDS_MAX) else min(self.cap, math.exp(log_delay))
+        return delay * random() if self.jitter else delay
 
 
 class Linear(Policy, tag="linear", frozen=True, kw_only=True):
+    """A delay that grows by `step` seconds with each failure, up to `cap`."""
+
     step: Seconds = 10.0
     cap: Seconds = SECONDS_MAX
 
@@ -50,14 +52,16 @@ class Linear(Policy, tag="linear", frozen=True, kw_only=True):
 
 
 class Fixed(Policy, tag="fixed", frozen=True, kw_only=True):
+    """The same delay after every failure."""
+
     delay: Seconds = 10.0
 
     def wait(self, failures: int, random: Random) -> float:
         return self.delay
 
 
-class Listed(Policy, tag="list", frozen=True, kw_only=True):
-    """The last one holds for all later failures."""
+class DelayList(Policy, tag="list", frozen=True, kw_only=True):
+    """An explicit list of delays. The last delay applies to all further retries."""
 
     delays: Annotated[list[Seconds], Meta(min_length=1, max_length=1000)]
 
@@ -65,5 +69,5 @@ class Listed(Policy, tag="list", frozen=True, kw_only=True):
         return self.delays[min(failures, len(self.delays) - 1)]
 
 
-Backoff = Exponential | Linear | Fixed | Listed
+Backoff = Exponential | Linear | Fixed | DelayList
 DEFAULT = Policy()

@@ -1,9 +1,9 @@
-"""Times as the wire writes them (RFC 3339) and as the broker counts them: milliseconds since 1970."""
+"""Conversion between RFC 3339 timestamps and Unix milliseconds."""
 
 import functools
 from datetime import UTC, datetime
 
-TIME_MAX = 253_402_300_799_999  # the end of the year 9999, which RFC 3339 can say; the index could hold more
+TIME_MAX = 253_402_300_799_999  # The end of the year 9999, the latest time that RFC 3339 can represent.
 
 
 def time_after(now: int, seconds: float) -> int:
@@ -11,23 +11,23 @@ def time_after(now: int, seconds: float) -> int:
     return now + int(min(max(0.0, seconds * 1000), TIME_MAX - now))
 
 
-def text_of(ms: int) -> str:
-    """RFC 3339 in UTC, to the millisecond."""
+def format_time(ms: int) -> str:
+    """Format Unix milliseconds as an RFC 3339 timestamp in UTC."""
     seconds, rest = divmod(ms, 1000)
-    return f"{_second(seconds)}.{rest:03d}Z"
+    return f"{_format_second(seconds)}.{rest:03d}Z"
 
 
-@functools.lru_cache(maxsize=256)  # of jobs that come and go now, nearly all times are in the same few seconds
-def _second(seconds: int) -> str:
+@functools.lru_cache(maxsize=256)  # Nearly all timestamps of active jobs fall within the same few seconds.
+def _format_second(seconds: int) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
 
 
-def ms_of(text: str) -> int:
-    """Raises ValueError. A time without a zone is in UTC."""
+def parse_time(text: str) -> int:
+    """Parse an RFC 3339 timestamp into Unix milliseconds. The zone defaults to UTC. Raises ValueError if invalid."""
     moment = datetime.fromisoformat(text)
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     ms = round(moment.timestamp() * 1000)
     if not 0 <= ms <= TIME_MAX:
-        raise ValueError("before 1970")
+        raise ValueError("the time must not be before 1970 or after 9999")
     return ms

@@ -1,42 +1,45 @@
-"""Who works: from HELLO to the end of its last connection, or until it has not been heard of for too long."""
+"""The registry of workers. A worker exists from its HELLO until it disconnects or times out."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-QUEUES_MAX = 1000  # that a FETCH may name, and that are remembered of a worker
+QUEUES_MAX = 1000  # Maximum number of queues in one FETCH, and recorded per worker.
 
 
 @dataclass(slots=True, eq=False)
 class Worker:
+    """A worker process, which may have several connections. Times are Unix milliseconds."""
+
     wid: str
     timeout: int
-    """Milliseconds after which it is taken for dead when nothing is heard of it."""
+    """Milliseconds of inactivity after which the worker is considered dead."""
     seen: int
     hello: dict[str, Any] = field(default_factory=dict)
     started: int = 0
     connections: int = 0
     jobs: set[str] = field(default_factory=set)
-    """jids of its leases."""
+    """Ids of the jobs leased to the worker."""
     cancelled: set[str] = field(default_factory=set)
-    """Those of them that it is to give up."""
+    """Ids of the leased jobs that have been cancelled."""
     queues: set[str] = field(default_factory=set)
-    """It has fetched from."""
+    """Queues that the worker has fetched from."""
     state: str = ""
-    """What it is to do: nothing, quiet, terminate."""
+    """The signal sent to the worker: "quiet", "terminate", or empty."""
     rss_kb: int = 0
     epoch: int = 0
     """The highest epoch in a HELLO to this broker, or 0. Connections with a lower one get no jobs."""
     recorded: int = 0
     """The last value of `seen` that a shared store has recorded."""
 
-    def fetches_from(self, queues: Iterable[str]) -> None:
+    def add_queues(self, queues: Iterable[str]) -> None:
+        """Record queues that the worker fetches from, dropping the earlier ones beyond QUEUES_MAX."""
         self.queues.update(queues)
         if len(self.queues) > QUEUES_MAX:
             self.queues = set(queues)
 
     @property
-    def dies(self) -> int:
+    def expires_at(self) -> int:
         return self.seen + self.timeout
 
     @property
@@ -44,46 +47,50 @@ class Worker:
         return self.state != ""
 
 
-class Workers:
+class WorkerRegistry:
+    """The live workers by id, with timeout detection."""
+
     def __init__(self) -> None:
         self.by_wid: dict[str, Worker] = {}
-        self._soonest: int | None = None
+        self._next_expiry: int | None = None
 
     def hello(self, wid: str, hello: dict[str, Any], timeout: int, now: int) -> Worker:
-        """One more connection of it."""
+        """Count a new connection of a worker, registering the worker if it is unknown."""
         worker = self.by_wid.get(wid)
         if worker is None:
             worker = self.by_wid[wid] = Worker(wid, timeout, now, started=now)
         worker.timeout, worker.hello, worker.seen = timeout, hello, now
         worker.connections += 1
-        self._expect(worker)
+        self._track_expiry(worker)
         return worker
 
-    def known(self, worker: Worker) -> Worker:
-        """The one of this wid: it may have been thought dead, or have said HELLO again since on another connection."""
+    def ensure_registered(self, worker: Worker) -> Worker:
+        """Return the registered worker with the same wid, registering `worker` again if it had timed out."""
         found = self.by_wid.get(worker.wid)
         if found is None:
             found = self.by_wid[worker.wid] = worker
-            self._expect(worker)
+            self._track_expiry(worker)
         return found
 
     def recovered(self, wid: str, timeout: int, now: int) -> Worker:
-        """One that held a lease when the broker stopped: it may come back."""
+        """Register a worker that held a lease before the broker restarted, to give it time to reconnect."""
         worker = self.by_wid.setdefault(wid, Worker(wid, timeout, now, started=now))
-        self._expect(worker)
+        self._track_expiry(worker)
         return worker
 
-    def _expect(self, worker: Worker) -> None:
-        self._soonest = worker.dies if self._soonest is None else min(self._soonest, worker.dies)
+    def _track_expiry(self, worker: Worker) -> None:
+        self._next_expiry = (
+            worker.expires_at if self._next_expiry is None else min(self._next_expiry, worker.expires_at)
+        )
 
-    def next_death(self) -> int | None:
-        """Not before then. What is heard of workers only puts it off, so it is reckoned anew by `dead` alone."""
-        return self._soonest
+    def next_expiry(self) -> int | None:
+        """Return a lower bound on when the next worker times out. Heartbeats do not update the bound."""
+        return self._next_expiry
 
     def dead(self, now: int) -> list[Worker]:
-        """They are found again until leave of them has been taken, which a full disk may put off."""
-        if self._soonest is None or self._soonest > now:
+        """Return the workers that have timed out. They stay registered until the caller removes them."""
+        if self._next_expiry is None or self._next_expiry > now:
             return []
-        found = [worker for worker in self.by_wid.values() if worker.dies <= now]
-        self._soonest = min((worker.dies for worker in self.by_wid.values()), default=None)
+        found = [worker for worker in self.by_wid.values() if worker.expires_at <= now]
+        self._next_expiry = min((worker.expires_at for worker in self.by_wid.values()), default=None)
         return found

@@ -1,1 +1,1 @@
-"""What talks to sockets."""
+"""The data plane: the Faktory protocol server."""

@@ -1,4 +1,4 @@
-"""PUSH, ACK and FETCH of many connections at a time: written together they cost little more than one does."""
+"""Executes PUSH, ACK or FETCH requests from many connections in one store call, to amortize the cost of writing."""
 
 import functools
 from collections.abc import Callable, Sequence
@@ -7,69 +7,72 @@ from typing import TYPE_CHECKING
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import faktory_commands, protocol
-from fastcore_services.tasks.data.protocol import OK, BadRequest
-from fastcore_services.tasks.data.replies import Answer, told, worker_of
+from fastcore_services.tasks.data.protocol import OK, BadRequestError
+from fastcore_services.tasks.data.replies import Reply, error_reply, require_worker
 from fastcore_services.tasks.store.interface import LocalStore
 
 if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import Peer
+    from fastcore_services.tasks.data.connection import ClientConnection
 
-Requests = Sequence[tuple["Peer", bytes]]
-Alike = Callable[[LocalStore, Requests, int], list[Answer]]
+Requests = Sequence[tuple["ClientConnection", bytes]]
+BatchHandler = Callable[[LocalStore, Requests, int], list[Reply]]
 
 
-def push(store: LocalStore, requests: Requests, now: int) -> list[Answer]:
-    answers: list[Answer] = [OK] * len(requests)
+def push(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
+    """Execute a batch of PUSH requests and return their replies in order."""
+    replies: list[Reply] = [OK] * len(requests)
     texts: list[bytes] = []
-    places: list[int] = []
-    for place, (_, text) in enumerate(requests):
+    indexes: list[int] = []
+    for index, (_, text) in enumerate(requests):
         try:
             texts.append(protocol.utf8(text))
-            places.append(place)
-        except BadRequest as bad:
-            answers[place] = told(bad)
-    for place, problem in zip(places, store.push_texts(texts, now), strict=True):
-        if problem is not None:
-            answers[place] = faktory_commands.push_reply(requests[place][0], problem)
-    return answers
+            indexes.append(index)
+        except BadRequestError as error:
+            replies[index] = error_reply(error)
+    for index, cause in zip(indexes, store.push_texts(texts, now), strict=True):
+        if cause is not None:
+            replies[index] = faktory_commands.push_reply(requests[index][0], cause)
+    return replies
 
 
-def ack(store: LocalStore, requests: Requests, now: int) -> list[Answer]:
-    answers: list[Answer] = [OK] * len(requests)
+def ack(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
+    """Execute a batch of ACK requests and return their replies in order."""
+    replies: list[Reply] = [OK] * len(requests)
     reports: list[tuple[Worker | None, Report]] = []
-    places: list[int] = []
-    for place, (peer, text) in enumerate(requests):
+    indexes: list[int] = []
+    for index, (client, text) in enumerate(requests):
         try:
-            reports.append((peer.worker, Report(done=[faktory_commands.read_ack(text)])))
-            places.append(place)
-        except BadRequest as bad:
-            answers[place] = told(bad)
-    for place, refused in zip(places, store.report_each(reports, now), strict=True):
-        for why in refused.values():
-            answers[place] = told(why)
-    return answers
+            reports.append((client.worker, Report(done=[faktory_commands.read_ack(text)])))
+            indexes.append(index)
+        except BadRequestError as error:
+            replies[index] = error_reply(error)
+    for index, refused in zip(indexes, store.report_each(reports, now), strict=True):
+        for rejection in refused.values():
+            replies[index] = error_reply(rejection)
+    return replies
 
 
-def fetch(store: LocalStore, requests: Requests, now: int) -> list[Answer]:
-    answers: list[Answer] = [protocol.bulk(None)] * len(requests)
-    asked: list[tuple[Worker, tuple[str, ...]]] = []
-    places: list[int] = []
-    for place, (peer, text) in enumerate(requests):
+def fetch(store: LocalStore, requests: Requests, now: int) -> list[Reply]:
+    """Execute a batch of FETCH requests. Those that find no job get a deferred reply."""
+    replies: list[Reply] = [protocol.bulk(None)] * len(requests)
+    claims: list[tuple[Worker, tuple[str, ...]]] = []
+    indexes: list[int] = []
+    for index, (client, text) in enumerate(requests):
         try:
-            queues = queues_of(text)
-            asked.append((worker_of(peer, queues), queues))
-            places.append(place)
-        except BadRequest as bad:
-            answers[place] = told(bad)
-    for place, (worker, queues), found in zip(places, asked, store.claim_each(asked, now), strict=True):
+            queues = read_queues_cached(text)
+            claims.append((require_worker(client, queues), queues))
+            indexes.append(index)
+        except BadRequestError as error:
+            replies[index] = error_reply(error)
+    for index, (worker, queues), found in zip(indexes, claims, store.claim_each(claims, now), strict=True):
         if found is not None:
-            answers[place] = protocol.bulk(found)
+            replies[index] = protocol.bulk(found)
         elif not worker.quiet:
-            answers[place] = faktory_commands.fetch_later(store, worker, queues)
-    return answers
+            replies[index] = faktory_commands.deferred_fetch(store, worker, queues)
+    return replies
 
 
-@functools.lru_cache(maxsize=1024)  # workers name the same queues again and again
-def queues_of(text: bytes) -> tuple[str, ...]:
-    """Raises BadRequest."""
+@functools.lru_cache(maxsize=1024)  # Workers send the same queue list repeatedly.
+def read_queues_cached(text: bytes) -> tuple[str, ...]:
+    """Parse the queue names of a FETCH request. Raises BadRequestError if one is invalid."""
     return faktory_commands.read_queues(text)

@@ -1,4 +1,4 @@
-"""One connection: bytes in, requests out; answers in, bytes out."""
+"""A client connection: request framing, reply buffering and backpressure."""
 
 import secrets
 from collections import deque
@@ -11,39 +11,41 @@ from fastcore_services.common.runtime.time_slice import yield_to_loop
 from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import protocol
-from fastcore_services.tasks.data.protocol import Lines
+from fastcore_services.tasks.data.protocol import LineSplitter
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.server import TaskServer
 
-WAITING_MAX = 1000  # requests of one connection that have no answer yet; it is not read meanwhile
-ROUNDS = 4000, 4095
+PENDING_MAX = 1000  # Reading pauses while a connection has more outstanding requests than this.
+HASH_ROUNDS = 4000, 4095
 
 
-class Peer(Protocol):
+class ClientConnection(Protocol):
+    """The protocol state of one producer or worker connection."""
+
     def __init__(self, server: "TaskServer"):
         self._server = server
-        self._lines = Lines(server.line_bytes)
+        self._lines = LineSplitter(server.line_bytes)
         self.requests: deque[bytes] = deque()
-        self.waiting = 0
-        """Requests read whose answer has not been sent."""
+        self.pending = 0
+        """Number of received requests whose replies have not been sent."""
         self.salt = secrets.token_hex(8) if server.password else ""
-        self.rounds = ROUNDS[0] + secrets.randbelow(ROUNDS[1] - ROUNDS[0]) if server.password else 0
+        self.rounds = HASH_ROUNDS[0] + secrets.randbelow(HASH_ROUNDS[1] - HASH_ROUNDS[0]) if server.password else 0
         self.password_hash = ""
-        """What HELLO must contain. It is computed when the first request has arrived."""
-        self.greeted = False
-        self.knows_extensions = False
+        """The password hash expected in HELLO. It is computed when the first request arrives."""
+        self.authenticated = False
+        self.supports_extensions = False
         self.worker: Worker | None = None
-        self.has_left = False
-        """The store knows that this connection of the worker is closed."""
+        self.disconnect_recorded = False
+        """Whether the store has been notified that this worker connection closed."""
         self.epoch = 0
         """From HELLO. If it is not 0, the worker lists the jobs it has received whenever it reconnects."""
-        self.given = b""
-        """The answer to its last request. Until it says more it may not have heard it."""
+        self.last_reply = b""
+        """The last reply. The client may not have received it until it sends another request."""
         self.busy = False
-        """One of its requests is being carried out, or waits for a job: the next ones come after it."""
+        """Whether a request is executing or blocked. Later requests must wait for it."""
         self.ended = False
-        """Nothing more is taken from it."""
+        """Whether the connection has stopped accepting requests."""
         self._unsent: list[bytes] = []
         """Replies that the connection's full queue refused. No requests are read or executed while there are any."""
         self._postponed: list[bytes] = []
@@ -64,14 +66,14 @@ class Peer(Protocol):
         lines = self._lines.feed(data)
         if lines:
             self.requests.extend(lines)
-            self.waiting += len(lines)
+            self.pending += len(lines)
             needs_hash = bool(self.salt) and not self.password_hash
-            if (needs_hash or self.waiting > WAITING_MAX) and self.connection is not None:
+            if (needs_hash or self.pending > PENDING_MAX) and self.connection is not None:
                 self.connection.pause_reading()
             if needs_hash:
                 gevent.spawn(self._hash_password)
             else:
-                self._server.carrier.has_requests(self)
+                self._server.executor.on_requests(self)
 
     def _hash_password(self) -> None:
         """Compute the expected hash, which takes milliseconds, without delaying the authenticated connections."""
@@ -79,7 +81,7 @@ class Peer(Protocol):
             if self.ended:
                 return
             self.password_hash = protocol.password_hash(self._server.password or "", self.salt, self.rounds)
-            self._server.carrier.has_requests(self)
+            self._server.executor.on_requests(self)
             yield_to_loop()
 
     def eof_received(self) -> bool:
@@ -88,21 +90,21 @@ class Peer(Protocol):
 
     def _owes_replies(self) -> bool:
         """Return whether a half-closed connection must stay open. A worker's must not, or it would be given jobs."""
-        return self.worker is None and bool(self.waiting or self._unsent)
+        return self.worker is None and bool(self.pending or self._unsent)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.end()
-        self._server.lost(self)
+        self._server.on_disconnect(self)
 
     def drained(self) -> None:
-        self.answer([])
+        self.send_replies([])
 
-    def answer(self, answers: list[bytes]) -> None:
-        """Sent now: what it says is on the disk."""
+    def send_replies(self, replies: list[bytes]) -> None:
+        """Send replies to the client. The changes that they acknowledge must already be durable."""
         if self.connection is None or self.connection.closed:
             return
-        self.waiting -= len(answers)
-        self._unsent += answers
+        self.pending -= len(replies)
+        self._unsent += replies
         if self.connection.write(b"".join(self._unsent)) is WriteState.FULL:
             self._postponed += self.requests
             self.requests.clear()
@@ -111,25 +113,27 @@ class Peer(Protocol):
             if self._postponed and not self.ended:
                 self.requests.extend(self._postponed)
                 self._postponed.clear()
-                self._server.carrier.has_requests(self)
+                self._server.executor.on_requests(self)
         if self._closing or (self._half_closed and not self._owes_replies()):
             self.close()
-        self._go_on()
+        self._update_flow_control()
 
     def end(self) -> None:
+        """Discard queued requests and accept no new ones."""
         self.ended = True
         self.requests.clear()
 
     def close(self) -> None:
+        """Close the connection once its buffered replies have been written."""
         self.end()
         self._closing = True
         if self.connection is not None and not self._unsent:
             self.connection.close()
 
-    def _go_on(self) -> None:
+    def _update_flow_control(self) -> None:
         if self.connection is None or self.connection.closed or self.ended:
             return
-        if self._unsent or self.waiting > WAITING_MAX:
+        if self._unsent or self.pending > PENDING_MAX:
             self.connection.pause_reading()
         else:
             self.connection.resume_reading()

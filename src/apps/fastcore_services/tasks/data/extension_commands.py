@@ -1,4 +1,4 @@
-"""The verbs that Faktory does not have, or sells: batched fetches and reports, results, batches, schedules."""
+"""Commands beyond open-source Faktory: bulk fetch and report, cancellation, tracking, batches, cron and scaling."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,29 +9,33 @@ from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import BadJob, check_queue_names, read_job, to_json
+from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, read_job, to_json
 from fastcore_services.tasks.core.reports import Report
-from fastcore_services.tasks.core.timestamps import ms_of
+from fastcore_services.tasks.core.timestamps import parse_time
 from fastcore_services.tasks.core.workers import QUEUES_MAX
 from fastcore_services.tasks.data import protocol
-from fastcore_services.tasks.data.protocol import OK, BadRequest, Reader
-from fastcore_services.tasks.data.replies import Answer, Command, Later, worker_of
+from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
+from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, require_worker
 
 if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import Peer
-    from fastcore_services.tasks.data.dispatch import Commands
+    from fastcore_services.tasks.data.connection import ClientConnection
+    from fastcore_services.tasks.data.dispatch import Dispatcher
 
-FETCHED_MAX = 10_000
+FETCH_JOBS_MAX = 10_000
 TRACK_SECONDS = 2.0
 
 
 class Fetch(Struct):
-    n: Annotated[int, Meta(ge=1, le=FETCHED_MAX)] = 1
+    """The argument of FETCHB. `wait` is in seconds."""
+
+    n: Annotated[int, Meta(ge=1, le=FETCH_JOBS_MAX)] = 1
     queues: Annotated[tuple[str, ...], Meta(min_length=1)] = ("default",)
     wait: Annotated[float, Meta(ge=0, le=30)] = 2.0
 
 
 class Progress(Struct):
+    """The argument of TRACK SET."""
+
     jid: str
     percent: Annotated[int, Meta(ge=0, le=100)] | None = None
     desc: Annotated[str, Meta(max_length=1000)] | None = None
@@ -39,96 +43,108 @@ class Progress(Struct):
 
 
 class Scale(Struct):
+    """The argument of SCALE: queues, target wait in seconds, and concurrency per worker."""
+
     queues: Annotated[tuple[str, ...], Meta(min_length=1, max_length=QUEUES_MAX)] = ("default",)
     wait: Annotated[float, Meta(ge=0.001, le=86_400)] = 5.0
     slots: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
 
 
 class Batch(Struct):
+    """The argument of BATCH NEW."""
+
     description: Annotated[str, Meta(max_length=1000)] = ""
     complete: Raw = Raw(b"")
     success: Raw = Raw(b"")
 
 
-read_fetch, read_report, read_progress = Reader(Fetch), Reader(Report), Reader(Progress)
-read_jids = Reader(list[str])
-read_batch, read_schedule, read_scale = Reader(Batch), Reader(Schedule), Reader(Scale)
+read_fetch, read_report, read_progress = JsonReader(Fetch), JsonReader(Report), JsonReader(Progress)
+read_jids = JsonReader(list[str])
+read_batch, read_schedule, read_scale = JsonReader(Batch), JsonReader(Schedule), JsonReader(Scale)
 
 
-def fetch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> Answer:
-    asked = read_fetch(rest)
-    queues = tuple(dict.fromkeys(asked.queues))
+def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+    """Handle FETCHB: lease several jobs, blocking if none is available."""
+    request = read_fetch(rest)
+    queues = tuple(dict.fromkeys(request.queues))
     check_queue_names(queues)
-    worker = worker_of(peer, queues)
+    worker = require_worker(client, queues)
 
-    def again(now: int) -> bytes | None:
-        if 0 < peer.epoch < worker.epoch:  # The worker has abandoned this connection.
+    def poll(now: int) -> bytes | None:
+        if 0 < client.epoch < worker.epoch:  # The worker has abandoned this connection.
             return None
-        found = context.store.claim(worker, queues, asked.n, now)
+        found = context.store.claim(worker, queues, request.n, now)
         return protocol.bulk(b"[%b]" % b",".join(found)) if found else None
 
-    answer = again(now)
-    if answer is None and asked.wait and not worker.quiet:
-        return Later(asked.wait, again, protocol.bulk(b"[]"), queues)
-    return answer or protocol.bulk(b"[]")
+    reply = poll(now)
+    if reply is None and request.wait and not worker.quiet:
+        return DeferredReply(request.wait, poll, protocol.bulk(b"[]"), queues)
+    return reply or protocol.bulk(b"[]")
 
 
-def report(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    refused = context.store.report(worker_of(peer), read_report(rest), now)
-    return protocol.bulk(to_json({jid: str(why) for jid, why in refused.items()}))
+def report(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle REPORT: apply several job outcomes and reply with the rejected ones."""
+    refused = context.store.report(require_worker(client), read_report(rest), now)
+    return protocol.bulk(to_json({jid: str(reason) for jid, reason in refused.items()}))
 
 
-def bye(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    context.store.left(worker_of(peer), now, gave_notice=True)
-    peer.worker = None
-    peer.greeted = False
+def bye(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle BYE: requeue the worker's jobs without counting a failure, and close the connection."""
+    context.store.disconnect(require_worker(client), now, graceful=True)
+    client.worker = None
+    client.authenticated = False
     return OK
 
 
-def cancel(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
+def cancel(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle CANCEL, whose job ids are a JSON array or separated by spaces."""
     jids = read_jids(rest) if rest.startswith(b"[") else protocol.utf8(rest).decode().split()
     return protocol.bulk(to_json(context.store.cancel(jids, now)))
 
 
-def track(context: "Commands", peer: "Peer", rest: bytes, now: int) -> Answer:
-    action, _, told = rest.strip().partition(b" ")
+def track(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+    """Handle TRACK: set a job's progress, get its status, or wait for it to end."""
+    action, _, argument = rest.strip().partition(b" ")
     match action.upper():
         case b"SET":
-            progress = read_progress(told)
+            progress = read_progress(argument)
             try:
-                until = None if progress.reserve_until is None else ms_of(progress.reserve_until)
+                until = None if progress.reserve_until is None else parse_time(progress.reserve_until)
             except ValueError:
-                raise BadRequest("reserve_until must be a time by RFC 3339") from None
+                raise BadRequestError("reserve_until must be an RFC 3339 time") from None
             context.store.progress(progress.jid, progress.percent, progress.desc, now, until)
             return OK
         case b"GET":
-            return protocol.bulk(to_json(context.store.track(protocol.utf8(told).decode(), now)))
+            return protocol.bulk(to_json(context.store.track(protocol.utf8(argument).decode(), now)))
         case b"WAIT":
-            return _wait(context, protocol.utf8(told).decode(), now)
-    raise BadRequest("TRACK knows GET, SET and WAIT")
+            return _wait(context, protocol.utf8(argument).decode(), now)
+    raise BadRequestError("TRACK subcommand must be GET, SET or WAIT")
 
 
-def _wait(context: "Commands", jid: str, now: int) -> Answer:
-    def again(now: int) -> bytes | None:
+def _wait(context: "Dispatcher", jid: str, now: int) -> Reply:
+    def poll(now: int) -> bytes | None:
         found = context.store.track(jid, now)
         return protocol.bulk(to_json(found)) if found.is_final else None
 
     track = context.store.track(jid, now)
-    answer = protocol.bulk(to_json(track))
-    return answer if track.is_final else Later(TRACK_SECONDS, again, answer, ids=tuple({jid, track.waits_for or jid}))
+    reply = protocol.bulk(to_json(track))
+    return (
+        reply if track.is_final else DeferredReply(TRACK_SECONDS, poll, reply, ids=tuple({jid, track.waits_for or jid}))
+    )
 
 
-def batch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    action, _, told = rest.strip().partition(b" ")
-    bid = protocol.utf8(told).decode().strip()
+def batch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle BATCH: create, reopen, commit or inspect a batch."""
+    action, _, argument = rest.strip().partition(b" ")
+    bid = protocol.utf8(argument).decode().strip()
     match action.upper():
         case b"NEW":
-            group = new_group(read_batch(told), now)
+            group = new_group(read_batch(argument), now)
             context.store.open_group(group, now)
             return protocol.bulk(group.bid.encode())
         case b"OPEN":
             if context.store.group(bid) is None:
-                raise BadRequest(f"there is no batch {bid}")
+                raise BadRequestError(f"no such batch: {bid}")
             context.store.open_group(Group(bid, now), now)
             return protocol.bulk(bid.encode())
         case b"COMMIT":
@@ -137,55 +153,57 @@ def batch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
         case b"STATUS":
             found = context.store.group(bid)
             if found is None:
-                raise BadRequest(f"there is no batch {bid}")
-            return protocol.bulk(to_json(found.told()))
-    raise BadRequest("BATCH knows NEW, OPEN, COMMIT and STATUS")
+                raise BadRequestError(f"no such batch: {bid}")
+            return protocol.bulk(to_json(found.status()))
+    raise BadRequestError("BATCH subcommand must be NEW, OPEN, COMMIT or STATUS")
 
 
-def new_group(told: Batch, now: int) -> Group:
-    """Raises BadRequest."""
-    group = Group(f"b-{new_jid()}", now, told.description)
+def new_group(definition: Batch, now: int) -> Group:
+    """Create a group with a new id from a batch definition. Raises BadRequestError if a callback is invalid."""
+    group = Group(f"b-{new_jid()}", now, definition.description)
     for name in ("complete", "success"):
-        if callback := bytes(getattr(told, name)):
+        if callback := bytes(getattr(definition, name)):
             try:
                 read_job(chains.callback(callback, b"null"), now)
                 chains.step_ids([callback])
-            except (BadJob, KeyError, msgspec.DecodeError) as problem:
-                raise BadRequest(f"{name}: {problem}") from None
+            except (InvalidJobError, KeyError, msgspec.DecodeError) as error:
+                raise BadRequestError(f"{name}: {error}") from None
             setattr(group, name, callback)
-            group.gathers = group.gathers or chains.takes_result(callback)
+            group.collects_results = group.collects_results or chains.takes_result(callback)
     return group
 
 
-def cron(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    action, _, told = rest.strip().partition(b" ")
+def cron(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle CRON: set, remove or list schedules."""
+    action, _, argument = rest.strip().partition(b" ")
     match action.upper():
         case b"SET":
-            schedule = read_schedule(told)
+            schedule = read_schedule(argument)
             schedule.check(now)
             context.store.set_schedule(schedule, now)
             return OK
         case b"REMOVE":
-            name = protocol.utf8(told).decode().strip()
+            name = protocol.utf8(argument).decode().strip()
             if not context.store.remove_schedule(name):
-                raise BadRequest(f"there is no schedule {name}")
+                raise BadRequestError(f"no such schedule: {name}")
             return OK
         case b"LIST":
             return protocol.bulk(to_json(context.store.schedules()))
-    raise BadRequest("CRON knows SET, REMOVE and LIST")
+    raise BadRequestError("CRON subcommand must be SET, REMOVE or LIST")
 
 
-def scale(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    asked = read_scale(rest)
-    queues = [queue for queue in context.store.queues(now) if queue.name in asked.queues]
+def scale(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle SCALE: reply with the current and recommended number of workers."""
+    request = read_scale(rest)
+    queues = [queue for queue in context.store.queues(now) if queue.name in request.queues]
     workers = context.store.list_workers(now)
-    there = sum(not worker.quiet and not worker.queues.isdisjoint(asked.queues) for worker in workers)
+    active = sum(not worker.quiet and not worker.queues.isdisjoint(request.queues) for worker in workers)
     return protocol.bulk(
-        to_json({"there": there, **context.server.demand.answer(queues, now, asked.wait, asked.slots)})
+        to_json({"there": active, **context.server.demand.scale_reply(queues, now, request.wait, request.slots)})
     )
 
 
-VERBS: dict[bytes, Command] = {
+HANDLERS: dict[bytes, CommandHandler] = {
     b"FETCHB": fetch,
     b"REPORT": report,
     b"BYE": bye,

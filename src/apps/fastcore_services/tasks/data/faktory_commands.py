@@ -1,4 +1,4 @@
-"""The verbs of Faktory's protocol: what each does with the store, and its answer."""
+"""Handlers for the standard Faktory commands."""
 
 import time
 from typing import TYPE_CHECKING, Annotated, Any
@@ -6,145 +6,168 @@ from typing import TYPE_CHECKING, Annotated, Any
 from msgspec import Meta, Struct
 
 from fastcore import __version__
-from fastcore_services.tasks.core.job import BadJob, check_queue_names, to_json
+from fastcore_services.tasks.core.job import InvalidJobError, check_queue_names, to_json
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done, Failed, Report
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
 from fastcore_services.tasks.data import protocol
-from fastcore_services.tasks.data import replies as answers
-from fastcore_services.tasks.data.protocol import OK, BadRequest, Reader
-from fastcore_services.tasks.data.replies import Answer, Command, Later, worker_of
+from fastcore_services.tasks.data.protocol import OK, BadRequestError, JsonReader
+from fastcore_services.tasks.data.replies import CommandHandler, DeferredReply, Reply, error_reply, require_worker
 from fastcore_services.tasks.store.duplicates import DUPLICATE, is_harmless
-from fastcore_services.tasks.store.interface import Filter, JobStore, Refused, State, StoreFailed
+from fastcore_services.tasks.store.interface import Filter, JobStore, RejectedError, State, StoreUnavailableError
 
 if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import Peer
-    from fastcore_services.tasks.data.dispatch import Commands
+    from fastcore_services.tasks.data.connection import ClientConnection
+    from fastcore_services.tasks.data.dispatch import Dispatcher
 
 FETCH_SECONDS = 2.0
-PAGE = 1000
+PAGE_SIZE = 1000
 
 
 class Beat(Struct):
+    """The argument of BEAT."""
+
     wid: str
     current_state: str | None = None
     rss_kb: Any = None
 
 
-class Chosen(Struct):
+class MutationFilter(Struct):
+    """Selects the jobs that MUTATE changes."""
+
     jids: list[str] | None = None
     jobtype: str | None = None
     regexp: str | None = None
 
 
 class Mutation(Struct):
+    """The argument of MUTATE."""
+
     cmd: str
     target: str
-    filter: Chosen | None = None
+    filter: MutationFilter | None = None
 
 
 class QueueLimit(Struct, forbid_unknown_fields=True):
+    """Allows a queue `concurrency` running jobs, and `rate` job starts in `per` seconds."""
+
     concurrency: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
     rate: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
     per: Annotated[float, Meta(gt=0, le=366 * 86_400)] = 1.0
 
 
-read_ack, read_fail, read_beat, read_mutation = Reader(Done), Reader(Failed), Reader(Beat), Reader(Mutation)
-read_limit = Reader(QueueLimit)
+read_ack, read_fail, read_beat, read_mutation = (
+    JsonReader(Done),
+    JsonReader(Failed),
+    JsonReader(Beat),
+    JsonReader(Mutation),
+)
+read_limit = JsonReader(QueueLimit)
 
 
-def push(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
+def push(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle PUSH: enqueue one job."""
     try:
         context.store.push_text(protocol.utf8(rest), now)
-    except Refused as refused:
-        return push_reply(peer, refused)
+    except RejectedError as refused:
+        return push_reply(client, refused)
     return OK
 
 
-def push_reply(peer: "Peer", problem: BadJob | Refused) -> bytes:
+def push_reply(client: "ClientConnection", error: InvalidJobError | RejectedError) -> bytes:
     """Return the reply to a PUSH that did not create a job."""
-    if isinstance(problem, Refused) and problem.code == DUPLICATE:
-        if peer.knows_extensions:
+    if isinstance(error, RejectedError) and error.code == DUPLICATE:
+        if client.supports_extensions:
             return protocol.simple(DUPLICATE)
-        if is_harmless(f"{DUPLICATE} {problem}"):
+        if is_harmless(f"{DUPLICATE} {error}"):
             return OK
-    return answers.told(problem)
+    return error_reply(error)
 
 
-def push_bulk(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
+def push_bulk(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle PUSHB: enqueue an array of jobs and reply with the errors by jid."""
     replies = context.store.push_array(protocol.utf8(rest), now)
-    if replies and not peer.knows_extensions:
+    if replies and not client.supports_extensions:
         replies = {jid: reply for jid, reply in replies.items() if not is_harmless(reply)}
     return protocol.bulk(to_json(replies))
 
 
 def read_queues(text: bytes) -> tuple[str, ...]:
-    """Of a FETCH. Raises BadRequest."""
+    """Parse the queue names of a FETCH request. Raises BadRequestError if one is invalid."""
     try:
         queues = tuple(dict.fromkeys(text.decode().split())) or ("default",)
         check_queue_names(queues)
     except UnicodeDecodeError:
-        raise BadRequest("queue names are UTF-8") from None
-    except BadJob as problem:
-        raise BadRequest(str(problem)) from None
+        raise BadRequestError("queue names must be valid UTF-8") from None
+    except InvalidJobError as error:
+        raise BadRequestError(str(error)) from None
     return queues
 
 
-def fetch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> Answer:
+def fetch(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> Reply:
+    """Handle FETCH: lease one job, blocking for up to FETCH_SECONDS."""
     queues = read_queues(rest)
-    worker = worker_of(peer, queues)
-    later = fetch_later(context.store, worker, queues)
-    answer = later.again(now)
-    return answer or (later.otherwise if worker.quiet else later)
+    worker = require_worker(client, queues)
+    deferred = deferred_fetch(context.store, worker, queues)
+    reply = deferred.poll(now)
+    return reply or (deferred.timeout_reply if worker.quiet else deferred)
 
 
-def fetch_later(store: JobStore, worker: Worker, queues: tuple[str, ...]) -> Later:
-    def again(now: int) -> bytes | None:
+def deferred_fetch(store: JobStore, worker: Worker, queues: tuple[str, ...]) -> DeferredReply:
+    """Return a deferred reply that leases one job when polled."""
+
+    def poll(now: int) -> bytes | None:
         found = store.claim(worker, queues, 1, now)
         return protocol.bulk(found[0]) if found else None
 
-    return Later(FETCH_SECONDS, again, protocol.bulk(None), queues)
+    return DeferredReply(FETCH_SECONDS, poll, protocol.bulk(None), queues)
 
 
-def ack(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    return _report(context, peer, Report(done=[read_ack(rest)]), now)
+def ack(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle ACK: mark a job as successful."""
+    return _report(context, client, Report(done=[read_ack(rest)]), now)
 
 
-def fail(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    return _report(context, peer, Report(failed=[read_fail(rest)]), now)
+def fail(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle FAIL: record a failed attempt."""
+    return _report(context, client, Report(failed=[read_fail(rest)]), now)
 
 
-def _report(context: "Commands", peer: "Peer", report: Report, now: int) -> bytes:
-    for refused in context.store.report(peer.worker, report, now).values():
+def _report(context: "Dispatcher", client: "ClientConnection", report: Report, now: int) -> bytes:
+    for refused in context.store.report(client.worker, report, now).values():
         raise refused
     return OK
 
 
-def beat(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    told = read_beat(rest)
+def beat(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle BEAT: record a heartbeat, and reply with any signal or cancellations for the worker."""
+    request = read_beat(rest)
     store = context.store
-    worker = store.find_worker(told.wid, now)
+    worker = store.find_worker(request.wid, now)
     if worker is None:
-        raise BadRequest("no worker of that wid is known: say HELLO again")
+        raise BadRequestError("unknown worker id; send HELLO again")
     cancelled = []
     try:
-        if told.current_state in ("quiet", "terminate") and not worker.state:
+        if request.current_state in ("quiet", "terminate") and not worker.state:
             store.signal_worker(worker.wid, "quiet")  # The worker has stopped fetching.
-        cancelled = store.beat(worker, now, told.rss_kb if type(told.rss_kb) is int else 0)
-    except StoreFailed:
-        if peer.knows_extensions:  # It may know another broker. A Faktory client does not, and may exit on an error.
+        cancelled = store.beat(worker, now, request.rss_kb if type(request.rss_kb) is int else 0)
+    except StoreUnavailableError:
+        if (
+            client.supports_extensions
+        ):  # Our SDK can fail over to another broker. A Faktory client may exit on an error.
             raise
-    answer: dict[str, Any] = {"state": worker.state} if worker.state else {}
-    if cancelled and peer.knows_extensions:
-        answer["cancelled"] = cancelled
-    return protocol.bulk(to_json(answer)) if answer else OK
+    reply: dict[str, Any] = {"state": worker.state} if worker.state else {}
+    if cancelled and client.supports_extensions:
+        reply["cancelled"] = cancelled
+    return protocol.bulk(to_json(reply)) if reply else OK
 
 
-def info(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
+def info(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle INFO: reply with statistics in Faktory's format."""
     counts, queues = context.store.counts(now), context.store.queues(now)
     sizes: dict[str, State] = {"Scheduled": "scheduled", "Retries": "retries", "Dead": "dead", "Working": "leased"}
     done, failed = sum(queue.done for queue in queues), sum(queue.failed for queue in queues)
-    told = {
+    stats = {
         "now": now / 1000,
         "server_utc_time": time.strftime("%H:%M:%S UTC", time.gmtime(now / 1000)),
         "faktory": {
@@ -153,42 +176,46 @@ def info(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
             "total_processed": done + failed,
             "total_failures": failed,
             "total_queues": len(queues),
-            "tasks": {name: {"size": counts[ours]} for name, ours in sizes.items()},
-            "sets": {name.lower(): counts[ours] for name, ours in sizes.items()},
+            "tasks": {name: {"size": counts[state]} for name, state in sizes.items()},
+            "sets": {name.lower(): counts[state] for name, state in sizes.items()},
         },
         "server": {
             "description": "fastcore tasks",
             "faktory_version": __version__,
             "store_schema": context.store.schema,
             "uptime": int(time.time() - context.started),
-            "connections": len(context.server.peers),
-            "command_count": context.carried_out,
+            "connections": len(context.server.clients),
+            "command_count": context.command_count,
         },
     }
-    return protocol.bulk(to_json(told))
+    return protocol.bulk(to_json(stats))
 
 
-def flush(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
+def flush(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle FLUSH: delete all jobs."""
     context.store.flush()
     return OK
 
 
-def mutate(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    told = read_mutation(rest)
+def mutate(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle MUTATE: discard, kill or requeue the matching scheduled, retrying or dead jobs."""
+    request = read_mutation(rest)
     store = context.store
     commands = {"clear": store.discard, "discard": store.discard, "kill": store.kill, "requeue": store.requeue}
     targets: dict[str, State] = {"scheduled": "scheduled", "retries": "retries", "dead": "dead"}
-    target, command = targets.get(told.target), commands.get(told.cmd)
+    target, command = targets.get(request.target), commands.get(request.cmd)
     if target is None or command is None:
-        raise BadRequest(f"MUTATE takes cmd {', '.join(commands)} and target {', '.join(targets)}")
-    chosen = told.filter if told.filter is not None and told.cmd != "clear" else Chosen()
-    which = Filter(
-        jids=None if chosen.jids is None else frozenset(chosen.jids), jobtype=chosen.jobtype, text=chosen.regexp
+        raise BadRequestError(
+            f"MUTATE cmd must be one of {', '.join(commands)}, and target one of {', '.join(targets)}"
+        )
+    criteria = request.filter if request.filter is not None and request.cmd != "clear" else MutationFilter()
+    job_filter = Filter(
+        jids=None if criteria.jids is None else frozenset(criteria.jids), jobtype=criteria.jobtype, text=criteria.regexp
     )
     jids: list[str] = []
     after = None
     while True:
-        page = store.jobs(target, which, now, after, PAGE)
+        page = store.jobs(target, job_filter, now, after, PAGE_SIZE)
         jids += [job.jid for job in page.jobs]
         after = page.after
         if after is None:
@@ -198,10 +225,11 @@ def mutate(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
     return OK
 
 
-def queue(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
+def queue(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle QUEUE: pause, resume, remove or limit queues, or report their latency."""
     action, *names = rest.decode("utf-8", "replace").split()[: QUEUES_MAX + 1] or [""]
     if not names:
-        raise BadRequest("QUEUE takes an action and names of queues, or *")
+        raise BadRequestError("QUEUE requires a subcommand followed by queue names or *")
     match action.upper():
         case "PAUSE":
             context.store.pause(names, True)
@@ -213,26 +241,27 @@ def queue(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
             oldest = {queue.name: queue.oldest for queue in context.store.queues(now)}
             return protocol.bulk(to_json({name: (now - (oldest.get(name) or now)) / 1000 for name in names}))
         case "LIMIT":
-            context.store.limit_queue(names[0], limit_of(rest, names[0]))
+            context.store.limit_queue(names[0], parse_limit(rest, names[0]))
         case _:
-            raise BadRequest("QUEUE knows PAUSE, RESUME, REMOVE, LATENCY and LIMIT")
+            raise BadRequestError("QUEUE subcommand must be PAUSE, RESUME, REMOVE, LATENCY or LIMIT")
     return OK
 
 
-def end(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    peer.greeted = False  # nothing more is taken from it, and it is closed behind the answer
+def end(context: "Dispatcher", client: "ClientConnection", rest: bytes, now: int) -> bytes:
+    """Handle END: close the connection."""
+    client.authenticated = False  # This closes the connection after the reply.
     return OK
 
 
-def limit_of(rest: bytes, queue: str) -> Limit | None:
-    """From `LIMIT name {...}`."""
-    told = read_limit(rest.partition(b"{")[1] + rest.partition(b"{")[2])
-    if told.concurrency is None and told.rate is None:
+def parse_limit(rest: bytes, queue: str) -> Limit | None:
+    """Parse the JSON in `LIMIT name {...}`. Return None if it sets neither a concurrency nor a rate."""
+    request = read_limit(rest.partition(b"{")[1] + rest.partition(b"{")[2])
+    if request.concurrency is None and request.rate is None:
         return None
-    return Limit(queue, told.concurrency, told.rate, told.per)
+    return Limit(queue, request.concurrency, request.rate, request.per)
 
 
-VERBS: dict[bytes, Command] = {
+HANDLERS: dict[bytes, CommandHandler] = {
     b"PUSH": push,
     b"PUSHB": push_bulk,
     b"FETCH": fetch,

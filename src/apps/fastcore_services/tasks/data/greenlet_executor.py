@@ -1,7 +1,7 @@
-"""Carries out requests for a store that waits for others: a database.
+"""Executes requests against a store whose calls block on a database.
 
-Each connection that has requests gets a greenlet, which carries them out in their order; the store combines what comes
-at the same time. Requests that wait for a job are asked again by one more greenlet, when there may be one.
+Each active connection gets a greenlet that executes its requests in order, and the store batches concurrent calls. A
+separate greenlet retries blocked requests when a job may have become available.
 """
 
 import logging
@@ -18,111 +18,116 @@ from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.tasks.core.reports import Released, Report
 from fastcore_services.tasks.data import protocol
-from fastcore_services.tasks.data.connection import Peer
-from fastcore_services.tasks.data.dispatch import Commands
-from fastcore_services.tasks.data.replies import Later, leases_in
-from fastcore_services.tasks.data.waiters import Parked, Parking
-from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobStore, StoreFailed
+from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.dispatch import Dispatcher
+from fastcore_services.tasks.data.replies import DeferredReply, leases_in
+from fastcore_services.tasks.data.waiters import Waiter, WaiterRegistry
+from fastcore_services.tasks.store.interface import DATABASE_UNAVAILABLE, JobStore, StoreUnavailableError
 
 log = logging.getLogger("fastcore.tasks")
 
-LOOK_SECONDS = 1.0  # at the least: how often it is asked whether there is something to do
+POLL_SECONDS = 1.0  # Maximum interval between checks of the blocked requests.
 TICK_SECONDS = 0.1  # The longest sleep between checks for maintenance, which a request can make due sooner.
 
 
-class Greenlets:
-    def __init__(self, store: JobStore, commands: Commands, clock: Callable[[], int]):
+class GreenletExecutor:
+    """Runs each connection's requests in its own greenlet."""
+
+    def __init__(self, store: JobStore, dispatcher: Dispatcher, clock: Callable[[], int]):
         self.failed = ""
         """A message for clients while the store cannot be used; otherwise empty."""
         self.lock = nullcontext()
-        """Such stores can be used by many at the same time."""
-        self._store, self._commands, self._clock = store, commands, clock
-        self._parking = Parking(clock())
-        self._looked = 0
-        """When it was last seen who may be served."""
-        self._news = gevent.event.Event()
+        """A no-op, because the store supports concurrent callers."""
+        self._store, self._dispatcher, self._clock = store, dispatcher, clock
+        self._waiters = WaiterRegistry(clock())
+        self._checked_at = 0
+        """When the blocked requests were last checked."""
+        self._wakeup = gevent.event.Event()
         self._greenlets = gevent.pool.Group()
         self._stopping = False
 
     def start(self) -> None:
-        self._store.woken = self.came
+        self._store.on_change = self.wake
         self._greenlets.spawn(background.run_restarting, self._tick_forever)
-        self._greenlets.spawn(background.run_restarting, self._ask_forever)
+        self._greenlets.spawn(background.run_restarting, self._poll_forever)
 
     def stop(self) -> None:
         """Finish the requests in progress, and start no others."""
         self._stopping = True
-        self._news.set()
+        self._wakeup.set()
         self._greenlets.join(timeout=5.0)
 
-    # --- what happens ---
+    # --- events ---
 
-    def has_requests(self, peer: Peer) -> None:
-        if not peer.busy:
-            peer.busy = True
-            self._spawn_for(peer, self._serve, peer)
+    def on_requests(self, client: ClientConnection) -> None:
+        """Start executing the client's queued requests, unless that is already in progress."""
+        if not client.busy:
+            client.busy = True
+            self._spawn_for(client, self._serve, client)
 
-    def came(self) -> None:
-        self._news.set()
+    def wake(self) -> None:
+        """Recheck the blocked requests, because the store has changed."""
+        self._wakeup.set()
 
-    def lost(self, peer: Peer) -> None:
-        self._parking.remove(peer)
-        # A broker's shutdown says nothing about its workers.
-        if peer.worker is not None and not peer.has_left and not self._stopping:
-            peer.has_left = True
-            self._store.left(peer.worker, self._clock())
+    def on_disconnect(self, client: ClientConnection) -> None:
+        """Drop the client's blocked request and report the closed connection to the store."""
+        self._waiters.remove(client)
+        # Connections that the broker closes at shutdown must not count as lost workers.
+        if client.worker is not None and not client.disconnect_recorded and not self._stopping:
+            client.disconnect_recorded = True
+            self._store.disconnect(client.worker, self._clock())
 
-    def fail(self, why: str) -> None:
+    def fail(self, reason: str) -> None:
         """Report the store as unavailable until the next tick succeeds."""
         if not self.failed:
-            log.error("the store cannot be used: %s", why)
+            log.error("the store cannot be used: %s", reason)
         self.failed = DATABASE_UNAVAILABLE
 
-    def _used(self, method: Callable[..., Any], *arguments: Any) -> Any:
-        """What a method of the store answers, or None when the store cannot be used."""
+    def _call_store(self, method: Callable[..., Any], *arguments: Any) -> Any:
+        """Call a store method and return its result, or None if the store is unavailable."""
         try:
             return method(*arguments)
-        except StoreFailed as failure:
+        except StoreUnavailableError as failure:
             self.fail(str(failure))
             return None
 
-    # --- carrying out ---
+    # --- execution ---
 
-    def _spawn_for(self, peer: Peer, function: Callable[..., None], *arguments: Any) -> None:
-        """Start a greenlet that `peer` waits for. If it fails, close the connection, which would otherwise hang."""
-        self._greenlets.spawn(function, *arguments).link_exception(lambda greenlet: peer.close())
+    def _spawn_for(self, client: ClientConnection, function: Callable[..., None], *arguments: Any) -> None:
+        """Start a greenlet that `client` waits for. If it fails, close the connection, which would otherwise hang."""
+        self._greenlets.spawn(function, *arguments).link_exception(lambda greenlet: client.close())
 
-    def _serve(self, peer: Peer) -> None:
+    def _serve(self, client: ClientConnection) -> None:
         time_slice = TimeSlice()
-        while peer.requests and not peer.ended and not self._stopping:
+        while client.requests and not client.ended and not self._stopping:
             began = time.monotonic()
-            made = self._used(self._commands.answer_to, peer, peer.requests.popleft(), self._clock())
-            if peer.ended:  # If this was HELLO, the connection had no worker yet when it was lost.
-                self.lost(peer)
-            if isinstance(made, Later):
-                if not peer.ended:  # lost while it was asked for: nobody waits
-                    parked = self._parking.add(peer, made, self._clock())
-                    if made.ids:  # The job may have ended since the store was read.
-                        self._ask(parked)
-                    self._news.set()
+            reply = self._call_store(self._dispatcher.execute, client, client.requests.popleft(), self._clock())
+            if client.ended:  # If this was HELLO, the connection had no worker yet when it was lost.
+                self.on_disconnect(client)
+            if isinstance(reply, DeferredReply):
+                if not client.ended:  # The connection may have closed during the store call.
+                    waiter = self._waiters.add(client, reply, self._clock())
+                    if reply.ids:  # The job may have ended since the store was read.
+                        self._start_poll(waiter)
+                    self._wakeup.set()
                 return
-            self._answer(peer, made or protocol.error(DATABASE_UNAVAILABLE, "UNAVAILABLE"))
-            if not peer.greeted:
-                peer.close()
-            if peer.requests:  # A request that does not need the database never waits.
+            self._reply(client, reply or protocol.error(DATABASE_UNAVAILABLE, "UNAVAILABLE"))
+            if not client.authenticated:
+                client.close()
+            if client.requests:  # A request that does not need the database never waits.
                 time_slice.charge(began)
                 time_slice.yield_if_used_up()
-        peer.busy = False
+        client.busy = False
 
-    def _answer(self, peer: Peer, answer: bytes) -> None:
+    def _reply(self, client: ClientConnection, reply: bytes) -> None:
         """Send a reply. If the connection is already closed, release the jobs in it.
 
         Once a reply is sent, the worker may be running its jobs, whatever becomes of the connection.
         """
-        if peer.ended and (leases := leases_in(answer)):
+        if client.ended and (leases := leases_in(reply)):
             released = [Released(jid, token) for jid, token in leases.items()]
-            self._used(self._store.report, peer.worker, Report(released=released), self._clock())
-        peer.answer([answer])
+            self._call_store(self._store.report, client.worker, Report(released=released), self._clock())
+        client.send_replies([reply])
 
     def _tick_forever(self) -> None:
         while not self._stopping:
@@ -135,60 +140,62 @@ class Greenlets:
     def _tick(self, now: int) -> None:
         try:
             self._store.tick(now)
-        except StoreFailed as failure:
+        except StoreUnavailableError as failure:
             self.fail(str(failure))
         else:
             if self.failed:
                 log.warning("the store can be used again")
                 self.failed = ""
 
-    def _ask_forever(self) -> None:
-        """Whoever waits is asked again when there may be a job, who has waited for longest first."""
+    def _poll_forever(self) -> None:
+        """Retry blocked requests, oldest first, whenever a job may be available or has ended."""
         while not self._stopping:
-            self._news.wait(self._seconds_to_next())
-            self._news.clear()
-            now = self._looked = self._clock()
+            self._wakeup.wait(self._seconds_to_next())
+            self._wakeup.clear()
+            now = self._checked_at = self._clock()
             for jid in list(self._store.ended):
                 self._store.ended.discard(jid)
-                for parked in self._parking.for_end_of(jid):
-                    parked.is_outdated = parked.is_asked
-                    self._ask(parked)
-            for queue in self._parking.queues():
-                due = self._used(self._store.next_due, [queue], now)
+                for waiter in self._waiters.for_job(jid):
+                    waiter.is_outdated = waiter.is_polling
+                    self._start_poll(waiter)
+            for queue in self._waiters.queues():
+                due = self._call_store(self._store.next_due, [queue], now)
                 if due is not None and due <= now:
-                    for parked in self._parking.at_queue(queue):
-                        self._ask(parked)
-            for parked in self._parking.overdue(now):
-                if not parked.is_asked:
-                    parked.is_asked = True  # Requests that are pipelined behind it must not block this loop.
-                    self._spawn_for(parked.peer, self._unpark, parked, parked.later.otherwise)
+                    for waiter in self._waiters.for_queue(queue):
+                        self._start_poll(waiter)
+            for waiter in self._waiters.expire(now):
+                if not waiter.is_polling:
+                    waiter.is_polling = True  # Use a greenlet, so that later pipelined requests do not block this loop.
+                    self._spawn_for(waiter.client, self._resume, waiter, waiter.deferred.timeout_reply)
 
     def _seconds_to_next(self) -> float:
         now = self._clock()
-        times = [self._parking.next_wakeup()]
-        due = self._used(self._store.next_due, self._parking.queues(), now) if len(self._parking) else None
-        if due is not None and due > self._looked:  # those that were due then are being asked for
+        times = [self._waiters.next_wakeup()]
+        due = self._call_store(self._store.next_due, self._waiters.queues(), now) if len(self._waiters) else None
+        if (
+            due is not None and due > self._checked_at
+        ):  # Jobs that were due at the last check are already being fetched.
             times.append(due / 1000)
-        nearest = min((time for time in times if time is not None), default=now / 1000 + LOOK_SECONDS)
-        return min(LOOK_SECONDS, max(0.0, nearest - now / 1000))
+        nearest = min((time for time in times if time is not None), default=now / 1000 + POLL_SECONDS)
+        return min(POLL_SECONDS, max(0.0, nearest - now / 1000))
 
-    def _ask(self, parked: Parked) -> None:
-        if not parked.is_asked and not self._stopping:
-            parked.is_asked = True
-            self._spawn_for(parked.peer, self._try, parked)
+    def _start_poll(self, waiter: Waiter) -> None:
+        if not waiter.is_polling and not self._stopping:
+            waiter.is_polling = True
+            self._spawn_for(waiter.client, self._poll, waiter)
 
-    def _try(self, parked: Parked) -> None:
-        if not self._parking.has(parked):  # lost since: a job would be leased to a worker that is gone
+    def _poll(self, waiter: Waiter) -> None:
+        if not self._waiters.has(waiter):  # The connection has closed, so it must not be leased a job.
             return
-        answer = self._used(parked.later.again, self._clock())
-        parked.is_asked = False
-        if answer is not None or parked.is_over:
-            self._unpark(parked, answer or parked.later.otherwise)
-        elif parked.is_outdated:
-            parked.is_outdated = False
-            self._ask(parked)
+        reply = self._call_store(waiter.deferred.poll, self._clock())
+        waiter.is_polling = False
+        if reply is not None or waiter.timed_out:
+            self._resume(waiter, reply or waiter.deferred.timeout_reply)
+        elif waiter.is_outdated:
+            waiter.is_outdated = False
+            self._start_poll(waiter)
 
-    def _unpark(self, parked: Parked, answer: bytes) -> None:
-        self._parking.remove(parked.peer)
-        self._answer(parked.peer, answer)
-        self._serve(parked.peer)
+    def _resume(self, waiter: Waiter, reply: bytes) -> None:
+        self._waiters.remove(waiter.client)
+        self._reply(waiter.client, reply)
+        self._serve(waiter.client)

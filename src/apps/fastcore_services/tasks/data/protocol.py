@@ -1,4 +1,4 @@
-"""Faktory's protocol, version 2, without sockets: lines in, arguments read, answers written. See PROTOCOL.md."""
+"""Parser and reply encoder for version 2 of the Faktory protocol. See PROTOCOL.md."""
 
 import hashlib
 import hmac
@@ -12,28 +12,28 @@ _CONTROL = re.compile(r"[\r\n\0]+")
 T = TypeVar("T")
 
 
-class BadRequest(Exception):
-    """The request cannot be read; the connection goes on."""
+class BadRequestError(Exception):
+    """A request is malformed. The client receives an error reply."""
 
 
 TOO_LONG = b"\n"
-"""In place of a request that has too many bytes, and of all behind it: what follows cannot be told from it."""
+"""Sentinel for an oversized request. All later input is discarded."""
 
 
-class Lines:
-    """Bytes in pieces, lines out."""
+class LineSplitter:
+    """Splits a byte stream into request lines of at most `bytes_max` bytes."""
 
     def __init__(self, bytes_max: int):
         self.bytes_max = bytes_max
         self._pieces: list[bytes] = []
-        """Of a line that has not ended; joined when it has, so that a long one is copied once."""
+        """Chunks of the incomplete line. They are joined at its end, so a long line is copied only once."""
         self._size = 0
         self._ended = False
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Requests; the last one may be TOO_LONG."""
+        """Consume `data` and return the completed lines. The last one may be TOO_LONG."""
         if data.endswith(b"\r\n") and not self._pieces and data.find(b"\n") == len(data) - 1 <= self.bytes_max:
-            return [] if self._ended else [data[:-2]]  # one request, whole: what nearly all are
+            return [] if self._ended else [data[:-2]]  # Fast path: exactly one complete request.
         if self._ended:
             return []
         first, *others = data.split(b"\n")
@@ -44,9 +44,9 @@ class Lines:
             self._pieces.append(first)
             return []
         lines = [b"".join([*self._pieces, first]) if self._pieces else first, *others]
-        for place, line in enumerate(lines):
+        for index, line in enumerate(lines):
             if len(line) > self.bytes_max:
-                return self._end(lines[:place])
+                return self._end(lines[:index])
         rest = lines.pop()
         self._pieces, self._size = [rest] if rest else [], len(rest)
         return [line.removesuffix(b"\r") for line in lines]
@@ -61,30 +61,32 @@ OK = b"+OK\r\n"
 
 
 def simple(text: str) -> bytes:
+    """Encode a RESP simple string."""
     return b"+%b\r\n" % text.encode()
 
 
 def error(text: str, code: str = "ERR") -> bytes:
-    """text: without line breaks, or they are taken out."""
+    """Encode an error reply, replacing line breaks in `text` with spaces."""
     return b"-%b %b\r\n" % (code.encode(), _CONTROL.sub(" ", text).encode("utf-8", "replace"))
 
 
 def bulk(data: bytes | None) -> bytes:
+    """Encode a RESP bulk string, or the null reply for None."""
     return b"$-1\r\n" if data is None else b"$%d\r\n%b\r\n" % (len(data), data)
 
 
 def utf8(data: bytes) -> bytes:
-    """The same. Raises BadRequest: parsers of JSON pass over what they are not asked for."""
+    """Return `data`, or raise BadRequestError if it is not UTF-8. The JSON decoder does not check skipped fields."""
     if not data.isascii():
         try:
             data.decode()
-        except UnicodeDecodeError as problem:
-            raise BadRequest(f"not UTF-8 at byte {problem.start}") from None
+        except UnicodeDecodeError as error:
+            raise BadRequestError(f"invalid UTF-8 at byte {error.start}") from None
     return data
 
 
-class Reader(Generic[T]):
-    """JSON of one type. Raises BadRequest, with the place."""
+class JsonReader(Generic[T]):
+    """Decodes JSON into one type. Invalid input raises BadRequestError with the path of the error."""
 
     def __init__(self, kind: type[T]):
         self._decode = msgspec.json.Decoder(kind).decode
@@ -92,30 +94,33 @@ class Reader(Generic[T]):
     def __call__(self, data: bytes) -> T:
         try:
             return self._decode(utf8(data))
-        except (msgspec.DecodeError, RecursionError) as problem:
-            raise BadRequest(str(problem)) from None
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise BadRequestError(str(error)) from None
 
 
 class Hello(Struct):
+    """The argument of HELLO. Only workers send a `wid`."""
+
     wid: str | None = None
     pwdhash: Any = None
     v: int | None = None
     beat_timeout: float | None = None
     fastcore: int | None = None
     holds: list[str] | None = None
-    """Of a worker that comes back: the jobs it has. Others were leased when an answer was lost, and wait again."""
+    """Ids of the jobs that a reconnecting worker holds. Its other leases were never delivered, and are requeued."""
     epoch: Annotated[int, Meta(ge=0, lt=1 << 62)] = 0
     """With `holds`: the number of this fetch connection. Connections with a lower one get no more jobs."""
 
 
 def password_hash(password: str, salt: str, rounds: int) -> str:
+    """Return Faktory's password hash: iterated SHA-256 of the password and salt, in hexadecimal."""
     digest = (password + salt).encode()
     for _ in range(rounds):
         digest = hashlib.sha256(digest).digest()
     return digest.hex()
 
 
-def knows_password(hello: Hello, password: str, salt: str, expected: str) -> bool:
+def verify_password(hello: Hello, password: str, salt: str, expected: str) -> bool:
     """Return whether `hello` has the `expected` hash. Without `v` it is of version 1, which hashes only once."""
     wanted = expected if hello.v is not None else password_hash(password, salt, 1)
     given = hello.pwdhash

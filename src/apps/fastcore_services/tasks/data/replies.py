@@ -1,4 +1,4 @@
-"""What a verb answers: bytes, or later."""
+"""Reply types and helpers for command handlers."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
@@ -6,30 +6,33 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec import Struct
 
-from fastcore_services.tasks.core.job import BadJob
+from fastcore_services.tasks.core.job import InvalidJobError
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
-from fastcore_services.tasks.data.protocol import BadRequest, error
-from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.data.protocol import BadRequestError, error
+from fastcore_services.tasks.store.interface import RejectedError
 
 if TYPE_CHECKING:
-    from fastcore_services.tasks.data.connection import Peer
-    from fastcore_services.tasks.data.dispatch import Commands
+    from fastcore_services.tasks.data.connection import ClientConnection
+    from fastcore_services.tasks.data.dispatch import Dispatcher
 
 
-class Later(Struct, frozen=True, eq=False):
-    """Nothing yet: `again(now)` answers when there is something, `otherwise` is the answer when the time is over."""
+class DeferredReply(Struct, frozen=True, eq=False):
+    """The pending reply to a blocking request.
+
+    `poll(now)` returns the reply once it is available. After `seconds`, `timeout_reply` is sent instead.
+    """
 
     seconds: float
-    again: Callable[[int], bytes | None]
-    otherwise: bytes
+    poll: Callable[[int], bytes | None]
+    timeout_reply: bytes
     queues: tuple[str, ...] = ()
-    """Where a job may come from, or:"""
+    """Queues in which a new job wakes the request."""
     ids: tuple[str, ...] = ()
-    """the entries of `JobStore.ended` to wait for."""
+    """Entries of `JobStore.ended` that wake the request."""
 
 
-Answer = bytes | Later
-Command = Callable[["Commands", "Peer", bytes, int], Answer]
+Reply = bytes | DeferredReply
+CommandHandler = Callable[["Dispatcher", "ClientConnection", bytes, int], Reply]
 
 
 class _Custom(Struct):
@@ -44,23 +47,24 @@ class _Job(Struct):
 _jobs = msgspec.json.Decoder(_Job | list[_Job]).decode
 
 
-def leases_in(answer: bytes) -> dict[str, int]:
+def leases_in(reply: bytes) -> dict[str, int]:
     """Return the fencing token of each job in a fetch reply, by jid. Other replies have none."""
     try:
-        found = _jobs(answer.partition(b"\r\n")[2])
+        found = _jobs(reply.partition(b"\r\n")[2])
     except (msgspec.DecodeError, RecursionError):
         return {}
     return {job.jid: job.custom.fencing_token for job in (found if isinstance(found, list) else [found])}
 
 
-def told(problem: BadRequest | BadJob | Refused) -> bytes:
-    return error(str(problem), problem.code if isinstance(problem, Refused) else "ERR")
+def error_reply(cause: BadRequestError | InvalidJobError | RejectedError) -> bytes:
+    """Encode an exception as an error reply with the appropriate code."""
+    return error(str(cause), cause.code if isinstance(cause, RejectedError) else "ERR")
 
 
-def worker_of(peer: "Peer", queues: Sequence[str] = ()) -> Worker:
-    """Who asks for jobs of these queues. Raises BadRequest."""
-    if peer.worker is None:
-        raise BadRequest("this is for workers: say HELLO with a wid")
+def require_worker(client: "ClientConnection", queues: Sequence[str] = ()) -> Worker:
+    """Return the connection's worker. Raises BadRequestError if it has none or names too many queues."""
+    if client.worker is None:
+        raise BadRequestError("this command is for workers: HELLO must include a wid")
     if len(queues) > QUEUES_MAX:
-        raise BadRequest(f"FETCH takes at most {QUEUES_MAX} queues")
-    return peer.worker
+        raise BadRequestError(f"FETCH must name at most {QUEUES_MAX} queues")
+    return client.worker

@@ -1,4 +1,4 @@
-"""The raw socket: connections that speak Faktory's protocol to the broker of this process."""
+"""The server that accepts Faktory protocol connections."""
 
 import socket
 import time
@@ -9,11 +9,11 @@ import gevent.lock
 
 from fastcore.reactor import Reactor, Server
 from fastcore.tls import ServerContext
-from fastcore_services.tasks.autoscaling import Demand
-from fastcore_services.tasks.data.connection import Peer
-from fastcore_services.tasks.data.dispatch import Commands
-from fastcore_services.tasks.data.greenlet_executor import Greenlets
-from fastcore_services.tasks.data.inline_executor import Turns
+from fastcore_services.tasks.autoscaling import DemandEstimator
+from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.dispatch import Dispatcher
+from fastcore_services.tasks.data.greenlet_executor import GreenletExecutor
+from fastcore_services.tasks.data.inline_executor import InlineExecutor
 from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
 REJECTION = b"-UNAVAILABLE too many connections\r\n"
@@ -24,6 +24,8 @@ def now_ms() -> int:
 
 
 class TaskServer:
+    """Serves the Faktory protocol for one store. `tls` applies to TCP listeners, not to Unix sockets."""
+
     def __init__(
         self,
         store: JobStore,
@@ -35,47 +37,48 @@ class TaskServer:
         clock: Callable[[], int] = now_ms,
         tls: ServerContext | None = None,
     ):
-        """tls: The context for connections over TCP. Unix sockets are not encrypted."""
         self.store, self.password, self.clock = store, password, clock
         self.line_bytes, self.hello_seconds, self._connections = line_bytes, hello_seconds, connections
-        self.peers: set[Peer] = set()
+        self.clients: set[ClientConnection] = set()
         self.hash_lock = gevent.lock.Semaphore()
         """Limits password hashing to one connection per iteration of the event loop."""
-        self.demand = Demand()
-        commands = Commands(store, self)
-        self.carrier: Greenlets | Turns
-        if store.waits:
-            self.carrier = Greenlets(store, commands, clock)
+        self.demand = DemandEstimator()
+        dispatcher = Dispatcher(store, self)
+        self.executor: GreenletExecutor | InlineExecutor
+        if store.is_remote:
+            self.executor = GreenletExecutor(store, dispatcher, clock)
         else:
-            self.carrier = Turns(cast(LocalStore, store), commands, clock)
+            self.executor = InlineExecutor(cast(LocalStore, store), dispatcher, clock)
         self._tls = tls
         self._servers: list[Server] = []
 
     def start(self, reactor: Reactor, listeners: list[socket.socket]) -> None:
+        """Start accepting connections on `listeners` and executing their requests."""
         for sock in listeners:
             tls = None if sock.family == socket.AF_UNIX else self._tls
-            server = Server(reactor, sock, self._peer, connections_max=self._connections, tls=tls, rejection=REJECTION)
+            server = Server(
+                reactor, sock, self._new_client, connections_max=self._connections, tls=tls, rejection=REJECTION
+            )
             self._servers.append(server)
-        self.carrier.start()
+        self.executor.start()
 
     def stop_accepting(self) -> None:
         for server in self._servers:
             server.stop_accepting()
 
     def stop(self) -> None:
-        """What was answered is sent; then connections are closed. What workers hold stays theirs, if they come back in
-        time."""
-        self.carrier.stop()
-        for peer in list(self.peers):
-            peer.close()
+        """Send pending replies and close all connections. Workers keep their leases if they reconnect in time."""
+        self.executor.stop()
+        for client in list(self.clients):
+            client.close()
         for server in self._servers:
             server.close()
 
-    def _peer(self) -> Peer:
-        peer = Peer(self)
-        self.peers.add(peer)
-        return peer
+    def _new_client(self) -> ClientConnection:
+        client = ClientConnection(self)
+        self.clients.add(client)
+        return client
 
-    def lost(self, peer: Peer) -> None:
-        self.peers.discard(peer)
-        self.carrier.lost(peer)
+    def on_disconnect(self, client: ClientConnection) -> None:
+        self.clients.discard(client)
+        self.executor.on_disconnect(client)

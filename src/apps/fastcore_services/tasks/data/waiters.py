@@ -1,75 +1,81 @@
-"""Requests that wait: for a job from some queues, or for the end of one."""
+"""The registry of blocked requests, which wait for a job to become available or to end."""
 
 from collections.abc import Iterator
 
 from fastcore.timers import Timer, TimerWheel
-from fastcore_services.tasks.data.connection import Peer
-from fastcore_services.tasks.data.replies import Later
+from fastcore_services.tasks.data.connection import ClientConnection
+from fastcore_services.tasks.data.replies import DeferredReply
 
 
-class Parked:
-    def __init__(self, peer: Peer, later: Later):
-        self.peer, self.later = peer, later
+class Waiter:
+    """A client's blocked request."""
+
+    def __init__(self, client: ClientConnection, deferred: DeferredReply):
+        self.client, self.deferred = client, deferred
         self.timer: Timer | None = None
-        self.is_asked = False
-        """It is being seen whether there is something for it."""
+        self.is_polling = False
+        """Whether the store is currently being polled for this request."""
         self.is_outdated = False
-        """Something changed while `is_asked` was set, so the result may be out of date."""
-        self.is_over = False
-        """Its time."""
+        """Something changed while `is_polling` was set, so the result may be out of date."""
+        self.timed_out = False
+        """Whether the request has timed out."""
 
 
-class Parking:
+class WaiterRegistry:
+    """Indexes blocked requests by client, queue, job id and deadline."""
+
     def __init__(self, now: int):
         self._wheel = TimerWheel(now / 1000)
-        self._by_queue: dict[str, dict[Parked, None]] = {}
-        self._by_jid: dict[str, dict[Parked, None]] = {}
-        self._by_peer: dict[Peer, Parked] = {}
+        self._by_queue: dict[str, dict[Waiter, None]] = {}
+        self._by_jid: dict[str, dict[Waiter, None]] = {}
+        self._by_peer: dict[ClientConnection, Waiter] = {}
 
     def __len__(self) -> int:
         return len(self._by_peer)
 
-    def add(self, peer: Peer, later: Later, now: int) -> Parked:
-        parked = self._by_peer[peer] = Parked(peer, later)
-        parked.timer = self._wheel.set(now / 1000 + later.seconds, parked)
-        for names, places in ((later.queues, self._by_queue), (later.ids, self._by_jid)):
+    def add(self, client: ClientConnection, deferred: DeferredReply, now: int) -> Waiter:
+        waiter = self._by_peer[client] = Waiter(client, deferred)
+        waiter.timer = self._wheel.set(now / 1000 + deferred.seconds, waiter)
+        for names, index in ((deferred.queues, self._by_queue), (deferred.ids, self._by_jid)):
             for name in names:
-                places.setdefault(name, {})[parked] = None
-        return parked
+                index.setdefault(name, {})[waiter] = None
+        return waiter
 
-    def remove(self, peer: Peer) -> None:
-        parked = self._by_peer.pop(peer, None)
-        if parked is None:
+    def remove(self, client: ClientConnection) -> None:
+        waiter = self._by_peer.pop(client, None)
+        if waiter is None:
             return
-        if parked.timer is not None:
-            parked.timer.cancel()
-        later = parked.later
-        for names, places in ((later.queues, self._by_queue), (later.ids, self._by_jid)):
+        if waiter.timer is not None:
+            waiter.timer.cancel()
+        deferred = waiter.deferred
+        for names, index in ((deferred.queues, self._by_queue), (deferred.ids, self._by_jid)):
             for name in names:
-                del places[name][parked]
-                if not places[name]:
-                    del places[name]
+                del index[name][waiter]
+                if not index[name]:
+                    del index[name]
 
-    def has(self, parked: Parked) -> bool:
-        return self._by_peer.get(parked.peer) is parked
+    def has(self, waiter: Waiter) -> bool:
+        return self._by_peer.get(waiter.client) is waiter
 
     def queues(self) -> list[str]:
-        """From which somebody waits for a job."""
+        """Return the queues that have blocked fetches."""
         return list(self._by_queue)
 
-    def at_queue(self, queue: str) -> Iterator[Parked]:
-        """Who has waited for longest is first."""
+    def for_queue(self, queue: str) -> Iterator[Waiter]:
+        """Iterate over the requests blocked on `queue`, oldest first."""
         return iter(list(self._by_queue.get(queue, ())))
 
-    def for_end_of(self, jid: str) -> list[Parked]:
+    def for_job(self, jid: str) -> list[Waiter]:
+        """Return the requests that wait for this job to end."""
         return list(self._by_jid.get(jid, ()))
 
-    def overdue(self, now: int) -> list[Parked]:
-        found: list[Parked] = self._wheel.advance(now / 1000)
-        for parked in found:
-            parked.is_over = True
+    def expire(self, now: int) -> list[Waiter]:
+        """Mark and return the requests that have timed out. The caller removes them."""
+        found: list[Waiter] = self._wheel.advance(now / 1000)
+        for waiter in found:
+            waiter.timed_out = True
         return found
 
     def next_wakeup(self) -> float | None:
-        """In seconds since 1970."""
+        """Return when to check for timeouts next, in Unix seconds, or None if no request is blocked."""
         return self._wheel.next_wakeup()

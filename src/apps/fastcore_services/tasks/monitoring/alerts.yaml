@@ -1,24 +1,29 @@
-# Alerts of the task queue for Prometheus (rule_files). Each says what happened, and its description what to do next.
-# `promtool test rules alerts_test.yaml` shows every one of them fire and be silent.
+# Prometheus alerting rules for the task queue. Add this file to `rule_files`.
+# Test them with `promtool test rules alerts_test.yaml`.
 #
-# Brokers on one database share queues and workers: they are to be one scrape job, brokers apart from one another several.
+# Brokers that share a database must be in one scrape job, and independent brokers in separate jobs.
 groups:
   - name: fastcore-tasks
     rules:
-      - alert: TasksGone
-        expr: absent(fastcore_tasks_workers)
+      # A target counts as a broker if its job name starts with fastcore-tasks, or if it exported broker metrics within
+      # the last day. The last clause covers the case that no broker target is left.
+      - alert: TasksDown
+        expr: |
+          up{job=~"fastcore-tasks.*"} == 0
+            or (up == 0 and on (job, instance) max_over_time(fastcore_tasks_workers[1d]))
+            or on () absent(fastcore_tasks_workers)
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: No broker is scraped
-          description: Is the process running, and does Prometheus reach its control address with the token?
+          summary: '{{ if $labels.instance }}Broker {{ $labels.instance }} is down{{ else }}No broker is being scraped{{ end }}'
+          description: Check that the process is running and that Prometheus can reach its control address with the token.
 
       - alert: TasksReadOnly
         expr: max by (instance) (fastcore_tasks_store_read_only) > 0
         labels: {severity: page}
         annotations:
-          summary: The store of {{ $labels.instance }} cannot be written, no job is taken or given out
-          description: /readyz and the log have the reason. No acknowledged job is lost. Fix the disk and restart the broker.
+          summary: The store of {{ $labels.instance }} is not writable, so jobs cannot be enqueued or fetched
+          description: See /readyz and the log for the cause. No acknowledged job is lost. Fix the disk and restart the broker.
 
       - alert: TasksBacklogOld
         expr: |
@@ -28,7 +33,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "Queue {{ $labels.queue }}: jobs have waited for {{ $value | humanizeDuration }}"
-          description: More comes than is worked off. Start more workers, or see on the queue's page whether jobs take longer than they did.
+          description: Jobs arrive faster than they are processed. Add workers, or check in the web UI whether run times have increased.
 
       - alert: TasksNoWorkers
         expr: |
@@ -38,15 +43,15 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "Queue {{ $labels.queue }}: {{ $value }} jobs wait, and no worker fetches them"
-          description: Are the workers running, and is the queue among those they are started with?
+          summary: "Queue {{ $labels.queue }}: {{ $value }} jobs are ready, but no worker is fetching them"
+          description: Check that workers are running and are configured to fetch from this queue.
 
-      - alert: TasksDying
+      - alert: TasksDeadJobsIncreasing
         expr: max by (instance) (delta(fastcore_tasks_jobs{state="dead"}[15m])) > 0.5
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanize }} jobs have died within a quarter of an hour"
-          description: They failed for good, or crashed their workers. The page of dead jobs has their traces, and runs them again when the cause is gone.
+          summary: "{{ $value | humanize }} jobs moved to the dead set in the last 15 minutes"
+          description: The jobs failed permanently or crashed their workers. See their tracebacks on the Dead page, and retry them after fixing the cause.
 
       - alert: TasksFailing
         expr: |
@@ -55,17 +60,17 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "Queue {{ $labels.queue }}: {{ $value | humanizePercentage }} of what runs fails"
-          description: Jobs that wait after a failure have its trace. They are tried again by themselves.
+          summary: "Queue {{ $labels.queue }}: {{ $value | humanizePercentage }} of job attempts fail"
+          description: See the tracebacks of retrying jobs in the web UI. They are retried automatically.
 
       - alert: TasksWorkersLost
         expr: sum by (instance, queue) (increase(fastcore_tasks_lost_jobs_total[15m])) > 3
         labels: {severity: ticket}
         annotations:
           summary: "Queue {{ $labels.queue }}: workers were lost while they ran {{ $value | humanize }} jobs"
-          description: Out of memory, most often. Their jobs run again, and those that crash workers again and again are dead.
+          description: Check whether workers run out of memory. Their jobs are requeued, and move to the dead set after repeated crashes.
 
-      - alert: TasksPausedForLong
+      - alert: TasksQueuePausedTooLong
         expr: |
           max by (instance, queue) (fastcore_tasks_queue_jobs{state="ready"}) > 0
             and max by (instance, queue) (fastcore_tasks_queue_paused) > 0
@@ -73,7 +78,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Queue {{ $labels.queue }} has been paused for an hour, and {{ $value }} jobs wait in it"
-          description: Was it forgotten? DELETE /queues/{{ $labels.queue }}/pause lets them run.
+          description: If this is unintended, resume the queue with DELETE /queues/{{ $labels.queue }}/pause.
 
       - alert: TasksLogLinesDropped
         expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_tasks_workers

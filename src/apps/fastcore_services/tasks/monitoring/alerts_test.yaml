@@ -1,20 +1,35 @@
-# Every alert fires where it should (instance b, queue q ...) and is silent where it should not: promtool test rules FILE.
+# Firing and non-firing cases for every alert. Run with `promtool test rules alerts_test.yaml`.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
-  - name: TasksGone fires without any broker
+  - name: TasksDown fires without any broker
     interval: 1m
     input_series: []
     alert_rule_test:
-      - {eval_time: 1m, alertname: TasksGone, exp_alerts: []}
-      - {eval_time: 3m, alertname: TasksGone, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
-          summary: No broker is scraped,
-          description: "Is the process running, and does Prometheus reach its control address with the token?"}}]}
-  - name: TasksGone is silent with one
+      - {eval_time: 1m, alertname: TasksDown, exp_alerts: []}
+      - {eval_time: 3m, alertname: TasksDown, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
+          summary: No broker is being scraped,
+          description: "Check that the process is running and that Prometheus can reach its control address with the token."}}]}
+  - name: TasksDown fires for each broker that is down while another is up
+    interval: 1m
+    input_series:
+      - {series: 'up{job="t",instance="b"}', values: '1 1 0x20'}
+      - {series: 'fastcore_tasks_workers{job="t",instance="b"}', values: '0 0 stale'}
+      - {series: 'up{job="t",instance="c"}', values: '1x20'}
+      - {series: 'fastcore_tasks_workers{job="t",instance="c"}', values: '0x20'}
+      - {series: 'up{job="fastcore-tasks",instance="never-started"}', values: '0x20'}
+      - {series: 'up{job="other-service",instance="d"}', values: '0x20'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="TasksDown",alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="TasksDown", alertstate="firing", instance="b", job="t", severity="page"}', value: 1}
+          - {labels: 'ALERTS{alertname="TasksDown", alertstate="firing", instance="never-started", job="fastcore-tasks", severity="page"}', value: 1}
+  - name: TasksDown does not fire for a running broker
     interval: 1m
     input_series: [{series: 'fastcore_tasks_workers{instance="b"}', values: '0x20'}]
     alert_rule_test:
-      - {eval_time: 3m, alertname: TasksGone, exp_alerts: []}
+      - {eval_time: 3m, alertname: TasksDown, exp_alerts: []}
   - name: TasksReadOnly
     interval: 1m
     input_series:
@@ -51,7 +66,7 @@ tests:
       - expr: ALERTS{alertname="TasksNoWorkers",alertstate="firing"}
         eval_time: 4m
         exp_samples: [{labels: 'ALERTS{alertname="TasksNoWorkers", alertstate="firing", job="t", queue="q", severity="page"}', value: 1}]
-  - name: TasksDying
+  - name: TasksDeadJobsIncreasing
     interval: 1m
     input_series:
       - {series: 'fastcore_tasks_jobs{instance="b",state="dead"}', values: '7x10 8x20'}
@@ -59,9 +74,9 @@ tests:
       - {series: 'fastcore_tasks_jobs{instance="d",state="dead"}', values: '7x10 2x20'}
       - {series: 'fastcore_tasks_jobs{instance="e",state="ready"}', values: '0+9x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="TasksDying",alertstate="firing"}
+      - expr: ALERTS{alertname="TasksDeadJobsIncreasing",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="TasksDying", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="TasksDeadJobsIncreasing", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
   - name: TasksFailing
     interval: 1m
     input_series:
@@ -82,7 +97,7 @@ tests:
       - expr: ALERTS{alertname="TasksWorkersLost",alertstate="firing"}
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="TasksWorkersLost", alertstate="firing", instance="b", queue="q", severity="ticket"}', value: 1}]
-  - name: TasksPausedForLong
+  - name: TasksQueuePausedTooLong
     interval: 1m
     input_series:
       - {series: 'fastcore_tasks_queue_jobs{instance="b",queue="paused",state="ready"}', values: '4x100'}
@@ -92,9 +107,9 @@ tests:
       - {series: 'fastcore_tasks_queue_jobs{instance="b",queue="runs",state="ready"}', values: '4x100'}
       - {series: 'fastcore_tasks_queue_paused{instance="b",queue="runs"}', values: '0x100'}
     promql_expr_test:
-      - expr: ALERTS{alertname="TasksPausedForLong",alertstate="firing"}
+      - expr: ALERTS{alertname="TasksQueuePausedTooLong",alertstate="firing"}
         eval_time: 70m
-        exp_samples: [{labels: 'ALERTS{alertname="TasksPausedForLong", alertstate="firing", instance="b", queue="paused", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="TasksQueuePausedTooLong", alertstate="firing", instance="b", queue="paused", severity="ticket"}', value: 1}]
   - name: TasksLogLinesDropped
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-"""The task queue over gRPC: a process that speaks fastcore_tasks_v1.proto to clients, and PROTOCOL.md to a broker."""
+"""The gRPC front end, which translates fastcore_tasks_v1.proto calls into the broker's protocol."""
 
 from pathlib import Path
 

@@ -1,5 +1,7 @@
-"""The server as a child of `fastcore tasks` (see `process`): its first line of input are its settings, and the end of
-its input is the end of the broker."""
+"""Entry point of the gRPC child process of `fastcore tasks` (see `process.py`).
+
+The first line of standard input holds the settings. End of input means that the broker has exited.
+"""
 
 import asyncio
 import logging
@@ -14,22 +16,23 @@ from fastcore_services.tasks.rpc.server_config import ServerSettings
 
 
 async def serve(settings: ServerSettings) -> None:
-    over = asyncio.Event()
+    stopping = asyncio.Event()
     server = Server(settings)
-    asyncio.get_running_loop().add_reader(0, lambda: None if os.read(0, 1) else over.set())
+    asyncio.get_running_loop().add_reader(0, lambda: None if os.read(0, 1) else stopping.set())
     await server.start()
-    await over.wait()
+    await stopping.wait()
     await server.stop(0)
 
 
 def main() -> None:
-    for number in (signal.SIGINT, signal.SIGTERM):  # sent to the whole group: the broker ends first, and then we do
+    # These signals reach the whole process group, but the broker must stop first.
+    for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     masking.mask_logs()
     logstream.install(helper=True)
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     if not (line := sys.stdin.buffer.readline()).endswith(b"\n"):
-        return  # the broker was stopped before it said what to do
+        return  # The broker stopped before it sent the settings.
     try:
         asyncio.run(serve(ServerSettings.model_validate_json(line)))
     except OSError as error:

@@ -1,15 +1,15 @@
-"""The service Admin, over the broker's control plane."""
+"""The gRPC Admin service, implemented on top of the broker's HTTP API."""
 
 from typing import Any
 
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore_services.tasks.rpc.control_client import Control
+from fastcore_services.tasks.rpc.control_client import ControlClient
 from fastcore_services.tasks.rpc.job_info import Failure
-from fastcore_services.tasks.rpc.jobs import job_of, limit_members, sent
+from fastcore_services.tasks.rpc.jobs import job_from_json, job_to_fields, limit_members
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.values import duration_of, invalid, moment_of, whole_seconds_of
+from fastcore_services.tasks.rpc.values import invalid, to_duration, to_timestamp, to_whole_seconds
 
 STATES = {
     pb.JOB_STATE_READY: "ready",
@@ -18,13 +18,13 @@ STATES = {
     pb.JOB_STATE_RUNNING: "leased",
     pb.JOB_STATE_DEAD: "dead",
 }
-CHANGED = {state: text for state, text in STATES.items() if state != pb.JOB_STATE_RUNNING}
-STATE_OF = {text: state for state, text in STATES.items()} | {
+CHANGEABLE_STATES = {state: text for state, text in STATES.items() if state != pb.JOB_STATE_RUNNING}
+PROTO_STATES = {text: state for state, text in STATES.items()} | {
     "pending": pb.JOB_STATE_PENDING,
     "success": pb.JOB_STATE_SUCCEEDED,
     "cancelled": pb.JOB_STATE_CANCELLED,
 }
-PAGE = 100
+PAGE_SIZE = 100
 DIRECTIVES = {"quiet": pb.DIRECTIVE_QUIET, "terminate": pb.DIRECTIVE_TERMINATE}
 
 
@@ -51,7 +51,7 @@ class Queue(Struct):
 
 
 class Job(Struct):
-    """Of a list, or whole."""
+    """A job from the HTTP API's list or detail endpoint."""
 
     jid: str
     state: str = ""
@@ -69,7 +69,7 @@ class Job(Struct):
     args: Raw = Raw()
     custom: Raw = Raw()
 
-    def told(self, state: int) -> Any:
+    def to_proto(self, state: int) -> Any:
         return pb.JobStatus(
             id=self.jid,
             job_type=self.jobtype,
@@ -78,13 +78,17 @@ class Job(Struct):
             priority=self.priority,
             failures=self.failures,
             crashes=self.crashes,
-            failure=None if self.failure is None else self.failure.told(),
+            failure=None if self.failure is None else self.failure.to_proto(),
             worker=self.wid,
-            **{name: moment_of(text) for name in ("created_at", "run_at", "died_at") if (text := getattr(self, name))},
+            **{
+                name: to_timestamp(text)
+                for name in ("created_at", "run_at", "died_at")
+                if (text := getattr(self, name))
+            },
         )
 
 
-class Changed(Struct):
+class BulkResponse(Struct):
     changed: int
     after: str | None
 
@@ -110,19 +114,21 @@ class Worker(Struct):
     hostname: Any = None
     pid: Any = None
     labels: Any = None
-    """These three as it says them of itself, whatever that is."""
+    """`hostname`, `pid` and `labels` are reported by the worker and can have any type."""
 
 
-class Admin:
-    def __init__(self, control: Control):
+class AdminService:
+    """Implements the Admin RPCs, which are documented in fastcore_tasks_v1.proto."""
+
+    def __init__(self, control: ControlClient):
         self._control = control
 
     # --- queues ---
 
     async def list_queues(self, request: Any) -> Any:
         response = pb.ListQueuesResponse()
-        for queue in await self._control.ask_for(list[Queue], "queues"):
-            told = response.queues.add(
+        for queue in await self._control.request_json(list[Queue], "queues"):
+            message = response.queues.add(
                 name=queue.name,
                 paused=queue.paused,
                 ready=queue.ready,
@@ -130,38 +136,38 @@ class Admin:
                 held_back=queue.held_back,
                 running=queue.leased,
                 workers=queue.workers,
-                oldest_wait=duration_of(queue.oldest_seconds),
-                service_time=duration_of(queue.service_seconds),
+                oldest_wait=to_duration(queue.oldest_seconds),
+                service_time=to_duration(queue.service_seconds),
                 enqueued_total=queue.pushed,
                 done_total=queue.done,
                 failed_total=queue.failed,
             )
             if (limit := queue.limit) is not None:
-                told.limit.key, told.limit.concurrency, told.limit.rate = (
+                message.limit.key, message.limit.concurrency, message.limit.rate = (
                     queue.name,
                     limit.concurrency or 0,
                     limit.rate or 0,
                 )
-                told.limit.per.CopyFrom(duration_of(limit.per))
+                message.limit.per.CopyFrom(to_duration(limit.per))
         return response
 
     async def pause_queue(self, request: Any) -> Any:
-        await self._control.ask("PUT", "queues", request.name, "pause")
+        await self._control.request("PUT", "queues", request.name, "pause")
         return pb.PauseQueueResponse()
 
     async def resume_queue(self, request: Any) -> Any:
-        await self._control.ask("DELETE", "queues", request.name, "pause")
+        await self._control.request("DELETE", "queues", request.name, "pause")
         return pb.ResumeQueueResponse()
 
     async def limit_queue(self, request: Any) -> Any:
         if request.HasField("limit"):
-            await self._control.ask("PUT", "queues", request.name, "limit", body=limit_members(request.limit))
+            await self._control.request("PUT", "queues", request.name, "limit", body=limit_members(request.limit))
         else:
-            await self._control.ask("DELETE", "queues", request.name, "limit")
+            await self._control.request("DELETE", "queues", request.name, "limit")
         return pb.LimitQueueResponse()
 
     async def remove_queue(self, request: Any) -> Any:
-        await self._control.ask("DELETE", "queues", request.name)
+        await self._control.request("DELETE", "queues", request.name)
         return pb.RemoveQueueResponse()
 
     # --- jobs ---
@@ -169,17 +175,17 @@ class Admin:
     async def list_jobs(self, request: Any) -> Any:
         state = _state(request.state, STATES)
         if request.filter.ids:
-            raise invalid("filter.ids: ask ExplainJob for a job")
+            raise invalid("filter.ids is not supported by ListJobs; use ExplainJob to get a job by id")
         query = {
             "state": state,
-            "limit": request.page_size or PAGE,
+            "limit": request.page_size or PAGE_SIZE,
             "after": request.page_token,
-            **_chosen(request.filter),
+            **_filter_parameters(request.filter),
         }
         jobs, after = await self._control.page(
             list[Job], "jobs", {name: value for name, value in query.items() if value}
         )
-        return pb.ListJobsResponse(jobs=[job.told(request.state) for job in jobs], next_page_token=after)
+        return pb.ListJobsResponse(jobs=[job.to_proto(request.state) for job in jobs], next_page_token=after)
 
     async def retry_jobs(self, request: Any) -> Any:
         return pb.RetryJobsResponse(count=await self._change("retry", request))
@@ -188,61 +194,64 @@ class Admin:
         return pb.DiscardJobsResponse(count=await self._change("discard", request))
 
     async def _change(self, action: str, request: Any) -> int:
-        """The control plane works for a while at a time, and says where to go on."""
-        chosen: dict[str, Any] = {"state": _state(request.state, CHANGED), **_chosen(request.filter)}
+        """Apply a bulk action, following the cursor to the end, and return the number of changed jobs."""
+        body: dict[str, Any] = {"state": _state(request.state, CHANGEABLE_STATES), **_filter_parameters(request.filter)}
         if request.filter.ids:
-            chosen["jids"] = list(request.filter.ids)
+            body["jids"] = list(request.filter.ids)
         count = 0
         while True:
-            answer = await self._control.ask("POST", "bulk", action, body=chosen)
-            changed = msgspec.json.decode(answer, type=Changed)
+            response = await self._control.request("POST", "bulk", action, body=body)
+            changed = msgspec.json.decode(response, type=BulkResponse)
             count += changed.changed
             if changed.after is None:
                 return count
-            chosen["after"] = changed.after
+            body["after"] = changed.after
 
     async def explain_job(self, request: Any) -> Any:
-        job = await self._control.ask_for(Job, "jobs", request.id)
+        job = await self._control.request_json(Job, "jobs", request.id)
         return pb.ExplainJobResponse(
-            status=job.told(STATE_OF[job.state]), reasons=job.reasons, args=bytes(job.args), custom=bytes(job.custom)
+            status=job.to_proto(PROTO_STATES[job.state]),
+            reasons=job.reasons,
+            args=bytes(job.args),
+            custom=bytes(job.custom),
         )
 
     # --- schedules ---
 
     async def list_schedules(self, request: Any) -> Any:
         response = pb.ListSchedulesResponse()
-        for schedule in await self._control.ask_for(list[Schedule], "schedules"):
-            told = response.schedules.add(
+        for schedule in await self._control.request_json(list[Schedule], "schedules"):
+            message = response.schedules.add(
                 name=schedule.name,
                 time_zone=schedule.tz,
-                job=job_of(schedule.job),
+                job=job_from_json(schedule.job),
                 paused=schedule.paused,
                 missed=schedule.missed,
-                next_at=moment_of(schedule.next_at) if schedule.next_at else None,
+                next_at=to_timestamp(schedule.next_at) if schedule.next_at else None,
             )
             if schedule.every is None:
-                told.cron = schedule.cron
+                message.cron = schedule.cron
             else:
-                told.every.CopyFrom(duration_of(schedule.every))
+                message.every.CopyFrom(to_duration(schedule.every))
         return response
 
     async def set_schedule(self, request: Any) -> Any:
         schedule = request.schedule
-        told: dict[str, Any] = {"job": sent(schedule.job, schedule.job.id), "paused": schedule.paused}
+        fields: dict[str, Any] = {"job": job_to_fields(schedule.job, schedule.job.id), "paused": schedule.paused}
         match schedule.WhichOneof("when"):
             case "cron":
-                told["cron"] = schedule.cron
+                fields["cron"] = schedule.cron
             case "every":
-                told["every"] = whole_seconds_of(schedule.every)
+                fields["every"] = to_whole_seconds(schedule.every)
         if schedule.time_zone:
-            told["tz"] = schedule.time_zone
+            fields["tz"] = schedule.time_zone
         if schedule.HasField("missed"):
-            told["missed"] = schedule.missed
-        await self._control.ask("PUT", "schedules", schedule.name, body=told)
+            fields["missed"] = schedule.missed
+        await self._control.request("PUT", "schedules", schedule.name, body=fields)
         return pb.SetScheduleResponse()
 
     async def remove_schedule(self, request: Any) -> Any:
-        await self._control.ask("DELETE", "schedules", request.name)
+        await self._control.request("DELETE", "schedules", request.name)
         return pb.RemoveScheduleResponse()
 
     # --- workers ---
@@ -255,31 +264,31 @@ class Admin:
                     hostname=str(worker.hostname or ""),
                     pid=worker.pid if isinstance(worker.pid, int) and 0 <= worker.pid < 1 << 32 else 0,
                     labels=map(str, worker.labels) if isinstance(worker.labels, list) else (),
-                    started_at=moment_of(worker.started),
-                    seen_at=moment_of(worker.seen),
+                    started_at=to_timestamp(worker.started),
+                    seen_at=to_timestamp(worker.seen),
                     directive=DIRECTIVES.get(worker.state, pb.DIRECTIVE_UNSPECIFIED),
                     queues=worker.queues,
                     jobs=worker.jobs,
                 )
-                for worker in await self._control.ask_for(list[Worker], "workers")
+                for worker in await self._control.request_json(list[Worker], "workers")
             ]
         )
 
     async def direct_worker(self, request: Any) -> Any:
-        for word, directive in DIRECTIVES.items():
+        for action, directive in DIRECTIVES.items():
             if request.directive == directive:
-                await self._control.ask("POST", "workers", request.id, word)
+                await self._control.request("POST", "workers", request.id, action)
                 return pb.DirectWorkerResponse()
-        raise invalid("directive: QUIET or TERMINATE")
+        raise invalid("directive must be QUIET or TERMINATE")
 
 
 def _state(state: int, known: dict[int, str]) -> str:
     if state not in known:
-        raise invalid(f"state: one of {', '.join(known.values())}")
+        raise invalid(f"state must be one of {', '.join(known.values())}")
     return known[state]
 
 
-def _chosen(chosen: Any) -> dict[str, Any]:
-    """But for its ids."""
-    told = {"queue": chosen.queue, "jobtype": chosen.job_type, "text": chosen.text}
-    return {name: text for name, text in told.items() if text}
+def _filter_parameters(job_filter: Any) -> dict[str, Any]:
+    """Convert a job filter, except for its `ids`, into HTTP API parameters."""
+    fields = {"queue": job_filter.queue, "jobtype": job_filter.job_type, "text": job_filter.text}
+    return {name: text for name, text in fields.items() if text}

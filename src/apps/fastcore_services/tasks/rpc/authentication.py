@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from fastcore_services.tasks.rpc.errors import Refused, abort
+from fastcore_services.tasks.rpc.errors import CallError, abort
 from fastcore_services.tasks.rpc.messages import pb
 
 PUBLIC_PREFIXES = ("/grpc.health.v1.", "/grpc.reflection.")
@@ -36,7 +36,7 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
                 return grpc.stream_stream_rpc_method_handler(self._reject_unauthenticated)
             if len(self._public_calls) >= self._public_calls_max:
                 return grpc.stream_stream_rpc_method_handler(_reject_overload)
-            task = asyncio.current_task()  # It goes on to run the call's handler.
+            task = asyncio.current_task()  # The same task later runs the call's handler.
             assert task is not None
             self._public_calls.add(task)
             task.add_done_callback(self._public_calls.discard)
@@ -44,7 +44,7 @@ class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
 
     async def _reject_unauthenticated(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
         name = "the broker's password" if self._password else "the control token"
-        await abort(context, Refused(pb.REASON_WRONG_PASSWORD, f"send {name} as metadata: authorization: Bearer ..."))
+        await abort(context, CallError(pb.REASON_WRONG_PASSWORD, f"send {name} as metadata: authorization: Bearer ..."))
 
 
 async def _reject_overload(requests: object, context: "grpc.aio.ServicerContext") -> None:

@@ -1,57 +1,61 @@
-"""The broker, as calls without a stream see it: one connection for all, and some for those who wait."""
+"""The broker client for unary calls: one shared connection, and a pool of connections for blocking requests."""
 
 import asyncio
 from typing import TypeVar
 
 import msgspec
 
-from fastcore_services.tasks.rpc.connection import Link, Lost, Place, connect
-from fastcore_services.tasks.rpc.errors import Refused
+from fastcore_services.tasks.rpc.connection import BrokerConnection, BrokerEndpoint, ConnectionLostError, connect
+from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.reconnect import LastingLink
+from fastcore_services.tasks.rpc.reconnect import ReconnectingConnection
 
-WAITERS_MAX = 1000  # connections on which the end of a job is awaited; when there are more of them they take turns
-WAIT_SECONDS = 2.0  # a TRACK WAIT takes
+WAITERS_MAX = 1000  # Maximum number of concurrent TRACK WAIT connections. Further callers queue.
+WAIT_SECONDS = 2.0  # How long the broker blocks in TRACK WAIT.
 
 T = TypeVar("T")
 
 
-class Broker:
-    def __init__(self, place: Place):
-        self.place = place
-        self.link = LastingLink(place, dict)
+class BrokerClient:
+    """Sends the broker commands of unary gRPC calls."""
+
+    def __init__(self, endpoint: BrokerEndpoint):
+        self.endpoint = endpoint
+        self.connection = ReconnectingConnection(endpoint, dict)
         self._waiters = asyncio.Semaphore(WAITERS_MAX)
-        self._idle: list[Link] = []
+        self._idle: list[BrokerConnection] = []
 
-    async def ask(self, verb: str, argument: bytes = b"", *, plain: int = pb.REASON_INVALID) -> bytes:
-        """As LastingLink's. plain: the reason of a refusal for which the broker has no word."""
+    async def request(self, command: str, argument: bytes = b"", *, default_reason: int = pb.REASON_INVALID) -> bytes:
+        """Send a command and return its reply. A generic ERR reply raises CallError with `default_reason`."""
         try:
-            return await self.link.ask(verb, argument)
-        except Refused as refused:
-            raise Refused(plain, str(refused)) if refused.reason == pb.REASON_INVALID else refused from None
+            return await self.connection.request(command, argument)
+        except CallError as error:
+            raise CallError(default_reason, str(error)) if error.reason == pb.REASON_INVALID else error from None
 
-    async def ask_for(self, kind: type[T], verb: str, argument: bytes = b"", *, plain: int = pb.REASON_INVALID) -> T:
-        """As `ask`, of an answer in JSON."""
-        return msgspec.json.decode(await self.ask(verb, argument, plain=plain), type=kind)
+    async def request_json(
+        self, kind: type[T], command: str, argument: bytes = b"", *, default_reason: int = pb.REASON_INVALID
+    ) -> T:
+        """Send a command and decode its JSON reply as `kind`."""
+        return msgspec.json.decode(await self.request(command, argument, default_reason=default_reason), type=kind)
 
     async def wait_for_end(self, jid: str) -> bytes:
-        """What TRACK says when the job has ended, or after 2 s. Raises Refused."""
+        """Return the job's TRACK status once it has ended, or after 2 seconds. Raises CallError on failure."""
         try:
             async with self._waiters:
-                link = await self._aside()
+                connection = await self._acquire_connection()
                 try:
-                    answer = await link.ask("TRACK", b"WAIT " + jid.encode(), WAIT_SECONDS)
-                except BaseException:  # an answer that still comes would be the next one's
-                    link.abort()
+                    reply = await connection.request("TRACK", b"WAIT " + jid.encode(), WAIT_SECONDS)
+                except BaseException:  # A late reply would be mistaken for that of the next request.
+                    connection.abort()
                     raise
-                self._idle.append(link)
-                return answer
-        except Lost as lost:
-            raise Refused(pb.REASON_UNAVAILABLE, str(lost)) from None
+                self._idle.append(connection)
+                return reply
+        except ConnectionLostError as error:
+            raise CallError(pb.REASON_UNAVAILABLE, str(error)) from None
 
-    async def _aside(self) -> Link:
+    async def _acquire_connection(self) -> BrokerConnection:
         while self._idle:
-            link = self._idle.pop()
-            if not link.ended.is_set():
-                return link
-        return await connect(self.place, {})
+            connection = self._idle.pop()
+            if not connection.ended.is_set():
+                return connection
+        return await connect(self.endpoint, {})

@@ -1,4 +1,4 @@
-"""Many things in few requests."""
+"""Splits a list of items into requests of limited size."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
@@ -6,16 +6,16 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def filled(items: Iterable[T], room: int, size: Callable[[T], int]) -> Iterator[list[T]]:
-    """Lists of as many as have room together, with a comma behind each. None is larger than `room`."""
-    some: list[T] = []
-    left = room
+def split_by_size(items: Iterable[T], max_bytes: int, size: Callable[[T], int]) -> Iterator[list[T]]:
+    """Yield chunks of at most `max_bytes`, counting one separator per item. Each item must fit on its own."""
+    chunk: list[T] = []
+    remaining = max_bytes
     for item in items:
-        taken = size(item) + 1
-        if some and taken > left:
-            yield some
-            some, left = [], room
-        some.append(item)
-        left -= taken
-    if some:
-        yield some
+        item_bytes = size(item) + 1
+        if chunk and item_bytes > remaining:
+            yield chunk
+            chunk, remaining = [], max_bytes
+        chunk.append(item)
+        remaining -= item_bytes
+    if chunk:
+        yield chunk

@@ -1,4 +1,4 @@
-"""The section `grpc` of the task queue's settings."""
+"""The `grpc` section of the task queue's configuration."""
 
 import importlib.util
 from collections.abc import Iterator
@@ -16,33 +16,34 @@ LIBRARIES = ("grpc", "grpc_health", "grpc_reflection", "google.rpc")
 
 class Grpc(Section):
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=64)] = ()
-    """Addresses that speak gRPC, as `127.0.0.1:7421`; without any nobody does."""
+    """Addresses that serve gRPC, such as `127.0.0.1:7421`. If empty, gRPC is disabled."""
     tls: Tls | None = None
-    """Without it calls, and the password in them, can be read on their way. The gRPC library requires the defaults of
+    """Enables TLS. Without it, calls and the password are sent in plain text. The gRPC library requires the defaults of
     `minimum_version`, `ciphers`, `session_tickets`, `ticket_hours` and the `required` and `depth` of client
-    certificates."""
+    certificates.
+    """
     message_bytes: Annotated[Size, Field(ge=1024, le=1 << 30)] = 16 << 20
-    """A request; longer ones are refused."""
+    """Maximum size of a request message."""
     calls: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
-    """At a time, workers' streams among them; those beyond it are refused."""
+    """Maximum number of concurrent calls, including worker streams. Further calls are rejected."""
 
 
-def check_grpc(grpc: Grpc, has_password: bool, place: Path) -> Iterator[Finding]:
-    """place: of the section."""
+def check_grpc(grpc: Grpc, has_password: bool, section: Path) -> Iterator[Finding]:
+    """Yield the configuration errors in the gRPC section located at `section`."""
     if not grpc.listen:
         return
     if not all(map(_is_installed, LIBRARIES)):
-        yield (*place, "listen"), "needs gRPC: pip install 'fastcore-services[grpc]'"
+        yield (*section, "listen"), "requires the gRPC packages: pip install 'fastcore-services[grpc]'"
     for number, address in enumerate(grpc.listen):
         if not address.is_loopback and not has_password:
             yield (
-                (*place, "listen", number),
-                f"{address} can be reached from other machines, so the broker needs a password, which clients send",
+                (*section, "listen", number),
+                f"{address} is reachable from other machines, so the broker must have a password",
             )
-    yield from check_tls(grpc.tls, (*place, "tls"))
+    yield from check_tls(grpc.tls, (*section, "tls"))
     if grpc.tls is not None:
         for path in _unsupported(grpc.tls):
-            yield (*place, "tls", *path), "the gRPC library does not support this setting; it must keep its default"
+            yield (*section, "tls", *path), "the gRPC library does not support this setting; it must keep its default"
 
 
 def _unsupported(tls: Tls) -> Iterator[Path]:

@@ -1,4 +1,4 @@
-"""A connection to a broker on asyncio. Requests do not wait for one another: answers come in their order."""
+"""A pipelined asyncio connection to the broker."""
 
 import asyncio
 from collections import deque
@@ -11,94 +11,106 @@ import msgspec
 from fastcore.resp import ProtocolError, Reader
 from fastcore.tasks.address import Address
 from fastcore_services.tasks.data.protocol import password_hash
-from fastcore_services.tasks.rpc.errors import Refused
+from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
 
-SECONDS = 10.0  # an answer may take, over what the broker is asked to wait; connecting and HELLO
-VERB_BYTES = 100  # of a request, for its verb and the members around what it is about
-ANSWER_MAX = 64 << 20  # bytes; a FETCHB is about 1 MB, or one job
+TIMEOUT_SECONDS = 10.0  # Timeout for connecting and for each reply, in addition to any requested blocking time.
+OVERHEAD_BYTES = 100  # Bytes reserved in each request for the command name and the JSON around the payload.
+REPLY_BYTES_MAX = 64 << 20  # Maximum reply size in bytes. A FETCHB reply holds about 1 MB, or one job.
 
 _PENDING: Any = object()
 
 
-class Lost(Exception):
-    """The connection ended, or never was: nobody knows whether what was asked has been done."""
+class ConnectionLostError(Exception):
+    """The connection failed or closed. The request may or may not have been executed."""
 
 
-class Place(NamedTuple):
-    """Where a broker is, and the longest request it takes."""
+class BrokerEndpoint(NamedTuple):
+    """A broker's address and maximum request size."""
 
     address: Address
     line_bytes: int
 
     @property
-    def room(self) -> int:
-        """For what a request is about."""
-        return self.line_bytes - VERB_BYTES
+    def payload_max(self) -> int:
+        """Maximum size of a request's payload, in bytes."""
+        return self.line_bytes - OVERHEAD_BYTES
 
-    def fitting(self, text: bytes) -> bytes:
-        """The same. Raises Refused: it is too long."""
-        if len(text) > self.room:
-            raise Refused(pb.REASON_INVALID, f"too long: {len(text)} bytes of JSON, where the broker takes {self.room}")
+    def check_size(self, text: bytes) -> bytes:
+        """Return `text`, or raise CallError if it does not fit in one request."""
+        if len(text) > self.payload_max:
+            raise CallError(
+                pb.REASON_INVALID,
+                f"the request is too long: {len(text)} bytes of JSON, but the broker's limit is {self.payload_max}",
+            )
         return text
 
 
-class Link(asyncio.Protocol):
-    def __init__(self, place: Place) -> None:
-        self._place = place
-        self._reader = Reader(replyError=Refused.of, notEnoughData=_PENDING, max_string=ANSWER_MAX)
+class BrokerConnection(asyncio.Protocol):
+    """A connection that concurrent callers share. Replies are matched to requests by order."""
+
+    def __init__(self, endpoint: BrokerEndpoint) -> None:
+        self._endpoint = endpoint
+        self._reader = Reader(replyError=CallError.from_reply, notEnoughData=_PENDING, max_string=REPLY_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
-        self._asked: deque[asyncio.Future[Any]] = deque()
+        self._pending: deque[asyncio.Future[Any]] = deque()
         self._out: list[bytes] = []
         self._writable = asyncio.Event()
         self._writable.set()
         self._transport: asyncio.Transport
         self.ended = asyncio.Event()
         self.greeting = self._expect()
-        """What the broker says first."""
+        """A future for the broker's HI line."""
 
-    async def ask(self, verb: str, argument: bytes = b"", wait: float = 0.0) -> bytes:
-        """The answer's text. wait: seconds the broker may let pass on purpose. Raises Refused, Lost."""
-        # Others would get wrong answers, or none: what follows a line break is a request of its own, and a line that is
-        # too long ends the connection.
+    async def request(self, command: str, argument: bytes = b"", wait: float = 0.0) -> bytes:
+        """Send a command and return its reply. `wait` is the number of seconds for which the broker may block.
+
+        Raises:
+            CallError: The request is invalid, or the broker replied with an error.
+            ConnectionLostError: The connection closed or timed out.
+        """
+        # Protect the other users of this connection: a line break would inject a request and shift all later replies,
+        # and an oversized line would close the connection.
         if b"\n" in argument:
-            raise Refused(pb.REASON_INVALID, "there is a line break in a name")
-        request = b"%b %b\r\n" % (verb.encode(), self._place.fitting(argument))
+            raise CallError(pb.REASON_INVALID, "names and ids must not contain a line break")
+        request = b"%b %b\r\n" % (command.encode(), self._endpoint.check_size(argument))
         await self._writable.wait()
         if self.ended.is_set():
-            raise Lost("the connection to the broker is closed")
+            raise ConnectionLostError("the connection to the broker is closed")
         if not self._out:
-            self._loop.call_soon(self._flush)  # one packet for all that are asked now
+            self._loop.call_soon(self._flush)  # Send all requests of this loop iteration in one write.
         self._out.append(request)
-        return await self._answer(self._expect(), SECONDS + wait)
+        return await self._await_reply(self._expect(), TIMEOUT_SECONDS + wait)
 
-    async def _answer(self, expected: "asyncio.Future[Any]", seconds: float) -> bytes:
+    async def _await_reply(self, expected: "asyncio.Future[Any]", seconds: float) -> bytes:
         try:
             async with asyncio.timeout(seconds):
-                answer = await expected
+                reply = await expected
         except TimeoutError:
             self.abort()
-            raise Lost(f"no answer from the broker within {seconds:g} s") from None
-        if isinstance(answer, Exception):
-            raise answer
-        assert isinstance(answer, bytes)
-        return answer
+            raise ConnectionLostError(f"no reply from the broker within {seconds:g} s") from None
+        if isinstance(reply, Exception):
+            raise reply
+        assert isinstance(reply, bytes)
+        return reply
 
-    async def greet(self, hello: Mapping[str, Any], password: str) -> None:
-        """Raises Refused, Lost."""
-        said = await self._answer(self.greeting, SECONDS)
-        if not said.startswith(b"HI "):
-            raise Lost("no task queue: it does not say HI")
-        told = msgspec.json.decode(said[3:], type=dict[str, Any])
-        proof = {"pwdhash": password_hash(password, told["s"], int(told.get("i", 1)))} if "s" in told else {}
-        await self.ask("HELLO", msgspec.json.encode({"v": 2, "fastcore": 1, **hello, **proof}))
+    async def handshake(self, hello: Mapping[str, Any], password: str) -> None:
+        """Perform the HI/HELLO handshake. Raises CallError or ConnectionLostError on failure."""
+        line = await self._await_reply(self.greeting, TIMEOUT_SECONDS)
+        if not line.startswith(b"HI "):
+            raise ConnectionLostError("the server is not a task queue broker: its greeting must start with HI")
+        greeting = msgspec.json.decode(line[3:], type=dict[str, Any])
+        proof = (
+            {"pwdhash": password_hash(password, greeting["s"], int(greeting.get("i", 1)))} if "s" in greeting else {}
+        )
+        await self.request("HELLO", msgspec.json.encode({"v": 2, "fastcore": 1, **hello, **proof}))
 
     def abort(self) -> None:
-        """At once."""
+        """Close the connection immediately, discarding buffered data."""
         self._transport.abort()
 
     async def close(self) -> None:
-        """When it returns, the broker knows."""
+        """Flush pending requests and wait until the broker has closed its side."""
         if not self.ended.is_set():
             self._flush()
             self._transport.write_eof() if self._transport.can_write_eof() else self._transport.close()
@@ -106,7 +118,7 @@ class Link(asyncio.Protocol):
 
     def _expect(self) -> "asyncio.Future[Any]":
         future = self._loop.create_future()
-        self._asked.append(future)
+        self._pending.append(future)
         return future
 
     def _flush(self) -> None:
@@ -123,20 +135,20 @@ class Link(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             self._reader.feed(data)
-            while self._asked and (answer := self._reader.gets()) is not _PENDING:
-                asked = self._asked.popleft()
-                if not asked.done():  # who asked has gone
-                    asked.set_result(answer)
+            while self._pending and (reply := self._reader.gets()) is not _PENDING:
+                future = self._pending.popleft()
+                if not future.done():  # The caller may have been cancelled.
+                    future.set_result(reply)
         except ProtocolError:
             self.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.ended.set()
         self._writable.set()
-        for asked in self._asked:
-            if not asked.done():
-                asked.set_result(Lost(str(exc or "the broker closed the connection")))
-        self._asked.clear()
+        for future in self._pending:
+            if not future.done():
+                future.set_result(ConnectionLostError(str(exc or "the broker closed the connection")))
+        self._pending.clear()
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -145,25 +157,32 @@ class Link(asyncio.Protocol):
         self._writable.set()
 
 
-async def connect(place: Place, hello: Mapping[str, Any]) -> Link:
-    """Raises Refused: wrong password, Lost."""
-    address, loop = place.address, asyncio.get_running_loop()
-    make = partial(Link, place)
+async def connect(endpoint: BrokerEndpoint, hello: Mapping[str, Any]) -> BrokerConnection:
+    """Connect to the broker and authenticate.
+
+    Raises:
+        CallError: The broker rejected the handshake, for example because of a wrong password.
+        ConnectionLostError: The broker is unreachable.
+    """
+    address, loop = endpoint.address, asyncio.get_running_loop()
+    factory = partial(BrokerConnection, endpoint)
 
     try:
-        async with asyncio.timeout(SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             if address.path:
-                _, link = await loop.create_unix_connection(make, address.path)
+                _, connection = await loop.create_unix_connection(factory, address.path)
             else:
-                _, link = await loop.create_connection(make, address.host, address.port, ssl=address.tls)
+                _, connection = await loop.create_connection(factory, address.host, address.port, ssl=address.tls)
     except (OSError, TimeoutError) as error:
-        raise Lost(f"no connection to the broker at {address}: {error or 'timeout'}") from None
+        raise ConnectionLostError(f"cannot connect to the broker at {address}: {error or 'timeout'}") from None
     try:
-        await link.greet(hello, address.password)
-    except Refused as refused:
-        link.abort()
-        raise Refused(pb.REASON_UNAVAILABLE, f"the broker does not let this server in: {refused}") from None
+        await connection.handshake(hello, address.password)
+    except CallError as rejection:
+        connection.abort()
+        raise CallError(
+            pb.REASON_UNAVAILABLE, f"the broker rejected the gRPC server's handshake: {rejection}"
+        ) from None
     except BaseException:
-        link.abort()
+        connection.abort()
         raise
-    return link
+    return connection

@@ -1,4 +1,4 @@
-"""Why something was refused: from the broker's word for it to a status of gRPC."""
+"""Maps the broker's error codes to gRPC statuses."""
 
 from typing import Any, NoReturn
 
@@ -9,7 +9,7 @@ from google.rpc import error_details_pb2, status_pb2
 from fastcore_services.tasks.rpc.messages import pb
 
 DOMAIN = "fastcore.tasks"
-WORDS = {
+REASONS = {
     "NOTUNIQUE": pb.REASON_NOT_UNIQUE,
     "IDINUSE": pb.REASON_ID_IN_USE,
     "FULL": pb.REASON_FULL,
@@ -31,31 +31,31 @@ STATUSES = {
 }
 
 
-class Refused(Exception):
-    """The answer is no. reason: a number of the enum Reason."""
+class CallError(Exception):
+    """A gRPC call, or one item in it, failed. `reason` is a value of the protobuf enum `Reason`."""
 
     def __init__(self, reason: int, text: str):
         super().__init__(text)
         self.reason = reason
 
     @classmethod
-    def of(cls, answer: str) -> "Refused":
-        """From a broker's answer, as `FULL there are ...`."""
-        word, _, text = answer.partition(" ")
-        if word in WORDS:
-            return cls(WORDS[word], text)
-        return cls(pb.REASON_INVALID, answer.removeprefix("ERR "))
+    def from_reply(cls, reply: str) -> "CallError":
+        """Parse a broker's error reply, which is a code such as FULL followed by a message."""
+        code, _, text = reply.partition(" ")
+        if code in REASONS:
+            return cls(REASONS[code], text)
+        return cls(pb.REASON_INVALID, reply.removeprefix("ERR "))
 
-    def told(self, jid: str) -> Any:
-        """As one of several things of which others were taken."""
+    def to_proto(self, jid: str) -> Any:
+        """Return the `Refusal` message that reports this error for one job of a bulk request."""
         return pb.Refusal(id=jid, reason=self.reason, message=str(self))
 
 
-async def abort(context: "grpc.aio.ServicerContext", refused: Refused) -> NoReturn:
-    """Ends the call with the status, and its reason where programs look for it (google.rpc.Status)."""
-    code, text = STATUSES[refused.reason], str(refused)
+async def abort(context: "grpc.aio.ServicerContext", error: CallError) -> NoReturn:
+    """Abort the call with the error's status code, attaching the reason as google.rpc.Status details."""
+    code, text = STATUSES[error.reason], str(error)
     detail = any_pb2.Any()
-    detail.Pack(error_details_pb2.ErrorInfo(reason=NAMES[refused.reason], domain=DOMAIN))
+    detail.Pack(error_details_pb2.ErrorInfo(reason=NAMES[error.reason], domain=DOMAIN))
     status = status_pb2.Status(code=code.value[0], message=text, details=[detail])
     await context.abort(code, text, (("grpc-status-details-bin", status.SerializeToString()),))
     raise AssertionError

@@ -1,4 +1,4 @@
-"""From a service of the .proto and an object with its methods to what grpcio serves."""
+"""Builds grpcio handlers from a service descriptor and an object that implements it."""
 
 import logging
 import re
@@ -7,43 +7,46 @@ from typing import Any
 
 import grpc
 
-from fastcore_services.tasks.rpc.errors import Refused, abort
+from fastcore_services.tasks.rpc.errors import CallError, abort
 
 log = logging.getLogger("fastcore.tasks.grpc")
 
 
-def handler_of(service: Any, served: object) -> "grpc.GenericRpcHandler":
-    """EnqueueMany is served.enqueue_many(request), which answers with the response; a stream is served.work(requests,
-    context). Both may raise Refused."""
+def service_handler(service: Any, implementation: object) -> "grpc.GenericRpcHandler":
+    """Return a handler that routes each RPC to the method with the same name in snake case.
+
+    Unary methods take the request and return the response. Streaming methods take `(requests, context)`. Both may raise
+    CallError.
+    """
     handlers = {}
     for method in service.methods:
-        call = getattr(served, re.sub(r"(?<=[a-z])(?=[A-Z])", "_", method.name).lower())
+        call = getattr(implementation, re.sub(r"(?<=[a-z])(?=[A-Z])", "_", method.name).lower())
         is_stream = method.client_streaming
         make = grpc.stream_stream_rpc_method_handler if is_stream else grpc.unary_unary_rpc_method_handler
         handlers[method.name] = make(
-            _guarded(call if is_stream else _alone(call)),
+            _with_error_handling(call if is_stream else _without_context(call)),
             request_deserializer=method.input_type._concrete_class.FromString,
             response_serializer=method.output_type._concrete_class.SerializeToString,
         )
     return grpc.method_handlers_generic_handler(service.full_name, handlers)
 
 
-def _alone(call: Callable[[Any], Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-    async def called(request: Any, context: Any) -> Any:
+def _without_context(call: Callable[[Any], Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+    async def wrapper(request: Any, context: Any) -> Any:
         return await call(request)
 
-    return called
+    return wrapper
 
 
-def _guarded(call: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-    async def called(request: Any, context: "grpc.aio.ServicerContext") -> Any:
+def _with_error_handling(call: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+    async def wrapper(request: Any, context: "grpc.aio.ServicerContext") -> Any:
         try:
             return await call(request, context)
-        except Refused as refused:
-            await abort(context, refused)
+        except CallError as error:
+            await abort(context, error)
         except Exception:
             if not context.cancelled():
-                log.exception("a call could not be carried out")
-            await context.abort(grpc.StatusCode.INTERNAL, "this is a mistake of the server's; it is in its log")
+                log.exception("unexpected error while handling a gRPC call")
+            await context.abort(grpc.StatusCode.INTERNAL, "internal error; see the server's log")
 
-    return called
+    return wrapper

@@ -1,20 +1,22 @@
-"""What a client has said and nobody has dealt with yet."""
+"""A size-limited queue of unprocessed messages from a worker's stream."""
 
 import asyncio
 from typing import Any
 
-BYTES_MAX = 4 << 20  # beyond it the client is read no further
-MESSAGE_BYTES = 200  # of a message that says nothing
+BYTES_MAX = 4 << 20  # Reading from the client pauses above this many queued bytes.
+MESSAGE_BYTES = 200  # Estimated memory overhead per message.
 
 
 class Inbox:
+    """Buffers a worker's messages, and applies backpressure when too many bytes are queued."""
+
     def __init__(self) -> None:
         self._messages: asyncio.Queue[Any] = asyncio.Queue()
         self._bytes = 0
         self._taken = asyncio.Event()
 
     async def put(self, message: Any) -> None:
-        """Returns when there is room for the next one."""
+        """Append a message, then wait if the queue is over its size limit."""
         self._messages.put_nowait(message)
         self._bytes += MESSAGE_BYTES + message.ByteSize()
         if self._bytes > BYTES_MAX:
@@ -22,7 +24,7 @@ class Inbox:
             await self._taken.wait()
 
     async def take(self) -> list[Any]:
-        """All there are, when there are any."""
+        """Wait for at least one message, then remove and return all queued messages."""
         messages = [await self._messages.get()]
         while not self._messages.empty():
             messages.append(self._messages.get_nowait())
@@ -31,9 +33,10 @@ class Inbox:
         return messages
 
     def done(self, messages: list[Any]) -> None:
-        """They have been dealt with."""
+        """Mark messages returned by `take` as processed."""
         for _ in messages:
             self._messages.task_done()
 
     async def all_done(self) -> None:
+        """Wait until every queued message has been processed."""
         await self._messages.join()

@@ -1,4 +1,4 @@
-"""What a broker tells of jobs, as messages."""
+"""Converts leased jobs and failures from the broker's JSON to protobuf messages."""
 
 from typing import Any
 
@@ -7,7 +7,7 @@ from msgspec import Raw, Struct
 
 from fastcore_services.tasks.core.job import RESERVE_RANGE, RESERVE_SECONDS
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.values import duration_of, moment_of
+from fastcore_services.tasks.rpc.values import to_duration, to_timestamp
 
 
 class Failure(Struct):
@@ -17,12 +17,12 @@ class Failure(Struct):
     retry_count: int = 0
     backtrace: list[str] = []
 
-    def told(self) -> Any:
+    def to_proto(self) -> Any:
         return pb.Failure(
             error_type=self.errtype,
             message=self.message,
             backtrace=self.backtrace,
-            failed_at=moment_of(self.failed_at) if self.failed_at else None,
+            failed_at=to_timestamp(self.failed_at) if self.failed_at else None,
         )
 
 
@@ -31,7 +31,7 @@ class Custom(Struct):
 
 
 class Leased(Struct):
-    """A job of a FETCHB."""
+    """A job in a FETCHB reply."""
 
     jid: str
     jobtype: str
@@ -43,8 +43,8 @@ class Leased(Struct):
     reserve_for: float | None = None
     failure: Failure | None = None
 
-    def told(self) -> Any:
-        least, most = RESERVE_RANGE
+    def to_proto(self) -> Any:
+        minimum, maximum = RESERVE_RANGE
         return pb.LeasedJob(
             id=self.jid,
             job_type=self.jobtype,
@@ -52,10 +52,12 @@ class Leased(Struct):
             args=bytes(self.args),
             token=_read_custom(self.custom).fencing_token,
             attempt=1 if self.failure is None else self.failure.retry_count + 2,
-            reserve_for=duration_of(min(max(self.reserve_for, least), most) if self.reserve_for else RESERVE_SECONDS),
-            created_at=moment_of(self.created_at),
-            enqueued_at=moment_of(self.enqueued_at),
-            failure=None if self.failure is None else self.failure.told(),
+            reserve_for=to_duration(
+                min(max(self.reserve_for, minimum), maximum) if self.reserve_for else RESERVE_SECONDS
+            ),
+            created_at=to_timestamp(self.created_at),
+            enqueued_at=to_timestamp(self.enqueued_at),
+            failure=None if self.failure is None else self.failure.to_proto(),
             custom=bytes(self.custom),
         )
 
@@ -64,5 +66,6 @@ _read_custom = msgspec.json.Decoder(Custom).decode
 _read_leased = msgspec.json.Decoder(list[Leased]).decode
 
 
-def leased(text: bytes) -> list[Any]:
-    return [job.told() for job in _read_leased(text)]
+def decode_leased_jobs(text: bytes) -> list[Any]:
+    """Convert a FETCHB reply to `pb.LeasedJob` messages."""
+    return [job.to_proto() for job in _read_leased(text)]

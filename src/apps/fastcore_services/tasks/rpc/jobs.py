@@ -1,4 +1,4 @@
-"""Jobs of producers: from `pb.Job` to what PUSH takes, and back."""
+"""Conversion between `pb.Job` and the JSON that PUSH accepts."""
 
 from typing import Any
 
@@ -7,111 +7,111 @@ from msgspec import Raw, Struct
 
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.values import (
-    duration_of,
+    compact_json,
+    format_timestamp,
     invalid,
-    json_of,
-    object_of,
-    plain,
-    seconds_of,
-    time_text,
-    whole_seconds_of,
+    parse_object,
+    to_duration,
+    to_seconds,
+    to_whole_seconds,
+    value_to_python,
 )
 
 UNTIL = {pb.Unique.UNTIL_SUCCESS: "success", pb.Unique.UNTIL_START: "start", pb.Unique.UNTIL_END: "end"}
-TRACK_LEAST = 2  # seconds: 1 is Faktory's yes, and means half an hour
+TRACK_SECONDS_MIN = 2  # Minimum tracking time in seconds, because `track: 1` means true (30 minutes) in Faktory.
 
 
-def sent(job: Any, jid: str = "") -> dict[str, Any]:
-    """Members of its JSON. jid: empty for one that comes later, and gets its own then. Raises Refused."""
-    custom = object_of(job.custom, "custom") | _options(job)
-    made: dict[str, Any] = {"jobtype": job.job_type, "args": _args(job)}
+def job_to_fields(job: Any, jid: str = "") -> dict[str, Any]:
+    """Convert a `pb.Job` to JSON fields. With an empty `jid`, the broker assigns one later. May raise CallError."""
+    custom = parse_object(job.custom, "custom") | _options(job)
+    fields: dict[str, Any] = {"jobtype": job.job_type, "args": _args(job)}
     if jid:
-        made["jid"] = jid
+        fields["jid"] = jid
     if job.queue:
-        made["queue"] = job.queue
+        fields["queue"] = job.queue
     if job.HasField("run_at"):
-        made["at"] = time_text(job.run_at)
+        fields["at"] = format_timestamp(job.run_at)
     if job.HasField("reserve_for"):
-        made["reserve_for"] = seconds_of(job.reserve_for)
+        fields["reserve_for"] = to_seconds(job.reserve_for)
     if job.HasField("retries"):
-        made["retry"] = job.retries
+        fields["retry"] = job.retries
     if custom:
-        made["custom"] = custom
-    return made
+        fields["custom"] = custom
+    return fields
 
 
 def _args(job: Any) -> Any:
     match job.WhichOneof("arguments"):
         case "args":
-            return json_of(job.args, "args")
+            return compact_json(job.args, "args")
         case "args_list":
-            return [plain(value) for value in job.args_list.values]
+            return [value_to_python(value) for value in job.args_list.values]
     return []
 
 
 def _options(job: Any) -> dict[str, Any]:
-    """What the broker reads of `custom`."""
-    made: dict[str, Any] = {}
+    """Return the job's options that belong in `custom`."""
+    fields: dict[str, Any] = {}
     if job.HasField("priority"):
-        made["priority"] = job.priority
+        fields["priority"] = job.priority
     if job.HasField("backoff"):
-        made["backoff"] = _backoff(job.backoff)
+        fields["backoff"] = _backoff(job.backoff)
     if job.HasField("expires_at"):
-        made["expires_at"] = time_text(job.expires_at)
+        fields["expires_at"] = format_timestamp(job.expires_at)
     if job.HasField("unique"):
-        made["unique_for"] = whole_seconds_of(job.unique.window)
-        made["unique_until"] = UNTIL.get(job.unique.until, "success")
+        fields["unique_for"] = to_whole_seconds(job.unique.window)
+        fields["unique_until"] = UNTIL.get(job.unique.until, "success")
         if job.unique.key:
-            made["unique_key"] = job.unique.key
+            fields["unique_key"] = job.unique.key
     if job.HasField("dedupe_for"):
-        made["dedupe_for"] = whole_seconds_of(job.dedupe_for)
+        fields["dedupe_for"] = to_whole_seconds(job.dedupe_for)
     if job.HasField("limit"):
-        made["limit"] = {"key": job.limit.key, **limit_members(job.limit)}
+        fields["limit"] = {"key": job.limit.key, **limit_members(job.limit)}
     if job.HasField("track"):
-        made["track"] = max(TRACK_LEAST, whole_seconds_of(job.track))
+        fields["track"] = max(TRACK_SECONDS_MIN, to_whole_seconds(job.track))
     if job.then:
-        made["then"] = [sent(one, one.id) for one in job.then]
+        fields["then"] = [job_to_fields(step, step.id) for step in job.then]
     if job.takes_result:
-        made["takes_result"] = True
+        fields["takes_result"] = True
     if job.batch:
-        made["bid"] = job.batch
-    return made
+        fields["bid"] = job.batch
+    return fields
 
 
 def limit_members(limit: Any) -> dict[str, Any]:
-    """But for its key."""
-    made = {name: getattr(limit, name) for name in ("concurrency", "rate") if getattr(limit, name)}
-    return made | ({"per": seconds_of(limit.per)} if limit.HasField("per") else {})
+    """Convert a `pb.Limit`, except for its key, to JSON fields."""
+    fields = {name: getattr(limit, name) for name in ("concurrency", "rate") if getattr(limit, name)}
+    return fields | ({"per": to_seconds(limit.per)} if limit.HasField("per") else {})
 
 
 def _backoff(backoff: Any) -> dict[str, Any]:
     kind = backoff.WhichOneof("kind")
     if kind is None:
-        raise invalid("backoff: say which kind")
-    told = getattr(backoff, kind)
-    made: dict[str, Any] = {"kind": kind}
+        raise invalid("backoff: the kind must be set")
+    policy = getattr(backoff, kind)
+    fields: dict[str, Any] = {"kind": kind}
     match kind:
         case "fixed":
-            made["delay"] = seconds_of(told)
+            fields["delay"] = to_seconds(policy)
         case "delays":
-            made |= {"kind": "list", "delays": [seconds_of(delay) for delay in told.delays]}
+            fields |= {"kind": "list", "delays": [to_seconds(delay) for delay in policy.delays]}
         case _:
-            made |= {
-                name: seconds_of(getattr(told, name))
+            fields |= {
+                name: to_seconds(getattr(policy, name))
                 for name in ("first", "cap", "step")
-                if name in told.DESCRIPTOR.fields_by_name and told.HasField(name)
+                if name in policy.DESCRIPTOR.fields_by_name and policy.HasField(name)
             }
     if kind == "exponential":
-        made["jitter"] = not told.exact
-        if told.base:
-            made["base"] = told.base
+        fields["jitter"] = not policy.exact
+        if policy.base:
+            fields["base"] = policy.base
     if backoff.HasField("max_age"):
-        made["max_age"] = seconds_of(backoff.max_age)
-    return made
+        fields["max_age"] = to_seconds(backoff.max_age)
+    return fields
 
 
 class _Scheduled(Struct):
-    """Of a schedule's job."""
+    """The job template of a schedule."""
 
     jobtype: str
     args: Raw
@@ -124,12 +124,16 @@ class _Scheduled(Struct):
 _read_scheduled = msgspec.json.Decoder(_Scheduled).decode
 
 
-def job_of(text: bytes) -> Any:
-    """What is said in `custom` stays there, where `sent` takes it from as well."""
-    told = _read_scheduled(text)
+def job_from_json(text: bytes) -> Any:
+    """Convert a schedule's job to a `pb.Job`. Options stay in `custom`, so the job can be sent back unchanged."""
+    template = _read_scheduled(text)
     job = pb.Job(
-        job_type=told.jobtype, queue=told.queue, args=bytes(told.args), retries=told.retry, custom=bytes(told.custom)
+        job_type=template.jobtype,
+        queue=template.queue,
+        args=bytes(template.args),
+        retries=template.retry,
+        custom=bytes(template.custom),
     )
-    if told.reserve_for:
-        job.reserve_for.CopyFrom(duration_of(told.reserve_for))
+    if template.reserve_for:
+        job.reserve_for.CopyFrom(to_duration(template.reserve_for))
     return job

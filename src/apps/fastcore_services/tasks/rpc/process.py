@@ -1,7 +1,7 @@
-"""The gRPC server beside the broker's worker, in a process of its own: gRPC's threads and gevent's loop do not mix.
+"""Supervises the gRPC server, which runs in a child process because gRPC's threads are incompatible with gevent.
 
-It reaches the broker and the control plane through Unix sockets in a directory that only this user can enter, so it
-needs no certificate. A pipe tells it when the broker ends. Workers' leases survive a restart, and their streams
+The child reaches the broker and the control plane through Unix sockets in a private directory, so it needs no
+certificate. It detects the broker's exit through a pipe. Workers' leases survive a restart, and their streams
 reconnect.
 """
 
@@ -27,23 +27,23 @@ log = logging.getLogger("fastcore.tasks")
 
 BACKLOG = 1024
 LOG_LINE_BYTES = 8192
-LEAD_SECONDS = 1.0  # between looks whether this worker leads
-AGAIN_SECONDS = 2.0  # before a server that ended by itself is started anew
-STOP_SECONDS = 5.0  # it has nothing to wait for
+LEADER_POLL_SECONDS = 1.0  # Interval between checks of whether this gunicorn worker is the leader.
+RESTART_SECONDS = 2.0  # Delay before a gRPC server that exited is restarted.
+STOP_SECONDS = 5.0  # Time allowed for the child to exit before it is killed.
 
 
 class GrpcProcess:
-    """One a machine: it belongs to the worker that leads."""
+    """Runs and restarts the gRPC server. Only the leading gunicorn worker starts it."""
 
     def __init__(self, settings: Tasks, metrics: Metrics, control: WSGIServer):
-        """control: A server for the control plane that has no listener yet."""
+        """Create the private sockets and start supervising. `control` must not have a listener yet."""
         self._settings, self._metrics = settings, metrics
-        self._folder = create_process_directory("fastcore-tasks-")
+        self._directory = create_process_directory("fastcore-tasks-")
         # TMPDIR can be longer than the 107 bytes of a socket's path, so both processes go through a descriptor.
-        self._folder_fd = os.open(self._folder, os.O_PATH)
-        short_path = f"/proc/self/fd/{self._folder_fd}"
+        self._directory_fd = os.open(self._directory, os.O_PATH)
+        short_path = f"/proc/self/fd/{self._directory_fd}"
         self.socket = socket.socket(socket.AF_UNIX)
-        """Where the broker is to listen as well."""
+        """An additional listener for the broker, to which the gRPC server connects."""
         self.socket.bind(f"{short_path}/broker")
         self.socket.listen(BACKLOG)
         self._control, self._control_socket = control, socket.socket(socket.AF_UNIX)
@@ -51,16 +51,16 @@ class GrpcProcess:
         self._control_socket.listen(BACKLOG)
         control.listen(self._control_socket, admin=True)
         self._process: Any = None
-        self._greenlet = background.spawn_critical(self._look_after)
+        self._greenlet = background.spawn_critical(self._supervise)
 
     def stop(self) -> None:
-        """After the broker: what its workers have stays theirs then."""
+        """Stop the gRPC server. Call this after stopping the broker, so that gRPC workers keep their leases."""
         self._greenlet.kill()
         self._control.stop()
         self._control_socket.close()
         self.socket.close()
-        os.close(self._folder_fd)
-        shutil.rmtree(self._folder, ignore_errors=True)
+        os.close(self._directory_fd)
+        shutil.rmtree(self._directory, ignore_errors=True)
         if self._process is not None:
             self._process.stdin.close()
             try:
@@ -68,25 +68,29 @@ class GrpcProcess:
             except subprocess.TimeoutExpired:
                 self._process.kill()
 
-    def _look_after(self) -> None:
+    def _supervise(self) -> None:
         while True:
             while not self._metrics.leads():
-                gevent.sleep(LEAD_SECONDS)
+                gevent.sleep(LEADER_POLL_SECONDS)
             try:
                 status = self._run()
             except OSError as error:
                 status = str(error)
-            log.error("the gRPC server ended (%s); another starts in %g s", status, AGAIN_SECONDS)
-            gevent.sleep(AGAIN_SECONDS)
+            log.error("the gRPC server exited (%s); restarting it in %g s", status, RESTART_SECONDS)
+            gevent.sleep(RESTART_SECONDS)
 
     def _run(self) -> object:
-        """One server, from its start to its end."""
+        """Run the gRPC server until it exits, and return its exit status."""
         command = helper_command("fastcore_services.tasks.rpc")
         self._process = subprocess.Popen(
-            command, env=helper_environment(), stdin=subprocess.PIPE, stderr=subprocess.PIPE, pass_fds=[self._folder_fd]
+            command,
+            env=helper_environment(),
+            stdin=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            pass_fds=[self._directory_fd],
         )
-        told = server_settings(self._settings, self.socket.getsockname(), self._control_socket.getsockname())
-        self._process.stdin.write(json.dumps(told).encode() + b"\n")
+        settings = server_settings(self._settings, self.socket.getsockname(), self._control_socket.getsockname())
+        self._process.stdin.write(json.dumps(settings).encode() + b"\n")
         self._process.stdin.flush()
         while line := self._process.stderr.readline(LOG_LINE_BYTES):
             _forward(line.decode(errors="replace").rstrip())

@@ -1,4 +1,4 @@
-"""The service Queue: each call is a request or two to the broker, and the stream has a class of its own."""
+"""The gRPC Queue service, for producers and workers. The Work stream is in `work_stream.py`."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -9,15 +9,15 @@ import msgspec
 from msgspec import Raw, Struct
 
 from fastcore.tasks.job import new_enqueue_token, new_jid
-from fastcore_services.tasks.rpc.broker_client import Broker
-from fastcore_services.tasks.rpc.chunking import filled
-from fastcore_services.tasks.rpc.connection import SECONDS
-from fastcore_services.tasks.rpc.errors import Refused
+from fastcore_services.tasks.rpc.broker_client import BrokerClient
+from fastcore_services.tasks.rpc.chunking import split_by_size
+from fastcore_services.tasks.rpc.connection import TIMEOUT_SECONDS
+from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.job_info import Failure
-from fastcore_services.tasks.rpc.jobs import sent
+from fastcore_services.tasks.rpc.jobs import job_to_fields
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.values import invalid, moment_of, seconds_of
-from fastcore_services.tasks.rpc.work_stream import Stream
+from fastcore_services.tasks.rpc.values import invalid, to_seconds, to_timestamp
+from fastcore_services.tasks.rpc.work_stream import WorkStream
 
 STATES = {
     "pending": pb.JOB_STATE_PENDING,
@@ -40,6 +40,8 @@ to_json = msgspec.json.encode
 
 
 class Track(Struct):
+    """The reply to TRACK GET and TRACK WAIT."""
+
     state: str
     percent: int | None = None
     desc: str | None = None
@@ -52,6 +54,8 @@ _read_track = msgspec.json.Decoder(Track).decode
 
 
 class Batch(Struct):
+    """The reply to BATCH STATUS."""
+
     total: int
     pending: int
     failed: int
@@ -63,70 +67,72 @@ class Batch(Struct):
 
 def _push_text(job: Any, jid: str) -> bytes:
     """Return the job's JSON. A chosen id gets a token, because the request is resent if the connection breaks."""
-    members = sent(job, jid)
+    members = job_to_fields(job, jid)
     if job.id:
-        members["custom"] = new_enqueue_token(2 * SECONDS) | members.get("custom", {})
+        members["custom"] = new_enqueue_token(2 * TIMEOUT_SECONDS) | members.get("custom", {})
     return to_json(members)
 
 
-class Queue:
-    def __init__(self, broker: Broker):
+class QueueService:
+    """Implements the Queue RPCs, which are documented in fastcore_tasks_v1.proto."""
+
+    def __init__(self, broker: BrokerClient):
         self._broker = broker
-        self.streams: set[Stream] = set()
+        self.streams: set[WorkStream] = set()
 
     async def enqueue(self, request: Any) -> Any:
         jid = request.job.id or new_jid()
-        reply = await self._broker.ask("PUSH", _push_text(request.job, jid))
+        reply = await self._broker.request("PUSH", _push_text(request.job, jid))
         return pb.EnqueueResponse(id=jid, duplicate=reply == b"DUPLICATE" and bool(request.job.id))
 
     async def enqueue_many(self, request: Any) -> Any:
         ids = [job.id or new_jid() for job in request.jobs]
         first: dict[str, int] = {}  # Replies are keyed by id, so only the first job with each id is sent.
         texts: list[bytes] = []
-        refusals: dict[str, Refused] = {}
+        refusals: dict[str, CallError] = {}
         existing: set[str] = set()
         for index, (job, jid) in enumerate(zip(request.jobs, ids, strict=True)):
             try:
                 if first.setdefault(jid, index) == index:
-                    texts.append(self._broker.place.fitting(_push_text(job, jid)))
-            except Refused as refused:
-                refusals[jid] = refused
-        for some in filled(texts, self._broker.place.room, len):
-            replies = await self._broker.ask_for(dict[str, str], "PUSHB", b"[%b]" % b",".join(some))
+                    texts.append(self._broker.endpoint.check_size(_push_text(job, jid)))
+            except CallError as error:
+                refusals[jid] = error
+        for chunk in split_by_size(texts, self._broker.endpoint.payload_max, len):
+            replies = await self._broker.request_json(dict[str, str], "PUSHB", b"[%b]" % b",".join(chunk))
             existing.update(jid for jid, reply in replies.items() if reply.startswith("DUPLICATE "))
-            refusals.update({jid: Refused.of(reply) for jid, reply in replies.items() if jid not in existing})
+            refusals.update({jid: CallError.from_reply(reply) for jid, reply in replies.items() if jid not in existing})
         duplicates = [
             index
             for index, job in enumerate(request.jobs)
             if job.id and job.id not in refusals and (job.id in existing or first[job.id] != index)
         ]
-        told = [refused.told(jid) for jid, refused in refusals.items()]
-        return pb.EnqueueManyResponse(ids=ids, refused=told, duplicates=duplicates)
+        messages = [error.to_proto(jid) for jid, error in refusals.items()]
+        return pb.EnqueueManyResponse(ids=ids, refused=messages, duplicates=duplicates)
 
     async def cancel(self, request: Any) -> Any:
-        done = await self._broker.ask_for(dict[str, str], "CANCEL", to_json(list(request.ids)))
-        return pb.CancelResponse(outcomes={jid: OUTCOMES[what] for jid, what in done.items()})
+        done = await self._broker.request_json(dict[str, str], "CANCEL", to_json(list(request.ids)))
+        return pb.CancelResponse(outcomes={jid: OUTCOMES[outcome] for jid, outcome in done.items()})
 
     async def get_job(self, request: Any) -> Any:
         jid = request.id
-        track = await self._broker.ask_for(Track, "TRACK", b"GET " + jid.encode())
+        track = await self._broker.request_json(Track, "TRACK", b"GET " + jid.encode())
         if request.HasField("wait") and track.state not in ENDED:
             try:
-                async with asyncio.timeout(seconds_of(request.wait)):
+                async with asyncio.timeout(to_seconds(request.wait)):
                     while track.state not in ENDED:
                         track = _read_track(await self._broker.wait_for_end(jid))
             except TimeoutError:
-                track = await self._broker.ask_for(Track, "TRACK", b"GET " + jid.encode())
+                track = await self._broker.request_json(Track, "TRACK", b"GET " + jid.encode())
         if track.state == "unknown":
-            raise Refused(pb.REASON_NOT_FOUND, f"{jid} never came, or has ended and was not tracked")
+            raise CallError(pb.REASON_NOT_FOUND, f"job {jid} was never enqueued, or has ended and was not tracked")
         return pb.GetJobResponse(
             id=jid,
             state=STATES[track.state],
             percent=track.percent,
             description=track.desc or "",
-            updated_at=moment_of(track.updated_at) if track.updated_at else None,
+            updated_at=to_timestamp(track.updated_at) if track.updated_at else None,
             result=bytes(track.result),
-            failure=None if track.failure is None else track.failure.told(),
+            failure=None if track.failure is None else track.failure.to_proto(),
         )
 
     async def work(self, requests: AsyncIterator[Any], context: "grpc.aio.ServicerContext") -> None:
@@ -134,8 +140,8 @@ class Queue:
         if first is None:
             return
         if not first.HasField("worker"):
-            raise invalid("the first message says who works: worker")
-        stream = Stream(self._broker.place, first.worker, context)
+            raise invalid("the first message must set `worker`")
+        stream = WorkStream(self._broker.endpoint, first.worker, context)
         self.streams.add(stream)
         try:
             await stream.run(first, requests)
@@ -145,20 +151,20 @@ class Queue:
     # --- batches ---
 
     async def create_batch(self, request: Any) -> Any:
-        told: dict[str, Any] = {"description": request.description}
+        fields: dict[str, Any] = {"description": request.description}
         for name in ("complete", "success"):
             if request.HasField(name):
-                told[name] = sent(getattr(request, name), getattr(request, name).id)
-        bid = await self._broker.ask("BATCH", b"NEW " + to_json(told))
+                fields[name] = job_to_fields(getattr(request, name), getattr(request, name).id)
+        bid = await self._broker.request("BATCH", b"NEW " + to_json(fields))
         return pb.CreateBatchResponse(id=bid.decode())
 
     async def open_batch(self, request: Any) -> Any:
         await self._status(request.id)
-        await self._broker.ask("BATCH", b"OPEN " + request.id.encode(), plain=pb.REASON_OVER)
+        await self._broker.request("BATCH", b"OPEN " + request.id.encode(), default_reason=pb.REASON_OVER)
         return pb.OpenBatchResponse()
 
     async def commit_batch(self, request: Any) -> Any:
-        await self._broker.ask("BATCH", b"COMMIT " + request.id.encode(), plain=pb.REASON_NOT_FOUND)
+        await self._broker.request("BATCH", b"COMMIT " + request.id.encode(), default_reason=pb.REASON_NOT_FOUND)
         return pb.CommitBatchResponse()
 
     async def get_batch(self, request: Any) -> Any:
@@ -166,7 +172,7 @@ class Queue:
         return pb.GetBatchResponse(
             id=request.id,
             description=batch.description,
-            created_at=moment_of(batch.created_at),
+            created_at=to_timestamp(batch.created_at),
             total=batch.total,
             pending=batch.pending,
             failed=batch.failed,
@@ -175,4 +181,6 @@ class Queue:
         )
 
     async def _status(self, bid: str) -> Batch:
-        return await self._broker.ask_for(Batch, "BATCH", b"STATUS " + bid.encode(), plain=pb.REASON_NOT_FOUND)
+        return await self._broker.request_json(
+            Batch, "BATCH", b"STATUS " + bid.encode(), default_reason=pb.REASON_NOT_FOUND
+        )

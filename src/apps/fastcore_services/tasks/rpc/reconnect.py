@@ -1,68 +1,72 @@
-"""A connection to the broker that is opened again when it breaks."""
+"""A broker connection that reconnects automatically."""
 
 import asyncio
 import random
 from collections.abc import Callable
 from typing import Any
 
-from fastcore_services.tasks.rpc.connection import Link, Lost, Place, connect
-from fastcore_services.tasks.rpc.errors import Refused
+from fastcore_services.tasks.rpc.connection import BrokerConnection, BrokerEndpoint, ConnectionLostError, connect
+from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
 
-PAUSES = 0.05, 2.0  # seconds between tries to reach the broker: the first, and the longest
+BACKOFF_SECONDS = 0.05, 2.0  # Initial and maximum delay between connection attempts, in seconds.
 
 
-class LastingLink:
-    """hello: members of each HELLO."""
+class ReconnectingConnection:
+    """Connects on demand, calling `hello` for the fields of each HELLO."""
 
-    def __init__(self, place: Place, hello: Callable[[], dict[str, Any]]):
-        self._place, self._hello = place, hello
-        self._link: Link | None = None
+    def __init__(self, endpoint: BrokerEndpoint, hello: Callable[[], dict[str, Any]]):
+        self._endpoint, self._hello = endpoint, hello
+        self._connection: BrokerConnection | None = None
         self._opening = asyncio.Lock()
 
-    async def opened(self) -> Link:
-        """Raises Refused: the broker is away."""
+    async def ensure_open(self) -> BrokerConnection:
+        """Return an open connection. Raises CallError if the broker is unreachable."""
         try:
-            return await self._opened()
-        except Lost as lost:
-            raise Refused(pb.REASON_UNAVAILABLE, str(lost)) from None
+            return await self._ensure_open()
+        except ConnectionLostError as error:
+            raise CallError(pb.REASON_UNAVAILABLE, str(error)) from None
 
-    async def ask(self, verb: str, argument: bytes = b"") -> bytes:
-        """The answer's text. Raises Refused, also when the broker is away. What was asked may be asked twice, when the
-        answer is lost: only what then comes to the same as once is asked this way."""
+    async def request(self, command: str, argument: bytes = b"") -> bytes:
+        """Send an idempotent command and return its reply, retrying once if the connection breaks.
+
+        Raises:
+            CallError: The broker replied with an error or is unreachable.
+        """
         try:
-            return await (await self.opened()).ask(verb, argument)
-        except Lost:  # it may only have been old
+            return await (await self.ensure_open()).request(command, argument)
+        except ConnectionLostError:  # The connection may have gone stale while it was idle.
             pass
         try:
-            return await (await self.opened()).ask(verb, argument)
-        except Lost as lost:
-            raise Refused(pb.REASON_UNAVAILABLE, str(lost)) from None
+            return await (await self.ensure_open()).request(command, argument)
+        except ConnectionLostError as error:
+            raise CallError(pb.REASON_UNAVAILABLE, str(error)) from None
 
-    async def insist(self, verb: str, argument: bytes = b"", wait: float = 0.0) -> bytes:
-        """As `ask`, however long the broker, or its store, is away. wait: as Link's."""
-        pause = PAUSES[0]
+    async def request_with_retry(self, command: str, argument: bytes = b"", wait: float = 0.0) -> bytes:
+        """Send a command, retrying with backoff for as long as the broker or its store is unavailable."""
+        pause = BACKOFF_SECONDS[0]
         while True:
             try:
-                return await (await self._opened()).ask(verb, argument, wait)
-            except Lost:
+                return await (await self._ensure_open()).request(command, argument, wait)
+            except ConnectionLostError:
                 pass
-            except Refused as refused:
-                if refused.reason != pb.REASON_UNAVAILABLE:
+            except CallError as error:
+                if error.reason != pb.REASON_UNAVAILABLE:
                     raise
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311 (so that not all come back at once)
-            pause = min(pause * 2, PAUSES[1])
+            # Jitter keeps clients from reconnecting at the same time.
+            await asyncio.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311
+            pause = min(pause * 2, BACKOFF_SECONDS[1])
 
     async def close(self) -> None:
-        if self._link is not None:
-            await self._link.close()
+        if self._connection is not None:
+            await self._connection.close()
 
     def abort(self) -> None:
-        if self._link is not None:
-            self._link.abort()
+        if self._connection is not None:
+            self._connection.abort()
 
-    async def _opened(self) -> Link:
+    async def _ensure_open(self) -> BrokerConnection:
         async with self._opening:
-            if self._link is None or self._link.ended.is_set():
-                self._link = await connect(self._place, self._hello())
-            return self._link
+            if self._connection is None or self._connection.ended.is_set():
+                self._connection = await connect(self._endpoint, self._hello())
+            return self._connection

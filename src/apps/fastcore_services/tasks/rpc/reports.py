@@ -1,45 +1,45 @@
-"""What workers say of their jobs, as the broker's REPORT and TRACK take it."""
+"""Converts workers' protobuf reports to the JSON of the REPORT and TRACK commands."""
 
 import time
 from typing import Any
 
-from fastcore_services.tasks.core.timestamps import text_of, time_after
-from fastcore_services.tasks.rpc.values import json_of, seconds_of
+from fastcore_services.tasks.core.timestamps import format_time, time_after
+from fastcore_services.tasks.rpc.values import compact_json, to_seconds
 
 
-def _lease(told: Any) -> dict[str, Any]:
-    return {"jid": told.id, **({"token": told.token} if told.token else {})}
+def _lease(report: Any) -> dict[str, Any]:
+    return {"jid": report.id, **({"token": report.token} if report.token else {})}
 
 
-def done(told: Any) -> dict[str, Any]:
-    return _lease(told) | ({"result": json_of(told.result, "result")} if told.result else {})
+def done(report: Any) -> dict[str, Any]:
+    return _lease(report) | ({"result": compact_json(report.result, "result")} if report.result else {})
 
 
-def failed(told: Any) -> dict[str, Any]:
-    made = _lease(told) | {
-        "errtype": told.error_type or "unknown",
-        "message": told.message,
-        "backtrace": list(told.backtrace),
-        "final": told.final,
-        "crash": told.crash,
+def failed(report: Any) -> dict[str, Any]:
+    fields = _lease(report) | {
+        "errtype": report.error_type or "unknown",
+        "message": report.message,
+        "backtrace": list(report.backtrace),
+        "final": report.final,
+        "crash": report.crash,
     }
-    return made | ({"retry_in": seconds_of(told.retry_in)} if told.HasField("retry_in") else {})
+    return fields | ({"retry_in": to_seconds(report.retry_in)} if report.HasField("retry_in") else {})
 
 
-def released(told: Any) -> dict[str, Any]:
-    return _lease(told) | {"delay": seconds_of(told.delay)}
+def released(report: Any) -> dict[str, Any]:
+    return _lease(report) | {"delay": to_seconds(report.delay)}
 
 
-MEMBERS = {"done": done, "failed": failed, "released": released}
+CONVERTERS = {"done": done, "failed": failed, "released": released}
 
 
-def marked(progress: Any) -> dict[str, Any]:
-    """For TRACK SET."""
-    made: dict[str, Any] = {"jid": progress.id}
+def progress_to_fields(progress: Any) -> dict[str, Any]:
+    """Convert a progress message to the argument of TRACK SET."""
+    fields: dict[str, Any] = {"jid": progress.id}
     if progress.HasField("percent"):
-        made["percent"] = progress.percent
+        fields["percent"] = progress.percent
     if progress.description:
-        made["desc"] = progress.description
+        fields["desc"] = progress.description
     if progress.HasField("reserve_for"):
-        made["reserve_until"] = text_of(time_after(int(time.time() * 1000), seconds_of(progress.reserve_for)))
-    return made
+        fields["reserve_until"] = format_time(time_after(int(time.time() * 1000), to_seconds(progress.reserve_for)))
+    return fields

@@ -1,4 +1,4 @@
-"""Settings of a gRPC server that runs by itself, in front of a broker elsewhere: `fastcore tasks-grpc`."""
+"""Configuration of the standalone gRPC server, `fastcore tasks-grpc`."""
 
 import os
 from collections.abc import Iterator, Mapping
@@ -23,22 +23,25 @@ class ServerSettings(Grpc):
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
         Address("127.0.0.1", 7421),
     )
-    """Addresses that speak gRPC."""
+    """Addresses that serve gRPC."""
     broker: SecretStr | None = None
-    """`tcp://:PASSWORD@HOST:7419`, with `tls://` or `unix://`; without it FASTCORE_TASKS_URL, or this machine's. Its
-    password is what clients must send."""
+    """Broker URL: `tcp://:PASSWORD@HOST:7419`, `tls://...` or `unix://...`. Defaults to FASTCORE_TASKS_URL, then to
+    localhost. gRPC clients must send the same password.
+    """
     control: SocketAddress | None = None
-    """The broker's control plane, which answers for the service Admin; without it port 7420 where the broker is."""
+    """Address of the broker's control plane, which the Admin service calls. Defaults to port 7420 on the broker's
+    host.
+    """
     control_tls: ClientTlsOrTrue | None = None
     """`true`, or a mapping, if the control plane uses HTTPS."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane."""
     control_token_file: str | None = None
-    """File that holds it."""
+    """File that contains `control_token`."""
     line_bytes: Size = 1 << 20
-    """As the broker's `limits.line_bytes`."""
+    """Maximum size of a request to the broker. Should equal the broker's `limits.line_bytes`."""
     drain: Timeout = 10_000
-    """When stopping: for workers to finish what they have."""
+    """Time allowed at shutdown for workers to finish their jobs."""
 
     @property
     def broker_url(self) -> str | None:
@@ -47,12 +50,12 @@ class ServerSettings(Grpc):
 
 @syncing_reads()
 def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]]) -> ServerSettings:
-    """Raises InvalidSettingsError with every problem on a line of its own, or FileError."""
+    """Load and validate the settings. Raises an error that lists every problem, one per line."""
     text = read_settings(file) if file else ""
     loaded = load(ServerSettings, PREFIX, text=text, file=file or "", environ=os.environ, flags=flags)
     settings = loaded.settings
     if settings is not None:
-        loaded.problems += [loaded.problem(path, message) for path, message in _findings(settings)]
+        loaded.problems += [loaded.problem(path, message) for path, message in _validate(settings)]
         if settings.control_token_file is not None:
             token = read_token(loaded, settings.control_token_file)
             settings = settings.model_copy(update={"control_token": token})
@@ -61,7 +64,7 @@ def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]]) -> ServerSe
     return settings
 
 
-def _findings(settings: ServerSettings) -> Iterator[Finding]:
+def _validate(settings: ServerSettings) -> Iterator[Finding]:
     if settings.control_tls is not None:
         yield from check_client_tls(settings.control_tls, ("control_tls",))
         try:

@@ -12,10 +12,10 @@ log = logging.getLogger("fastcore.tasks.grpc")
 
 
 def credentials(tls: Tls) -> "grpc.ServerCredentials":
-    """Return credentials that follow their files. gRPC polls for changes before each handshake, on its own thread.
+    """Return credentials that reload when their files change. gRPC checks before each handshake, on its own thread.
 
     Raises:
-        OSError, ValueError: The files cannot be used.
+        OSError, ValueError: The files are unreadable or invalid.
     """
 
     @syncing_reads()
@@ -27,16 +27,16 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
 
     used = list(map(file_version, tls.files()))
 
-    def newer() -> "grpc.ServerCertificateConfiguration | None":
+    def reload_if_changed() -> "grpc.ServerCertificateConfiguration | None":
         nonlocal used
         if (found := list(map(file_version, tls.files()))) == used:
             return None
         try:
-            made = read()
+            configuration = read()
         except (OSError, ValueError) as error:
             log.error("grpc.tls: %s; the certificates that were loaded stay in use", describe_error(error))
             return None
         used = found
-        return made
+        return configuration
 
-    return grpc.dynamic_ssl_server_credentials(read(), newer, tls.client_auth() is not None)
+    return grpc.dynamic_ssl_server_credentials(read(), reload_if_changed, tls.client_auth() is not None)

@@ -1,7 +1,7 @@
-"""What happens when a job's id is already in use. Both stores decide it here.
+"""Handling of pushes whose job id is already in use. Shared by both stores.
 
-A producer that resends a request must not be told that its own job is a duplicate, so it may send a random
-`custom.enqueue_token`. When a job with a token or with `custom.dedupe_for` ends, it leaves a receipt.
+A producer may send a random `custom.enqueue_token`, so that a resent request is not reported as a duplicate of itself.
+When a job with a token or with `custom.dedupe_for` ends, it leaves a deduplication record, called a receipt.
 """
 
 import logging
@@ -11,7 +11,7 @@ from msgspec import Raw, Struct
 
 from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core.job import Custom, Failure, Job, to_json
-from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.store.interface import RejectedError
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -22,7 +22,7 @@ DIFFERENT_JOB_RUNNING = "a different job with this id is running"
 
 
 class Receipt(Struct, array_like=True):
-    """The record of a job that has ended. Times are milliseconds since 1970."""
+    """The deduplication record of a job that has ended. Times are Unix milliseconds."""
 
     token: str
     blocks_until: int
@@ -30,6 +30,7 @@ class Receipt(Struct, array_like=True):
     until: int
 
     def applies_to(self, options: Custom, now: int) -> bool:
+        """Return whether a push with these options is a duplicate or a resend of the ended job."""
         return now < self.blocks_until or (now < self.until and self.token == options.enqueue_token)
 
 
@@ -43,12 +44,12 @@ def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
     return Receipt(options.enqueue_token or "", now + blocks_for * 1000 if blocks_for else 0, now + keep_for * 1000)
 
 
-def too_many_receipts(most: int) -> Refused:
+def too_many_receipts(maximum: int) -> RejectedError:
     """Return the reply to a request that needs a receipt at the limit. Evicting one could run a job twice."""
-    return Refused("FULL", f"{most} ids and keys are remembered for deduplication, the maximum (limits.receipts)")
+    return RejectedError("FULL", f"the limit of {maximum} deduplication records has been reached (limits.receipts)")
 
 
-def judge_push(job: Job, existing: Job | Receipt | None, is_running: bool = False) -> Refused | None:
+def resolve_id_conflict(job: Job, existing: Job | Receipt | None, is_running: bool = False) -> RejectedError | None:
     """Return the reply to a push whose id is in use. None means that it repeats the request that created the job.
 
     Args:
@@ -60,12 +61,14 @@ def judge_push(job: Job, existing: Job | Receipt | None, is_running: bool = Fals
     if token and token == options.enqueue_token:
         return None
     if isinstance(existing, Job) and existing.died:
-        return Refused(ID_IN_USE, f"job {job.jid} is dead; retry it, or delete it before you reuse its id")
+        return RejectedError(ID_IN_USE, f"job {job.jid} is dead; retry it, or delete it before you reuse its id")
     if options.bid and (stored is None or stored.bid != options.bid):
-        return Refused(ID_IN_USE, f"the id {job.jid} belongs to a job outside batch {options.bid}; use another id")
+        return RejectedError(
+            ID_IN_USE, f"the id {job.jid} belongs to a job outside batch {options.bid}; use another id"
+        )
     if is_running and isinstance(existing, Job) and not _is_same(job, existing):
-        return Refused(DUPLICATE, DIFFERENT_JOB_RUNNING)
-    return Refused(DUPLICATE, "a job with this id exists or has recently succeeded")
+        return RejectedError(DUPLICATE, DIFFERENT_JOB_RUNNING)
+    return RejectedError(DUPLICATE, "a job with this id exists or has recently succeeded")
 
 
 def is_harmless(reply: str) -> bool:
@@ -83,13 +86,13 @@ def is_repeated_step(job: Job, existing: Job | Receipt) -> bool:
 
 
 def dead_letter_under_new_id(job: Job, reason: str, now: int) -> None:
-    """Turn a job that has no producer to refuse into a dead one, which an operator can retry."""
+    """Mark a job as dead under a new id, so that an operator can retry it. Used when no producer awaits a reply."""
     members = msgspec.json.decode(b"{%b}" % job.members, type=dict[str, Raw])
     wanted, job.jid = job.jid, new_jid()
     job.members = to_json(members | {"jid": job.jid})[1:-1]
     message = f"could not be enqueued as {wanted}: {reason}"
     log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, message)
-    job.failure, job.died = Failure.cut(now, "IdInUse", message), now
+    job.failure, job.died = Failure.truncated(now, "IdInUse", message), now
 
 
 def _is_same(job: Job, existing: Job) -> bool:

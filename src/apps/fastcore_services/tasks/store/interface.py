@@ -1,12 +1,10 @@
-"""What every store of jobs does: the broker behind the wire, the control plane and the SDK.
+"""The job store interface, used by the protocol server and the control plane.
 
-A store holds jobs and carries out what happens to them; what that makes of a job is decided in `core`, alike for all.
-There are two: `embedded` (one process, a directory) and `postgres` (many brokers, a database). One set of tests runs
-over both: tests/support/contracts/tasks_store.py.
+There are two implementations: `embedded` (one process, one directory) and `postgres` (many brokers, one database). Both
+use the logic in `core`, and both run the contract tests in tests/support/contracts/tasks_store.py.
 
-`now` is milliseconds since 1970, and comes from the caller. What a method did is durable after the next `sync`; whoever
-answers somebody syncs first. Every method may be called from any greenlet. All raise StoreFailed when the store is out
-of order.
+The caller supplies `now` in Unix milliseconds. Changes are durable after the next `sync`, which callers must invoke
+before replying to a client. Every method may be called from any greenlet, and may raise StoreUnavailableError.
 """
 
 import fnmatch
@@ -19,76 +17,78 @@ from msgspec import Struct
 from fastcore.tasks.masking import mask_secrets
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import BadJob, Job
+from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.store.counters import Counts
+from fastcore_services.tasks.store.counters import QueueCounters
 
 State = Literal["ready", "scheduled", "retries", "leased", "dead"]
 STATES: tuple[State, ...] = ("ready", "scheduled", "retries", "leased", "dead")
-"""`ready`: due; `scheduled`: waits for its time; `retries`: waits after a failure."""
+"""A `ready` job is due, a `scheduled` job has a future start time, and a job in `retries` is backing off."""
 
 
-class StoreFailed(Exception):
-    """Nothing can be written any more; the text says why, and is for operators."""
+class StoreUnavailableError(Exception):
+    """The disk or database has failed. The message gives the cause and is intended for operators."""
 
 
 DATABASE_UNAVAILABLE = "the broker cannot use its database; see the broker's log"
-"""What clients get instead of a database's own message, which names hosts and roles."""
+"""The message sent to clients instead of the database's own error, which names hosts and roles."""
 
 
-class Refused(Exception):
-    """`code` is the word the answer begins with: NOTUNIQUE, DUPLICATE, IDINUSE, FULL, STALE, ERR."""
+class RejectedError(Exception):
+    """The store rejected an operation. `code` is NOTUNIQUE, DUPLICATE, IDINUSE, FULL, STALE or ERR."""
 
     def __init__(self, code: str, text: str):
         super().__init__(text)
         self.code = code
 
 
-class Rules(Struct, frozen=True, kw_only=True):
-    """What the settings say."""
+class StoreRules(Struct, frozen=True, kw_only=True):
+    """The configurable limits and timeouts of a store."""
 
     jobs_max: int = 10_000_000
-    """Waiting or leased; beyond, a push is refused as FULL."""
+    """Maximum number of waiting and leased jobs. Further pushes are rejected with FULL."""
     receipts_max: int = 10_000_000
-    """Receipts and idempotency records. At the limit, requests that would add one are refused as FULL."""
+    """Maximum number of receipts and idempotency records. Requests that need another are rejected with FULL."""
     crashes_max: int = 5
     dead_days: float = 180.0
     worker_timeout: int = 60_000
-    """Milliseconds."""
+    """Default heartbeat timeout of workers, in milliseconds."""
 
 
-class QueueFigures(Struct, kw_only=True):
+class QueueStats(Struct, kw_only=True):
+    """A queue's settings, job counts and cumulative counters."""
+
     name: str
     ready: int = 0
     delayed: int = 0
     held_back: int = 0
-    """Waiting for room in a limit of their own."""
+    """Number of jobs blocked by their `custom.limit`."""
     leased: int = 0
     paused: bool = False
     oldest: int | None = None
-    """Since when the job that is due for longest has been so."""
+    """When the oldest ready job became due."""
     limit: Limit | None = None
     pushed: int = 0
     done: int = 0
     failed: int = 0
     lost: int = 0
-    """Since this broker started; lost: leases whose worker was gone."""
+    """Number of leases whose worker was lost. Like `pushed`, `done` and `failed`, it resets on restart."""
     service_seconds: float = 0.0
-    """From claim to report, the mean of late."""
+    """Moving average of job run time."""
 
 
 class Filter(Struct, kw_only=True, frozen=True):
-    """Which jobs; what is None matters not."""
+    """Criteria for selecting jobs. A field that is None matches every job."""
 
     jids: frozenset[str] | None = None
     jobtype: str | None = None
     queue: str | None = None
     text: str | None = None
-    """A glob over the job's JSON, as Redis' SCAN MATCH: Faktory calls it regexp."""
+    """A glob pattern matched against the job's JSON. Faktory calls it `regexp`."""
     newest_first: bool = False
-    """Of dead ones: who died last comes first."""
+    """Whether to list dead jobs in reverse chronological order."""
 
     def matches(self, job: Job) -> bool:
         """Return whether the filter selects `job`. Secrets are masked first, or a search could reveal them."""
@@ -96,18 +96,20 @@ class Filter(Struct, kw_only=True, frozen=True):
             (self.jids is None or job.jid in self.jids)
             and (self.jobtype is None or job.jobtype == self.jobtype)
             and (self.queue is None or job.queue == self.queue)
-            and (not self.text or fnmatch.fnmatchcase(mask_secrets(job.handed_out(0).decode()), self.text))
+            and (not self.text or fnmatch.fnmatchcase(mask_secrets(job.to_wire(0).decode()), self.text))
         )
 
 
 class Page(Struct):
+    """One page of a job listing."""
+
     jobs: list[Job]
     after: str | None
-    """Where the next page starts; None: there is none."""
+    """Cursor of the next page, or None after the last page."""
 
 
 class Track(Struct, omit_defaults=True):
-    """What is known of a job, also after its end when it is tracked (`custom.track`)."""
+    """A job's status. With `custom.track`, it remains available after the job has ended."""
 
     jid: str
     state: Literal["unknown", "pending", "enqueued", "scheduled", "working", "success", "failed", "dead", "cancelled"]
@@ -115,23 +117,24 @@ class Track(Struct, omit_defaults=True):
     desc: str | None = None
     updated_at: str | None = None
     result: Any = None
-    """JSON (`msgspec.Raw`) when it is done."""
+    """The result of a successful job, as JSON (`msgspec.Raw`)."""
     failure: dict[str, Any] | None = None
     wid: str | None = None
     started_at: str | None = None
     reserve_until: str | None = None
-    """Of one that runs: who has it, since when, and until when at the latest."""
+    """When the lease expires. Like `wid` and `started_at`, it is set only for running jobs."""
     waits_for: str | None = None
     """For a workflow step that is not enqueued yet: the id of the job or batch that it waits for."""
 
     @classmethod
     def of_step(cls, jid: str, parent: Job | Group | None) -> "Track | None":
-        """Return the state of a step that waits for `parent`, or None if it does not.
+        """Return the status of a workflow step that waits for `parent`, or None if `jid` is no such step.
 
-        It is dead while its parent has failed, so that nobody waits for it forever. Retrying the parent revives it.
+        The step is reported as dead while its parent is, so that clients do not wait forever. Retrying the parent
+        revives it.
         """
         if isinstance(parent, Job) and jid in parent.options.later_steps:
-            failure = parent.told_failure() if parent.died and parent.failure else None
+            failure = parent.failure_info() if parent.died and parent.failure else None
             return cls(jid, "dead" if parent.died else "pending", failure=failure, waits_for=parent.jid)
         if not isinstance(parent, Group) or (needs_success := parent.pending_steps().get(jid)) is None:
             return None
@@ -147,34 +150,44 @@ class Track(Struct, omit_defaults=True):
 
     @property
     def is_final(self) -> bool:
+        """Whether the job has ended or is unknown, so that there is nothing to wait for."""
         return self.state in ("success", "dead", "cancelled", "unknown")
 
 
 class JobStore(Protocol):
-    figures: Counts
+    """Durable storage for jobs, leases, batches and schedules."""
+
+    counters: QueueCounters
     schema: str | None
     """The PostgreSQL schema; None for other stores."""
-    waits: bool
-    """Its methods may wait for others, as for a database: then each caller has a greenlet of its own."""
-    woken: Callable[[], None]
-    """Set by who serves those that wait: called when by another's doing a job may be due sooner, or has ended."""
+    is_remote: bool
+    """Whether methods block on a remote database. If so, each caller needs its own greenlet."""
+    on_change: Callable[[], None]
+    """A callback, set by the executor, for when a job may have become due or has ended."""
     ended: set[str]
     """Ids of tracked jobs that have ended, and of batches with a failed member. The server removes them."""
 
     # --- producers ---
 
-    def push(self, jobs: Sequence[Job], now: int) -> list[Refused | None]:
-        """Return, for each job, None if it was created or else why not. `duplicates.py` handles ids in use."""
+    def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
+        """Enqueue jobs. Return, for each job, None if it was created or else the rejection."""
 
     def push_text(self, text: bytes, now: int) -> None:
-        """A job's JSON, in UTF-8. Raises BadJob, Refused. `tasks/store/push.py` has this and the next one."""
+        """Parse and enqueue one job from UTF-8 JSON. Raises InvalidJobError or RejectedError on failure."""
 
     def push_array(self, text: bytes, now: int) -> dict[str, str]:
-        """An array of them: what was not taken, by jid or place, and why. Raises BadJob: it is no array."""
+        """Enqueue a JSON array of jobs, and return the errors by jid or array index.
+
+        Raises:
+            InvalidJobError: `text` is not a JSON array.
+        """
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
-        """What was done with each: "cancelled" (it waited, and is gone), "told" (its worker hears of it with its next
-        BEAT; when that fails or is lost the job does not run again), or "unknown"."""
+        """Cancel jobs and return the outcome for each jid.
+
+        The outcome is "cancelled" if a waiting job was removed, "unknown" if the job is missing or dead, and "told" if
+        it is running. A running job is not retried, and its worker is notified with the next heartbeat.
+        """
 
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
@@ -186,7 +199,8 @@ class JobStore(Protocol):
 
     # --- workers ---
 
-    def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker: ...
+    def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker:
+        """Register a worker's connection. `timeout` overrides the heartbeat timeout, in milliseconds."""
 
     def release_unheld(self, worker: Worker, holds: Collection[str], epoch: int, now: int) -> bool:
         """Requeue the worker's jobs that are not in `holds`, because their fetch replies were lost.
@@ -195,21 +209,24 @@ class JobStore(Protocol):
         """
 
     def claim(self, worker: Worker, queues: Sequence[str], n: int, now: int) -> list[bytes]:
-        """Up to n jobs for it, as JSON with the number of the lease (`custom.fencing_token`). The first queue that has
-        one due comes first; in a queue priority, then age. Within all limits. Expired ones are dropped."""
+        """Lease up to `n` due jobs to the worker and return their JSON, including `custom.fencing_token`.
 
-    def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, Refused]:
-        """By jid, what was refused: its lease is over (STALE). One that is not known was done before: no error."""
+        Queues are tried in order, and each is ordered by priority and then age. Limits are enforced, and expired jobs
+        are dropped.
+        """
 
-    def left(self, worker: Worker, now: int, gave_notice: bool = False) -> None:
-        """Count a closed connection of the worker.
+    def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, RejectedError]:
+        """Apply job outcomes and return the STALE rejections by jid. Reports for unknown jobs are ignored."""
 
-        If the worker gave notice, its jobs are requeued at once. Otherwise it is lost with its last connection, and
+    def disconnect(self, worker: Worker, now: int, graceful: bool = False) -> None:
+        """Record that one of the worker's connections has closed.
+
+        If `graceful` is true, its jobs are requeued at once. Otherwise the worker is lost with its last connection, and
         each of its jobs is requeued with a crash counted. A shared store first allows time to reconnect to any broker.
         """
 
     def beat(self, worker: Worker, now: int, rss_kb: int = 0) -> list[str]:
-        """It lives. Answers which of its jobs are cancelled."""
+        """Record a heartbeat and return the ids of the worker's cancelled jobs."""
 
     def find_worker(self, wid: str, now: int) -> Worker | None:
         """Return the worker to pass to `beat`, or None if it is unknown."""
@@ -223,98 +240,109 @@ class JobStore(Protocol):
     # --- time ---
 
     def next_at(self) -> int | None:
-        """When `tick` has something to do; None: not before something else happens."""
+        """Return when `tick` must next be called, or None if no maintenance is scheduled."""
 
     def tick(self, now: int) -> None:
-        """What is due by the clock: leases that are over, workers not heard of, schedules, the dead to be forgotten."""
+        """Run due maintenance: expire leases and workers, enqueue periodic jobs, and purge old dead jobs."""
 
     def next_due(self, queues: Iterable[str], now: int) -> int | None:
-        """When there may be a job to claim from one of them; at most `now`: there may be one now."""
+        """Return the earliest time at which one of the queues may have a job to claim, or None."""
 
     # --- progress, results, groups, schedules ---
 
     def progress(
         self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None
     ) -> None:
-        """Of a job that is leased, as far as anything is said of it; reserve_until: its lease lasts until then."""
+        """Record a leased job's progress, and set its lease to expire at `reserve_until` if that is given."""
 
-    def track(self, jid: str, now: int) -> Track: ...
+    def track(self, jid: str, now: int) -> Track:
+        """Return a job's status. The state is "unknown" if the store has no record of it."""
 
     def open_group(self, group: Group, now: int) -> None:
-        """Makes it, or opens it for more members. Raises Refused: its callbacks have been pushed."""
+        """Create a batch, or reopen it for more jobs. Raises RejectedError if a callback was already enqueued."""
 
     def commit_group(self, bid: str, now: int) -> None:
-        """Raises Refused: there is none."""
+        """Close a batch to new jobs. Raises RejectedError if it does not exist."""
 
-    def group(self, bid: str) -> Group | None: ...
+    def group(self, bid: str) -> Group | None:
+        """Return the batch with this id, or None."""
 
     def set_schedule(self, schedule: Schedule, now: int) -> None:
-        """Makes it or changes it; ticks are counted from now on when its times change, or it was paused."""
+        """Create or replace a schedule. If its timing changed or it was paused, earlier runs are skipped."""
 
-    def remove_schedule(self, name: str) -> bool: ...
+    def remove_schedule(self, name: str) -> bool:
+        """Delete a schedule and return whether it existed."""
 
-    def schedules(self) -> list[Schedule]: ...
+    def schedules(self) -> list[Schedule]:
+        """Return all schedules, sorted by name."""
 
-    # --- operators ---
+    # --- administration ---
 
-    def queues(self, now: int) -> list[QueueFigures]: ...
+    def queues(self, now: int) -> list[QueueStats]:
+        """Return the statistics of all queues, sorted by name."""
 
-    def counts(self, now: int) -> dict[State, int]: ...
+    def counts(self, now: int) -> dict[State, int]:
+        """Return the number of jobs in each state."""
 
     def pause(self, queues: Iterable[str], paused: bool) -> None:
-        """ "*": all there are."""
+        """Pause or resume queues. The name "*" selects all existing queues."""
 
-    def limit_queue(self, queue: str, limit: Limit | None) -> None: ...
+    def limit_queue(self, queue: str, limit: Limit | None) -> None:
+        """Set a queue's concurrency and rate limit. None removes the limit."""
 
     def remove_queues(self, queues: Iterable[str]) -> None:
-        """And the jobs that wait in them."""
+        """Delete queues and their waiting jobs."""
 
-    def jobs(self, state: State, chosen: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
-        """In the order in which they run or, of dead ones, died. It looks at a bounded number of jobs: a page may have
-        fewer than there are, and `after` all the same."""
+    def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
+        """Return a page of matching jobs, in run order or, for dead jobs, by time of death.
 
-    def job(self, jid: str) -> Job | None: ...
+        The scan is bounded, so a short or empty page can still have a cursor.
+        """
+
+    def job(self, jid: str) -> Job | None:
+        """Return the waiting, leased or dead job with this id, or None."""
 
     def requeue(self, jid: str, now: int) -> bool:
-        """A waiting or dead one waits no longer than for its turn; of a dead one crashes and failures are forgotten."""
+        """Make a waiting or dead job due now, resetting a dead job's failure counts. Return whether it was found."""
 
     def kill(self, jid: str, now: int) -> bool:
-        """A waiting one is dead."""
+        """Move a waiting job to the dead set. Return False if the job is missing or leased."""
 
     def discard(self, jid: str, now: int) -> bool:
-        """A waiting or dead one is gone."""
+        """Delete a waiting or dead job. Return False if the job is missing or leased."""
 
-    def why(self, jid: str, now: int) -> dict[str, Any] | None:
-        """Why it does not run: `state`, and `reasons`, the first of which is enough. None: there is no such job."""
+    def explain(self, jid: str, now: int) -> dict[str, Any] | None:
+        """Return the job's `state` and the `reasons` why it is not running, or None if it does not exist."""
 
     def flush(self) -> None:
-        """Every job is gone."""
+        """Delete all jobs and queue settings, as Faktory's FLUSH does."""
 
-    # --- life ---
+    # --- lifecycle ---
 
     def sync(self) -> None:
-        """Until everything done so far is durable. Others may go on meanwhile."""
+        """Block the calling greenlet until all earlier changes are durable."""
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Release the store's files or database connections."""
 
 
 class LocalStore(JobStore, Protocol):
-    """One in this process, which does much at a time for little more than it does one thing."""
+    """An in-process store, with batch operations that amortize the cost of writing."""
 
-    def together(self) -> AbstractContextManager[None]:
-        """What is done inside takes one sync together, unless somebody waits for it before."""
+    def group_commit(self) -> AbstractContextManager[None]:
+        """Return a context in which all writes share one sync, unless a sync is requested earlier."""
 
-    def doubt(self, worker: Worker, jid: str, now: int) -> None:
+    def mark_unconfirmed(self, worker: Worker, jid: str, now: int) -> None:
         """Note that the connection broke right after this job was sent, so the worker may not have received it.
 
         Unless the worker mentions the job within the worker timeout, it is requeued without counting a failure.
         """
 
-    def push_texts(self, texts: list[bytes], now: int) -> list[BadJob | Refused | None]:
-        """Each for a producer of its own: what it hears, None for yes."""
+    def push_texts(self, texts: list[bytes], now: int) -> list[InvalidJobError | RejectedError | None]:
+        """Enqueue one job per JSON text. Return, for each, None on success or else the error."""
 
-    def claim_each(self, asked: Sequence[tuple[Worker, tuple[str, ...]]], now: int) -> list[bytes | None]:
-        """A job for each worker from its queues, as `claim`."""
+    def claim_each(self, requests: Sequence[tuple[Worker, tuple[str, ...]]], now: int) -> list[bytes | None]:
+        """Lease one job for each (worker, queues) pair. Return each job's JSON, or None where no job is available."""
 
-    def report_each(self, told: Sequence[tuple[Worker | None, Report]], now: int) -> list[dict[str, Refused]]:
-        """Of many workers, as `report`."""
+    def report_each(self, reports: Sequence[tuple[Worker | None, Report]], now: int) -> list[dict[str, RejectedError]]:
+        """Apply several workers' reports in one transaction, and return the rejections for each."""

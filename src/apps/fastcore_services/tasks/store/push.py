@@ -1,52 +1,51 @@
-"""Jobs as producers send them, one or an array: what every store makes of their JSON."""
+"""Parsing and enqueueing of producers' JSON. Shared by both stores."""
 
 from collections.abc import Iterable, Sequence
 
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore_services.tasks.core.job import BadJob, Job, read_job
+from fastcore_services.tasks.core.job import InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.duplicates import DUPLICATE
-from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.store.interface import RejectedError
 
 
-class _Named(Struct):
+class _JobId(Struct):
     jid: str = ""
 
 
 _array = msgspec.json.Decoder(list[Raw]).decode
-_named = msgspec.json.Decoder(_Named).decode
+_decode_job_id = msgspec.json.Decoder(_JobId).decode
 
 
-class Pushing:
-    """A part of stores. Texts are UTF-8, which the caller has made sure of."""
+class PushMixin:
+    """Implements the JSON push methods on top of `push`. Callers must pass valid UTF-8."""
 
-    def push(self, jobs: Sequence[Job], now: int) -> list[Refused | None]:
+    def push(self, jobs: Sequence[Job], now: int) -> list[RejectedError | None]:
         raise NotImplementedError
 
     def push_text(self, text: bytes, now: int) -> None:
-        """Raises BadJob, Refused."""
+        """Parse and enqueue one job. Raises InvalidJobError or RejectedError on failure."""
         [refused] = self.push([read_job(text, now)], now)
         if refused is not None:
             raise refused
 
     def push_array(self, text: bytes, now: int) -> dict[str, str]:
-        """What was not taken: jid, or place in the array where there is none, to the reason. Raises BadJob: it is no
-        array."""
+        """Enqueue a JSON array of jobs, and return the errors by jid or array index. See `JobStore.push_array`."""
         try:
             jobs = _array(text)
-        except (msgspec.DecodeError, RecursionError) as problem:
-            raise BadJob(str(problem)) from None
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise InvalidJobError(str(error)) from None
         return self.push_each(enumerate(map(bytes, jobs)), now)
 
     def push_each(self, texts: Iterable[tuple[int, bytes]], now: int) -> dict[str, str]:
         errors: dict[str, str] = {}
         jobs = []
-        for place, text in texts:
+        for index, text in texts:
             try:
                 jobs.append(read_job(text, now))
-            except BadJob as problem:
-                errors[_jid_in(text) or str(place)] = str(problem)
+            except InvalidJobError as error:
+                errors[_extract_jid(text) or str(index)] = str(error)
         for job, refused in zip(jobs, self.push(jobs, now), strict=True):
             if refused is not None:
                 reply = f"{refused.code} {refused}"
@@ -54,9 +53,9 @@ class Pushing:
         return errors
 
 
-def _jid_in(text: bytes) -> str:
-    """Of a job that could not be read; empty: it has none."""
+def _extract_jid(text: bytes) -> str:
+    """Extract the jid from an invalid job, or return an empty string."""
     try:
-        return _named(text).jid
+        return _decode_job_id(text).jid
     except (msgspec.DecodeError, RecursionError):
         return ""

@@ -1,14 +1,14 @@
-// One job, whole.
+// The job details page.
 
 import { exact } from "./api.js";
 import { badge, h } from "./dom.js";
 import { json, moment } from "./format.js";
 import { actions } from "./jobs.js";
 
-const SAID = {
+const STATE_BADGES = {
   ready: ["ready", ""],
   scheduled: ["scheduled", ""],
-  retries: ["waits after a failure", "warn"],
+  retries: ["retrying", "warn"],
   leased: ["running", "good"],
   dead: ["dead", "bad"],
   pending: ["pending", ""],
@@ -18,22 +18,22 @@ const SAID = {
 
 export async function job({ about }) {
   const job = await exact(["jobs", about]);
-  const [said, kind] = SAID[job.state] || [job.state, ""];
-  const isThere = job.jobtype !== undefined;
+  const [label, kind] = STATE_BADGES[job.state] || [job.state, ""];
+  const isStored = job.jobtype !== undefined;
   return () => [
     h(
       "div",
       { class: "head" },
-      h("h1", {}, job.jobtype || "A job that has ended"),
-      badge(said, kind),
-      isThere && actions(job.jid, job.state),
+      h("h1", {}, job.jobtype || "Finished job"),
+      badge(label, kind),
+      isStored && actions(job.jid, job.state),
     ),
     job.reasons?.length > 0 &&
       !(job.died_at && job.failure) &&
       h(
         "section",
         { class: "card" },
-        h("h2", {}, job.state === "leased" ? "Where it is" : "Why it does not run"),
+        h("h2", {}, job.state === "leased" ? "Lease" : "Why it is not running"),
         h(
           "ul",
           {},
@@ -50,32 +50,32 @@ export async function job({ about }) {
         h("span", { class: "soft" }, job.desc || ""),
       ),
     job.failure && failure(job.failure),
-    isThere && h("section", { class: "card" }, h("h2", {}, "Arguments"), h("pre", {}, json(job.args))),
+    isStored && h("section", { class: "card" }, h("h2", {}, "Arguments"), h("pre", {}, json(job.args))),
     job.result !== undefined && h("section", { class: "card" }, h("h2", {}, "Result"), h("pre", {}, json(job.result))),
     h(
       "section",
       { class: "card" },
-      h("h2", {}, "What is known"),
+      h("h2", {}, "Details"),
       h(
         "dl",
         {},
-        facts(job).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
+        detailRows(job).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
       ),
     ),
-    filled(job.custom) && h("details", { class: "card" }, h("summary", {}, "Custom"), h("pre", {}, json(job.custom))),
-    filled(job.more) &&
-      h("details", { class: "card" }, h("summary", {}, "Other members"), h("pre", {}, json(job.more))),
+    hasEntries(job.custom) && h("details", { class: "card" }, h("summary", {}, "Custom"), h("pre", {}, json(job.custom))),
+    hasEntries(job.extra_fields) &&
+      h("details", { class: "card" }, h("summary", {}, "Other fields"), h("pre", {}, json(job.extra_fields))),
   ];
 }
 
-const filled = (object) => object && Object.keys(object).length > 0;
+const hasEntries = (object) => object && Object.keys(object).length > 0;
 
-function facts(job) {
+function detailRows(job) {
   return [
     ["jid", h("code", {}, job.jid)],
     ["Queue", job.queue && h("a", { href: "#/queue/" + encodeURIComponent(job.queue) }, job.queue)],
     ["Priority", job.priority],
-    ["Made", job.created_at && moment(job.created_at)],
+    ["Created", job.created_at && moment(job.created_at)],
     [
       job.state === "scheduled" || job.state === "retries" ? "Starts" : "Ready since",
       job.run_at && !job.died_at && moment(job.run_at),
@@ -83,20 +83,20 @@ function facts(job) {
     ["Died", job.died_at && moment(job.died_at)],
     ["Expires", job.expires_at && moment(job.expires_at)],
     ["Failures", job.failures !== undefined && `${job.failures}; ${job.retry < 0 ? 0 : job.retry} retries at most`],
-    ["Crashes of its worker", job.crashes || undefined],
+    ["Worker crashes", job.crashes || undefined],
     ["Worker", job.wid],
     ["Running since", job.started_at && moment(job.started_at)],
-    ["Has time until", job.reserve_until && moment(job.reserve_until)],
-    ["Last heard of", job.updated_at && moment(job.updated_at)],
+    ["Lease expires", job.reserve_until && moment(job.reserve_until)],
+    ["Last updated", job.updated_at && moment(job.updated_at)],
   ].filter(([, value]) => value !== undefined && value !== false);
 }
 
-const failure = (told) =>
+const failure = (error) =>
   h(
     "section",
     { class: "card failure" },
-    h("h2", {}, told.errtype),
-    h("p", {}, told.message),
-    h("p", { class: "soft" }, "The last failure, ", moment(told.failed_at), "."),
-    told.backtrace && h("pre", {}, told.backtrace.join("\n")),
+    h("h2", {}, error.errtype),
+    h("p", {}, error.message),
+    h("p", { class: "soft" }, "Last failed: ", moment(error.failed_at), "."),
+    error.backtrace && h("pre", {}, error.backtrace.join("\n")),
   );

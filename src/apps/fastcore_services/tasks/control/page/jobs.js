@@ -1,4 +1,4 @@
-// Jobs in a state: finding them, and changing one or all that were found.
+// The job list page, with search, per-job actions and bulk actions.
 
 import { get, page, post, remove } from "./api.js";
 import { act, openDialog, showToast } from "./dialog.js";
@@ -7,25 +7,25 @@ import { moment, number } from "./format.js";
 import { table } from "./table.js";
 
 const STATES = { ready: "Ready", scheduled: "Scheduled", retries: "Retrying", leased: "Running", dead: "Dead" };
-const WHEN = { ready: "Ready since", scheduled: "Starts", retries: "Next try", leased: "Worker", dead: "Died" };
-const NONE = {
-  ready: "No job waits for a worker.",
-  scheduled: "No job waits for its time.",
-  retries: "No job waits after a failure.",
-  leased: "No job runs.",
-  dead: "No job is dead. Those that fail for good, or crash their workers, come here.",
+const TIME_HEADINGS = { ready: "Ready since", scheduled: "Starts", retries: "Next retry", leased: "Worker", dead: "Died" };
+const EMPTY_MESSAGES = {
+  ready: "No ready jobs.",
+  scheduled: "No scheduled jobs.",
+  retries: "No jobs are waiting for a retry.",
+  leased: "No running jobs.",
+  dead: "No dead jobs. Jobs that exhaust their retries or repeatedly crash workers appear here.",
 };
 
 export async function jobs({ about, query }) {
   const state = STATES[about] ? about : "ready";
-  const chosen = Object.fromEntries(["queue", "jobtype", "text"].map((name) => [name, query.get(name) || undefined]));
+  const filter = Object.fromEntries(["queue", "jobtype", "text"].map((name) => [name, query.get(name) || undefined]));
   const [{ found, after }, counts, queues] = await Promise.all([
-    page(["jobs"], { state, ...chosen, order: state === "dead" && "newest", limit: "50", after: query.get("after") }),
+    page(["jobs"], { state, ...filter, order: state === "dead" && "newest", limit: "50", after: query.get("after") }),
     get(["status"]).then((status) => status.jobs),
     get(["queues"]),
   ]);
   const link = (to, others) =>
-    "#/jobs/" + to + "?" + new URLSearchParams(Object.entries({ ...chosen, ...others }).filter(([, value]) => value));
+    "#/jobs/" + to + "?" + new URLSearchParams(Object.entries({ ...filter, ...others }).filter(([, value]) => value));
   return () => [
     h(
       "div",
@@ -46,23 +46,23 @@ export async function jobs({ about, query }) {
         ),
       ),
     ),
-    search(state, chosen, queues),
+    search(state, filter, queues),
     found.length === 0
       ? h(
           "p",
           { class: "card empty" },
           after
-            ? "None among those looked at so far."
-            : Object.values(chosen).some(Boolean)
-              ? "No such job."
-              : NONE[state],
+            ? "No matches in the jobs scanned so far."
+            : Object.values(filter).some(Boolean)
+              ? "No matching jobs."
+              : EMPTY_MESSAGES[state],
         )
       : table(
           [
             "Job",
             "Arguments",
             "Queue",
-            WHEN[state],
+            TIME_HEADINGS[state],
             state === "dead" || state === "retries" ? "Last failure" : "Failures",
             "",
           ],
@@ -71,10 +71,10 @@ export async function jobs({ about, query }) {
     h(
       "div",
       { class: "buttons" },
-      found.length > 0 && state !== "leased" && all(state, chosen),
+      found.length > 0 && state !== "leased" && bulkButtons(state, filter),
       h("span", { class: "wide" }),
       query.get("after") && h("a", { class: "button", href: link(state) }, "First page"),
-      after && h("a", { class: "button", href: link(state, { after }) }, found.length ? "Next page" : "Look further"),
+      after && h("a", { class: "button", href: link(state, { after }) }, found.length ? "Next page" : "Keep searching"),
     ),
   ];
 }
@@ -102,12 +102,12 @@ function row(job, state) {
   };
 }
 
-/** Buttons for what can be done with a job. */
+/** Return the action buttons for a job in the given state. */
 export function actions(jid, state) {
   const name = `${jid.slice(0, 8)}…`;
   const retry = h(
     "button",
-    { onclick: () => act(() => post(["jobs", jid, "retry"]), `${name} waits for its turn.`) },
+    { onclick: () => act(() => post(["jobs", jid, "retry"]), `${name} was requeued.`) },
     state === "dead" ? "Retry" : "Run now",
   );
   const cancel = h(
@@ -121,12 +121,12 @@ export function actions(jid, state) {
           action: "Cancel the job",
           text:
             state === "leased"
-              ? "Its worker is told to stop. It is not tried again."
-              : "It does not run, and is gone for good.",
+              ? "The worker will be signalled to stop the job, and it will not be retried."
+              : "The job will be permanently deleted without running.",
           run: async () =>
             (await post(["jobs", jid, "cancel"])).state === "leased"
-              ? "Its worker hears of it with its next beat."
-              : "It is gone.",
+              ? "The worker will be notified with its next heartbeat."
+              : "Job deleted.",
         }),
     },
     "Cancel…",
@@ -140,10 +140,10 @@ export function actions(jid, state) {
           title: "Discard this job?",
           danger: true,
           action: "Discard",
-          text: "It is gone for good, and with it what is known of its failure.",
+          text: "The job and its failure details will be permanently deleted.",
           run: async () => {
             await remove(["jobs", jid]);
-            return "It is gone.";
+            return "Job deleted.";
           },
         }),
     },
@@ -158,7 +158,7 @@ export function actions(jid, state) {
   );
 }
 
-function search(state, chosen, queues) {
+function search(state, filter, queues) {
   const go = async (event) => {
     event.preventDefault();
     const form = new FormData(event.currentTarget.form || event.currentTarget),
@@ -173,26 +173,26 @@ function search(state, chosen, queues) {
     h("input", {
       type: "search",
       name: "text",
-      value: chosen.text,
+      value: filter.text,
       placeholder: "jid, or text in its arguments  ( / )",
       "aria-label": "Text",
     }),
-    h("input", { name: "jobtype", value: chosen.jobtype, placeholder: "type", "aria-label": "Type" }),
+    h("input", { name: "jobtype", value: filter.jobtype, placeholder: "type", "aria-label": "Type" }),
     h(
       "select",
       { name: "queue", "aria-label": "Queue", onchange: go },
       h("option", { value: "" }, "all queues"),
-      queues.map(({ name }) => h("option", { value: name, selected: name === chosen.queue }, name)),
+      queues.map(({ name }) => h("option", { value: name, selected: name === filter.queue }, name)),
     ),
     h("button", {}, "Find"),
   );
 }
 
-function all(state, chosen) {
+function bulkButtons(state, filter) {
   const which = [
-    chosen.queue && `in ${chosen.queue}`,
-    chosen.jobtype && `of type ${chosen.jobtype}`,
-    chosen.text && `with “${chosen.text}”`,
+    filter.queue && `in ${filter.queue}`,
+    filter.jobtype && `of type ${filter.jobtype}`,
+    filter.text && `with “${filter.text}”`,
   ]
     .filter(Boolean)
     .join(" ");
@@ -206,27 +206,27 @@ function all(state, chosen) {
             title: `${name} all ${STATES[state].toLowerCase()} jobs?`,
             danger,
             action: `${name} all`,
-            text: `${which ? `Only those ${which}.` : "Each of them, in every queue."} ${text}`,
-            run: async () => `${number(await bulk(action, past, { state, ...chosen }))} jobs ${past}.`,
+            text: `${which ? `Applies to jobs ${which}.` : "Applies to all queues."} ${text}`,
+            run: async () => `${number(await bulk(action, past, { state, ...filter }))} jobs ${past}.`,
           }),
       },
       `${name} all…`,
     );
   return [
-    state !== "ready" && button("retry", "Retry", "wait for their turn", "They run as soon as workers take them."),
-    state !== "dead" && button("kill", "Kill", "are dead", "They can be retried from there."),
-    button("discard", "Discard", "are gone", "They are gone for good.", true),
+    state !== "ready" && button("retry", "Retry", "requeued", "They will run as soon as workers are available."),
+    state !== "dead" && button("kill", "Kill", "killed", "They will move to the dead set and can be retried."),
+    button("discard", "Discard", "discarded", "They will be permanently deleted.", true),
   ];
 }
 
-/** In pieces of some seconds: there may be millions. */
-async function bulk(action, past, choice) {
+/** Apply a bulk action, following the cursor until all matching jobs are changed. */
+async function bulk(action, past, filter) {
   let changed = 0,
     after = null;
   do {
-    const answer = await post(["bulk", action], { ...choice, ...(after && { after }) });
-    changed += answer.changed;
-    after = answer.after;
+    const response = await post(["bulk", action], { ...filter, ...(after && { after }) });
+    changed += response.changed;
+    after = response.after;
     showToast(`${number(changed)} jobs ${past} …`);
   } while (after !== null);
   return changed;
@@ -238,17 +238,17 @@ function push() {
     action: "Push",
     fields: [
       { name: "jobtype", label: "Type", required: true },
-      { name: "args", label: "Arguments", rows: 4, value: "[]", hint: "A list, in JSON." },
+      { name: "args", label: "Arguments", rows: 4, value: "[]", hint: "A JSON array." },
       { name: "queue", label: "Queue", value: "default", required: true },
       { name: "delay", label: "Starts in", type: "number", min: 0, value: 0, hint: "Seconds." },
     ],
     run: async ({ jobtype, args, queue, delay }) => {
       const at = Number(delay) ? `,"at":"${new Date(Date.now() + delay * 1000).toISOString()}"` : "";
-      const made = await post(
+      const response = await post(
         ["jobs"],
         `{"jobtype":${JSON.stringify(jobtype)},"queue":${JSON.stringify(queue)},"args":${args || "[]"}${at}}`,
       );
-      location.hash = "#/job/" + made.jids[0];
+      location.hash = "#/job/" + response.jids[0];
     },
   });
 }

@@ -1,4 +1,4 @@
-// The pages of the task queue.
+// Entry point of the task queue's web UI: routes and navigation.
 
 import { job } from "./job.js";
 import { jobs } from "./jobs.js";

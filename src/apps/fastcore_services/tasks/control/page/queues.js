@@ -1,4 +1,4 @@
-// Queues: how they are and how they were.
+// The queue list and queue details pages, with their charts.
 
 import { get, put, remove } from "./api.js";
 import { chart, logarithmic, spark } from "./chart.js";
@@ -10,18 +10,18 @@ import { table } from "./table.js";
 
 export async function queues({ query }) {
   const span = spanOf(query);
-  const [found, past, depths] = await Promise.all([
+  const [found, series, depths] = await Promise.all([
     get(["queues"]),
     get(["statistics"], { span: span.name }),
     get(["statistics", "depths"], { span: span.name }),
   ]);
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Queues"), spans("#/queues", span)),
-    charts(past, span),
+    charts(series, span),
     found.length === 0
       ? empty()
       : table(
-          ["Queue", "Ready", "", "Running", "Scheduled", "Oldest", "Takes", "Workers", ""],
+          ["Queue", "Ready", "", "Running", "Scheduled", "Oldest", "Run time", "Workers", ""],
           found.map((queue) => ({
             key: queue.name,
             cells: [
@@ -43,7 +43,7 @@ export async function queues({ query }) {
 
 export async function queue({ about, query }) {
   const span = spanOf(query);
-  const [found, past] = await Promise.all([
+  const [found, series] = await Promise.all([
     get(["queues", about]),
     get(["statistics"], { span: span.name, queue: about }).catch(() => null),
   ]);
@@ -71,26 +71,26 @@ export async function queue({ about, query }) {
       tile(number(found.ready), "ready", jobs("ready")),
       tile(number(found.leased), "running", jobs("leased")),
       tile(number(found.delayed), "scheduled", jobs("scheduled")),
-      found.held_back > 0 && tile(number(found.held_back), "held back by limits of their own"),
-      tile(found.oldest_seconds ? duration(found.oldest_seconds) : "–", "the oldest has waited"),
-      tile(found.service_seconds ? duration(found.service_seconds) : "–", "a job takes"),
-      tile(number(found.workers), "workers fetch from it", "#/workers"),
+      found.held_back > 0 && tile(number(found.held_back), "held back by job limits"),
+      tile(found.oldest_seconds ? duration(found.oldest_seconds) : "–", "oldest job age"),
+      tile(found.service_seconds ? duration(found.service_seconds) : "–", "average run time"),
+      tile(number(found.workers), "workers", "#/workers"),
     ),
-    past
-      ? charts(past, span)
-      : h("p", { class: "soft" }, "Only of the first hundred queues it is remembered how they were."),
+    series
+      ? charts(series, span)
+      : h("p", { class: "soft" }, "History is recorded only for the first 100 queues."),
     h(
       "p",
       {},
-      h("a", { href: jobs("retries") }, "Jobs that wait after a failure"),
+      h("a", { href: jobs("retries") }, "Retrying jobs"),
       " · ",
       h("a", { href: jobs("dead") }, "Dead jobs"),
     ),
   ];
 }
 
-function charts(past, { seconds: span }) {
-  const times = past.at.map(Date.parse);
+function charts(series, { seconds: span }) {
+  const times = series.at.map(Date.parse);
   return h(
     "div",
     { class: "charts" },
@@ -100,8 +100,8 @@ function charts(past, { seconds: span }) {
       span,
       format: short,
       lines: [
-        { name: "ready", values: past.ready, area: true },
-        { name: "running", values: past.leased },
+        { name: "ready", values: series.ready, area: true },
+        { name: "running", values: series.leased },
       ],
     }),
     chart({
@@ -110,9 +110,9 @@ function charts(past, { seconds: span }) {
       span,
       format: short,
       lines: [
-        { name: "pushed", values: past.pushed },
-        { name: "done", values: past.done, area: true },
-        { name: "failed", values: past.failed },
+        { name: "pushed", values: series.pushed },
+        { name: "done", values: series.done, area: true },
+        { name: "failed", values: series.failed },
       ],
     }),
     chart({
@@ -122,8 +122,8 @@ function charts(past, { seconds: span }) {
       format: duration,
       scale: logarithmic,
       lines: [
-        { name: "waiting", values: past.wait, area: true },
-        { name: "running", values: past.service },
+        { name: "waiting", values: series.wait, area: true },
+        { name: "running", values: series.service },
       ],
     }),
   );
@@ -138,7 +138,7 @@ function badges(queue) {
 }
 
 function limitText(limit) {
-  return [limit.concurrency && `${limit.concurrency} at once`, limit.rate && `${limit.rate} in ${duration(limit.per)}`]
+  return [limit.concurrency && `${limit.concurrency} running max`, limit.rate && `${limit.rate} in ${duration(limit.per)}`]
     .filter(Boolean)
     .join(", ");
 }
@@ -146,24 +146,24 @@ function limitText(limit) {
 function pause(queue) {
   const at = ["queues", queue.name, "pause"];
   return queue.paused
-    ? h("button", { onclick: () => act(() => remove(at), `${queue.name} goes on.`) }, "Resume")
+    ? h("button", { onclick: () => act(() => remove(at), `${queue.name} was resumed.`) }, "Resume")
     : h("button", { onclick: () => act(() => put(at), `${queue.name} is paused.`) }, "Pause");
 }
 
 function limit(queue) {
   openDialog({
-    title: `How many jobs of ${queue.name} may run?`,
+    title: `Limit queue ${queue.name}`,
     fields: [
       {
         name: "concurrency",
-        label: "At the same time",
+        label: "Maximum running jobs",
         type: "number",
         min: 1,
         value: queue.limit?.concurrency ?? "",
-        hint: "Empty: as many as there are workers.",
+        hint: "Leave empty for no limit.",
       },
-      { name: "rate", label: "Starting", type: "number", min: 1, value: queue.limit?.rate ?? "" },
-      { name: "per", label: "within seconds", type: "number", min: 0.001, step: "any", value: queue.limit?.per ?? 1 },
+      { name: "rate", label: "Maximum starts per window", type: "number", min: 1, value: queue.limit?.rate ?? "" },
+      { name: "per", label: "Window (s)", type: "number", min: 0.001, step: "any", value: queue.limit?.per ?? 1 },
     ],
     action: "Set",
     run: async ({ concurrency, rate, per }) => {
@@ -182,11 +182,11 @@ function drop(queue) {
     title: `Remove ${queue.name}?`,
     danger: true,
     action: "Remove",
-    text: `${number(queue.ready + queue.delayed + queue.held_back)} jobs that wait in it are gone for good. Those that run go on.`,
+    text: `${number(queue.ready + queue.delayed + queue.held_back)} waiting jobs will be permanently deleted. Running jobs are not affected.`,
     run: async () => {
       await remove(["queues", queue.name]);
       location.hash = "#/queues";
-      return `${queue.name} is gone.`;
+      return `${queue.name} was removed.`;
     },
   });
 }
@@ -196,6 +196,6 @@ const empty = () =>
     "section",
     { class: "card empty" },
     h("h2", {}, "No queue yet"),
-    h("p", {}, "A queue is there as soon as a job is:"),
+    h("p", {}, "A queue is created when its first job is enqueued:"),
     h("pre", {}, `curl --json '{"jobtype":"hello","args":["world"]}' ${location.origin}/jobs`),
   );

@@ -1,4 +1,4 @@
-// Schedules: jobs that come by the clock.
+// The page that lists and edits periodic job schedules.
 
 import { get, post, put, remove } from "./api.js";
 import { act, openDialog } from "./dialog.js";
@@ -11,9 +11,9 @@ export async function schedules() {
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Schedules"), h("button", { onclick: () => edit() }, "New schedule…")),
     found.length === 0
-      ? h("p", { class: "card empty" }, "No job comes by the clock.")
+      ? h("p", { class: "card empty" }, "No schedules yet.")
       : table(
-          ["Schedule", "Comes", "Next", "Job", ""],
+          ["Schedule", "Runs", "Next", "Job", ""],
           found.map((schedule) => ({
             key: schedule.name,
             cells: [
@@ -37,7 +37,7 @@ function buttons(schedule) {
     { class: "buttons" },
     h("button", { onclick: () => act(async () => `Pushed as ${(await post([...at, "run"])).jid}.`) }, "Run now"),
     schedule.paused
-      ? h("button", { onclick: () => act(() => remove([...at, "pause"]), `${schedule.name} goes on.`) }, "Resume")
+      ? h("button", { onclick: () => act(() => remove([...at, "pause"]), `${schedule.name} was resumed.`) }, "Resume")
       : h("button", { onclick: () => act(() => put([...at, "pause"]), `${schedule.name} is paused.`) }, "Pause"),
     h("button", { onclick: () => edit(schedule) }, "Edit…"),
     h(
@@ -49,8 +49,8 @@ function buttons(schedule) {
             title: `Remove ${schedule.name}?`,
             danger: true,
             action: "Remove",
-            text: "Its job comes no more.",
-            run: () => remove(at).then(() => `${schedule.name} is gone.`),
+            text: "The job will no longer be enqueued.",
+            run: () => remove(at).then(() => `${schedule.name} was removed.`),
           }),
       },
       "Remove…",
@@ -66,10 +66,10 @@ function edit(schedule) {
       ...(schedule ? [] : [{ name: "name", label: "Name", required: true }]),
       {
         name: "cron",
-        label: "Comes at",
+        label: "Cron expression or interval",
         required: true,
         value: schedule ? schedule.cron || schedule.every : "30 2 * * *",
-        hint: "Minute, hour, day, month, weekday; or a number: every so many seconds.",
+        hint: "Minute, hour, day, month, weekday; or an interval in seconds.",
       },
       {
         name: "tz",

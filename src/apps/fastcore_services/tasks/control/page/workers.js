@@ -1,4 +1,4 @@
-// Workers: who lives and what they have.
+// The page that lists workers and their running jobs.
 
 import { get, post } from "./api.js";
 import { act, openDialog } from "./dialog.js";
@@ -6,8 +6,8 @@ import { badge, h } from "./dom.js";
 import { bytes, moment } from "./format.js";
 import { table } from "./table.js";
 
-const JOBS = 5; // that are named of each
-const SAID = { running: "", quiet: "takes no more", terminate: "is to end" };
+const JOBS_SHOWN = 5; // Maximum number of job ids shown per worker.
+const STATE_LABELS = { running: "", quiet: "quiet", terminate: "terminating" };
 
 export async function workers() {
   const found = await get(["workers"]);
@@ -16,14 +16,14 @@ export async function workers() {
     found.length === 0
       ? h("p", { class: "card empty" }, "No worker is connected.")
       : table(
-          ["Worker", "Fetches from", "Has", "Memory", "Heard of", "Since", ""],
+          ["Worker", "Queues", "Jobs", "Memory", "Last seen", "Started", ""],
           found.map((worker) => ({
             key: worker.wid,
             cells: [
               [
                 h("b", {}, worker.wid),
-                worker.connections === 0 && badge("away", "warn"),
-                SAID[worker.state] && badge(SAID[worker.state], "warn"),
+                worker.connections === 0 && badge("disconnected", "warn"),
+                STATE_LABELS[worker.state] && badge(STATE_LABELS[worker.state], "warn"),
                 h(
                   "small",
                   { class: "soft" },
@@ -34,16 +34,16 @@ export async function workers() {
               ],
               worker.queues.join(", ") || "–",
               worker.jobs.length === 0
-                ? "nothing"
+                ? "idle"
                 : h(
                     "div",
                     {},
                     worker.jobs
-                      .slice(0, JOBS)
+                      .slice(0, JOBS_SHOWN)
                       .map((jid) =>
                         h("a", { class: "job", href: "#/job/" + encodeURIComponent(jid) }, jid.slice(0, 12)),
                       ),
-                    worker.jobs.length > JOBS && `and ${worker.jobs.length - JOBS} more`,
+                    worker.jobs.length > JOBS_SHOWN && `and ${worker.jobs.length - JOBS_SHOWN} more`,
                   ),
               worker.rss_kb ? bytes(worker.rss_kb) : "–",
               moment(worker.seen),
@@ -56,12 +56,12 @@ export async function workers() {
 }
 
 function buttons(worker) {
-  const tell = (state, text) => post(["workers", worker.wid, state]).then(() => text);
+  const signal = (state, text) => post(["workers", worker.wid, state]).then(() => text);
   return h(
     "div",
     { class: "buttons" },
     worker.state === "running" &&
-      h("button", { onclick: () => act(() => tell("quiet", `${worker.wid} finishes what it has.`)) }, "Quiet"),
+      h("button", { onclick: () => act(() => signal("quiet", `${worker.wid} will stop fetching.`)) }, "Quiet"),
     worker.state !== "terminate" &&
       h(
         "button",
@@ -69,14 +69,14 @@ function buttons(worker) {
           class: "danger",
           onclick: () =>
             openDialog({
-              title: `End ${worker.wid}?`,
+              title: `Terminate ${worker.wid}?`,
               danger: true,
-              action: "End it",
-              text: "It is told with its next beat. What it does not finish in time is given to others.",
-              run: () => tell("terminate", `${worker.wid} is told to end.`),
+              action: "Terminate",
+              text: "The worker is signalled with its next heartbeat. Unfinished jobs will be requeued.",
+              run: () => signal("terminate", `${worker.wid} will terminate.`),
             }),
         },
-        "End…",
+        "Terminate…",
       ),
   );
 }

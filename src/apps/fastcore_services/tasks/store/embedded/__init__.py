@@ -1,3 +1,3 @@
-"""Jobs in a directory of one broker: an ordered store on the disk, and where each waiting job is in memory."""
+"""The single-broker job store: an LSM tree on disk and an in-memory index of waiting jobs."""
 
 from fastcore_services.tasks.store.embedded.store import EmbeddedStore as EmbeddedStore

@@ -1,23 +1,23 @@
-"""What is on the disk: keyspaces of one `fastcore.lsm.Store`, and the shape of their values.
+"""The on-disk layout: the keyspaces of one `fastcore.lsm.Store` and their record types.
 
 | keyspace | key | value |
 |---|---|---|
 | jobs | jid | Job |
 | leases | jid | Lease |
 | dead | time of death, 8 bytes; jid | |
-| unique | likeness | jid |
+| unique | uniqueness key | jid |
 | receipts | jid | Receipt |
 | idempotency | Idempotency-Key | its record |
 | tracks | jid | Tracked |
 | steps | jid of a workflow step that is not enqueued yet | JOB_PARENT and a jid, or BATCH_PARENT and a bid |
 | groups | bid | Group |
-| results | bid, 0, the member's place, 4 bytes | its result |
+| results | bid, 0, the member's position, 4 bytes | its result |
 | schedules | name | Schedule |
 | queues | name | QueueSettings |
 | starts | "key:" and key of a limit, or "queue:" and a queue's name | its Limit and Starts |
-| meta | "token" | the end of the numbers that are reserved |
+| meta | "token" | the highest reserved fencing token |
 
-Values are msgpack. What is only kept for a time expires in the store itself.
+Records are msgpack, except for schedules and results, which are JSON. Temporary records use the engine's TTLs.
 """
 
 from collections.abc import Callable, Iterator
@@ -35,7 +35,7 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts
 from fastcore_services.tasks.store.duplicates import Receipt
-from fastcore_services.tasks.store.interface import Refused, StoreFailed
+from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
 
 UNTIL_SYNC: Final = "memory"
 """The durability of all writes. The broker calls `Database.sync` before it replies, so that writes share a sync."""
@@ -44,7 +44,7 @@ JOB_PARENT, BATCH_PARENT = b"j", b"b"
 
 
 class Lease(Struct, array_like=True):
-    """A job that a worker has. Times are milliseconds since 1970."""
+    """A worker's lease on a job. Times are Unix milliseconds."""
 
     jid: str
     queue: str
@@ -54,22 +54,22 @@ class Lease(Struct, array_like=True):
     until: int
     linked: bool = False
     limit: str = ""
-    """Key of the limit it counts for."""
+    """Key of the limit that the job counts against, or empty."""
     cancelled: bool = False
-    doubtful: bool = False
-    """Its worker may never have heard of it."""
+    unconfirmed: bool = False
+    """Whether the fetch reply may have been lost before it reached the worker."""
 
 
 class Tracked(Struct, array_like=True):
-    """What is said of a job that is tracked."""
+    """The progress or final outcome of a tracked job."""
 
     updated: int
     state: str = ""
-    """Of one that has ended; empty: the job is there."""
+    """The final state, or empty while the job has not ended."""
     percent: int | None = None
     desc: str | None = None
     result: bytes = b""
-    """JSON."""
+    """The job's result, as JSON."""
     failure: bytes = b""
 
 
@@ -79,21 +79,21 @@ class QueueSettings(Struct, array_like=True):
 
 
 encode = msgspec.msgpack.Encoder().encode
-job_of = msgspec.msgpack.Decoder(Job).decode
-lease_of = msgspec.msgpack.Decoder(Lease).decode
-tracked_of = msgspec.msgpack.Decoder(Tracked).decode
-receipt_of = msgspec.msgpack.Decoder(Receipt).decode
-group_of = msgspec.msgpack.Decoder(Group).decode
-settings_of = msgspec.msgpack.Decoder(QueueSettings).decode
-started_of = msgspec.msgpack.Decoder(tuple[Limit, Starts]).decode
-schedule_of = msgspec.json.Decoder(Schedule).decode  # has a job's JSON in it
+decode_job = msgspec.msgpack.Decoder(Job).decode
+decode_lease = msgspec.msgpack.Decoder(Lease).decode
+decode_tracked = msgspec.msgpack.Decoder(Tracked).decode
+decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
+decode_group = msgspec.msgpack.Decoder(Group).decode
+decode_settings = msgspec.msgpack.Decoder(QueueSettings).decode
+decode_starts = msgspec.msgpack.Decoder(tuple[Limit, Starts]).decode
+decode_schedule = msgspec.json.Decoder(Schedule).decode  # Schedules use JSON because they embed a job's raw JSON.
 
 
 class Database:
-    """Raises `fastcore.lsm.StoreError` when it cannot be opened, which names the directory."""
+    """The keyspaces of a data directory. The constructor raises `fastcore.lsm.StoreError` if it cannot be opened."""
 
-    def __init__(self, where: "str | PathLike[str] | Disk", clock: Callable[[], float], segment_bytes: int):
-        self.store = lsm.Store(where, clock=clock, segment_bytes=segment_bytes)
+    def __init__(self, location: "str | PathLike[str] | Disk", clock: Callable[[], float], segment_bytes: int):
+        self.store = lsm.Store(location, clock=clock, segment_bytes=segment_bytes)
         space = self.store.keyspace
         self.jobs, self.leases, self.dead, self.unique = space("jobs"), space("leases"), space("dead"), space("unique")
         self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")
@@ -111,21 +111,21 @@ class Database:
 
     @contextmanager
     def errors(self) -> Iterator[None]:
-        """Raises Refused when the disk is full, StoreFailed when it failed."""
+        """Translate a full disk into RejectedError, and other storage errors into StoreUnavailableError."""
         try:
             yield
         except lsm.DiskFullError as error:
-            raise Refused("FULL", f"the disk is full: {error}") from error
+            raise RejectedError("FULL", f"the disk is full: {error}") from error
         except lsm.StoreError as error:
-            raise StoreFailed(str(error)) from error
+            raise StoreUnavailableError(str(error)) from error
 
     def write(self, batch: lsm.WriteBatch, urgent: bool = False) -> None:
-        """All of it or nothing. urgent: also when the disk is full, for as long as its reserve lasts."""
+        """Write a batch atomically. An `urgent` batch may use the reserved space when the disk is full."""
         with self.errors():
             self.store.write(batch, durability=UNTIL_SYNC, urgent=urgent)
 
     def put(self, space: lsm.Keyspace, key: bytes, value: bytes, ttl: float | None = None) -> None:
-        """One small thing; urgent."""
+        """Write one small record, using the reserved space if the disk is full."""
         batch = space.write_batch()
         batch.put(key, value, ttl=ttl)
         self.write(batch, urgent=True)
@@ -135,8 +135,8 @@ class Database:
             space.delete(key, durability=UNTIL_SYNC)
 
     @contextmanager
-    def together(self) -> Iterator[None]:
-        """What is written inside takes one sync, unless somebody waits for it before."""
+    def group_commit(self) -> Iterator[None]:
+        """Make all writes in this context share one sync, unless a sync is requested earlier."""
         with self.errors():
             self.store.hold()
             try:
@@ -149,7 +149,7 @@ class Database:
             self.store.sync()
 
     def clear(self) -> None:
-        """Every job, what is known of them, and what was said of queues."""
+        """Delete all records except schedules and metadata."""
         batch = self.batch()
         kept = (self.schedules, self.meta)
         for name in self.store.keyspaces():
@@ -158,5 +158,5 @@ class Database:
         self.write(batch)
 
 
-def to_store(schedule: Schedule) -> bytes:
+def encode_schedule(schedule: Schedule) -> bytes:
     return msgspec.json.encode(schedule)

@@ -1,7 +1,7 @@
-"""Plain jobs on their way from a producer's text into the store and the index, without an object of Python's for each.
+"""The fast path for pushes, which parses, stores and indexes simple jobs without creating Python objects for them.
 
-Nearly all jobs are plain (fc/proto/jobtext.h says which). A thousand in one PUSHB cost a third of what they cost by way of
-`core.job.read_job` and `Turn`, which take all others, and say what is wrong with a text.
+fc/proto/jobtext.h defines which jobs qualify; nearly all do. A PUSHB of 1,000 jobs costs a third as much as with
+`core.job.read_job` and `Transaction`, which handle all other jobs and report errors.
 """
 
 cimport cython
@@ -47,14 +47,14 @@ cdef extern from "fc/proto/jobtext.h" nogil:
 
 @cython.final
 cdef class Intake:
-    """Takes jobs into one keyspace and one index. Texts are UTF-8, which the caller has made sure of."""
+    """Enqueues simple jobs into one keyspace and one index. Callers must pass valid UTF-8."""
 
     cdef Writer jobs
     cdef JobIndex ready
     cdef fc_jobtext *found
-    cdef size_t room, n
+    cdef size_t capacity, n
     cdef char *packed
-    cdef size_t packed_room
+    cdef size_t packed_capacity
 
     def __init__(self, Writer jobs not None, JobIndex ready not None):
         self.jobs = jobs
@@ -65,78 +65,86 @@ cdef class Intake:
         free(self.packed)
 
     def push(self, list texts not None, uint64_t now):
-        """Each text one job: how many came into each queue, and the places in the list of those that are not plain. None:
-        nothing was done."""
+        """Enqueue one job per JSON text.
+
+        Returns:
+            The number of jobs added per queue, and the indexes of the texts that need the slow path. None if nothing
+            was enqueued and all texts need the slow path.
+        """
         cdef const char *p
         cdef const char *end
         cdef bytes text
-        cdef list others = []
-        cdef Py_ssize_t place
+        cdef list slow_path = []
+        cdef Py_ssize_t index
         self.n = 0
-        for place in range(len(texts)):
-            text = texts[place]
+        for index in range(len(texts)):
+            text = texts[index]
             p = PyBytes_AS_STRING(text)
             end = p + PyBytes_GET_SIZE(text)
             p = self.read(fc_json_blanks(p, end), end)
             if p == NULL:
-                others.append(place)
+                slow_path.append(index)
             elif fc_json_blanks(p, end) != end:
                 self.n -= 1
-                others.append(place)
-        cdef dict came = self.take(now)
-        return None if came is None else (came, others)
+                slow_path.append(index)
+        cdef dict added = self.enqueue(now)
+        return None if added is None else (added, slow_path)
 
-    def push_array(self, bytes text not None, uint64_t now, size_t most):
-        """An array of jobs: how many came into each queue, and those that are not plain, each with its place in the array.
-        None: it is no array, or there are more than `most`, and nothing was done."""
+    def push_array(self, bytes text not None, uint64_t now, size_t max_jobs):
+        """Enqueue a JSON array of jobs.
+
+        Returns:
+            The number of jobs added per queue, and (index, JSON) for each job that needs the slow path. None if nothing
+            was enqueued, because the array is malformed, exceeds `max_jobs` or has an id that may be in use.
+        """
         cdef const char *p = PyBytes_AS_STRING(text)
         cdef const char *end = p + PyBytes_GET_SIZE(text)
         cdef const char *next
         cdef fc_slice other
-        cdef list others = []
-        cdef size_t place = 0
+        cdef list slow_path = []
+        cdef size_t index = 0
         self.n = 0
         p = fc_json_blanks(p, end)
         if p == end or p[0] != c"[":
             return None
         p = fc_json_blanks(p + 1, end)
-        while p != end and (place > 0 or p[0] != c"]"):
+        while p != end and (index > 0 or p[0] != c"]"):
             next = self.read(p, end)
             if next == NULL:
                 next = fc_json_value(p, end, &other)
                 if next == NULL:
                     return None
-                others.append((place, PyBytes_FromStringAndSize(other.p, other.n)))
-            place += 1
+                slow_path.append((index, PyBytes_FromStringAndSize(other.p, other.n)))
+            index += 1
             p = fc_json_blanks(next, end)
             if p == end or p[0] != c",":
                 break
             p = fc_json_blanks(p + 1, end)
-        if p == end or p[0] != c"]" or fc_json_blanks(p + 1, end) != end or place > most:
+        if p == end or p[0] != c"]" or fc_json_blanks(p + 1, end) != end or index > max_jobs:
             return None
-        cdef dict came = self.take(now)
-        return None if came is None else (came, others)
+        cdef dict added = self.enqueue(now)
+        return None if added is None else (added, slow_path)
 
     cdef const char *read(self, const char *p, const char *end) noexcept:
-        """Adds a job to those that are to be taken. NULL: it is not plain, or there is no memory to note it."""
-        cdef void *more
-        if self.n == self.room:
-            more = realloc(self.found, (self.room * 2 + 16) * sizeof(fc_jobtext))
-            if more == NULL:
+        """Parse and buffer one job, and return its end. Return NULL if it needs the slow path or memory runs out."""
+        cdef void *resized
+        if self.n == self.capacity:
+            resized = realloc(self.found, (self.capacity * 2 + 16) * sizeof(fc_jobtext))
+            if resized == NULL:
                 return NULL
-            self.found = <fc_jobtext *>more
-            self.room = self.room * 2 + 16
+            self.found = <fc_jobtext *>resized
+            self.capacity = self.capacity * 2 + 16
         p = fc_jobtext_read(p, end, &self.found[self.n])
         if p != NULL:
             self.n += 1
         return p
 
-    cdef dict take(self, uint64_t now):
+    cdef dict enqueue(self, uint64_t now):
         """Store and index the jobs that were read. Return None, having done nothing, if an id may be in use."""
         cdef fc_read r
         cdef fc_value v
         cdef size_t i
-        cdef int there = 0
+        cdef int status = 0
         cdef WriteBatch batch
         if self.n == 0:
             return {}
@@ -147,34 +155,34 @@ cdef class Intake:
             return None
         try:
             for i in range(self.n):
-                there = fc_read_get(&r, self.found[i].jid, True, &v)
-                if there > 0:
+                status = fc_read_get(&r, self.found[i].jid, True, &v)
+                if status > 0:
                     fc_value_release(&v)
-                if there != 0:
+                if status != 0:
                     return None
                 self.put(batch, &self.found[i], now)
         finally:
             fc_read_end(&r)
         batch.write()
-        return self.wait(self.n, now)
+        return self.add_to_index(self.n, now)
 
     cdef int put(self, WriteBatch batch, const fc_jobtext *job, uint64_t now) except -1:
-        cdef size_t most = fc_jobtext_packed_max(job)
-        cdef void *more
+        cdef size_t max_size = fc_jobtext_packed_max(job)
+        cdef void *resized
         cdef fc_slice value
-        if most > self.packed_room:
-            more = realloc(self.packed, most)
-            if more == NULL:
+        if max_size > self.packed_capacity:
+            resized = realloc(self.packed, max_size)
+            if resized == NULL:
                 raise MemoryError
-            self.packed = <char *>more
-            self.packed_room = most
+            self.packed = <char *>resized
+            self.packed_capacity = max_size
         value.p = self.packed
         value.n = fc_jobtext_pack(job, now, self.packed)
         fc_batch_put(&batch.c, self.jobs.id, job.jid, value, 0)
         return batch.check()
 
-    cdef dict wait(self, size_t n, uint64_t now):
-        cdef dict came = {}
+    cdef dict add_to_index(self, size_t n, uint64_t now):
+        cdef dict added = {}
         cdef fc_jobtext *job
         cdef fc_job_id id
         cdef size_t i, run = 0
@@ -188,9 +196,9 @@ cdef class Intake:
         id.number = 0
         for i in range(n):
             job = &self.found[i]
-            if queue is None or not same(job.queue, last):
+            if queue is None or not slices_equal(job.queue, last):
                 if run:
-                    came[queue] = came.get(queue, 0) + run
+                    added[queue] = added.get(queue, 0) + run
                     run = 0
                 queue = PyUnicode_DecodeUTF8(job.queue.p, <Py_ssize_t>job.queue.n, NULL)
                 number = self.ready.need_queue(queue)
@@ -202,8 +210,8 @@ cdef class Intake:
                 self.ready.fail(error, queue)
             run += 1
         if run:
-            came[queue] = came.get(queue, 0) + run
-        return came
+            added[queue] = added.get(queue, 0) + run
+        return added
 
 
 cdef bint has_repeated_id(const fc_jobtext *jobs, size_t n) except -1:
@@ -219,7 +227,7 @@ cdef bint has_repeated_id(const fc_jobtext *jobs, size_t n) except -1:
         raise MemoryError
     for i in range(n):
         slot = fc_hash(&key, jobs[i].jid.p, jobs[i].jid.n) & (size - 1)
-        while table[slot] != NULL and not same(table[slot][0], jobs[i].jid):
+        while table[slot] != NULL and not slices_equal(table[slot][0], jobs[i].jid):
             slot = (slot + 1) & (size - 1)
         found = found or table[slot] != NULL
         table[slot] = &jobs[i].jid
@@ -227,5 +235,5 @@ cdef bint has_repeated_id(const fc_jobtext *jobs, size_t n) except -1:
     return found
 
 
-cdef inline bint same(fc_slice a, fc_slice b) noexcept:
+cdef inline bint slices_equal(fc_slice a, fc_slice b) noexcept:
     return a.n == b.n and memcmp(a.p, b.p, a.n) == 0

@@ -1,4 +1,4 @@
-"""What the broker has in memory, and how it comes back after a restart."""
+"""The embedded store's in-memory state, and its recovery at startup."""
 
 import contextlib
 import logging
@@ -8,48 +8,48 @@ from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Usage
-from fastcore_services.tasks.core.workers import Workers
-from fastcore_services.tasks.store.counters import Counts
+from fastcore_services.tasks.core.workers import WorkerRegistry
+from fastcore_services.tasks.store.counters import QueueCounters
 from fastcore_services.tasks.store.embedded.database import (
     Database,
     Lease,
     QueueSettings,
+    decode_job,
+    decode_lease,
+    decode_schedule,
+    decode_settings,
+    decode_starts,
     encode,
-    job_of,
-    lease_of,
-    schedule_of,
-    settings_of,
-    started_of,
 )
 from fastcore_services.tasks.store.embedded.expiry_counter import ExpiryCounter
-from fastcore_services.tasks.store.embedded.queue_index import ONE, Waiting
-from fastcore_services.tasks.store.interface import Refused, Rules, StoreFailed
+from fastcore_services.tasks.store.embedded.queue_index import SINGLE_QUEUE, QueueIndex
+from fastcore_services.tasks.store.interface import RejectedError, StoreRules, StoreUnavailableError
 
 TOKEN = b"token"
-TOKENS_AHEAD = 100_000  # reserved in the store at one time
+TOKEN_BLOCK = 100_000  # Number of fencing tokens reserved per disk write.
 CLOSED = b"closed"
-"""There when the last broker ended in order, so that every answer was sent."""
-DOUBTFUL_MS = 1000
-"""Of the leases before a crash: the answers to the last ones may not have been sent."""
+"""Metadata key that marks a clean shutdown, in which every reply was sent."""
+UNCONFIRMED_MS = 1000
+"""After a crash, leases granted within this time of the newest one may not have reached their workers."""
 
 log = logging.getLogger("fastcore.tasks")
 
 
-class Holdings:
-    """A job is in exactly one of `waiting`, `leases`, and the dead, of which there are `dead`."""
+class MemoryState:
+    """Indexes and counters of the store. Each job is in `waiting`, in `leases`, or counted in `dead`."""
 
-    def __init__(self, db: Database, rules: Rules, now: int):
+    def __init__(self, db: Database, rules: StoreRules, now: int):
         self.db, self.rules = db, rules
-        self.workers = Workers()
-        self.waiting = Waiting(self.job)
+        self.workers = WorkerRegistry()
+        self.waiting = QueueIndex(self.job)
         self.leases: dict[str, Lease] = {}
-        self.ends = JobIndex()
-        """Leases by when they are over. An index, for a heap would keep those that ended early behind a long one."""
+        self.lease_expiries = JobIndex()
+        """Leases by expiry time. Unlike a heap, the index can remove leases that end early."""
         self.schedules: dict[str, Schedule] = {}
         self.queues: dict[str, QueueSettings] = {}
         self.ended: set[str] = set()
-        """Tracked jobs, until somebody has looked."""
-        self.figures = Counts()
+        """Ids of tracked jobs that have ended, until the executor has woken their waiters."""
+        self.counters = QueueCounters()
         self.receipts = ExpiryCounter()
         """Counts receipts and idempotency records."""
         self.dead = 0
@@ -59,38 +59,38 @@ class Holdings:
     def _recover(self, now: int) -> None:
         db = self.db
         for key, value in db.queues.scan():
-            self.queues[key.decode()] = settings_of(value)
+            self.queues[key.decode()] = decode_settings(value)
         for key, value in db.schedules.scan():
-            self.schedules[key.decode()] = schedule_of(value)
+            self.schedules[key.decode()] = decode_schedule(value)
         for _, value in db.starts.scan(prefix=b"key:"):
-            self.waiting.remember(*started_of(value), now)
+            self.waiting.restore_starts(*decode_starts(value), now)
         for space in (db.receipts, db.idempotency):
             for key in space.scan(include_value=False):
                 if (entry := space.get_entry(key)) is not None and entry.expires is not None:
                     self.receipts.add(round(entry.expires * 1000), now)
         for key, value in db.leases.scan():
-            lease = lease_of(value)
+            lease = decode_lease(value)
             if key not in db.jobs:
                 self._remove_orphan(db.leases, key, lease.jid)
                 continue
-            self.take(lease)
+            self.add_lease(lease)
             worker = self.workers.recovered(lease.worker, self.rules.worker_timeout, now)
             worker.jobs.add(lease.jid)
             if lease.limit:
                 limit = self.job(lease.jid).options.limit
                 if limit is not None:
                     self.waiting.recovered(limit)
-        in_order = db.meta.get(CLOSED) is not None
+        clean_shutdown = db.meta.get(CLOSED) is not None
         newest = max((lease.claimed for lease in self.leases.values()), default=0)
         for lease in self.leases.values():
-            if lease.doubtful or (not in_order and lease.claimed > newest - DOUBTFUL_MS):
-                self.doubt(lease, now)
-        if in_order:
-            with contextlib.suppress(Refused):  # Even the reserve is used up, so no lease can be written either.
+            if lease.unconfirmed or (not clean_shutdown and lease.claimed > newest - UNCONFIRMED_MS):
+                self.mark_unconfirmed(lease, now)
+        if clean_shutdown:
+            with contextlib.suppress(RejectedError):  # Even the reserve is used up, so no lease can be written either.
                 db.delete(db.meta, CLOSED)
         leases, add = self.leases, self.waiting.add
         for _, value in db.jobs.scan(fill_cache=False):
-            job = job_of(value)
+            job = decode_job(value)
             if job.died:
                 self.dead += 1
             elif job.jid not in leases:
@@ -99,90 +99,93 @@ class Holdings:
             if key[8:] not in db.jobs:
                 self._remove_orphan(db.dead, key, key[8:].decode())
         for queue, settings in self.queues.items():
-            self.settle_queue(queue, settings)
+            self.apply_queue_settings(queue, settings)
 
     def _remove_orphan(self, space: lsm.Keyspace, key: bytes, jid: str) -> None:
         """Delete a reference to a job that `fastcore store repair` could not recover."""
         log.warning("job %s is missing from the store, probably after a repair; removing the reference to it", jid)
-        with contextlib.suppress(Refused):
+        with contextlib.suppress(RejectedError):
             self.db.delete(space, key)
 
-    def settle_queue(self, queue: str, settings: QueueSettings) -> None:
-        """As its settings say."""
+    def apply_queue_settings(self, queue: str, settings: QueueSettings) -> None:
+        """Apply a queue's pause flag and limit to the index."""
         self.queues[queue] = settings
         (self.waiting.ready.pause if settings.paused else self.waiting.ready.resume)(queue)
         running = sum(lease.queue == queue for lease in self.leases.values()) if settings.limit else 0
         started = self.db.starts.get(b"queue:" + queue.encode())
-        self.waiting.limit_queue(queue, settings.limit, Usage(running, started_of(started)[1] if started else []))
+        self.waiting.limit_queue(queue, settings.limit, Usage(running, decode_starts(started)[1] if started else []))
 
-    def forget_queue(self, queue: str) -> None:
-        """One without jobs that wait."""
+    def remove_queue(self, queue: str) -> None:
+        """Remove a queue that has no waiting jobs."""
         self.queues.pop(queue, None)
         self.waiting.limit_queue(queue, None, Usage())
         self.waiting.ready.drop(queue)
 
     def job(self, jid: str) -> Job:
-        """One that is known to be there."""
+        """Load a job that must exist. Raises StoreUnavailableError if it is missing."""
         job = self.find(jid)
         if job is None:
-            raise StoreFailed(f"job {jid!r} is known and not in the store")
+            raise StoreUnavailableError(f"job {jid!r} is in the index but missing from the store")
         return job
 
     def find(self, jid: str) -> Job | None:
+        """Load a job from disk, or return None if it does not exist."""
         packed = self.db.jobs.get(jid.encode())
-        return None if packed is None else job_of(packed)
+        return None if packed is None else decode_job(packed)
 
-    def has_room_for_receipt(self, now: int) -> bool:
+    def can_add_receipt(self, now: int) -> bool:
         return self.receipts.count(now) < self.rules.receipts_max
 
-    def take(self, lease: Lease) -> None:
+    def add_lease(self, lease: Lease) -> None:
         self.leases[lease.jid] = lease
-        self.ends.add(lease.jid, ONE, 0, lease.until)
+        self.lease_expiries.add(lease.jid, SINGLE_QUEUE, 0, lease.until)
 
-    def doubt(self, lease: Lease, now: int) -> None:
-        """An answer was lost. Unless it is heard of within the time that a worker may be silent, it is over."""
-        self._keep_doubt(lease, True)
-        self.ends.move(lease.jid, run_at=min(lease.until, now + self.rules.worker_timeout))
+    def mark_unconfirmed(self, lease: Lease, now: int) -> None:
+        """Mark a lease as possibly undelivered. It expires after the worker timeout unless the worker confirms it."""
+        self._set_unconfirmed(lease, True)
+        self.lease_expiries.move(lease.jid, run_at=min(lease.until, now + self.rules.worker_timeout))
 
-    def trust(self, lease: Lease) -> None:
-        """Its worker has it."""
-        if lease.doubtful:
-            self._keep_doubt(lease, False)
-            self.ends.move(lease.jid, run_at=lease.until)
+    def confirm(self, lease: Lease) -> None:
+        """Record that the worker received the job, and restore the lease's full duration."""
+        if lease.unconfirmed:
+            self._set_unconfirmed(lease, False)
+            self.lease_expiries.move(lease.jid, run_at=lease.until)
 
-    def _keep_doubt(self, lease: Lease, doubtful: bool) -> None:
-        if lease.doubtful != doubtful:
-            lease.doubtful = doubtful
-            with contextlib.suppress(Refused):  # a full disk: it matters only to the next broker
+    def _set_unconfirmed(self, lease: Lease, unconfirmed: bool) -> None:
+        if lease.unconfirmed != unconfirmed:
+            lease.unconfirmed = unconfirmed
+            # A full disk is tolerable, because the stored flag matters only after a restart.
+            with contextlib.suppress(RejectedError):
                 self.db.put(self.db.leases, lease.jid.encode(), encode(lease))
 
-    def give_up(self, lease: Lease, now: int) -> None:
+    def remove_lease(self, lease: Lease, now: int) -> None:
+        """Remove a lease from all indexes and release its concurrency permits."""
         del self.leases[lease.jid]
-        self.ends.remove(lease.jid)
+        self.lease_expiries.remove(lease.jid)
         if (worker := self.workers.by_wid.get(lease.worker)) is not None:
             worker.jobs.discard(lease.jid)
             worker.cancelled.discard(lease.jid)
         self.waiting.ended(lease.queue, lease.limit, now)
 
-    def need_tokens(self, n: int) -> None:
-        """Before jobs are taken out of `waiting`: then nothing can go wrong any more."""
+    def reserve_tokens(self, n: int) -> None:
+        """Reserve `n` fencing tokens. This can fail, so call it before removing jobs from `waiting`."""
         if self._token + n > self._tokens_end:
-            end = self._tokens_end + n + TOKENS_AHEAD
+            end = self._tokens_end + n + TOKEN_BLOCK
             self.db.put(self.db.meta, TOKEN, end.to_bytes(8, "big"))
             self._tokens_end = end
 
     def next_token(self) -> int:
-        """One of those that were needed."""
+        """Return the next reserved fencing token."""
         self._token += 1
         return self._token
 
     def clear(self) -> None:
-        """Every job is gone, and what was said of queues; workers and schedules stay."""
+        """Remove all jobs and queue settings. Workers and schedules are kept."""
         self.queues.clear()
         self.waiting.queue_limits.clear()
         self.waiting.clear()
         self.leases.clear()
-        self.ends.clear()
+        self.lease_expiries.clear()
         self.receipts = ExpiryCounter()
         self.dead = 0
         for worker in self.workers.by_wid.values():

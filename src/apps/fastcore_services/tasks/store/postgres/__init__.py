@@ -1,8 +1,8 @@
-"""Jobs in a PostgreSQL database that many brokers share.
+"""The PostgreSQL job store, which many brokers can share.
 
-What there is and what is done with it in one go lies in `migrations`; what is decided, in Python. Each change is one
-call and says what it was decided on (`changes`): when that has changed meanwhile, nothing happens, and it is decided
-anew.
+Tables and stored functions are in `migrations/`, and the decision logic is in Python. Concurrency control is
+optimistic: each change carries its preconditions (see `changes.py`), and the caller rereads and retries if they no
+longer hold.
 """
 
 from fastcore_services.tasks.store.postgres.store import PostgresStore as PostgresStore

@@ -1,4 +1,4 @@
-"""What operators see, and what they change by hand."""
+"""Administrative queries and operations of the PostgreSQL store."""
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
@@ -7,103 +7,105 @@ from typing import Any
 import msgspec
 
 from fastcore_services.tasks.core.job import Job, check_queue_names
-from fastcore_services.tasks.core.limits import Limit, opens_at
+from fastcore_services.tasks.core.limits import Limit, next_available_at
 from fastcore_services.tasks.core.retry import Random
-from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.store.counters import Counts
-from fastcore_services.tasks.store.interface import STATES, Filter, Page, QueueFigures, Rules, State, Track
-from fastcore_services.tasks.store.postgres.committer import GROUP_COLUMNS, Turns, group_of
-from fastcore_services.tasks.store.postgres.job_counts import Census, Number
+from fastcore_services.tasks.store.counters import QueueCounters
+from fastcore_services.tasks.store.interface import STATES, Filter, Page, QueueStats, State, StoreRules, Track
+from fastcore_services.tasks.store.postgres.committer import GROUP_COLUMNS, Committer, decode_group
+from fastcore_services.tasks.store.postgres.job_counts import JobCounts, LaneCount
 from fastcore_services.tasks.store.postgres.lanes import Lanes
-from fastcore_services.tasks.store.postgres.limits import Account, Limits
+from fastcore_services.tasks.store.postgres.limits import Limits, LimitState
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pagination import WIDTH, page
-from fastcore_services.tasks.store.postgres.pool import Connections, Missed
+from fastcore_services.tasks.store.postgres.pagination import COLUMN_COUNT, page
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import (
     CANCELLED,
     COLUMNS,
     DEAD,
-    Found,
-    Lookup,
-    found,
-    job_of,
+    JobLookup,
+    JobRow,
+    decode_job,
+    decode_row,
     limit_name,
 )
 from fastcore_services.tasks.store.postgres.sessions import Sessions
-from fastcore_services.tasks.store.postgres.transaction import Turn
+from fastcore_services.tasks.store.postgres.transaction import Transaction
 
-AT_ONCE = 200  # jobs that are dropped in one go: each may have a megabyte
-NOBODY = Number(0, 0, None)
+CHUNK_SIZE = 200  # Number of jobs deleted per transaction. Each can be a megabyte.
+EMPTY_COUNT = LaneCount(0, 0, None)
 
-_track_of = msgspec.json.Decoder(Track).decode
+_decode_track = msgspec.json.Decoder(Track).decode
 
 
-class Browsing:
+class AdminMixin:
+    """Implements the administrative methods of `JobStore` for `PostgresStore`."""
+
     def __init__(
         self,
-        db: Connections,
+        db: ConnectionPool,
         membership: Membership,
-        rules: Rules,
-        dice: Random,
+        rules: StoreRules,
+        rng: Random,
         clock: Callable[[], int],
         timer: Callable[[], float],
-        ring: Callable[[list[tuple[int, int]], list[str]], None],
+        notify: Callable[[list[tuple[int, int]], list[str]], None],
     ):
         self._db, self._membership, self._clock = db, membership, clock
         self._lanes = Lanes(db)
         self._limits = Limits(db, self._lanes)
-        self._census = Census(db, timer)
-        self._turns = Turns(db, self._lanes, self._limits, self._census, rules, dice, ring)
-        self._lookup = Lookup(db)
+        self._job_counts = JobCounts(db, timer)
+        self._committer = Committer(db, self._lanes, self._limits, self._job_counts, rules, rng, notify)
+        self._lookup = JobLookup(db)
         self._sessions = Sessions(db, membership)
-        self.figures = Counts()
+        self.counters = QueueCounters()
         self._removed: set[str] = set()
-        """Queues that are not listed until they are used again. Their lanes stay, for brokers go by their numbers."""
+        """Deleted queues, hidden until they are used again. Their lanes remain, because brokers cache lane ids."""
 
-    # --- figures ---
+    # --- statistics ---
 
     def counts(self, now: int) -> dict[State, int]:
-        numbers = self._census.take(now)
+        counts = self._job_counts.get(now)
 
-        def total(state: str) -> Number:
-            its = [number for (one, _), number in numbers.items() if one == state]
-            return Number(sum(number.due for number in its), sum(number.later for number in its), None)
+        def total(state: str) -> LaneCount:
+            matching = [count for (row_state, _), count in counts.items() if row_state == state]
+            return LaneCount(sum(count.due for count in matching), sum(count.delayed for count in matching), None)
 
-        waiting, parked, retries = total("w"), total("p"), total("r").later
-        delayed = waiting.later + parked.later - retries
+        waiting, parked, retries = total("w"), total("p"), total("r").delayed
+        delayed = waiting.delayed + parked.delayed - retries
         return dict(
             zip(STATES, (waiting.due + parked.due, delayed, retries, total("l").due, total("d").due), strict=True)
         )
 
-    def queues(self, now: int) -> list[QueueFigures]:
+    def queues(self, now: int) -> list[QueueStats]:
         self._lanes.refresh()
-        found = [self._figures_of(name, self._census.take(now)) for name in self._lanes.names()]
+        found = [self._queue_stats(name, self._job_counts.get(now)) for name in self._lanes.names()]
         self._removed -= {queue.name for queue in found if _is_used(queue)}
         return [queue for queue in found if queue.name not in self._removed]
 
-    def _figures_of(self, name: str, numbers: dict[tuple[str, int], Number]) -> QueueFigures:
-        figures = self.figures
-        told = QueueFigures(
+    def _queue_stats(self, name: str, counts: dict[tuple[str, int], LaneCount]) -> QueueStats:
+        counters = self.counters
+        stats = QueueStats(
             name=name,
             paused=name in self._lanes.paused,
             limit=self._lanes.limits.get(name),
-            pushed=figures.pushed[name],
-            done=figures.done[name],
-            failed=figures.failed[name],
-            lost=figures.lost[name],
-            service_seconds=figures.service_seconds.get(name, 0.0),
+            pushed=counters.pushed[name],
+            done=counters.done[name],
+            failed=counters.failed[name],
+            lost=counters.lost[name],
+            service_seconds=counters.service_seconds.get(name, 0.0),
         )
         for lane in self._lanes.of_queue(name):
-            waiting = numbers.get(("w", lane.id), NOBODY)
-            parked = numbers.get(("p", lane.id), NOBODY)
-            told.ready += waiting.due
-            told.delayed += waiting.later
-            told.held_back += parked.due + parked.later
-            told.leased += numbers.get(("l", lane.id), NOBODY).due
+            waiting = counts.get(("w", lane.id), EMPTY_COUNT)
+            parked = counts.get(("p", lane.id), EMPTY_COUNT)
+            stats.ready += waiting.due
+            stats.delayed += waiting.delayed
+            stats.held_back += parked.due + parked.delayed
+            stats.leased += counts.get(("l", lane.id), EMPTY_COUNT).due
             if waiting.due and waiting.oldest is not None:
-                told.oldest = waiting.oldest if told.oldest is None else min(told.oldest, waiting.oldest)
-        return told
+                stats.oldest = waiting.oldest if stats.oldest is None else min(stats.oldest, waiting.oldest)
+        return stats
 
     # --- workers ---
 
@@ -127,34 +129,34 @@ class Browsing:
         row = self._lookup.one(jid)
         return None if row is None else row.job
 
-    def jobs(self, state: State, chosen: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
+    def jobs(self, state: State, job_filter: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
         self._lanes.refresh()
-        return page(self._db, self._lanes, state, chosen, now, after, limit)
+        return page(self._db, self._lanes, state, job_filter, now, after, limit)
 
     def requeue(self, jid: str, now: int) -> bool:
-        return self._change(jid, now, Turn.requeue)
+        return self._change_job(jid, now, Transaction.requeue)
 
     def kill(self, jid: str, now: int) -> bool:
-        return self._change(jid, now, lambda turn, row: None if row.job.died else turn.bury(row))
+        return self._change_job(jid, now, lambda txn, row: None if row.job.died else txn.dead_letter(row))
 
     def discard(self, jid: str, now: int) -> bool:
-        return self._change(jid, now, lambda turn, row: turn.drop(row, "cancelled"))
+        return self._change_job(jid, now, lambda txn, row: txn.drop(row, "cancelled"))
 
-    def _change(self, jid: str, now: int, change: Callable[[Turn, Found], None]) -> bool:
-        """One that waits or is dead; False: there is none."""
+    def _change_job(self, jid: str, now: int, change: Callable[[Transaction, JobRow], None]) -> bool:
+        """Apply `change` to a waiting or dead job, retrying on conflict. Return False if it is missing or leased."""
         while (row := self._lookup.one(jid)) is not None and not row.is_leased:
-            turn = self._turns.new(now)
-            change(turn, row)
+            txn = self._committer.begin(now)
+            change(txn, row)
             try:
-                self._turns.commit(turn)
-            except Missed:
+                self._committer.commit(txn)
+            except ConflictError:
                 continue
             return True
         return False
 
     # --- queues ---
 
-    def _named(self, queues: Iterable[str]) -> list[str]:
+    def _resolve_queues(self, queues: Iterable[str]) -> list[str]:
         names = list(queues)
         check_queue_names(names)
         if "*" in names:
@@ -166,7 +168,7 @@ class Browsing:
         self._db.run(
             "INSERT INTO fastcore.queues (name, paused) SELECT DISTINCT unnest(%s::text[]), %s::boolean"
             " ON CONFLICT (name) DO UPDATE SET paused = excluded.paused",
-            (self._named(queues), paused),
+            (self._resolve_queues(queues), paused),
         )
         self._lanes.refresh()
 
@@ -185,17 +187,17 @@ class Browsing:
 
     def remove_queues(self, queues: Iterable[str]) -> None:
         self._lanes.refresh()
-        names = self._named(queues)
+        names = self._resolve_queues(queues)
         lanes = [lane.id for queue in names for lane in self._lanes.of_queue(queue)]
-        while rows := self._db.run("SELECT " + COLUMNS + " FROM fastcore.waiting_in(%s, %s)", (lanes, AT_ONCE)):  # noqa: S608
-            turn = self._turns.new(self._clock())
-            for row in map(found, rows):
-                turn.drop(row, "cancelled")
-            with contextlib.suppress(Missed):
-                self._turns.commit(turn)
-        self._forget_queues(names)
+        while rows := self._db.run("SELECT " + COLUMNS + " FROM fastcore.waiting_in(%s, %s)", (lanes, CHUNK_SIZE)):  # noqa: S608
+            txn = self._committer.begin(self._clock())
+            for row in map(decode_row, rows):
+                txn.drop(row, "cancelled")
+            with contextlib.suppress(ConflictError):
+                self._committer.commit(txn)
+        self._delete_queue_settings(names)
 
-    def _forget_queues(self, names: list[str]) -> None:
+    def _delete_queue_settings(self, names: list[str]) -> None:
         self._db.run("DELETE FROM fastcore.queues WHERE name = ANY(%s)", (names,))
         self._db.run("DELETE FROM fastcore.limits WHERE name = ANY(%s)", ([f"queue:{name}" for name in names],))
         self._removed.update(names)
@@ -205,9 +207,9 @@ class Browsing:
         self._db.run("SELECT fastcore.flush()")
         self._db.run("DELETE FROM fastcore.workflow_steps")
         self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
-        self._forget_queues(self._named(["*"]))
+        self._delete_queue_settings(self._resolve_queues(["*"]))
 
-    # --- what becomes of a job ---
+    # --- job status ---
 
     def track(self, jid: str, now: int) -> Track:
         if "\0" in jid:
@@ -219,73 +221,78 @@ class Browsing:
             " LATERAL (SELECT " + GROUP_COLUMNS + " FROM (SELECT (parent_group).*) r) g",
             (jid, now),
         )
-        job_columns, group_columns = tuple(columns[:WIDTH]), tuple(columns[WIDTH:])
+        job_columns, group_columns = tuple(columns[:COLUMN_COUNT]), tuple(columns[COLUMN_COUNT:])
         if job_columns[0] is None:
             if in_inbox:
                 return Track(jid, "pending")
-            parent = job_of(parent_job, now) if parent_job else group_of(group_columns) if group_columns[0] else None
-            return Track.of_step(jid, parent) or (_track_of(text) if ended else Track(jid, "unknown"))
-        row = found(job_columns)
-        told = Track(jid, "unknown") if text is None else _track_of(text)
-        told.state = _state_of(row, now)
+            parent = (
+                decode_job(parent_job, now) if parent_job else decode_group(group_columns) if group_columns[0] else None
+            )
+            return Track.of_step(jid, parent) or (_decode_track(text) if ended else Track(jid, "unknown"))
+        row = decode_row(job_columns)
+        status = Track(jid, "unknown") if text is None else _decode_track(text)
+        status.state = _state_of(row, now)
         if row.is_leased:
-            told.wid, told.started_at = row.worker, text_of(row.claimed)
-            told.reserve_until = text_of(until or row.reserved_until)
-        told.result, told.failure = None, None if row.job.failure is None else row.job.told_failure()
-        return told
+            status.wid, status.started_at = row.worker, format_time(row.claimed)
+            status.reserve_until = format_time(until or row.reserved_until)
+        status.result, status.failure = None, None if row.job.failure is None else row.job.failure_info()
+        return status
 
-    def why(self, jid: str, now: int) -> dict[str, Any] | None:
+    def explain(self, jid: str, now: int) -> dict[str, Any] | None:
         row = self._lookup.one(jid)
         if row is None:
             return None
         job = row.job
-        told = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}
+        info = {"jid": jid, "queue": job.queue, "jobtype": job.jobtype}
         if row.state == DEAD:
-            why = job.failure.message if job.failure else "it was killed"
-            return told | {"state": "dead", "reasons": [f"it is dead since {text_of(job.died)}: {why}"]}
+            reason = job.failure.message if job.failure else "killed by an operator"
+            return info | {
+                "state": "dead",
+                "reasons": [f"the job has been dead since {format_time(job.died)}: {reason}"],
+            }
         if row.is_leased:
-            return told | {"state": "leased", "reasons": [self._who_has(row, now)]}
-        reasons = [*self._obstacles(row, now)]
+            return info | {"state": "leased", "reasons": [self._describe_lease(row, now)]}
+        reasons = [*self._blocking_reasons(row, now)]
         if not any(job.queue in worker.queues and not worker.quiet for worker in self.list_workers(now)):
-            reasons.append("no living worker fetches from its queue")
+            reasons.append("no live worker fetches from the queue")
         elif not reasons:
-            ready = self._figures_of(job.queue, self._census.take(now)).ready
-            reasons.append(f"{ready} jobs of its queue are due, and it is among them")
-        return told | {"state": "waiting", "reasons": reasons}
+            ready = self._queue_stats(job.queue, self._job_counts.get(now)).ready
+            reasons.append(f"the job is one of {ready} ready jobs in the queue")
+        return info | {"state": "waiting", "reasons": reasons}
 
-    def _who_has(self, row: Found, now: int) -> str:
-        until = self.track(row.job.jid, now).reserve_until or text_of(row.reserved_until)
-        told = "; it is told to give it up" if row.state == CANCELLED else ""
-        return f"worker {row.worker} has it, until {until} at the latest{told}"
+    def _describe_lease(self, row: JobRow, now: int) -> str:
+        until = self.track(row.job.jid, now).reserve_until or format_time(row.reserved_until)
+        suffix = "; cancellation was requested" if row.state == CANCELLED else ""
+        return f"the job is leased to worker {row.worker} until {until}{suffix}"
 
-    def _obstacles(self, row: Found, now: int) -> Iterator[str]:
+    def _blocking_reasons(self, row: JobRow, now: int) -> Iterator[str]:
         job = row.job
         if job.run_at > now:
             after = f", after failure {job.failures}" if job.failures else ""
-            yield f"it is not due before {text_of(job.run_at)}{after}"
+            yield f"the job is not due before {format_time(job.run_at)}{after}"
         if job.expires is not None and job.expires <= now:
-            yield "it has expired, and is dropped when its turn comes"
+            yield "the job has expired and will be dropped instead of being fetched"
         self._lanes.refresh()
         if job.queue in self._lanes.paused:
-            yield "its queue is paused"
-        its = [f"queue:{job.queue}", *([name] if (name := limit_name(job)) else [])]
-        for account in self._limits.accounts(its).values():
-            if account.room(now) < 1:
-                what = "its queue" if account.name.startswith("queue:") else repr(account.limit.key)
-                yield f"the limit of {what} is reached: {self._used(account, now)}"
+            yield "the queue is paused"
+        names = [f"queue:{job.queue}", *([name] if (name := limit_name(job)) else [])]
+        for limit_state in self._limits.load(names).values():
+            if limit_state.available(now) < 1:
+                subject = "the queue" if limit_state.name.startswith("queue:") else repr(limit_state.limit.key)
+                yield f"the limit of {subject} is reached: {self._describe_usage(limit_state, now)}"
 
-    def _used(self, account: Account, now: int) -> str:
-        opens = opens_at(account.limit, account.usage, now)
-        when = "until one of them ends" if opens is None else f"until {text_of(opens)}"
+    def _describe_usage(self, limit_state: LimitState, now: int) -> str:
+        available_at = next_available_at(limit_state.limit, limit_state.usage, now)
+        when = "until one of them ends" if available_at is None else f"until {format_time(available_at)}"
         rows = self._db.run(
             "SELECT jid FROM fastcore.jobs WHERE limited = %s AND state IN ('l', 'c') ORDER BY token LIMIT 3",
-            (account.name,),
+            (limit_state.name,),
         )
-        by = f", by {', '.join(jid for (jid,) in rows)}" if rows else ""
-        return f"{account.usage.running} run, {when}{by}"
+        by = f", held by {', '.join(jid for (jid,) in rows)}" if rows else ""
+        return f"{limit_state.usage.running} running, {when}{by}"
 
 
-def _state_of(row: Found, now: int) -> Any:
+def _state_of(row: JobRow, now: int) -> Any:
     if row.state == DEAD:
         return "dead"
     if row.is_leased:
@@ -293,5 +300,5 @@ def _state_of(row: Found, now: int) -> Any:
     return "failed" if row.job.failures else "scheduled" if row.job.run_at > now else "enqueued"
 
 
-def _is_used(queue: QueueFigures) -> bool:
+def _is_used(queue: QueueStats) -> bool:
     return bool(queue.ready or queue.delayed or queue.held_back or queue.leased or queue.paused or queue.limit)

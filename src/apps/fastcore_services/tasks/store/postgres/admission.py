@@ -1,26 +1,27 @@
-"""Which of the jobs that were claimed may start: not those that have expired, and of those with limits only as many as
-there is room for, over all brokers. Two that start jobs of one limit at the same time cannot both count the same room:
-the second has to count anew."""
+"""Decides which claimed jobs may start, enforcing expiry and limits across all brokers.
+
+If two brokers start jobs under the same limit concurrently, the second commit conflicts and is retried.
+"""
 
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.store.postgres.committer import Turns
-from fastcore_services.tasks.store.postgres.limits import Account, Limits
-from fastcore_services.tasks.store.postgres.pool import Missed
-from fastcore_services.tasks.store.postgres.rows import PARKED, TAKEN, WAITING, Found, limit_name
-from fastcore_services.tasks.store.postgres.transaction import Turn
+from fastcore_services.tasks.store.postgres.committer import Committer
+from fastcore_services.tasks.store.postgres.limits import Limits, LimitState
+from fastcore_services.tasks.store.postgres.pool import ConflictError
+from fastcore_services.tasks.store.postgres.rows import PARKED, TAKEN, WAITING, JobRow, limit_name
+from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 
-class Starts:
-    """`starts(rows, now)`: the jids of those that may be handed out. The others are gone, or wait for room."""
+class Admission:
+    """A callable that returns the jids of the claimed rows that may start. It drops or requeues the other rows."""
 
-    def __init__(self, limits: Limits, turns: Turns):
-        self._limits, self._turns = limits, turns
+    def __init__(self, limits: Limits, committer: Committer):
+        self._limits, self._committer = limits, committer
 
-    def __call__(self, rows: list[Found], now: int) -> set[str]:
+    def __call__(self, rows: list[JobRow], now: int) -> set[str]:
         special = [
             row
             for row in rows
-            if row.state == TAKEN or _is_over(row.job, now) or (row.job.unique and _is_unique_until_start(row.job))
+            if row.state == TAKEN or _is_expired(row.job, now) or (row.job.unique and _is_unique_until_start(row.job))
         ]
         started = {row.job.jid for row in rows}
         if special:
@@ -28,32 +29,34 @@ class Starts:
             started |= self._start(special, now)
         return started
 
-    def _start(self, rows: list[Found], now: int) -> set[str]:
+    def _start(self, rows: list[JobRow], now: int) -> set[str]:
         while True:
-            accounts = self._limits.accounts_of(row.job for row in rows if row.state == TAKEN)
-            turn, started, full = self._turns.new(now), set[str](), set[str]()
+            limit_states = self._limits.load_for_jobs(row.job for row in rows if row.state == TAKEN)
+            txn, started, full = self._committer.begin(now), set[str](), set[str]()
             for row in rows:
-                if _is_over(row.job, now):
-                    turn.drop(row, "cancelled")
-                elif row.state != TAKEN or _has_room(row, accounts, turn, full):
+                if _is_expired(row.job, now):
+                    txn.drop(row, "cancelled")
+                elif row.state != TAKEN or _try_start(row, limit_states, txn, full):
                     started.add(row.job.jid)
                     if _is_unique_until_start(row.job):
-                        turn.free(row.job)
-            for account in accounts.values():
-                if account.started:
-                    turn.count_start(account)
+                        txn.release_unique_key(row.job)
+            for limit_state in limit_states.values():
+                if limit_state.started:
+                    txn.count_start(limit_state)
             try:
-                self._turns.commit(turn)
-            except Missed as missed:  # another broker has started one of the same limit, or somebody took a job away
-                rows = [row for row in rows if row.job.jid not in missed.names]
+                self._committer.commit(txn)
+            except ConflictError as conflict:  # Another broker used the same limit, or one of the jobs was removed.
+                rows = [row for row in rows if row.job.jid not in conflict.names]
                 continue
             for name in full:
-                self._limits.put_aside(name, now)
-            self._turns.reopen(full.union(name for name, account in accounts.items() if account.has_parked), now)
+                self._limits.park(name, now)
+            self._committer.reopen(
+                full.union(name for name, limit_state in limit_states.items() if limit_state.has_parked), now
+            )
             return started
 
 
-def _is_over(job: Job, now: int) -> bool:
+def _is_expired(job: Job, now: int) -> bool:
     return job.expires is not None and job.expires <= now
 
 
@@ -61,17 +64,19 @@ def _is_unique_until_start(job: Job) -> bool:
     return bool(job.unique) and job.options.unique_until == "start"
 
 
-def _has_room(row: Found, accounts: dict[str, Account], turn: Turn, full: set[str]) -> bool:
-    """Whether it may start, which is then counted. full: keys that let none in."""
-    its = [accounts[name] for name in (limit_name(row.job), f"queue:{row.job.queue}") if name in accounts]
-    for account in its:
-        if account.room(turn.now) < 1:
-            is_own = account.name.startswith("key:")
+def _try_start(row: JobRow, limit_states: dict[str, LimitState], txn: Transaction, full: set[str]) -> bool:
+    """Start the job if its limits allow it. Otherwise requeue it, add any exhausted key to `full` and return False."""
+    applicable = [
+        limit_states[name] for name in (limit_name(row.job), f"queue:{row.job.queue}") if name in limit_states
+    ]
+    for limit_state in applicable:
+        if limit_state.available(txn.now) < 1:
+            is_own = limit_state.name.startswith("key:")
             if is_own:
-                full.add(account.name)
-            turn.put_back(row, PARKED if is_own else WAITING)
+                full.add(limit_state.name)
+            txn.put_back(row, PARKED if is_own else WAITING)
             return False
-    for account in its:
-        account.start(row.token, turn.now)
-    turn.start(row)
+    for limit_state in applicable:
+        limit_state.start(row.token, txn.now)
+    txn.start(row)
     return True

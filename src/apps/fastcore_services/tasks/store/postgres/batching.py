@@ -1,82 +1,84 @@
-"""Calls that come while one is carried out are carried out together by the next: 64 producers cost few transactions."""
+"""Batches concurrent calls, so that many producers or workers share a few database transactions."""
 
 import threading
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
-Q = TypeVar("Q")
-A = TypeVar("A")
+RequestT = TypeVar("RequestT")
+ResultT = TypeVar("ResultT")
 
 
-class _Call(Generic[Q, A]):
-    __slots__ = ("answer", "asked", "gate", "leads")
+class _Call(Generic[RequestT, ResultT]):
+    __slots__ = ("is_leader", "request", "result", "wakeup")
 
-    def __init__(self, asked: Q):
-        self.asked = asked
-        self.answer: A | BaseException | None = None
-        self.leads = False
-        self.gate = threading.Lock()  # locked while it waits; an Event costs three times as much
-        self.gate.acquire()
+    def __init__(self, request: RequestT):
+        self.request = request
+        self.result: ResultT | BaseException | None = None
+        self.is_leader = False
+        self.wakeup = threading.Lock()  # Locked while the call waits. An Event would cost three times as much.
+        self.wakeup.acquire()
 
 
-class Combiner(Generic[Q, A]):
-    """`Combiner(carry_out)(asked)` is the answer to one who asked. carry_out gets what at most `most` have asked and
-    gives the answers in their order, an exception for whom it is meant; one that it raises is for all of them. Nobody
-    waits for others to come: who finds nothing under way goes at once."""
+class CallBatcher(Generic[RequestT, ResultT]):
+    """A callable that combines the requests that arrive while a batch is executing into the next batch.
 
-    def __init__(self, carry_out: Callable[[list[Q]], Sequence[A | BaseException]], most: int = 1000):
-        self._carry_out, self._most = carry_out, most
+    `execute` receives up to `max_size` requests and returns a result or an exception for each, in order. If it raises,
+    the whole batch fails. Batching adds no delay: a request runs immediately if no batch is in progress.
+    """
+
+    def __init__(self, execute: Callable[[list[RequestT]], Sequence[ResultT | BaseException]], max_size: int = 1000):
+        self._execute, self._max_size = execute, max_size
         self._lock = threading.Lock()
-        self._waiting: list[_Call[Q, A]] = []
-        """The first of them leads."""
+        self._waiting: list[_Call[RequestT, ResultT]] = []
+        """Queued calls. The first caller executes the next batch."""
         self._busy = False
 
-    def __call__(self, asked: Q) -> A:
-        call: _Call[Q, A] = _Call(asked)
+    def __call__(self, request: RequestT) -> ResultT:
+        call: _Call[RequestT, ResultT] = _Call(request)
         with self._lock:
             self._waiting.append(call)
-            call.leads, self._busy = not self._busy, True
-        if not call.leads:
+            call.is_leader, self._busy = not self._busy, True
+        if not call.is_leader:
             try:
-                call.gate.acquire()
-            except BaseException:  # its greenlet was killed
-                self._leave(call)
+                call.wakeup.acquire()
+            except BaseException:  # The caller's greenlet was killed.
+                self._cancel(call)
                 raise
-        if call.leads:
-            self._lead()
-        if isinstance(call.answer, BaseException):
-            raise call.answer
-        return call.answer  # type: ignore[return-value]
+        if call.is_leader:
+            self._run_batch()
+        if isinstance(call.result, BaseException):
+            raise call.result
+        return call.result  # type: ignore[return-value]
 
-    def _lead(self) -> None:
+    def _run_batch(self) -> None:
         with self._lock:
-            calls, self._waiting = self._waiting[: self._most], self._waiting[self._most :]
+            calls, self._waiting = self._waiting[: self._max_size], self._waiting[self._max_size :]
         try:
-            answers = self._carry_out([call.asked for call in calls])
-            for call, answer in zip(calls, answers, strict=True):
-                call.answer = answer
-        except Exception as problem:
+            results = self._execute([call.request for call in calls])
+            for call, result in zip(calls, results, strict=True):
+                call.result = result
+        except Exception as error:
             for call in calls:
-                call.answer = problem
-        except BaseException:  # its greenlet was killed, and nobody else's: the next carries out theirs
+                call.result = error
+        except BaseException:  # Only this greenlet was killed, so the next caller executes the remaining requests.
             with self._lock:
                 self._waiting[:0] = calls[1:]
-                self._hand_on()
+                self._promote_next()
             raise
         with self._lock:
-            self._hand_on()
+            self._promote_next()
         for call in calls[1:]:
-            call.gate.release()
+            call.wakeup.release()
 
-    def _hand_on(self) -> None:
+    def _promote_next(self) -> None:
         self._busy = bool(self._waiting)
         if self._busy:
-            self._waiting[0].leads = True
-            self._waiting[0].gate.release()
+            self._waiting[0].is_leader = True
+            self._waiting[0].wakeup.release()
 
-    def _leave(self, call: _Call[Q, A]) -> None:
+    def _cancel(self, call: _Call[RequestT, ResultT]) -> None:
         with self._lock:
             if call in self._waiting:
                 self._waiting.remove(call)
-                if call.leads:
-                    self._hand_on()
+                if call.is_leader:
+                    self._promote_next()

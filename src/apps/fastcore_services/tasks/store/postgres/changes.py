@@ -1,5 +1,4 @@
-"""Changes to jobs, as `fastcore.change` takes them: each says what it was decided on, and many are made in one
-transaction."""
+"""Conditional changes to jobs, batched into calls of the SQL function `fastcore.change`."""
 
 from collections.abc import Sequence
 from itertools import compress
@@ -9,30 +8,30 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import astuple
 
-from fastcore_services.tasks.store.interface import Refused
-from fastcore_services.tasks.store.postgres.batching import Combiner
-from fastcore_services.tasks.store.postgres.pool import Connections, Missed
+from fastcore_services.tasks.store.interface import RejectedError
+from fastcore_services.tasks.store.postgres.batching import CallBatcher
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 
-BYTES_AT_ONCE = 16 << 20
-"""About so much of jobs in one transaction, but always what one caller brings."""
+BATCH_BYTES_MAX = 16 << 20
+"""Approximate maximum size of the jobs in one transaction. A single caller's change is never split."""
 
 ID_TAKEN = "TAKEN"
-"""The code of a push whose id is in use. `Ids.judge` turns it into a reply."""
+"""The code of a push whose id is in use. `JobIds.resolve_conflict` turns it into a reply."""
 
 _encode = msgspec.json.Encoder().encode
 
 
 class End(Struct):
-    """A job is gone."""
+    """The deletion of a job's row."""
 
     jid: str
     was: str
-    """Its state, one of those in migrations/0001_tables.sql."""
+    """The expected state of the row; see migrations/0001_tables.sql."""
     token: int
 
 
 class Move(Struct, omit_defaults=True):
-    """A job is in another state; None: as it is."""
+    """A state change of a job's row. Fields that are None are left unchanged."""
 
     jid: str
     was: str
@@ -44,6 +43,8 @@ class Move(Struct, omit_defaults=True):
 
 
 class Push(Struct, omit_defaults=True):
+    """The insertion of a job's row."""
+
     jid: str
     lane: int
     run_at: int
@@ -53,7 +54,7 @@ class Push(Struct, omit_defaults=True):
 
 
 class Change(Struct):
-    """Each list is a parameter of `fastcore.change`, which says what is in it."""
+    """An atomic change. Each field is a parameter of the SQL function `fastcore.change`, which documents it."""
 
     terms: list[dict[str, Any]] = field(default_factory=list)
     ticks: list[dict[str, Any]] = field(default_factory=list)
@@ -76,10 +77,10 @@ class Change(Struct):
     tracks: list[dict[str, Any]] = field(default_factory=list)
     removed_steps: list[dict[str, str]] = field(default_factory=list)
     added_steps: list[dict[str, str]] = field(default_factory=list)
-    """These two are the parameters of `fastcore.index_steps`."""
+    """`removed_steps` and `added_steps` are the parameters of `fastcore.index_steps`."""
 
     def names(self) -> tuple[set[str], set[str]]:
-        """Return the names of its preconditions, as `Missed` reports them.
+        """Return the names of its preconditions, as `ConflictError` reports them.
 
         No other change in the same transaction may have a name of the first set. Those of the second can be shared.
         """
@@ -102,10 +103,11 @@ class Change(Struct):
 
     @property
     def size(self) -> int:
-        """Bytes of jobs."""
+        """Total size of the encoded jobs, in bytes."""
         return sum(len(push.job) for push in self.pushes) + sum(len(move.job or b"") for move in self.moves)
 
     def add(self, other: "Change") -> None:
+        """Append all operations of `other` to this change."""
         for name in compress(SECTIONS, astuple(other)):
             getattr(self, name).extend(getattr(other, name))
 
@@ -114,49 +116,55 @@ SECTIONS: tuple[LiteralString, ...] = Change.__struct_fields__
 
 
 class Outcome(Struct):
-    refused: dict[str, Refused]
-    """By jid: of jobs that were to come."""
+    """The result of a committed change."""
+
+    refused: dict[str, RejectedError]
+    """Rejected pushes, by jid."""
     limits: list[str]
-    """Whose rule is another now."""
+    """Names of the limits whose definition changed."""
 
 
-class Changes:
-    """`changes(change)` makes it, together with those of others. Raises Missed."""
+class ChangeWriter:
+    """A callable that applies a change, batched with concurrent ones. Raises ConflictError if a precondition fails."""
 
-    def __init__(self, db: Connections):
+    def __init__(self, db: ConnectionPool):
         self._db = db
-        self._make = Combiner(self._make_all)
+        self._apply = CallBatcher(self._apply_batch)
 
     def __call__(self, change: Change) -> Outcome:
-        return self._make(change)
+        return self._apply(change)
 
-    def _make_all(self, changes: list[Change]) -> Sequence[Outcome | BaseException]:
-        answers: dict[int, Outcome | BaseException] = {}
-        left = dict(enumerate(changes))
-        while left:
-            together, taken, shared, chosen, size = Change(), set[str](), set[str](), [], 0
-            for number, change in left.items():
+    def _apply_batch(self, changes: list[Change]) -> Sequence[Outcome | BaseException]:
+        results: dict[int, Outcome | BaseException] = {}
+        remaining = dict(enumerate(changes))
+        while remaining:
+            merged, exclusive, shared, included, size = Change(), set[str](), set[str](), [], 0
+            for number, change in remaining.items():
                 own, common = change.names()
-                # The second to change a job has to see first what the first made of it.
-                is_free = taken.isdisjoint(own) and taken.isdisjoint(common) and shared.isdisjoint(own)
-                if is_free and size < BYTES_AT_ONCE:
-                    taken |= own
+                # Changes to the same job need separate transactions, so that the second sees the first's effect.
+                is_free = exclusive.isdisjoint(own) and exclusive.isdisjoint(common) and shared.isdisjoint(own)
+                if is_free and size < BATCH_BYTES_MAX:
+                    exclusive |= own
                     shared |= common
-                    together.add(change)
-                    chosen.append(number)
+                    merged.add(change)
+                    included.append(number)
                     size += change.size
             try:
-                outcome = self._send(together)
-            except Missed as missed:
-                wrong = [number for number in chosen if not missed.names.isdisjoint(set().union(*left[number].names()))]
-                for number in wrong or chosen:
-                    answers[number] = Missed(missed.names)
-                    del left[number]
+                outcome = self._send(merged)
+            except ConflictError as conflict:
+                conflicting = [
+                    number
+                    for number in included
+                    if not conflict.names.isdisjoint(set().union(*remaining[number].names()))
+                ]
+                for number in conflicting or included:
+                    results[number] = ConflictError(conflict.names)
+                    del remaining[number]
             else:
-                for number in chosen:
-                    answers[number] = outcome
-                    del left[number]
-        return [answers[number] for number in range(len(changes))]
+                for number in included:
+                    results[number] = outcome
+                    del remaining[number]
+        return [results[number] for number in range(len(changes))]
 
     def _send(self, change: Change) -> Outcome:
         sections = [(name, section) for name in SECTIONS[:-2] if (section := getattr(change, name))]
@@ -169,12 +177,12 @@ class Changes:
             statement += ", fastcore.index_steps(%s, %s, c.refused)"
             values += [change.removed_steps, change.added_steps]
         [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
-        return Outcome({told["jid"]: _refusal(**told) for told in refused or ()}, limits or [])
+        return Outcome({entry["jid"]: _refusal(**entry) for entry in refused or ()}, limits or [])
 
 
-def _refusal(jid: str, code: str, by: str) -> Refused:
+def _refusal(jid: str, code: str, by: str) -> RejectedError:
     if code == ID_TAKEN:
-        return Refused(code, "the id is in use")
+        return RejectedError(code, "the id is in use")
     if code == "NOTUNIQUE":
-        return Refused(code, f"a job like it is there: {by}")
-    return Refused(code, f"there is no open batch {by}")
+        return RejectedError(code, f"the unique key is held by job {by}")
+    return RejectedError(code, f"there is no open batch {by}")

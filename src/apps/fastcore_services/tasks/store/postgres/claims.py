@@ -1,4 +1,4 @@
-"""Jobs for workers. All who ask at the same time get theirs by one statement, whatever queues they name."""
+"""Leases jobs to workers. Concurrent fetches share one SQL statement, even if they name different queues."""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -8,24 +8,24 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from fastcore_services.tasks.store.interface import StoreFailed
-from fastcore_services.tasks.store.postgres.admission import Starts
-from fastcore_services.tasks.store.postgres.batching import Combiner
-from fastcore_services.tasks.store.postgres.committer import Turns
+from fastcore_services.tasks.store.interface import StoreUnavailableError
+from fastcore_services.tasks.store.postgres.admission import Admission
+from fastcore_services.tasks.store.postgres.batching import CallBatcher
+from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.lanes import Lane, Lanes
 from fastcore_services.tasks.store.postgres.leases import Leases
 from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import Connections, Missed
-from fastcore_services.tasks.store.postgres.rows import Found, job_of
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.rows import JobRow, decode_job
 
-BYTES_EACH, BYTES_AT_ONCE = 1 << 20, 16 << 20
-"""About so much of jobs for each who asks, and for all of them."""
+REQUEST_BYTES_MAX, BATCH_BYTES_MAX = 1 << 20, 16 << 20
+"""Approximate maximum size of the claimed jobs, per request and per statement."""
 ROUNDS_MAX = 10
-"""Of a claim that finds jobs which may not start; then whoever asked may ask again."""
-RAISE_EVERY = 1000
-"""Jobs taken from a lane before its floor rises: so many dead rows a claim may have to pass."""
-REMEMBER_MS = 10_000
+"""Maximum number of attempts per claim when the jobs found are expired or throttled."""
+FLOOR_UPDATE_JOBS = 1000
+"""Number of claims from a lane between updates of its floor (scan start). Bounds the dead tuples scanned."""
+LEASE_CACHE_MS = 10_000
 """How long a lease stays in `Claims.recent`."""
 SERVER_MS = 20_000
 """How long the database may keep executing a statement after its connection broke."""
@@ -34,7 +34,9 @@ UNCERTAIN_MAX = 10_000
 _encode = msgspec.json.Encoder().encode
 
 
-class Asked(Struct):
+class ClaimRequest(Struct):
+    """A worker's request for up to `n` jobs."""
+
     wid: str
     epoch: int
     queues: tuple[str, ...]
@@ -43,7 +45,7 @@ class Asked(Struct):
 
 
 class Lease(Struct):
-    """What is needed to acknowledge a job without reading its row."""
+    """The data needed to acknowledge a job without reading its row."""
 
     queue: str
     wid: str
@@ -51,7 +53,7 @@ class Lease(Struct):
     claimed: int
 
 
-class Uncertain(Struct):
+class UncertainClaim(Struct):
     """A claim whose result may have been lost, so that the database has leases that no worker received."""
 
     delivered: set[int]
@@ -60,59 +62,59 @@ class Uncertain(Struct):
 
 
 class Claims:
-    """`claims(Asked(...))`: what was leased to that worker."""
+    """A callable that executes a `ClaimRequest` and returns the rows leased to its worker."""
 
     def __init__(
         self,
-        db: Connections,
+        db: ConnectionPool,
         lanes: Lanes,
         limits: Limits,
-        turns: Turns,
+        committer: Committer,
         leases: Leases,
         membership: Membership,
     ):
-        self._db, self._lanes, self._limits, self._turns = db, lanes, limits, turns
+        self._db, self._lanes, self._limits, self._committer = db, lanes, limits, committer
         self._leases, self._membership = leases, membership
-        self._claim = Combiner(self._claim_all)
-        self._starts = Starts(limits, turns)
+        self._claim = CallBatcher(self._claim_all)
+        self._admission = Admission(limits, committer)
         self._claimed_from: set[Lane] = set()
         self.recent: dict[str, Lease] = {}
         """A cache of this broker's recent leases of unlinked jobs, by jid. The database checks each entry on use."""
         self._number = 0
-        self._uncertain: dict[int, Uncertain] = {}
-        """By claim number."""
+        self._uncertain: dict[int, UncertainClaim] = {}
+        """Claims whose results may have been lost, by claim number."""
 
-    def __call__(self, asked: Asked) -> list[Found]:
-        return self._claim(asked)
+    def __call__(self, request: ClaimRequest) -> list[JobRow]:
+        return self._claim(request)
 
-    def _claim_all(self, asked: list[Asked]) -> Sequence[list[Found]]:
-        now = max(one.now for one in asked)
-        got: list[list[Found]] = [[] for _ in asked]
+    def _claim_all(self, requests: list[ClaimRequest]) -> Sequence[list[JobRow]]:
+        now = max(request.now for request in requests)
+        claimed: list[list[JobRow]] = [[] for _ in requests]
         self._number += 1
-        lost_answers = self._db.lost_answers
+        lost_results = self._db.lost_results
         try:
             for _ in range(ROUNDS_MAX):
-                if not self._claim_more(asked, got, now):
+                if not self._claim_more(requests, claimed, now):
                     break
         except BaseException:
             self._mark_uncertain(set())
             raise
-        if self._db.lost_answers != lost_answers:
-            self._mark_uncertain({row.token for rows in got for row in rows})
-        for row in chain.from_iterable(got):
+        if self._db.lost_results != lost_results:
+            self._mark_uncertain({row.token for rows in claimed for row in rows})
+        for row in chain.from_iterable(claimed):
             job = row.job
             if not job.linked:
                 self.recent[job.jid] = Lease(job.queue, row.worker, row.token, now)
         self._raise_floors()
-        return got
+        return claimed
 
     def _mark_uncertain(self, delivered: set[int]) -> None:
         if len(self._uncertain) < UNCERTAIN_MAX:  # In an outage, only the first claims can have reached the database.
-            self._uncertain[self._number] = Uncertain(delivered)
+            self._uncertain[self._number] = UncertainClaim(delivered)
 
     def clean_up(self, now: int) -> None:
         """Release the leases that were lost on the way from the database, and evict old entries from `recent`."""
-        self.recent = {jid: lease for jid, lease in list(self.recent.items()) if lease.claimed > now - REMEMBER_MS}
+        self.recent = {jid: lease for jid, lease in list(self.recent.items()) if lease.claimed > now - LEASE_CACHE_MS}
         if not (claims := dict(self._uncertain)):
             return
         rows = self._db.run(
@@ -125,89 +127,92 @@ class Claims:
             if claim.until <= now:
                 del self._uncertain[number]
 
-    def _claim_more(self, asked: list[Asked], got: list[list[Found]], now: int) -> bool:
+    def _claim_more(self, requests: list[ClaimRequest], claimed: list[list[JobRow]], now: int) -> bool:
         """Claim the jobs that are still missing. Return whether another round may find more."""
         epochs: dict[str, int] = {}
-        for one in asked:
-            epochs[one.wid] = max(one.epoch, epochs.get(one.wid, 0))
+        for request in requests:
+            epochs[request.wid] = max(request.epoch, epochs.get(request.wid, 0))
         wanted = [
-            one.n - len(rows) if one.epoch == epochs[one.wid] else 0 for one, rows in zip(asked, got, strict=True)
+            request.n - len(rows) if request.epoch == epochs[request.wid] else 0
+            for request, rows in zip(requests, claimed, strict=True)
         ]
-        slots, parts = self._distribute(asked, wanted, now)
+        slots, parts = self._distribute(requests, wanted, now)
         if not parts:
             return False
-        size = min(BYTES_AT_ONCE, BYTES_EACH * len(asked))
-        wids = [asked[number].wid for number in slots]
+        size = min(BATCH_BYTES_MAX, REQUEST_BYTES_MAX * len(requests))
+        wids = [requests[number].wid for number in slots]
         try:
-            rows = self._ask(wids, {wid: epochs[wid] for wid in wids}, parts, now, size)
-        except Missed as rejected:
-            for one in asked:
-                if f"{one.epoch} {one.wid}" in rejected.names:
-                    one.n = 0
+            rows = self._execute_claim(wids, {wid: epochs[wid] for wid in wids}, parts, now, size)
+        except ConflictError as rejected:
+            for request in requests:
+                if f"{request.epoch} {request.wid}" in rejected.names:
+                    request.n = 0
             return True
-        started = self._starts([row for _, row in rows], now)
+        started = self._admission([row for _, row in rows], now)
         for slot, row in rows:
             if row.job.jid in started:
-                got[slots[slot]].append(row)
+                claimed[slots[slot]].append(row)
         return len(started) < len(rows)
 
-    def _distribute(self, asked: list[Asked], wanted: list[int], now: int) -> tuple[list[int], list[dict[str, Any]]]:
-        """Who gets which of the jobs that come, and from which lanes they are to come: as `fastcore.claim` wants it."""
+    def _distribute(
+        self, requests: list[ClaimRequest], wanted: list[int], now: int
+    ) -> tuple[list[int], list[dict[str, Any]]]:
+        """Plan a call of `fastcore.claim`. Return the request index for each job slot, and the lanes to read."""
         by_queues: dict[tuple[str, ...], list[int]] = {}
-        for number, one in enumerate(asked):
+        for number, request in enumerate(requests):
             if wanted[number] > 0:
-                by_queues.setdefault(one.queues, []).append(number)
+                by_queues.setdefault(request.queues, []).append(number)
         slots: list[int] = []
         parts: list[dict[str, Any]] = []
         for queues, numbers in by_queues.items():
-            turns = zip_longest(*([number] * wanted[number] for number in numbers))
-            shares = [number for number in chain.from_iterable(turns) if number is not None]
-            for lanes, most in self._choose(queues, len(shares), now):
-                parts.append({"slot": len(slots), "size": len(shares), "lanes": lanes, "most": most})
+            rounds = zip_longest(*([number] * wanted[number] for number in numbers))
+            shares = [number for number in chain.from_iterable(rounds) if number is not None]
+            for lanes, maximum in self._choose_lanes(queues, len(shares), now):
+                parts.append({"slot": len(slots), "size": len(shares), "lanes": lanes, "most": maximum})
             slots += shares
         return slots, parts
 
-    def _choose(self, queues: tuple[str, ...], n: int, now: int) -> Iterator[tuple[list[int], int]]:
-        """Lanes in the order in which they are asked, and how many jobs they may give."""
+    def _choose_lanes(self, queues: tuple[str, ...], n: int, now: int) -> Iterator[tuple[list[int], int]]:
+        """Yield (lane ids, maximum number of jobs) in the order in which to claim."""
         is_first = True
         for queue in queues:
             ready = self._lanes.ready(queue, now)
-            most = min(n, self._limits.queue_room(queue, now)) if ready and queue in self._lanes.limits else n
-            if not ready or most < 1:
+            maximum = min(n, self._limits.queue_capacity(queue, now)) if ready and queue in self._lanes.limits else n
+            if not ready or maximum < 1:
                 continue
-            if is_first and len(ready) > 1 and (oldest := self._lanes.fair_share(queue, most)):
+            if is_first and len(ready) > 1 and (oldest := self._lanes.fair_share(queue, maximum)):
                 yield [lane.id for lane in sorted(ready, key=lambda lane: lane.due or 0)], oldest
-            yield [lane.id for lane in ready], most
+            yield [lane.id for lane in ready], maximum
             is_first = False
 
-    def _ask(
+    def _execute_claim(
         self, workers: list[str], epochs: dict[str, int], parts: list[dict[str, Any]], now: int, size: int
-    ) -> list[tuple[int, Found]]:
-        """Jobs that are leased now, each with its place among the workers; and what is told of lanes is learned."""
-        news = {id: self._lanes.by_id[id].news for part in parts for id in part["lanes"]}
+    ) -> list[tuple[int, JobRow]]:
+        """Run `fastcore.claim`, update the lanes' cached due times, and return (slot, row) for each claimed job."""
+        versions = {id: self._lanes.by_id[id].version for part in parts for id in part["lanes"]}
         rows = self._db.run(
             "SELECT * FROM fastcore.claim(%s, %s, %s, %s, %s, %s, %s)",
             (workers, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), self._number),
         )
-        got: list[tuple[int, Found]] = []
+        claimed: list[tuple[int, JobRow]] = []
         for slot, lane_id, run_at, id, jid, token, state, job in rows:
             lane = self._lanes.by_id[lane_id]
-            lane.learn(run_at, news[lane_id])
+            lane.update_due(run_at, versions[lane_id])
             if jid is not None:
                 self._claimed_from.add(lane)
-                lane.taken += 1
-                lane.taken_to = max(lane.taken_to, run_at)
-                row = Found(state, token, workers[slot], lane_id, run_at, id, job_of(job, run_at), now)
-                got.append((slot, row))
-        got.sort(key=lambda pair: pair[0])
-        return got
+                lane.claimed += 1
+                lane.claimed_until = max(lane.claimed_until, run_at)
+                row = JobRow(state, token, workers[slot], lane_id, run_at, id, decode_job(job, run_at), now)
+                claimed.append((slot, row))
+        claimed.sort(key=lambda pair: pair[0])
+        return claimed
 
     def _raise_floors(self) -> None:
-        lanes = [lane for lane in self._claimed_from if lane.taken >= RAISE_EVERY]
+        lanes = [lane for lane in self._claimed_from if lane.claimed >= FLOOR_UPDATE_JOBS]
         self._claimed_from.clear()
         if lanes:
-            with contextlib.suppress(StoreFailed):  # the next claim tries again
-                ids, times = [lane.id for lane in lanes], [lane.taken_to for lane in lanes]
+            with contextlib.suppress(StoreUnavailableError):  # The next claim tries again.
+                ids, times = [lane.id for lane in lanes], [lane.claimed_until for lane in lanes]
                 self._db.run("SELECT fastcore.raise_floors(%s, %s)", (ids, times))
                 for lane in lanes:
-                    lane.taken = 0
+                    lane.claimed = 0

@@ -1,5 +1,4 @@
-"""Turns are carried out, and what follows from them: callbacks of groups, room in limits, workers that wait for
-jobs."""
+"""Commits transactions and handles their effects: batch callbacks, freed limit capacity and worker wake-ups."""
 
 from collections.abc import Callable, Iterable
 
@@ -7,122 +6,127 @@ import msgspec
 
 from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import made_job
+from fastcore_services.tasks.core.job import build_job
 from fastcore_services.tasks.core.retry import Random
-from fastcore_services.tasks.store.interface import Refused, Rules
-from fastcore_services.tasks.store.postgres.changes import Changes, Outcome
-from fastcore_services.tasks.store.postgres.ids import Ids
-from fastcore_services.tasks.store.postgres.job_counts import Census
+from fastcore_services.tasks.store.interface import RejectedError, StoreRules
+from fastcore_services.tasks.store.postgres.changes import ChangeWriter, Outcome
+from fastcore_services.tasks.store.postgres.ids import JobIds
+from fastcore_services.tasks.store.postgres.job_counts import JobCounts
 from fastcore_services.tasks.store.postgres.lanes import Lanes
 from fastcore_services.tasks.store.postgres.limits import Limits
-from fastcore_services.tasks.store.postgres.pool import Connections, Missed, Row
-from fastcore_services.tasks.store.postgres.transaction import Turn
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool, Row
+from fastcore_services.tasks.store.postgres.transaction import Transaction
 
 GROUP_COLUMNS = "told, total, ended, done, committed, complete_state, success_state"
 
 _decode_group = msgspec.msgpack.Decoder(Group).decode
 
 
-def group_of(row: Row) -> Group:
-    """Decode GROUP_COLUMNS."""
+def decode_group(row: Row) -> Group:
+    """Build a group from a row of GROUP_COLUMNS."""
     group = _decode_group(row[0])
     _, group.total, group.ended, group.done, group.committed, group.complete_state, group.success_state = row
     return group
 
 
-class Turns:
+class Committer:
+    """Creates and commits `Transaction` objects."""
+
     def __init__(
         self,
-        db: Connections,
+        db: ConnectionPool,
         lanes: Lanes,
         limits: Limits,
-        census: Census,
-        rules: Rules,
-        dice: Random,
-        ring: Callable[[list[tuple[int, int]], list[str]], None],
+        job_counts: JobCounts,
+        rules: StoreRules,
+        rng: Random,
+        notify: Callable[[list[tuple[int, int]], list[str]], None],
     ):
-        """ring: called with lanes that have a job, each from a time on, and with tracked jobs that have ended."""
-        self._db, self._lanes, self._limits, self._census = db, lanes, limits, census
-        self._rules, self._dice, self._ring = rules, dice, ring
-        self._changes = Changes(db)
-        self.ids = Ids(db)
+        """Set up commits. `notify` receives (lane id, due time) for new jobs, and the ids of jobs that ended."""
+        self._db, self._lanes, self._limits, self._job_counts = db, lanes, limits, job_counts
+        self._rules, self._rng, self._notify = rules, rng, notify
+        self._changes = ChangeWriter(db)
+        self.ids = JobIds(db)
         self.ended: set[str] = set()
-        """`JobStore.ended`"""
+        """The set exposed as `JobStore.ended`."""
 
-    def new(self, now: int) -> Turn:
-        return Turn(self._lanes, self._rules, now, self._dice, self._holder, self.ids)
+    def begin(self, now: int) -> Transaction:
+        return Transaction(self._lanes, self._rules, now, self._rng, self._unique_holder, self.ids)
 
-    def _holder(self, key: bytes, now: int) -> str:
+    def _unique_holder(self, key: bytes, now: int) -> str:
         rows = self._db.run("SELECT jid FROM fastcore.unique_keys WHERE key = %s AND until > %s", (key, now))
         return rows[0][0] if rows else ""
 
-    def commit(self, turn: Turn, closed: str = "") -> Outcome:
-        """All of it, or nothing. Raises Missed: look again, and decide anew. closed: a group to which no member comes
-        any more."""
-        over = {closed} if closed else set[str]()
+    def commit(self, txn: Transaction, closed: str = "") -> Outcome:
+        """Commit a transaction atomically. `closed` names a batch to close in the same transaction.
+
+        Raises:
+            ConflictError: A precondition no longer holds. The caller must reread the rows and retry.
+        """
+        finishing = {closed} if closed else set[str]()
         while True:
-            whole = self._with_callbacks(turn, over, closed) if over else turn
+            extended = self._with_callbacks(txn, finishing, closed) if finishing else txn
             try:
-                outcome = self._changes(whole.change)
+                outcome = self._changes(extended.change)
                 break
-            except Missed as missed:
-                groups = {name.removeprefix("group ") for name in missed.names if name.startswith("group ")}
-                callbacks = {push.jid for push in whole.change.pushes[len(turn.change.pushes) :]}
-                self.ids.suspected.update(jid for jid in whole.change.steps if f"id {jid}" in missed.names)
+            except ConflictError as conflict:
+                groups = {name.removeprefix("group ") for name in conflict.names if name.startswith("group ")}
+                callbacks = {push.jid for push in extended.change.pushes[len(txn.change.pushes) :]}
+                self.ids.suspected.update(jid for jid in extended.change.steps if f"id {jid}" in conflict.names)
                 callbacks |= {f"id {jid}" for jid in callbacks}
-                if len(groups) + len(callbacks & missed.names) < len(missed.names):
+                if len(groups) + len(callbacks & conflict.names) < len(conflict.names):
                     raise
-                over |= groups  # this may be the end of their last member
-        self._settle(whole, outcome)
+                finishing |= groups  # The last member of these batches may be ending, so retry with their callbacks.
+        self._after_commit(extended, outcome)
         return outcome
 
-    def _settle(self, turn: Turn, outcome: Outcome) -> None:
-        refused = sum(push.jid in outcome.refused for push in turn.change.pushes) if outcome.refused else 0
-        self._census.total += len(turn.change.pushes) - refused - len(turn.change.ends)
-        self.ended.update(turn.ended)
-        self._lanes.expect(turn.awaited)
-        if turn.awaited or turn.ended:
-            self._ring(turn.awaited, turn.ended)
-        self.reopen(turn.reopened.union(outcome.limits), turn.now)
+    def _after_commit(self, txn: Transaction, outcome: Outcome) -> None:
+        refused = sum(push.jid in outcome.refused for push in txn.change.pushes) if outcome.refused else 0
+        self._job_counts.total += len(txn.change.pushes) - refused - len(txn.change.ends)
+        self.ended.update(txn.ended)
+        self._lanes.expect(txn.awaited)
+        if txn.awaited or txn.ended:
+            self._notify(txn.awaited, txn.ended)
+        self.reopen(txn.reopened.union(outcome.limits), txn.now)
 
     def reopen(self, limits: Iterable[str], now: int) -> None:
-        """There may be room in these."""
+        """Unpark jobs under limits that may have capacity again, and wake waiting workers."""
         if limits := frozenset(limits):
-            self._ring(self._limits.reopen(limits, now), [])
+            self._notify(self._limits.reopen(limits, now), [])
 
     # --- groups ---
 
     def group(self, bid: str) -> Group | None:
         rows = self._db.run("SELECT " + GROUP_COLUMNS + " FROM fastcore.groups WHERE bid = %s", (bid,))  # noqa: S608
-        return group_of(rows[0]) if rows else None
+        return decode_group(rows[0]) if rows else None
 
-    def _with_callbacks(self, turn: Turn, groups: set[str], closed: str) -> Turn:
-        """The same, and what these groups push when it is done."""
-        whole = turn.copy()
+    def _with_callbacks(self, txn: Transaction, groups: set[str], closed: str) -> Transaction:
+        """Return a copy of the transaction that also enqueues the callbacks that it triggers in `groups`."""
+        extended = txn.copy()
         for bid in groups:
             group = self.group(bid)
             if group is None:
-                raise Refused("ERR", f"there is no batch {bid}")
-            was = [str(number) for number in (group.total, group.ended, group.done)]
-            was += [group.complete_state, group.success_state]
+                raise RejectedError("ERR", f"no such batch: {bid}")
+            expected = [str(number) for number in (group.total, group.ended, group.done)]
+            expected += [group.complete_state, group.success_state]
             group.committed = group.committed or bid == closed
-            group.total += sum(member["bid"] == bid for member in turn.change.members)
-            for count in turn.change.counts:
+            group.total += sum(member["bid"] == bid for member in txn.change.members)
+            for count in txn.change.counts:
                 if count["bid"] == bid:
                     group.ended += count["ended"]
                     group.done += count["done"]
             for text in group.callbacks():
-                whole.follow(made_job(chains.callback(text, self._gathered(group, turn)), turn.now))
+                extended.enqueue_step(build_job(chains.callback(text, self._collect_results(group, txn)), txn.now))
             states = {"complete": group.complete_state, "success": group.success_state}
-            whole.change.calls.append({"bid": bid, "was": was, **states})
-        return whole
+            extended.change.calls.append({"bid": bid, "was": expected, **states})
+        return extended
 
-    def _gathered(self, group: Group, turn: Turn) -> bytes:
-        """The results of its members, in the order in which they came."""
-        if not group.gathers:
+    def _collect_results(self, group: Group, txn: Transaction) -> bytes:
+        """Return the members' results as a JSON array, in enqueue order."""
+        if not group.collects_results:
             return b"null"
         results: dict[int, str] = dict(
             self._db.run("SELECT member, result FROM fastcore.results WHERE bid = %s", (group.bid,))
         )
-        results |= {one["member"]: one["result"] for one in turn.change.results if one["bid"] == group.bid}
+        results |= {entry["member"]: entry["result"] for entry in txn.change.results if entry["bid"] == group.bid}
         return f"[{','.join(results[member] for member in sorted(results))}]".encode()

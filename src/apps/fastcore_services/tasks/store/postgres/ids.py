@@ -4,18 +4,20 @@ import time
 from collections.abc import Sequence
 
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.store.duplicates import Receipt, judge_push
-from fastcore_services.tasks.store.interface import Refused
-from fastcore_services.tasks.store.postgres.job_counts import SHARE
-from fastcore_services.tasks.store.postgres.pool import Connections
-from fastcore_services.tasks.store.postgres.rows import Found, Lookup
+from fastcore_services.tasks.store.duplicates import Receipt, resolve_id_conflict
+from fastcore_services.tasks.store.interface import RejectedError
+from fastcore_services.tasks.store.postgres.job_counts import TIME_FRACTION_MAX
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+from fastcore_services.tasks.store.postgres.rows import JobLookup, JobRow
 
-PRUNE_MAX = 10_000  # rows of each table in one statement
+PRUNE_MAX = 10_000  # Maximum number of rows deleted per table and statement.
 
 
-class Ids:
-    def __init__(self, db: Connections):
-        self._db, self._lookup = db, Lookup(db)
+class JobIds:
+    """Resolves job id conflicts, and stores idempotency records."""
+
+    def __init__(self, db: ConnectionPool):
+        self._db, self._lookup = db, JobLookup(db)
         self.suspected: set[str] = set()
         """The ids of workflow steps that the database has just found in use. Other steps need no lookup."""
         self.receipts = 0
@@ -27,11 +29,11 @@ class Ids:
         if now >= self._count_at:
             started = time.monotonic()
             [(self.receipts,)] = self._db.run(_COUNT, {"now": now})
-            self._count_at = now + round((time.monotonic() - started) * 1000 / SHARE)
+            self._count_at = now + round((time.monotonic() - started) * 1000 / TIME_FRACTION_MAX)
 
-    def holders(self, jobs: Sequence[Job], now: int) -> dict[str, Found | Receipt]:
-        """Return what holds the ids of these jobs. Rows are read first, because a row can turn into a receipt."""
-        found: dict[str, Found | Receipt] = {**self._lookup([job.jid for job in jobs])}
+    def holders(self, jobs: Sequence[Job], now: int) -> dict[str, JobRow | Receipt]:
+        """Return the row or receipt that holds each job's id. Rows are read first, because they turn into receipts."""
+        found: dict[str, JobRow | Receipt] = {**self._lookup([job.jid for job in jobs])}
         others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
         if others:
             query = "SELECT jid, token, blocks_until, until FROM fastcore.receipts WHERE jid = ANY (%s)"
@@ -41,20 +43,21 @@ class Ids:
         return found
 
     def holder_of_step(self, job: Job, now: int) -> Job | Receipt | None:
+        """Return the job or receipt that holds a step's id, if an earlier commit reported a conflict."""
         if job.jid not in self.suspected:
             return None
         self.suspected.discard(job.jid)
         holder = self.holders([job], now).get(job.jid)
-        return holder.job if isinstance(holder, Found) else holder
+        return holder.job if isinstance(holder, JobRow) else holder
 
     @staticmethod
-    def judge(job: Job, holder: Found | Receipt | None, was_resent: bool = False) -> Refused | None:
+    def resolve_conflict(job: Job, holder: JobRow | Receipt | None, was_resent: bool = False) -> RejectedError | None:
         """Return the reply to a push. `was_resent`: this broker may have sent the insertion twice."""
-        if not isinstance(holder, Found):
-            return judge_push(job, holder)
+        if not isinstance(holder, JobRow):
+            return resolve_id_conflict(job, holder)
         if was_resent and (holder.job.enqueued, holder.job.members) == (job.enqueued, job.members):
             return None
-        return judge_push(job, holder.job, holder.is_leased)
+        return resolve_id_conflict(job, holder.job, holder.is_leased)
 
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int

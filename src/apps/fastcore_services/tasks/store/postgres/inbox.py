@@ -7,17 +7,17 @@ import msgspec
 from msgspec import Raw
 
 from fastcore.tasks.job import new_jid
-from fastcore_services.tasks.core.job import BadJob, Failure, Job, read_job
+from fastcore_services.tasks.core.job import Failure, InvalidJobError, Job, read_job
 from fastcore_services.tasks.store.duplicates import DUPLICATE, Receipt, dead_letter_under_new_id
-from fastcore_services.tasks.store.interface import Refused
-from fastcore_services.tasks.store.postgres.committer import Turns
-from fastcore_services.tasks.store.postgres.ids import Ids
+from fastcore_services.tasks.store.interface import RejectedError
+from fastcore_services.tasks.store.postgres.committer import Committer
+from fastcore_services.tasks.store.postgres.ids import JobIds
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import Connections, Missed, Row
-from fastcore_services.tasks.store.postgres.rows import Found, storable
-from fastcore_services.tasks.store.postgres.transaction import Turn
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool, Row
+from fastcore_services.tasks.store.postgres.rows import JobRow, storable
+from fastcore_services.tasks.store.postgres.transaction import Transaction
 
-AT_ONCE = 200  # jobs: each may have a megabyte
+BATCH_JOBS = 200  # Number of jobs moved per transaction. Each can be a megabyte.
 BYTES_MAX = 16 << 20
 """The size limit of a job, and roughly that of a batch."""
 _COLUMNS = (
@@ -34,10 +34,12 @@ _encode = msgspec.json.encode
 
 
 class Inbox:
-    def __init__(self, db: Connections, turns: Turns, membership: Membership):
-        self._db, self._turns, self._membership = db, turns, membership
+    """Imports jobs from the `inbox` table into the queues."""
 
-    def take_in(self, now: int) -> bool:
+    def __init__(self, db: ConnectionPool, committer: Committer, membership: Membership):
+        self._db, self._committer, self._membership = db, committer, membership
+
+    def import_pending(self, now: int) -> bool:
         """Move a batch of jobs out of the inbox, as the leader. Return whether there were any."""
         # The inbox is usually empty, and planning the statement below costs several times as much as this one.
         if not self._db.run("SELECT 1 FROM fastcore.come_in(1)"):
@@ -46,31 +48,31 @@ class Inbox:
             "SELECT " + _COLUMNS + ", snapshot FROM fastcore.come_in(%s) c,"  # noqa: S608
             " LATERAL (SELECT jid FROM fastcore.inbox i WHERE i.xid = c.xid::xid8 AND i.id = c.id LIMIT 1) j"
             " ORDER BY id",
-            (AT_ONCE,),
+            (BATCH_JOBS,),
         )
         if not rows:
             return False
-        turn = self._turns.new(now)
-        turn.change.terms.append(self._membership.condition())
+        txn = self._committer.begin(now)
+        txn.change.terms.append(self._membership.condition())
         *_, last_text, _, snapshot = rows[-1]
         if snapshot is not None and last_text is not None:
-            turn.change.seen.append(snapshot)
-        return self._move(rows, turn, now)
+            txn.change.seen.append(snapshot)
+        return self._move(rows, txn, now)
 
-    def take_in_now(self, jids: list[str], now: int) -> None:
+    def import_jobs(self, jids: list[str], now: int) -> None:
         """Move these jobs out of the inbox without waiting for the leader, so that they can be changed."""
         self._move_matching("jid = ANY (%s)", [jid for jid in jids if "\0" not in jid], now)
 
-    def take_in_members(self, bid: str, now: int) -> None:
+    def import_batch_members(self, bid: str, now: int) -> None:
         """Move the members of a batch out of the inbox, so that they join it before it is closed."""
         self._move_matching("strpos(job, %s) > 0", storable(f'"{bid}"'), now)
 
     def _move_matching(self, condition: LiteralString, value: object, now: int) -> None:
         query = "SELECT " + _COLUMNS + " FROM fastcore.inbox WHERE " + condition + " ORDER BY id LIMIT %s"  # noqa: S608
-        while rows := self._db.run(query, (value, AT_ONCE)):
-            self._move(rows, self._turns.new(now), now)
+        while rows := self._db.run(query, (value, BATCH_JOBS)):
+            self._move(rows, self._committer.begin(now), now)
 
-    def _move(self, rows: list[Row], base: Turn, now: int) -> bool:
+    def _move(self, rows: list[Row], base: Transaction, now: int) -> bool:
         """Delete the rows and store their jobs, alive or dead, in one transaction. Return whether it committed."""
         jobs: list[Job] = []
         for xid, id, jid, text, size, *_ in rows:
@@ -78,63 +80,63 @@ class Inbox:
                 break
             try:
                 if size > BYTES_MAX:
-                    raise BadJob(f"a job must not have more than {BYTES_MAX} bytes")
+                    raise InvalidJobError(f"a job must not have more than {BYTES_MAX} bytes")
                 jobs.append(read_job(text.encode(), now))
-            except BadJob as problem:  # Its transaction has committed, so there is nobody to refuse.
-                jobs.append(_unreadable(jid, text, str(problem), now))
+            except InvalidJobError as error:  # The producer has already committed, so the job cannot be rejected.
+                jobs.append(_unreadable(jid, text, str(error), now))
             base.change.taken_in.append({"xid": xid, "id": id})
         while True:
-            turn = base.copy()
+            txn = base.copy()
             for job in jobs:
                 try:
-                    turn.admit(job)
-                except Refused:
-                    turn.admit(job, follows=True)  # This dead-letters it.
-                turn.require(job)
+                    txn.admit(job)
+                except RejectedError:
+                    txn.admit(job, follows=True)  # This moves the job to the dead set.
+                txn.require(job)
             try:
-                self._turns.commit(turn)
-            except Missed as missed:
-                refused = {job.jid: job for job in jobs if f"id {job.jid}" in missed.names}
+                self._committer.commit(txn)
+            except ConflictError as conflict:
+                refused = {job.jid: job for job in jobs if f"id {job.jid}" in conflict.names}
                 if not refused:  # Another broker leads, or has moved one of these jobs.
                     return False
-                self._turns.ids.suspected.difference_update(refused)
-                holders = self._turns.ids.holders(list(refused.values()), now)
+                self._committer.ids.suspected.difference_update(refused)
+                holders = self._committer.ids.holders(list(refused.values()), now)
                 jobs = [job for job in jobs if job.jid not in refused or _dead_letter(job, holders.get(job.jid), now)]
             else:
                 return True
 
 
-def _dead_letter(job: Job, holder: Found | Receipt | None, now: int) -> bool:
+def _dead_letter(job: Job, holder: JobRow | Receipt | None, now: int) -> bool:
     """Turn a refused job into a dead one that can be stored. Return False if it is a duplicate instead."""
     if holder is None and not job.died and (bid := job.options.bid):
-        _dead(job, f"there is no open batch {bid}", now)
+        _mark_dead(job, f"there is no open batch {bid}", now)
         return True
-    reply = Ids.judge(job, holder)
+    reply = JobIds.resolve_conflict(job, holder)
     if reply is None or reply.code == DUPLICATE:
         return False
     dead_letter_under_new_id(job, str(reply), now)
     return True
 
 
-def _unreadable(jid: str | None, text: str, problem: str, now: int) -> Job:
+def _unreadable(jid: str | None, text: str, error: str, now: int) -> Job:
     """Return a dead job that has as much of the original as can be read, so that its producer can find it by id."""
-    with contextlib.suppress(BadJob, KeyError, msgspec.DecodeError, RecursionError):
+    with contextlib.suppress(InvalidJobError, KeyError, msgspec.DecodeError, RecursionError):
         members = _members(text)
         kept: dict[str, object] = {name: members[name] for name in ("jid", "jobtype", "args")}
         if bytes(members.get("custom", b"")).startswith(b"{"):
             kept["custom"] = {
                 name: raw for name, raw in _members(members["custom"]).items() if name in _ARGUMENT_OPTIONS
             }
-        with contextlib.suppress(BadJob, KeyError):  # The queue may be absent, or be the problem.
-            return _dead(read_job(_encode({**kept, "queue": members["queue"]}), now), problem, now)
-        return _dead(read_job(_encode(kept), now), problem, now)
+        with contextlib.suppress(InvalidJobError, KeyError):  # The queue may be absent, or be the problem.
+            return _mark_dead(read_job(_encode({**kept, "queue": members["queue"]}), now), error, now)
+        return _mark_dead(read_job(_encode(kept), now), error, now)
     wrapped = {"jobtype": "unreadable", "args": [text]}
     if jid is not None:
-        with contextlib.suppress(BadJob):
-            return _dead(read_job(_encode({"jid": jid, **wrapped}), now), problem, now)
-    return _dead(read_job(_encode({"jid": f"inbox-{new_jid()}", **wrapped}), now), problem, now)
+        with contextlib.suppress(InvalidJobError):
+            return _mark_dead(read_job(_encode({"jid": jid, **wrapped}), now), error, now)
+    return _mark_dead(read_job(_encode({"jid": f"inbox-{new_jid()}", **wrapped}), now), error, now)
 
 
-def _dead(job: Job, problem: str, now: int) -> Job:
-    job.failure, job.died = Failure.cut(now, "BadJob", problem), now
+def _mark_dead(job: Job, error: str, now: int) -> Job:
+    job.failure, job.died = Failure.truncated(now, "BadJob", error), now
     return job

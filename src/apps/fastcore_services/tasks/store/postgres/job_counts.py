@@ -1,57 +1,59 @@
-"""How many jobs there are. Nothing counts them as they come and go: that would cost each of them, and all counters
-would be contended. Whoever wants to know has them counted, and gets the last answer as long as counting would take too
-large a share."""
+"""Counts jobs on demand, and caches the result when counting is slow.
+
+Maintaining counters in the database would add a contended write to every job.
+"""
 
 from collections.abc import Callable
 
 from msgspec import Struct
 
-from fastcore_services.tasks.store.postgres.pool import Connections
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
-QUICK = 0.2  # seconds: a count that takes no longer is made whenever somebody asks
-SHARE = 0.02  # of the time may go into slower ones
+FAST_COUNT_SECONDS = 0.2  # A count that takes at most this many seconds is never cached.
+TIME_FRACTION_MAX = 0.02  # Maximum fraction of time spent on slower counts.
 
 
-class Number(Struct):
-    """Of the jobs of a lane in one state."""
+class LaneCount(Struct):
+    """Job counts for one lane and state."""
 
     due: int
-    later: int
+    delayed: int
     oldest: int | None
 
 
-class Census:
-    def __init__(self, db: Connections, clock: Callable[[], float]):
+class JobCounts:
+    """Cached job counts by state and lane."""
+
+    def __init__(self, db: ConnectionPool, clock: Callable[[], float]):
         self._db, self._clock = db, clock
-        self._numbers: dict[tuple[str, int], Number] = {}
-        self._took = self._next = 0.0
+        self._counts: dict[tuple[str, int], LaneCount] = {}
+        self._duration = self._next = 0.0
         self.total = 0
-        """Waiting or leased, as far as is known: counted at some time, and kept up with what this broker has done
-        since."""
+        """Estimated number of waiting and leased jobs: the last count plus this broker's changes since then."""
 
-    def take(self, now: int) -> dict[tuple[str, int], Number]:
-        """By state and lane, as `fastcore.census` has them."""
-        if self._took > QUICK:
-            self.keep_up(now)
+    def get(self, now: int) -> dict[tuple[str, int], LaneCount]:
+        """Return the job counts by (state, lane id), as computed by `fastcore.census`."""
+        if self._duration > FAST_COUNT_SECONDS:
+            self.refresh(now)
         else:
-            self._count(now)
-        return self._numbers
+            self._recount(now)
+        return self._counts
 
-    def keep_up(self, now: int) -> None:
-        """With what others do."""
+    def refresh(self, now: int) -> None:
+        """Recount to include other brokers' changes, unless the time budget is used up."""
         if self._clock() >= self._next:
-            self._count(now)
+            self._recount(now)
 
-    def _count(self, now: int) -> None:
+    def _recount(self, now: int) -> None:
         started = self._clock()
         rows = self._db.run("SELECT * FROM fastcore.census(%s)", (now,))
-        self._numbers = {(state, lane): Number(due, later, oldest) for state, lane, due, later, oldest in rows}
-        self.total = sum(number.due + number.later for (state, _), number in self._numbers.items() if state in "wpl")
-        self._took = self._clock() - started
-        self._next = started + self._took / SHARE
+        self._counts = {(state, lane): LaneCount(due, delayed, oldest) for state, lane, due, delayed, oldest in rows}
+        self.total = sum(count.due + count.delayed for (state, _), count in self._counts.items() if state in "wpl")
+        self._duration = self._clock() - started
+        self._next = started + self._duration / TIME_FRACTION_MAX
 
-    def has_room(self, jobs: int, most: int, now: int) -> bool:
-        """Whether so many more may come."""
-        if self.total + jobs > most:
-            self.take(now)
-        return self.total + jobs <= most
+    def has_capacity(self, jobs: int, maximum: int, now: int) -> bool:
+        """Return whether `jobs` more jobs can be stored without exceeding `maximum`."""
+        if self.total + jobs > maximum:
+            self.get(now)
+        return self.total + jobs <= maximum

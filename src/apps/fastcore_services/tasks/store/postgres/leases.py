@@ -9,15 +9,15 @@ from itertools import islice
 
 from fastcore_services.tasks.core import reports
 from fastcore_services.tasks.core.job import RESERVE_RANGE
-from fastcore_services.tasks.store.counters import Counts
-from fastcore_services.tasks.store.postgres.committer import Turns
+from fastcore_services.tasks.store.counters import QueueCounters
+from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import Connections, Missed
-from fastcore_services.tasks.store.postgres.rows import TAKEN, Found, Lookup
-from fastcore_services.tasks.store.postgres.transaction import Turn
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.rows import TAKEN, JobLookup, JobRow
+from fastcore_services.tasks.store.postgres.transaction import Transaction
 
-BATCH_JOBS = 200  # Per transaction. Each job may have a megabyte.
-PASS_JOBS = 5000  # Per call, because the leader must renew its membership in between.
+BATCH_JOBS = 200  # Number of jobs per transaction. Each can be a megabyte.
+PASS_JOBS = 5000  # Maximum number of jobs per call, so that the leader can renew its membership in between.
 AUDIT_MS = RESERVE_RANGE[0] * 1000 // 3
 """The interval of `audit`, and the age of the leases that it examines. Each gets a timer before it can expire."""
 
@@ -26,12 +26,27 @@ Tokens = dict[str, int]
 
 
 class Leases:
-    def __init__(self, db: Connections, turns: Turns, lookup: Lookup, membership: Membership, metrics: Counts):
-        self._db, self._turns, self._lookup, self._membership, self._metrics = db, turns, lookup, membership, metrics
+    """Releases and expires leases on behalf of their workers."""
+
+    def __init__(
+        self,
+        db: ConnectionPool,
+        committer: Committer,
+        lookup: JobLookup,
+        membership: Membership,
+        metrics: QueueCounters,
+    ):
+        self._db, self._committer, self._lookup, self._membership, self._metrics = (
+            db,
+            committer,
+            lookup,
+            membership,
+            metrics,
+        )
 
     def release(self, leases: Tokens, now: int) -> None:
         """Requeue the jobs without counting a failure."""
-        self._end(leases, now, lambda turn, row: turn.released(row, 0))
+        self._end(leases, now, lambda txn, row: txn.released(row, 0))
 
     def release_unheld(self, wid: str, holds: Collection[str], now: int, epoch: int = 0, departs: bool = False) -> bool:
         """Requeue the worker's jobs that are not in `holds`. Return False, and do nothing, if `epoch` is outdated."""
@@ -44,7 +59,7 @@ class Leases:
         self.release({jid: token for jid, token in rows if jid not in holds}, now)
         return True
 
-    def set_timers(self, ends: list[tuple[Found, int]], *, replace: bool) -> None:
+    def set_timers(self, ends: list[tuple[JobRow, int]], *, replace: bool) -> None:
         """Set when each lease expires. Unless `replace` is true, a lease keeps the timer that it has."""
         self._db.run(
             "INSERT INTO fastcore.lease_timers AS t SELECT * FROM unnest(%s::text[], %s::bigint[], %s::bigint[])"
@@ -81,7 +96,7 @@ class Leases:
             self._end(
                 dict(rows),
                 now,
-                lambda turn, row: turn.failed(row, reports.overdue(row.job)),
+                lambda txn, row: txn.failed(row, reports.lease_expired(row.job)),
                 self._metrics.failed,
             )
             self._db.run(
@@ -108,34 +123,38 @@ class Leases:
         self._db.run("SELECT fastcore.prune_workers(%s)", (self._membership.at(now) - AUDIT_MS,))
         return len(rows) == PASS_JOBS
 
-    def _current(self, leases: Tokens) -> list[Found]:
+    def _current(self, leases: Tokens) -> list[JobRow]:
         """Return the rows of the leases that have not ended."""
         rows = self._lookup(list(leases)).values()
         return [row for row in rows if row.token == leases[row.job.jid] and (row.is_leased or row.state == TAKEN)]
 
     def _end(
-        self, leases: Tokens, now: int, end: Callable[[Turn, Found], object], counter: Counter[str] | None = None
+        self,
+        leases: Tokens,
+        now: int,
+        end: Callable[[Transaction, JobRow], object],
+        counter: Counter[str] | None = None,
     ) -> None:
         """Apply `end` to each lease that is still current, and count those jobs in `counter` by queue."""
         for batch in _batches(leases):
             while True:
-                turn, rows = self._turns.new(now), self._current(batch)
+                txn, rows = self._committer.begin(now), self._current(batch)
                 for row in rows:
-                    end(turn, row)
+                    end(txn, row)
                 try:
-                    self._turns.commit(turn)
-                except Missed:
+                    self._committer.commit(txn)
+                except ConflictError:
                     continue
                 break
             if counter is not None:
                 counter.update(row.job.queue for row in rows if row.is_leased)
 
 
-def _lose(turn: Turn, row: Found) -> None:
-    if row.state == TAKEN:  # The worker never received it.
-        turn.released(row, 0)
+def _lose(txn: Transaction, row: JobRow) -> None:
+    if row.state == TAKEN:  # The worker never received the job.
+        txn.released(row, 0)
     else:
-        turn.failed(row, reports.lost(row.worker))
+        txn.failed(row, reports.worker_lost(row.worker))
 
 
 def _batches(leases: Tokens) -> Iterator[Tokens]:

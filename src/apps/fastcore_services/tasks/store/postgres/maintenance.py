@@ -1,46 +1,48 @@
-"""What one broker does for all, the one that leads."""
+"""Periodic maintenance, which only the leader runs."""
 
 import contextlib
 
-from fastcore_services.tasks.store.interface import Rules
-from fastcore_services.tasks.store.postgres.committer import Turns
+from fastcore_services.tasks.store.interface import StoreRules
+from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.inbox import Inbox
 from fastcore_services.tasks.store.postgres.leases import AUDIT_MS, Leases
 from fastcore_services.tasks.store.postgres.limits import Limits
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import Connections, Missed
-from fastcore_services.tasks.store.postgres.rows import COLUMNS, found
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
+from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
 from fastcore_services.tasks.store.postgres.schedules import Schedules
 
 INBOX_MS = 50
-"""How long a job from a transaction of others waits at most before it is seen. They do not notify: that would make all
-commits of the database wait for one another."""
+"""Polling interval for transactionally enqueued jobs. Producers do not use NOTIFY, which would serialize commits."""
 SWEEP_MS = 1000
-FORGET_MS = 60_000
-AT_ONCE = 200  # jobs in one go: each may have a megabyte, and the broker has to say in between that it lives
+PURGE_INTERVAL_MS = 60_000
+CHUNK_SIZE = 200  # Number of rows per step. Jobs can be large, and the leader must renew its membership in between.
 
 
-class Duties:
+class Maintenance:
+    """Schedules the leader's lease expiry, inbox imports, periodic jobs and purges."""
+
     def __init__(
         self,
-        db: Connections,
-        turns: Turns,
+        db: ConnectionPool,
+        committer: Committer,
         limits: Limits,
         leases: Leases,
         inbox: Inbox,
         schedules: Schedules,
         membership: Membership,
-        rules: Rules,
+        rules: StoreRules,
         now: int,
     ):
-        self._db, self._turns, self._limits, self._rules = db, turns, limits, rules
+        self._db, self._committer, self._limits, self._rules = db, committer, limits, rules
         self._leases, self._schedules, self._membership = leases, schedules, membership
         self._inbox = inbox
-        self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._forget_at = now
-        self._crowded = ""
-        """The name of the limit that was looked at last."""
+        self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._purge_at = now
+        self._limit_cursor = ""
+        """Name of the last limit checked, where the next sweep resumes."""
 
     def next_at(self) -> int | None:
+        """Return when `run` is next due, or None if this broker is not the leader."""
         if self._membership.term is None:
             return None
         times = (
@@ -48,12 +50,13 @@ class Duties:
             self._sweep_at,
             self._audit_at,
             self._expire_at,
-            self._forget_at,
+            self._purge_at,
             self._schedules.next_tick,
         )
         return min(time for time in times if time is not None)
 
-    def do(self, now: int) -> None:
+    def run(self, now: int) -> None:
+        """Run the maintenance tasks that are due, if this broker is the leader."""
         if self._membership.term is None:
             return
         # This comes first, right after the caller has checked that heartbeats were not interrupted.
@@ -66,38 +69,38 @@ class Duties:
                 self._audit_at = now
         if self._inbox_at <= now:
             self._inbox_at = now + INBOX_MS
-            if self._inbox.take_in(now):
+            if self._inbox.import_pending(now):
                 self._inbox_at = now
         if self._sweep_at <= now:
             self._sweep_at = now + SWEEP_MS
             self._schedules.refresh()
-            self._open_limits(now)
+            self._sweep_limits(now)
             if self._leases.expire_reservations(now):
                 self._sweep_at = now
         if self._schedules.next_tick is not None and self._schedules.next_tick <= now:
             self._schedules.push_due(now)
-        if self._forget_at <= now:
-            self._forget_at = now + FORGET_MS
-            if self._forget(now) | self._turns.ids.prune(now):
-                self._forget_at = now
+        if self._purge_at <= now:
+            self._purge_at = now + PURGE_INTERVAL_MS
+            if self._purge(now) | self._committer.ids.prune(now):
+                self._purge_at = now
 
-    def _open_limits(self, now: int) -> None:
-        """Whoever ends a job lets in those that wait for that; this is for those whose broker was killed just then."""
-        names = [name for (name,) in self._db.run("SELECT fastcore.crowded(%s, %s)", (self._crowded, AT_ONCE))]
-        self._crowded = names[-1] if len(names) == AT_ONCE else ""
-        self._turns.reopen(names, now)
+    def _sweep_limits(self, now: int) -> None:
+        """Unpark jobs that were left parked because a broker died right after ending a job under their limit."""
+        names = [name for (name,) in self._db.run("SELECT fastcore.crowded(%s, %s)", (self._limit_cursor, CHUNK_SIZE))]
+        self._limit_cursor = names[-1] if len(names) == CHUNK_SIZE else ""
+        self._committer.reopen(names, now)
 
-    def _forget(self, now: int) -> bool:
-        """True: there is more."""
+    def _purge(self, now: int) -> bool:
+        """Delete expired records and old dead jobs. Return whether more may remain."""
         self._db.run("SELECT fastcore.forget(%s)", (now,))
         self._db.run("DELETE FROM fastcore.workflow_steps WHERE until <= %s", (now,))
         rows = self._db.run(
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608
-            (now - int(self._rules.dead_days * 86_400_000), AT_ONCE),
+            (now - int(self._rules.dead_days * 86_400_000), CHUNK_SIZE),
         )
-        turn = self._turns.new(now)
-        for row in map(found, rows):
-            turn.drop(row, "dead")
-        with contextlib.suppress(Missed):  # somebody requeued one: another time
-            self._turns.commit(turn)
-        return len(rows) == AT_ONCE
+        txn = self._committer.begin(now)
+        for row in map(decode_row, rows):
+            txn.drop(row, "dead")
+        with contextlib.suppress(ConflictError):  # One of the jobs was requeued. The next purge tries again.
+            self._committer.commit(txn)
+        return len(rows) == CHUNK_SIZE

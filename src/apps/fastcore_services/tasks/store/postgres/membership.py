@@ -1,6 +1,6 @@
 """This broker's membership among the brokers of a database, and leader election.
 
-The leader does the maintenance that only one broker should do (`duties`). It may stall at any moment and resume long
+Only the leader runs the periodic tasks in the `maintenance` module. It may stall at any moment and resume long
 after another was elected, so its changes name its term and fail if that term is over.
 """
 
@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from fastcore_services.tasks.store.postgres.pool import Connections
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -21,7 +21,9 @@ CLOCK_TOLERANCE_MS = 1000
 
 
 class Membership:
-    def __init__(self, db: Connections, lease: int, timer: Callable[[], float]):
+    """This broker's registration, leadership term and clock offset."""
+
+    def __init__(self, db: ConnectionPool, lease: int, timer: Callable[[], float]):
         """`lease` is how many milliseconds a membership lasts without renewal. `timer` is monotonic, in seconds."""
         self._db, self.lease, self._timer = db, lease, timer
         self._name = f"{socket.gethostname()}:{os.getpid()}"
@@ -44,12 +46,13 @@ class Membership:
     def follow_clock(self) -> None:
         """Correct `ahead` if a clock has been set or has drifted."""
         boot_time, before = _boot_time(), _system_time()
-        [(there,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
+        [(db_time,)] = self._db.run("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")
         # A slow reply widens the range, so it is not mistaken for a change.
-        least, most = there - _system_time(), there - before
-        if not least - CLOCK_TOLERANCE_MS <= self._skew <= most + CLOCK_TOLERANCE_MS:
-            self._db.run("SELECT fastcore.extend_sessions(%s)", (there,))  # They may have been written with the error.
-            change, self._skew = least - self._skew, least
+        minimum, maximum = db_time - _system_time(), db_time - before
+        if not minimum - CLOCK_TOLERANCE_MS <= self._skew <= maximum + CLOCK_TOLERANCE_MS:
+            # Session expiry times may have been written with the wrong offset.
+            self._db.run("SELECT fastcore.extend_sessions(%s)", (db_time,))
+            change, self._skew = minimum - self._skew, minimum
             self.ahead += change
             log.warning("the database's clock has moved by %+d ms relative to this broker's", change)
         self._boot_time = boot_time
@@ -60,9 +63,10 @@ class Membership:
             self.follow_clock()
 
     def join(self, now: int) -> None:
+        """Register this broker, measure its clock offset, and send the first heartbeat."""
         self._boot_time, before = _boot_time(), _system_time()
-        [(self.id, there)] = self._db.run("SELECT * FROM fastcore.join(%s, %s)", (self._name, self.lease))
-        self.ahead, self._skew = there - now, there - before
+        [(self.id, db_time)] = self._db.run("SELECT * FROM fastcore.join(%s, %s)", (self._name, self.lease))
+        self.ahead, self._skew = db_time - now, db_time - before
         recently = self.at(now) + self.lease - 2 * (self.lease // BEATS)
         if not self._db.run("SELECT 1 FROM fastcore.brokers WHERE id <> %s AND until > %s", (self.id, recently)):
             self._extend_sessions(now)  # No broker was there to receive heartbeats.

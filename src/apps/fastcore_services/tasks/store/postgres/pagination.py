@@ -1,5 +1,4 @@
-"""Jobs in a state, page by page. Each part is read along an index; a page goes on behind the last job that was looked
-at."""
+"""Keyset pagination of the jobs in a state, as a sequence of index scans."""
 
 from collections.abc import Iterator
 from typing import LiteralString
@@ -10,16 +9,18 @@ from msgspec import Struct
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.store.interface import Filter, Page, State
 from fastcore_services.tasks.store.postgres.lanes import Lanes
-from fastcore_services.tasks.store.postgres.pool import Connections
-from fastcore_services.tasks.store.postgres.rows import COLUMNS, found
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
+from fastcore_services.tasks.store.postgres.rows import COLUMNS, decode_row
 
-LOOKED_AT = 10_000  # jobs for one page
-AT_ONCE = 100  # read by one statement: each may have a megabyte
-WIDTH = COLUMNS.count(",") + 1
+SCAN_MAX = 10_000  # Maximum number of jobs scanned per page.
+CHUNK_SIZE = 100  # Number of jobs read per statement. Each can be a megabyte.
+COLUMN_COUNT = COLUMNS.count(",") + 1
 KEY: tuple[LiteralString, ...] = ("key1", "key2", "key3", "key4")
 
 
-class Part(Struct):
+class IndexScan(Struct):
+    """The condition and sort order of one scan of the `jobs` table."""
+
     where: LiteralString
     order: LiteralString
     lane: int = 0
@@ -29,59 +30,65 @@ class Part(Struct):
 DUE: dict[State, LiteralString] = {"ready": "run_at <= %(now)s", "scheduled": "run_at > %(now)s AND NOT failed"}
 
 
-def parts(state: State, chosen: Filter, lanes: Lanes) -> list[Part]:
+def plan_scans(state: State, job_filter: Filter, lanes: Lanes) -> list[IndexScan]:
+    """Return the index scans that together cover the jobs in `state`."""
     match state:
         case "dead":
-            return [Part("state = 'd'", "run_at, id", backwards=chosen.newest_first)]
+            return [IndexScan("state = 'd'", "run_at, id", backwards=job_filter.newest_first)]
         case "leased":
-            return [Part("state IN ('t', 'l', 'c')", "token, id")]
+            return [IndexScan("state IN ('t', 'l', 'c')", "token, id")]
         case "retries":
-            return [Part("failed AND state IN ('w', 'p') AND run_at > %(now)s", "run_at, id")]
-    queues = lanes.names() if chosen.queue is None else [chosen.queue]
-    in_line = [lane.id for queue in queues for lane in lanes.of_queue(queue)]
+            return [IndexScan("failed AND state IN ('w', 'p') AND run_at > %(now)s", "run_at, id")]
+    queues = lanes.names() if job_filter.queue is None else [job_filter.queue]
+    lane_ids = [lane.id for queue in queues for lane in lanes.of_queue(queue)]
     return [
-        *(Part("state = 'w' AND lane = %(lane)s AND " + DUE[state], "run_at, id", lane) for lane in in_line),
-        Part("state = 'p' AND " + DUE[state], "limited, lane, run_at, id"),
+        *(IndexScan("state = 'w' AND lane = %(lane)s AND " + DUE[state], "run_at, id", lane) for lane in lane_ids),
+        IndexScan("state = 'p' AND " + DUE[state], "limited, lane, run_at, id"),
     ]
 
 
-def page(db: Connections, lanes: Lanes, state: State, chosen: Filter, now: int, after: str | None, limit: int) -> Page:
+def page(
+    db: ConnectionPool, lanes: Lanes, state: State, job_filter: Filter, now: int, after: str | None, limit: int
+) -> Page:
+    """Return up to `limit` matching jobs that follow the cursor `after`."""
     jobs: list[Job] = []
-    mark: str | None = None
-    for looked_at, (job, mark) in enumerate(_from(db, parts(state, chosen, lanes), now, after), 1):
-        if chosen.matches(job):
+    cursor: str | None = None
+    for scanned, (job, cursor) in enumerate(_scan(db, plan_scans(state, job_filter, lanes), now, after), 1):
+        if job_filter.matches(job):
             jobs.append(job)
-        if len(jobs) == limit or looked_at == LOOKED_AT:
-            return Page(jobs, mark)
+        if len(jobs) == limit or scanned == SCAN_MAX:
+            return Page(jobs, cursor)
     return Page(jobs, None)
 
 
-def _from(db: Connections, all_parts: list[Part], now: int, after: str | None) -> Iterator[tuple[Job, str]]:
-    """Each job with the mark behind which to go on: the number of its part, and its place there. Where lanes came
-    meanwhile some jobs may be seen twice, or not."""
+def _scan(db: ConnectionPool, scans: list[IndexScan], now: int, after: str | None) -> Iterator[tuple[Job, str]]:
+    """Yield (job, cursor), where a cursor holds the number of the index scan and the last key in it.
+
+    Jobs can be repeated or skipped if lanes are added between pages.
+    """
     number, *key = msgspec.json.decode(after) if after else [0]
-    while number < len(all_parts):
-        part = all_parts[number]
-        behind: LiteralString = ""
-        further: LiteralString = "<" if part.backwards else ">"
-        order = part.order.replace(", ", " DESC, ") + " DESC" if part.backwards else part.order
+    while number < len(scans):
+        scan = scans[number]
+        after_key: LiteralString = ""
+        operator: LiteralString = "<" if scan.backwards else ">"
+        order = scan.order.replace(", ", " DESC, ") + " DESC" if scan.backwards else scan.order
         if key:
-            behind = (
+            after_key = (
                 " AND ("
-                + part.order
+                + scan.order
                 + ") "
-                + further
+                + operator
                 + " ("
                 + ", ".join(["%(" + name + ")s" for name in KEY[: len(key)]])
                 + ")"
             )
-        statement = "SELECT " + COLUMNS + ", " + part.order + " FROM fastcore.jobs WHERE " + part.where + behind  # noqa: S608
+        statement = "SELECT " + COLUMNS + ", " + scan.order + " FROM fastcore.jobs WHERE " + scan.where + after_key  # noqa: S608
         rows = db.run(
             statement + " ORDER BY " + order + " LIMIT %(most)s",
-            {"now": now, "lane": part.lane, "most": AT_ONCE, **dict(zip(KEY, key, strict=False))},
+            {"now": now, "lane": scan.lane, "most": CHUNK_SIZE, **dict(zip(KEY, key, strict=False))},
         )
         for row in rows:
-            key = list(row[WIDTH:])
-            yield found(row[:WIDTH]).job, msgspec.json.encode([number, *key]).decode()
-        if len(rows) < AT_ONCE:
+            key = list(row[COLUMN_COUNT:])
+            yield decode_row(row[:COLUMN_COUNT]).job, msgspec.json.encode([number, *key]).decode()
+        if len(rows) < CHUNK_SIZE:
             number, key = number + 1, []

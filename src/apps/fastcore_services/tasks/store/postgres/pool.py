@@ -1,7 +1,7 @@
-"""Connections to the database: few, made when they are needed, and made anew when the database was away.
+"""A small PostgreSQL connection pool that connects on demand and reconnects after an outage.
 
-psycopg_pool was tried. It connects in threads of its own: after ten seconds without a server it took four more to
-notice that it was back, and whoever waited for a connection heard of a timeout and not of its reason.
+psycopg_pool was rejected because it connects in background threads. After a ten-second outage it took four more seconds
+to recover, and callers saw a timeout instead of the connection error.
 """
 
 import re
@@ -14,120 +14,128 @@ import psycopg
 from psycopg import errors
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from fastcore_services.tasks.store.interface import Refused, StoreFailed
+from fastcore_services.tasks.store.interface import RejectedError, StoreUnavailableError
 
-#: What libpq would wait for without end: a host that is gone, a network that is cut. Whoever says otherwise is heard.
-PATIENCE = {
+# Without these, libpq waits forever for an unreachable host. The connection string can override them.
+DEFAULT_TIMEOUTS = {
     "connect_timeout": 5,
     "keepalives_idle": 5,
     "keepalives_interval": 5,
     "keepalives_count": 3,
     "tcp_user_timeout": 15_000,
 }
-CHANGED = "FC001"
-"""SQLSTATE of `fastcore.change` when something is not as it was."""
-AGAIN_MAX = 10
+CONFLICT_SQLSTATE = "FC001"
+"""The SQLSTATE that `fastcore.change` raises when a precondition fails."""
+ATTEMPTS_MAX = 10
 
 Row = tuple[Any, ...]
 
 
-class Missed(Exception):
-    """Nothing was done, for what it was decided on has changed: `names` says what."""
+class ConflictError(Exception):
+    """A change was rolled back because of a concurrent modification. `names` lists the failed preconditions."""
 
     def __init__(self, names: frozenset[str]):
         super().__init__(", ".join(sorted(names)))
         self.names = names
 
 
-class Connections:
-    def __init__(self, dsn: str, schema: str = "fastcore", most: int = 8):
-        """Raises ValueError if `schema` would need quoting, and StoreFailed if `dsn` is malformed."""
+class ConnectionPool:
+    """Runs statements on a bounded number of reusable connections."""
+
+    def __init__(self, dsn: str, schema: str = "fastcore", max_size: int = 8):
+        """Raises ValueError if `schema` would need quoting, and StoreUnavailableError if `dsn` is malformed."""
         if not re.fullmatch("[A-Za-z_][A-Za-z0-9_]{0,62}", schema):
-            raise ValueError(f"schema: {schema!r} must be a letter and at most 62 letters, digits and _")
+            raise ValueError(
+                f"schema: {schema!r} must be 1 to 63 letters, digits or underscores, and must not start with a digit"
+            )
         self.schema = schema
         try:
             options = conninfo_to_dict(dsn)
         except (psycopg.Error, ValueError):  # libpq's message quotes the malformed part, which may be the password.
-            raise StoreFailed("the connection string is malformed or has an unknown parameter") from None
-        self._conninfo = make_conninfo("", **(PATIENCE | {"application_name": "fastcore"} | options))
-        self._free: list[psycopg.Connection[Row]] = []
-        self._places = threading.BoundedSemaphore(most)
+            raise StoreUnavailableError("the connection string is malformed or has an unknown parameter") from None
+        self._conninfo = make_conninfo("", **(DEFAULT_TIMEOUTS | {"application_name": "fastcore"} | options))
+        self._release_unique_key_at_end: list[psycopg.Connection[Row]] = []
+        self._permits = threading.BoundedSemaphore(max_size)
         self.failure = ""
-        """Why the database could not be asked the last time; empty: it could."""
+        """The last database error, or empty if the last statement succeeded."""
         self.failures = 0
         """The number of statements that failed because the database could not be used."""
-        self.lost_answers = 0
-        """Statements whose connection broke: whether they were carried out is not known."""
+        self.lost_results = 0
+        """Number of statements whose outcome is unknown because the connection broke."""
 
     def connect(self) -> psycopg.Connection[Row]:
-        """One of the caller's own. Works behind a pooler: each statement is a transaction, and none is prepared."""
+        """Open a connection that the caller owns. Autocommit and unprepared statements keep it pooler-compatible."""
         try:
             return psycopg.connect(self._conninfo, autocommit=True, prepare_threshold=None)
         except psycopg.Error as error:
             raise self._failed(error) from error
 
     def in_schema(self, statement: str) -> bytes:
-        """Statements name the schema `fastcore`, whatever it is called here."""
+        """Replace the schema name `fastcore` in `statement` with the configured schema."""
         return re.sub(r"\bfastcore\b", f'"{self.schema}"', statement).encode()
 
     def run(self, statement: LiteralString, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[Row]:
         """Execute one statement as one transaction. It must be idempotent: it is resent if its connection was stale.
 
         Raises:
-            Missed: A precondition no longer holds.
-            Refused: PostgreSQL cannot store one of the values.
-            StoreFailed: The database cannot be used.
+            ConflictError: A precondition no longer holds.
+            RejectedError: PostgreSQL cannot store one of the values.
+            StoreUnavailableError: The database cannot be used.
         """
         try:
             return self._run(statement, parameters)
-        except StoreFailed:
+        except StoreUnavailableError:
             self.failures += 1
             raise
 
     def _run(self, statement: LiteralString, parameters: Sequence[Any] | Mapping[str, Any]) -> list[Row]:
         query = statement if self.schema == "fastcore" else self.in_schema(statement)
-        with self._places:
-            for _ in range(AGAIN_MAX):
+        with self._permits:
+            for _ in range(ATTEMPTS_MAX):
                 try:
-                    connection, used = self._free.pop(), True
+                    connection, used = self._release_unique_key_at_end.pop(), True
                 except IndexError:
                     connection, used = self.connect(), False
                 try:
                     cursor = connection.execute(query, parameters, binary=True)
                     rows = cursor.fetchall() if cursor.description else []
                 except (errors.DeadlockDetected, errors.SerializationFailure):
-                    self._free.append(connection)
+                    self._release_unique_key_at_end.append(connection)
                     continue
                 except psycopg.Error as error:
-                    if error.sqlstate == CHANGED:
-                        self._free.append(connection)
-                        raise Missed(frozenset(_names(error))) from None
+                    if error.sqlstate == CONFLICT_SQLSTATE:
+                        self._release_unique_key_at_end.append(connection)
+                        raise ConflictError(frozenset(_names(error))) from None
                     if not connection.broken:
-                        self._free.append(connection)
+                        self._release_unique_key_at_end.append(connection)
                         if isinstance(error, psycopg.DataError | errors.ProgramLimitExceeded):
-                            raise Refused("ERR", f"invalid value: {error.diag.message_primary or error}") from error
+                            raise RejectedError(
+                                "ERR", f"invalid value: {error.diag.message_primary or error}"
+                            ) from error
                         raise self._failed(error) from error
-                    self.lost_answers += 1
-                    if used:  # since it was used last the database was away; then the others are broken as well
+                    self.lost_results += 1
+                    if used:  # The connection broke while idle, so the other idle connections are probably broken too.
                         self.close()
                         continue
                     raise self._failed(error) from error
-                except BaseException:  # whoever waits was killed: an answer may still be on its way
-                    self.lost_answers += 1
+                except BaseException:  # The caller was killed, and a result may still arrive on this connection.
+                    self.lost_results += 1
                     connection.close()
                     raise
-                self._free.append(connection)
+                self._release_unique_key_at_end.append(connection)
                 self.failure = ""
                 return rows
-        raise StoreFailed("the database has so many conflicts that nothing gets done")
+        raise StoreUnavailableError(
+            f"the statement failed {ATTEMPTS_MAX} times because of deadlocks or serialization failures"
+        )
 
-    def _failed(self, error: psycopg.Error) -> StoreFailed:
+    def _failed(self, error: psycopg.Error) -> StoreUnavailableError:
         self.failure = " ".join(str(error).split())
-        return StoreFailed(f"the database cannot be used: {self.failure}")
+        return StoreUnavailableError(f"the database cannot be used: {self.failure}")
 
     def close(self) -> None:
-        """Those that nobody uses now."""
-        free, self._free = self._free, []
+        """Close all idle connections."""
+        free, self._release_unique_key_at_end = self._release_unique_key_at_end, []
         for connection in free:
             connection.close()
 

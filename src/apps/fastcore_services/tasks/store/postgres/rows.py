@@ -1,22 +1,22 @@
-"""Jobs as the database has them."""
+"""Encoding, decoding and lookup of rows in the `jobs` table."""
 
 import msgspec
 from msgspec import Struct
 
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.store.postgres.batching import Combiner
-from fastcore_services.tasks.store.postgres.pool import Connections, Row
+from fastcore_services.tasks.store.postgres.batching import CallBatcher
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
 encode_job = msgspec.msgpack.Encoder().encode
-_job_of = msgspec.msgpack.Decoder(Job).decode
+_decode_job = msgspec.msgpack.Decoder(Job).decode
 
 WAITING, PARKED, TAKEN, LEASED, CANCELLED, DEAD = "w", "p", "t", "l", "c", "d"
-"""States of a row; migrations/0001_tables.sql says what they mean."""
+"""Row states, documented in migrations/0001_tables.sql."""
 
 COLUMNS = "jid, state, token, worker, lane, run_at, id, job, claimed"
 
 
-class Found(Struct):
+class JobRow(Struct):
     """A row of `fastcore.jobs`."""
 
     state: str
@@ -39,46 +39,47 @@ class Found(Struct):
         return self.state in (LEASED, CANCELLED)
 
 
-def job_of(packed: bytes, run_at: int) -> Job:
-    """run_at: of its row, which may have changed since the job was packed."""
-    job = _job_of(packed)
+def decode_job(packed: bytes, run_at: int) -> Job:
+    """Decode a job. The row's `run_at` overrides the encoded value, which may be outdated."""
+    job = _decode_job(packed)
     job.run_at = run_at
     return job
 
 
-def found(row: Row) -> Found:
-    """Of COLUMNS."""
+def decode_row(row: Row) -> JobRow:
+    """Decode a result row that has the columns in COLUMNS."""
     _, state, token, worker, lane, run_at, id, packed, claimed = row
-    return Found(state, token, worker or "", lane, run_at, id, job_of(packed, run_at), claimed or 0)
+    return JobRow(state, token, worker or "", lane, run_at, id, decode_job(packed, run_at), claimed or 0)
 
 
 def storable(text: str) -> str:
-    """PostgreSQL has no NUL in its texts. What users may name freely could have one, and would fail others in the same
-    call."""
+    """Replace NUL characters, which PostgreSQL rejects in text and which would fail a whole batch of requests."""
     return text.replace("\0", "\N{REPLACEMENT CHARACTER}")
 
 
 def limit_name(job: Job) -> str | None:
-    """Of the limit that it names itself, as fastcore.limits has it."""
+    """Return the name of the job's `custom.limit` in the `limits` table, or None if it has none."""
     limit = job.options.limit if job.linked else None
     return None if limit is None else f"key:{storable(limit.key)}"
 
 
-class Lookup:
-    """`lookup(jids)` is what there is of them, by jid; those who ask at the same time share a statement."""
+class JobLookup:
+    """A callable that returns the existing job rows by jid. Concurrent lookups share one statement."""
 
-    def __init__(self, db: Connections):
+    def __init__(self, db: ConnectionPool):
         self._db = db
-        self._look = Combiner(self._look_all)
+        self._lookup = CallBatcher(self._lookup_batch)
 
-    def __call__(self, jids: list[str]) -> dict[str, Found]:
-        return self._look(jids) if jids else {}
+    def __call__(self, jids: list[str]) -> dict[str, JobRow]:
+        return self._lookup(jids) if jids else {}
 
-    def one(self, jid: str) -> Found | None:
+    def one(self, jid: str) -> JobRow | None:
         return self([jid]).get(jid)
 
-    def _look_all(self, asked: list[list[str]]) -> list[dict[str, Found]]:
-        jids = list({jid for some in asked for jid in some if "\0" not in jid})  # A NUL would fail every caller.
+    def _lookup_batch(self, requests: list[list[str]]) -> list[dict[str, JobRow]]:
+        jids = list(
+            {jid for request in requests for jid in request if "\0" not in jid}
+        )  # A NUL would fail every caller.
         rows = self._db.run("SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = ANY (%s)", (jids,))  # noqa: S608
         by_jid = {row[0]: row for row in rows}
-        return [{jid: found(by_jid[jid]) for jid in some if jid in by_jid} for some in asked]
+        return [{jid: decode_row(by_jid[jid]) for jid in request if jid in by_jid} for request in requests]

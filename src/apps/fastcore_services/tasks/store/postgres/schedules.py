@@ -1,42 +1,44 @@
-"""Schedules, and their ticks: each is pushed by whoever first moves the schedule's `last` past it, in the same
-transaction."""
+"""Periodic job schedules. Each run is enqueued exactly once, in the transaction that advances the schedule."""
 
 import msgspec
 
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.core.job import made_job
-from fastcore_services.tasks.store.interface import Refused
-from fastcore_services.tasks.store.postgres.committer import Turns
+from fastcore_services.tasks.core.job import build_job
+from fastcore_services.tasks.store.interface import RejectedError
+from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import Connections, Missed
+from fastcore_services.tasks.store.postgres.pool import ConflictError, ConnectionPool
 
-_schedule_of = msgspec.json.Decoder(Schedule).decode
+_decode_schedule = msgspec.json.Decoder(Schedule).decode
 
 
 class Schedules:
-    def __init__(self, db: Connections, turns: Turns, membership: Membership):
-        self._db, self._turns, self._membership = db, turns, membership
+    """Stores schedules and enqueues their jobs."""
+
+    def __init__(self, db: ConnectionPool, committer: Committer, membership: Membership):
+        self._db, self._committer, self._membership = db, committer, membership
         self._known: list[Schedule] = []
         self.next_tick: int | None = None
-        """Of those that were known when they were last read."""
+        """The earliest next run time, as of the last `refresh`."""
 
     def all(self) -> list[Schedule]:
         found = []
         for text, last in self._db.run("SELECT schedule, last FROM fastcore.schedules ORDER BY name"):
-            found.append(_schedule_of(text))
+            found.append(_decode_schedule(text))
             found[-1].last = last
         return found
 
     def refresh(self) -> None:
+        """Reload the schedules and recompute `next_tick`."""
         self._known = self.all()
         ticks = [schedule.next(schedule.last) for schedule in self._known if not schedule.paused]
         self.next_tick = min((tick for tick in ticks if tick is not None), default=None)
 
-    def keep(self, schedule: Schedule, now: int) -> None:
-        """Ticks are counted on unless its times have changed, or it was paused."""
+    def save(self, schedule: Schedule, now: int) -> None:
+        """Create or replace a schedule. If its timing changed or it was paused, earlier runs are skipped."""
         text = msgspec.json.encode(schedule).decode()
         while True:
-            old = next((one for one in self.all() if one.name == schedule.name), None)
+            old = next((stored for stored in self.all() if stored.name == schedule.name), None)
             if old is None:
                 done = self._db.run(
                     "INSERT INTO fastcore.schedules (name, last, schedule) VALUES (%s, %s, %s)"
@@ -49,7 +51,7 @@ class Schedules:
                     schedule.tz,
                     schedule.every,
                 )
-                done = self._db.run(  # unless a tick was pushed since it was read
+                done = self._db.run(  # This matches no row if a run was enqueued since the read.
                     "UPDATE fastcore.schedules SET last = %s, schedule = %s"
                     " WHERE name = %s AND last = %s RETURNING last",
                     (old.last if is_same else now, text, schedule.name, old.last),
@@ -60,26 +62,26 @@ class Schedules:
         self.refresh()
 
     def remove(self, name: str) -> bool:
-        gone = self._db.run("DELETE FROM fastcore.schedules WHERE name = %s RETURNING name", (name,))
+        deleted = self._db.run("DELETE FROM fastcore.schedules WHERE name = %s RETURNING name", (name,))
         self.refresh()
-        return bool(gone)
+        return bool(deleted)
 
     def push_due(self, now: int) -> None:
-        """For the leader."""
+        """Enqueue the due runs of all schedules. Only the leader may call this."""
         for schedule in self._known:
             if schedule.paused or not (ticks := schedule.due(now)):
                 continue
-            turn = self._turns.new(now)
+            txn = self._committer.begin(now)
             for tick in ticks:
-                job = made_job(schedule.job_at(tick), now)
+                job = build_job(schedule.job_at(tick), now)
                 try:
-                    turn.admit(job)
-                except Refused:
-                    turn.admit(job, follows=True)  # This dead-letters it.
-            turn.change.terms.append(self._membership.condition())
-            turn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
+                    txn.admit(job)
+                except RejectedError:
+                    txn.admit(job, follows=True)  # This moves the job to the dead set.
+            txn.change.terms.append(self._membership.condition())
+            txn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
             try:
-                self._turns.commit(turn)
-            except Missed:  # another leads, or has changed it: see below
+                self._committer.commit(txn)
+            except ConflictError:  # The leader or the schedule has changed. The schedules are reloaded below.
                 continue
         self.refresh()

@@ -12,14 +12,14 @@ from msgspec import Struct
 
 from fastcore_services.tasks.core.nesting import is_too_deep
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.store.postgres.batching import Combiner
+from fastcore_services.tasks.store.postgres.batching import CallBatcher
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import Connections
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 
 FLUSH_MS = 250
 """The delay before a request other than HELLO and BEAT is recorded as a heartbeat."""
 RESOLUTION = 60
-"""Such requests are recorded at most this many times per worker timeout."""
+"""Requests other than HELLO and BEAT are recorded at most this many times per worker timeout."""
 RECONNECT_MS_MIN = 5000
 HELLO_BYTES_MAX = 4096
 
@@ -55,13 +55,15 @@ def _is_small(hello: dict[str, Any]) -> bool:
 
 
 class Sessions:
-    def __init__(self, db: Connections, membership: Membership):
+    """Tracks this broker's workers, and writes their heartbeats to the database in batches."""
+
+    def __init__(self, db: ConnectionPool, membership: Membership):
         self._db, self._membership = db, membership
         self._connected: dict[str, Worker] = {}
         self._unrecorded: dict[str, Worker] = {}
         self._greeted: set[str] = set()
         self._disconnected: set[str] = set()
-        self._write = Combiner(self._write_unrecorded)
+        self._write = CallBatcher(self._write_unrecorded)
         self.flush_at: int | None = None
 
     def connect(self, wid: str, hello: dict[str, Any], timeout: int, now: int) -> Worker:
@@ -106,7 +108,7 @@ class Sessions:
             self.flush_at = now + FLUSH_MS
 
     def flush(self) -> None:
-        """Record all noted requests. Raises StoreFailed, and then keeps them for the next call."""
+        """Write the pending heartbeats. If that raises StoreUnavailableError, they are kept for the next call."""
         self._write(None)
 
     def _write_unrecorded(self, callers: list[None]) -> Sequence[None]:
@@ -159,7 +161,7 @@ class Sessions:
         """Return the worker if it is connected to this broker, or alive according to the database."""
         worker = self._connected.get(wid)
         if worker is None and (worker := next((one for one in self.alive(now) if one.wid == wid), None)):
-            worker.connections = 0  # It has none to this broker.
+            worker.connections = 0  # The worker has no connection to this broker.
         return worker
 
     def alive(self, now: int) -> list[Worker]:

@@ -1,9 +1,7 @@
-"""Brokers tell each other in which lanes jobs have come, so that a worker waiting at one gets what a producer gave to
-another.
+"""Notifies other brokers of new and ended jobs through LISTEN/NOTIFY, so that they wake their blocked clients.
 
-By NOTIFY, but rarely and apart from the changes themselves: a transaction that notifies makes all others of the
-database wait for it when it commits. Behind a pooler nobody can listen; then, and whenever a message is lost, asking
-now and then finds the same.
+Notifications are coalesced and sent outside the job transactions, because NOTIFY takes a global lock at commit. Polling
+covers lost notifications, and connection poolers, which do not support LISTEN.
 """
 
 import contextlib
@@ -17,45 +15,49 @@ from msgspec import Struct
 from psycopg import sql
 
 from fastcore_services.common.runtime import background
-from fastcore_services.tasks.store.interface import StoreFailed
+from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.store.postgres.membership import Membership
-from fastcore_services.tasks.store.postgres.pool import Connections, Row
+from fastcore_services.tasks.store.postgres.pool import ConnectionPool, Row
 
-APART = 0.005  # seconds between two messages of a broker
-SECONDS_AWAY = 1.0  # before it is tried again when the database is away
+SEND_INTERVAL_SECONDS = 0.005  # Minimum interval between a broker's notifications, in seconds.
+RECONNECT_SECONDS = 1.0  # Delay before reconnecting to the database.
 START_SECONDS = 30.0  # The broker starts without notifications if the database takes longer than this.
-BYTES_MAX = 7900  # of a message; PostgreSQL's limit is 8000
+BYTES_MAX = 7900  # Maximum payload size. PostgreSQL's limit is 8000 bytes.
 
 log = logging.getLogger("fastcore.tasks")
 
 
-class News(Struct, omit_defaults=True):
+class Notification(Struct, omit_defaults=True):
+    """The JSON payload of a NOTIFY between brokers."""
+
     broker: int
     lanes: dict[int, int] = {}
-    """Times from which on they have a job."""
+    """Earliest due time of the new jobs, by lane id."""
     ended: list[str] = []
-    """Tracked jobs."""
+    """Ids of tracked jobs that have ended."""
     is_all: bool = True
-    """False: there was more than a message can hold."""
+    """False if the payload was truncated, so that the receiver must poll."""
 
 
-_news_of = msgspec.json.Decoder(News).decode
+_decode_notification = msgspec.json.Decoder(Notification).decode
 
 
 class Wakeups:
-    def __init__(self, db: Connections, membership: Membership, hear: Callable[[News], None]):
-        """hear: called from a greenlet of its own with what other brokers tell."""
-        self._db, self._membership, self._hear = db, membership, hear
+    """Sends and receives notifications in the background."""
+
+    def __init__(self, db: ConnectionPool, membership: Membership, on_notification: Callable[[Notification], None]):
+        """Prepare to listen. A background greenlet calls `on_notification` for each message from another broker."""
+        self._db, self._membership, self._on_notification = db, membership, on_notification
         [(self._channel,)] = db.run("SELECT name FROM fastcore.notification_channel")
         self._lock = threading.Lock()
         self._lanes: dict[int, int] = {}
         self._ended: list[str] = []
-        self._something, self._closing = threading.Event(), threading.Event()
+        self._pending, self._closing = threading.Event(), threading.Event()
         self._first_attempt_done = threading.Event()
         self.listens = False
         self._threads = [
             threading.Thread(target=background.run_restarting, args=[loop], daemon=True)
-            for loop in (self._listen, self._tell)
+            for loop in (self._listen, self._send_forever)
         ]
 
     def start(self) -> None:
@@ -68,72 +70,74 @@ class Wakeups:
             thread.start()
         self._first_attempt_done.wait(START_SECONDS)
 
-    def ring(self, lanes: Iterable[tuple[int, int]], ended: list[str]) -> None:
-        """Lanes that have a job, each from a time on, and tracked jobs that have ended."""
+    def notify(self, lanes: Iterable[tuple[int, int]], ended: list[str]) -> None:
+        """Queue a notification of new jobs, given as (lane id, due time), and of jobs that have ended."""
         if self._membership.brokers > 1:
             with self._lock:
                 for lane, due in lanes:
                     self._lanes[lane] = min(due, self._lanes.get(lane, due))
                 self._ended += ended
-            self._something.set()
+            self._pending.set()
 
     def close(self) -> None:
         self._closing.set()
-        self._something.set()
+        self._pending.set()
         if self.listens:
-            with contextlib.suppress(StoreFailed):
-                self._send(News(self._membership.id))  # its own listener wakes up
+            with contextlib.suppress(StoreUnavailableError):
+                self._send(Notification(self._membership.id))  # This wakes our own listener, so that it can exit.
         for thread in self._threads:
-            thread.join(SECONDS_AWAY)
+            thread.join(RECONNECT_SECONDS)
 
-    def _send(self, news: News) -> None:
-        text = msgspec.json.encode(news).decode()
+    def _send(self, notification: Notification) -> None:
+        text = msgspec.json.encode(notification).decode()
         if len(text.encode()) <= BYTES_MAX:
             self._db.run("SELECT fastcore.tell(%s, %s)", (self._channel, text))
-        elif len(news.ended) > 1:  # Polling finds lanes, but not jobs that have ended.
-            half = len(news.ended) // 2
-            self._send(News(news.broker, news.lanes, news.ended[:half]))
-            self._send(News(news.broker, ended=news.ended[half:]))
+        elif len(notification.ended) > 1:  # Polling finds lanes, but not jobs that have ended.
+            half = len(notification.ended) // 2
+            self._send(Notification(notification.broker, notification.lanes, notification.ended[:half]))
+            self._send(Notification(notification.broker, ended=notification.ended[half:]))
         else:
-            self._send(News(news.broker, ended=news.ended, is_all=False))
+            self._send(Notification(notification.broker, ended=notification.ended, is_all=False))
 
-    def _tell(self) -> None:
+    def _send_forever(self) -> None:
         while not self._closing.is_set():
-            self._something.wait()
-            self._something.clear()
+            self._pending.wait()
+            self._pending.clear()
             with self._lock:
-                news = News(self._membership.id, self._lanes, self._ended)
+                notification = Notification(self._membership.id, self._lanes, self._ended)
                 self._lanes, self._ended = {}, []
-            if news.lanes or news.ended:
-                with contextlib.suppress(StoreFailed):  # the others ask anyway, only later
-                    self._send(news)
-                self._closing.wait(APART)
+            if notification.lanes or notification.ended:
+                with contextlib.suppress(StoreUnavailableError):  # The other brokers will find the jobs by polling.
+                    self._send(notification)
+                self._closing.wait(SEND_INTERVAL_SECONDS)
 
     def _listen(self) -> None:
         while not self._closing.is_set():
-            with contextlib.suppress(psycopg.Error, StoreFailed), self._db.connect() as connection:
+            with contextlib.suppress(psycopg.Error, StoreUnavailableError), self._db.connect() as connection:
                 if not _is_direct(connection):
-                    log.info("the database is behind a pooler, where nobody is notified: brokers ask for news instead")
+                    log.info("the database is behind a pooler, which does not support LISTEN; polling instead")
                     self._first_attempt_done.set()
                     return
                 connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(self._channel)))
                 self.listens = True
-                if self._closing.is_set():  # `close` may have looked before
+                if self._closing.is_set():  # `close` may have read `listens` before it was set.
                     return
-                self._hear(News(0, is_all=False))  # Poll for the notifications that were missed.
-                self._send(News(self._membership.id))  # A broker that believes it is alone sends no notifications.
+                self._on_notification(Notification(0, is_all=False))  # Poll for the notifications that were missed.
+                self._send(
+                    Notification(self._membership.id)
+                )  # A broker that believes it is alone sends no notifications.
                 self._first_attempt_done.set()
-                for note in connection.notifies():
+                for message in connection.notifies():
                     if self._closing.is_set():
                         break
-                    news = _news_of(note.payload)
-                    if news.broker != self._membership.id:
-                        self._hear(news)
+                    notification = _decode_notification(message.payload)
+                    if notification.broker != self._membership.id:
+                        self._on_notification(notification)
             self.listens = False
             self._first_attempt_done.set()
-            self._closing.wait(SECONDS_AWAY)
+            self._closing.wait(RECONNECT_SECONDS)
 
 
 def _is_direct(connection: psycopg.Connection[Row]) -> bool:
-    """Whether this is a session of the server's own: a pooler names another process than the one that answers."""
+    """Return whether the connection bypasses any pooler. A pooler announces a pid other than the backend's."""
     return connection.execute("SELECT pg_backend_pid()").fetchone() == (connection.info.backend_pid,)

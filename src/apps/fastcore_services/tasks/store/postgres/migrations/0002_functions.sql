@@ -1,32 +1,28 @@
--- What brokers do, one call and one transaction each: a broker that is stopped between two messages holds no lock. The
--- decisions are made before, in Python; here it is only looked whether everything still is as it was when they were
--- made.
+-- The brokers' operations. Each is one call and one transaction, so a stalled broker holds no lock. Decisions are made
+-- in Python; these functions only check that the preconditions still hold and apply the changes.
 --
--- Functions, because a server keeps their plans also behind a pooler, where prepared statements do not work. Their
--- tables are empty one moment and have millions of rows the next, and a plan that was good for ten reads all of them.
--- So rows are found one by one or by an array of keys, never by a join; no constant says `state` where a key does, or
--- the planner takes a partial index for it; and reading a whole table is forbidden. (PostgreSQL does that by a price.
--- Where a table of ten brokers has to be read all the same, it then thinks the statement is worth compiling, which
--- takes 0.3 s: hence jit.)
+-- Functions keep their cached plans behind a pooler, where prepared statements do not work. The tables swing between
+-- empty and millions of rows, so a plan must suit every size. Rows are therefore fetched by key and never by a join.
+-- Key lookups avoid a constant `state`, which would make the planner choose a partial index. Sequential scans are
+-- disabled. That setting inflates the cost of the unavoidable scans of small tables enough to trigger JIT compilation,
+-- which takes 0.3 s, so JIT is disabled too.
 --
--- What users wrote is passed as a string in JSON, or in Base64, never as JSON in JSON: PostgreSQL would read it, and
--- there is JSON that it refuses ("\u0000"), with everything else in the same call.
+-- User data is passed as a JSON string or in Base64, never as nested JSON. PostgreSQL rejects some valid JSON (escaped
+-- NUL characters), which would fail every request in the same call.
 --
--- Brokers of an older version go on for a while when these are replaced: add parameters with defaults, and take none
--- away.
+-- Older brokers keep running during an upgrade, so new parameters need defaults, and none may be removed.
 
--- Jobs come to wait under a shared lock, and floors rise under an exclusive one: so none can come to wait below a floor
--- that was drawn while it came.
+-- Return the advisory lock key that enqueueing takes in shared mode and raising a floor takes in exclusive mode. The
+-- lock prevents a job from being inserted below a floor that is raised concurrently.
 CREATE FUNCTION fastcore.barrier() RETURNS integer LANGUAGE sql STABLE AS
     $$ SELECT 'fastcore.lanes'::regclass::oid::integer $$;
 
 CREATE FUNCTION fastcore.floor_of(a_lane integer) RETURNS bigint LANGUAGE sql STABLE SET enable_seqscan = off AS
     $$ SELECT coalesce((SELECT floor FROM fastcore.floors WHERE lane = a_lane), 0) $$;
 
--- Jobs for workers. Parts are read in their order: from these lanes, in theirs, at most `most` jobs for the workers
--- from `slot` on, of which there are `size`; several parts may serve the same. A row without jid tells of a lane that
--- has nothing more now, and of when it will. Of what is limited somehow the caller has to ask whether it may start
--- ('t').
+-- Lease jobs to workers. Each part takes at most `most` jobs from its lanes, in order, for the `size` workers from
+-- `slot` on. Several parts may serve the same workers. A row without a jid gives the next due time of an exhausted
+-- lane. Jobs with a limit get the state 't', and the caller must check the limit.
 CREATE FUNCTION fastcore.claim(workers text[], parts json, now bigint, me integer, bytes bigint)
 RETURNS TABLE (slot integer, lane integer, run_at bigint, id bigint, jid text, token bigint, state "char", job bytea)
 LANGUAGE plpgsql
@@ -42,7 +38,7 @@ DECLARE
     found_jobs integer;
     found_bytes bigint;
 BEGIN
-    -- One that was stopped and taken for dead may think that it lives. Nobody would look after what it leases now.
+    -- A stalled broker may have been declared dead. Any leases that it granted now would never be recovered.
     IF NOT EXISTS (SELECT FROM fastcore.brokers WHERE id = me AND lost IS NULL) THEN
         RAISE EXCEPTION 'this broker was taken for dead' USING ERRCODE = 'FC001', DETAIL = '["broker"]';
     END IF;
@@ -95,7 +91,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- When the first job of each lane is due.
+-- Return when the first job of each lane is due.
 CREATE FUNCTION fastcore.heads(lanes integer[]) RETURNS TABLE (lane integer, run_at bigint)
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
@@ -106,7 +102,7 @@ AS $$
     ) FROM (SELECT id, fastcore.floor_of(id) AS floor FROM unnest(lanes) AS a (id) OFFSET 0) l
 $$;
 
--- A claim need not look at what lies before the first job that waits, or before the last it has taken.
+-- Advance the lanes' floors towards the last claimed job, but not past the first waiting job.
 CREATE FUNCTION fastcore.raise_floors(lanes integer[], taken bigint[]) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET lock_timeout = '100ms'
@@ -123,29 +119,29 @@ BEGIN
         )))) ON CONFLICT (lane) DO UPDATE SET floor = excluded.floor;
     END LOOP;
 EXCEPTION WHEN lock_not_available THEN
-    NULL;  -- somebody needs long for a change; there is another time
+    NULL;  -- A slow change holds the lock. A later call raises the floors.
 END $$;
 
--- All of it, or nothing: if anything is not as it `was`, the call fails with FC001, and the detail names what. Of jobs
--- that come some may be refused, the others come.
+-- Apply a change atomically. If a precondition (`was`) does not hold, the call fails with FC001 and the detail names
+-- it. Pushes may be rejected individually.
 CREATE FUNCTION fastcore.change(
-    terms json DEFAULT NULL,    -- broker, term: it leads
-    ticks json DEFAULT NULL,    -- name, was, last: of schedules
-    starts json DEFAULT NULL,   -- name, was, starts, until, since: of limits; was: the version
-    calls json DEFAULT NULL,    -- bid, was, complete, success: a group to which no member comes any more; states of its
-                                -- callbacks, decided on what it was: total, ended, done, and those states
-    taken_in json DEFAULT NULL, -- xid, id: from the inbox
-    seen json DEFAULT NULL,     -- a snapshot: nothing is left in the inbox of what it shows
+    terms json DEFAULT NULL,    -- broker, term: requires that this broker is still the leader
+    ticks json DEFAULT NULL,    -- name, was, last: advances schedules
+    starts json DEFAULT NULL,   -- name, was, starts, until, since: updates limit usage; was is the version
+    calls json DEFAULT NULL,    -- bid, was, complete, success: closes a batch and sets its callback states;
+                                -- was holds the expected total, ended, done and callback states
+    taken_in json DEFAULT NULL, -- xid, id: deletes inbox rows
+    seen json DEFAULT NULL,     -- a snapshot whose visible inbox rows have all been imported
     results json DEFAULT NULL,  -- bid, member, result
-    ends json DEFAULT NULL,     -- jid, was, token: gone
-    moves json DEFAULT NULL,    -- jid, was, token, state, run_at, failed, job: null changes nothing
-    frees json DEFAULT NULL,    -- key, jid: others may be like it
-    counts json DEFAULT NULL,   -- bid, ended, done: so many more members of a group
-    rules json DEFAULT NULL,    -- name, rule: of limits
-    members json DEFAULT NULL,  -- jid, bid, follows: of pushes; follows: nobody is there to be refused
-    uniques json DEFAULT NULL,  -- jid, key, now, until, follows: of pushes
+    ends json DEFAULT NULL,     -- jid, was, token: deletes jobs
+    moves json DEFAULT NULL,    -- jid, was, token, state, run_at, failed, job: updates jobs; null keeps a value
+    frees json DEFAULT NULL,    -- key, jid: releases unique keys
+    counts json DEFAULT NULL,   -- bid, ended, done: increments batch counters
+    rules json DEFAULT NULL,    -- name, rule: defines limits
+    members json DEFAULT NULL,  -- jid, bid, follows: adds pushes to batches; with follows, also to closed ones
+    uniques json DEFAULT NULL,  -- jid, key, now, until, follows: acquires unique keys for pushes
     pushes json DEFAULT NULL,   -- jid, lane, run_at, state, limited, job
-    tracks json DEFAULT NULL,   -- jid, until, told: of jobs that have ended
+    tracks json DEFAULT NULL,   -- jid, until, told: stores the outcomes of tracked jobs
     OUT refused json,           -- jid, code, by
     OUT changed_limits json
 )
@@ -159,7 +155,7 @@ DECLARE
     called text[] := '{}';
     may_be_over boolean;
     changed text[] := '{}';
-    out text[] := '{}';      -- jids of those that are refused
+    out text[] := '{}';      -- The jids of rejected pushes.
     refusals json[];
     holder text;
     is_below boolean;
@@ -169,7 +165,7 @@ BEGIN
         PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
     END IF;
 
-    -- Conditions. What several brokers may want at a time is taken in one order, or they would wait for each other.
+    -- Check preconditions. Contended rows are locked in a fixed order to avoid deadlocks.
 
     IF terms IS NOT NULL THEN
         FOR one IN SELECT * FROM json_to_recordset(terms) AS t (broker integer, term bigint) LOOP
@@ -224,7 +220,7 @@ BEGIN
         UPDATE fastcore.inbox_seen SET snapshot = (seen ->> 0)::pg_snapshot;
     END IF;
 
-    -- Jobs that are there.
+    -- Update and delete existing jobs.
 
     IF results IS NOT NULL THEN
         FOR one IN SELECT * FROM json_to_recordset(results) AS t (bid text, member bigint, result text) LOOP
@@ -267,13 +263,13 @@ BEGIN
         LOOP
             UPDATE fastcore.groups SET ended = ended + one.ended, done = done + one.done WHERE bid = one.bid
             RETURNING committed AND ended >= total AND success_state = '' INTO may_be_over;
-            IF may_be_over AND one.bid <> ALL (called) THEN  -- callbacks come with the end of the last member, or never
+            IF may_be_over AND one.bid <> ALL (called) THEN  -- Callbacks must commit with the last member's end.
                 missed := missed || ('group ' || one.bid);
             END IF;
         END LOOP;
     END IF;
     IF cardinality(missed) > 0 THEN
-        RAISE EXCEPTION 'something has changed meanwhile' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
     END IF;
     IF frees IS NOT NULL THEN
         FOR one IN SELECT * FROM json_to_recordset(frees) AS t (key text, jid text) ORDER BY key LOOP
@@ -281,7 +277,7 @@ BEGIN
         END LOOP;
     END IF;
 
-    -- Jobs that come.
+    -- Insert new jobs.
 
     IF rules IS NOT NULL THEN
         FOR one IN SELECT DISTINCT ON (name) *
@@ -324,13 +320,13 @@ BEGIN
             ON CONFLICT (key) DO UPDATE SET jid = excluded.jid, until = excluded.until WHERE u.until <= one.now;
             CONTINUE WHEN FOUND;
             SELECT jid INTO holder FROM fastcore.unique_keys WHERE key = decode(one.key, 'base64');
-            -- The one like it has ended since; or it has come since, and what follows another was to be dead.
+            -- The key's holder has just ended, or a workflow step lost its key and must be dead-lettered instead.
             IF holder IS NULL OR (one.follows AND holder <> one.jid) THEN
-                RAISE EXCEPTION 'something has changed meanwhile'
+                RAISE EXCEPTION 'a precondition no longer holds'
                 USING ERRCODE = 'FC001', DETAIL = json_build_array(one.jid);
             END IF;
             out := out || one.jid;
-            IF holder <> one.jid THEN  -- else it has ended, and its producer had not heard that it was taken
+            IF holder <> one.jid THEN  -- Otherwise the producer is resending a job that has already ended.
                 refusals := refusals || json_build_object('jid', one.jid, 'code', 'NOTUNIQUE', 'by', holder);
             END IF;
         END LOOP;
@@ -371,7 +367,7 @@ BEGIN
     changed_limits := CASE WHEN cardinality(changed) > 0 THEN array_to_json(changed) END;
 END $$;
 
--- What is used of limits: how many run, the least of their tokens, and whether any job waits behind others of it.
+-- Return each limit's number of running jobs, their lowest token, and whether any job is parked.
 CREATE FUNCTION fastcore.limits(names text[])
 RETURNS TABLE (
     name text, rule text, starts text, version bigint, running bigint, first bigint, has_parked boolean
@@ -393,8 +389,7 @@ AS $$
     ) r
 $$;
 
--- Of the jobs that wait behind others of their limit so many get into the line that `room` are due there, in each lane,
--- at that time. Answers in which lanes there were any.
+-- Unpark a limit's jobs until each lane has `room` of them due at the time `at`. Return the affected lanes.
 CREATE FUNCTION fastcore.let_in(name text, room integer, at bigint) RETURNS SETOF integer
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
@@ -404,7 +399,7 @@ DECLARE
     in_line integer;
 BEGIN
     PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
-    LOOP  -- from one lane that has any to the next, for there may be a million in each
+    LOOP  -- Skip from lane to lane, because each can hold millions of parked jobs.
         SELECT lane INTO a_lane FROM fastcore.jobs WHERE limited = name AND state = 'p' AND lane > a_lane
         ORDER BY lane LIMIT 1;
         EXIT WHEN NOT FOUND;
@@ -420,7 +415,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- Of a limit that is reached the jobs that are due step out of the line; a thousand at a time, for somebody waits.
+-- Park the due jobs of an exhausted limit, at most 1,000 per call because a worker is waiting.
 CREATE FUNCTION fastcore.put_aside(name text, now bigint) RETURNS void
 LANGUAGE sql
 SET jit = off SET enable_seqscan = off
@@ -430,7 +425,7 @@ AS $$
         FOR UPDATE SKIP LOCKED))
 $$;
 
--- A broker comes. Answers its number, and what time it is.
+-- Register a broker, and return its id and the database's time.
 CREATE FUNCTION fastcore.join(a_name text, lease bigint, OUT id integer, OUT now bigint)
 LANGUAGE plpgsql
 AS $$
@@ -439,7 +434,7 @@ BEGIN
     INSERT INTO fastcore.brokers (name, until) VALUES (a_name, now + lease) RETURNING brokers.id INTO id;
 END $$;
 
--- A broker lives. It may lead for another while, or from now on, and learns what others did that concerns it.
+-- Renew a broker's membership, acquire or renew the leadership, and return relevant changes by other brokers.
 CREATE FUNCTION fastcore.beat(
     me integer, now bigint, lease bigint, fetched_from text[],
     OUT alive boolean, OUT leads bigint, OUT lost integer[], OUT cancelled text[], OUT brokers integer
@@ -448,7 +443,7 @@ LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    called_off "char" := 'c';  -- no constant, or a partial index is taken and not the key
+    called_off "char" := 'c';  -- With a constant, the planner would use a partial index instead of the key.
 BEGIN
     UPDATE fastcore.brokers b
     SET until = now + lease, queues = fetched_from, tokens = (SELECT last_value FROM fastcore.tokens)
@@ -469,12 +464,11 @@ BEGIN
     brokers := (SELECT count(*) FROM fastcore.brokers b WHERE b.lost IS NULL);
 END $$;
 
--- To other brokers. Who notifies holds up every other commit of the database until its own is done, so this one waits
--- for no disk.
+-- Notify the other brokers. NOTIFY holds a global lock during commit, so this commit is asynchronous.
 CREATE FUNCTION fastcore.tell(channel text, message text) RETURNS void LANGUAGE sql AS
     $$ SELECT set_config('synchronous_commit', 'off', true); SELECT pg_notify(channel, message) $$;
 
--- What brokers had leased of which nothing is known any more. There should be none.
+-- Return the jobs leased by brokers that no longer exist. Normally there are none.
 CREATE FUNCTION fastcore.orphans(most integer) RETURNS SETOF fastcore.jobs
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
@@ -483,13 +477,13 @@ AS $$
     WHERE state IN ('t', 'l', 'c') AND broker <> ALL (ARRAY(SELECT id FROM fastcore.brokers)) LIMIT most
 $$;
 
--- What a broker has leased.
+-- Return the jobs leased through a broker.
 CREATE FUNCTION fastcore.held_by(a_broker integer, most integer) RETURNS SETOF fastcore.jobs
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$ SELECT * FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') AND broker = a_broker LIMIT most $$;
 
--- Workers have come here from brokers that are lost, and bring what they hold.
+-- Take over the leases of workers that have reconnected from dead brokers.
 CREATE FUNCTION fastcore.take_over(me integer, lost integer[], workers text[]) RETURNS SETOF fastcore.jobs
 LANGUAGE sql
 SET jit = off SET enable_seqscan = off
@@ -498,7 +492,7 @@ AS $$
     WHERE state IN ('l', 'c') AND broker = ANY (lost) AND worker = ANY (workers) RETURNING *
 $$;
 
--- Limits behind which jobs wait, from one name on. (From name to name: there may be a million jobs behind one.)
+-- Return the limits that have parked jobs, after the given name. It is a skip scan, because each can have millions.
 CREATE FUNCTION fastcore.crowded(after text, most integer) RETURNS SETOF text
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
@@ -511,7 +505,7 @@ AS $$
     ) SELECT name FROM names WHERE name IS NOT NULL LIMIT most
 $$;
 
--- What was kept for a time that is over.
+-- Delete expired records.
 CREATE FUNCTION fastcore.forget(now bigint) RETURNS void
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off
@@ -523,14 +517,14 @@ BEGIN
     DELETE FROM fastcore.groups WHERE until <= now;
     DELETE FROM fastcore.cancelled c
     WHERE (SELECT j.state FROM fastcore.jobs j WHERE j.jid = c.jid) IS DISTINCT FROM 'c';
-    DELETE FROM fastcore.limits l WHERE l.name LIKE 'key:%' AND l.until <= now  -- made again when a job still names it
+    DELETE FROM fastcore.limits l WHERE l.name LIKE 'key:%' AND l.until <= now  -- Recreated if a job still needs it.
         AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'p')
         AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state = 'w')
         AND NOT EXISTS (SELECT FROM fastcore.jobs j WHERE j.limited = l.name AND j.state IN ('l', 'c'));
 END $$;
 
--- How many jobs there are: by lane, those that are due and those that are not yet; of retries ('r') and dead ones in
--- all. This reads indexes from end to end: who asks has to see to it that it is not done all the time.
+-- Count due and delayed jobs by lane, and retries ('r') and dead jobs in total. This scans whole indexes, so callers
+-- must limit how often they run it.
 CREATE FUNCTION fastcore.census(now bigint)
 RETURNS TABLE (state "char", lane integer, due bigint, later bigint, oldest bigint)
 LANGUAGE sql STABLE
@@ -549,7 +543,7 @@ AS $$
     SELECT 'd', 0, count(*), 0, NULL FROM fastcore.jobs WHERE state = 'd'
 $$;
 
--- Jobs that wait in these lanes.
+-- Return the waiting jobs in these lanes.
 CREATE FUNCTION fastcore.waiting_in(lanes integer[], most integer) RETURNS SETOF fastcore.jobs
 LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
@@ -558,7 +552,7 @@ AS $$
     UNION ALL (SELECT * FROM fastcore.jobs WHERE state = 'p' AND lane = ANY (lanes) LIMIT most)
 $$;
 
--- Every job is gone. Whoever reads the tables for long, as a backup does, must not stop all brokers meanwhile.
+-- Delete all jobs. A long-running reader, such as a backup, must not make this block every broker.
 CREATE FUNCTION fastcore.flush() RETURNS void
 LANGUAGE plpgsql
 SET lock_timeout = '1s'
@@ -575,8 +569,8 @@ EXCEPTION WHEN lock_not_available THEN
     DELETE FROM fastcore.results;
 END $$;
 
--- For applications: jobs (JSON, as PUSH takes them) come when the transaction that calls this commits, and never
--- otherwise. The caller needs EXECUTE on this function (see 0003_privileges.sql) and no other privilege.
+-- For applications: enqueue jobs (JSON, as for PUSH) if and only if the calling transaction commits. The caller needs
+-- EXECUTE on this function (see 0003_privileges.sql) and no other privilege.
 CREATE FUNCTION fastcore.push(jobs text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp
@@ -586,12 +580,12 @@ DECLARE
     one json;
 BEGIN
     FOREACH text_of_one IN ARRAY jobs LOOP
-        -- PostgreSQL reads no string that has a NUL, not even to look past it.
+        -- PostgreSQL cannot parse a string that contains a NUL, not even to skip it.
         one := replace(text_of_one, '\u0000', '\u0001')::json;
         IF json_typeof(one) <> 'object' OR coalesce(one ->> 'jid', '') = '' OR coalesce(one ->> 'jobtype', '') = ''
             OR json_typeof(one -> 'args') IS DISTINCT FROM 'array'
         THEN
-            RAISE EXCEPTION 'a job is an object with jid, jobtype and args, an array: %', left(text_of_one, 200)
+            RAISE EXCEPTION 'a job must be an object with jid, jobtype and an args array: %', left(text_of_one, 200)
             USING ERRCODE = 'invalid_parameter_value';
         END IF;
     END LOOP;
@@ -599,9 +593,8 @@ BEGIN
 END $$;
 GRANT USAGE ON SCHEMA fastcore TO PUBLIC;
 
--- What has come into the inbox. `snapshot` is what `change` may say it has seen when it has taken all of this in, and
--- NULL when there is more. Whoever read everything that a snapshot shows needs to look only at what transactions wrote
--- that it did not show: those that came later, and those that were under way.
+-- Return new inbox rows. After importing all of them, pass `snapshot` to `change` as `seen`; it is NULL if more rows
+-- remain. Only transactions that the last recorded snapshot could not see are scanned.
 CREATE FUNCTION fastcore.come_in(most integer) RETURNS TABLE (xid text, id bigint, job text, snapshot text)
 LANGUAGE plpgsql STABLE
 SET jit = off SET enable_seqscan = off
@@ -611,7 +604,7 @@ DECLARE
     last pg_snapshot := (SELECT s.snapshot FROM fastcore.inbox_seen s);
     present pg_snapshot := pg_current_snapshot();
 BEGIN
-    IF last IS NULL OR pg_snapshot_xmax(last) > pg_snapshot_xmax(present) THEN  -- the first time, or restored elsewhere
+    IF last IS NULL OR pg_snapshot_xmax(last) > pg_snapshot_xmax(present) THEN  -- First run, or a restored dump.
         last := '3:3:';
     END IF;
     RETURN QUERY

@@ -9,7 +9,7 @@ BEGIN
     END IF;
 END $$;
 
--- What one broker knows about one worker. A worker is alive while any of its sessions is. Each broker writes only its
+-- One broker's record of one worker. A worker is alive while any of its sessions is. Each broker writes only its
 -- own rows, and they outlive it.
 CREATE TABLE fastcore.sessions (
     wid text COLLATE "C" NOT NULL,
@@ -23,7 +23,7 @@ CREATE TABLE fastcore.sessions (
     PRIMARY KEY (wid, broker)
 ) WITH (fillfactor = 50);
 
--- What every broker must respect about a worker. Workers without a row have the defaults.
+-- Worker state that all brokers enforce. Workers without a row have the defaults.
 CREATE TABLE fastcore.workers (
     wid text COLLATE "C" PRIMARY KEY,
     state text NOT NULL DEFAULT '',           -- '', 'quiet' or 'terminate'.
@@ -134,7 +134,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- Renew a broker's membership and, if it leads or nobody does, the leadership. `leads` is the term, or NULL.
+-- Renew a broker's membership and, if held by it or vacant, the leadership. `leads` is the term, or NULL.
 CREATE FUNCTION fastcore.beat(me integer, a_name text, now bigint, lease bigint, OUT leads bigint, OUT brokers integer)
 LANGUAGE plpgsql
 AS $$
@@ -224,7 +224,7 @@ LANGUAGE sql STABLE
 SET jit = off SET enable_seqscan = off
 AS $$ SELECT jid, token, worker, claimed, broker, claim_number FROM fastcore.jobs WHERE state IN ('t', 'l', 'c') $$;
 
--- Delete the records of workers that have expired, the sessions of brokers that are gone, and outdated timers.
+-- Delete the records of workers that have expired, the sessions of stopped brokers, and outdated timers.
 CREATE FUNCTION fastcore.prune_workers(now bigint) RETURNS void
 LANGUAGE sql
 SET jit = off

@@ -30,27 +30,27 @@ DROP FUNCTION fastcore.change;
 -- Apply a change atomically. If a precondition does not hold, the call fails with FC001 and the detail names it. Pushes
 -- may be refused individually.
 CREATE FUNCTION fastcore.change(
-    terms json DEFAULT NULL,    -- broker, term: it leads
-    ticks json DEFAULT NULL,    -- name, was, last: of schedules
-    starts json DEFAULT NULL,   -- name, was, starts, until, since: of limits; was: the version
-    calls json DEFAULT NULL,    -- bid, was, complete, success: a group to which no member comes any more; states of its
-                                -- callbacks, decided on what it was: total, ended, done, and those states
-    taken_in json DEFAULT NULL, -- xid, id: from the inbox
-    seen json DEFAULT NULL,     -- a snapshot: nothing is left in the inbox of what it shows
+    terms json DEFAULT NULL,    -- broker, term: requires that this broker is still the leader
+    ticks json DEFAULT NULL,    -- name, was, last: advances schedules
+    starts json DEFAULT NULL,   -- name, was, starts, until, since: updates limit usage; was is the version
+    calls json DEFAULT NULL,    -- bid, was, complete, success: closes a batch and sets its callback states;
+                                -- was holds the expected total, ended, done and callback states
+    taken_in json DEFAULT NULL, -- xid, id: deletes inbox rows
+    seen json DEFAULT NULL,     -- a snapshot whose visible inbox rows have all been imported
     results json DEFAULT NULL,  -- bid, member, result
-    ends json DEFAULT NULL,     -- jid, was, token: gone
-    moves json DEFAULT NULL,    -- jid, was, token, state, run_at, failed, job: null changes nothing
-    frees json DEFAULT NULL,    -- key, jid: others may be like it
-    counts json DEFAULT NULL,   -- bid, ended, done: so many more members of a group
-    rules json DEFAULT NULL,    -- name, rule: of limits
-    members json DEFAULT NULL,  -- jid, bid, follows: of pushes; follows: nobody is there to be refused
-    uniques json DEFAULT NULL,  -- jid, key, now, until, follows: of pushes
+    ends json DEFAULT NULL,     -- jid, was, token: deletes jobs
+    moves json DEFAULT NULL,    -- jid, was, token, state, run_at, failed, job: updates jobs; null keeps a value
+    frees json DEFAULT NULL,    -- key, jid: releases unique keys
+    counts json DEFAULT NULL,   -- bid, ended, done: increments batch counters
+    rules json DEFAULT NULL,    -- name, rule: defines limits
+    members json DEFAULT NULL,  -- jid, bid, follows: adds pushes to batches; with follows, also to closed ones
+    uniques json DEFAULT NULL,  -- jid, key, now, until, follows: acquires unique keys for pushes
     guards json DEFAULT NULL,   -- jid, token, now: pushes to which receipts apply
     pushes json DEFAULT NULL,   -- jid, lane, run_at, state, limited, job
     steps json DEFAULT NULL,    -- the jids of pushes that must not be refused; if one is in use or its batch is closed,
                                 -- the detail is "id JID"
     receipts json DEFAULT NULL, -- jid, token, blocks_until, until: of jobs that have ended
-    tracks json DEFAULT NULL,   -- jid, until, told: of jobs that have ended
+    tracks json DEFAULT NULL,   -- jid, until, told: stores the outcomes of tracked jobs
     OUT refused json,           -- jid, code, by
     OUT changed_limits json
 )
@@ -64,7 +64,7 @@ DECLARE
     called text[] := '{}';
     may_be_over boolean;
     changed text[] := '{}';
-    out text[] := '{}';      -- jids of those that are refused
+    out text[] := '{}';      -- The jids of rejected pushes.
     refusals json[];
     holder text;
     is_below boolean;
@@ -75,7 +75,7 @@ BEGIN
         PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
     END IF;
 
-    -- Conditions. What several brokers may want at a time is taken in one order, or they would wait for each other.
+    -- Check preconditions. Contended rows are locked in a fixed order to avoid deadlocks.
 
     IF terms IS NOT NULL THEN
         FOR one IN SELECT * FROM json_to_recordset(terms) AS t (broker integer, term bigint) LOOP
@@ -130,7 +130,7 @@ BEGIN
         UPDATE fastcore.inbox_seen SET snapshot = (seen ->> 0)::pg_snapshot;
     END IF;
 
-    -- Jobs that are there.
+    -- Update and delete existing jobs.
 
     IF results IS NOT NULL THEN
         FOR one IN SELECT * FROM json_to_recordset(results) AS t (bid text, member bigint, result text) LOOP
@@ -173,13 +173,13 @@ BEGIN
         LOOP
             UPDATE fastcore.groups SET ended = ended + one.ended, done = done + one.done WHERE bid = one.bid
             RETURNING committed AND ended >= total AND success_state = '' INTO may_be_over;
-            IF may_be_over AND one.bid <> ALL (called) THEN  -- callbacks come with the end of the last member, or never
+            IF may_be_over AND one.bid <> ALL (called) THEN  -- Callbacks must commit with the last member's end.
                 missed := missed || ('group ' || one.bid);
             END IF;
         END LOOP;
     END IF;
     IF cardinality(missed) > 0 THEN
-        RAISE EXCEPTION 'something has changed meanwhile' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
     END IF;
     IF frees IS NOT NULL THEN
         FOR one IN SELECT * FROM json_to_recordset(frees) AS t (key text, jid text) ORDER BY key LOOP
@@ -187,7 +187,7 @@ BEGIN
         END LOOP;
     END IF;
 
-    -- Jobs that come.
+    -- Insert new jobs.
 
     IF rules IS NOT NULL THEN
         FOR one IN SELECT DISTINCT ON (name) *
@@ -235,9 +235,9 @@ BEGIN
             ON CONFLICT (key) DO UPDATE SET jid = excluded.jid, until = excluded.until WHERE u.until <= one.now;
             CONTINUE WHEN FOUND;
             SELECT jid INTO holder FROM fastcore.unique_keys WHERE key = decode(one.key, 'base64');
-            -- The one like it has ended since; or it has come since, and what follows another was to be dead.
+            -- The key's holder has just ended, or a workflow step lost its key and must be dead-lettered instead.
             IF holder IS NULL OR (one.follows AND holder <> one.jid) THEN
-                RAISE EXCEPTION 'something has changed meanwhile'
+                RAISE EXCEPTION 'a precondition no longer holds'
                 USING ERRCODE = 'FC001', DETAIL = json_build_array(one.jid);
             END IF;
             out := out || one.jid;
@@ -279,7 +279,7 @@ BEGIN
         refusals := refusals || ARRAY(SELECT json_build_object('jid', t, 'code', 'TAKEN', 'by', '') FROM unnest(taken) t);
     END IF;
     IF cardinality(missed) > 0 THEN
-        RAISE EXCEPTION 'something has changed meanwhile' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
+        RAISE EXCEPTION 'a precondition no longer holds' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
     END IF;
     IF receipts IS NOT NULL THEN
         FOR one IN SELECT * FROM json_to_recordset(receipts) AS t (jid text, token text, blocks_until bigint, until bigint)
@@ -332,7 +332,7 @@ BEGIN
         IF json_typeof(one) <> 'object' OR coalesce(a_jid, '') = '' OR coalesce(one ->> 'jobtype', '') = ''
             OR json_typeof(one -> 'args') IS DISTINCT FROM 'array'
         THEN
-            RAISE EXCEPTION 'a job is an object with jid, jobtype and args, an array: %', left(text_of_one, 200)
+            RAISE EXCEPTION 'a job must be an object with jid, jobtype and an args array: %', left(text_of_one, 200)
             USING ERRCODE = 'invalid_parameter_value';
         END IF;
         -- An id moves from the inbox to the jobs and then to the receipts, so they are checked in this order.
