@@ -348,7 +348,8 @@ cdef class Member:
         if first > last:
             return []
         if first <= s.snapshot_index or last > s.last_log_index:
-            raise IndexError(f"entries {first} to {last} are out of range: the log holds {s.snapshot_index + 1} to {s.last_log_index}")
+            raise IndexError(f"entries {first} to {last} are out of range: "
+                             f"the log holds {s.snapshot_index + 1} to {s.last_log_index}")
         found = []
         for index in range(first, last + 1):
             e = fc_raft_entry_at(self.r, index)

@@ -102,6 +102,7 @@ static uint64_t quorum_index(const fc_raft *r)
     return index;
 }
 
+/* Commit the highest index that a quorum has replicated, if its entry is from the current term (paper 5.4.2). */
 void raft_advance_commit_index(fc_raft *r)
 {
     uint64_t index = quorum_index(r);
@@ -281,6 +282,7 @@ static void accept_append_entries(fc_raft *r, const fc_raft_message *m, uint64_t
 int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
 {
     uint64_t index = m->prev_log_index, last = m->prev_log_index + m->count;
+    /* Step 2: the log must have an entry at prev_log_index with prev_log_term. check_term has done step 1. */
     bool prev_matches = index <= raft_log_last_index(&r->log) && raft_log_term(&r->log, index) == m->prev_log_term;
     if (index >= r->log.snapshot_index && !prev_matches && !FC_UNSAFE(FC_UNSAFE_RAFT_PREV_LOG_UNCHECKED)) {
         reject_append_entries(r, m, find_conflict_hint(r, m));
@@ -294,6 +296,7 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
         return 0;
     }
     r->leader_verified = true;
+    /* Steps 3 and 4: delete the first conflicting entry and all that follow it, then append the new entries. */
     bool all_unsynced = m->count > 0;
     const char *p = m->entries.p, *end = p + m->entries.n;
     for (uint32_t i = 0; i < m->count; i++) {
@@ -319,6 +322,7 @@ int raft_handle_append_entries(fc_raft *r, const fc_raft_message *m)
         raft_truncate_from(r, last + 1);
     if (last < r->commit_index)
         last = r->commit_index; /* The message is stale, but all committed entries are known to match. */
+    /* Step 5: commit up to min(leader_commit, index of the last new entry). */
     commit_to(r, m->leader_commit < last ? m->leader_commit : last);
     accept_append_entries(r, m, last, all_unsynced);
     return 0;

@@ -327,7 +327,7 @@ static void change(replica *r, uint32_t key)
     free(v.p);
 }
 
-/* --- reference model */
+/* --- reference model ---------------------------------------------------------------------------------------------- */
 
 /* Return whether operation `number` was superseded by a later operation that had observed it. */
 static bool replaced(uint32_t key, uint32_t number, const op_set *all)

@@ -38,7 +38,7 @@ static fc_leaderless_options settings;
 static uint64_t pick(uint64_t n) { return fc_hash_next(&rng) % n; }
 static fc_slice text_of(const char *s) { return (fc_slice){s, strlen(s)}; }
 
-/* --- settings -------------------------------------------------------------------------------------------------- */
+/* --- settings ----------------------------------------------------------------------------------------------------- */
 
 static fc_leaderless_space space_of(const char *prefix, fc_crdt_kind kind, uint8_t n, uint8_t r, uint8_t w)
 {
@@ -291,7 +291,7 @@ static bool is(const char *response, const char *expected)
     return strcmp(response, expected) == 0;
 }
 
-/* --- convergence */
+/* --- convergence -------------------------------------------------------------------------------------------------- */
 
 /* Return whether all replicas of each partition are identical and no other node stores it. */
 static bool all_equal(void)

@@ -111,7 +111,7 @@ static void merge_is_idempotent_commutative_and_associative(fc_crdt_kind kind)
         fc_grow_reset(&pool[i], 0);
 }
 
-/* --- conflict resolution */
+/* --- conflict resolution ------------------------------------------------------------------------------------------ */
 
 typedef struct pair {
     fc_grow a, b, delta;

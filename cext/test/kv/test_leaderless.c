@@ -151,7 +151,7 @@ static void test_replicas_converge_after_a_network_partition(void)
     stop_cluster();
 }
 
-/* --- membership changes */
+/* --- membership changes ------------------------------------------------------------------------------------------- */
 
 static void fill(uint32_t node, int count)
 {
@@ -521,5 +521,5 @@ int main(void)
     test_kind_can_change_only_on_a_node_without_keys();
     test_error_during_a_change_of_n_names_the_setting();
     test_nodes_keep_serving_after_corrupted_peer_messages();
-    return check_done("available");
+    return check_done("leaderless");
 }

@@ -158,5 +158,5 @@ int main(int argc, char **argv)
     else
         for (uint64_t seed = 1; (seed <= 6 || time(NULL) < until) && !check_failed; seed++)
             run_seed(seed);
-    return check_done("available_sim");
+    return check_done("leaderless_sim");
 }

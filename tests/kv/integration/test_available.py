@@ -60,7 +60,10 @@ def test_http_request_whose_path_looks_like_a_leaderless_key_closes_the_connecti
 )
 def test_a_leaderless_key_is_not_written_to_the_raft_log(cluster: KvCluster, command: tuple[Any, ...]) -> None:
     """No GET would ever find the value there."""
-    with cluster.leader().client() as client, pytest.raises(redis.ResponseError, match="Leaderless keys cannot be used"):
+    with (
+        cluster.leader().client() as client,
+        pytest.raises(redis.ResponseError, match="Leaderless keys cannot be used"),
+    ):
         client.execute_command(*command)
 
 
@@ -107,7 +110,7 @@ def test_ordinary_clients(cluster: KvCluster) -> None:
             "last:a", "last:b"
         )
         assert pipe.execute() == [True, "1", 100, 1, "between", ["1", None]]
-    with pytest.raises(redis.ResponseError, match="are counters, which have no 'LPUSH' but"):
+    with pytest.raises(redis.ResponseError, match="are counters and do not support 'LPUSH'; supported commands:"):
         client.lpush("views:b", 1)
     with client.pipeline() as pipe, pytest.raises(redis.ResponseError, match="cannot be used in transactions"):
         pipe.set("last:a", 1).execute()

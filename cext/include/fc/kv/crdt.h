@@ -67,7 +67,7 @@ typedef struct fc_crdt_side {
     uint64_t horizon; /* Stability horizon of the replica that holds this state; 0 for a delta. */
 } fc_crdt_side;
 
-/* --- all kinds */
+/* --- all kinds ---------------------------------------------------------------------------------------------------- */
 
 /* Validate an untrusted state. Returns 0, FC_CRDT_EFORMAT, FC_CRDT_EKIND, or FC_CRDT_EFUTURE if it has a timestamp
  * after `latest`. */
@@ -93,7 +93,7 @@ int fc_register_write(fc_stamp stamp, fc_slice value, uint64_t until_ms, fc_grow
 /* Get a register's value, which points into `state`, and its expiry. Returns false if it is missing or expired. */
 bool fc_register_read(fc_slice state, uint64_t now_ms, fc_slice *value, uint64_t *until_ms);
 
-/* --- siblings and sets */
+/* --- siblings and sets -------------------------------------------------------------------------------------------- */
 
 /* Get the next set member or sibling, in bytewise order. Start with *at = 0. Returns false at the end. Equal values
  * that were written concurrently form one sibling. */

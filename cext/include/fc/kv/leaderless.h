@@ -1,4 +1,4 @@
-/* Leaderless replication in the style of Dynamo (DeCandia et al., 2007), for the key prefixes in the `available`
+/* Leaderless replication in the style of Dynamo (DeCandia et al., 2007), for the key prefixes in the `leaderless`
  * setting. The keys under one prefix form a "space". Values are CRDTs (fc/kv/crdt.h), kept in a dedicated store
  * (fc/storage/store.h).
  *
@@ -150,7 +150,7 @@ void fc_leaderless_command(fc_leaderless *a, const fc_slice *args, uint32_t argc
 /* Write one page of a partition's local keys to `out` as a RESP array: the read quorum, a cursor, then the keys. Pass
  * the cursor as `after` for the next page; it is empty at the start and at the end. Returns 0, -EREMOTE if this node
  * does not serve the partition, or a store error.
- * REQUIRES: `keyspace` comes from fc_leaderless_space_of, and part < FC_LEADERLESS_PARTITIONS. */
+ * REQUIRES: `keyspace` comes from fc_leaderless_space_of, and partition < FC_LEADERLESS_PARTITIONS. */
 int fc_leaderless_list(fc_leaderless *a, const fc_leaderless_space *keyspace, uint32_t partition, fc_slice after,
                        fc_resp_out *out);
 
