@@ -104,25 +104,25 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         FC_KV_HOST_MAX
 
     ctypedef struct fc_kv_ops:
-        void (*told "on_message")(void *owner, uint64_t from_, fc_slice text) noexcept
-        void (*document "on_metadata_changed")(void *owner) noexcept
+        void (*on_message)(void *owner, uint64_t from_, fc_slice text) noexcept
+        void (*on_metadata_changed)(void *owner) noexcept
 
     ctypedef struct fc_kv_placement:
         uint32_t number
         uint16_t first, last
-        uint64_t *holders "replicas"
-        uint32_t holders_count "replica_count"
+        uint64_t *replicas
+        uint32_t replica_count
 
     ctypedef struct fc_kv_group:
         uint32_t number
         uint64_t leader, term
         fc_raft_members members
         bint changing
-        uint64_t decided "committed", keys, bytes, checksum_index, checksum
+        uint64_t committed, keys, bytes, checksum_index, checksum
         uint32_t up, ready
 
     ctypedef struct fc_kv_call:
-        void (*answered "on_reply")(fc_kv_call *call, fc_slice reply) noexcept
+        void (*on_reply)(fc_kv_call *call, fc_slice reply) noexcept
 
     ctypedef struct fc_kvserver:
         pass
@@ -152,8 +152,8 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint32_t clients_max, request_bytes
         uint64_t output_bytes, memory_bytes
         uint32_t auth_ms, idle_ms
-        uint64_t segment_bytes, copy_log_bytes "snapshot_log_bytes"
-        uint32_t copy_every_ms "snapshot_interval_ms", slow_us "slowlog_threshold_us", slow_kept "slowlog_max_len"
+        uint64_t segment_bytes, snapshot_log_bytes
+        uint32_t snapshot_interval_ms, slowlog_threshold_us, slowlog_max_len
         bint scripting_disabled
         uint32_t script_busy_ms
         uint64_t script_memory_bytes
@@ -176,16 +176,16 @@ cdef extern from "fc/kv/kvserver.h" nogil:
 
     ctypedef struct fc_kv_stats:
         uint64_t connections, refused, too_slow, timed_out, commands, errors, entries, bytes_in, bytes_out
-        uint64_t published, copies "snapshots_created", copy_bytes "snapshot_bytes", last_copy_ms "last_snapshot_ms"
+        uint64_t published, snapshots_created, snapshot_bytes, last_snapshot_ms
         uint32_t clients, blocked, subscribers
         fc_keyspace_stats keyspace
         uint64_t log_bytes, syncs, sync_ns, waiting, peers_waiting, http_requests, slow, clock_jumps
         int64_t clock_jump_ms, clock_error_ms
-        int error, copy_error "snapshot_error"
-        uint32_t groups, leads "led_groups", leaderless "groups_without_leader", connected
-        uint64_t copies_taken "snapshots_received"
+        int error, snapshot_error
+        uint32_t groups, led_groups, groups_without_leader, connected
+        uint64_t snapshots_received
         bint full, ready
-        fc_leaderless_stats available "leaderless"
+        fc_leaderless_stats leaderless
 
     ctypedef struct fc_kv_diagnostic:
         char *text

@@ -253,10 +253,10 @@ cdef class Node:
         settings.auth_ms = <uint32_t>(auth_timeout * 1000)
         settings.idle_ms = <uint32_t>(idle * 1000)
         settings.segment_bytes = segment_bytes
-        settings.copy_log_bytes = snapshot_log_bytes
-        settings.copy_every_ms = <uint32_t>(snapshot_interval * 1000)
-        settings.slow_us = <uint32_t>(slowlog_threshold * 1000000)
-        settings.slow_kept = slowlog_max_len
+        settings.snapshot_log_bytes = snapshot_log_bytes
+        settings.snapshot_interval_ms = <uint32_t>(snapshot_interval * 1000)
+        settings.slowlog_threshold_us = <uint32_t>(slowlog_threshold * 1000000)
+        settings.slowlog_max_len = slowlog_max_len
         settings.scripting_disabled = not scripting
         settings.script_busy_ms = <uint32_t>round(script_busy * 1000)
         settings.script_memory_bytes = script_memory_bytes
@@ -417,9 +417,9 @@ cdef class Node:
                 if len(replicas) > FC_KV_REPLICAS_MAX:
                     raise ValueError(f"a group must have at most {FC_KV_REPLICAS_MAX} members")
                 ranges[i].number, ranges[i].first, ranges[i].last = number, first, last
-                ranges[i].holders_count = len(replicas)
+                ranges[i].replica_count = len(replicas)
                 for j, replica in enumerate(replicas):
-                    ranges[i].holders[j] = replica
+                    ranges[i].replicas[j] = replica
             check(fc_kvserver_set_placement(self.started(), ranges, len(groups)))
         finally:
             free(ranges)
@@ -469,7 +469,7 @@ cdef class Node:
             ids = [g.members.all[i].id for i in range(g.members.len)]
             found.append({
                 "number": g.number, "leader": g.leader, "term": g.term, "changing": g.changing,
-                "commit_index": g.decided,
+                "commit_index": g.committed,
                 "keys": g.keys, "bytes": g.bytes, "checksum_index": g.checksum_index, "checksum": g.checksum,
                 "members": {ids[i]: ROLES[g.members.all[i].role] for i in range(g.members.len)},
                 "up": [ids[i] for i in range(g.members.len) if g.up >> i & 1],
@@ -523,7 +523,7 @@ cdef class Node:
             raise ValueError("args must contain a command name") if not texts else MemoryError()
         for i, text in enumerate(texts):
             slices[i] = fc_slice(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-        call.call.answered = on_reply
+        call.call.on_reply = on_reply
         call.callback = <PyObject *>callback
         Py_INCREF(callback)
         fc_kvserver_call(s, number, slices, len(texts), &call.call)
@@ -606,27 +606,27 @@ cdef class Node:
             "hits": n.keyspace.hits,
             "misses": n.keyspace.misses,
             "expired": n.keyspace.expired,
-            "snapshots_created": n.copies,
-            "snapshots_received": n.copies_taken,
-            "snapshot_bytes": n.copy_bytes,
-            "snapshot_error": n.copy_error,
+            "snapshots_created": n.snapshots_created,
+            "snapshots_received": n.snapshots_received,
+            "snapshot_bytes": n.snapshot_bytes,
+            "snapshot_error": n.snapshot_error,
             "log_pending_bytes": n.waiting,
             "peer_pending_bytes": n.peers_waiting,
-            "led_groups": n.leads,
-            "groups_without_leader": n.leaderless,
-            "leaderless_keys": n.available.keys,
-            "leaderless_commands": n.available.commands,
-            "leaderless_forwarded": n.available.forwarded,
-            "leaderless_write_timeouts": n.available.unknown,
-            "leaderless_hints": n.available.hints,
-            "leaderless_hints_dropped": n.available.hints_missed,
-            "leaderless_hints_delivered": n.available.hints_delivered,
-            "leaderless_repairs": n.available.read_repairs,
-            "leaderless_exchanged": n.available.anti_entropy_keys,
-            "leaderless_rejected_messages": n.available.rejected_messages,
-            "leaderless_leaving": n.available.leaving,
-            "leaderless_joining": n.available.joining,
-            "leaderless_error": n.available.error,
+            "led_groups": n.led_groups,
+            "groups_without_leader": n.groups_without_leader,
+            "leaderless_keys": n.leaderless.keys,
+            "leaderless_commands": n.leaderless.commands,
+            "leaderless_forwarded": n.leaderless.forwarded,
+            "leaderless_write_timeouts": n.leaderless.unknown,
+            "leaderless_hints": n.leaderless.hints,
+            "leaderless_hints_dropped": n.leaderless.hints_missed,
+            "leaderless_hints_delivered": n.leaderless.hints_delivered,
+            "leaderless_repairs": n.leaderless.read_repairs,
+            "leaderless_exchanged": n.leaderless.anti_entropy_keys,
+            "leaderless_rejected_messages": n.leaderless.rejected_messages,
+            "leaderless_leaving": n.leaderless.leaving,
+            "leaderless_joining": n.leaderless.joining,
+            "leaderless_error": n.leaderless.error,
         }
 
     def sync_times(self):
