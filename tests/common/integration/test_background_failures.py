@@ -61,7 +61,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 
 def test_broker_worker_is_replaced_when_its_commit_greenlet_fails(start: Start) -> None:
-    broker = start("tasks", "data: {data}", "tasks.embedded.store:EmbeddedStore.sync")
+    broker = start("tasks", "data: {data}", "tasks.store.embedded.store:EmbeddedStore.sync")
     before = children(broker.process.pid)
     with Peer(broker.port) as client:
         client.push("acknowledged")
@@ -78,10 +78,10 @@ def test_broker_worker_is_replaced_when_its_commit_greenlet_fails(start: Start) 
 @pytest.mark.parametrize(
     ("service", "settings", "method"),
     [
-        ("realtime", "workers: 1", "realtime.figures:Figures.publish"),
+        ("realtime", "workers: 1", "realtime.metrics:RealtimeMetrics.flush"),
         pytest.param("gateway", "workers: 1", "gateway.metrics:EngineMetrics.report", marks=pytest.mark.full),
-        pytest.param("kv", "data: {data}", "kv.figures:Figures.count", marks=pytest.mark.full),
-        pytest.param("tasks", "data: {data}", "tasks.control.history:History.look", marks=pytest.mark.full),
+        pytest.param("kv", "data: {data}", "kv.metrics:NodeMetrics.publish_local", marks=pytest.mark.full),
+        pytest.param("tasks", "data: {data}", "tasks.control.history:History.sample", marks=pytest.mark.full),
     ],
 )
 def test_failing_loop_is_restarted_and_fails_readiness_until_it_recovers(
