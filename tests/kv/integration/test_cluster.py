@@ -196,7 +196,7 @@ def test_who_was_away_catches_up_and_few_refuse(cluster: KvCluster) -> None:
         for part in range(30):
             client.mset({f"{{key:{part}}}:{i}": f"{i}" * 100 for i in range(500)})
         client.set("short", "lived", px=1)
-        eventually(lambda: "kv_snapshots_created_total 0" not in leader.get("/metrics"), "copied")
+        eventually(lambda: "kv_snapshots_written_total 0" not in leader.get("/metrics"), "copied")
         client.set("last", "one")
     away.start()
     with away.client() as client:

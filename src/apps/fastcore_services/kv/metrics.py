@@ -37,7 +37,7 @@ COUNTERS = {
     "bytes_out": ("sent_bytes", "Bytes of replies"),
     "entries": ("log_entries", "Log entries written; each batches the writes of one event loop iteration"),
     "published": ("published_messages", "Messages published to channels"),
-    "snapshots_created": ("snapshots_created", "Snapshots written by this node"),
+    "snapshots_created": ("snapshots_written", "Snapshots written by this node"),
     "snapshots_received": ("snapshots_received", "Snapshots received from a leader because this node lagged too far"),
     "hits": ("key_hits", "Reads that found their key"),
     "misses": ("key_misses", "Reads of keys that did not exist"),
