@@ -61,10 +61,10 @@ class Bench:
     def join(self, wid: str) -> Worker:
         return self.store.hello(wid, {}, self.now)
 
-    def leave(self, worker: Worker, gave_notice: bool = False) -> None:
+    def leave(self, worker: Worker, graceful: bool = False) -> None:
         """Close a connection. After the last one, let the time to reconnect pass if the store allows any."""
-        self.store.disconnect(worker, self.now, gave_notice)
-        if self.store.is_remote and not gave_notice and worker.connections <= 0:
+        self.store.disconnect(worker, self.now, graceful)
+        if self.store.is_remote and not graceful and worker.connections <= 0:
             self.later(reconnect_ms(worker.timeout) / S)
         self.store.sync()
 

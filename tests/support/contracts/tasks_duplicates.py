@@ -108,7 +108,7 @@ class Duplicates(Contract):
         bench.push("x", queue="elsewhere")
         follower = {"jid": "x", "jobtype": "next", "args": [], "custom": {"takes_result": True}}
         callback = json.dumps(follower).encode() if kind == "callback" else b'{"jid":"end","jobtype":"t","args":[]}'
-        bench.store.open_group(Group("g", bench.now, success=callback, gathers=True), bench.now)
+        bench.store.open_group(Group("g", bench.now, success=callback, collects_results=True), bench.now)
         bench.push("a", custom={"bid": "g", "then": [follower] if kind == "step" else []})
         bench.store.commit_group("g", bench.now)
         bench.ack(bench.taken(), result=5)

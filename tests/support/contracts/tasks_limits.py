@@ -163,7 +163,7 @@ class Limits(Contract):
         for jid in "ab":
             bench.push(jid, custom=limited("tenant", concurrency=1))
         assert bench.taken() == "a" and bench.fetch() is None
-        assert "limit of 'tenant' is reached: 1 run, until one of them ends, by a" in bench.why("b")
+        assert "limit of 'tenant' is reached: 1 running, until one of them ends, held by a" in bench.why("b")
         bench.store.limit_queue("default", Limit("default", concurrency=1))
         assert "limit of the queue is reached: 1 running" in bench.why("b")
         assert [queue.held_back for queue in bench.store.queues(bench.now)] == [1]

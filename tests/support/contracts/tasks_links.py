@@ -292,7 +292,7 @@ class Links(Contract):
 
     def test_a_group_that_gathers_results(self, bench: Bench) -> None:
         last = job("sum", jid="sum", args=["and"], custom={"takes_result": True})
-        bench.store.open_group(Group("g", bench.now, success=last, gathers=True), bench.now)
+        bench.store.open_group(Group("g", bench.now, success=last, collects_results=True), bench.now)
         for jid in "abcd":
             bench.push(jid, custom={"bid": "g"})
         bench.store.commit_group("g", bench.now)
@@ -306,7 +306,7 @@ class Links(Contract):
 
     def test_jobs_that_follow_one_another_are_one_member(self, bench: Bench) -> None:
         last = job("sum", jid="sum", custom={"takes_result": True})
-        group = Group("g", bench.now, "", job("complete", jid="complete"), last, gathers=True)
+        group = Group("g", bench.now, "", job("complete", jid="complete"), last, collects_results=True)
         bench.store.open_group(group, bench.now)
         then = [json.loads(job("t", jid=jid, retry=-1)) for jid in ("a2", "a3")]
         bench.push("a1", custom={"bid": "g", "then": then})

@@ -358,7 +358,7 @@ def test_a_group_is_over_with_its_last_member(brokers: Brokers) -> None:
     benches = [brokers.new(f"w{number}") for number in range(3)]
     callback = b'{"jid":"%s","jobtype":"t","args":[],"queue":"after","custom":{"takes_result":true}}'
     for number in range(10):
-        group = Group(f"g{number}", benches[0].now, success=callback % f"after{number}".encode(), gathers=True)
+        group = Group(f"g{number}", benches[0].now, success=callback % f"after{number}".encode(), collects_results=True)
         benches[0].store.open_group(group, benches[0].now)
         jobs = [{"jid": f"{number}-{member}", "custom": {"bid": group.bid}} for member in range(6)]
         assert benches[0].push_all(*jobs) == [None] * 6

@@ -232,7 +232,7 @@ def test_a_server_does_not_wait_for_ever(
     work = client.work()
     work.job()
     server.process.terminate()
-    with pytest.raises(Refused, match=r"UNAVAILABLE REASON_UNAVAILABLE: .*connect again"):
+    with pytest.raises(Refused, match=r"UNAVAILABLE REASON_UNAVAILABLE: .*shutting down; reconnect"):
         work.next("jobs")
     assert server.process.wait(SECONDS) == 0
     [told] = broker.get("/jobs?state=ready")

@@ -138,7 +138,7 @@ def test_a_job_whole(plane: ControlPlane) -> None:
         "w",
         "2027-01-15T09:00:00.000Z",
     )
-    assert told["reserve_until"] == "2027-01-15T09:30:00.000Z" and "worker w has it" in told["reasons"][0]
+    assert told["reserve_until"] == "2027-01-15T09:30:00.000Z" and "leased to worker w" in told["reasons"][0]
     assert plane.get("/jobs?state=leased")[0]["wid"] == "w"
     plane.done("a/b", {"sum": 3})
     told = plane.get("/jobs/a%2Fb")

@@ -51,7 +51,7 @@ def test_as_many_as_have_room() -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("grpc: 0.0.0.0:7421", r"grpc.listen\[0\]: .*needs a password"),
+        ("grpc: 0.0.0.0:7421", r"grpc.listen\[0\]: .*must have a password"),
         ("grpc: 127.0.0.1:7419", r"grpc.listen\[0\]: .*collides"),
         ("grpc: {listen: ['127.0.0.1:1', '127.0.0.1:1']}", r"grpc.listen\[1\]: .*collides"),
         (
