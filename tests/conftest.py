@@ -25,6 +25,8 @@ settings.load_profile("fastcore")
 def pytest_configure() -> None:
     # Servers and workers that tests start import their applications from tests.support.
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(processes.ROOT)]))
+    # Tests search logs for messages that JSON would escape. test_process_log.py covers the default format.
+    os.environ["FASTCORE_LOG_FORMAT"] = "console"
     # Debian puts nginx, pgbouncer and tc in directories that only root has on its PATH.
     os.environ["PATH"] += ":/usr/sbin:/sbin"
 

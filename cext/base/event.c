@@ -14,7 +14,7 @@ static fc_event queue[FC_EVENT_QUEUE_MAX];
 static uint32_t first, count;
 static uint64_t dropped;
 static _Atomic int fatal_fd = STDERR_FILENO;
-static ssize_t (*_Atomic fatal_writer)(int, const void *, size_t) = write;
+static _Atomic fc_fatal_writer fatal_writer;
 
 void fc_event_log(fc_event_level level, int64_t group, const char *format, ...)
 {
@@ -51,7 +51,7 @@ bool fc_event_take(fc_event *event)
 
 void fc_fatal_set_fd(int fd) { fatal_fd = fd; }
 
-void fc_fatal_set_writer(ssize_t (*writer)(int, const void *, size_t)) { fatal_writer = writer; }
+void fc_fatal_set_writer(fc_fatal_writer writer) { fatal_writer = writer; }
 
 static void write_event(const fc_event *event)
 {
@@ -59,8 +59,12 @@ static void write_event(const fc_event *event)
     char group[32] = "", line[FC_EVENT_TEXT_MAX + 64];
     if (event->group != FC_EVENT_NO_GROUP)
         snprintf(group, sizeof group, "group %" PRId64 ": ", event->group);
-    int n = snprintf(line, sizeof line, "%s %s%s\n", names[(event->level - FC_EVENT_INFO) / 10], group, event->text);
-    fatal_writer(fatal_fd, line, (size_t)n); /* There is nowhere left to report a failure. */
+    snprintf(line, sizeof line, "%s%s", group, event->text);
+    const char *level = names[(event->level - FC_EVENT_INFO) / 10];
+    if (fatal_writer)
+        fatal_writer(fatal_fd, level, line);
+    else
+        dprintf(fatal_fd, "%s %s\n", level, line);
 }
 
 void fc_fatal(const char *format, ...)

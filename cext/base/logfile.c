@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "fc/base/clock.h"
+#include "fc/base/logline.h"
 
 #define GATHER_MS 100      /* Long enough for large writes under load, and short enough for tail -f. */
 #define HANDOFF_MS 10      /* The longest that fc_logfile_write waits for the thread. */
@@ -26,7 +27,7 @@
 #define DRAIN_SKIP_MS 4000 /* After this long, a drain skips to the last TAIL_BYTES of each buffer. */
 #define DRAIN_MAX_MS 5000
 #define TAIL_BYTES (8 * 1024)
-#define NOTICE_MAX 160 /* Space after each buffer for the line that reports drops. */
+#define NOTICE_MAX 256 /* Space after each buffer for the line that reports drops. */
 #define SHARED_PIPE_BYTES (256 * 1024)
 #define SHARED_WRITE_MAX (16 * 1024) /* A longer write could use the capacity reserved for another process. */
 
@@ -171,11 +172,14 @@ static void write_buffer(fc_logfile *log)
     log->busy_since_ns = fc_monotonic_ns();
     pthread_cond_broadcast(&log->idle);
     pthread_mutex_unlock(&log->lock);
-    if (reported)
-        notice =
-            (size_t)snprintf(block + n, NOTICE_MAX,
-                             "%sWARNING dropped %" PRIu64 " log lines of process %d: the output did not accept them\n",
-                             n && block[n - 1] != '\n' ? "\n" : "", reported, (int)getpid());
+    if (reported) {
+        char message[112];
+        snprintf(message, sizeof message, "dropped %" PRIu64 " log lines of process %d: the output did not accept them",
+                 reported, (int)getpid());
+        if (n && block[n - 1] != '\n')
+            block[n + notice++] = '\n';
+        notice += fc_logline_format(block + n + notice, NOTICE_MAX - notice, "WARNING", message);
+    }
     int error = log->torn ? write_all(log, "\n", 1, &done) : 0;
     if (!error) {
         error = write_all(log, block, n + notice, &done);

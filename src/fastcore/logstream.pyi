@@ -5,13 +5,23 @@ from _typeshed import ReadableBuffer
 
 from fastcore.metrics import Metrics
 
-__all__ = ["BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "drain", "install", "publish_drops", "reserve_capacity"]
+__all__ = [
+    "BUFFER_BYTES",
+    "HELPER_VARIABLE",
+    "LineWriter",
+    "drain",
+    "install",
+    "publish_drops",
+    "reserve_capacity",
+    "use_json",
+]
 
 BUFFER_BYTES: Final[int]
 HELPER_VARIABLE: Final[str]
 
 def install(*, helper: bool = False, supervised: bool = False, burst_wait: float | None = None) -> None: ...
 def reserve_capacity() -> None: ...
+def use_json(enabled: bool) -> None: ...
 def drain() -> None: ...
 def publish_drops(metrics: Metrics) -> None: ...
 

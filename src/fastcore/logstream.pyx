@@ -39,6 +39,10 @@ cdef extern from "fc/base/logstream.h" nogil:
     void fc_logstream_prune()
     void fc_logstream_drain()
 
+cdef extern from "fc/base/logline.h" nogil:
+    void fc_logline_use_json(bint enabled)
+    size_t fc_logline_format(char *line, size_t capacity, const char *level, const char *message)
+
 cdef extern from "<string.h>" nogil:
     void *memrchr(const void *text, int byte, size_t n)
 
@@ -65,7 +69,10 @@ cdef extern from *:
 cdef extern from "Python.h":
     void Py_IncRef(object)
 
-__all__ = ["BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "drain", "install", "publish_drops", "reserve_capacity"]
+__all__ = [
+    "BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "drain", "install", "publish_drops", "reserve_capacity",
+    "use_json",
+]
 
 BUFFER_BYTES = FC_LOGSTREAM_BUFFER_BYTES
 COUNTER_NAME = "fastcore-log-drops"
@@ -145,6 +152,11 @@ def reserve_capacity():
     is_reserving_capacity = True
     os.environ[RESERVE_CAPACITY_VARIABLE] = "1"
     fc_logstream_reserve_capacity()
+
+
+def use_json(bint enabled):
+    """Select JSON or console text for the lines that C code writes, such as the report of dropped lines."""
+    fc_logline_use_json(enabled)
 
 
 def drain():
@@ -414,6 +426,12 @@ cdef ssize_t write_log(int fd, const void *text, size_t n) noexcept nogil:
         return write(fd, text, n)
     fc_logstream_write(fd, <const char *>text, n)
     return n
+
+
+cdef void write_record(int fd, const char *level, const char *message) noexcept nogil:
+    """Format and write one log line without the GIL."""
+    cdef char line[4096]
+    write_log(fd, line, fc_logline_format(line, sizeof(line), level, message))
 
 
 cdef void count_drops(size_t lines) noexcept:

@@ -40,7 +40,7 @@ cdef extern from "fc/base/event.h" nogil:
 
     bint fc_event_take(fc_event *event)
     void fc_fatal_set_fd(int fd)
-    void fc_fatal_set_writer(ssize_t (*writer)(int fd, const void *text, size_t n) noexcept nogil)
+    void fc_fatal_set_writer(void (*writer)(int fd, const char *level, const char *message) noexcept nogil)
 
 
 cdef extern from "fc/raft/raft.h" nogil:

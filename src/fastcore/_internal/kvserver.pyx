@@ -34,7 +34,7 @@ from fastcore.disk import Disk as open_disk
 
 cimport cython
 from fastcore.disk cimport Disk
-from fastcore.logstream cimport count_drops, write_log
+from fastcore.logstream cimport count_drops, write_record
 from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
@@ -167,7 +167,7 @@ def set_fatal_log(int fd):
     fc_fatal_set_fd(fd)
 
 
-fc_fatal_set_writer(write_log)
+fc_fatal_set_writer(write_record)
 if sys.__stderr__ is None:  # Descriptor 2 belongs to an unrelated file or socket.
     fc_fatal_set_fd(-1)
 

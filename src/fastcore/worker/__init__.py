@@ -14,5 +14,6 @@ an application that is still being imported.
 """
 
 from fastcore.worker._worker import REGION_BYTES, REGION_FD, REGION_PROCESSES, FastcoreWorker, Service, wsgi_server
+from fastcore.worker.logger import Logger
 
-__all__ = ["REGION_BYTES", "REGION_FD", "REGION_PROCESSES", "FastcoreWorker", "Service", "wsgi_server"]
+__all__ = ["REGION_BYTES", "REGION_FD", "REGION_PROCESSES", "FastcoreWorker", "Logger", "Service", "wsgi_server"]

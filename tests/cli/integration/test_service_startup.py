@@ -36,7 +36,7 @@ def test_data_directory_is_created_and_locked_by_one_process(service: str, tmp_p
         write_settings(tmp_path / "second.yaml", settings)
         second = run(service, tmp_path / "second.yaml")
         assert second.returncode == UNAVAILABLE
-        (error,) = [line for line in second.stderr.splitlines() if "[INFO]" not in line]
+        (error,) = [line for line in second.stderr.splitlines() if "] INFO " not in line]
         assert "missing/parent/data" in error and "another process is using this directory" in error
 
         first.process.send_signal(signal.SIGTTIN)

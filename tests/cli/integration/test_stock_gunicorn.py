@@ -282,7 +282,7 @@ def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Pat
     data = f"data: {tmp_path / 'jobs'}\n"
     settings = f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{grpc}\n"
     broker = start("tasks", settings, control, "-b", f"127.0.0.1:{control}", "--log-level", "info", "--preload")
-    broker.wait_log(f"[INFO] gRPC on 127.0.0.1:{grpc}")
+    broker.wait_log(f"] INFO gRPC on 127.0.0.1:{grpc}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         broker.file.write_text(f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{taken.getsockname()[1]}\n")
         broker.refuse_reload("is in use")

@@ -86,9 +86,8 @@ def test_secret_that_yaml_reads_as_null_is_rejected(service: str, key: str, valu
 def test_tracebacks_are_masked() -> None:
     program = """\
 import logging, threading, gevent
-from fastcore_services.common.config import masking
-masking.mask_logs()
-masking.mask_greenlet_errors()
+from fastcore_services.common.runtime import process_log
+process_log.install()
 def fail(argument=None):
     raise OSError("redis://:" + "canary".upper() + "@h")
 gevent.spawn(fail, "canary".upper()).join()

@@ -213,10 +213,10 @@ def test_a_wrong_upstream(upstream: str, expected: str) -> None:
         ("listen: [':8081']", "control: 127.0.0.1:8081 is also a listen address"),
         ("listen: ['127.0.0.1:1', '127.0.0.1:1']", "listen[1]: 127.0.0.1:1 collides with another listen address"),
         ("listen: ['127.0.0.1:1', ':1']", "listen[1]: 0.0.0.0:1 collides with another listen address"),
-        ("control_token: ''", "control_token: control_token must not be empty"),
+        ("control_token: ''", "control_token: the secret must not be empty"),
         (
             "control_token: x\ncontrol_token_file: y",
-            "control_token_file: control_token and control_token_file are mutually exclusive",
+            "control_token_file: control_token and control_token_file must not both be set",
         ),
         ("control_token_file: /nonexistent/token", "control_token_file: /nonexistent/token: No such file"),
         ("[1, 2]", "the file must be a mapping of settings"),

@@ -30,6 +30,7 @@ HOOKS_DIRECTORY = Path(__file__).parent
 
 def _environment() -> dict[str, str]:
     environ = {name: value for name, value in os.environ.items() if not name.startswith("FASTCORE_")}
+    environ["FASTCORE_LOG_FORMAT"] = "console"
     environ["PYTHONUNBUFFERED"] = "1"
     if ASAN:
         libraries = [

@@ -84,6 +84,8 @@ changes(
     control_hosts=["admin.test"],
     workers=2,
     audit_log="$own/audit.log",
+    log_level="debug",
+    log_format="console",
     pid_file="$own/pid",
     server_name="renamed",
     trusted_proxies=["127.0.0.0/8"],

@@ -40,7 +40,7 @@ def dropped():
     logstream.publish_drops(metrics := Metrics())
     return metrics.counter("fastcore_log_lines_dropped").value
 """
-NOTICE = re.compile(r"WARNING dropped (\d+) log lines of process \d+: the output did not accept them")
+NOTICE = re.compile(r"\S+Z \[\d+\] WARNING dropped (\d+) log lines of process \d+: the output did not accept them")
 SUPERVISED = """\
 import os
 from fastcore import logstream

@@ -55,7 +55,8 @@ void fc_fatal(const char *format, ...) __attribute__((cold, noreturn, format(pri
 void fc_out_of_memory(size_t bytes) __attribute__((cold, noreturn));
 /* Set the file descriptor that fc_fatal writes to. The default is standard error. */
 void fc_fatal_set_fd(int fd);
-/* Set the function that fc_fatal writes with. The default is write(2), which blocks while the reader is stalled. */
-void fc_fatal_set_writer(ssize_t (*writer)(int fd, const void *text, size_t n));
+typedef void (*fc_fatal_writer)(int fd, const char *level, const char *message);
+/* Set the function that formats and writes each line of fc_fatal. The default blocks while the reader is stalled. */
+void fc_fatal_set_writer(fc_fatal_writer writer);
 
 #endif

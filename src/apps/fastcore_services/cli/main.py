@@ -3,7 +3,6 @@
 import argparse
 import importlib
 import importlib.util
-import logging
 import os
 import signal
 import sys
@@ -11,7 +10,7 @@ from collections.abc import Sequence
 
 from fastcore import __version__
 from fastcore_services.cli.container_init import discard_signal, run_under_init
-from fastcore_services.common.runtime.exits import EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.exits import CONFIG, EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
 
 EPILOG = f"""\
 first steps:
@@ -90,16 +89,25 @@ def _open_missing_standard_streams() -> None:
             setattr(sys, f"__{name}__", stream)
 
 
+def _configure_logging() -> None:
+    from fastcore import logformat  # `--help` must also work in a build without this module's extension.
+
+    try:
+        logformat.configure()
+    except ValueError as error:
+        raise CommandError(str(error), CONFIG) from None
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command and return its exit status. Without `argv`, this is the entry point of the process."""
     if argv is None:
         run_under_init()
         _open_missing_standard_streams()
         discard_signal(signal.SIGUSR1)  # Log rotation must not kill a command that is starting or has no log file.
-    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     args = sys.argv[1:] if argv is None else argv
     try:
         arguments = parser(args).parse_args(args)
+        _configure_logging()
         status: int = arguments.run(arguments)
     except CommandError as error:
         print(f"fastcore: {error}", file=sys.stderr)

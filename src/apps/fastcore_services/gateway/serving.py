@@ -2,22 +2,20 @@
 
 import contextlib
 import functools
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path as FilePath
-from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit
-from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
+from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error, file_version
 from fastcore_services.common.config.settings_file import read_settings
-from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.runtime.gunicorn_app import service_options
-from fastcore_services.common.runtime.plan import Plan, values_of
+from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.common.runtime.shared_region import size_region
-from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.hook_import import forget_imports
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.config.restart_required import RESTART_ONLY
@@ -31,29 +29,9 @@ SPAN_BYTES = 8 << 20  # Shared memory for the tracing span queue.
 CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 
 
-def gunicorn_options(settings: Gateway, workers: int) -> dict[str, Any]:
-    """Return gunicorn's options for these settings."""
-    return service_options(
-        "gateway",
-        settings.addresses(),
-        workers=workers,
-        connections=settings.limits.connections,
-        drain_ms=settings.timeouts.drain,
-        pid_file=settings.pid_file,
-    )
-
-
 def table_bytes(settings: Gateway) -> int:
     """Return the size of the shared tables, doubled for their overhead. It includes those that a reload may add."""
     return 2 * settings.cache.memory + 2 * settings.auth.memory + SPAN_BYTES
-
-
-def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]] | None = None) -> Loaded[Gateway]:
-    """Load and validate the settings. Raises InvalidSettingsError with one error per line, or FileError."""
-    loaded = load_settings(file, flags=flags)
-    if loaded.problems:
-        raise InvalidSettingsError.of(loaded.problems)
-    return loaded
 
 
 def plan(launch: Launch) -> Plan:
@@ -80,7 +58,8 @@ def plan(launch: Launch) -> Plan:
             with contextlib.suppress(KeyError):  # Another release wrote the entry.
                 verify_revocations_move(history.load(entry.number).general_settings(), settings)
     return Plan(
-        gunicorn_options(settings, workers),
+        service_options("gateway", settings, workers=workers, connections=settings.limits.connections),
+        LogSettings.of(settings),
         functools.partial(GatewayApp, ConfigSource(file, flags, history, entry, compiled, settings, route_cache)),
         ResourceLimits(
             "gateway", cpus, workers, source, settings.limits, "connections", connection_limit(proxied=True)

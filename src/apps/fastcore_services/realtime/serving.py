@@ -1,14 +1,13 @@
 """How the real-time server is started, by the `fastcore` command or by stock gunicorn."""
 
 import functools
-from typing import Any
 
 from fastcore import channels
 from fastcore._internal.descriptors import raise_file_limit
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit, descriptor_share
 from fastcore_services.common.runtime.gunicorn_app import service_options
-from fastcore_services.common.runtime.plan import Plan, values_of
+from fastcore_services.common.runtime.plan import LogSettings, Plan, values_of
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.common.runtime.shared_region import size_region
@@ -38,18 +37,6 @@ def apply_file_limit(settings: Realtime) -> Realtime:
     return settings.model_copy(update={"limits": limits, "webhooks": webhooks})
 
 
-def gunicorn_options(settings: Realtime) -> dict[str, Any]:
-    """Translate the real-time settings into gunicorn options."""
-    return service_options(
-        "realtime",
-        settings.addresses(),
-        workers=worker_count(settings),
-        connections=settings.limits.connections,
-        drain_ms=settings.timeouts.drain,
-        pid_file=settings.pid_file,
-    )
-
-
 def table_bytes(settings: Realtime) -> int:
     """Return the size of the shared memory for the ring buffer, history, idempotency keys and presence.
 
@@ -70,7 +57,8 @@ def plan(launch: Launch) -> Plan:
     source = "configured" if settings.workers else f"one per CPU, at most {WORKERS_MAX}"
     size_region(workers, table_bytes(settings))
     return Plan(
-        gunicorn_options(settings),
+        service_options("realtime", settings, workers=workers, connections=settings.limits.connections),
+        LogSettings.of(settings),
         functools.partial(_load, settings, launch),
         ResourceLimits(
             "realtime", available_cpus(), workers, source, settings.limits, "connections", _clients_max()

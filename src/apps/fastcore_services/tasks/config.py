@@ -10,7 +10,7 @@ from pydantic import AfterValidator, Field, SecretStr
 from fastcore_services.common.config.addresses import check_addresses, collide
 from fastcore_services.common.config.base import Finding, Listed, Section, check_url_syntax, short_for
 from fastcore_services.common.config.service_settings import Flags as Flags
-from fastcore_services.common.config.service_settings import ServiceSettings
+from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
@@ -66,7 +66,7 @@ class Limits(Section):
     """Number of days after which dead jobs are deleted."""
 
 
-class Tasks(Section):
+class Tasks(ProcessSettings):
     renamed_keys = {"wait": "target_wait"}
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
         Address("127.0.0.1", 7419),
@@ -106,8 +106,6 @@ class Tasks(Section):
     """Enables TLS on all TCP addresses in `listen`. Clients then connect with `tcp+tls://`."""
     grpc: Annotated[Grpc, short_for("listen")] = Grpc()
     """Settings of the gRPC server, which runs as a child process. A bare address is short for `listen`."""
-    pid_file: str | None = None
-    """The master writes its process id here."""
     target_wait: Timeout = 5_000
     """Target for the 95th percentile of queue wait time. The metric `fastcore_tasks_wanted_slots` gives autoscalers the
     concurrency that each queue needs to meet it.

@@ -1,28 +1,15 @@
 """Startup of the task queue, from the `fastcore` command or from stock gunicorn."""
 
 import functools
-from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit
 from fastcore_services.common.runtime.gunicorn_app import service_options
-from fastcore_services.common.runtime.plan import Plan
+from fastcore_services.common.runtime.plan import LogSettings, Plan
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.tasks.config import Tasks, checked
+from fastcore_services.tasks.config import checked
 from fastcore_services.tasks.service import TasksApp
-
-
-def gunicorn_options(settings: Tasks) -> dict[str, Any]:
-    """Return gunicorn's options. There is one worker process, because the embedded store cannot be shared."""
-    return service_options(
-        "tasks",
-        settings.addresses(),
-        workers=1,
-        connections=settings.limits.connections,
-        drain_ms=settings.timeouts.drain,
-        pid_file=settings.pid_file,
-    )
 
 
 def plan(launch: Launch) -> Plan:
@@ -31,7 +18,8 @@ def plan(launch: Launch) -> Plan:
     assert settings is not None
     is_embedded = settings.store is None
     return Plan(
-        gunicorn_options(settings),
+        service_options("tasks", settings, workers=1, connections=settings.limits.connections),
+        LogSettings.of(settings),
         functools.partial(TasksApp, settings, launch.file, launch.flags),
         ResourceLimits("tasks", available_cpus(), 1, "fixed", settings.limits, "connections", connection_limit()).log,
         restart_only={"data": settings.data} if is_embedded else {},

@@ -13,13 +13,14 @@ import traceback
 
 import msgspec
 
-from fastcore import logstream
+from fastcore import logformat, logstream
 from fastcore.tasks.app import App
 from fastcore.tasks.client import Client
-from fastcore.tasks.context import runs
+from fastcore.tasks.context import running, runs
 from fastcore.tasks.errors import Refused, Unavailable
 from fastcore.tasks.outcome import Failed, Outcome, Released
 from fastcore.tasks.received import Received
+from fastcore.tasks.tracing import traceparent
 from fastcore.tasks.worker import messages
 from fastcore.tasks.worker.fetcher import Fetcher
 from fastcore.tasks.worker.hand import Hand
@@ -58,9 +59,18 @@ def main() -> None:
     except Exception:
         traceback.print_exc()
         sys.exit(NOT_LOADED)
-    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")  # if the App has not done so
+    logformat.FORMATTER.context = _job_log_fields
+    logformat.set_format(order.log_format)
+    if not logging.root.handlers:  # The application's own logging configuration takes precedence.
+        logformat.configure(order.log_level, order.log_format)
     Child(order, app, broker).run()
     app.close()
+
+
+def _job_log_fields() -> dict[str, object]:
+    if (context := running()) is None:
+        return {}
+    return {"job_id": context.job.jid, "trace_id": logformat.parse_trace_id(traceparent())}
 
 
 def select_brokers(app: App, urls: str | None) -> Client:

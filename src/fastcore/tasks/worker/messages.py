@@ -7,6 +7,8 @@ import socket
 import msgspec
 from msgspec import Struct
 
+from fastcore.logformat import LogFormat, LogLevel
+
 PACKET_MAX = 1 << 16
 
 TIME_OVER = signal.SIGRTMIN + 5
@@ -71,6 +73,8 @@ class Order(Struct, kw_only=True):
     pipe: tuple[int, int]
     supervisor: int
     """Its process id."""
+    log_level: LogLevel = "info"
+    log_format: LogFormat = "auto"
 
 
 def send(sock: socket.socket, message: FromChild | ToChild) -> None:

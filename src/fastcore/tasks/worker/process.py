@@ -15,6 +15,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import Struct
 
+from fastcore import logformat
 from fastcore.logstream import LineWriter
 from fastcore.tasks.address import Brokers
 from fastcore.tasks.outcome import Done, Failed, Released
@@ -127,6 +128,8 @@ class Process:
             ledger=memory,
             pipe=(read, self._write),
             supervisor=os.getpid(),
+            log_level=settings.log_level,
+            log_format=logformat.resolve_format(settings.log_format),
         )
         # gevent must patch the standard library before anything is imported.
         patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []

@@ -7,6 +7,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 
+from fastcore import logformat
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import Refused, Unavailable
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
@@ -104,11 +105,12 @@ class Reporter:
             return
         job = self._hand.jobs[place]
         assert job is not None
+        extra = {"fields": {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}}
         if job.jid in refused:
-            log.warning("%s %s: its end came too late: %s", job.jobtype, job.jid, refused[job.jid])
+            log.warning("%s %s: its end came too late: %s", job.jobtype, job.jid, refused[job.jid], extra=extra)
         elif isinstance(outcome, Failed):
             why = f"{outcome.errtype}: {outcome.message}"
-            log.warning("%s %s failed, try %d: %s", job.jobtype, job.jid, job.attempt, why)
+            log.warning("%s %s failed, try %d: %s", job.jobtype, job.jid, job.attempt, why, extra=extra)
 
 
 def _report(ended: list[Ended]) -> bytes:

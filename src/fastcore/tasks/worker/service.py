@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from fastcore import logstream
+from fastcore import logformat, logstream
 from fastcore._internal.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
 from fastcore.cpus import available_cpus
 from fastcore.tasks.worker import messages
@@ -53,6 +53,7 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
             too low.
     """
     logstream.install(burst_wait=messages.LOG_BURST_WAIT)
+    logformat.configure(settings.log_level, settings.log_format)
     supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:
         from fastcore.tasks.worker import health  # Loads gevent and the HTTP server.

@@ -4,6 +4,8 @@ from typing import Literal
 
 from msgspec import Struct
 
+from fastcore.logformat import LogFormat, LogLevel
+
 Pool = Literal["processes", "threads", "greenlets", "asyncio"]
 
 
@@ -42,6 +44,8 @@ class Settings(Struct, frozen=True, kw_only=True):
     """Bytes; a child that has more is killed."""
     health: tuple[str, int] | None = None
     """Host and port of /livez, /readyz, /metrics."""
+    log_level: LogLevel = "info"
+    log_format: LogFormat = "auto"
     ca: str | None = None
     """PEM file: who may have signed the broker's certificate, if the system does not trust them. An App's `tls=` is for
     its children alone, for the supervisor does not load it."""

@@ -11,7 +11,7 @@ from fastcore_services.common.config.units import parse_address
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.common.runtime.gunicorn_app import WORKER_CLASS, ServiceApplication, heartbeat_directory
-from fastcore_services.common.runtime.plan import Plan
+from fastcore_services.common.runtime.plan import LogSettings, Plan
 from fastcore_services.demo import modules
 from fastcore_services.demo.settings import Settings, from_environment
 
@@ -59,7 +59,7 @@ def run(arguments: argparse.Namespace) -> int:
         "control_socket_disable": True,
         "worker_tmp_dir": heartbeat_directory(),
     }
-    ServiceApplication(lambda: Plan(options, functools.partial(_load, settings))).run()
+    ServiceApplication(lambda: Plan(options, LogSettings(None, "auto"), functools.partial(_load, settings))).run()
     return OK
 
 

@@ -1,15 +1,15 @@
 """Runs one of the four services in the foreground."""
 
 import itertools
+import logging
 import os
 from typing import Any
 
-from fastcore import logstream
-from fastcore_services.common.config import masking
+from fastcore import logformat, logstream
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.config.settings_file import FileError, file_error
-from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime import listeners, process_log
 from fastcore_services.common.runtime.exits import CONFIG, OK, CommandError
 from fastcore_services.common.runtime.gunicorn_app import ServiceApplication
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
@@ -17,14 +17,15 @@ from fastcore_services.common.runtime.service_descriptor import Launch, ServiceD
 
 def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags) -> int:
     """Run `service` until it is stopped. Raises CommandError if its settings are wrong or an address is taken."""
-    masking.mask_logs()
-    masking.mask_greenlet_errors()
+    process_log.install()
     file = file or os.environ.get(service.config_variable)
     launches = (Launch(file, flags, is_reload=number > 0) for number in itertools.count())
     try:
         loaded = service.load_settings(file, flags)
+        settings: Any = loaded.settings
+        logformat.configure(settings.log_level, settings.log_format)
         if not listeners.is_inherited():
-            listeners.probe(service.addresses(loaded.settings))
+            listeners.probe(service.addresses(settings))
         application = ServiceApplication(lambda: service.plan(next(launches)), single_worker=service.single_worker)
     except FileError as error:
         raise file_error(error) from None
@@ -32,6 +33,6 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
         raise CommandError(str(error), CONFIG) from None
     logstream.install()
     for warning in loaded.warnings:
-        print(f"warning: {warning}", flush=True)
+        logging.getLogger("fastcore").warning("%s", warning)
     application.run()
     return OK

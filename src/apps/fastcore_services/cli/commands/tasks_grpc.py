@@ -6,10 +6,9 @@ import sys
 
 from fastcore import logstream
 from fastcore_services.cli.commands.common import command, flags
-from fastcore_services.common.config import masking
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.settings_file import FileError, file_error
-from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime import listeners, process_log
 from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, CommandError
 
 EXAMPLES = """\
@@ -37,7 +36,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    masking.mask_logs()
+    process_log.install()
     from fastcore_services.tasks.rpc import PROTO
 
     if arguments.proto:

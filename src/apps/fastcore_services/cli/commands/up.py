@@ -23,8 +23,9 @@ from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CONFIG, CommandError
 from fastcore_services.common.runtime.helper_process import helper_command
+from fastcore_services.gateway.config import checked
 from fastcore_services.gateway.config.model import Gateway
-from fastcore_services.gateway.serving import CONFIG_VARIABLE, checked
+from fastcore_services.gateway.serving import CONFIG_VARIABLE
 
 
 class ServiceAddresses(NamedTuple):

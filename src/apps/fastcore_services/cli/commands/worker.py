@@ -5,8 +5,9 @@ import inspect
 import os
 import traceback
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
+from fastcore.logformat import LogFormat, LogLevel
 from fastcore_services.cli.commands.common import command
 from fastcore_services.common.config.units import parse_address, parse_duration, parse_size
 from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, USAGE, CommandError
@@ -69,6 +70,20 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     flag("--workers", "processes that have threads, greenlets or asyncio (1)", type=_count, metavar="N")
     flag("--autoscale", "processes there may be, as many as the backlog needs", type=_range, metavar="MIN:MAX")
     flag("--wait", "what 19 of 20 jobs may wait, for --autoscale (5s)", "5s", type=_seconds, metavar="TIME")
+    flag(
+        "--log-level",
+        "debug, info, warning, error or critical (default: info)",
+        "info",
+        type=_one_of(LogLevel),
+        metavar="LEVEL",
+    )
+    flag(
+        "--log-format",
+        "json, console, or auto: console on a terminal and json elsewhere (default: auto)",
+        "auto",
+        type=_one_of(LogFormat),
+        metavar="FORMAT",
+    )
     flag("--grace", "what running jobs have after SIGTERM (25s)", "25s", type=_seconds, metavar="TIME")
     flag(
         "--cleanup", "what a task has after its timeout, then it is killed (10s)", "10s", type=_seconds, metavar="TIME"
@@ -120,6 +135,17 @@ def _read(parse: Callable[[str], T], text: str) -> T:
         return parse(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _one_of(literal: Any) -> Callable[[str], str]:
+    """Return an argparse type. Unlike `choices`, it also validates a default that comes from the environment."""
+
+    def parse(text: str) -> str:
+        if text not in get_args(literal):
+            raise argparse.ArgumentTypeError(f"must be one of {', '.join(get_args(literal))}, not {text!r}")
+        return text
+
+    return parse
 
 
 def run(arguments: argparse.Namespace) -> int:

@@ -6,8 +6,6 @@ masks those. Log messages and errors have no types, so `mask_text` finds credent
 
 import logging
 import re
-import sys
-import threading
 import traceback
 from collections.abc import Callable
 from typing import Any
@@ -86,19 +84,5 @@ class _MaskedRecord(logging.LogRecord):
 
 
 def mask_logs() -> None:
-    """Mask all log records of this process and its forks, including gunicorn's, and all uncaught exceptions."""
+    """Mask all log records of this process and its forks, including gunicorn's."""
     logging.setLogRecordFactory(_MaskedRecord)
-    sys.excepthook = _print_exception
-    threading.excepthook = lambda raised: _print_exception(raised.exc_type, raised.exc_value, raised.exc_traceback)
-
-
-def mask_greenlet_errors() -> None:
-    """Mask the exceptions that end greenlets. gevent's own report would also show each greenlet's arguments."""
-    from gevent.hub import Hub  # Most commands do not need gevent.
-
-    Hub.print_exception = lambda hub, context, *exc_info: _print_exception(*exc_info)  # type: ignore[method-assign]
-
-
-def _print_exception(kind: Any, error: Any, trace: Any) -> None:
-    if kind is not SystemExit:
-        print(mask_text("".join(traceback.format_exception(kind, error, trace))), end="", file=sys.stderr, flush=True)

@@ -1,13 +1,27 @@
 """Loads a service's settings, including cross-field validation and secrets that are stored in separate files."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
+from fastcore.logformat import LogFormat, LogLevel
 from fastcore_services.common.config.base import NULL_SECRET, Finding, Section
 from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
 from fastcore_services.common.config.settings_file import read_settings, read_token
-from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.common.config.yaml_source import Path, Problem
+
+
+class ProcessSettings(Section):
+    """The top-level settings that all four services have."""
+
+    log_level: LogLevel = "info"
+    """The lowest level of the messages in the process log. It does not affect the access log or the audit log."""
+    log_format: LogFormat = "auto"
+    """The format of the process log. `auto` is the value of `FASTCORE_LOG_FORMAT` if that is set, and otherwise
+    `console` on a terminal and `json` elsewhere."""
+    pid_file: str | None = None
+    """The file to which the master process writes its PID."""
+
 
 Model = TypeVar("Model", bound=Section)
 Flags = Mapping[Path, tuple[str, Any]]
@@ -20,15 +34,18 @@ class ServiceSettings(Generic[Model]):
         prefix: Prefix of the service's environment variables.
         findings: Called with the settings and the environment. Yields the errors that involve several keys.
         secrets: Names of the settings that can also be read from the file named by `<name>_file`.
+        partial_findings: Like `findings`, but called with the `Loaded` result even if some settings are invalid.
     """
 
     def __init__(
         self,
         model: type[Model],
         prefix: str,
-        findings: Callable[[Model, Mapping[str, str]], Iterator[Finding]],
-        secrets: Sequence[str],
+        findings: Callable[[Model, Mapping[str, str]], Iterable[Finding]] = lambda settings, environ: (),
+        secrets: Sequence[str] = (),
+        partial_findings: Callable[[Loaded[Model], Mapping[str, str]], Iterable[Finding]] = lambda loaded, environ: (),
     ):
+        self._partial_findings = partial_findings
         self._model, self._prefix, self._findings, self._secrets = model, prefix, findings, secrets
 
     def load(
@@ -49,12 +66,14 @@ class ServiceSettings(Generic[Model]):
             text = read_settings(file) if file else ""
         name = file or ("<text>" if text else "")
         loaded = load(self._model, self._prefix, text=text, file=name, environ=environment, flags=flags)
-        if settings := loaded.settings:
-            loaded.settings = self._with_secrets(loaded, settings)
-            for path, message in (*self._check_secrets(settings), *self._findings(loaded.settings, environment)):
-                loaded.problems.append(loaded.problem(path, message))
+        findings = [*self._check_secrets(loaded.data), *self._partial_findings(loaded, environment)]
+        if loaded.settings:
+            loaded.settings = self._with_secrets(loaded, loaded.settings)
+            findings += self._findings(loaded.settings, environment)
+        loaded.problems += [loaded.problem(path, message) for path, message in findings]
         if loaded.problems:
             loaded.settings = None
+            loaded.problems.sort(key=_position)
         return loaded
 
     def checked(self, file: str | None, flags: Flags | None = None) -> Loaded[Model]:
@@ -69,12 +88,12 @@ class ServiceSettings(Generic[Model]):
             raise InvalidSettingsError.of(loaded.problems)
         return loaded
 
-    def _check_secrets(self, settings: Model) -> Iterator[Finding]:
+    def _check_secrets(self, data: Mapping[str, Any]) -> Iterator[Finding]:
         for name in self._secrets:
-            secret, file = getattr(settings, name), getattr(settings, f"{name}_file")
-            if secret is not None and not secret.get_secret_value():
+            secret, file = data.get(name), data.get(f"{name}_file")
+            if secret == "":
                 yield (name,), "the secret must not be empty"
-            if secret is None and file is None and name in settings.model_fields_set:
+            if secret is None and file is None and name in data:
                 yield (name,), NULL_SECRET
             if secret is not None and file is not None:
                 yield (f"{name}_file",), f"{name} and {name}_file must not both be set"
@@ -83,3 +102,7 @@ class ServiceSettings(Generic[Model]):
         files = {name: getattr(settings, f"{name}_file") for name in self._secrets}
         found = {name: read_token(loaded, file, f"{name}_file") for name, file in files.items() if file is not None}
         return settings.model_copy(update=found)
+
+
+def _position(problem: Problem) -> tuple[int, int]:
+    return (problem.position.line, problem.position.column) if problem.position else (0, 0)

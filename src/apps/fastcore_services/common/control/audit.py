@@ -21,10 +21,12 @@ import gevent
 import gevent.lock
 import gevent.pool
 
-from fastcore import durable
+from fastcore import durable, logformat
+from fastcore_services.common.config.masking import mask_text
 from fastcore_services.common.runtime.threads import in_thread
 
 log = logging.getLogger("fastcore.audit")
+log.setLevel(logging.INFO)  # A higher `log_level` must not suppress audit entries.
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 WAIT_SECONDS = 5.0  # How long a response waits for its entry to be synced.
@@ -65,7 +67,10 @@ class AuditTrail:
             **details(req),
         }
         line = json.dumps(entry, default=str)
-        if self._path == "-":
+        if self._path == "-" and logformat.FORMATTER.is_json:
+            masked = {key: mask_text(value) if isinstance(value, str) else value for key, value in entry.items()}
+            log.info("%s %s: %d", req.method, req.path, entry["status"], extra={"fields": {"audit": masked}})
+        elif self._path == "-":
             log.info("%s", line)
         elif problem := self._write_with_deadline(line):
             log.error("audit_log: %s: %s; the entry is logged here instead: %s", self._path, problem, line)

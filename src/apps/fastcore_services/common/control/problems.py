@@ -8,14 +8,17 @@ from typing import Any
 import falcon
 
 from fastcore.wsgi import ClientDisconnected
+from fastcore_services.common.runtime.process_log import RequestLogContext
 
 log = logging.getLogger("fastcore.control")
 
 
 def install(app: "falcon.App[Any, Any]") -> None:
-    """Make `app` return errors as application/problem+json. Unexpected exceptions are logged and return a generic
-    500.
+    """Make `app` return errors as application/problem+json.
+
+    An unexpected exception is logged with the request's ID, and the client receives a generic 500.
     """
+    app.add_middleware(RequestLogContext())
     app.set_error_serializer(_serialize)
     app.add_error_handler(Exception, _handle_exception)
 

@@ -17,6 +17,8 @@ from gunicorn.errors import HaltServer
 from gunicorn.pidfile import Pidfile
 from gunicorn.sock import close_sockets
 
+from fastcore import logformat
+from fastcore.worker.logger import use_formatter
 from fastcore_services.cli.container_init import remove_stale_pid_file
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.runtime.exits import UNAVAILABLE, CommandError
@@ -58,6 +60,13 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self._pending: PendingReload | None = None
         self._draining: set[int] = set()
         super().__init__(app)
+
+    def setup(self, app: "ServiceApplication") -> None:
+        """Apply the current plan. This runs at the start, in a reload and in a rollback."""
+        super().setup(app)
+        logformat.configure(app.plan.log_settings.level or "info", app.plan.log_settings.format)
+        use_formatter(self.log)
+        self.log.error_log.setLevel(logging.root.level)
 
     def start(self) -> None:
         # A worker that cannot start logs the cause itself. gunicorn's own exit code would only confuse.

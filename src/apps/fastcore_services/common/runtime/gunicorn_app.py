@@ -4,12 +4,11 @@ A service supplies a function that reads its settings and returns a `Plan`. HUP 
 """
 
 import gc
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 from gunicorn.app.base import BaseApplication
 
-from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.arbiter import ServiceArbiter
 from fastcore_services.common.runtime.listeners import BACKLOG
 from fastcore_services.common.runtime.plan import Plan
@@ -23,18 +22,16 @@ def heartbeat_directory() -> str | None:
     return str(directory) if (directory := memory_directory()) else None
 
 
-def service_options(
-    name: str, addresses: Iterable[Address], *, workers: int, connections: int, drain_ms: int, pid_file: str | None
-) -> dict[str, Any]:
+def service_options(name: str, settings: Any, *, workers: int, connections: int) -> dict[str, Any]:
     """Return the gunicorn settings that all services use."""
     return {
-        "bind": [str(address) for address in addresses],
+        "bind": [str(address) for address in settings.addresses()],
         "workers": workers,
         "worker_class": WORKER_CLASS,
         "worker_connections": connections,
-        "graceful_timeout": -(-drain_ms // 1000),
+        "graceful_timeout": -(-settings.timeouts.drain // 1000),
         "backlog": BACKLOG,
-        "pidfile": pid_file,
+        "pidfile": settings.pid_file,
         "proc_name": f"fastcore {name}",
         # All gunicorn instances of a user share the default control socket path, so a second service would replace it.
         "control_socket_disable": True,

@@ -1,12 +1,74 @@
-"""The command line and environment of a Python process that a service starts, such as the span exporter."""
+"""Starts and stops the Python processes that assist a worker, such as the span exporter and the gRPC server."""
 
+import contextlib
+import json
+import logging
 import os
 import sys
 from pathlib import Path
+from typing import Any
 
+from gevent import subprocess
+
+from fastcore import logformat, logstream
 from fastcore_services import INITIAL_SYS_PATH
+from fastcore_services.common.runtime import process_log
 
 PACKAGE_ROOT = Path(__file__).parents[3]
+LOG_LEVEL_VARIABLE = "FASTCORE_HELPER_LOG_LEVEL"
+
+
+class HelperProcess(subprocess.Popen):  # type: ignore[type-arg]
+    """A child process that runs `module`. It must exit when its standard input closes, so that it dies with its worker.
+
+    `options` are those of `Popen`. If standard error is a pipe, the helper logs in JSON, for `forward_log`.
+    """
+
+    stdin: Any
+    stdout: Any
+    stderr: Any
+
+    def __init__(self, module: str, *arguments: str, **options: Any):
+        uses_json = logformat.FORMATTER.is_json or options.get("stderr") == subprocess.PIPE
+        environment = helper_environment() | {
+            logformat.FORMAT_VARIABLE: "json" if uses_json else "console",
+            LOG_LEVEL_VARIABLE: str(logging.root.level),
+        }
+        super().__init__(helper_command(module, *arguments), env=environment, stdin=subprocess.PIPE, **options)
+
+    def send_settings(self, settings: object) -> None:
+        """Send one line of JSON. Unlike command-line arguments, it is not visible to other users."""
+        self.stdin.write(json.dumps(settings).encode() + b"\n")
+        self.stdin.flush()
+
+    def forward_log(self) -> None:
+        """Copy the helper's standard error to this process's log until the helper exits."""
+        while line := self.stderr.readline(logstream.BUFFER_BYTES):
+            try:
+                record = json.loads(line)
+                text = "\n".join(record[key] for key in ("message", "exception") if key in record)
+                logging.getLogger(record["logger"]).log(logging.getLevelNamesMapping()[record["level"]], "%s", text)
+            except (ValueError, KeyError, TypeError):  # C libraries write plain text.
+                process_log.log.error("%s", line.decode(errors="replace").rstrip())
+
+    def stop(self, grace_seconds: float = 0) -> None:
+        """Close the helper's input, and kill it unless it exits within `grace_seconds`."""
+        if not grace_seconds:
+            self.kill()
+        with contextlib.suppress(BrokenPipeError):
+            self.stdin.close()
+        try:
+            self.wait(grace_seconds or None)
+        except subprocess.TimeoutExpired:
+            self.kill()
+
+
+def configure_helper_logging() -> None:
+    """Set up logging inside a helper, with the level and format of the worker that started it."""
+    process_log.install()
+    logstream.install(helper=True)
+    logformat.configure()
+    logging.root.setLevel(int(os.environ.get(LOG_LEVEL_VARIABLE, logging.INFO)))
 
 
 def helper_command(module: str, *arguments: str) -> list[str]:

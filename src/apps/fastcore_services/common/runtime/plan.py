@@ -6,8 +6,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from fastcore.logformat import LogFormat, LogLevel
 from fastcore_services.common.config.addresses import collide
 from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.config.settings_file import FileError
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.runtime.exits import CommandError
@@ -24,11 +26,24 @@ def _ignore(*arguments: object) -> None:
 
 
 @dataclass(frozen=True, slots=True)
+class LogSettings:
+    """The level and format of the process log. Without a level, gunicorn's `--log-level` applies."""
+
+    level: LogLevel | None
+    format: LogFormat
+
+    @classmethod
+    def of(cls, settings: ProcessSettings) -> "LogSettings":
+        return cls(settings.log_level if "log_level" in settings.model_fields_set else None, settings.log_format)
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """How to run a service with one version of its settings."""
 
     options: Mapping[str, Any]
     """gunicorn's settings."""
+    log_settings: LogSettings
     load: Callable[[], Any]
     """Returns the WSGI callable. Each worker calls it after the fork."""
     log_limits: Callable[[], None] = _ignore

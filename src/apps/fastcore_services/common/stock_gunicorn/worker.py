@@ -15,16 +15,17 @@ import gevent
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
+from fastcore import logformat
 from fastcore._internal import stackchunks
 from fastcore._internal.descriptors import RejectionReporter
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
-from fastcore_services.common.config import masking
+from fastcore.worker.logger import Logger, use_formatter
 from fastcore_services.common.config.units import Address
-from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime import background, process_log
 from fastcore_services.common.runtime.exits import CommandError
 from fastcore_services.common.runtime.listeners import bound_address, is_listening
-from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED
+from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, LogSettings
 from fastcore_services.common.runtime.process_directory import (
     create_process_directory,
     is_alive,
@@ -56,8 +57,7 @@ class StockWorker(FastcoreWorker):
     @classmethod
     def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
         """Serve until gunicorn stops `worker`. The master's numbers of `reloads` and `workers` are as of the fork."""
-        masking.mask_logs()
-        masking.mask_greenlet_errors()
+        process_log.install()
         logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
         # gunicorn and the user's hooks hold references to this object, so it changes class instead of being replaced.
         worker.__class__ = cls
@@ -82,8 +82,26 @@ class StockWorker(FastcoreWorker):
             self._abandon_reload()
         self.metrics.release(os.getpid())  # A stock master has no child_exit hook of ours to do this.
 
+    def _apply_log_settings(self, settings: LogSettings) -> None:
+        """Apply the service's log settings to this worker. Where they are unset, gunicorn's options stay in effect."""
+        if settings.level:
+            logging.root.setLevel(settings.level.upper())
+            self.log.error_log.setLevel(logging.root.level)
+        if settings.format == "auto" and logformat.FORMAT_VARIABLE not in os.environ:
+            return
+        log_format = logformat.resolve_format(settings.format)
+        logformat.set_format(log_format)
+        use_formatter(self.log)
+        if self.age == 1 and not (isinstance(self.log, Logger) and log_format == logformat.resolve_format()):
+            log.info(
+                "gunicorn's master logs in a different format; to change that, set FASTCORE_LOG_FORMAT=%s and pass "
+                "--logger-class fastcore.worker.Logger",
+                log_format,
+            )
+
     def _run_plan(self) -> None:
         plan = self._state.load_plan()
+        self._apply_log_settings(plan.log_settings)
         self._state.close_unused_listeners()
         listeners = {str(bound_address(listener)): listener for listener in self.sockets}
         listeners |= {address: socket.socket(fileno=fd) for address, fd in self._state.listeners.items()}

@@ -1,5 +1,5 @@
 """The gateway's configuration: schema, validation and loading."""
 
-from fastcore_services.gateway.config.loader import load_settings
+from fastcore_services.gateway.config.loader import checked, load_settings
 
-__all__ = ["load_settings"]
+__all__ = ["checked", "load_settings"]

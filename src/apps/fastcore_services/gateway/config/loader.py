@@ -1,18 +1,16 @@
 """Loads the gateway's settings and runs all validation checks."""
 
-import os
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
 from pydantic import ValidationError
 
 from fastcore_services.common.config.addresses import check_addresses
-from fastcore_services.common.config.base import NULL_SECRET, Finding, Section, listed
-from fastcore_services.common.config.loader import Loaded, load
-from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.base import Finding, Section, listed
+from fastcore_services.common.config.loader import Loaded
+from fastcore_services.common.config.service_settings import ServiceSettings
 from fastcore_services.common.config.tls import check_control_tls
 from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.config.yaml_source import Path, Problem
 from fastcore_services.gateway.config import provider_keys, validation
 from fastcore_services.gateway.config.auth import Auth, Provider
 from fastcore_services.gateway.config.cache import check_cache
@@ -28,52 +26,6 @@ from fastcore_services.gateway.config.tracing import check_tracing
 Kind = TypeVar("Kind", bound=Section)
 
 PREFIX = "FASTCORE_GATEWAY_"
-
-
-def load_settings(
-    file: str | None = None,
-    *,
-    text: str | None = None,
-    environ: Mapping[str, str] | None = None,
-    flags: Mapping[Path, tuple[str, Any]] | None = None,
-) -> Loaded[Gateway]:
-    """Load the settings from a file, the environment and flags, and validate them.
-
-    Args:
-        file: Path of a YAML file, or None to use only the other sources.
-        text: The file's content, if the caller has already read it.
-        environ: Environment variables. The default is `os.environ`.
-        flags: Maps the path of a setting to the name and value of the command-line flag that overrides it.
-
-    Returns:
-        A result with either the frozen `settings` or a non-empty list of `problems`.
-
-    Raises:
-        FileError: The file cannot be read.
-    """
-    if text is None:
-        text = read_settings(file) if file else ""
-    loaded = load(
-        Gateway,
-        PREFIX,
-        text=text,
-        file=file or ("<text>" if text else ""),
-        environ=os.environ if environ is None else environ,
-        flags=flags,
-    )
-    for path, message in _findings(loaded, os.environ if environ is None else environ):
-        loaded.problems.append(loaded.problem(path, message))
-    if loaded.settings and not loaded.problems and loaded.settings.control_token_file is not None:
-        token = read_token(loaded, loaded.settings.control_token_file)
-        loaded.settings = loaded.settings.model_copy(update={"control_token": token})
-    if loaded.problems:
-        loaded.settings = None
-        loaded.problems.sort(key=_position)
-    return loaded
-
-
-def _position(problem: Problem) -> tuple[int, int]:
-    return (problem.position.line, problem.position.column) if problem.position else (0, 0)
 
 
 def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[Finding]:
@@ -92,12 +44,6 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         yield from check_tracing(loaded.settings.tracing)
         yield from check_http2(loaded.settings.http2)
         yield from check_compress(("compress",), loaded.settings.compress)
-    if data.get("control_token") is not None and data.get("control_token_file") is not None:
-        yield ("control_token_file",), "control_token and control_token_file are mutually exclusive"
-    if data.get("control_token") == "":
-        yield ("control_token",), "control_token must not be empty"
-    if data.get("control_token", "") is None and data.get("control_token_file") is None:
-        yield ("control_token",), NULL_SECRET
     for name, upstream in upstreams.items():
         yield from validation.check_upstream(name, upstream)
     for index, raw in enumerate(_as_list(data.get("routes"))):
@@ -218,3 +164,7 @@ def _address(text: Any) -> Address | None:
         return parse_address(text.strip() if isinstance(text, str) else text)
     except ValueError:
         return None
+
+
+_settings = ServiceSettings(Gateway, PREFIX, secrets=["control_token"], partial_findings=_findings)
+load_settings, checked = _settings.load, _settings.checked

@@ -21,6 +21,7 @@ from pydantic import (
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Listed, Name, Section, field_token, short_for
+from fastcore_services.common.config.service_settings import ProcessSettings
 from fastcore_services.common.config.tls import ClientTlsOrTrue, Tls
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole, is_host_name
 from fastcore_services.gateway.config.auth import Auth, RouteAuthOrName
@@ -424,7 +425,7 @@ class Route(Section):
     """Also retry non-idempotent methods such as POST and PATCH. Enable it only if repeating a request is safe."""
 
 
-class Gateway(Section):
+class Gateway(ProcessSettings):
     """All settings of `fastcore gateway`."""
 
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=64)] = (Address("127.0.0.1", 8080),)
@@ -453,8 +454,6 @@ class Gateway(Section):
     """Audit log of control plane changes, in JSON Lines format: `-` for the server log, `off`, or a file path. A file
     is synced before the response is sent.
     """
-    pid_file: str | None = None
-    """The master writes its process id here, for HUP (new workers) and USR2 (upgrade)."""
     server_name: FieldToken = "fastcore"
     """The gateway's name in the `Via` (RFC 9110, section 7.6.3) and `Server` headers."""
     trusted_proxies: Annotated[tuple[NetworkText, ...], Listed] = ()

@@ -1,6 +1,8 @@
 """Runs Python hooks and JSON transforms in one worker. Each call has its own greenlet."""
 
+import functools
 import logging
+import re
 import traceback
 from collections import defaultdict
 from collections.abc import Callable
@@ -17,7 +19,7 @@ from fastcore.hooks import Answer, Request, Response
 from fastcore.metrics import Metrics
 from fastcore.proxy import HookCall, Proxy, RouteHooks
 from fastcore.reactor import Reactor
-from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime import background, process_log
 from fastcore_services.gateway.config.hook_import import import_hook
 from fastcore_services.gateway.config.hooks import Hooks, HookSettings
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
@@ -127,6 +129,7 @@ class HookRunner:
                 gevent.spawn(self._call, call)
 
     def _call(self, call: HookCall) -> None:
+        process_log.request_header.set(functools.partial(_find_header, call.head))
         pipeline = self._pipelines[call.function]
         if not self._try_execute(pipeline, call) and (
             pipeline.fallback is None or not self._try_execute(pipeline.fallback, call)
@@ -179,3 +182,8 @@ class HookRunner:
             call.change(message.text(), (call.body is not None and message.body) or b"")
         else:
             call.go_on()
+
+
+def _find_header(head: bytes, name: str) -> str | None:
+    match = re.search(rf"\n{name}: *([^\r]*)", head.decode("latin-1"), re.IGNORECASE)
+    return match[1] if match else None

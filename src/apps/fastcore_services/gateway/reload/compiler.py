@@ -15,11 +15,12 @@ import gevent.event
 import gevent.lock
 from gevent import subprocess
 
-from fastcore import logstream
-from fastcore_services.common.config import masking
 from fastcore_services.common.config.damage import is_empty
 from fastcore_services.common.config.loader import InvalidSettingsError, describe_settings
-from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
+from fastcore_services.common.runtime.helper_process import (
+    HelperProcess,
+    configure_helper_logging,
+)
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config.privileged import check_unprivileged
 from fastcore_services.gateway.reload.compiled import PROTOCOL, Compiled, Flags, compile_text
@@ -83,12 +84,7 @@ class Compiler:
 
     def _exchange(self, request: object) -> Any:
         if self._process is None or self._process.poll() is not None:
-            self._process = subprocess.Popen(
-                helper_command("fastcore_services.gateway.reload.compiler", *sys.path),
-                env=helper_environment(),
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-            )
+            self._process = HelperProcess(__name__, *sys.path, stdout=subprocess.PIPE)
         try:
             pickle.dump(request, self._process.stdin, PROTOCOL)
             self._process.stdin.flush()
@@ -100,10 +96,8 @@ class Compiler:
     def _kill_process(self) -> None:
         process, self._process = self._process, None
         if process is not None:
-            process.kill()
-            process.stdin.close()
+            process.stop()
             process.stdout.close()
-            process.wait()
 
 
 def handle_request(operation: str, text: Any, file: str | None, flags: Flags | None) -> object:
@@ -123,11 +117,10 @@ def handle_request(operation: str, text: Any, file: str | None, flags: Flags | N
 def main() -> None:
     # Hooks must resolve as they do in the worker. Its path is applied after our imports, which it could shadow.
     sys.path[:] = sys.argv[1:]
-    masking.mask_logs()
     os.nice(NICE)
     requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # Standard output becomes a log stream, which may drop data.
-    logstream.install(helper=True)
+    configure_helper_logging()
     with contextlib.suppress(EOFError, KeyboardInterrupt):
         while True:
             # The data comes from the parent worker, so it is safe to unpickle.

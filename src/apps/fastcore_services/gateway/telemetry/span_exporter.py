@@ -5,7 +5,6 @@ input closes, then flushes the rest and exits. It reports each batch on standard
 """
 
 import json
-import logging
 import os
 import select
 import signal
@@ -20,10 +19,10 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
-from fastcore import __version__, logstream
+from fastcore import __version__
 from fastcore.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region
-from fastcore_services.common.config import masking
+from fastcore_services.common.runtime.helper_process import configure_helper_logging
 
 BATCH_SIZE = 512
 SCOPE = InstrumentationScope("fastcore.gateway", __version__)
@@ -109,9 +108,7 @@ def _read_line() -> bytes:
 
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ignore Ctrl-C; the worker stops this process by closing stdin.
-    masking.mask_logs()
-    logstream.install(helper=True)
-    logging.basicConfig(level=logging.WARNING, format="%(levelname)s spans: %(message)s")
+    configure_helper_logging()
     if not (line := _read_line()):
         return  # The worker exited before it sent the settings.
     settings = json.loads(line)

@@ -13,7 +13,7 @@ from fastcore.proxy import Proxy
 from fastcore.proxy.spans import SpanQueue
 from fastcore.shm import Region, RegionError
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
+from fastcore_services.common.runtime.helper_process import HelperProcess
 from fastcore_services.gateway.config.tracing import Tracing
 
 log = logging.getLogger("fastcore.gateway")
@@ -91,15 +91,10 @@ class Tracer:
             "interval": settings.export_interval / 1000,
             "service_name": settings.service_name,
         }
-        process: Any = subprocess.Popen(
-            helper_command("fastcore_services.gateway.telemetry.span_exporter"),
-            env=helper_environment(),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            pass_fds=[self._region.fd],
+        process = HelperProcess(
+            "fastcore_services.gateway.telemetry.span_exporter", stdout=subprocess.PIPE, pass_fds=[self._region.fd]
         )
-        process.stdin.write(json.dumps(options).encode() + b"\n")
-        process.stdin.flush()
+        process.send_settings(options)
         self._process = process
         # The reader has its own greenlet so that `stop` never interrupts it, which would lose a partly read line.
         self._reader = gevent.spawn(self._read_reports, process)

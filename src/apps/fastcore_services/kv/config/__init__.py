@@ -9,7 +9,7 @@ from pydantic import AfterValidator, Field, SecretStr
 from fastcore_services.common.config.addresses import check_addresses, collide
 from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.service_settings import Flags as Flags
-from fastcore_services.common.config.service_settings import ServiceSettings
+from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX, REPLICAS_MAX
@@ -130,7 +130,7 @@ class Rule(Section):
     """Overrides the top-level `write` for these keys."""
 
 
-class Kv(Section):
+class Kv(ProcessSettings):
     renamed_keys = {"available": "leaderless", "copies": "snapshot", "slow": "slowlog"}
 
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
@@ -218,8 +218,6 @@ class Kv(Section):
     checksum_interval: Duration = 600_000
     """In a cluster: the time between comparisons of each group's replicas by checksum. 0 disables the background check;
     `fastcore kv verify` still works."""
-    pid_file: str | None = None
-    """The master writes its process id here."""
     timeouts: Timeouts = Timeouts()
     """Timeouts for clients, the disk and elections."""
     limits: Limits = Limits()

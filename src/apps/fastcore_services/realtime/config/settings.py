@@ -8,7 +8,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 from fastcore_services.common.config.addresses import check_addresses
 from fastcore_services.common.config.base import Finding, Listed, Name, Section, short_for
 from fastcore_services.common.config.service_settings import Flags as Flags
-from fastcore_services.common.config.service_settings import ServiceSettings
+from fastcore_services.common.config.service_settings import ProcessSettings, ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.common.config.yaml_source import Path
@@ -171,7 +171,7 @@ class Memory(Section):
     """Size of each worker's presence table. An entry (one client in one channel) takes about 200 bytes."""
 
 
-class Realtime(Section):
+class Realtime(ProcessSettings):
     """All settings of `fastcore realtime`."""
 
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
@@ -231,8 +231,6 @@ class Realtime(Section):
     """Where to record changes made through the control plane, as JSON lines: `-` for the server log, `off`, or the path
     of a file to append to.
     """
-    pid_file: str | None = None
-    """Path of a file to which the master process writes its PID."""
     timeouts: Timeouts = Timeouts()
     """Timeouts and the ping interval."""
     limits: Limits = Limits()

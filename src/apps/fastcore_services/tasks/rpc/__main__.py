@@ -4,13 +4,11 @@ The first line of standard input holds the settings. End of input means that the
 """
 
 import asyncio
-import logging
 import os
 import signal
 import sys
 
-from fastcore import logstream
-from fastcore_services.common.config import masking
+from fastcore_services.common.runtime.helper_process import configure_helper_logging
 from fastcore_services.tasks.rpc.server import Server
 from fastcore_services.tasks.rpc.server_config import ServerSettings
 
@@ -28,9 +26,7 @@ def main() -> None:
     # These signals reach the whole process group, but the broker must stop first.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
-    masking.mask_logs()
-    logstream.install(helper=True)
-    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
+    configure_helper_logging()
     if not (line := sys.stdin.buffer.readline()).endswith(b"\n"):
         return  # The broker stopped before it sent the settings.
     try:

@@ -5,7 +5,6 @@ certificate. It detects the broker's exit through a pipe. Workers' leases surviv
 reconnect.
 """
 
-import json
 import logging
 import os
 import shutil
@@ -19,14 +18,13 @@ from gevent import subprocess
 from fastcore.metrics import Metrics
 from fastcore.wsgi import WSGIServer
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
+from fastcore_services.common.runtime.helper_process import HelperProcess
 from fastcore_services.common.runtime.process_directory import create_process_directory
 from fastcore_services.tasks.config import Tasks
 
 log = logging.getLogger("fastcore.tasks")
 
 BACKLOG = 1024
-LOG_LINE_BYTES = 8192
 LEADER_POLL_SECONDS = 1.0  # Interval between checks of whether this gunicorn worker is the leader.
 RESTART_SECONDS = 2.0  # Delay before a gRPC server that exited is restarted.
 STOP_SECONDS = 5.0  # Time allowed for the child to exit before it is killed.
@@ -62,11 +60,7 @@ class GrpcProcess:
         os.close(self._directory_fd)
         shutil.rmtree(self._directory, ignore_errors=True)
         if self._process is not None:
-            self._process.stdin.close()
-            try:
-                self._process.wait(STOP_SECONDS)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
+            self._process.stop(STOP_SECONDS)
 
     def _supervise(self) -> None:
         while True:
@@ -81,29 +75,13 @@ class GrpcProcess:
 
     def _run(self) -> object:
         """Run the gRPC server until it exits, and return its exit status."""
-        command = helper_command("fastcore_services.tasks.rpc")
-        self._process = subprocess.Popen(
-            command,
-            env=helper_environment(),
-            stdin=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            pass_fds=[self._directory_fd],
+        self._process = HelperProcess(
+            "fastcore_services.tasks.rpc", stderr=subprocess.PIPE, pass_fds=[self._directory_fd]
         )
         settings = server_settings(self._settings, self.socket.getsockname(), self._control_socket.getsockname())
-        self._process.stdin.write(json.dumps(settings).encode() + b"\n")
-        self._process.stdin.flush()
-        while line := self._process.stderr.readline(LOG_LINE_BYTES):
-            _forward(line.decode(errors="replace").rstrip())
+        self._process.send_settings(settings)
+        self._process.forward_log()
         return self._process.wait()
-
-
-def _forward(line: str) -> None:
-    """Copy a line of the server's output to our log. The server starts its log records with their level."""
-    name, _, message = line.partition(" ")
-    if level := logging.getLevelNamesMapping().get(name):
-        log.log(level, "%s", message)
-    else:
-        log.error("%s", line)
 
 
 def server_settings(settings: Tasks, path: str, control_path: str) -> dict[str, Any]:

@@ -1,0 +1,100 @@
+"""The log format of the services and of task workers: JSON lines for collectors, or text for a terminal.
+
+    {"time":"2026-01-31T23:59:59.123Z","level":"INFO","logger":"shop","pid":7,"message":"paid","job_id":"a1b2"}
+    2026-01-31T23:59:59.123Z [7] INFO paid job_id=a1b2
+
+A record can add fields with `log.info("paid", extra={"fields": {"order": 12}})`.
+"""
+
+import json
+import logging
+import os
+import re
+import time
+from collections.abc import Callable, Mapping
+from typing import Literal, get_args
+
+from fastcore import logstream
+
+LogLevel = Literal["debug", "info", "warning", "error", "critical"]
+LogFormat = Literal["auto", "json", "console"]
+
+FORMAT_VARIABLE = "FASTCORE_LOG_FORMAT"
+
+_TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-")
+_UNQUOTED_VALUE = re.compile(r"[\w./:@-]+")
+
+
+class LogFormatter(logging.Formatter):
+    """Formats a record with its UTC time, its level, its process ID and the IDs of the current request or job."""
+
+    is_json = False
+    context: Callable[[], Mapping[str, object]] = dict
+    """Returns the fields of the current request or job. Fields whose value is None are omitted."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        timestamp = f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(record.created))}.{int(record.msecs):03d}Z"
+        extra = getattr(record, "fields", None)
+        merged = {**self.context(), **(extra if isinstance(extra, dict) else {})}
+        fields = {str(name): value for name, value in merged.items() if value is not None}
+        exception = record.exc_text or (record.exc_info and self.formatException(record.exc_info))
+        stacks = {name: text for name, text in (("exception", exception), ("stack", record.stack_info)) if text}
+        if self.is_json:
+            standard = {
+                "time": timestamp,
+                "level": record.levelname,
+                "logger": record.name,
+                "pid": record.process,
+                "message": record.getMessage(),
+            }
+            return _to_json({**standard, **fields, **standard, **stacks})  # Fields cannot replace standard ones.
+        pairs = "".join(
+            f" {name}={value if isinstance(value, str) and _UNQUOTED_VALUE.fullmatch(value) else _to_json(value)}"
+            for name, value in fields.items()
+        )
+        line = f"{timestamp} [{record.process}] {record.levelname} {record.getMessage()}{pairs}"
+        return "\n".join([line, *stacks.values()])
+
+
+FORMATTER = LogFormatter()
+"""The formatter that all of fastcore's handlers in this process share."""
+
+
+def resolve_format(log_format: LogFormat = "auto") -> LogFormat:
+    """Return "json" or "console". "auto" follows FASTCORE_LOG_FORMAT, and otherwise means "console" on a terminal.
+
+    Raises:
+        ValueError: The environment variable has an invalid value.
+    """
+    name = (os.environ.get(FORMAT_VARIABLE) or "auto") if log_format == "auto" else log_format
+    if name not in get_args(LogFormat):
+        raise ValueError(f"{FORMAT_VARIABLE} must be auto, json or console, not {name!r}")
+    return "console" if name == "console" or (name == "auto" and os.isatty(2)) else "json"
+
+
+def set_format(log_format: LogFormat) -> None:
+    """Select the format of `FORMATTER`, and of the few lines that C code writes. Raises like `resolve_format`."""
+    FORMATTER.is_json = resolve_format(log_format) == "json"
+    logstream.use_json(FORMATTER.is_json)
+
+
+def configure(level: LogLevel = "info", log_format: LogFormat = "auto") -> None:
+    """Write log records and Python warnings to standard error. Call it again to change the level or the format.
+
+    Handlers that an application has added to the root logger keep their own format, and no second one is added.
+    """
+    set_format(log_format)
+    handler = logging.StreamHandler()
+    handler.setFormatter(FORMATTER)
+    logging.basicConfig(handlers=[handler])
+    logging.root.setLevel(level.upper())
+    logging.captureWarnings(True)
+
+
+def parse_trace_id(traceparent: object) -> str | None:
+    """Return the trace ID in a `traceparent` header (W3C Trace Context, section 3.2), or None if it has none."""
+    return match[1] if isinstance(traceparent, str) and (match := _TRACEPARENT.match(traceparent)) else None
+
+
+def _to_json(value: object) -> str:
+    return json.dumps(value, default=str, separators=(",", ":"))
