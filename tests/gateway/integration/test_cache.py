@@ -511,7 +511,7 @@ def test_reload_adds_a_cache_but_refuses_to_resize_it(start_gateway: Callable[..
     gateway = start_gateway(text % "")
     origin.at("/late", "Cache-Control: max-age=100")
     gateway.write(text % ", cache: true")
-    gateway.wait_log("number 2 in force")
+    gateway.wait_log("configuration 2 is active")
     gateway.write(text % ", cache: {max_body: 4MB}")
     gateway.wait_log("raising cache.max_body above")
     gateway.write("cache: {memory: 2GB}\n" + text % ", cache: true")

@@ -139,7 +139,7 @@ def test_broken_settings_on_reload(start_gateway: Start, make_upstream: Make, br
     gateway = start_gateway(good)
     gateway.write(broken if broken.startswith("routes") else good + broken)
     gateway.process.send_signal(signal.SIGHUP)
-    gateway.wait_log("reload refused; keeping the active settings stay")
+    gateway.wait_log("reload refused, the running settings stay")
     gateway.wait_log(word)
     assert gateway.request(get()).body == b"ok"
     assert gateway.get("/readyz")[0] == 200

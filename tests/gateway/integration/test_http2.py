@@ -313,12 +313,12 @@ def test_http1_on_the_same_port(shared: Gateway) -> None:
         for byte in get("/one"):
             wire.send(bytes((byte,)))
         assert wire.read_response().status == 200
-    assert shared.ask(b"PRIVATE / HTTP/1.1\r\nHost: a\r\n\r\n").status == 200
-    assert shared.ask(b"PRI * HTTP/1.1\r\nHost: a\r\n\r\n").status == 400
+    assert shared.request(b"PRIVATE / HTTP/1.1\r\nHost: a\r\n\r\n").status == 200
+    assert shared.request(b"PRI * HTTP/1.1\r\nHost: a\r\n\r\n").status == 400
     upgrade = get(
         "/", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAMAAABkAAQCAAAAAAIAAAAA"
     )
-    assert shared.ask(upgrade).status == 200
+    assert shared.request(upgrade).status == 200
 
 
 def test_the_preface_byte_by_byte(shared: Gateway) -> None:

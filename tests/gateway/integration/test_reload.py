@@ -82,7 +82,7 @@ def test_settings_that_are_put_are_in_force_in_every_worker(gateway: Gateway, ta
         assert [body(gateway, path) for path in ("/first", "/other", "/new")] == [b"a", b"c", b"a"]
     assert gateway.file.read_text() == gateway.text(settings)
     assert (gateway.file.stat().st_mode & 0o777) == 0o644
-    gateway.wait_log("number 2 in force (put)", times=2)
+    gateway.wait_log("configuration 2 is active (put)", times=2)
 
 
 @pytest.mark.full
@@ -118,7 +118,7 @@ def test_settings_that_are_refused_change_nothing(gateway: Gateway, settings: st
 
 def test_the_settings_file_is_followed(gateway: Gateway, targets: dict[str, str]) -> None:
     gateway.write(ROUTES.format(**{**targets, "a": targets["c"]}))
-    gateway.wait_log("number 2 in force (file)", times=2)
+    gateway.wait_log("configuration 2 is active (file)", times=2)
     assert body(gateway, "/first") == b"c"
     gateway.write("routes: [{path: /x, upstream: nobody}]\n")
     gateway.wait_log("settings refused; keeping the active configuration:")
@@ -127,14 +127,14 @@ def test_the_settings_file_is_followed(gateway: Gateway, targets: dict[str, str]
     other = gateway.file.with_suffix(".new")  # as editors and configuration management save
     other.write_text(gateway.text(ROUTES.format(**targets)))
     other.replace(gateway.file)
-    gateway.wait_log("number 3 in force (file)", times=2)
+    gateway.wait_log("configuration 3 is active (file)", times=2)
     assert body(gateway, "/first") == b"a"
     before = gateway.file.read_text()
     gateway.file.write_text("")  # as it is for a moment whenever somebody writes in place
     gateway.wait_log(f"{gateway.file}: the file must not be empty")
     gateway.file.write_text("# the same in other words\n" + before)
     gateway.file.write_text(gateway.text(ROUTES.format(**targets) + "  - {name: new, path: /new, upstream: b}\n"))
-    gateway.wait_log("number 4 in force (file)", times=2)  # and the one before was none
+    gateway.wait_log("configuration 4 is active (file)", times=2)  # and the one before was none
     assert body(gateway, "/new") == b"b"
 
 

@@ -158,7 +158,11 @@ class Instance(ServiceProcess):
                 status, history = self.admin(settings, "GET", "/config/history")
                 if status == 200 and min(history["workers"].values(), default=0) > before:
                     return "active"
-            return "refused" if any("refused; keeping the active" in line for line in self.log[logged:]) else ""
+            return (
+                "refused"
+                if any("settings refused" in line or "reload refused" in line for line in self.log[logged:])
+                else ""
+            )
 
         if self.method == "put":
             status, result = self.admin(self.settings, "PUT", "/config", self.text(settings))

@@ -154,7 +154,7 @@ def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> 
     ("route", "problem"),
     [
         ("{path: /, split: [a, c]}", "routes[0].split.shares[1].upstream: unknown upstream 'c'"),
-        ("{path: /, split: [{upstream: a, weight: 0}]}", "routes[0].split: all weights are 0"),
+        ("{path: /, split: [{upstream: a, weight: 0}]}", "routes[0].split: at least one weight must be greater than 0"),
         ("{path: /, split: []}", "routes[0].split.shares: the number of items must be at least 1"),
         ("{path: /, split: [a], upstream: a}", "routes[0].split: upstream already answers"),
         ("{path: /, split: {by: user, shares: [a]}}", "routes[0].split.by: splitting by user requires `auth`"),

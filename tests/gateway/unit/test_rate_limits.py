@@ -143,7 +143,7 @@ routes:
         "6:10: rate_limits.many.concurrent: must be at most 1024, not 1000000",
         "7:30: rate_limits.source.by[1]: invalid rate limit key 'port': must be one of ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
         "8:23: rate_limits.nameless.by[0]: 'header:' must include the header name, as in header:user",
-        "9:20: rate_limits.named.by[0]: 'ip:x': write ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
+        "9:20: rate_limits.named.by[0]: invalid rate limit key 'ip:x': must be one of ip, user, route, host, header:NAME, query:NAME, cookie:NAME",
         "10:20: rate_limits.token.by[0]: 'a b' must be an HTTP token: letters, digits and !#$%&'*+-.^_`|~ (RFC 9110, se",
         "11:20: rate_limits.twice.by: header:a is listed twice",
         "11:20: rate_limits.twice.by: ip is listed twice",
