@@ -13,7 +13,7 @@
 #include "fc/storage/disk_sim.h"
 #include "fc/storage/wal.h"
 #include "fc/storage/wal_scan.h"
-#include "storage/wal/wal_format.h"
+#include "storage/wal/format.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -2,7 +2,7 @@
 #include <stdio.h>
 
 #include "block.h"
-#include "filter.h"
+#include "bloom_filter.h"
 #include "table_format.h"
 
 int table_damaged(fc_table *t, uint64_t offset, const char *what)

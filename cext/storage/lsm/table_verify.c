@@ -1,7 +1,7 @@
 #include <errno.h>
 
 #include "block.h"
-#include "filter.h"
+#include "bloom_filter.h"
 #include "table_format.h"
 
 /* An entry against what stands elsewhere in the file: separators, filter, properties. */

@@ -1,8 +1,8 @@
 #include <errno.h>
 
 #include "block.h"
+#include "bloom_filter.h"
 #include "fc/base/unsafe.h"
-#include "filter.h"
 #include "table_format.h"
 
 const fc_table_options FC_TABLE_OPTIONS = {.block_bytes = 8192, .restart_interval = 16, .filter_bits = 10};

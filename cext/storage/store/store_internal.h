@@ -119,7 +119,7 @@ typedef struct store_flush {
     bool nothing; /* nothing to put into a table */
 } store_flush;
 
-#include "store_compact.h"
+#include "storage/store/compaction/job.h"
 
 /* Of a batch, for one keyspace: what has to be asked of its memtable (share.c). */
 typedef struct store_share {

@@ -8,7 +8,7 @@
 
 #include <pthread.h>
 
-#include "wal_state.h"
+#include "state_file.h"
 
 typedef struct wal_segment {
     wal_extent e;

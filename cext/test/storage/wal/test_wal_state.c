@@ -4,7 +4,7 @@
 
 #include "fc/storage/disk_sim.h"
 #include "fc/storage/wal_scan.h"
-#include "storage/wal/wal_state.h"
+#include "storage/wal/state_file.h"
 #include "test/support/check.h"
 
 #define SEGMENT 4096u

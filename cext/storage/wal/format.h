@@ -1,7 +1,7 @@
 /* wal_format.h - segments and records as bytes. Private to cext/storage/wal; the layout is described in
  * fc/storage/wal.h. */
-#ifndef FC_STORAGE_WAL_WAL_FORMAT_H
-#define FC_STORAGE_WAL_WAL_FORMAT_H
+#ifndef FC_STORAGE_WAL_FORMAT_H
+#define FC_STORAGE_WAL_FORMAT_H
 
 #include <stdbool.h>
 

@@ -7,10 +7,10 @@
  * one after the other with a sync each, so that one is always valid. A stale slot is safe: it only requires less of the
  * log's end, and segments are removed only after both slots allow it.
  */
-#ifndef FC_STORAGE_WAL_WAL_STATE_H
-#define FC_STORAGE_WAL_WAL_STATE_H
+#ifndef FC_STORAGE_WAL_STATE_FILE_H
+#define FC_STORAGE_WAL_STATE_FILE_H
 
-#include "wal_format.h"
+#include "format.h"
 
 #define WAL_STATE "wal.state"
 #define WAL_ALL_SEGMENTS "*.wal"

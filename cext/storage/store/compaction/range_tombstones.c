@@ -1,6 +1,6 @@
 #include <errno.h>
 
-#include "compact_internal.h"
+#include "internal.h"
 
 /* Of ranges that overlap only the newest counts at each place, as long as no snapshot lies between them. A sweep over
  * their begins, with those that may still reach on in a heap by age: n log n, and fewer than 2n pieces. */

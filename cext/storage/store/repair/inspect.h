@@ -1,10 +1,10 @@
 /* look.h - what checks and repair share: the files of a store, and one table looked at block by block. Private to
  * cext/storage/store. */
-#ifndef FC_STORAGE_STORE_LOOK_H
-#define FC_STORAGE_STORE_LOOK_H
+#ifndef FC_STORAGE_STORE_REPAIR_INSPECT_H
+#define FC_STORAGE_STORE_REPAIR_INSPECT_H
 
 #include "fc/storage/store_check.h"
-#include "store_internal.h"
+#include "storage/store/store_internal.h"
 
 /* The files in a store's folder, by their names. */
 typedef struct store_files {

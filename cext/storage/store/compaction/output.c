@@ -1,6 +1,6 @@
 #include <errno.h>
 
-#include "compact_internal.h"
+#include "internal.h"
 
 /* Where a table of below[0] begins is a good place to end an output that is nearly full: what is merged with it later
  * then need not be merged with a second one for a few keys. Of it: */

@@ -3,7 +3,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "store_internal.h"
+#include "storage/store/store_internal.h"
 
 static fc_slice slice_of(const store_key *k) { return (fc_slice){k->p ? k->p : "", k->n}; }
 

@@ -3,8 +3,8 @@
  * compact_choose.c says what is next, compact_job.c merges and installs, compact_ask.c is what fc_store_compact asks
  * for.
  */
-#ifndef FC_STORAGE_STORE_STORE_COMPACT_H
-#define FC_STORAGE_STORE_STORE_COMPACT_H
+#ifndef FC_STORAGE_STORE_COMPACTION_JOB_H
+#define FC_STORAGE_STORE_COMPACTION_JOB_H
 
 #include "fc/storage/compaction.h"
 

@@ -4,13 +4,13 @@
  * tables; keyspaces whose levels cannot be trusted are merged anew; then, if anything changed, a new manifest says
  * what there is now. Until then only files were added that nothing refers to.
  */
-#ifndef FC_STORAGE_STORE_REPAIR_H
-#define FC_STORAGE_STORE_REPAIR_H
+#ifndef FC_STORAGE_STORE_REPAIR_REPAIR_H
+#define FC_STORAGE_STORE_REPAIR_REPAIR_H
 
 #include "fc/storage/table_salvage.h"
 #include "fc/storage/wal_scan.h"
+#include "inspect.h"
 #include "inventory.h"
-#include "look.h"
 
 #define REPAIR_LOST "lost"
 #define REPAIR_MEMTABLE_BYTES (16u << 20) /* of the log's operations, for each keyspace, before they become a table */

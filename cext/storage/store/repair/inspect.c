@@ -1,4 +1,4 @@
-#include "look.h"
+#include "inspect.h"
 
 #include <errno.h>
 #include <stdio.h>

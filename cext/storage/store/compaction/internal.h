@@ -3,8 +3,8 @@
  * compact.c decides what stays, compact_output.c cuts what stays into tables, compact_ranges.c makes pieces that do not
  * overlap of range deletions that do.
  */
-#ifndef FC_STORAGE_STORE_COMPACT_INTERNAL_H
-#define FC_STORAGE_STORE_COMPACT_INTERNAL_H
+#ifndef FC_STORAGE_STORE_COMPACTION_INTERNAL_H
+#define FC_STORAGE_STORE_COMPACTION_INTERNAL_H
 
 #include "fc/storage/compaction.h"
 #include "storage/lsm/bytes.h"

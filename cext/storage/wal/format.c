@@ -1,4 +1,4 @@
-#include "wal_format.h"
+#include "format.h"
 
 #include <stdio.h>
 #include <stdlib.h>

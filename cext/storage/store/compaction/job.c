@@ -2,7 +2,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "store_internal.h"
+#include "storage/store/store_internal.h"
 
 /* A table may meet so many tables of the usual size below, for each that a level is larger than the one above it. */
 #define BELOW_TABLES 2u

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "wal_state.h"
+#include "state_file.h"
 
 struct fc_wal_scan {
     fc_disk *disk;

@@ -5,8 +5,8 @@
  * Bytes: lines of 64, then one byte, the number of probes. A hash chooses the line by its upper half; mixed, it gives
  * nine bits for each probe.
  */
-#ifndef FC_STORAGE_LSM_FILTER_H
-#define FC_STORAGE_LSM_FILTER_H
+#ifndef FC_STORAGE_LSM_BLOOM_FILTER_H
+#define FC_STORAGE_LSM_BLOOM_FILTER_H
 
 #include "fc/base/hash.h"
 

@@ -6,9 +6,9 @@
 /* A table is written anew, or sent down, when half of its entries are of no use: less is not worth the writing. */
 #define WASTE_PART 2u
 /* A level is put in between when it would have a third of level_bytes: so the first level has from 0.3 to 3.3 times
- * level_bytes. In the simulation (cext/test/storage/store/test_pick.c, a store 25 to 250 times level_bytes) that wrote
- * as little as any other part, 11 to 14 times what came in; at a tenth it was 14.2, at one 13.8 in jobs of 10 times
- * level_bytes. */
+ * level_bytes. In the simulation (cext/test/storage/store/test_compaction_picker.c, a store 25 to 250 times
+ * level_bytes) that wrote as little as any other part, 11 to 14 times what came in; at a tenth it was 14.2, at one 13.8
+ * in jobs of 10 times level_bytes. */
 #define FIRST_PART 3u
 /* Inputs of one job that was asked for, in tables of the usual size for each table it may meet below: it holds up the
  * compactions that level 0 waits for. */

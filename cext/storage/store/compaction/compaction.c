@@ -1,7 +1,7 @@
 #include <errno.h>
 
-#include "compact_internal.h"
 #include "fc/base/unsafe.h"
+#include "internal.h"
 #include "storage/lsm/merge_internal.h"
 
 /* Entries under one range deletion that are stepped over before a search for its end is cheaper. */

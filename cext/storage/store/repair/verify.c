@@ -4,8 +4,8 @@
 #include <stdlib.h>
 
 #include "fc/storage/wal_scan.h"
+#include "inspect.h"
 #include "inventory.h"
-#include "look.h"
 
 /* A table to look at; without a sound manifest all that are on the disk are, for themselves. */
 typedef struct item {

@@ -2,7 +2,7 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "store_internal.h"
+#include "storage/store/store_internal.h"
 
 #define LOOK_MS 10000u /* how often what expires is looked at */
 

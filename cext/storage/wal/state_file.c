@@ -1,4 +1,4 @@
-#include "wal_state.h"
+#include "state_file.h"
 
 #include <errno.h>
 #include <string.h>

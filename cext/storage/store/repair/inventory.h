@@ -4,10 +4,10 @@
  * Items are taken in as they come, contradictions are counted and passed over: a table removed that is not there, one
  * that is added twice, a keyspace that nobody made.
  */
-#ifndef FC_STORAGE_STORE_INVENTORY_H
-#define FC_STORAGE_STORE_INVENTORY_H
+#ifndef FC_STORAGE_STORE_REPAIR_INVENTORY_H
+#define FC_STORAGE_STORE_REPAIR_INVENTORY_H
 
-#include "store_internal.h"
+#include "storage/store/store_internal.h"
 
 typedef struct inventory_table {
     uint32_t level;
