@@ -184,7 +184,7 @@ def test_failed_snapshot_and_repair_succeed_once_the_disk_has_room(make: Make, t
                 with pytest.raises(redis.ResponseError, match="cannot write the snapshot"):
                     client.save()
                 assert "No space left" in kv_command("backup", tmp_path / "backup", "--port", node.port).stdout
-                wait_for_advice(node, "last snapshot failed", "no room")
+                wait_for_advice(node, "last snapshot failed", "no space")
                 disk.free()
                 client.save()
                 eventually(lambda: not node.get("/diagnostics"))
