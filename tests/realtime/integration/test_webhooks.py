@@ -35,7 +35,7 @@ webhooks:
   max_pending: 2
 channels: {{{ALLOWED}}}
 namespaces:
-  asked: {{{ALLOWED}, subscribe_webhook: true, allow_user_limited_channels: true}}
+  hooked: {{{ALLOWED}, subscribe_webhook: true, allow_user_limited_channels: true}}
 """
     running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), settings, workers=1, environment=ENVIRONMENT)
     yield running
@@ -68,7 +68,7 @@ def test_connect_webhook_receives_client_data_and_sets_identity(
             "info": {"name": "Ann"},
             "data": {"hello": 1},
             "channels": ["news"],
-            "subs": {"asked:given": {"data": 2}},
+            "subs": {"hooked:given": {"data": 2}},
             "expire_at": int(time.time()) + 100,
         }
     }
@@ -76,8 +76,8 @@ def test_connect_webhook_receives_client_data_and_sets_identity(
     with Client(server.url, {"data": {"from": "test"}, "name": "me"}, additional_headers=headers) as client:
         hello = client.connect_result
         assert hello["data"] == {"hello": 1}
-        assert set(hello["subs"]) == {"news", "asked:given"}
-        assert hello["subs"]["asked:given"]["data"] == 2
+        assert set(hello["subs"]) == {"news", "hooked:given"}
+        assert hello["subs"]["hooked:given"]["data"] == 2
         assert "expires" not in hello  # The client has no token to refresh.
         ((path, payload, received),) = webhooks.requests
         assert path == "/connect"
@@ -116,23 +116,23 @@ def test_subscribe_webhook_grants_rejects_or_disconnects(server: RealtimeProcess
         webhooks.responses["/subscribe"] = {
             "result": {"info": {"role": "guest"}, "data": [1], "expire_at": int(time.time()) + 9}
         }
-        assert client.subscribe("asked:x", data={"why": "because"})["data"] == [1]
+        assert client.subscribe("hooked:x", data={"why": "because"})["data"] == [1]
         _, payload, received = webhooks.requests[-1]
-        assert (payload["user"], payload["channel"], payload["data"]) == ("ann", "asked:x", {"why": "because"})
+        assert (payload["user"], payload["channel"], payload["data"]) == ("ann", "hooked:x", {"why": "because"})
         assert payload["meta"] == {"plan": "free"}
         assert (received["X-Trace"], received.get("Cookie")) == ("t", None)
-        (present,) = client.command("presence", channel="asked:x")["presence"]["presence"].values()
+        (present,) = client.command("presence", channel="hooked:x")["presence"]["presence"].values()
         assert present["chan_info"] == {"role": "guest"}
         webhooks.responses["/subscribe"] = {"error": {"code": 1000, "message": "not today"}}
-        assert client.command("subscribe", channel="asked:y")["error"] == {"code": 1000, "message": "not today"}
+        assert client.command("subscribe", channel="hooked:y")["error"] == {"code": 1000, "message": "not today"}
         webhooks.requests.clear()
-        assert client.command("subscribe", channel="asked:room#bob")["error"]["code"] == 103
-        assert client.command("subscribe", channel="$asked:x")["error"]["code"] == 103
+        assert client.command("subscribe", channel="hooked:room#bob")["error"]["code"] == 103
+        assert client.command("subscribe", channel="$hooked:x")["error"]["code"] == 103
         client.subscribe("plain")
         assert not webhooks.requests
         webhooks.responses["/subscribe"] = {"disconnect": {"code": 4501, "reason": "enough"}}
         with pytest.raises(ConnectionClosed) as closed:
-            client.command("subscribe", channel="asked:y")
+            client.command("subscribe", channel="hooked:y")
         assert closed.value.rcvd is not None
         assert closed.value.rcvd.code == 4501
 
@@ -197,7 +197,7 @@ class TestStalledWebhook:
         webhooks.responses["/connect"] = {"result": {"user": "ann", "channels": ["impatient"]}}
         with connect(server.url) as ws:
             ws.send('{"id":1,"connect":{}}')
-            eventually(lambda: webhooks.requests, "asked")
+            eventually(lambda: webhooks.requests, "the webhook has been called")
             ws.socket.close()
         webhooks.released.set()
         with server.connect(token=signed(sub="bob")):
@@ -208,13 +208,13 @@ class TestStalledWebhook:
         self, server: RealtimeProcess, webhooks: WebhookBackend
     ) -> None:
         with server.connect(token=signed(sub="eve")) as client:
-            client.socket.send('{"id":9,"subscribe":{"channel":"asked:slow"}}')
-            eventually(lambda: webhooks.requests, "asked")
+            client.socket.send('{"id":9,"subscribe":{"channel":"hooked:slow"}}')
+            eventually(lambda: webhooks.requests, "the webhook has been called")
             server.api("subscribe", user="eve", channel="given")
-            server.api("unsubscribe", user="eve", channel="asked:slow")
+            server.api("unsubscribe", user="eve", channel="hooked:slow")
             webhooks.released.set()
             lines = [client._line() for _ in range(3)]
-            assert [line.get("id") or line["push"]["channel"] for line in lines] == [9, "given", "asked:slow"]
+            assert [line.get("id") or line["push"]["channel"] for line in lines] == [9, "given", "hooked:slow"]
 
 
 def test_connect_webhook_is_called_again_after_connection_expires(
@@ -223,7 +223,7 @@ def test_connect_webhook_is_called_again_after_connection_expires(
     npm = NpmClients()
     webhooks.responses["/connect"] = {"result": {"user": "ann", "expire_at": int(time.time()) + 60}}
     client = npm.client(server.url, data={"cookie": "none"})
-    client.subscribe("asked:x")
+    client.subscribe("hooked:x")
     server.api("refresh", user="ann", expire_at=int(time.time()) - 30)
     webhooks.responses["/connect"] = {"result": {"user": "bob"}}
     assert client.wait("connecting", lambda event: event["code"])["code"] == 3005

@@ -119,7 +119,7 @@ def test_nesting_of_shared_types_is_limited_across_updates() -> None:
     assert document.diff({}) == before
 
 
-def test_pending_structs_that_turn_out_too_deep_are_dropped_without_blaming_the_next_sender() -> None:
+def test_too_deeply_nested_pending_structs_are_dropped_without_rejecting_their_dependency() -> None:
     document, chain = Document(), nested_types(3 * DEPTH_MAX)
     assert apply(document, update_of(*chain[1:], clock=1)).integrated == b""
     assert apply(document, update_of(chain[0])).integrated == update_of(*chain[: DEPTH_MAX + 1])

@@ -28,6 +28,8 @@ class ListRequest(Struct, frozen=True):
 
 
 class RoomRequest(Struct, frozen=True):
+    """The request body of `collab_read` and `collab_remove`."""
+
     room: str
 
 

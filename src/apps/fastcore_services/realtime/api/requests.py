@@ -23,10 +23,14 @@ class _Publication(Struct, frozen=True):
 
 
 class Publish(_Publication, frozen=True, kw_only=True):
+    """Publishes a message to one channel."""
+
     channel: str
 
 
 class Broadcast(_Publication, frozen=True, kw_only=True):
+    """Publishes the same message to several channels."""
+
     channels: list[str]
 
 
@@ -39,11 +43,15 @@ class ClientSelector(Struct, frozen=True, kw_only=True):
 
 
 class Since(Struct, frozen=True):
+    """The position in a channel's history from which to read or recover."""
+
     offset: Offset = 0
     epoch: str = ""
 
 
 class Subscribe(ClientSelector, frozen=True, kw_only=True):
+    """Subscribes the selected clients to a channel from the server side."""
+
     channel: str
     info: Any = None
     b64info: str | None = None
@@ -55,23 +63,31 @@ class Subscribe(ClientSelector, frozen=True, kw_only=True):
 
 
 class Unsubscribe(ClientSelector, frozen=True, kw_only=True):
+    """Unsubscribes the selected clients from one channel or from all."""
+
     channel: str = ""
     """The channel to unsubscribe from. Empty means all channels."""
 
 
 class CloseReason(Struct, frozen=True):
+    """The WebSocket close code and reason that disconnected clients receive."""
+
     code: int = 0
     """WebSocket close code, 3000 to 4999. 0 selects 3503, after which the client does not reconnect."""
     reason: str = ""
 
 
 class Disconnect(ClientSelector, frozen=True, kw_only=True):
+    """Disconnects the selected clients."""
+
     whitelist: list[str] = []
     """IDs of the clients that stay connected."""
     disconnect: CloseReason | None = None
 
 
 class Refresh(ClientSelector, frozen=True, kw_only=True):
+    """Changes the expiry or the connection info of the selected clients."""
+
     expired: bool = False
     """Close the connections immediately as expired."""
     expire_at: int | None = None
@@ -87,6 +103,8 @@ class Channel(Struct, frozen=True):
 
 
 class History(Struct, frozen=True, kw_only=True):
+    """Reads publications from a channel's history, oldest first unless `reverse` is set."""
+
     channel: str
     limit: int = 0
     """Maximum number of publications. 0 returns only the channel's position; -1 returns the whole history."""
@@ -95,11 +113,15 @@ class History(Struct, frozen=True, kw_only=True):
 
 
 class Channels(Struct, frozen=True):
+    """Lists the channels that have subscribers."""
+
     pattern: str = ""
     """Glob pattern for channel names, such as `chat:*`."""
 
 
 class Info(Struct, frozen=True):
+    """Requests statistics from all workers. It has no parameters."""
+
     pass
 
 

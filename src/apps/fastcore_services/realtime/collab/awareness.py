@@ -26,6 +26,8 @@ ENTRIES_MAX = 10_000  # Maximum entries in one update from an editor, which may 
 
 
 class Entry(NamedTuple):
+    """One client's entry in an awareness update."""
+
     client_id: int
     clock: int
     state: bytes
@@ -36,6 +38,8 @@ class Entry(NamedTuple):
 
 
 class ClientState:
+    """A client's latest awareness entry, with its owning connection and the time of its last renewal."""
+
     __slots__ = ("editor", "entry", "updated_at")
 
     def __init__(self, entry: Entry, editor: Any, updated_at: float):

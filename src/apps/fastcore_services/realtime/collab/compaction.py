@@ -30,6 +30,8 @@ from fastcore_services.realtime.collab.update import Run, encode_update
 
 
 class Compacted(NamedTuple):
+    """The result of compaction: a snapshot, and the updates that still wait for their dependencies."""
+
     snapshot: bytes
     pending: list[bytes]
     document: Document

@@ -30,6 +30,7 @@ def read_delete_set(reader: Reader) -> DeleteSet:
 
 
 def encode_delete_set(deleted: Mapping[int, Sequence[int]]) -> bytes:
+    """Encode a delete set in the Yjs update format."""
     encoded = bytearray(number(len(deleted)))
     for client in sorted(deleted, reverse=True):
         encoded += number(client) + number(len(deleted[client]) // 2)
@@ -39,6 +40,7 @@ def encode_delete_set(deleted: Mapping[int, Sequence[int]]) -> bytes:
 
 
 def contains(bounds: Sequence[int], clock: int) -> bool:
+    """Return whether `clock` is in one of the deleted ranges."""
     return bisect_right(bounds, clock) % 2 == 1
 
 

@@ -47,7 +47,7 @@ class History(Run):
 
 
 class Change(NamedTuple):
-    """What an update added to a document, as updates. Loading them in this order repeats the change."""
+    """The parts of an update that were new to a document. Loading `integrated`, then `pending`, repeats the change."""
 
     integrated: bytes
     """The update to relay, or empty if nothing is new. These are the original bytes, unless a part of the update was

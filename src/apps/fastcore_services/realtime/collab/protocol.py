@@ -103,6 +103,8 @@ def block(data: bytes) -> bytes:
 
 
 class Message(NamedTuple):
+    """A parsed y-websocket message."""
+
     kind: int
     step: int
     """The step of a SYNC message; 0 for other message types."""

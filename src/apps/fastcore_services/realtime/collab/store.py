@@ -60,6 +60,8 @@ class Room(NamedTuple):
 
 
 class Log(NamedTuple):
+    """The changes to a stored document since the version that the caller has."""
+
     room: Room | None
     """None if the room has no document."""
     snapshot: bytes | None

@@ -22,6 +22,8 @@ ID = tuple[int, int]
 
 
 class Header(NamedTuple):
+    """The header of a Yjs struct: its content type and its position in the document."""
+
     kind: int
     has_key: bool = False
     """Whether the struct is an entry of a map."""

@@ -62,6 +62,8 @@ class Run:
 
 
 class Update(NamedTuple):
+    """A validated Yjs update: its original bytes, its runs of structs and its delete set."""
+
     data: bytes
     runs: list[Run]
     deleted: DeleteSet

@@ -21,6 +21,8 @@ SORT_ORDERS = ("name", "clients", "rate")
 
 
 class Channel(Struct, kw_only=True):
+    """A channel's client count and publication rate, summed over all workers."""
+
     channel: str
     clients: int
     rate: float
@@ -28,6 +30,8 @@ class Channel(Struct, kw_only=True):
 
 
 class ChannelDetails(Channel, kw_only=True):
+    """A channel's statistics, options, recent publications and presence."""
+
     settings: dict[str, Any]
     """The channel's options that differ from the defaults."""
     offset: int

@@ -12,6 +12,8 @@ from fastcore_services.realtime.core.codes import FORCE_DISCONNECT
 
 
 class Client(Struct, kw_only=True):
+    """A summary of one connected client."""
+
     client: str
     user: str
     """The user ID, or empty for an anonymous client."""
@@ -22,6 +24,8 @@ class Client(Struct, kw_only=True):
 
 
 class SubscriptionDetails(Struct, kw_only=True):
+    """One subscription of a client."""
+
     channel: str
     positioned: bool
     """Whether the server detects missed publications for this subscription."""
@@ -32,6 +36,8 @@ class SubscriptionDetails(Struct, kw_only=True):
 
 
 class ClientDetails(Client, kw_only=True):
+    """A connected client with its info, expiry and subscriptions."""
+
     info: str
     """The connection info (JSON) that other clients see, or empty."""
     expires: int

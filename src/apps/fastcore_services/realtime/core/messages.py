@@ -53,6 +53,8 @@ class PublishRequest(Struct, frozen=True):
 
 
 class Since(Struct, frozen=True):
+    """The position in a channel's history from which to read."""
+
     offset: Offset = 0
     epoch: str = ""
 
@@ -101,6 +103,8 @@ class Command(Struct, frozen=True):
 
 
 class ClientInfo(Struct, frozen=True, omit_defaults=True):
+    """A client's identity as other clients see it in presence data, publications, and join and leave events."""
+
     user: str
     client: str
     conn_info: Raw | UnsetType = UNSET

@@ -40,6 +40,7 @@ def _options(session: "Session", channel: str, action: channel_rules.Action, *, 
 
 
 def publish(session: "Session", request: PublishRequest) -> bytes:
+    """Check the client's permission and publish its message, with its ClientInfo attached."""
     options = _options(session, request.channel, "publish")
     data = one_line(bytes(request.data))
     if not data:
@@ -55,6 +56,7 @@ def publish(session: "Session", request: PublishRequest) -> bytes:
 
 
 def presence(session: "Session", request: ChannelRequest) -> bytes:
+    """Check the client's permission and return the channel's presence set as JSON."""
     _options(session, request.channel, "presence", requires="presence")
     return b'{"presence":%s}' % presence_object(session.node.engine.get_presence(request.channel))
 
@@ -65,15 +67,18 @@ def presence_object(present: dict[str, bytes]) -> bytes:
 
 
 def presence_stats(session: "Session", request: ChannelRequest) -> bytes:
+    """Check the client's permission and return the channel's client and user counts as JSON."""
     _options(session, request.channel, "presence", requires="presence")
     return stats_object(*session.node.engine.presence_stats(request.channel))
 
 
 def stats_object(clients: int, users: int) -> bytes:
+    """Encode the result of a `presence_stats` request."""
     return b'{"num_clients":%d,"num_users":%d}' % (clients, users)
 
 
 def history(session: "Session", request: HistoryRequest) -> bytes:
+    """Check the client's permission and return at most `limits.history` publications as JSON."""
     options = _options(session, request.channel, "history", requires="history_size")
     max_limit = session.node.settings.limits.history
     limit = max_limit if request.limit < 0 else min(request.limit, max_limit)
@@ -94,6 +99,7 @@ def history_object(publications: list[bytes], position: Position) -> bytes:
 
 
 def call(session: "Session", request: RpcRequest) -> bytes:
+    """Execute an `rpc` command. Earlier replies are sent first, because the function may be slow."""
     session.flush_replies()
     return run_function(session.node, request.method, request.data, _info.decode(session.client_info()))
 

@@ -5,6 +5,8 @@ from fastcore_services.realtime.core.claims import Grant
 
 
 class Subscription:
+    """An active subscription. `slot` is the channel's index in the shared channel table."""
+
     __slots__ = (
         "channel",
         "expires",

@@ -221,6 +221,7 @@ def user_connections_channel(user: str) -> str:
 
 
 def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
+    """Execute an `unsubscribe` command. It succeeds even if the client is not subscribed."""
     if (subscription := session.subscriptions.pop(request.channel, None)) is not None:
         _release(session, subscription)
         session.update_next_expiry()

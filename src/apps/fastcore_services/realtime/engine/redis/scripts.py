@@ -26,6 +26,8 @@ UNUSED_SECONDS = 60
 
 
 class Script(NamedTuple):
+    """A Lua script and its SHA-1 digest for EVALSHA."""
+
     text: str
     sha: str
 

@@ -333,4 +333,5 @@ class Topics:
 
 
 def new_epoch() -> str:
+    """Return a random nonzero 32-bit epoch as eight hexadecimal digits."""
     return f"{secrets.randbelow((1 << 32) - 1) + 1:08x}"
