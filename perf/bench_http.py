@@ -152,7 +152,7 @@ def c_figures(cflags: str) -> dict[str, tuple[float, int]]:
             best = ["cc", "-O3", "-march=native", "-w", "-c", pico / "picohttpparser.c", "-o", built]
             subprocess.run(best, check=True)
             flags += ["-DWITH_PICO", "-I", pico, built]
-        with cprogram.compiled("bench_http1", "proto/http1*.c", "proto/scan.c", flags=flags) as program:
+        with cprogram.compiled("bench_http1", "proto/http1/*.c", "proto/scan.c", flags=flags) as program:
             return {variant: (float(ns), int(size)) for variant, ns, size in program()}
 
 

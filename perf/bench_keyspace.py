@@ -11,7 +11,15 @@ from statistics import median
 
 from perf import cprogram, microbench
 
-SOURCES = ("kv/keyspace/*.c", "base/*.c", "ds/wheel.c", "ds/skiplist*.c", "shm/pidlock.c", "proto/resp*.c")
+SOURCES = (
+    "kv/keyspace/*.c",
+    "kv/commands/*.c",
+    "base/*.c",
+    "ds/wheel.c",
+    "ds/skiplist*.c",
+    "shm/pidlock.c",
+    "proto/resp/*.c",
+)
 ROWS = {
     "add": "SET of a new key, ns",
     "get": "GET, ns",

@@ -113,7 +113,7 @@ def serving(count: int) -> Callable[[], None]:
 
 
 def c_figures(bench: Bench) -> None:
-    with cprogram.compiled("bench_resp", "proto/resp*.c") as program:
+    with cprogram.compiled("bench_resp", "proto/resp/*.c") as program:
         lines = program(1 if bench.quick else 3)
     names = {
         "request_get": "C, request GET",

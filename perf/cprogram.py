@@ -21,7 +21,7 @@ Program = Callable[..., list[list[str]]]
 def built(name: str, *sources: str, flags: Sequence[str | Path] = ()) -> Iterator[Path]:
     """The program, until the block is left.
 
-    sources: patterns of files in cext, such as "proto/resp*.c"; one that finds nothing is a ValueError. flags come
+    sources: patterns of files in cext, such as "proto/resp/*.c"; one that finds nothing is a ValueError. flags come
     after ours, so they win, and may name further files."""
     files = [ROOT / f"perf/{name}.c"]
     for pattern in sources:

@@ -5,10 +5,10 @@
  * their encoding. Keys that have expired are left out, whether or not their memory has been freed. */
 #include <stdlib.h>
 
-#include "copy.h"
 #include "dict.h"
 #include "fc/base/crc32c.h"
 #include "fc/base/event.h"
+#include "snapshot.h"
 
 #define LONG_TEXT 4096u /* CRC32C is several times faster than SipHash, and a string is hashed in one step. */
 #define KEY_COST 64u    /* Bytes charged to a step for each bucket and key. */

@@ -6,7 +6,7 @@
 #ifndef FC_KV_KEYSPACE_DICT_H
 #define FC_KV_KEYSPACE_DICT_H
 
-#include "members.h"
+#include "member_table.h"
 #include "pack.h"
 
 /* Redis allows a hash 512 names, but then finding one means to look at 256. */

@@ -8,7 +8,7 @@
 #define FC_KV_KEYSPACE_ZSET_H
 
 #include "pack.h"
-#include "ranks.h"
+#include "rank_list.h"
 
 /* Redis' own limits. */
 #define ZSET_PACK_COUNT 128u

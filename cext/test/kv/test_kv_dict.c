@@ -3,10 +3,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "keyspace_dump.h"
 #include "kv/keyspace/dict.h"
 #include "kv/keyspace/internal.h"
 #include "kv_names.h"
-#include "kv_picture.h"
 #include "test/support/check.h"
 
 #define NAMES 6000u

@@ -2,10 +2,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "keyspace_dump.h"
 #include "kv/keyspace/internal.h"
 #include "kv/keyspace/list.h"
 #include "kv_names.h"
-#include "kv_picture.h"
 #include "test/support/check.h"
 
 #define ITEMS 20000u

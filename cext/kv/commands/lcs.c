@@ -1,0 +1,150 @@
+/* LCS: the longest common subsequence of two strings, by the table of all their beginnings (Wagner and Fischer 1974).
+ * The table is why the strings are bounded together: some 11 KB each. */
+#include <stdlib.h>
+
+#include "kv/keyspace/entry.h"
+
+typedef struct options {
+    bool length, places, lengths;
+    int64_t least; /* bytes of a match that is told */
+} options;
+
+static bool read_options(const fc_slice *args, uint32_t argc, options *o, fc_resp_out *out)
+{
+    for (uint32_t i = 3; i < argc; i++) {
+        if (is_word(args[i], "len")) {
+            o->length = true;
+        } else if (is_word(args[i], "idx")) {
+            o->places = true;
+        } else if (is_word(args[i], "withmatchlen")) {
+            o->lengths = true;
+        } else if (is_word(args[i], "minmatchlen") && i + 1 < argc) {
+            if (!read_integer(args[++i], &o->least)) {
+                say_not_integer(out);
+                return false;
+            }
+        } else {
+            say_syntax(out);
+            return false;
+        }
+    }
+    if (o->length && o->places)
+        say_error(out, "ERR If you want both the length and indexes, please just use IDX.");
+    return !(o->length && o->places);
+}
+
+/* table[i * (b.n + 1) + j]: the length for the first i bytes of a and the first j of b. */
+static uint32_t *compare(fc_slice a, fc_slice b)
+{
+    size_t row = b.n + 1;
+    uint32_t *table = calloc((a.n + 1) * row, sizeof *table);
+    for (size_t i = 1; table != NULL && i <= a.n; i++)
+        for (size_t j = 1; j <= b.n; j++) {
+            uint32_t *at = &table[i * row + j], left = at[-1], up = *(at - row);
+            *at = a.p[i - 1] == b.p[j - 1] ? *(at - row - 1) + 1 : left > up ? left : up;
+        }
+    return table;
+}
+
+typedef struct match {
+    size_t a, b, n; /* n bytes from there on */
+} match;
+
+static void say_range(fc_resp_out *out, size_t from, size_t n)
+{
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
+    fc_resp_put_integer(out, (int64_t)from);
+    fc_resp_put_integer(out, (int64_t)(from + n - 1));
+}
+
+static void say_places(const match *matches, size_t count, uint32_t length, const options *o, fc_resp_out *out)
+{
+    size_t told = 0;
+    for (size_t i = 0; i < count; i++)
+        told += (int64_t)matches[i].n >= o->least;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
+    fc_resp_put_blob(out, "matches", 7);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, told);
+    for (size_t i = 0; i < count; i++) {
+        if ((int64_t)matches[i].n < o->least)
+            continue;
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, o->lengths ? 3 : 2);
+        say_range(out, matches[i].a, matches[i].n);
+        say_range(out, matches[i].b, matches[i].n);
+        if (o->lengths)
+            fc_resp_put_integer(out, (int64_t)matches[i].n);
+    }
+    fc_resp_put_blob(out, "len", 3);
+    fc_resp_put_integer(out, length);
+}
+
+/* Back from the end of the table; matches come last first, as Redis tells them. Of two ways that are equally long it
+ * takes Redis', too. */
+static void walk(const uint32_t *table, fc_slice a, fc_slice b, const options *o, fc_resp_out *out)
+{
+    size_t row = b.n + 1, i = a.n, j = b.n, count = 0;
+    uint32_t length = table[i * row + j], left = length;
+    char *common = take_memory(length + 1);
+    match *matches = take_memory((length + 1) * sizeof *matches);
+    while (left > 0) {
+        if (a.p[i - 1] != b.p[j - 1]) {
+            if (table[(i - 1) * row + j] > table[i * row + j - 1])
+                i--;
+            else
+                j--;
+            continue;
+        }
+        common[--left] = a.p[--i];
+        j--;
+        if (count > 0 && matches[count - 1].a == i + 1 && matches[count - 1].b == j + 1)
+            matches[count - 1] = (match){i, j, matches[count - 1].n + 1};
+        else
+            matches[count++] = (match){i, j, 1};
+    }
+    if (o->places)
+        say_places(matches, count, length, o, out);
+    else
+        fc_resp_put_blob(out, common, length);
+    free(common);
+    free(matches);
+}
+
+static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    options o = {0};
+    entry *a = find(k, args[1], call), *b = find(k, args[2], call);
+    if ((a != NULL && a->type != KV_STRING) || (b != NULL && b->type != KV_STRING)) {
+        say_error(out, "ERR The specified keys must contain string values");
+        return 0;
+    }
+    if (!read_options(args, argc, &o, out))
+        return 0;
+    const fc_slice nothing = {"", 0};
+    const fc_slice one = a != NULL ? string_of(a) : nothing, two = b != NULL ? string_of(b) : nothing;
+    uint32_t *table = NULL;
+    if ((one.n + 1) * (two.n + 1) * sizeof *table <= FC_STRING_MAX)
+        table = compare(one, two);
+    if (table == NULL)
+        say_error(out, "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
+    else if (o.length)
+        fc_resp_put_integer(out, table[one.n * (two.n + 1) + two.n]);
+    else
+        walk(table, one, two, &o, out);
+    free(table);
+    return 0;
+}
+
+const fc_command lcs_commands[] = {
+    {.name = "lcs",
+     .arity = -3,
+     .flags = FC_COMMAND_READS,
+     .first_key = 1,
+     .last_key = 2,
+     .key_step = 1,
+     .run = lcs,
+     .group = "string",
+     .since = "7.0.0",
+     .syntax = "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
+     .summary = "The longest common subsequence of two strings"},
+    {0},
+};

@@ -1,0 +1,128 @@
+/* Arguments and answers as Redis words them: clients compare the texts. */
+#include <errno.h>
+#include <langinfo.h>
+#include <locale.h>
+#include <math.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <strings.h>
+
+#include "kv/keyspace/internal.h"
+
+bool read_integer(fc_slice text, int64_t *v)
+{
+    size_t at = text.n > 0 && text.p[0] == '-', begin = at;
+    uint64_t n = 0;
+    if (at == text.n || text.n - at > 19 || (text.p[at] == '0' && text.n > 1))
+        return false;
+    for (; at < text.n; at++) {
+        unsigned digit = (unsigned)(uint8_t)text.p[at] - '0';
+        if (digit > 9)
+            return false;
+        n = n * 10 + digit; /* 19 digits fit */
+    }
+    if (n > (uint64_t)INT64_MAX + begin)
+        return false;
+    *v = begin ? (int64_t)(0 - n) : (int64_t)n;
+    return true;
+}
+
+/* The longest number strtod and strtold are asked to read: Redis' own bound for long doubles. */
+static bool terminated(fc_slice text, char out[LONG_DOUBLE_MAX])
+{
+    if (text.n == 0 || text.n >= LONG_DOUBLE_MAX || strchr(" \t\n\v\f\r", text.p[0]))
+        return false;
+    memcpy(out, text.p, text.n);
+    out[text.n] = '\0';
+    return true;
+}
+
+/* The decimal point must be the one of "C", whatever the process uses. NULL: it is. */
+static locale_t other_locale(void)
+{
+    const char *point = nl_langinfo(RADIXCHAR);
+    return point[0] == '.' && point[1] == '\0' ? NULL : newlocale(LC_ALL_MASK, "C", NULL);
+}
+
+bool read_double(fc_slice text, double *v)
+{
+    int64_t whole;
+    char copy[LONG_DOUBLE_MAX], *end;
+    if (text.n <= 15 && read_integer(text, &whole)) {
+        *v = (double)whole;
+        return true;
+    }
+    if (!terminated(text, copy))
+        return false;
+    locale_t c = other_locale();
+    errno = 0;
+    *v = c != NULL ? strtod_l(copy, &end, c) : strtod(copy, &end);
+    return end == copy + text.n && !isnan(*v) && !(errno == ERANGE && (isinf(*v) || *v == 0));
+}
+
+bool read_lenient_double(fc_slice text, double *v)
+{
+    char copy[LONG_DOUBLE_MAX], *end;
+    if (read_double(text, v))
+        return true;
+    if (text.n >= sizeof copy)
+        return false;
+    memcpy(copy, text.p, text.n);
+    copy[text.n] = '\0';
+    locale_t c = other_locale();
+    *v = c != NULL ? strtod_l(copy, &end, c) : strtod(copy, &end);
+    return end == copy + text.n && !isnan(*v);
+}
+
+bool read_long_double(fc_slice text, long double *v)
+{
+    char copy[LONG_DOUBLE_MAX], *end;
+    if (!terminated(text, copy))
+        return false;
+    locale_t c = other_locale();
+    errno = 0;
+    *v = c != NULL ? strtold_l(copy, &end, c) : strtold(copy, &end);
+    return end == copy + text.n && !isnan(*v) && !(errno == ERANGE && (isinf(*v) || *v == 0));
+}
+
+/* 17 decimals without the zeros at their end. */
+size_t write_long_double(char out[LONG_DOUBLE_MAX], long double v)
+{
+    locale_t c = other_locale(), before = c != NULL ? uselocale(c) : NULL;
+    size_t n = (size_t)snprintf(out, LONG_DOUBLE_MAX, "%.17Lf", v);
+    if (before != NULL)
+        uselocale(before);
+    while (out[n - 1] == '0')
+        n--;
+    n -= out[n - 1] == '.';
+    if (n == 2 && memcmp(out, "-0", 2) == 0)
+        out[0] = '0', n = 1;
+    return n;
+}
+
+bool is_word(fc_slice text, const char *word)
+{
+    return strlen(word) == text.n && strncasecmp(text.p, word, text.n) == 0;
+}
+
+/* Some quote an argument at their end, and Redis leaves out a line end there (elsewhere it becomes blanks). */
+void say_error(fc_resp_out *out, const char *text)
+{
+    size_t n = strlen(text);
+    while (n > 0 && (text[n - 1] == '\r' || text[n - 1] == '\n'))
+        n--;
+    fc_resp_put_error(out, text, n);
+}
+
+void say_ok(fc_resp_out *out) { fc_resp_put_raw(out, "+OK\r\n", 5); }
+void say_wrong_type(fc_resp_out *out)
+{
+    say_error(out, "WRONGTYPE Operation against a key holding the wrong kind of value");
+}
+void say_not_integer(fc_resp_out *out) { say_error(out, "ERR value is not an integer or out of range"); }
+void say_not_float(fc_resp_out *out) { say_error(out, "ERR value is not a valid float"); }
+void say_syntax(fc_resp_out *out) { say_error(out, "ERR syntax error"); }
+void say_null(fc_resp_out *out) { fc_resp_put_null(out); }
+void say_zero(fc_resp_out *out) { fc_resp_put_raw(out, ":0\r\n", 4); }
+void say_empty_array(fc_resp_out *out) { fc_resp_put_raw(out, "*0\r\n", 4); }

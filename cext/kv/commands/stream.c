@@ -1,0 +1,410 @@
+/* Commands of streams. There are no groups of consumers. */
+#include "kv/keyspace/stream.h"
+#include "commands.h"
+#include "kv/keyspace/edit.h"
+
+/* --- IDs in arguments --------------------------------------------------------------------------------------------- */
+
+static bool read_number(const char *p, const char *end, uint64_t *v)
+{
+    *v = 0;
+    for (const char *at = p; at < end; at++)
+        if (*at < '0' || *at > '9' || __builtin_mul_overflow(*v, 10, v) ||
+            __builtin_add_overflow(*v, (uint64_t)(*at - '0'), v))
+            return false;
+    return p < end;
+}
+
+/* "5-1"; "5" has the `seq` that id came with. any_seq: "5-*" is one, too, and *any_seq says so; NULL: it is wrong. */
+static bool read_id(fc_slice text, stream_id *id, bool *any_seq)
+{
+    const char *end = text.p + text.n, *dash = memchr(text.p, '-', text.n);
+    if (any_seq)
+        *any_seq = dash && end - dash == 2 && dash[1] == '*';
+    return read_number(text.p, dash ? dash : end, &id->ms) &&
+           (!dash || (any_seq && *any_seq) || read_number(dash + 1, end, &id->seq));
+}
+
+static bool read_exact_id(fc_slice text, stream_id *id, bool *any_seq, fc_resp_out *out)
+{
+    *id = STREAM_ID_MIN;
+    if (read_id(text, id, any_seq))
+        return true;
+    say_error(out, "ERR Invalid stream ID specified as stream command argument");
+    return false;
+}
+
+/* An end of a range: "-", "+", "5", "5-1", and "(5-1" without it. */
+static bool read_edge(fc_slice text, bool upper, stream_id *id, fc_resp_out *out)
+{
+    bool open = text.n > 0 && text.p[0] == '(';
+    if (text.n == 1 && (text.p[0] == '-' || text.p[0] == '+')) {
+        *id = text.p[0] == '-' ? STREAM_ID_MIN : STREAM_ID_MAX;
+        return true;
+    }
+    *id = upper ? STREAM_ID_MAX : STREAM_ID_MIN;
+    if (!read_id((fc_slice){text.p + open, text.n - open}, id, NULL)) {
+        say_error(out, "ERR Invalid stream ID specified as stream command argument");
+        return false;
+    }
+    if (!open || (upper ? stream_id_down(id) : stream_id_up(id)))
+        return true;
+    say_error(out, upper ? "ERR invalid end ID for the interval" : "ERR invalid start ID for the interval");
+    return false;
+}
+
+/* Negative ones are refused with these words; NULL: they are not. */
+static bool read_count(fc_slice text, const char *negative, int64_t *v, fc_resp_out *out)
+{
+    if (!read_integer(text, v))
+        say_not_integer(out);
+    else if (negative && *v < 0)
+        say_error(out, negative);
+    else
+        return true;
+    return false;
+}
+
+/* --- trimming ----------------------------------------------------------------------------------------------------- */
+
+typedef struct trim {
+    enum { ALL, BY_COUNT, BY_ID } by;
+    bool about, limited; /* "~" allows to do less; it is done anyway, for here it costs no more */
+    int64_t count;
+    stream_id id;
+} trim;
+
+/* MAXLEN | MINID [= | ~] threshold, or LIMIT count, at args[*i], which is then the last word. False: answered. */
+static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t, fc_resp_out *out)
+{
+    bool by_count = is_word(args[*i], "maxlen");
+    int64_t limit;
+    if (is_word(args[*i], "limit")) {
+        t->limited = true;
+        return read_count(args[++*i], "ERR The LIMIT argument must be >= 0.", &limit, out);
+    }
+    if (t->by != ALL) {
+        say_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
+        return false;
+    }
+    t->by = by_count ? BY_COUNT : BY_ID;
+    bool sign = *i + 2 < argc && args[*i + 1].n == 1 && (args[*i + 1].p[0] == '~' || args[*i + 1].p[0] == '=');
+    t->about = sign && args[*i + 1].p[0] == '~';
+    *i += 1 + sign;
+    return by_count ? read_count(args[*i], "ERR The MAXLEN argument must be >= 0.", &t->count, out)
+                    : read_exact_id(args[*i], &t->id, NULL, out);
+}
+
+static bool is_trim(const fc_slice *args, uint32_t argc, uint32_t i)
+{
+    return i + 1 < argc && (is_word(args[i], "maxlen") || is_word(args[i], "minid") || is_word(args[i], "limit"));
+}
+
+static bool check_trim(const trim *t, fc_resp_out *out)
+{
+    if (!t->limited || t->about)
+        return true;
+    say_error(out, t->by == ALL ? "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+                                : "ERR syntax error, LIMIT cannot be used without the special ~ option");
+    return false;
+}
+
+/* How many entries are gone. */
+static uint64_t apply_trim(list *l, const trim *t)
+{
+    uint64_t before = stream_count(l);
+    list_place first = list_seek(l, 1);
+    while (
+        t->by != ALL && stream_count(l) > 0 &&
+        (t->by == BY_COUNT ? stream_count(l) > (uint64_t)t->count : stream_compare(stream_id_at(l, first), t->id) < 0))
+        first = list_remove(l, first);
+    return before - stream_count(l);
+}
+
+static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    trim t = {0};
+    for (uint32_t i = 2; i < argc; i++) {
+        if (!is_trim(args, argc, i)) {
+            say_syntax(out);
+            return 0;
+        }
+        if (!read_trim(args, argc, &i, &t, out))
+            return 0;
+    }
+    if (!check_trim(&t, out))
+        return 0;
+    edit x = edit_found(k, args[1], KV_STREAM, call, out, say_zero);
+    if (x.value == NULL)
+        return 0;
+    uint64_t gone = apply_trim(x.value, &t);
+    fc_resp_put_integer(out, (int64_t)gone);
+    edit_end(&x, gone > 0);
+    return 0;
+}
+
+/* --- adding and removing ------------------------------------------------------------------------------------------ */
+
+/* What "*", "5-*" and "5-1" are for this stream. NULL, or what is wrong. */
+static const char *choose_id(const list *l, bool any, bool any_seq, uint64_t now_ms, stream_id *id)
+{
+    stream_id last = stream_last(l);
+    if (stream_compare(last, STREAM_ID_MAX) == 0)
+        return "ERR The stream has exhausted the last possible ID, unable to add more items";
+    if (any && now_ms > last.ms) {
+        *id = (stream_id){now_ms, 0};
+    } else if (any || (any_seq && id->ms == last.ms && last.seq < UINT64_MAX)) {
+        *id = last;
+        stream_id_up(id);
+    }
+    return stream_compare(*id, last) > 0
+               ? NULL
+               : "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+}
+
+static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    trim t = {0};
+    bool only_if_there = false, any, any_seq = false;
+    stream_id id = STREAM_ID_MIN;
+    uint32_t i = 2;
+    for (; i < argc; i++) {
+        if (is_word(args[i], "nomkstream"))
+            only_if_there = true;
+        else if (!is_trim(args, argc, i))
+            break;
+        else if (!read_trim(args, argc, &i, &t, out))
+            return 0;
+    }
+    any = i < argc && args[i].n == 1 && args[i].p[0] == '*';
+    if ((i < argc && !any && !read_exact_id(args[i], &id, &any_seq, out)) || !check_trim(&t, out))
+        return 0;
+    if (argc < i + 3 || (argc - i) % 2 == 0) {
+        say_error(out, "ERR wrong number of arguments for 'xadd' command");
+        return 0;
+    }
+    if (!any && !any_seq && stream_compare(id, STREAM_ID_MIN) == 0) {
+        say_error(out, "ERR The ID specified in XADD must be greater than 0-0");
+        return 0;
+    }
+    edit x = only_if_there ? edit_found(k, args[1], KV_STREAM, call, out, say_null)
+                           : edit_begin(k, args[1], KV_STREAM, call, out);
+    if (x.value == NULL)
+        return 0;
+    const char *wrong = choose_id(x.value, any, any_seq, call->now_ms, &id); /* never in a new one */
+    if (wrong) {
+        say_error(out, wrong);
+    } else {
+        char text[STREAM_ID_TEXT_MAX];
+        stream_add(x.value, id, args + i + 1, argc - i - 1);
+        apply_trim(x.value, &t);
+        fc_resp_put_blob(out, text, stream_id_write(text, id));
+    }
+    edit_end(&x, !wrong);
+    if (!wrong)
+        note_ready(k, args[1]);
+    return 0;
+}
+
+static int xdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    stream_id id;
+    int64_t gone = 0;
+    const entry *e = find_typed(k, args[1], KV_STREAM, call, out, say_zero);
+    if (e == NULL)
+        return 0;
+    for (uint32_t i = 2; i < argc; i++)
+        if (!read_exact_id(args[i], &id, NULL, out))
+            return 0;
+    edit x = edit_found(k, args[1], KV_STREAM, call, out, say_zero);
+    for (uint32_t i = 2; i < argc; i++) {
+        read_exact_id(args[i], &id, NULL, out);
+        list_place at = stream_seek(x.value, id);
+        if (!stream_at_end(x.value, at) && stream_compare(stream_id_at(x.value, at), id) == 0) {
+            list_remove(x.value, at);
+            gone++;
+        }
+    }
+    fc_resp_put_integer(out, gone);
+    edit_end(&x, gone > 0);
+    return 0;
+}
+
+/* --- reading ------------------------------------------------------------------------------------------------------ */
+
+/* The entries from one ID to another, as an array; at most `most`. How many. */
+static uint64_t say_range(const list *l, stream_id from, stream_id to, bool back, uint64_t most, fc_resp_out *out)
+{
+    fc_resp_out entries = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
+    list_place first = stream_seek(l, from), at = first;
+    uint64_t found = 0;
+    if (back) {
+        bool empty = stream_compare(from, to) > 0;
+        at = stream_id_up(&to) ? stream_seek(l, to) : list_seek(l, l->count);
+        while (!empty && found < most && (at.pack != first.pack || at.at != first.at)) {
+            at = list_before(l, at);
+            stream_say(l, at, &entries);
+            found++;
+        }
+    } else {
+        for (; found < most && !stream_at_end(l, at) && stream_compare(stream_id_at(l, at), to) <= 0; found++) {
+            stream_say(l, at, &entries);
+            at = list_after(l, at);
+        }
+    }
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, found);
+    fc_resp_put_raw(out, entries.p, entries.n);
+    out->failed |= entries.failed;
+    fc_resp_out_free(&entries);
+    return found;
+}
+
+static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, bool back)
+{
+    stream_id from, to;
+    int64_t count = INT64_MAX;
+    if (!read_edge(args[2 + back], false, &from, out) || !read_edge(args[3 - back], true, &to, out))
+        return 0;
+    for (uint32_t i = 4; i < argc; i += 2) {
+        if (i + 1 == argc || !is_word(args[i], "count")) {
+            say_syntax(out);
+            return 0;
+        }
+        if (!read_count(args[i + 1], NULL, &count, out))
+            return 0;
+    }
+    const entry *e = find_typed(k, args[1], KV_STREAM, call, out, say_empty_array);
+    if (e && count <= 0)
+        fc_resp_put_null_array(out);
+    else if (e)
+        say_range(entry_value(e), from, to, back, (uint64_t)count, out);
+    return 0;
+}
+
+static int xrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    return range(k, args, argc, call, out, false);
+}
+
+static int xrevrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    return range(k, args, argc, call, out, true);
+}
+
+static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    const entry *e = find_typed(k, args[1], KV_STREAM, call, out, say_zero);
+    if (e)
+        fc_resp_put_integer(out, (int64_t)stream_count(entry_value(e)));
+    return 0;
+}
+
+typedef struct read_request {
+    uint32_t first, keys; /* place of the first key; how many there are, with as many IDs behind them */
+    uint64_t count;
+    bool blocks;
+} read_request;
+
+/* [COUNT n] [BLOCK milliseconds] STREAMS key ... id ...; the time is the server's to count. False: answered. */
+static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r, fc_resp_out *out)
+{
+    *r = (read_request){.count = UINT64_MAX};
+    for (uint32_t i = 1; i + 1 < argc; i += 2) {
+        int64_t n;
+        if (is_word(args[i], "streams")) {
+            r->first = i + 1;
+            r->keys = (argc - r->first) / 2;
+            if ((argc - r->first) % 2 == 0)
+                return true;
+            say_error(out, "ERR Unbalanced XREAD list of streams: "
+                           "for each stream key an ID or '$' must be specified.");
+            return false;
+        }
+        if (is_word(args[i], "block")) {
+            r->blocks = true;
+            if (!read_integer(args[i + 1], &n)) {
+                say_error(out, "ERR timeout is not an integer or out of range");
+                return false;
+            }
+            if (n < 0) {
+                say_error(out, "ERR timeout is negative");
+                return false;
+            }
+        } else if (is_word(args[i], "count")) {
+            if (!read_count(args[i + 1], NULL, &n, out))
+                return false;
+            r->count = n > 0 ? (uint64_t)n : UINT64_MAX;
+        } else {
+            break;
+        }
+    }
+    say_syntax(out);
+    return false;
+}
+
+/* "$" is the last one, and nothing is newer than that. */
+static bool read_last_seen(fc_slice text, stream_id *id, fc_resp_out *out)
+{
+    *id = STREAM_ID_MAX;
+    return (text.n == 1 && text.p[0] == '$') || read_exact_id(text, id, NULL, out);
+}
+
+static int xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    read_request r;
+    uint32_t found = 0;
+    if (!read_request_of(args, argc, &r, out))
+        return 0;
+    fc_resp_out streams = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
+    for (uint32_t i = r.first; i < r.first + r.keys; i++) {
+        stream_id from;
+        const entry *e = find(k, args[i], call);
+        bool other = e && entry_type(e) != KV_STREAM;
+        if (other && !call->waited)
+            say_wrong_type(out);
+        if ((other && !call->waited) || !read_last_seen(args[i + r.keys], &from, out)) {
+            fc_resp_out_free(&streams);
+            return 0;
+        }
+        if (!e || other || !stream_id_up(&from) || stream_compare(from, stream_last(entry_value(e))) > 0 ||
+            stream_at_end(entry_value(e), stream_seek(entry_value(e), from)))
+            continue;
+        if (out->protocol < 3)
+            fc_resp_put_aggregate(&streams, FC_RESP_ARRAY, 2);
+        say_text(&streams, args[i]);
+        say_range(entry_value(e), from, STREAM_ID_MAX, false, r.count, &streams);
+        found++;
+    }
+    if (found)
+        fc_resp_put_aggregate(out, out->protocol < 3 ? FC_RESP_ARRAY : FC_RESP_MAP, found);
+    else if (!r.blocks)
+        fc_resp_put_null_array(out);
+    fc_resp_put_raw(out, streams.p, streams.n);
+    out->failed |= streams.failed;
+    fc_resp_out_free(&streams);
+    return !found && r.blocks;
+}
+
+#define STREAM .group = "stream", .since = "5.0.0"
+#define READS .flags = FC_COMMAND_READS
+#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
+#define TAKES .flags = FC_COMMAND_WRITES
+
+const fc_command stream_commands[] = {
+    {"xadd", -5, GROWS, ONE_KEY, STREAM, .run = xadd,
+     .syntax = "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
+     .summary = "Add an entry"},
+    {"xdel", -3, TAKES, ONE_KEY, STREAM, .run = xdel, .syntax = "key id...", .summary = "Remove entries by ID"},
+    {"xlen", 2, READS, ONE_KEY, STREAM, .run = xlen, .syntax = "key", .summary = "Number of entries"},
+    {"xrange", -4, READS, ONE_KEY, STREAM, .run = xrange, .syntax = "key start end [COUNT count]",
+     .summary = "Entries between two IDs"},
+    {"xread", -4, .flags = FC_COMMAND_READS | FC_COMMAND_BLOCKS, .keys_behind = "streams", STREAM, .run = xread,
+     .syntax = "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
+     .summary = "Entries behind an ID, of any streams"},
+    {"xrevrange", -4, READS, ONE_KEY, STREAM, .run = xrevrange, .syntax = "key end start [COUNT count]",
+     .summary = "XRANGE backwards"},
+    {"xtrim", -4, TAKES, ONE_KEY, STREAM, .run = xtrim, .syntax = "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
+     .summary = "Remove the oldest entries"},
+    {0},
+};

@@ -1,0 +1,137 @@
+/* Strings in parts. */
+#include "kv/keyspace/entry.h"
+
+static int strlen_(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    entry *e = find_typed(k, args[1], KV_STRING, call, out, say_zero);
+    if (e != NULL)
+        fc_resp_put_integer(out, (int64_t)string_of(e).n);
+    return 0;
+}
+
+static bool fits(uint64_t n, fc_resp_out *out)
+{
+    if (n > FC_STRING_MAX)
+        say_error(out, "ERR string exceeds maximum allowed size (proto-max-bulk-len)");
+    return n <= FC_STRING_MAX;
+}
+
+static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    entry *e = find(k, args[1], call);
+    if (e != NULL && e->type != KV_STRING) {
+        say_wrong_type(out);
+        return 0;
+    }
+    size_t had = e != NULL ? string_of(e).n : 0;
+    if (!fits(had + args[2].n, out))
+        return 0;
+    if (e == NULL)
+        put_string(k, args[1], NULL, args[2], false, call);
+    else
+        overwrite_string(k, args[1], e, had, args[2], call);
+    fc_resp_put_integer(out, (int64_t)(had + args[2].n));
+    return 0;
+}
+
+static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    int64_t offset;
+    if (!read_integer(args[2], &offset)) {
+        say_not_integer(out);
+        return 0;
+    }
+    if (offset < 0) {
+        say_error(out, "ERR offset is out of range");
+        return 0;
+    }
+    entry *e = find(k, args[1], call);
+    if (e != NULL && e->type != KV_STRING) {
+        say_wrong_type(out);
+        return 0;
+    }
+    size_t had = e != NULL ? string_of(e).n : 0;
+    if (args[3].n == 0) {
+        fc_resp_put_integer(out, (int64_t)had);
+        return 0;
+    }
+    uint64_t end = (uint64_t)offset + args[3].n; /* no overflow: both are below 2**63 */
+    if (!fits(end, out) || (end > had && !reserve_memory(k, end - had, call, out)))
+        return 0;
+    fc_resp_put_integer(out, (int64_t)overwrite_string(k, args[1], e, (size_t)offset, args[3], call));
+    return 0;
+}
+
+static void say_empty(fc_resp_out *out) { fc_resp_put_blob(out, "", 0); }
+
+static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)argc;
+    int64_t from, to;
+    if (!read_integer(args[2], &from) || !read_integer(args[3], &to)) {
+        say_not_integer(out);
+        return 0;
+    }
+    entry *e = find_typed(k, args[1], KV_STRING, call, out, say_empty);
+    if (e == NULL)
+        return 0;
+    fc_slice s = string_of(e);
+    int64_t n = (int64_t)s.n;
+    bool backwards = from < 0 && to < 0 && from > to;
+    from = from < 0 ? from + n : from;
+    to = to < 0 ? to + n : to;
+    from = from < 0 ? 0 : from;
+    to = to < 0 ? 0 : to;
+    to = to < n ? to : n - 1;
+    if (backwards || from > to)
+        say_empty(out);
+    else
+        fc_resp_put_blob(out, s.p + from, (size_t)(to - from + 1));
+    return 0;
+}
+
+#define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "string"
+#define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, .group = "string"
+#define COSTLY .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, .group = "string"
+
+const fc_command string_part_commands[] = {
+    {.name = "append",
+     .arity = 3,
+     GROWS,
+     .run = append,
+     .since = "2.0.0",
+     .syntax = "key value",
+     .summary = "Add to the end of a string"},
+    {.name = "getrange",
+     .arity = 4,
+     READS,
+     .run = getrange,
+     .since = "2.4.0",
+     .syntax = "key start end",
+     .summary = "Part of a string"},
+    {.name = "setrange",
+     .arity = 4,
+     COSTLY,
+     .run = setrange,
+     .since = "2.2.0",
+     .syntax = "key offset value",
+     .summary = "Overwrite part of a string"},
+    {.name = "strlen",
+     .arity = 2,
+     READS,
+     .run = strlen_,
+     .since = "2.2.0",
+     .syntax = "key",
+     .summary = "Bytes of a string"},
+    {.name = "substr",
+     .arity = 4,
+     READS,
+     .run = getrange,
+     .since = "1.0.0",
+     .syntax = "key start end",
+     .summary = "Part of a string"},
+    {0},
+};

@@ -1,0 +1,163 @@
+/* Makes a keyspace of a copy, which may be damaged. */
+#include "fc/base/event.h"
+#include "snapshot.h"
+
+#define AHEAD 16u
+
+typedef struct record {
+    uint8_t type, flags;
+    uint64_t version, expires;
+    fc_slice key, value;
+} record;
+
+static const char *read_slice(const char *p, const char *end, uint64_t n, fc_slice *s)
+{
+    if (p == NULL || n > (uint64_t)(end - p))
+        return NULL;
+    *s = (fc_slice){p, n};
+    return p + n;
+}
+
+static const char *read_long_slice(const char *p, const char *end, fc_slice *s)
+{
+    return p != NULL && end - p >= 8 ? read_slice(p + 8, end, fc_get64(p), s) : NULL;
+}
+
+/* How far the log had come, and what time it was there. */
+static const char *load_beginning(fc_keyspace *k, const char *p, const char *end)
+{
+    if (end - p < 2 || p[1] != COPY_FORMAT)
+        return NULL;
+    p = fc_get_varint(p + 2, end, &k->now_ms);
+    return p != NULL ? fc_get_varint(p, end, &k->index) : NULL;
+}
+
+static const char *load_part(fc_keyspace *k, const char *p, const char *end)
+{
+    fc_slice part;
+    p = read_long_slice(p + 1, end, &part);
+    if (p != NULL && !fc_grow_add(&k->parts, part.p, part.n))
+        fc_out_of_memory(0);
+    return p;
+}
+
+static const char *read_record(const char *p, const char *end, record *r)
+{
+    uint64_t n = 0;
+    *r = (record){0};
+    if (end - p < 2)
+        return NULL;
+    r->type = (uint8_t)*p++;
+    r->flags = (uint8_t)*p++;
+    p = fc_get_varint(p, end, &r->version);
+    if (p != NULL && r->flags & EXPIRES)
+        p = fc_get_varint(p, end, &r->expires);
+    if (p != NULL)
+        p = fc_get_varint(p, end, &n);
+    return read_long_slice(read_slice(p, end, n, &r->key), end, &r->value);
+}
+
+/* No version is ahead of the log, whose end the copy begins with. */
+static bool is_sound(const fc_keyspace *k, const record *r)
+{
+    bool in_parts = r->flags & COPY_IN_PARTS;
+    return r->version <= k->index && r->type < KV_TYPES && !(r->flags & ~(EXPIRES | EDITED | COPY_IN_PARTS)) &&
+           !(r->flags & EXPIRES) == (r->expires == 0) && r->key.n <= FC_STRING_MAX &&
+           (r->type != KV_STRING || (r->value.n <= FC_STRING_MAX && !in_parts)) && in_parts <= (k->parts.len > 0);
+}
+
+static bool load_key(fc_keyspace *k, const record *r)
+{
+    const fc_call call = {.index = r->version};
+    entry *e = find(k, r->key, &call);
+    if (e != NULL)
+        return true; /* written before a change that then did not take place, and again by the walk */
+    if (r->type == KV_STRING) {
+        e = put_string(k, r->key, NULL, r->value, false, &call);
+        e->flags |= r->flags & EDITED;
+    } else {
+        void *value = ops_of(r->type)->read(r->value.p, r->value.n, &k->key);
+        if (value == NULL)
+            return false;
+        e = add_collection(k, r->key, r->type, value, &call);
+    }
+    if (r->expires)
+        set_expiry(k, e, r->expires);
+    return true;
+}
+
+/* Sets, hashes and sorted sets start with their size, so loading fails if a part is missing. Lists and streams do not.
+ */
+static void load_suspect(fc_keyspace *k, record *r)
+{
+    r->value = (fc_slice){k->parts.p, k->parts.len};
+    if (is_sound(k, r) && r->type != KV_LIST && r->type != KV_STREAM)
+        load_key(k, r);
+    fc_grow_reset(&k->parts, 0);
+    k->parts_suspect = false;
+}
+
+void fc_keyspace_load_gap(fc_keyspace *k)
+{
+    fc_grow_reset(&k->parts, 0);
+    k->salvaging = k->parts_suspect = true;
+}
+
+static const char *load_record(fc_keyspace *k, const char *p, const char *end)
+{
+    record r;
+    p = read_record(p, end, &r);
+    if (p != NULL && FC_UNLIKELY(k->salvaging)) {
+        k->index = r.version > k->index ? r.version : k->index; /* The first piece has the index. */
+        if (r.flags & COPY_IN_PARTS && k->parts_suspect) {
+            load_suspect(k, &r);
+            return p;
+        }
+    }
+    if (p == NULL || !is_sound(k, &r))
+        return NULL;
+    if (r.flags & COPY_IN_PARTS)
+        r.value = (fc_slice){k->parts.p, k->parts.len};
+    bool good = load_key(k, &r);
+    if (r.flags & COPY_IN_PARTS)
+        fc_grow_reset(&k->parts, 0);
+    return good ? p : NULL;
+}
+
+/* Has the keys of some records from p on fetched: each would wait for memory by itself. The byte behind them. */
+static const char *look_ahead(const fc_keyspace *k, const char *p, const char *end)
+{
+    fc_slice keys[AHEAD];
+    uint32_t count = 0;
+    record r;
+    while (count < AHEAD && p < end && (uint8_t)*p < KV_TYPES) {
+        const char *next = read_record(p, end, &r);
+        if (next == NULL)
+            break;
+        keys[count++] = r.key;
+        p = next;
+    }
+    fc_keyspace_warm(k, keys, count);
+    return p;
+}
+
+void fc_keyspace_expect(fc_keyspace *k, uint64_t keys)
+{
+    if (k->t.keys == 0)
+        table_expect(&k->t, keys);
+}
+
+int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used)
+{
+    const char *at = p, *end = p + n, *ahead = p;
+    for (*used = 0; *used < n; *used = (size_t)(at - p)) {
+        if (at >= ahead)
+            ahead = look_ahead(k, at, end);
+        at = *at == COPY_BEGINNING ? load_beginning(k, at, end)
+             : *at == COPY_PART    ? load_part(k, at, end)
+                                   : load_record(k, at, end);
+        if (at == NULL)
+            return -1;
+    }
+    return 0;
+}

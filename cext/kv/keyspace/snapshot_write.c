@@ -1,0 +1,214 @@
+/* Copies of a whole keyspace as it was at one moment, without stopping it: a walk over the table writes what has not
+ * changed since, and what is about to change is written right before it does. A version tells the two apart, so entries
+ * need no mark. Of a large collection a picture is taken instead (collection_ops), and written bit by bit. */
+#include "fc/base/event.h"
+#include "snapshot.h"
+
+#include <stdlib.h>
+
+#include "edit.h"
+
+#define NUMBERS_MAX (2 + 4 * FC_VARINT64_MAX)
+
+/* --- records ------------------------------------------------------------------------------------------------------ */
+
+/* All but the value and its length. */
+static bool write_head(const entry *e, uint8_t more_flags, fc_grow *out)
+{
+    if (!fc_grow_room(out, NUMBERS_MAX + e->key_n + 8))
+        return false;
+    char *p = out->p + out->len;
+    *p++ = (char)e->type;
+    *p++ = (char)((e->flags & (EXPIRES | EDITED)) | more_flags);
+    p = fc_put_varint(p, e->version);
+    if (e->flags & EXPIRES)
+        p = fc_put_varint(p, entry_expires(e));
+    p = fc_put_varint(p, e->key_n);
+    memcpy(p, e->bytes, e->key_n);
+    out->len = (size_t)(p + e->key_n - out->p);
+    return true;
+}
+
+static bool write_whole(const entry *e, fc_grow *out)
+{
+    size_t begin = out->len, value;
+    bool written = write_head(e, 0, out) && fc_grow_add(out, "\0\0\0\0\0\0\0", 8);
+    value = out->len;
+    written = written && (e->type == KV_STRING ? fc_grow_add(out, string_of(e).p, string_of(e).n)
+                                               : ops_of(e->type)->write(e->value, out) >= 0);
+    if (written)
+        fc_put64(out->p + value - 8, out->len - value);
+    else
+        out->len = begin;
+    return written;
+}
+
+/* --- pictures of large collections -------------------------------------------------------------------------------- */
+
+static picture *picture_of(const fc_keyspace *k, const void *value)
+{
+    for (uint32_t i = 0; i < k->copy.picture_n; i++)
+        if (k->copy.pictures[i].value == value)
+            return &k->copy.pictures[i];
+    return NULL;
+}
+
+bool take_picture(fc_keyspace *k, const entry *e)
+{
+    if (picture_of(k, e->value) != NULL)
+        return true;
+    if (k->copy.picture_n == k->copy.picture_room) {
+        k->copy.picture_room = k->copy.picture_room ? 2 * k->copy.picture_room : 4;
+        k->copy.pictures = resize_memory(k->copy.pictures, k->copy.picture_room * sizeof(picture));
+    }
+    picture *p = &k->copy.pictures[k->copy.picture_n];
+    *p = (picture){.value = e->value, .type = e->type};
+    fc_grow_init(&p->head, SIZE_MAX);
+    if (!write_head(e, COPY_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8))
+        return false;
+    k->copy.picture_n++;
+    ops_of(p->type)->picture_begin(p->value);
+    return true;
+}
+
+bool copy_keeps(fc_keyspace *k, const void *value)
+{
+    picture *p = k->copy.on ? picture_of(k, value) : NULL;
+    if (p != NULL)
+        p->orphaned = true;
+    return p != NULL;
+}
+
+void end_first_picture(fc_keyspace *k)
+{
+    picture first = k->copy.pictures[0];
+    memmove(k->copy.pictures, k->copy.pictures + 1, --k->copy.picture_n * sizeof first);
+    ops_of(first.type)->picture_end(first.value);
+    if (first.orphaned)
+        free_collection(k, first.type, first.value);
+    fc_grow_reset(&first.head, 0);
+}
+
+static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
+{
+    const picture *p = &k->copy.pictures[0];
+    size_t begin = out->len;
+    if (!fc_grow_add(out, "P\0\0\0\0\0\0\0", 9))
+        return false;
+    int more = ops_of(p->type)->picture_write(p->value, bytes, out);
+    fc_put64(out->p + begin + 1, out->len - begin - 9);
+    if (more == 0) {
+        more = fc_grow_add(out, p->head.p, p->head.len) ? 0 : -1;
+        end_first_picture(k);
+    }
+    return more >= 0;
+}
+
+/* --- the walk ----------------------------------------------------------------------------------------------------- */
+
+static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
+{
+    /* A command can announce a collection again after it has edited it. Only the first state belongs in the snapshot.
+     */
+    if (e->type != KV_STRING && collection_count(e->type, e->value) == 0)
+        return true;
+    bool large = e->type != KV_STRING && (ops_of(e->type)->bytes(e->value) > PICTURE_MIN || picture_of(k, e->value));
+    return large ? take_picture(k, e) : write_whole(e, out);
+}
+
+/* Everything of one bucket that the walk has not passed: after the table has shrunk, a bucket may begin before `at`. */
+static bool walk_on(fc_keyspace *k, fc_grow *out)
+{
+    uint64_t next;
+    for (const bucket *b = bucket_at_position(k->copy.from, k->copy.at, &next); b != NULL; b = b->next)
+        for (uint32_t i = 0; i < b->used; i++)
+            if (is_due(k, b->slot[i]) && !write_entry(k, b->slot[i], out))
+                return false;
+    k->copy.at = next;
+    k->copy.walked = next == 0;
+    return true;
+}
+
+/* Each record waits behind its length, so that they can be given out one by one. */
+void copy_before_change(fc_keyspace *k, const entry *e)
+{
+    fc_grow *changed = &k->copy.changed;
+    size_t begin = changed->len;
+    if (k->copy.walked || !is_due(k, e))
+        return;
+    if (k->copy.checksum.counted) {
+        checksum_before_change(k, e);
+        return;
+    }
+    if (!fc_grow_add(changed, "\0\0\0\0\0\0\0", 8) || !write_entry(k, e, changed))
+        fc_out_of_memory(0);
+    fc_put64(changed->p + begin, changed->len - begin - 8);
+}
+
+static bool give_changed(fc_keyspace *k, fc_grow *out)
+{
+    fc_grow *changed = &k->copy.changed;
+    size_t n = fc_get64(changed->p + k->copy.given);
+    if (!fc_grow_add(out, changed->p + k->copy.given + 8, n))
+        return false;
+    k->copy.given += 8 + n;
+    if (k->copy.given == changed->len) {
+        fc_grow_reset(changed, 1u << 16);
+        k->copy.given = 0;
+    }
+    return true;
+}
+
+/* --- the calls ---------------------------------------------------------------------------------------------------- */
+
+int fc_keyspace_copy_begin(fc_keyspace *k)
+{
+    if (k->copy.on || k->trial.on)
+        return -1;
+    memset(&k->copy, 0, sizeof k->copy);
+    k->copy.on = true;
+    k->copy.from = &k->t;
+    k->copy.since = k->index;
+    fc_grow_init(&k->copy.changed, SIZE_MAX);
+    char head[8 + NUMBERS_MAX], *p = head + 8;
+    *p++ = COPY_BEGINNING;
+    *p++ = COPY_FORMAT;
+    p = fc_put_varint(p, k->now_ms);
+    p = fc_put_varint(p, k->index);
+    fc_put64(head, (uint64_t)(p - head - 8));
+    if (!fc_grow_add(&k->copy.changed, head, (size_t)(p - head)))
+        fc_out_of_memory(0);
+    return 0;
+}
+
+static bool has_more(const fc_keyspace *k)
+{
+    return k->copy.changed.len > 0 || k->copy.picture_n > 0 || !k->copy.walked;
+}
+
+int fc_keyspace_copy_next(fc_keyspace *k, size_t bytes, fc_grow *out)
+{
+    size_t end = out->len + bytes;
+    bool good = true;
+    while (good && has_more(k) && out->len < end) {
+        if (k->copy.changed.len > 0)
+            good = give_changed(k, out);
+        else if (k->copy.picture_n > 0)
+            good = write_part(k, end - out->len, out);
+        else
+            good = walk_on(k, out);
+    }
+    return good ? has_more(k) : -1;
+}
+
+void fc_keyspace_copy_end(fc_keyspace *k)
+{
+    while (k->copy.picture_n > 0)
+        end_first_picture(k);
+    if (k->copy.checksum.counted)
+        checksum_end(k);
+    free(k->copy.pictures);
+    fc_grow_reset(&k->copy.changed, 0);
+    k->copy.pictures = NULL;
+    k->copy.on = false;
+}
