@@ -30,10 +30,9 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
     names = {re.sub(r"^[^/]+\.data/(pure|plat)lib/", "", name) for name in zipfile.ZipFile(wheel).namelist()}
     assert {
         "fastcore/py.typed",
-        "fastcore_services/gateway/control/ui/index.html",
+        "fastcore_services/common/ui/index.html",
         "fastcore_services/tasks/rpc/fastcore_tasks_v1.binpb",
         "fastcore_services/tasks/rpc/fastcore_tasks_v1.proto",
-        "fastcore_services/tasks/control/page/index.html",
         "fastcore_services/tasks/control/page/main.js",
         "fastcore_services/page/style.css",
         "fastcore_services/page/icon.svg",

@@ -19,6 +19,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from fastcore.limiter import Answer, Answers, Gcra, Quota, RateLimiter, RateLimits
+from fastcore.limiter.redis_time import LUA_FUNCTIONS
 
 __all__ = ["Key", "Policy", "RedisRateLimiter", "RedisRateLimits"]
 
@@ -42,37 +43,26 @@ GONE = (
 # KEYS[i]: states. ARGV: what to do (hit, peek, reset); now as seconds and ns ("" for Redis's own time); seconds that a
 # state outlives its time; seconds by which the clock may step back; then for each key the charge and the span, seconds
 # and ns each. Reply: 1 if all are admitted, then for each key what was owed before the request, seconds and ns.
-_SCRIPT = """
-local now_s, now_n = tonumber(ARGV[2]), tonumber(ARGV[3])
-if not now_s then
-  local now = redis.call('TIME')
-  now_s, now_n = tonumber(now[1]), tonumber(now[2]) * 1000
-end
-local function add(s, n, more_s, more_n)
-  s, n = s + more_s, n + more_n
-  if n >= 1000000000 then return s + 1, n - 1000000000 end
-  if n < 0 then return s - 1, n + 1000000000 end
-  return s, n
-end
-local function above(s, n, than_s, than_n)
-  return s > than_s or (s == than_s and n > than_n)
-end
+_SCRIPT = LUA_FUNCTIONS
+_SCRIPT += """
+local now_s, now_n = arg(2)
+if not now_s then now_s, now_n = server_time() end
 local reply, states = {1}, {}
 for i, key in ipairs(KEYS) do
   local at = 6 + 4 * (i - 1)
-  local charge_s, charge_n = tonumber(ARGV[at]), tonumber(ARGV[at + 1])
-  local span_s, span_n = tonumber(ARGV[at + 2]), tonumber(ARGV[at + 3])
+  local charge_s, charge_n = arg(at)
+  local span_s, span_n = arg(at + 2)
   local s, n = 0, 0
   local found = redis.call('GET', key)
   if found then
     local tat_s, tat_n = string.match(found, '^(%d+):(%d+)$')
-    s, n = add(tonumber(tat_s), tonumber(tat_n), -now_s, -now_n)
+    s, n = pair(tonumber(tat_s) - now_s, tonumber(tat_n) - now_n)
     if s < 0 then s, n = 0, 0 end
   end
   local stepped = above(s, n, span_s + tonumber(ARGV[5]), span_n)
   if stepped then s, n = span_s, span_n end
   local free = charge_s == 0 and charge_n == 0
-  local after_s, after_n = add(s, n, charge_s, charge_n)
+  local after_s, after_n = pair(s + charge_s, n + charge_n)
   if not free and above(after_s, after_n, span_s, span_n) then reply[1] = 0 end
   states[i] = {s, n, stepped, after_s, after_n, stepped or not free}
   reply[2 * i], reply[2 * i + 1] = s, n
@@ -83,7 +73,7 @@ for i, key in ipairs(KEYS) do
   if ARGV[1] == 'reset' then
     redis.call('DEL', key)
   elseif ARGV[1] == 'hit' and store then
-    local tat_s, tat_n = add(now_s, now_n, s, n)
+    local tat_s, tat_n = pair(now_s + s, now_n + n)
     redis.call('SET', key, string.format('%d:%d', tat_s, tat_n), 'EX', string.format('%d', s + 1 + tonumber(ARGV[4])))
   end
 end

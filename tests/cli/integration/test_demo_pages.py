@@ -50,9 +50,9 @@ def people(demo: DemoProcess, browsers: list[Browser]) -> Iterator[list[Browser]
             browser.type(name)
             browser.press("Enter")
         browser.wait_for(f"{name} (you)")
-        browser.complaints.clear()
+        browser.errors.clear()
     yield browsers
-    assert [browser.complaints for browser in browsers] == [[], []]
+    assert [browser.errors for browser in browsers] == [[], []]
 
 
 def test_pinned_modules_match_the_installed_packages(cdn: Cdn) -> None:
@@ -74,9 +74,7 @@ def messages(browser: Browser) -> list[str]:
 
 
 def set_offline(browser: Browser, offline: bool) -> None:
-    browser.ask("Network.enable")
-    limits = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
-    browser.ask("Network.emulateNetworkConditions", offline=offline, **limits)
+    browser.context.set_offline(offline)
 
 
 def test_chat_recovers_missed_messages_and_sends_queued_ones_after_reconnect(

@@ -199,7 +199,7 @@ def test_demos_work_in_a_browser_through_the_gateway(up: Up, tmp_path: Path) -> 
         browser.wait_for("live")
         browser.open(f"{up.front}/analytics")
         browser.wait_for("Top pages")
-        assert browser.complaints == []
+        assert browser.errors == []
     finally:
         browser.close()
 

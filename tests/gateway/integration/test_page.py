@@ -1,19 +1,17 @@
 """The status page in a real browser: what it says is what the gateway says."""
 
-import html
-import re
-import shutil
-import subprocess
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.support.browser import Browser
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream, answer_forever
-from tests.support.waiting import SECONDS
+from tests.support.waiting import eventually
 
 SETTINGS = """\
 upstreams:
@@ -32,35 +30,15 @@ routes:
 """
 
 
-class Page:
-    """What a browser shows after `seconds` of the page's own time."""
+@pytest.fixture
+def browser(tmp_path: Path) -> Iterator[Browser]:
+    with contextlib.closing(Browser(tmp_path / "browser")) as browser:
+        yield browser
+        assert browser.errors == []
 
-    def __init__(self, url: str, folder: Path, seconds: int = 6):
-        chromium = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
-        assert chromium, "chromium is not installed; tools/system-packages test says how to get it"
-        quiet = ("no-first-run", "disable-background-networking", "disable-component-update", "disable-sync")
-        made = subprocess.run(
-            [
-                *(chromium, "--headless", "--no-sandbox", "--disable-gpu", *(f"--{word}" for word in quiet)),
-                *(f"--user-data-dir={folder}", f"--virtual-time-budget={seconds * 1000}", "--dump-dom", url),
-            ],
-            capture_output=True,
-            text=True,
-            timeout=SECONDS * 3,
-            check=True,
-        )
-        self.source = made.stdout
 
-    def text(self, at: str) -> str:
-        found = re.search(rf'<(\w+)[^>]*\bid="{at}"[^>]*>(.*?)</\1>', self.source, re.DOTALL)
-        assert found, at
-        return html.unescape(re.sub(r"<[^>]+>", "", found[2]))
-
-    def rows(self, at: str) -> list[list[str]]:
-        found = re.search(rf'<tbody id="{at}">(.*?)</tbody>', self.source, re.DOTALL)
-        assert found, at
-        cells = (re.findall(r"<td[^>]*>(.*?)</td>", row, re.DOTALL) for row in re.findall(r"<tr>(.*?)</tr>", found[1]))
-        return [[html.unescape(re.sub(r"</?code>", "", cell)) for cell in row] for row in cells]
+def rows(browser: Browser, section: str) -> list[list[str]]:
+    return [row.locator("td").all_inner_texts() for row in browser.page.locator(f"#{section} tbody tr").all()]
 
 
 @pytest.fixture
@@ -72,20 +50,20 @@ def gateway(start_gateway: Callable[..., Gateway], make_upstream: Callable[..., 
     return made
 
 
-def test_what_it_shows(gateway: Gateway, tmp_path: Path) -> None:
-    page = Page(f"http://127.0.0.1:{gateway.control}/", tmp_path)
-    assert page.text("ready") == "ready"
-    assert page.text("total") == "3"
-    assert page.text("redis") == "Redis is unreachable"
-    upstreams = {row[0]: row for row in page.rows("upstreams")}
-    assert upstreams["good"][2].startswith("bears ")
+def test_overview_shows_upstreams_routes_and_limits(gateway: Gateway, browser: Browser) -> None:
+    browser.open(f"http://127.0.0.1:{gateway.control}/")
+    eventually(lambda: browser.page.inner_text("#refused") == "0", "a rate, which needs two samples")
+    assert browser.page.inner_text("#state") == "ready"
+    assert browser.page.inner_text("#total") == "3"
+    assert browser.page.inner_text("#redis") == "Redis is unreachable"
+    upstreams = {row[0]: row for row in rows(browser, "upstreams")}
+    assert upstreams["good"][2].startswith("concurrency limit ")
     assert upstreams["dead"][2].startswith("breaker ")
-    routes = {row[0]: row for row in page.rows("routes")}
+    routes = {row[0]: row for row in rows(browser, "routes")}
     assert routes["all"][2:4] == ["good", "limits, compression"]
     assert routes["shared"][2] == "good 95, dead 5"
     assert routes["old"][1:3] == ["GET = /old", "redirect"]
-    limits = {row[0]: row[1:4] for row in page.rows("limits")}
-    assert page.text("refused") == "0", "it has looked twice"
+    limits = {row[0]: row[1:4] for row in rows(browser, "limits")}
     assert limits == {
         "few": ["1 per 1m", "ip", "local"],
         "far": ["5 per 1m", "global", "Redis"],

@@ -127,7 +127,7 @@ def test_the_page_runs_only_its_own_script() -> None:
     assert answer.headers["content-type"] == "text/html; charset=utf-8"
     policy = answer.headers["content-security-policy"]
     assert "default-src 'none'" in policy
-    assert policy.count("'sha256-") == 2
+    assert "script-src 'self'; style-src 'self';" in policy and "require-trusted-types-for 'script'" in policy
     assert "unsafe" not in policy
     assert "http://" not in answer.text
     assert "https://" not in answer.text

@@ -32,9 +32,9 @@ def browser(cluster: KvCluster, tmp_path_factory: pytest.TempPathFactory) -> Ite
     made.open(f"http://127.0.0.1:{cluster.nodes[1].control}/")
     made.wait_for("Log entries per second")
     yield made
-    complaints = made.complaints
+    errors = made.errors
     made.close()
-    assert complaints == []
+    assert errors == []
 
 
 def go(browser: Browser, to: str) -> None:
@@ -105,7 +105,7 @@ def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
 def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: KvCluster) -> None:
     with cluster.nodes[1].client() as client:
         run_slow_script(client)
-    browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
+    browser.resize(360, 740)
     wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
     try:
         for page, text in {
@@ -118,7 +118,7 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: 
             browser.wait_for(text)
             assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
     finally:
-        browser.ask("Emulation.clearDeviceMetricsOverride")
+        browser.resize()
 
 
 @pytest.mark.full
@@ -144,12 +144,12 @@ def test_a_node_that_stands_alone(tmp_path: Path) -> None:
             browser.type("secret")
             browser.press("Enter")
             browser.wait_for("Disconnect…")
-            browser.complaints.clear()  # The 401 before the login.
+            browser.errors.clear()  # The 401 before the login.
             assert not browser.sees("Groups")
             go(browser, "overview")
             browser.wait_for("Fsync latency")
             browser.wait_for("1\nkeys")
-        assert browser.complaints == []
+        assert browser.errors == []
     finally:
         browser.close()
         alone.stop()

@@ -14,5 +14,5 @@ from fastcore_services.kv.cluster.node_record import Record
 def test_single_node_cluster_yields_only_to_a_larger_one(members_up: int) -> None:
     me = Node(1, "localhost", 7380, "localhost:6380")
     agent = Agent(Mock(), me, Record(1, me.directory_id, True, Cluster(1, 1, {1: me}, {}), "ours"), None)
-    agent.foreign.add(ForeignNode(2, "localhost:7381", "theirs", members_up), 0)
+    agent.foreign.add(ForeignNode(2, "localhost:7381", "theirs", members_up))
     assert bool(agent.explain_mismatch()) == (members_up > 1)

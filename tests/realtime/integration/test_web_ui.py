@@ -30,9 +30,9 @@ def browser(server: RealtimeProcess, tmp_path_factory: pytest.TempPathFactory) -
     instance.wait_for("Latency to the last subscriber")
     instance.run(f"sessionStorage.setItem('token', {server.token!r})")
     yield instance
-    complaints = instance.complaints
+    errors = instance.errors
     instance.close()
-    assert complaints == []
+    assert errors == []
 
 
 def navigate(browser: Browser, to: str) -> None:
@@ -100,7 +100,7 @@ def test_html_from_clients_is_escaped(browser: Browser, server: RealtimeProcess)
 
 @pytest.mark.full
 def test_pages_do_not_overflow_a_phone_screen(browser: Browser, server: RealtimeProcess) -> None:
-    browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
+    browser.resize(360, 740)
     try:
         with server.connect(token=token("d" * 200)) as client:
             client.subscribe("c" * 255)
@@ -114,4 +114,4 @@ def test_pages_do_not_overflow_a_phone_screen(browser: Browser, server: Realtime
                 wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
                 assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
     finally:
-        browser.ask("Emulation.clearDeviceMetricsOverride")
+        browser.resize()

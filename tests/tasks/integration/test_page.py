@@ -36,9 +36,9 @@ def browser(one_browser: Browser, broker: BrokerProcess) -> Iterator[Browser]:
         assert peer.ask("FLUSH") == "OK"
     one_browser.open(f"http://127.0.0.1:{broker.control}/")
     one_browser.wait_for("No queue yet")
-    one_browser.complaints.clear()
+    one_browser.errors.clear()
     yield one_browser
-    assert one_browser.complaints == []
+    assert one_browser.errors == []
 
 
 def go(browser: Browser, to: str) -> None:
@@ -191,7 +191,7 @@ def test_what_somebody_does_is_not_disturbed(browser: Browser, broker: BrokerPro
 @pytest.mark.full
 def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, broker: BrokerProcess) -> None:
     bury(broker, "d" * 200, args=["x" * 300])
-    browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
+    browser.resize(360, 740)
     try:
         for page, text in {
             "queues": "default", "queue/default": "Backlog", "jobs/dead": "no such colour", f"job/{'d' * 200}": "in mix",
@@ -202,7 +202,7 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, broker: B
             wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
             assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
     finally:
-        browser.ask("Emulation.clearDeviceMetricsOverride")
+        browser.resize()
 
 
 @pytest.mark.full
@@ -222,4 +222,4 @@ def test_it_asks_for_the_token(one_browser: Browser, tmp_path: Path) -> None:
     finally:
         broker.kill()
         one_browser.open("about:blank")
-        one_browser.complaints.clear()
+        one_browser.errors.clear()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fastcore_services.tasks.control import history
+from fastcore_services.common.control import time_series
 from tests.support.tasks.control_plane import ControlPlane
 
 
@@ -69,7 +69,7 @@ def test_queues_that_come_and_go(plane: ControlPlane) -> None:
 
 
 def test_many_queues_are_remembered_together(plane: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history, "QUEUES_MAX", 2)
+    monkeypatch.setattr(time_series, "LABELS_MAX", 2)
     for number in range(5):
         plane.push(f"j{number}", queue=f"q{number}")
     later(plane, 1)

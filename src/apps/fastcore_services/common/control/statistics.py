@@ -1,16 +1,13 @@
 """The /statistics endpoint, which serves the time series for the charts of the web UIs."""
 
 from collections.abc import Callable
-from datetime import UTC, datetime
-from typing import Any
 
 import falcon
 import msgspec
 
 from fastcore_services.common.control.history import Columns, History
 from fastcore_services.common.control.openapi import Endpoint
-
-SPANS = "5m (1-second steps), 1h (10-second steps) or 24h (5-minute steps)"
+from fastcore_services.common.control.time_series import SPANS, requested_span
 
 
 def statistics(columns: Columns, summary: str, history: Callable[[], History | None]) -> Endpoint:
@@ -23,20 +20,6 @@ def statistics(columns: Columns, summary: str, history: Callable[[], History | N
         for name in req.params:
             if name != "span":
                 raise falcon.HTTPBadRequest(description=f"unknown query parameter {name!r}; only span is supported")
-        recorded = history()
-        if recorded is None:
-            raise falcon.HTTPServiceUnavailable(description="the service does not run in this process")
-        span = recorded.spans.get(req.get_param("span", default="5m"))
-        if span is None:
-            raise falcon.HTTPBadRequest(description=f"span must be {SPANS}")
-        series: dict[str, Any] = {
-            name: [None if row[index] != row[index] else round(row[index], 6) for row in span.rows]
-            for index, name in enumerate(columns.names)
-        }
-        resp.media = {"at": [_format_time(at) for at in span.times], **series}
+        resp.media = requested_span(req, history()).to_columns(columns.names, digits=6)
 
     return Endpoint("/statistics", summary, respond, schema=lines, query={"span": SPANS})
-
-
-def _format_time(at: float) -> str:
-    return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")

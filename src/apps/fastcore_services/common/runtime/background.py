@@ -5,12 +5,14 @@ failure may have lost work that clients are waiting for. A loop that returns, or
 """
 
 import logging
+import math
 import os
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import gevent
+from cachetools import TLRUCache
 
 from fastcore import logstream
 from fastcore_services.common.runtime.exits import FAILED
@@ -25,8 +27,8 @@ STABLE_SECONDS = 10.0  # A restarted loop that has run for this long has recover
 CRASH_LOOP_FAILURES = 3
 _INTENDED = (gevent.GreenletExit, SystemExit, KeyboardInterrupt)
 
-_crash_loops: dict[str, float] = {}
-"""The time of the last failure of each loop that keeps failing, by name."""
+_crash_loops: TLRUCache[str, None] = TLRUCache(math.inf, lambda name, _, now: now + RESTART_DELAY + STABLE_SECONDS)
+"""The names of the loops that keep failing. A name expires once its loop is stable again."""
 
 
 def spawn(loop: Callable[..., object], *args: Any) -> "gevent.Greenlet[..., None]":
@@ -54,7 +56,7 @@ def run_restarting(loop: Callable[..., object], *args: Any) -> None:
             return
         consecutive = consecutive + 1 if time.monotonic() - started < STABLE_SECONDS else 1
         if consecutive >= CRASH_LOOP_FAILURES:
-            _crash_loops[loop.__qualname__] = time.monotonic()
+            _crash_loops[loop.__qualname__] = None
         gevent.sleep(RESTART_DELAY)
 
 
@@ -88,5 +90,4 @@ def _exit_after_failure(name: str, error: BaseException) -> NoReturn:
 
 def failures() -> list[str]:
     """Return a reason for a failed readiness check for each loop of this process that keeps failing."""
-    since = time.monotonic() - RESTART_DELAY - STABLE_SECONDS
-    return [f"background task {name} keeps failing; see the log" for name, at in _crash_loops.items() if at > since]
+    return [f"background task {name} keeps failing; see the log" for name in _crash_loops]

@@ -1,7 +1,7 @@
 """Serves the static files of the web UIs, which need no build step.
 
-A UI consists of its package's `page` directory, which has an `index.html`, and the shared styles and components in
-`static`. The files contain no secrets and need no token; the API requests that they make do. The
+A UI consists of the shared `index.html`, the shared styles and components in `static`, and the scripts in its package's
+`page` directory. The files contain no secrets and need no token; the API requests that they make do. The
 Content-Security-Policy allows resources only from the same origin.
 """
 
@@ -23,7 +23,6 @@ POLICY = {
     "frame-ancestors": "'none'",
     "require-trusted-types-for": "'script'",
 }
-INDEX = "index.html"
 TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 
 
@@ -46,19 +45,19 @@ def policy(**overrides: str) -> str:
     return "; ".join(f"{name} {value}" for name, value in rules.items())
 
 
-def endpoints(package: str) -> list[Endpoint]:
-    """Return the endpoints that serve the web UI of `package`: the index at `/`, and other files under `/page/`."""
+def endpoints(service: str) -> list[Endpoint]:
+    """Return the endpoints that serve the web UI of `service`: the index at `/`, and other files under `/page/`."""
+    index = (resources.files(__package__) / "index.html").read_text().replace("$service", service)
     return [
-        _endpoint("/", "Get the web UI, which prompts for the token.", file)
-        if name == INDEX
-        else _endpoint(f"/page/{name}", "Get a static file of the web UI.", file)
-        for name, file in sorted(static_files(package).items())
+        _endpoint("/", "Get the web UI, which prompts for the token.", index.encode(), TYPES["html"]),
+        *(
+            _endpoint(f"/page/{name}", "Get a static file of the web UI.", file.read_bytes(), TYPES[extension(name)])
+            for name, file in sorted(static_files(f"fastcore_services.{service}.control").items())
+        ),
     ]
 
 
-def _endpoint(path: str, summary: str, file: Traversable) -> Endpoint:
-    text, media_type = file.read_bytes(), TYPES[extension(file.name)]
-
+def _endpoint(path: str, summary: str, text: bytes, media_type: str) -> Endpoint:
     def respond(req: falcon.Request, resp: falcon.Response) -> None:
         resp.content_type, resp.data = f"{media_type}; charset=utf-8", text
         resp.set_header("Content-Security-Policy", policy())

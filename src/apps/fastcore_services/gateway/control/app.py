@@ -4,11 +4,7 @@ The handlers get plain data from a `Service`. Any worker may handle a request, s
 over all workers.
 """
 
-import base64
-import hashlib
-import re
 from collections.abc import Mapping
-from importlib import resources
 from typing import Any, Protocol
 
 import falcon
@@ -16,6 +12,7 @@ import falcon
 from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail, details
 from fastcore_services.common.control.openapi import Endpoint
+from fastcore_services.common.ui import pages
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.control.auth import AuthViews, Revoker
 from fastcore_services.gateway.control.cache import CacheService, CacheViews
@@ -113,7 +110,6 @@ class _Control:
     def __init__(self, service: Service, configuration: Configuration):
         self._service = service
         self._configuration = configuration
-        self._page, self._page_policy = _page()
         self.endpoints = (
             Endpoint("/routes", "List the routes.", self.routes, schema={"type": "array"}),
             Endpoint("/upstreams", "List upstreams and target health.", self.upstreams, schema={"type": "array"}),
@@ -142,14 +138,7 @@ class _Control:
                 method="POST",
                 body=DRAIN_SCHEMA,
             ),
-            Endpoint(
-                "/",
-                "Show the status page, which prompts for the token.",
-                self.page,
-                "text/html",
-                {"type": "string"},
-                needs_token=False,
-            ),
+            *pages.endpoints("gateway"),
         )
 
     def routes(self, req: falcon.Request, resp: falcon.Response) -> None:
@@ -188,27 +177,3 @@ class _Control:
         details(req).update(on=body.get("on", True))
         self._configuration.drain(body.get("on", True))
         resp.media = {"draining": self._configuration.draining}
-
-    def page(self, req: falcon.Request, resp: falcon.Response) -> None:
-        resp.content_type = "text/html; charset=utf-8"
-        resp.set_header("Content-Security-Policy", self._page_policy)
-        resp.data = self._page
-
-
-def _page() -> tuple[bytes, str]:
-    """Return the status page and a Content-Security-Policy that allows only its inline script and style."""
-    text = resources.files("fastcore_services.gateway.control").joinpath("ui/index.html").read_text()
-    policy = [
-        "default-src 'none'",
-        "connect-src 'self'",
-        "base-uri 'none'",
-        "form-action 'none'",
-        "frame-ancestors 'none'",
-    ]
-    for kind in ("script", "style"):
-        hashes = [
-            base64.b64encode(hashlib.sha256(body.encode()).digest()).decode()
-            for body in re.findall(rf"<{kind}>(.*?)</{kind}>", text, re.DOTALL)
-        ]
-        policy.append(f"{kind}-src " + " ".join(f"'sha256-{value}'" for value in hashes))
-    return text.encode(), "; ".join(policy)

@@ -14,25 +14,19 @@ from typing import Any
 
 from redis.exceptions import NoScriptError
 
+from fastcore.limiter.redis_time import LUA_FUNCTIONS
+
 # ARGV: the units requested, the cost of a request, and then four (seconds, ns) pairs: the interval per unit, the burst
 # duration, the reported usage and the maximum reply delay.
 # Reply: the units granted, and then two pairs: the current usage and the time until one request would be admitted.
-GRANT = """
-local function arg(i) return tonumber(ARGV[i]), tonumber(ARGV[i + 1]) end
-local function pair(s, n)
-  local over = math.floor(n / 1000000000)
-  return s + over, n - over * 1000000000
-end
-local function above(s, n, than_s, than_n)
-  return s > than_s or (s == than_s and n > than_n)
-end
+GRANT = LUA_FUNCTIONS
+GRANT += """
 local want, cost = tonumber(ARGV[1]), tonumber(ARGV[2])
 local unit_s, unit_n = arg(3)
 local span_s, span_n = arg(5)
 local reported_s, reported_n = arg(7)
 local delay_s, delay_n = arg(9)
-local now = redis.call('TIME')
-local now_s, now_n = tonumber(now[1]), tonumber(now[2]) * 1000
+local now_s, now_n = server_time()
 local s, n, mark = 0, 0, ''
 local found = redis.call('GET', KEYS[1])
 if found then

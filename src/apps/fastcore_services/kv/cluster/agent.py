@@ -80,7 +80,7 @@ class Agent:
         wall_clock: Callable[[], float] = time.time,
     ):
         self.me = replace(me, id=record.node, directory_id=record.directory_id, alias=record.alias)
-        self.record, self.status_table, self.foreign = record, StatusTable(), ForeignNodes()
+        self.record, self.status_table, self.foreign = record, StatusTable(), ForeignNodes(lambda: self._now)
         self.unsaved: Record | None = None
         self.rejection = ""
         """Why the cluster rejected this node's last Join command, or "" if it did not."""
@@ -150,9 +150,7 @@ class Agent:
 
         Clusters that this node has left with `--force-new-cluster` are ignored.
         """
-        foreign = [
-            node for node in self.foreign.list_recent(self._now) if node.cluster_id not in self.record.supersedes
-        ]
+        foreign = [node for node in self.foreign.list_recent() if node.cluster_id not in self.record.supersedes]
         if self.cluster is None or not foreign or self.status_table.statuses(self._now).keys() - {self.me.id}:
             return ""
         largest = max(foreign, key=lambda node: node.members_up)

@@ -1,5 +1,8 @@
 """Nodes that have the peer secret but belong to another cluster. They are refused, and tracked only for reporting."""
 
+from collections.abc import Callable
+
+from cachetools import TTLCache
 from msgspec import Struct
 
 RETENTION_SECONDS = 15.0
@@ -19,18 +22,17 @@ class ForeignNode(Struct, frozen=True):
 class ForeignNodes:
     """A bounded set of the foreign nodes that were seen recently."""
 
-    def __init__(self) -> None:
-        self._seen: dict[str, tuple[ForeignNode, float]] = {}
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._seen: TTLCache[str, ForeignNode] = TTLCache(FOREIGN_MAX, RETENTION_SECONDS, clock)
 
-    def add(self, node: ForeignNode, now: float) -> bool:
+    def add(self, node: ForeignNode) -> bool:
         """Record contact with `node`, and return whether it is new."""
-        self._seen = {address: seen for address, seen in self._seen.items() if now - seen[1] < RETENTION_SECONDS}
         is_new = node.address not in self._seen
         if is_new and len(self._seen) >= FOREIGN_MAX:
             return False
-        self._seen[node.address] = node, now
+        self._seen[node.address] = node
         return is_new
 
-    def list_recent(self, now: float) -> list[ForeignNode]:
+    def list_recent(self) -> list[ForeignNode]:
         """Return the nodes with recent contact."""
-        return [node for node, at in self._seen.values() if now - at < RETENTION_SECONDS]
+        return list(self._seen.values())

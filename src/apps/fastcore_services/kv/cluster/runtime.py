@@ -166,7 +166,7 @@ class ClusterRuntime:
             return
         if isinstance(message, Greeting):
             node = ForeignNode(message.sender, str(units.Address(*source)), datagram.cluster_id, message.members_up)
-            if agent.foreign.add(node, time.monotonic()):
+            if agent.foreign.add(node):
                 self._wake.set()
                 log.error(
                     "refusing node %d at %s: it belongs to cluster %s, and this node to cluster %s",

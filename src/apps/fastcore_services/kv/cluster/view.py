@@ -123,7 +123,7 @@ def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) ->
         ],
         groups,
         agent.record.cluster_id,
-        agent.foreign.list_recent(now),
+        agent.foreign.list_recent(),
         [policy.refusal for policy in reconcile_prefixes(cluster, agent.me) if policy.refusal],
     )
 

@@ -30,7 +30,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
             *(ClusterViews(service).endpoints if service.settings.is_clustered else []),
             *NodeViews(service).endpoints,
             statistics(CHARTED, STATISTICS, lambda: service.history),
-            *pages.endpoints("fastcore_services.kv.control"),
+            *pages.endpoints("kv"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(service.settings.password, service.settings.tls),

@@ -33,7 +33,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
             *ClientViews(workers).endpoints,
             *ChannelViews(workers).endpoints,
             statistics(CHART_COLUMNS, STATISTICS, lambda: service.history),
-            *pages.endpoints("fastcore_services.realtime.control"),
+            *pages.endpoints("realtime"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=_data_plane_auth(service.settings),

@@ -39,7 +39,7 @@ def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
         *ScheduleViews(access).endpoints,
         *BatchViews(access).endpoints,
         *StatisticsViews(service).endpoints,
-        *pages.endpoints("fastcore_services.tasks.control"),
+        *pages.endpoints("tasks"),
     ]
     app = create_control_app(
         "fastcore tasks: control plane",

@@ -1,17 +1,14 @@
 """HTTP endpoints that serve time series for the web UI's charts."""
 
-from typing import Any
-
 import falcon
 from msgspec import Struct
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.history import Columns, TimeSeries
+from fastcore_services.common.control.time_series import SPANS, format_time, requested_span
+from fastcore_services.tasks.control.history import Columns
 from fastcore_services.tasks.control.service_state import ServiceState
 from fastcore_services.tasks.control.store_access import check_parameters, require_found
-from fastcore_services.tasks.core.timestamps import format_time
 
-SPANS = "5m (1 s resolution), 1h (10 s resolution) or 24h (5 min resolution)"
 DEPTH_POINTS = 60  # Approximate number of points per queue in a depth chart.
 
 
@@ -67,16 +64,14 @@ class StatisticsViews:
 
     def statistics(self, req: falcon.Request, resp: falcon.Response) -> None:
         check_parameters(req, ("span", "queue"))
-        span, queue = self._span(req), req.get_param("queue")
-        rows = list(span.all if queue is None else require_found(span.queues.get(queue), "queue"))
-        columns: Any = {
-            name: [round(row[index], 3) for row in rows] for index, name in enumerate(Columns.__struct_fields__)
-        }
-        resp.media = Statistics(at=[format_time(at) for at in span.times][len(span.times) - len(rows) :], **columns)
+        span, queue = requested_span(req, self._service.history), req.get_param("queue")
+        if queue is not None:
+            require_found(span.labelled.get(queue), "queue")
+        resp.media = Statistics(**span.to_columns(Columns.__struct_fields__, digits=3, label=queue))
 
     def depths(self, req: falcon.Request, resp: falcon.Response) -> None:
         check_parameters(req, ("span",))
-        span = self._span(req)
+        span = requested_span(req, self._service.history)
         stride = max(1, (span.times.maxlen or 0) // DEPTH_POINTS)
         # Downsample by absolute time, so that the chart does not jitter between requests.
         indexes = [index for index, at in enumerate(span.times, -len(span.times)) if at // span.step % stride == 0]
@@ -85,15 +80,6 @@ class StatisticsViews:
             [format_time(span.times[index]) for index in indexes],
             {
                 name: [rows[index][ready_column] for index in indexes if -index <= len(rows)]
-                for name, rows in span.queues.items()
+                for name, rows in span.labelled.items()
             },
         )
-
-    def _span(self, req: falcon.Request) -> TimeSeries:
-        history = self._service.history
-        if history is None:
-            raise falcon.HTTPServiceUnavailable(description="the broker is not running in this process")
-        span = history.spans.get(req.get_param("span", default="5m"))
-        if span is None:
-            raise falcon.HTTPBadRequest(description=f"span must be {SPANS}")
-        return span

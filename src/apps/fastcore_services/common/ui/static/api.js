@@ -31,6 +31,7 @@ export function path(parts, query = {}) {
 }
 
 export const get = (...args) => request("GET", path(...args)).then((response) => response.json());
+export const getText = (parts) => request("GET", path(parts)).then((response) => response.text());
 export const post = (parts, body = {}) => request("POST", path(parts), body).then((response) => response.json());
 export const put = async (parts, body) => void (await request("PUT", path(parts), body));
 export const remove = async (parts) => void (await request("DELETE", path(parts)));

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 
 import gevent
+from cachetools import TTLCache
 from gevent import socket
 from gevent.pool import Pool
 
@@ -69,7 +70,7 @@ class Gossip:
         self.unsent = 0
         """The number of messages dropped because sending or the DNS lookup failed."""
         self._socket, self._secrets, self._changed = sock, secrets, changed
-        self._dns_cache: dict[str, tuple[str, float]] = {}
+        self._dns_cache: TTLCache[str, str] = TTLCache(2 * NODES_MAX, DNS_TTL)
         self._lookups = Pool(LOOKUPS_MAX)
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
@@ -119,8 +120,7 @@ class Gossip:
     def send(self, to: Address, message: Message | Greeting) -> None:
         """Send a message without waiting. It may be lost."""
         packet = sign_datagram(self._secrets[0], Datagram(self.cluster_id, message))
-        ip, expires_at = self._dns_cache.get(to[0], ("", 0.0))
-        if time.monotonic() < expires_at:
+        if ip := self._dns_cache.get(to[0]):
             self._send_packet(packet, (ip, to[1]))
         elif self._lookups.full():
             self.unsent += 1
@@ -134,10 +134,7 @@ class Gossip:
         except OSError:
             self.unsent += 1
             return
-        if len(self._dns_cache) >= 2 * NODES_MAX:
-            self._dns_cache.clear()
-        ip = str(found[0][4][0])
-        self._dns_cache[to[0]] = (ip, time.monotonic() + DNS_TTL)
+        self._dns_cache[to[0]] = ip = str(found[0][4][0])
         self._send_packet(packet, (ip, to[1]))
 
     def _send_packet(self, packet: bytes, to: Address) -> None:

@@ -1,0 +1,108 @@
+"""In-memory time series for the charts of the web UIs. They start empty whenever a worker starts."""
+
+import math
+import time
+from abc import ABC, abstractmethod
+from array import array
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, Generic, TypeVar
+
+import falcon
+import gevent
+
+from fastcore_services.common.runtime import background
+
+SPANS = "5m (1-second steps), 1h (10-second steps) or 24h (5-minute steps)"
+LABELS_MAX = 100  # Maximum number of labels with their own rows. Each uses about 100 KB.
+TIME_FRACTION_MAX = 0.02  # Maximum fraction of time spent sampling. Slow samples become less frequent.
+
+Sample = TypeVar("Sample")
+Rows = tuple[Sequence[float], Mapping[str, Sequence[float]]]
+"""The values of one interval: the total, and a row for each label. NaN marks a missing value."""
+
+
+class TimeSeries:
+    """The last `length` rows, at intervals of `step` seconds."""
+
+    def __init__(self, step: int, length: int):
+        self.step = step
+        self.times: deque[float] = deque(maxlen=length)
+        self.rows: deque[array[float]] = deque(maxlen=length)
+        self.labelled: dict[str, deque[array[float]]] = {}
+        """Rows by label. A new label has fewer rows, which align with the end of `times`."""
+
+    def append(self, at: float, total: Sequence[float], labelled: Mapping[str, Sequence[float]]) -> None:
+        """Add the rows for Unix time `at`, and forget the labels that have none."""
+        self.times.append(at)
+        self.rows.append(array("f", total))
+        for label in self.labelled.keys() - labelled.keys():
+            del self.labelled[label]
+        for label, row in labelled.items():
+            if label in self.labelled or len(self.labelled) < LABELS_MAX:
+                self.labelled.setdefault(label, deque(maxlen=self.times.maxlen)).append(array("f", row))
+
+    def to_columns(self, names: Sequence[str], digits: int, label: str | None = None) -> dict[str, Any]:
+        """Return parallel lists for JSON: the times as `at`, and each column rounded to `digits` decimal places."""
+        rows = self.rows if label is None else self.labelled[label]
+        columns = {
+            name: [None if math.isnan(row[index]) else round(row[index], digits) for row in rows]
+            for index, name in enumerate(names)
+        }
+        return {"at": [format_time(at) for at in self.times][len(self.times) - len(rows) :], **columns}
+
+
+class Recorder(ABC, Generic[Sample]):
+    """Takes a sample every second, and keeps the last 5 minutes, hour and day. `clock` returns Unix time."""
+
+    def __init__(self, clock: Callable[[], float]):
+        self._clock = clock
+        self.spans = {"5m": TimeSeries(1, 300), "1h": TimeSeries(10, 360), "24h": TimeSeries(300, 288)}
+        self._previous: dict[str, tuple[float, Sample]] = {}
+        self._greenlet: gevent.Greenlet[[], None] | None = None
+
+    @abstractmethod
+    def sample(self) -> None:
+        """Read the current values and pass them to `_record`."""
+
+    @abstractmethod
+    def _make_rows(self, previous: Sample, current: Sample, seconds: float) -> Rows:
+        """Return the rows for the interval between two samples."""
+
+    def start(self) -> None:
+        """Start sampling in a background greenlet."""
+        self._greenlet = background.spawn(self._sample_forever)
+
+    def stop(self) -> None:
+        """Stop sampling."""
+        if self._greenlet is not None:
+            self._greenlet.kill()
+
+    def _sample_forever(self) -> None:
+        while True:
+            started = time.monotonic()
+            self.sample()
+            gevent.sleep(max(1 - self._clock() % 1, (time.monotonic() - started) / TIME_FRACTION_MAX))
+
+    def _record(self, at: float, sample: Sample) -> None:
+        for name, span in self.spans.items():
+            since, previous = self._previous.setdefault(name, (at, sample))
+            if at // span.step != since // span.step:
+                self._previous[name] = at, sample
+                if at > since:  # Otherwise the clock was set back.
+                    span.append(at, *self._make_rows(previous, sample, at - since))
+
+
+def requested_span(req: falcon.Request, recorder: Recorder[Any] | None) -> TimeSeries:
+    """Return the series that the `span` parameter selects. Responds with 400 if it is invalid, or 503 if none exists."""
+    if recorder is None:
+        raise falcon.HTTPServiceUnavailable(description="the service is not running in this process")
+    if (span := recorder.spans.get(req.get_param("span", default="5m"))) is None:
+        raise falcon.HTTPBadRequest(description=f"span must be {SPANS}")
+    return span
+
+
+def format_time(at: float) -> str:
+    """Format a Unix time as RFC 3339 with milliseconds."""
+    return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
