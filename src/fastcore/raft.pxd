@@ -119,7 +119,7 @@ cdef extern from "fc/raft/raft.h" nogil:
     fc_raft_entry fc_raft_entry_at(const fc_raft *r, uint64_t index)
     void fc_raft_compact(fc_raft *r, uint64_t index)
     void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members)
-    bint fc_raft_needs_snapshot(const fc_raft *r, uint64_t index)
+    bint fc_raft_needs_snapshot(const fc_raft *r, uint64_t index, uint64_t term)
     int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members)
     void fc_raft_snapshot_done(fc_raft *r, uint64_t id, uint64_t index)
 

@@ -380,15 +380,15 @@ cdef class Member:
         fc_raft_snapshot_meta_at(self.r, index, &term, &m)
         return term, members_to(&m)
 
-    def needs_snapshot(self, uint64_t index):
-        """Return whether a received snapshot at `index` is newer than the commit index and should be installed."""
-        return fc_raft_needs_snapshot(self.r, index)
+    def needs_snapshot(self, uint64_t index, uint64_t term):
+        """Return whether to install a snapshot: it is newer than the commit index, and the log lacks its last entry."""
+        return fc_raft_needs_snapshot(self.r, index, term)
 
     def restore(self, uint64_t index, uint64_t term, members):
         """Reset the log to start after an installed snapshot with the given metadata.
 
         Raises:
-            ValueError: The snapshot is not newer than the commit index.
+            ValueError: `needs_snapshot` is false for this snapshot.
         """
         cdef fc_raft_members m
         members_from(members, &m)

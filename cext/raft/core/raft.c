@@ -174,9 +174,12 @@ void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, 
     *members = r->configs[at].members;
 }
 
-bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index)
+bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index, uint64_t term)
 {
-    return index > r->commit_index || FC_UNSAFE(FC_UNSAFE_RAFT_OLD_SNAPSHOT_INSTALLED);
+    /* Installing discards the log. After a matching entry, it may hold entries whose acknowledgement a leader has
+     * counted (Figure 13, step 6). */
+    return (index > r->commit_index && raft_log_term(&r->log, index) != term) ||
+           FC_UNSAFE(FC_UNSAFE_RAFT_OLD_SNAPSHOT_INSTALLED);
 }
 
 void raft_reset_to_snapshot(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members)
@@ -195,7 +198,7 @@ void raft_reset_to_snapshot(fc_raft *r, uint64_t index, uint64_t term, const fc_
 
 int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members)
 {
-    if (!fc_raft_needs_snapshot(r, index))
+    if (!fc_raft_needs_snapshot(r, index, term))
         return FC_RAFT_EUNKNOWN;
     raft_reset_to_snapshot(r, index, term, members);
     if (r->leader)

@@ -67,8 +67,9 @@ bool raft_handle_snapshot_offer(peer *p, fc_slice content)
     raft_group_schedule(g);
     fc_raft_status s = fc_raft_status_of(g->r);
     bool from_leader = s.term == fields[1] && s.leader == p->id;
-    if (!from_leader || !fc_raft_needs_snapshot(g->r, snapshot.index) || !g->ops->receive_begin) {
-        send_done(h, p->id, g->number, snapshot.index, from_leader && snapshot.index <= s.commit_index);
+    bool is_needed = fc_raft_needs_snapshot(g->r, snapshot.index, snapshot.term);
+    if (!from_leader || !is_needed || !g->ops->receive_begin) {
+        send_done(h, p->id, g->number, snapshot.index, from_leader && !is_needed);
         return true;
     }
     snapshot_in *t = &g->snapshot_in;

@@ -26,7 +26,7 @@ static void on_snapshot(simulation *w, event *e)
     uint64_t installed = 0;
     if (s.term == e->number && s.leader == e->from) {
         installed = e->snapshot.applied_state.index;
-        if (fc_raft_needs_snapshot(n->r, installed)) {
+        if (fc_raft_needs_snapshot(n->r, installed, e->snapshot.term)) {
             if (installed < n->applied_state.index && w->loses_power != LOSS_MAJORITY)
                 report_violation(w, "node %u moved its applied index back from %lu to %lu", e->node,
                                  (unsigned long)n->applied_state.index, (unsigned long)installed);

@@ -40,7 +40,7 @@ class Group:
     def send_snapshot(self, id: int, to: int) -> None:
         leader, member = self.members[id], self.members[to]
         index = leader.status().commit_index
-        if member.needs_snapshot(index):
+        if member.needs_snapshot(index, leader.snapshot_meta(index)[0]):
             member.restore(index, *leader.snapshot_meta(index))
         leader.snapshot_done(to, index)
 
@@ -203,3 +203,18 @@ def test_invalid_input_raises_descriptive_errors() -> None:
         Member(0, now=0)
     with pytest.raises(ValueError, match="the saved log has a gap"):
         Member(1, now=0, state=State(1, None, 1, 1, 1, THREE), entries=[Entry(5, 1, 0, b"")])
+
+
+def test_delayed_snapshot_does_not_erase_acknowledged_entries() -> None:
+    group = Group(THREE)
+    leader = group.leader()
+    follower = group.members[leader.status().id % 3 + 1]
+    first, last = leader.propose(b"first"), leader.propose(b"last")
+    leader.flush()
+    for to, message in leader.messages():
+        group.members[to].step(group.now, message)
+    assert follower.status().commit_index < first
+    with pytest.raises(ValueError, match="cannot restore"):
+        follower.restore(first, *leader.snapshot_meta(first))
+    assert follower.status().last_log_index == last
+    assert follower.needs_snapshot(first, leader.status().term + 1)

@@ -275,8 +275,9 @@ void fc_raft_compact(fc_raft *r, uint64_t index);
 /* Get the term and configuration to store with a snapshot taken at `index`.
  * REQUIRES: snapshot_index <= index <= last_log_index. */
 void fc_raft_snapshot_meta_at(const fc_raft *r, uint64_t index, uint64_t *term, fc_raft_members *members);
-/* Return whether a received snapshot at `index` is newer than the commit index, and so should be installed. */
-bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index);
+/* Return whether a received snapshot should be installed: it is newer than the commit index, and the log lacks its last
+ * entry. */
+bool fc_raft_needs_snapshot(const fc_raft *r, uint64_t index, uint64_t term);
 /* Reset the log to start after an installed snapshot. The caller must persist the snapshot and the next save
  * atomically. Returns 0, or FC_RAFT_EUNKNOWN if the snapshot is obsolete. */
 int fc_raft_restore(fc_raft *r, uint64_t index, uint64_t term, const fc_raft_members *members);
