@@ -230,10 +230,11 @@ static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
     const fc_command *c = kvs_command_find(args[0]);
-    int n = c && c->run ? kvs_command_keys(c, args, argc, at, KEYS_MAX) : 0;
+    bool is_valid = c && (c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity);
+    int n = is_valid && c->run ? kvs_command_keys(c, args, argc, at, KEYS_MAX) : 0;
     if (!c)
         PUT_ERROR(out, "ERR Invalid command specified");
-    else if (c->arity >= 0 ? argc != (uint32_t)c->arity : argc < (uint32_t)-c->arity)
+    else if (!is_valid)
         PUT_ERROR(out, "ERR Invalid number of arguments specified for command");
     else if (n < 0)
         PUT_ERROR(out, "ERR Invalid arguments specified for command");
