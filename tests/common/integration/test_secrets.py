@@ -181,7 +181,7 @@ def test_gateway_shows_no_secret_in_admin_responses_or_logs(gateway: Service) ->
     outputs.append(gateway.admin("GET", "/config?number=1")[1])
     status, refusal = gateway.admin("PUT", "/config", changed.replace("CANARY-15", "'CANARY{'"))
     assert status == 422
-    gateway.wait_log("spans:")
+    gateway.wait_log("Failed to export")
     assert_no_canary("".join([*outputs, refusal, *gateway.log]))
     shown = gateway.get("/config")
     assert shown["routes[0].request_headers.set.Authorization"]["value"] == MASK
