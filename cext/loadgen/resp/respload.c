@@ -4,8 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "connection.h"
 #include "fc/base/hash.h"
-#include "lane.h"
 
 #define REST_MS 10u
 #define MOVES_MAX 16u /* of one request: nodes that send each other their clients agree by then, or never */

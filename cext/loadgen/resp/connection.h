@@ -1,6 +1,6 @@
 /* lane.h - the connections of a load generator's clients; shared by respload.c and lane.c. */
-#ifndef FC_LOADGEN_RESP_LANE_H
-#define FC_LOADGEN_RESP_LANE_H
+#ifndef FC_LOADGEN_RESP_CONNECTION_H
+#define FC_LOADGEN_RESP_CONNECTION_H
 
 #include <netinet/in.h>
 #include <sys/socket.h>
