@@ -1,4 +1,4 @@
-# Every entry is explained by `make help`. What has been built once needs no network and no pip again.
+# `make help` describes every target. After the first build, no target needs pip or the network again.
 SHELL := /bin/bash
 PYTHON ?= python3
 VENV := .venv
@@ -20,8 +20,8 @@ C_FILES := $(shell find cext -name '*.[ch]' -not -path 'cext/test/*' -not -path 
 CYTHON_FILES := $(shell find src -name '*.pyx' -o -name '*.px[di]')
 STUBBED := $(shell find src/fastcore src/apps -name '*.pyi' | sed 's|^src/apps/||; s|^src/||; s|\.pyi$$||; s|/|.|g')
 
-# The sanitized build lives beside the normal one: leaks are off because CPython frees little at exit, and its own
-# allocator is replaced by malloc, or ASan would see one big block.
+# The sanitized build has its own directory. Leak detection is off because CPython frees little at exit. CPython uses
+# malloc here, because ASan cannot see individual objects inside its own allocator.
 ASAN := LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libstdc++.so)" PYTHONMALLOC=malloc \
 	ASAN_OPTIONS=detect_leaks=0 PYTHONPATH=build/asan/lib
 
@@ -32,16 +32,17 @@ PYTEST_PARALLEL = $(PY) -m pytest --dist loadfile --no-loadscope-reorder -n $(TE
 # The tests that exercise our code in the pytest process itself, where sanitizers and coverage can observe it.
 IN_PROCESS_TESTS = tests/*/unit tests/toolkit/integration/test_loadgen.py tests/tasks/integration/test_sdk_client.py \
 	tests/kv/integration/test_gossip.py tests/kv/integration/test_commands_of_cluster.py
+CLANG_FORMAT = find cext perf -name '*.[ch]' | xargs -P$(JOBS) -n100 $(VENV)/bin/clang-format
 CEXT = $(MAKE) --no-print-directory -C cext -j$(JOBS) --keep-going --output-sync
 
 # The steps of a tier each use all CPUs, so they must not overlap. Only `build` overlaps two steps, in a sub-make.
 ifndef OVERLAP
 .NOTPARALLEL:
 endif
-.PHONY: help build toolkit dev run test-fast test test-full lint check-c asan tsan refs fuzz bench annotate cover clean
+.PHONY: help build toolkit dev run test-fast test test-full lint format docs check-c asan tsan refs fuzz bench annotate cover clean
 .DEFAULT_GOAL := help
 
-help: ## list what make can do
+help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-10s %s\n", $$1, $$2 }'
 
 # pip installs the run-time packages while the extensions compile.
@@ -54,7 +55,7 @@ toolkit: $(VENV)/bin/fastcore ## like build, but only the toolkit modules that n
 dev: build $(VENV)/.installed-test ## build, then install the linters and the packages that the tests need
 
 # The services also start without the demos' npm packages, so a failed download is not an error.
-run: build ## build, then start everything on this machine and say what to try; Ctrl-C stops it
+run: build ## build, then start all services with the demos; Ctrl-C stops them
 	@$(PY) -m fastcore_services.demo.download || true
 	@exec $(VENV)/bin/fastcore up
 
@@ -70,15 +71,27 @@ test: lint ## test-fast plus integration tests, and all C tests and the fuzz cor
 	$(PYTEST_PARALLEL) -m 'not full'
 
 # Chaos tests depend on real timers, such as election timeouts, so nothing else runs beside them.
-test-full: test check-c ## test plus check-c, chaos, leaks, all browser tests, Celery, RQ and packaging (45 minutes)
+test-full: test check-c docs ## test plus check-c, docs, chaos, leaks, all browser tests, Celery, RQ and packaging (45 minutes)
 	$(PYTEST_PARALLEL) -m full --ignore-glob '*/chaos/*' --ignore tests/packaging
 	$(PY) -m pytest tests/packaging tests/*/chaos
 
-lint: dev ## ruff (lint and format), mypy --strict on src/, stubtest for every .pyi
+lint: dev ## verify formatting, import layers, types (mypy --strict) and the .pyi stubs
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check .
+	$(CLANG_FORMAT) --dry-run --Werror
+	$(VENV)/bin/lint-imports --no-cache
+	$(PY) tools/stub-docstrings --check
 	$(VENV)/bin/mypy
 	$(if $(STUBBED),MYPYPATH=src:src/apps $(PY) -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
+
+format: dev ## format Python and C, and update the stubs' docstrings and the settings reference
+	$(PY) tools/stub-docstrings
+	$(VENV)/bin/ruff format .
+	$(CLANG_FORMAT) -i
+	for page in docs/*/configuration.md; do $(PY) -m fastcore_services.cli.settings_reference $$page || exit; done
+
+docs: dev $(VENV)/.installed-docs ## build the documentation site in build/site
+	PATH=$(VENV)/bin:$$PATH mkdocs build --strict
 
 check-c: ## run all C tests with gcc and clang (-Werror), and verify that the simulations detect unsafe changes
 	@tools/system-packages build check
@@ -95,16 +108,16 @@ tsan: ## threaded C tests under the thread sanitizer
 	@tools/system-packages build
 	$(CEXT) check VARIANT=tsan
 
-refs: dev ## operations done many times leave nothing: references counted by python3-dbg (LEAKS="http shm" for some)
+refs: dev ## check for reference leaks under python3-dbg (LEAKS="http shm" selects modules)
 	@tools/system-packages refs
 	tools/refs $(LEAKS)
 
-fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new finds stay under build/fuzz
+fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new inputs are saved in build/fuzz
 	@tools/system-packages fuzz
 	$(CEXT) fuzzers
 	$(MAKE) -C cext fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
 
-bench: dev $(VENV)/.installed-bench ## measure against the peers; prints `what | ours | peer | ratio` (see perf/)
+bench: dev $(VENV)/.installed-bench ## run the benchmarks against the peers (BENCH="cache kv" selects some)
 	@tools/system-packages bench
 	$(PY) -m perf.run $(BENCH)
 
@@ -118,7 +131,7 @@ cover: dev ## line coverage: coverage.py for Python, gcov over the C tests for c
 	$(CEXT) check VARIANT=cover
 	$(MAKE) -C cext cover-report
 
-clean: ## remove what the build made; .venv stays, so building again needs no network
+clean: ## remove the build output, but keep .venv
 	rm -rf build dist *.egg-info
 	find src \( -name '*.so' -o -name '*.html' -path '*/fastcore/*' \) -delete
 	for pyx in $$(find src -name '*.pyx'); do rm -f $${pyx%.pyx}.c; done
@@ -153,6 +166,9 @@ $(VENV)/.installed-demo: $(VENV)/bin/fastcore
 $(VENV)/.installed-test: $(VENV)/.installed-core
 	$(call install-requirements,all test)
 	@$(PY) -m compileall -qq -j$(JOBS) $(VENV)/lib || true
+
+$(VENV)/.installed-docs: $(VENV)/.installed-test
+	$(call install-requirements,docs)
 
 $(VENV)/.installed-bench: $(VENV)/.installed-test
 	$(call install-requirements,bench)

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from fastcore._internal import respload
-from fastcore_services.cli.progress import readable_bytes
+from fastcore_services.common.runtime.progress import readable_bytes
 from perf.loadlib import ROOT, SOURCES, Service, cpu_seconds, fastcore_command, free_port, kill, running
 
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from fastcore.lsm import Store
-from fastcore_services.cli import progress as progress_module
 from fastcore_services.cli.dump_format import escaped, json_line, text_line, unescaped
 from fastcore_services.cli.main import main
-from fastcore_services.cli.progress import Progress, readable_bytes
+from fastcore_services.common.runtime import progress as progress_module
+from fastcore_services.common.runtime.progress import Progress, readable_bytes
 
 ACTIONS = ("verify", "stats", "dump", "repair", "checkpoint", "backup", "restore")
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 
 from fastcore import __version__
-from fastcore_services.cli.container_init import discard_signal, run_under_init
+from fastcore_services.common.runtime.container_init import discard_signal, run_under_init
 from fastcore_services.common.runtime.exits import CONFIG, EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
 
 EPILOG = f"""\

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from fastcore import directories
 from fastcore_services.cli.dump_format import json_line, text_line, unescaped
-from fastcore_services.cli.progress import Progress, readable_bytes
 from fastcore_services.common.runtime.exits import FAILED, OK, USAGE, CommandError
+from fastcore_services.common.runtime.progress import Progress, readable_bytes
 
 if TYPE_CHECKING:
     from fastcore.lsm import KeyspaceStats, Store, StoreStats

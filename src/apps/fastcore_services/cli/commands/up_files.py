@@ -2,6 +2,7 @@
 
 import fcntl
 import json
+import re
 import secrets
 from pathlib import Path
 from typing import BinaryIO
@@ -12,9 +13,9 @@ from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 
 ORIGINAL_SUFFIX = ".generated"  # The unmodified text of a generated file.
-# Changing this text, even its comment, makes `fastcore up` reject every modified gateway.yaml generated from it.
+COMMENT_LINE = re.compile(rb"^ *#.*\n", re.MULTILINE)
 TASK_ROUTES = """\
-  # Jobs are taken and shown here. What operators do with the queue is done at its own address.
+  # Only enqueueing and job status are exposed here. The queue's admin API has its own address.
   - {name: enqueue, exact: /tasks/jobs, methods: [POST], upstream: tasks, rewrite: {strip_prefix: /tasks}}
   - {name: job, template: "/tasks/jobs/{jid}", methods: [GET], upstream: tasks, rewrite: {strip_prefix: /tasks}}
 """
@@ -167,7 +168,7 @@ def _write_unless_modified(path: Path, text: bytes) -> None:
         durable.remove(original)  # After a crash between the two writes, the file must not appear modified.
         durable.write(path, text, 0o666)
         durable.write(original, text, 0o666)
-    elif original.read_bytes() != text:
+    elif COMMENT_LINE.sub(b"", original.read_bytes()) != COMMENT_LINE.sub(b"", text):
         raise CommandError(
             f"{path} has been modified, and it was generated for other addresses than this start would use. "
             "Move it away to get a new one, or review its upstreams and its /tasks routes, which must not be public, "

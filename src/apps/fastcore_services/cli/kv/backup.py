@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 from fastcore_services.cli.commands.common import command
 from fastcore_services.cli.kv.bench import PASSWORD_VARIABLE, read_password
-from fastcore_services.cli.progress import Progress, readable_bytes
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.progress import Progress, readable_bytes
 
 if TYPE_CHECKING:
     from fastcore_services.kv.backup.client import StoreClient

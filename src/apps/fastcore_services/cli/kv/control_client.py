@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 
 from fastcore_services.cli.commands.common import flags
-from fastcore_services.cli.control_client import connect, pinned_context
 from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.referenced_files import describe_error
 from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.config.tls import Tls
+from fastcore_services.common.control.client import connect, pinned_context
 from fastcore_services.common.control.guard import bearer_header
 from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.view import ClusterView

@@ -95,7 +95,7 @@ class Recorder(ABC, Generic[Sample]):
 
 
 def requested_span(req: falcon.Request, recorder: Recorder[Any] | None) -> TimeSeries:
-    """Return the series that the `span` parameter selects. Responds with 400 if it is invalid, or 503 if none exists."""
+    """Return the series selected by `span`. Responds with 400 if it is invalid, or 503 if none exists."""
     if recorder is None:
         raise falcon.HTTPServiceUnavailable(description="the service is not running in this process")
     if (span := recorder.spans.get(req.get_param("span", default="5m"))) is None:

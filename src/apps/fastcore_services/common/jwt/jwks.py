@@ -14,7 +14,7 @@ from fastcore_services.common.jwt.issuer_http import Fetch
 from fastcore_services.common.jwt.jwk import Key, KeySet
 from fastcore_services.common.runtime import background
 
-log = logging.getLogger("fastcore.gateway")
+log = logging.getLogger("fastcore.jwt")
 
 Parse = Callable[[bytes], tuple[list[Key], list[str]]]
 

@@ -19,8 +19,8 @@ from gunicorn.sock import close_sockets
 
 from fastcore import logformat
 from fastcore.worker.logger import use_formatter
-from fastcore_services.cli.container_init import remove_stale_pid_file
 from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.runtime.container_init import remove_stale_pid_file
 from fastcore_services.common.runtime.exits import UNAVAILABLE, CommandError
 from fastcore_services.common.runtime.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged

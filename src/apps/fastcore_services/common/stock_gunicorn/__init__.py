@@ -14,7 +14,7 @@ import importlib
 import signal
 import sys
 
-from fastcore_services.cli.container_init import run_under_init
+from fastcore_services.common.runtime.container_init import run_under_init
 
 
 def load_app(package: str) -> object:

@@ -18,7 +18,7 @@ from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore import logstream
-from fastcore_services.cli.container_init import remove_stale_pid_file
+from fastcore_services.common.runtime.container_init import remove_stale_pid_file
 from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
 from fastcore_services.common.stock_gunicorn.master import reload_master
 from fastcore_services.common.stock_gunicorn.worker import StockWorker

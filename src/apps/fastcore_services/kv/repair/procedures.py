@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from fastcore import durable
 from fastcore._internal.kvserver import Replay, create_log
-from fastcore_services.cli.progress import readable_bytes
+from fastcore_services.common.runtime.progress import readable_bytes
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.bootstrap import new_cluster_id
 from fastcore_services.kv.cluster.metadata.state import META, SLOTS, Cluster, EntryId, Group

@@ -8,9 +8,9 @@ from urllib.parse import parse_qs, quote, urlencode, urlsplit
 
 import msgspec
 
-from fastcore_services.cli.control_client import connect
 from fastcore_services.common.config.tls import ClientTls
 from fastcore_services.common.config.units import Address
+from fastcore_services.common.control.client import connect
 from fastcore_services.common.control.guard import bearer_header
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb
