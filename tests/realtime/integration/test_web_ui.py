@@ -54,7 +54,7 @@ def test_message_published_in_ui_is_displayed_and_delivered(browser: Browser, se
         browser.type('{"text": "hel')
         browser.click("Publish", "dialog")
         browser.wait_for("must be valid JSON")  # The dialog stays open and shows the error.
-        browser.type('lo"}')
+        browser.page.fill("dialog [name=data]", '{"text": "hello"}')
         browser.click("Publish", "dialog")
         browser.wait_for('{"text":"hello"}')
         assert next(ann.publications("lobby"))["data"] == {"text": "hello"}

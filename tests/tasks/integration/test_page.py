@@ -118,7 +118,7 @@ def test_a_job_is_pushed_and_found_by_keyboard(browser: Browser, broker: BrokerP
     browser.type('["red"')
     browser.click("Push", "dialog")
     browser.wait_for("malformed")  # said in the dialog, which stays
-    browser.type("]")
+    browser.page.fill("dialog textarea", '["red"]')
     browser.click("Push", "dialog")
     browser.wait_for("no live worker fetches from the queue")
     [job] = broker.get("/jobs?state=ready")
