@@ -12,56 +12,56 @@ import subprocess
 import sys
 from pathlib import Path
 
-from perf.loadlib import ROOT, SOURCES, machine_name
+from perf.support.loadlib import ROOT, SOURCES, machine_name
 
 #: name -> (file, what it measures, options for a quick look)
 BENCHES = {
-    "parser": ("bench_http", "HTTP/1.1 parser", ["--rounds", "1"]),
-    "router": ("bench_router", "Router", []),
-    "cache": ("bench_cache", "Caches in process", ["--quick"]),
-    "sharedcache": ("bench_sharedcache", "Cache in shared memory", ["--quick"]),
-    "limiter": ("bench_limiter", "Rate limiter", ["--quick"]),
-    "skiplist": ("bench_skiplist", "Skip list", ["--quick"]),
-    "jobindex": ("bench_jobindex", "Job index and timers", ["--quick"]),
-    "websocket": ("bench_websocket", "WebSocket frames", ["--quick"]),
-    "resp": ("bench_resp", "RESP", ["--quick"]),
-    "hashing": ("bench_hashing", "Hashing", ["--quick"]),
-    "wal": ("bench_wal", "Write-ahead log", ["--quick"]),
-    "lsm": ("bench_lsm", "LSM store", ["--quick"]),
-    "worker": ("load_worker", "WSGI worker", ["--seconds", "1", "--pairs", "1"]),
-    "gateway": ("load_gateway", "Gateway", ["--seconds", "1", "--pairs", "1", "--idle", "500"]),
-    "gunicorn": ("load_gunicorn", "Services under stock gunicorn", ["--seconds", "1", "--pairs", "1"]),
-    "http2": ("load_http2", "HTTP/2", ["--seconds", "1", "--pairs", "1"]),
-    "policies": ("load_policies", "Gateway policies", ["--seconds", "1", "--pairs", "1"]),
+    "parser": ("micro.bench_http", "HTTP/1.1 parser", ["--rounds", "1"]),
+    "router": ("micro.bench_router", "Router", []),
+    "cache": ("micro.bench_cache", "Caches in process", ["--quick"]),
+    "sharedcache": ("micro.bench_sharedcache", "Cache in shared memory", ["--quick"]),
+    "limiter": ("micro.bench_limiter", "Rate limiter", ["--quick"]),
+    "skiplist": ("micro.bench_skiplist", "Skip list", ["--quick"]),
+    "jobindex": ("micro.bench_jobindex", "Job index and timers", ["--quick"]),
+    "websocket": ("micro.bench_websocket", "WebSocket frames", ["--quick"]),
+    "resp": ("micro.bench_resp", "RESP", ["--quick"]),
+    "hashing": ("micro.bench_hashing", "Hashing", ["--quick"]),
+    "wal": ("micro.bench_wal", "Write-ahead log", ["--quick"]),
+    "lsm": ("micro.bench_lsm", "LSM store", ["--quick"]),
+    "worker": ("load.worker.wsgi", "WSGI worker", ["--seconds", "1", "--pairs", "1"]),
+    "gateway": ("load.gateway.http1", "Gateway", ["--seconds", "1", "--pairs", "1", "--idle", "500"]),
+    "gunicorn": ("load.worker.stock_gunicorn", "Services under stock gunicorn", ["--seconds", "1", "--pairs", "1"]),
+    "http2": ("load.gateway.http2", "HTTP/2", ["--seconds", "1", "--pairs", "1"]),
+    "policies": ("load.gateway.policies", "Gateway policies", ["--seconds", "1", "--pairs", "1"]),
     "reloads": (
-        "load_reloads",
+        "load.gateway.reloads",
         "Gateway, configuration reloads under load",
         ["--seconds", "2", "--pairs", "1", "--reloads", "2", "--routes", "100", "--sockets", "20"],
     ),
-    "overload": ("load_overload", "Gateway, overloaded upstream", ["--seconds", "1", "--pairs", "1"]),
-    "tasks": ("load_tasks", "Task queue, the broker", ["--seconds", "0.5", "--pairs", "1", "--jobs", "20000"]),
+    "overload": ("load.gateway.overload", "Gateway, overloaded upstream", ["--seconds", "1", "--pairs", "1"]),
+    "tasks": ("load.tasks.broker", "Task queue, the broker", ["--seconds", "0.5", "--pairs", "1", "--jobs", "20000"]),
     "tasks-python": (
-        "load_tasks_end_to_end",
+        "load.tasks.end_to_end",
         "Task queue, end to end",
         ["--seconds", "0.5", "--pairs", "1"],
     ),
     "realtime": (
-        "load_realtime",
+        "load.realtime.fanout",
         "Real-time server",
         ["--seconds", "1", "--pairs", "1", "--clients", "500", "--only", "fanout,bursts,stalled"],
     ),
-    "keyspace": ("bench_keyspace", "Commands on keys in memory", ["--quick"]),
-    "kv": ("load_kv", "Key-value server", ["--requests", "30000", "--pairs", "1"]),
-    "kv-cluster": ("load_kv_cluster", "Key-value store, three nodes", ["--seconds", "1", "--pairs", "1"]),
-    "store": ("load_store", "LSM store, long runs", ["--gigabytes", "0.02", "--log-gigabytes", "0.02", "--no-results"]),
-    "transfers": ("load_transfers", "Small requests beside large transfers", ["--seconds", "1", "--pairs", "1"]),
+    "keyspace": ("micro.bench_keyspace", "Commands on keys in memory", ["--quick"]),
+    "kv": ("load.kv.standalone", "Key-value server", ["--requests", "30000", "--pairs", "1"]),
+    "kv-cluster": ("load.kv.cluster", "Key-value store, three nodes", ["--seconds", "1", "--pairs", "1"]),
+    "store": ("load.store.endurance", "LSM store, long runs", ["--gigabytes", "0.02", "--log-gigabytes", "0.02", "--no-results"]),
+    "transfers": ("load.gateway.transfers", "Small requests beside large transfers", ["--seconds", "1", "--pairs", "1"]),
 }
 RESULTS_PAGE = ROOT / "docs/benchmarks.md"
 MARKS = ("<!-- results: written by `python -m perf.run --docs` -->", "<!-- end of results -->")
 
 
 def present() -> list[str]:
-    return [name for name, (file, _, _) in BENCHES.items() if (ROOT / f"perf/{file}.py").exists()]
+    return [name for name, (file, _, _) in BENCHES.items() if (ROOT / f"perf/{file.replace('.', '/')}.py").exists()]
 
 
 def columns(line: str) -> list[str] | None:

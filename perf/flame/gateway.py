@@ -8,8 +8,9 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from perf import loadlib, proxies
 from perf.flame import record
+from perf.load.gateway import proxies
+from perf.support import loadlib
 
 
 def main() -> None:

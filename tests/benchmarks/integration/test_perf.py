@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from perf import calltimes, cprogram, loadlib, run
+from perf import run
 from perf.flame import record, svg
+from perf.support import call_times, cprogram, loadlib
 
 WRK = """\
 Running 2s test @ http://127.0.0.1:8080/
@@ -161,7 +162,7 @@ def test_c_programs_are_compiled_and_read(tmp_path: Path, monkeypatch: pytest.Mo
 
 def test_times_of_calls() -> None:
     """In steps of 100 ns, and exactly from 10 ms on."""
-    times = calltimes.Times()
+    times = call_times.Times()
     for us in range(1, 1001):
         times.add(us * 1000)
     found = times.figures()
@@ -171,4 +172,4 @@ def test_times_of_calls() -> None:
     times.add(20_000_000)
     found = times.figures()
     assert (found["p99.9"], found["max"], found["slowest"]) == (20.0, 30.000123, [20.0, 30.000123])
-    assert calltimes.Times().figures()["max"] == 0.0
+    assert call_times.Times().figures()["max"] == 0.0

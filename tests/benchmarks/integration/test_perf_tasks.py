@@ -13,9 +13,10 @@ from typing import Any
 
 import pytest
 
-from perf import loadlib, tasks_client
-from perf.loadlib import Service
-from perf.tasks_client import Client
+from perf.load.tasks import load_client
+from perf.load.tasks.load_client import Client
+from perf.support import loadlib
+from perf.support.loadlib import Service
 
 
 class Broker(socketserver.ThreadingTCPServer):
@@ -102,7 +103,7 @@ def _bulk(told: object) -> bytes:
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
-    with tasks_client.client(tmp_path_factory.mktemp("disk"), {"ours": "faktory"}) as made:
+    with load_client.client(tmp_path_factory.mktemp("disk"), {"ours": "faktory"}) as made:
         yield made
 
 
@@ -170,10 +171,10 @@ def test_a_run_knows_its_costs(client: Client, broker: Broker) -> None:
 def test_pickups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "ran").write_bytes(bytes(16))
     monkeypatch.setenv("TASKS_RAN", str(tmp_path / "ran"))
-    from perf import tasks_noop, tasks_producer
+    from perf.load.tasks import noop, producer
 
-    assert all(0 <= ms < 10_000 for ms in tasks_producer.pickups(3, tasks_noop.ran))
-    assert tasks_noop.seen()[0] == 3
-    monkeypatch.setattr(tasks_producer, "LOST", 0.01)
+    assert all(0 <= ms < 10_000 for ms in producer.pickups(3, noop.ran))
+    assert noop.seen()[0] == 3
+    monkeypatch.setattr(producer, "LOST", 0.01)
     with pytest.raises(TimeoutError):
-        tasks_producer.pickups(1, lambda: None)
+        producer.pickups(1, lambda: None)

@@ -1,5 +1,5 @@
 """Adaptive concurrency: who is held back, who is not, and when a place is free again. How much an upstream can bear under
-load is measured by perf/load_overload.py."""
+load is measured by perf/load/gateway/overload.py."""
 
 import contextlib
 import threading

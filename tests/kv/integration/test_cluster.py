@@ -73,7 +73,7 @@ def test_a_leaders_death_is_not_in_the_history(cluster: KvCluster) -> None:
         every = [one for worker in workers for one in list(worker.history)]
         return [one.returned for one in every if one.kind == "set" and one.called > killed and one.is_known]
 
-    eventually(written_again, "written again")  # how soon, perf/load_kv_gaps.py tells: votes wait for the disk
+    eventually(written_again, "written again")  # how soon, perf/load/kv/failover.py tells: votes wait for the disk
     counts = [len(worker.history) for worker in workers]
     eventually(
         lambda: all(len(worker.history) > count + 100 for worker, count in zip(workers, counts, strict=True)), "more"

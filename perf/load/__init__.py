@@ -1,0 +1,1 @@
+"""Load tests that compare running servers with their peers."""

@@ -1,0 +1,560 @@
+/* realtime_load.c - WebSocket clients that hear what one publisher says; prints one line of JSON.
+ * perf/load/realtime/realtime_client.py runs it.
+ *
+ * usage: realtime_load PORT fastcore|plain fanout|paced|idle|storm [-c CLIENTS] [-k CHANNELS] [-b BURST]
+ *                      [-r MESSAGES_A_SECOND] [-s SECONDS] [-m MISSED] [-x STALLED]
+ *
+ *   fanout  -b messages at once; when all clients have them, the next; for -s seconds
+ *   paced   -r messages a second, to one channel after the other, for -s seconds
+ *   idle    nothing is said; pings are answered
+ *   storm   all clients are cut at once, miss -m messages of each channel, and come back at once
+ *
+ * Client number i listens to channel i % -k. The last -x clients never read. `plain`: a server that sends to all at /
+ * what somebody at /publish says; `fastcore`: Centrifugal's protocol, and the API of backends for who publishes. A
+ * message is 128 bytes of JSON with its number in the channel and the time it was sent, so that each client sees what
+ * is lost, doubled or late. */
+#include <arpa/inet.h>
+#include <errno.h>
+#include <inttypes.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/resource.h>
+#include <sys/socket.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "fc/base/hist.h"
+
+#define CHANNELS_MAX 10000
+#define AT_ONCE 512      /* that connect, but in a storm */
+#define AN_ADDRESS 20000 /* clients: the kernel has some 28,000 ports for each */
+#define IN_BYTES (1 << 20)
+#define MESSAGE_BYTES 128
+#define API_KEY "bench"
+#define PATIENCE_US 30000000 /* without any progress */
+#define LATENCY ((fc_hist_layout){.sub = 6, .min_log2 = 0, .max_log2 = 36})
+
+enum work { FANOUT, PACED, IDLE, STORM };
+enum state { AWAY, CONNECTING, ASKING, SUBSCRIBING, LIVE };
+
+typedef struct client {
+    int fd;
+    enum state state;
+    uint32_t next;     /* number of the message that must come */
+    uint64_t offset;   /* of the last one, as the server counts */
+    uint64_t retry_us; /* away until then */
+    char *held;        /* a frame that has not come whole */
+    uint32_t held_len;
+} client;
+
+typedef struct channel {
+    uint32_t next;
+    char epoch[16];
+} channel;
+
+static struct {
+    uint16_t port;
+    in_addr_t own_address; /* no other process's: ports are few */
+    bool plain, recovers;
+    enum work work;
+    unsigned clients, channels, burst, missed, stalled;
+    double rate, seconds;
+    int epoll;
+    client *all, publisher;
+    channel channel[CHANNELS_MAX];
+    unsigned connecting, live, next_client;
+    uint64_t published, received, lost, doubled, refused, cut, recovered, bytes;
+    uint64_t *latency;
+    char *in;
+} l;
+
+static uint64_t now_us(void)
+{
+    struct timespec t;
+    clock_gettime(CLOCK_MONOTONIC, &t);
+    return (uint64_t)t.tv_sec * 1000000 + (uint64_t)t.tv_nsec / 1000;
+}
+
+_Noreturn static void die(const char *why)
+{
+    fprintf(stderr, "realtime_load: %s%s%s\n", why, errno ? ": " : "", errno ? strerror(errno) : "");
+    exit(1);
+}
+
+/* --- saying ------------------------------------------------------------------------------------------------------- */
+
+/* A text frame of a client; its mask is 0, which leaves the text as it is. */
+static size_t frame(char *out, const char *text, size_t n)
+{
+    size_t head = n < 126 ? 6 : 8;
+    out[0] = (char)0x81;
+    out[1] = (char)(0x80 | (n < 126 ? n : 126));
+    if (head == 8) {
+        out[2] = (char)(n >> 8);
+        out[3] = (char)n;
+    }
+    memset(out + head - 4, 0, 4);
+    memcpy(out + head, text, n);
+    return head + n;
+}
+
+static void say(int fd, const char *p, size_t n)
+{
+    while (n) {
+        ssize_t sent = send(fd, p, n, MSG_NOSIGNAL);
+        if (sent < 0 && errno == EAGAIN)
+            continue; /* the publisher's: it reads as fast as the server */
+        if (sent < 0)
+            return; /* closed: that is told by reading */
+        p += sent;
+        n -= (size_t)sent;
+    }
+}
+
+static void tell(client *c, const char *format, ...)
+{
+    char text[512], out[600];
+    va_list more;
+    va_start(more, format);
+    int n = vsnprintf(text, sizeof text, format, more);
+    va_end(more);
+    say(c->fd, out, frame(out, text, (size_t)n));
+}
+
+/* One request to the API, which is not waited for. */
+static void post(const char *body, size_t n)
+{
+    char head[200];
+    int len = snprintf(head, sizeof head,
+                       "POST /api/batch HTTP/1.1\r\nHost: 127.0.0.1\r\nX-API-Key: " API_KEY
+                       "\r\nContent-Type: application/json\r\nContent-Length: %zu\r\n\r\n",
+                       n);
+    say(l.publisher.fd, head, (size_t)len);
+    say(l.publisher.fd, body, n);
+}
+
+static void publish(unsigned at, unsigned count)
+{
+    static char out[64 * (MESSAGE_BYTES + 100)];
+    size_t len = 0;
+    for (unsigned i = 0; i < count; i++) {
+        char message[MESSAGE_BYTES + 1];
+        int n = snprintf(message, sizeof message, "{\"n\":\"%010u\",\"t\":\"%020" PRIu64 "\",\"more\":\"",
+                         l.channel[at].next++, now_us());
+        memset(message + n, '.', MESSAGE_BYTES - (size_t)n);
+        memcpy(message + MESSAGE_BYTES - 2, "\"}", 3);
+        if (l.plain)
+            len += frame(out + len, message, MESSAGE_BYTES);
+        else
+            len += (size_t)sprintf(out + len, "%s{\"publish\":{\"channel\":\"bench%u\",\"data\":%s}}",
+                                   len ? "," : "{\"commands\":[", at, message);
+        if (i % 32 == 31 || i + 1 == count) {
+            if (l.plain)
+                say(l.publisher.fd, out, len);
+            else
+                post(out, len + (size_t)sprintf(out + len, "]}"));
+            len = 0;
+        }
+    }
+    l.published += count;
+}
+
+/* --- connecting --------------------------------------------------------------------------------------------------- */
+
+static void begin(client *c, unsigned number)
+{
+    struct sockaddr_in to = {
+        .sin_family = AF_INET, .sin_port = htons(l.port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(l.own_address + number / AN_ADDRESS)};
+    int one = 1;
+    c->fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
+    if (c->fd < 0)
+        die("socket");
+    setsockopt(c->fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
+    setsockopt(c->fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &one, sizeof one);
+    if (bind(c->fd, (struct sockaddr *)&from, sizeof from) < 0)
+        die("bind");
+    if (connect(c->fd, (struct sockaddr *)&to, sizeof to) < 0 && errno != EINPROGRESS)
+        die("connect");
+    struct epoll_event event = {.events = EPOLLOUT, .data.ptr = c};
+    epoll_ctl(l.epoll, EPOLL_CTL_ADD, c->fd, &event);
+    c->state = CONNECTING;
+    l.connecting++;
+}
+
+static void end(client *c)
+{
+    if (c->state == LIVE)
+        l.live--;
+    else
+        l.connecting--;
+    close(c->fd);
+    free(c->held);
+    c->held = NULL;
+    c->held_len = 0;
+    c->state = AWAY;
+    c->retry_us = now_us() + 200000 + (uint64_t)rand() % 1000000; /* as clients do, with jitter */
+}
+
+static void is_live(client *c)
+{
+    c->state = LIVE;
+    l.connecting--;
+    l.live++;
+    if (c >= l.all + l.clients - l.stalled && c < l.all + l.clients)
+        epoll_ctl(l.epoll, EPOLL_CTL_DEL, c->fd, NULL);
+}
+
+static void on_connected(client *c)
+{
+    char out[300];
+    struct epoll_event event = {.events = EPOLLIN, .data.ptr = c};
+    const char *path = !l.plain ? "/connection/websocket" : c == &l.publisher ? "/publish" : "/";
+    int n = snprintf(out, sizeof out,
+                     "GET %s HTTP/1.1\r\nHost: 127.0.0.1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+                     "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n",
+                     path);
+    epoll_ctl(l.epoll, EPOLL_CTL_MOD, c->fd, &event);
+    if (c == &l.publisher && !l.plain) {
+        is_live(c);
+        return;
+    }
+    say(c->fd, out, (size_t)n);
+    c->state = ASKING;
+}
+
+static void on_upgraded(client *c)
+{
+    if (l.plain) {
+        is_live(c);
+        return;
+    }
+    c->state = SUBSCRIBING;
+    unsigned at = (unsigned)(c - l.all) % l.channels;
+    char recovery[100] = "";
+    int n = l.work == STORM ? snprintf(recovery, sizeof recovery, ",\"recoverable\":true") : 0;
+    if (l.recovers)
+        snprintf(recovery + n, sizeof recovery - (size_t)n, ",\"recover\":true,\"epoch\":\"%s\",\"offset\":%" PRIu64,
+                 l.channel[at].epoch, c->offset);
+    tell(c, "{\"id\":1,\"connect\":{}}\n{\"id\":2,\"subscribe\":{\"channel\":\"bench%u\"%s}}", at, recovery);
+}
+
+/* --- hearing ------------------------------------------------------------------------------------------------------ */
+
+static const char *after(const char *p, size_t n, const char *mark)
+{
+    const char *at = memmem(p, n, mark, strlen(mark));
+    return at ? at + strlen(mark) : NULL;
+}
+
+static void on_subscribed(client *c, const char *p, size_t n)
+{
+    const char *epoch = after(p, n, "\"epoch\":\""), *offset = after(p, n, "},\"offset\":");
+    channel *of = &l.channel[(unsigned)(c - l.all) % l.channels];
+    if (!l.recovers) {
+        offset = after(p, n, "\"offset\":");
+        c->offset = offset ? strtoull(offset, NULL, 10) : 0;
+        if (epoch)
+            snprintf(of->epoch, sizeof of->epoch, "%.8s", epoch);
+    } else if (after(p, n, "\"recovered\":true")) {
+        l.recovered++;
+    }
+    is_live(c);
+}
+
+static void on_text(client *c, const char *p, size_t n, uint64_t now)
+{
+    if (n == 2) { /* {}: a ping */
+        tell(c, "{}");
+        return;
+    }
+    bool answers = c->state == SUBSCRIBING && after(p, n, "\"id\":2");
+    const char *end = p + n, *at = p;
+    while ((at = after(at, (size_t)(end - at), "{\"n\":\""))) {
+        uint32_t number = (uint32_t)strtoul(at, NULL, 10);
+        uint64_t sent = strtoull(at + 17, NULL, 10);
+        if (number < c->next) {
+            l.doubled++;
+            continue;
+        }
+        l.lost += number - c->next;
+        c->next = number + 1;
+        c->offset++;
+        l.received++;
+        fc_hist_record(LATENCY, l.latency, now - sent);
+    }
+    if (answers)
+        on_subscribed(c, p, n);
+}
+
+/* How much of it was whole frames. */
+static size_t on_frames(client *c, const char *p, size_t n, uint64_t now)
+{
+    size_t used = 0;
+    while (n - used >= 2) {
+        const unsigned char *f = (const unsigned char *)p + used;
+        uint64_t size = f[1], head = 2;
+        if (size >= 126)
+            head = size == 126 ? 4 : 10;
+        if (n - used < head)
+            break;
+        if (head > 2) {
+            size = 0;
+            for (unsigned i = 2; i < head; i++)
+                size = size << 8 | f[i];
+        }
+        if (n - used < head + size)
+            break;
+        unsigned opcode = f[0] & 15;
+        if (opcode == 1) {
+            on_text(c, (const char *)f + head, size, now);
+        } else if (opcode == 9) {
+            char pong[] = "\x8a\x80\0\0\0"; /* an empty one serves: the server looks for any */
+            say(c->fd, pong, 6);
+        } else if (opcode == 8) {
+            return n;
+        }
+        used += head + size;
+    }
+    return used;
+}
+
+static void on_readable(client *c, uint64_t now)
+{
+    if (c == &l.publisher && c->state == LIVE) { /* answers */
+        while (recv(c->fd, l.in, IN_BYTES, 0) > 0)
+            ;
+        return;
+    }
+    memcpy(l.in, c->held, c->held_len);
+    size_t n = c->held_len, used = 0;
+    ssize_t got = recv(c->fd, l.in + n, IN_BYTES - n, 0);
+    if (got <= 0) {
+        if (got < 0 && errno == EAGAIN)
+            return;
+        if (c->state == LIVE)
+            l.cut++;
+        end(c);
+        return;
+    }
+    n += (size_t)got;
+    l.bytes += (uint64_t)got;
+    if (c->state == ASKING) {
+        const char *head_end = after(l.in, n, "\r\n\r\n");
+        if (head_end) {
+            if (!after(l.in, 13, " 101")) {
+                l.refused++;
+                end(c);
+                return;
+            }
+            used = (size_t)(head_end - l.in);
+            on_upgraded(c);
+        }
+    }
+    if (c->state != ASKING)
+        used += on_frames(c, l.in + used, n - used, now);
+    free(c->held);
+    c->held = NULL;
+    c->held_len = (uint32_t)(n - used);
+    if (c->held_len) {
+        c->held = malloc(c->held_len);
+        memcpy(c->held, l.in + used, c->held_len);
+    }
+}
+
+static void turn(int timeout_ms)
+{
+    struct epoll_event events[512];
+    int n = epoll_wait(l.epoll, events, 512, timeout_ms);
+    uint64_t now = now_us();
+    for (int i = 0; i < n; i++) {
+        client *c = events[i].data.ptr;
+        if (c->state == CONNECTING)
+            on_connected(c);
+        else if (c->state != AWAY)
+            on_readable(c, now);
+    }
+}
+
+/* Until all are live. limit: how many may be connecting at a time. */
+static void gather(unsigned limit)
+{
+    uint64_t progress = now_us();
+    unsigned seen = l.live;
+    while (l.live < l.clients + 1) {
+        uint64_t now = now_us();
+        for (unsigned i = 0; i < l.clients && l.connecting < limit; i++) {
+            client *c = &l.all[l.next_client++ % l.clients];
+            if (c->state == AWAY && now >= c->retry_us)
+                begin(c, (unsigned)(c - l.all));
+        }
+        if (l.publisher.state == AWAY)
+            begin(&l.publisher, 0);
+        turn(10);
+        if (l.live != seen) {
+            seen = l.live;
+            progress = now;
+        }
+        errno = 0;
+        if (now > progress + PATIENCE_US)
+            die("clients do not get in");
+    }
+}
+
+/* Until so many have been received, or nothing more comes. */
+static void hear(uint64_t wanted)
+{
+    uint64_t seen = l.received, progress = now_us();
+    while (l.received + l.lost < wanted) {
+        turn(100);
+        uint64_t now = now_us();
+        if (l.received != seen) {
+            seen = l.received;
+            progress = now;
+        }
+        errno = 0;
+        if (now > progress + PATIENCE_US)
+            die("messages do not come");
+    }
+}
+
+/* --- work --------------------------------------------------------------------------------------------------------- */
+
+static void fanout(uint64_t until)
+{
+    unsigned at = 0;
+    while (now_us() < until) {
+        uint64_t wanted = l.received + l.lost;
+        for (unsigned i = at; i < l.clients - l.stalled; i += l.channels)
+            wanted += l.burst;
+        publish(at, l.burst);
+        hear(wanted);
+        at = (at + 1) % l.channels;
+    }
+}
+
+static void paced(uint64_t until)
+{
+    uint64_t start = now_us(), sent = 0, now;
+    while ((now = now_us()) < until) {
+        uint64_t due = (uint64_t)((double)(now - start) * l.rate / 1e6);
+        for (; sent < due; sent++)
+            publish((unsigned)(sent % l.channels), l.burst);
+        turn(1);
+    }
+    uint64_t wanted = 0;
+    for (unsigned i = 0; i < l.clients - l.stalled; i++)
+        wanted += l.channel[i % l.channels].next;
+    hear(wanted);
+}
+
+static void storm(void)
+{
+    for (unsigned i = 0; i < l.clients; i++) {
+        end(&l.all[i]);
+        l.all[i].retry_us = 0;
+    }
+    for (unsigned at = 0; at < l.channels; at++)
+        publish(at, l.missed);
+    l.recovers = true;
+    gather(UINT32_MAX);
+    hear((uint64_t)l.clients * l.missed);
+}
+
+static void options(int argc, char **argv)
+{
+    static const char *const works[] = {"fanout", "paced", "idle", "storm"};
+    if (argc < 4)
+        die("usage: see the head of realtime_load.c");
+    l.port = (uint16_t)atoi(argv[1]);
+    l.own_address = INADDR_LOOPBACK + 256 * (1 + (in_addr_t)getpid() % 60000);
+    l.plain = strcmp(argv[2], "plain") == 0;
+    while (strcmp(argv[3], works[l.work]) != 0)
+        if (++l.work > STORM)
+            die("no such work");
+    l.clients = 100, l.channels = 1, l.burst = 1, l.rate = 10, l.seconds = 3, l.missed = 50;
+    for (int option; (option = getopt(argc - 3, argv + 3, "c:k:b:r:s:m:x:")) != -1;) {
+        double value = atof(optarg);
+        switch (option) {
+        case 'c':
+            l.clients = (unsigned)value;
+            break;
+        case 'k':
+            l.channels = (unsigned)value;
+            break;
+        case 'b':
+            l.burst = (unsigned)value;
+            break;
+        case 'r':
+            l.rate = value;
+            break;
+        case 's':
+            l.seconds = value;
+            break;
+        case 'm':
+            l.missed = (unsigned)value;
+            break;
+        case 'x':
+            l.stalled = (unsigned)value;
+            break;
+        default:
+            die("no such option");
+        }
+    }
+    if (!l.channels || l.channels > CHANNELS_MAX || l.channels > l.clients || l.stalled >= l.clients)
+        die("-k and -x are at most -c");
+}
+
+static double cpu_seconds(void)
+{
+    struct rusage used;
+    getrusage(RUSAGE_SELF, &used);
+    return (double)(used.ru_utime.tv_sec + used.ru_stime.tv_sec) +
+           (double)(used.ru_utime.tv_usec + used.ru_stime.tv_usec) / 1e6;
+}
+
+static double ms(double quantile) { return (double)fc_hist_quantile(LATENCY, l.latency, quantile) / 1e3; }
+
+int main(int argc, char **argv)
+{
+    options(argc, argv);
+    l.epoll = epoll_create1(0);
+    l.all = calloc(l.clients, sizeof *l.all);
+    l.in = malloc(IN_BYTES);
+    l.latency = calloc(fc_hist_cells(LATENCY), sizeof *l.latency);
+    uint64_t start = now_us();
+    gather(AT_ONCE);
+    double connecting = (double)(now_us() - start) / 1e6;
+    /* Whoever measures the server reads its counters now, and says so by a line. */
+    printf("{\"connect_seconds\":%.3f}\n", connecting);
+    fflush(stdout);
+    if (!fgets(l.in, 16, stdin))
+        die("told to go");
+    double cpu = cpu_seconds();
+    start = now_us();
+    uint64_t until = start + (uint64_t)(l.seconds * 1e6);
+    if (l.work == FANOUT)
+        fanout(until);
+    else if (l.work == PACED)
+        paced(until);
+    else if (l.work == STORM)
+        storm();
+    else
+        while (now_us() < until)
+            turn(100);
+    double seconds = (double)(now_us() - start) / 1e6;
+    double p50 = ms(0.5), p99 = ms(0.99), max = ms(1);
+    printf("{\"seconds\":%.3f,\"published\":%" PRIu64 ",\"received\":%" PRIu64 ",\"lost\":%" PRIu64, seconds,
+           l.published, l.received, l.lost);
+    printf(",\"doubled\":%" PRIu64 ",\"refused\":%" PRIu64 ",\"cut\":%" PRIu64 ",\"recovered\":%" PRIu64, l.doubled,
+           l.refused, l.cut, l.recovered);
+    printf(",\"bytes\":%" PRIu64 ",\"generator_cpu\":%.3f,\"latency_ms\":{\"p50\":%.3f,\"p99\":%.3f,\"max\":%.3f}}\n",
+           l.bytes, cpu_seconds() - cpu, p50, p99, max);
+    fflush(stdout);
+    return fgets(l.in, 16, stdin) ? 0 : 1; /* the counters are read before we are gone */
+}

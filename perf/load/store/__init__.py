@@ -1,0 +1,1 @@
+"""Long-running tests of the LSM store."""

@@ -1,0 +1,1 @@
+"""Microbenchmarks of the toolkit's modules against other libraries."""

@@ -1,0 +1,1 @@
+"""Timing, process control and reporting for the benchmarks."""
