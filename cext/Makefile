@@ -31,7 +31,7 @@ FLAGS_gcc := -O2
 FLAGS_release := -O1 -g1
 FLAGS_clang := -O2
 FLAGS_asan := -O1 -g1 -fsanitize=address,undefined -fno-sanitize-recover=all
-# -Wno-tsan: it does not see fences, of which only the ring that processes share has any (shm/channels.c).
+# -Wno-tsan: it does not see fences, of which only the ring that processes share has any (shm/channels/channels.c).
 FLAGS_tsan := -O1 -fsanitize=thread -Wno-tsan
 FLAGS_cover := -O0 --coverage
 FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE

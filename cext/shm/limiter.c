@@ -1,8 +1,8 @@
 #include "fc/shm/limiter.h"
 
+#include "cas128.h"
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
-#include "pair.h"
 
 #define MAGIC 0x3172696d696c6366ull /* "fclimir1": stored last, so zeros mean not prepared */
 #define WAYS 8u

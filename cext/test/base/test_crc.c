@@ -5,7 +5,7 @@
 #include "fc/base/crc32c.h"
 #include "fc/base/md5.h"
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 static uint32_t bit_by_bit(const unsigned char *p, size_t n)
 {

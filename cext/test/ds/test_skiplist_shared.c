@@ -6,7 +6,7 @@
 
 #include "fc/ds/skiplist.h"
 #include "test/support/check.h"
-#include "test/support/step.h"
+#include "test/support/single_step.h"
 
 enum { SIZE = 4 << 20, KEYS = 600 };
 

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 typedef struct outcome {
     int answers, last_status;

@@ -1,7 +1,7 @@
 #include "fc/proto/chunked.h"
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 /* What a whole coding decodes to, when given in pieces of `step` bytes (each at the end of the address space). */
 typedef struct decoded {

@@ -1,7 +1,7 @@
 #include "fc/proto/deflate.h"
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 static fc_grow made, back;
 

@@ -2,7 +2,7 @@
 #include "fc/proto/http1.h"
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 #define FIELDS 16
 

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 /* Whether a text, put at the end of the address space, is one value and nothing else. */
 static bool is_value(const guard *g, const char *text)

@@ -1,7 +1,7 @@
 #include "fc/proto/mask.h"
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 /* RFC 6455 5.3, byte by byte. */
 static void model(char *dst, const char *src, size_t n, uint32_t key, size_t phase)

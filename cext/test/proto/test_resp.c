@@ -6,7 +6,7 @@
 #include <stdio.h>
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 /* --- replies: tokens as text, so that a case is one line ---------------------------------------------------------- */
 

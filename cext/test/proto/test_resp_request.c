@@ -4,7 +4,7 @@
 #include <stdio.h>
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 typedef struct seen {
     fc_resp_error error;

@@ -2,7 +2,7 @@
 #include "proto/scan.h"
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 static const fc_scan_level levels[] = {FC_SCAN_PLAIN, FC_SCAN_SSE42, FC_SCAN_AVX2, FC_SCAN_AVX512};
 

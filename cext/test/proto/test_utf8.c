@@ -1,7 +1,7 @@
 #include "fc/proto/utf8.h"
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 /* Table 3-7 of the Unicode Standard: how many bytes of a character at p are possible, and whether it is complete. */
 static size_t possible(const uint8_t *p, size_t n, bool *complete)

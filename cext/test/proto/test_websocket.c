@@ -1,7 +1,7 @@
 #include "fc/proto/websocket.h"
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 #include "ws_log.h"
 
 #define BYTES(literal) literal, sizeof(literal) - 1

@@ -1,7 +1,7 @@
 #include "fc/proto/ws_handshake.h"
 
 #include "test/support/check.h"
-#include "test/support/guard.h"
+#include "test/support/guard_page.h"
 
 #define ACCEPT "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
 #define NO_TAKEOVER "permessage-deflate; server_no_context_takeover; "

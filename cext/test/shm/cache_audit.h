@@ -5,7 +5,7 @@
 
 #include <stdlib.h>
 
-#include "shm/cache_internal.h"
+#include "shm/cache/internal.h"
 
 static inline uint32_t cache_chain(const fc_cache *c, const cache_shard *s, uint32_t b, uint32_t n, char *seen)
 {

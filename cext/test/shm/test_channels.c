@@ -7,8 +7,8 @@
 #include "fc/base/clock.h"
 #include "fc/proto/websocket.h"
 #include "fc/shm/channels.h"
-#include "shm/channels_internal.h"
-#include "test/support/step.h"
+#include "shm/channels/internal.h"
+#include "test/support/single_step.h"
 
 #define NOW 1000u
 #define HISTORY 3u

@@ -5,7 +5,7 @@
 #include <sys/mman.h>
 
 #include "test/support/check.h"
-#include "test/support/step.h"
+#include "test/support/single_step.h"
 
 enum { PLACES = 8 };
 

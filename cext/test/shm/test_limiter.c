@@ -8,7 +8,7 @@
 
 #include "fc/shm/region.h"
 #include "test/support/check.h"
-#include "test/support/step.h"
+#include "test/support/single_step.h"
 
 #define S 1000000000ull
 #define NOW (1000 * S)

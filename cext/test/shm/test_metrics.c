@@ -7,7 +7,7 @@
 
 #include "fc/shm/region.h"
 #include "test/support/check.h"
-#include "test/support/step.h"
+#include "test/support/single_step.h"
 
 #define S(text) ((fc_slice){text, sizeof(text) - 1})
 

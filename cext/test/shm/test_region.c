@@ -8,7 +8,7 @@
 
 #include "fc/shm/pidlock.h"
 #include "test/support/check.h"
-#include "test/support/step.h"
+#include "test/support/single_step.h"
 
 #define SIZE 16384
 

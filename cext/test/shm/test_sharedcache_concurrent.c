@@ -3,7 +3,7 @@
 
 #include "cache_test.h"
 #include "fc/base/clock.h"
-#include "test/support/step.h"
+#include "test/support/single_step.h"
 
 /* The thread sanitizer follows threads, not children that are stepped through or killed. */
 #ifdef __SANITIZE_THREAD__

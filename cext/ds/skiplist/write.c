@@ -1,4 +1,4 @@
-#include "skiplist_layout.h"
+#include "layout.h"
 
 /* From the root down to a leaf: the block of each level and the rank of the child taken (leaf: of the key). */
 typedef struct path {

@@ -1,7 +1,7 @@
 /* Insertion in pieces: blocks are reserved under the lock, belong to a record, and are filled without it. */
 #include <unistd.h>
 
-#include "cache_put.h"
+#include "put.h"
 
 /* The record of the insertion; NULL when it was given to somebody else, or a forked child means its parent's. */
 static cache_record *record_of(const fc_cache_put *put, cache_shard *s)

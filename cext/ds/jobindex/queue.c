@@ -1,6 +1,6 @@
 #include <stdlib.h>
 
-#include "jobindex_internal.h"
+#include "internal.h"
 
 /* --- bands ------------------------------------------------------------------------------------------------------ */
 

@@ -2,7 +2,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "skiplist_layout.h"
+#include "layout.h"
 
 #define HUGE (2ull << 20)
 

@@ -2,7 +2,7 @@
 #include <string.h>
 #include <sys/random.h>
 
-#include "channels_internal.h"
+#include "internal.h"
 
 #define MAGIC 0x31736c6e68636366ull /* stored last: zero means not prepared */
 #define FRAME_MAX (1ull << 30)      /* a record's sizes have 32 bits */

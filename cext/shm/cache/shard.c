@@ -1,5 +1,5 @@
 /* What happens under a shard's lock: blocks, eviction, the index, and computing it all anew after a death. */
-#include "cache_internal.h"
+#include "internal.h"
 
 static void set32(uint32_t *p, uint32_t v) { __atomic_store_n(p, v, __ATOMIC_RELEASE); }
 

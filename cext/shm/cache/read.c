@@ -1,7 +1,7 @@
 /* Finding and reading without a lock: everything read is believed only when the version is the same afterwards. */
 #include <sched.h>
 
-#include "cache_internal.h"
+#include "internal.h"
 
 /* Each round is lost to a writer that finished something on this very key meanwhile; who loses that often may call it
  * a miss. */

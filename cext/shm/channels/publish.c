@@ -2,9 +2,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "channels_internal.h"
 #include "fc/base/clock.h"
 #include "fc/proto/websocket.h"
+#include "internal.h"
 
 #define DIGITS_MAX 20u
 

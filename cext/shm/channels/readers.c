@@ -5,7 +5,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#include "channels_internal.h"
+#include "internal.h"
 
 static socklen_t address_of(const fc_channels *c, uint32_t place, struct sockaddr_un *address)
 {

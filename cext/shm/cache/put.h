@@ -1,8 +1,8 @@
 /* cache_put.h - what set and the insertion in pieces share. */
-#ifndef FC_CACHE_PUT_H
-#define FC_CACHE_PUT_H
+#ifndef FC_SHM_CACHE_PUT_H
+#define FC_SHM_CACHE_PUT_H
 
-#include "cache_internal.h"
+#include "internal.h"
 
 /* 0, or how the new entry breaks the cache's bounds. */
 int cache_check(const fc_cache *c, const fc_cache_new *n);

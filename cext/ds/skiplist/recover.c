@@ -1,6 +1,6 @@
 #include <stdlib.h>
 
-#include "skiplist_layout.h"
+#include "layout.h"
 
 /* One bit per unit of memory that something refers to. */
 typedef struct marks {

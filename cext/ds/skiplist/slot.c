@@ -1,4 +1,4 @@
-#include "skiplist_layout.h"
+#include "layout.h"
 
 skip_slot_value skip_read_slot(const skip_block *b, unsigned rank)
 {

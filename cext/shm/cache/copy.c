@@ -1,5 +1,5 @@
 /* Bytes along a chain of blocks, in whole words, so that reader and writer may meet on one without tearing it. */
-#include "cache_internal.h"
+#include "internal.h"
 
 static uint32_t least(uint32_t a, uint32_t b) { return a < b ? a : b; }
 

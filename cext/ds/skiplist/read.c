@@ -1,4 +1,4 @@
-#include "skiplist_layout.h"
+#include "layout.h"
 
 /* Compares the probe's bytes from word `from` on with an entry's key. The lengths are believed only as far as they stay
  * inside the list: the entry may be somebody else's by now, which the caller finds out later. */

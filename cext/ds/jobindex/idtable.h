@@ -7,8 +7,8 @@
  *
  * One owner. Refs are never 0.
  */
-#ifndef FC_IDTABLE_H
-#define FC_IDTABLE_H
+#ifndef FC_DS_JOBINDEX_IDTABLE_H
+#define FC_DS_JOBINDEX_IDTABLE_H
 
 #include "fc/base/base.h"
 

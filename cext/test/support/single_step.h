@@ -2,8 +2,8 @@
  *
  * PTRACE_SINGLESTEP; where a sandbox forbids it the callers say so and fall back to kills at random moments.
  */
-#ifndef FC_TEST_SUPPORT_STEP_H
-#define FC_TEST_SUPPORT_STEP_H
+#ifndef FC_TEST_SUPPORT_SINGLE_STEP_H
+#define FC_TEST_SUPPORT_SINGLE_STEP_H
 
 #include <signal.h>
 #include <stdbool.h>

@@ -1,6 +1,6 @@
 /* guard.h - bytes that end where the address space ends: one byte too far is a fault, not a lucky read. */
-#ifndef FC_TEST_SUPPORT_GUARD_H
-#define FC_TEST_SUPPORT_GUARD_H
+#ifndef FC_TEST_SUPPORT_GUARD_PAGE_H
+#define FC_TEST_SUPPORT_GUARD_PAGE_H
 
 #include <stdlib.h>
 #include <string.h>

@@ -2,7 +2,7 @@
 
 #include <stdlib.h>
 
-#include "jobindex_internal.h"
+#include "internal.h"
 
 /* What one insertion takes at most beside its entry: a block on each of a few levels. */
 #define BLOCKS_RESERVE 1024u

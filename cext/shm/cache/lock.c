@@ -4,8 +4,8 @@
 #include <sched.h>
 #include <unistd.h>
 
-#include "cache_internal.h"
 #include "fc/base/clock.h"
+#include "internal.h"
 
 #define SPINS 128 /* looks before the scheduler is asked: holders are done in about a microsecond */
 #define LOOKS 16  /* turns of the scheduler between two questions whether the owner lives, which cost 10 us */

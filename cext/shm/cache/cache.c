@@ -1,4 +1,4 @@
-#include "cache_internal.h"
+#include "internal.h"
 
 #define MAGIC 0x3165686361636600ull /* "\0fcache1" */
 #define BLOCKS_MAX (1u << 30)

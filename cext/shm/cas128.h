@@ -4,8 +4,8 @@
  * the process (useless between processes), and the thread sanitizer's own version is not atomic against 8-byte
  * accesses.
  */
-#ifndef FC_SHM_PAIR_H
-#define FC_SHM_PAIR_H
+#ifndef FC_SHM_CAS128_H
+#define FC_SHM_CAS128_H
 
 #include "fc/base/base.h"
 

@@ -1,6 +1,6 @@
 /* cache_internal.h - layout of the shared cache and the few steps its files share (fc/shm/cache.h is the manual). */
-#ifndef FC_CACHE_INTERNAL_H
-#define FC_CACHE_INTERNAL_H
+#ifndef FC_SHM_CACHE_INTERNAL_H
+#define FC_SHM_CACHE_INTERNAL_H
 
 #include <string.h>
 

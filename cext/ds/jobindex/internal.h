@@ -5,8 +5,8 @@
  * memcmp, and up to 2^40 they fit the 16 bytes that the skip list compares without looking at the entry. The value is
  * empty for a number, else the tag and the bytes of the id.
  */
-#ifndef FC_JOBINDEX_INTERNAL_H
-#define FC_JOBINDEX_INTERNAL_H
+#ifndef FC_DS_JOBINDEX_INTERNAL_H
+#define FC_DS_JOBINDEX_INTERNAL_H
 
 #include <string.h>
 

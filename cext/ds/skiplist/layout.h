@@ -7,8 +7,8 @@
  * acquire and written with release, word by word, entries included: on x86 these are plain moves, and they need no
  * fences (which the thread sanitizer does not know) to keep data between the two looks at a version.
  */
-#ifndef FC_SKIPLIST_LAYOUT_H
-#define FC_SKIPLIST_LAYOUT_H
+#ifndef FC_DS_SKIPLIST_LAYOUT_H
+#define FC_DS_SKIPLIST_LAYOUT_H
 
 #include <string.h>
 

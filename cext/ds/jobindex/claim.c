@@ -1,4 +1,4 @@
-#include "jobindex_internal.h"
+#include "internal.h"
 
 /* --- which job of a queue --------------------------------------------------------------------------------------- */
 

@@ -1,6 +1,6 @@
 /* channels_internal.h - what the files of the channels share: the layout of the section, its lock, slots, readers. */
-#ifndef FC_CHANNELS_INTERNAL_H
-#define FC_CHANNELS_INTERNAL_H
+#ifndef FC_SHM_CHANNELS_INTERNAL_H
+#define FC_SHM_CHANNELS_INTERNAL_H
 
 #include "fc/shm/channels.h"
 #include "fc/shm/pidlock.h"

@@ -1,5 +1,5 @@
 /* The table of channels and its lock. */
-#include "channels_internal.h"
+#include "internal.h"
 
 #define WAYS 8u /* slots of a bucket */
 /* A channel normally goes to the emptier of two buckets. With one bucket of 16, inserts fail at 40% load. With two of

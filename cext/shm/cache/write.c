@@ -1,6 +1,6 @@
 /* What changes entries: set, delete, touch, claim, expire. Streams are in cache_put.c. */
-#include "cache_internal.h"
-#include "cache_put.h"
+#include "internal.h"
+#include "put.h"
 
 #define EXPIRE_BATCH 1024 /* blocks looked at under one holding of the lock */
 
