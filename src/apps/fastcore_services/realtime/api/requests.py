@@ -122,8 +122,6 @@ class Channels(Struct, frozen=True):
 class Info(Struct, frozen=True):
     """Requests statistics from all workers. It has no parameters."""
 
-    pass
-
 
 class Rpc(Struct, frozen=True):
     """A call of a configured RPC function. `params` is any JSON value and is passed to the function."""
