@@ -128,7 +128,7 @@ def test_backoffs(client: Client, backoff: dict[str, Any], kept: dict[str, Any])
         ({"job_type": ""}, "jobtype"),
         ({"args": b"[1"}, "args: .*truncated"),
         ({"args": b"[1], 2"}, "args: .*trailing"),
-        ({"args": b'["\xff"]'}, "args: not UTF-8"),
+        ({"args": b'["\xff"]'}, "args: invalid UTF-8"),
         ({"args": b"{}"}, "Expected `array`"),
         ({"args_list": [2**53 + 1]}, "args_list cannot represent"),
         ({"args_list": [float("inf")]}, "args_list cannot represent"),
