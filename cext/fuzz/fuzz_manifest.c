@@ -1,7 +1,5 @@
-/* Any bytes as a manifest, as CURRENT, and as records and seals under checksums that are right: the reader answers or
- * refuses, gives whole edits only, and what it gives can be written again and comes back the same.
- *
- * Byte 0 chooses the way. */
+/* Fuzzes the manifest reader with arbitrary manifests, CURRENT files and correctly checksummed records. It must return
+ * complete edits or an error, and decoded edits must round-trip. Byte 0 selects the mode. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,9 +9,9 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-static void must(bool what)
+static void must(bool condition)
 {
-    if (!what)
+    if (!condition)
         abort();
 }
 
@@ -30,7 +28,7 @@ static int collect(void *ctx, const fc_edit_item *item)
     return 0;
 }
 
-/* Reads; what came must survive being written by ourselves. Returns the number of records. */
+/* Read the manifest, check that its items round-trip, and return the record count. */
 static uint64_t read_all(fc_disk *disk, bool through_current)
 {
     fc_edit got = {0}, again = {0};
@@ -53,39 +51,39 @@ static uint64_t read_all(fc_disk *disk, bool through_current)
     return error == 0 ? r.records : 0;
 }
 
-/* For each record: type and whether it is left damaged, length, payload. Batches are as a writer makes them, so the
- * reader's verdict is known: sound records up to the first damaged one; with a later batch behind that, corruption. */
+/* Build a manifest from (flags, length, payload) triples, corrupting some records. The reader must not return records
+ * past the first corrupt one. */
 static void any_records(fc_disk *disk, const char *p, size_t n)
 {
     bytes file = {0};
     must(bytes_reserve(&file, MANIFEST_HEADER));
     manifest_put_header(file.p, 1);
     file.n = MANIFEST_HEADER;
-    uint64_t batch = 0, sound = 0;
+    uint64_t batch = 0, intact = 0;
     bool damaged = false;
     for (size_t at = 0; at + 2 <= n;) {
-        bool seal = p[at] & 1, harm = (p[at] & 0x70) == 0x10;
+        bool seal = p[at] & 1, corrupt = (p[at] & 0x70) == 0x10;
         size_t length = seal ? 0 : (uint8_t)p[at + 1];
         at += 2;
         length = length < n - at ? length : n - at;
-        uint64_t room = manifest_record_bytes(length);
-        must(bytes_reserve(&file, room));
+        uint64_t record_bytes = manifest_record_bytes(length);
+        must(bytes_reserve(&file, record_bytes));
         char *to = file.p + file.n;
-        memset(to, 0, room);
+        memset(to, 0, record_bytes);
         memcpy(to + MANIFEST_RECORD, p + at, length);
         if (seal)
             batch = file.n;
         manifest_head head = {(uint32_t)length, (uint32_t)(file.n - batch), seal ? MANIFEST_SEAL : MANIFEST_EDIT};
         manifest_seal(to, 1, file.n, head);
-        if (harm)
+        if (corrupt)
             to[at % (MANIFEST_RECORD + length)] ^= 4;
-        damaged = damaged || harm;
-        sound += !damaged && !seal;
-        file.n += room;
+        damaged = damaged || corrupt;
+        intact += !damaged && !seal;
+        file.n += record_bytes;
         at += length;
     }
     put_file(disk, "MANIFEST-000001", file.p, file.n);
-    must(read_all(disk, false) <= sound);
+    must(read_all(disk, false) <= intact);
     bytes_free(&file);
 }
 
@@ -109,7 +107,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     case 2:
         any_records(disk, copy, n);
         break;
-    default: { /* an edit by itself */
+    default: { /* Decode a bare version edit. */
         fc_edit_item item;
         size_t at = 0;
         while (fc_edit_next((fc_slice){copy, n}, &at, &item) == 1)

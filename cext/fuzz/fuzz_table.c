@@ -1,8 +1,5 @@
-/* Three ways to look at a table that is not one: any bytes as a file; any bytes as its blocks under checksums that are
- * right; and the round trip of any entries. Readers must answer or refuse, in bounds, and agree with each other: what a
- * get finds is what an iterator stands on.
- *
- * Byte 0 chooses the way. The disk is the simulated one, so every read is into memory of its exact size. */
+/* Fuzzes SSTables with arbitrary files, correctly checksummed arbitrary blocks, or round trips of arbitrary entries;
+ * byte 0 selects the mode. Readers must stay in bounds, and lookups must agree with iterators. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -62,7 +59,7 @@ static void salvaged_loss(void *ctx, const fc_salvage_loss *loss)
     s->bytes += loss->bytes;
 }
 
-/* Whatever it is, what is salvaged ascends, and no more is lost than there was. */
+/* Check that salvaged entries ascend and that reported losses do not exceed the file size. */
 static void salvage(fc_disk *disk, size_t size)
 {
     static salvaged s;
@@ -79,7 +76,7 @@ static void salvage(fc_disk *disk, size_t size)
     fc_table_salvage_close(t);
 }
 
-/* Everything a reader offers, on a table that may hold anything. */
+/* Exercise every read API on a possibly corrupt table. */
 static void read_all(fc_disk *disk)
 {
     fc_damage damage = {0};
@@ -139,9 +136,8 @@ static void any_file(const char *p, size_t n)
     fc_disk_close(disk);
 }
 
-/* The bytes are cut into one data block and the four parts behind it by five lengths, and sealed. The index and
- * properties can be the input's too, or (odd first length) ones that fit the data block, so that what is in it is
- * looked at. */
+/* Split the input into one data block and four meta blocks with valid checksums. If the first length is odd, generate a
+ * matching index and properties, so that the data block is reached. */
 static void any_blocks(const char *p, size_t n)
 {
     size_t lengths[META_COUNT + 1], at = 2 * (META_COUNT + 1);
@@ -155,21 +151,21 @@ static void any_blocks(const char *p, size_t n)
         lengths[i] = lengths[i] < n - at ? lengths[i] : n - at;
         fc_slice part = {p + at, lengths[i]};
         at += lengths[i];
-        bytes made = {0};
+        bytes generated = {0};
         if (p[0] & 1 && i == 1 + META_PROPERTIES) {
             fc_table_properties q = {.entries = 1, .blocks = lengths[0] > 0, .last_seq = FC_SEQ_MAX};
             q.smallest = (fc_slice){"", 0};
             q.largest = (fc_slice){"\xFF\xFF\xFF", 3};
-            must(table_put_properties(&made, &q, &(fc_hash_key){0, 0}));
-            part = bytes_slice(&made);
+            must(table_put_properties(&generated, &q, &(fc_hash_key){0, 0}));
+            part = bytes_slice(&generated);
         } else if (p[0] & 1 && i == 1 + META_INDEX && lengths[0] > 0) {
-            must(bytes_reserve(&made, 32));
-            bytes_put_varint(&made, 0);
-            bytes_put_varint(&made, 3);
-            bytes_put_varint(&made, 0);
-            bytes_put_varint(&made, lengths[0]);
-            bytes_put(&made, "\xFF\xFF\xFF", 3);
-            part = bytes_slice(&made);
+            must(bytes_reserve(&generated, 32));
+            bytes_put_varint(&generated, 0);
+            bytes_put_varint(&generated, 3);
+            bytes_put_varint(&generated, 0);
+            bytes_put_varint(&generated, lengths[0]);
+            bytes_put(&generated, "\xFF\xFF\xFF", 3);
+            part = bytes_slice(&generated);
         }
         if (part.n > 0) {
             must(bytes_reserve(&file, part.n + TABLE_TRAILER));
@@ -181,7 +177,7 @@ static void any_blocks(const char *p, size_t n)
             f.data_bytes = file.n;
         else
             f.meta[i - 1] = (uint32_t)part.n;
-        bytes_free(&made);
+        bytes_free(&generated);
     }
     must(bytes_reserve(&file, TABLE_FOOTER));
     table_put_footer(file.p + file.n, &f);
@@ -203,7 +199,7 @@ static int by_order(const void *a, const void *b)
     return fc_ikey_compare(x->key, x->tag, y->key, y->tag);
 }
 
-/* Options, then for each entry a byte of lengths and type, key, value; sequence numbers count. */
+/* Decode options and entries (header byte, key, value) from the input, write a table and read it back. */
 static void any_entries(const char *p, size_t n)
 {
     static pair pairs[ENTRIES_MAX];
@@ -263,7 +259,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size < 1 || size > 16384)
         return 0;
-    char *copy = malloc(size); /* exactly so long, for the address sanitizer */
+    char *copy = malloc(size); /* A heap copy lets AddressSanitizer detect overreads. */
     memcpy(copy, data + 1, size - 1);
     if (data[0] % 3 == 0)
         any_file(copy, size - 1);

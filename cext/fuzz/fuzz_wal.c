@@ -1,11 +1,10 @@
-/* Replay of a log's files: no input makes it crash, return a record that was not appended, or return one twice.
+/* Fuzzes WAL recovery. It must never crash, invent a record or return one twice.
  *
- * Byte 0 chooses how the files come about:
- *   0  any bytes
- *   1  any bytes behind right headers
- *   2  records with right checksums and any lengths, types and batches at any places: what only a forger could write
- *   3  a log as it was written, then damaged: compared with the list of what was appended
- */
+ * Byte 0 selects how the segments are built:
+ *   - 0: arbitrary bytes.
+ *   - 1: arbitrary bytes after valid segment headers.
+ *   - 2: forged records with valid checksums.
+ *   - 3: a real log that is then corrupted, and compared with the appended records. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -37,10 +36,10 @@ typedef struct model {
     unsigned n, batches;
 } model;
 
-#define require(right) \
-    do {               \
-        if (!(right))  \
-            abort();   \
+#define require(condition) \
+    do {                   \
+        if (!(condition))  \
+            abort();       \
     } while (0)
 
 static uint32_t take(input *in, size_t bytes)
@@ -72,7 +71,7 @@ static void put_file(fc_disk *disk, uint64_t base, const char *bytes, size_t n)
     fc_file_close(file);
 }
 
-/* Up to three segments of what the input holds. */
+/* Write the input as up to three segments. */
 static void write_any(fc_disk *disk, input *in, bool headers)
 {
     for (uint64_t base = 0; base < 3 * SEGMENT && (base == 0 || in->n > 0); base += SEGMENT) {
@@ -96,7 +95,7 @@ static void write_forged(fc_disk *disk, input *in)
     uint64_t offset = WAL_HEADER;
     for (unsigned segment = 0; in->n > 0;) {
         uint8_t what = (uint8_t)take(in, 1);
-        if (what < 8) { /* somewhere else */
+        if (what < 8) { /* Jump to another position. */
             segment = what % 3;
             offset = WAL_HEADER + take(in, 2) % (SEGMENT - WAL_HEADER) / WAL_ALIGN * WAL_ALIGN;
         }
@@ -154,32 +153,32 @@ static void write_log(fc_disk *disk, input *in, model *m)
     require(fc_wal_close(w) == 0);
 }
 
-/* Bits flipped, stretches of zeros or of other places, files cut short. True when it was one bit or nothing. */
+/* Corrupt the log with bit flips, zeroed or copied ranges, and truncation. Returns true if at most one bit changed. */
 static bool damage(fc_disk *disk, input *in)
 {
     unsigned times = 0;
     bool one_bit = true;
     while (in->n > 0 && times++ < 8) {
         char name[WAL_NAME], piece[256] = {0};
-        uint32_t how = take(in, 1), offset = take(in, 2) % SEGMENT, length = take(in, 1);
-        wal_name(name, (how >> 4) % 8 * SEGMENT);
+        uint32_t action = take(in, 1), offset = take(in, 2) % SEGMENT, length = take(in, 1);
+        wal_name(name, (action >> 4) % 8 * SEGMENT);
         fc_file *file;
         if (fc_disk_file(disk, name, FC_FILE_WRITE, &file) < 0)
             continue;
-        if (how % 4 == 0) {
+        if (action % 4 == 0) {
             char byte = 0;
             fc_file_read(file, &byte, 1, offset);
             byte ^= (char)(1 << length % 8);
             fc_file_write(file, &byte, 1, offset);
-        } else if (how % 4 == 1) {
+        } else if (action % 4 == 1) {
             fc_file_write(file, piece, length, offset);
-        } else if (how % 4 == 2) {
+        } else if (action % 4 == 2) {
             fc_file_read(file, piece, length, take(in, 2) % SEGMENT);
             fc_file_write(file, piece, length, offset);
         } else {
             fc_file_truncate(file, offset);
         }
-        one_bit &= how % 4 == 0;
+        one_bit &= action % 4 == 0;
         fc_file_close(file);
     }
     return one_bit && times <= 1;
@@ -193,7 +192,7 @@ static int open_log(fc_disk *disk, fc_wal **w)
     return error;
 }
 
-/* What the log returns: how many records. m, unless NULL: they are the first of these. */
+/* Read the log and return its record count. If `m` is set, the records must be a prefix of the model. */
 static unsigned replay(fc_wal *w, int opened, const model *m, uint64_t *last)
 {
     static char bytes[PAYLOAD_MAX];
@@ -245,7 +244,7 @@ static int scanned_record(void *ctx, const fc_wal_record *record)
     return 0;
 }
 
-/* The log looked at from outside, before it is opened. */
+/* Scan the log offline, before recovery modifies it. */
 static scanned scan(fc_disk *disk)
 {
     scanned s = {.records = 0};
@@ -280,15 +279,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     fc_wal *w = NULL;
     uint64_t last, again;
-    scanned outside = scan(disk);
+    scanned offline = scan(disk);
     int opened = open_log(disk, &w);
     if (opened != FC_WAL_EFORMAT) {
         unsigned n = replay(w, opened, mode == 3 ? &m : NULL, &last);
-        require(outside.answer == 0 && (outside.report.damages > 0) == (opened == FC_WAL_ECORRUPT));
-        require(opened != 0 || (outside.report.end == fc_wal_end(w) && outside.records == n));
-        require(outside.records >= n);
+        require(offline.answer == 0 && (offline.report.damages > 0) == (opened == FC_WAL_ECORRUPT));
+        require(opened != 0 || (offline.report.end == fc_wal_end(w) && offline.records == n));
+        require(offline.records >= n);
         if (opened == 0 && one_bit)
-            for (unsigned i = n; i < m.n; i++) /* one bit can hide nothing but the batch that might be torn */
+            for (unsigned i = n; i < m.n; i++) /* One bit flip can silently drop only the last batch. */
                 require(m.records[i].batch == m.records[m.n - 1].batch);
         if (opened == 0) {
             fc_wal_pos pos;

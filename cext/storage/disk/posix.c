@@ -1,4 +1,4 @@
-/* The real disk: a directory, its files through descriptors relative to it. */
+/* POSIX implementation of fc_disk. Files are opened relative to a directory descriptor. */
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -15,7 +15,7 @@
 
 #include "fc/storage/disk_posix.h"
 
-#define BYTES_UNDER_WAY (4u << 20) /* before a writer is made to wait: 2 ms of a disk that writes 2 GB/s */
+#define WRITEBACK_WINDOW_BYTES (4u << 20) /* Writeback in flight before a writer blocks: 2 ms at 2 GB/s. */
 /* Linux sizes a folio of the page cache by the write that creates it, and ext4 visits all of its blocks on each later
  * write. With folios of 1 MiB that was a quarter of the cost of appending a small record. */
 #define ZERO_WRITE_BYTES (64u << 10)
@@ -23,7 +23,7 @@
 typedef struct posix_disk {
     fc_disk disk;
     int dir;
-    atomic_uint operations; /* Those in progress that fc_disk_close_descriptors must wait for. */
+    atomic_uint operations; /* Running operations that fc_disk_close_descriptors must wait for. */
     atomic_bool closed;     /* fc_disk_close_descriptors has been called. */
     pthread_mutex_t files_lock;
     LIST_HEAD(, posix_file) files;
@@ -50,7 +50,7 @@ static int dir_of(fc_disk *d) { return ((posix_disk *)d)->dir; }
 
 static int fd_of(fc_file *f) { return ((posix_file *)f)->fd; }
 
-static int result(int answer) { return answer < 0 ? -errno : 0; }
+static int check_errno(int answer) { return answer < 0 ? -errno : 0; }
 
 static int wrap(fc_disk *d, int fd, fc_file **out)
 {
@@ -78,18 +78,18 @@ static int posix_open(fc_disk *d, const char *name, int mode, fc_file **out)
 
 static int posix_rename(fc_disk *d, const char *from, const char *to)
 {
-    return result(renameat(dir_of(d), from, dir_of(d), to));
+    return check_errno(renameat(dir_of(d), from, dir_of(d), to));
 }
 
 static int posix_link(fc_disk *d, const char *from, const char *to)
 {
-    return result(linkat(dir_of(d), from, dir_of(d), to, 0));
+    return check_errno(linkat(dir_of(d), from, dir_of(d), to, 0));
 }
 
 static int posix_remove(fc_disk *d, const char *name)
 {
     HOLD_DESCRIPTORS(d);
-    return result(unlinkat(dir_of(d), name, 0));
+    return check_errno(unlinkat(dir_of(d), name, 0));
 }
 
 static int posix_make_dir(fc_disk *d, const char *name)
@@ -97,9 +97,12 @@ static int posix_make_dir(fc_disk *d, const char *name)
     return mkdirat(dir_of(d), name, 0700) < 0 && errno != EEXIST ? -errno : 0;
 }
 
-static int posix_remove_dir(fc_disk *d, const char *name) { return result(unlinkat(dir_of(d), name, AT_REMOVEDIR)); }
+static int posix_remove_dir(fc_disk *d, const char *name)
+{
+    return check_errno(unlinkat(dir_of(d), name, AT_REMOVEDIR));
+}
 
-/* "" is the disk's own directory, opened anew so that its position is nobody else's. */
+/* Open a directory ("" for the root) with a new descriptor, so that its read position is not shared. */
 static int open_dir(fc_disk *d, const char *name)
 {
     return openat(dir_of(d), *name ? name : ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -128,17 +131,17 @@ static int posix_list(fc_disk *d, const char *name, fc_disk_name_fn fn, void *ct
 static int posix_sync_dir(fc_disk *d, const char *name)
 {
     if (!*name) /* Needs no new descriptor, so it cannot fail with EMFILE. */
-        return result(fsync(dir_of(d)));
+        return check_errno(fsync(dir_of(d)));
     int fd = open_dir(d, name);
     if (fd < 0)
         return -errno;
-    int error = result(fsync(fd));
+    int error = check_errno(fsync(fd));
     close(fd);
     return error;
 }
 
-/* Locks of the open file description: unlike the older kind they exclude a second open in the same process, and closing
- * another descriptor of the file does not give them up. */
+/* Take an open file description (OFD) lock. Unlike a classic POSIX lock, it excludes a second open in the same process
+ * and survives closing another descriptor of the file. */
 static int posix_lock(fc_disk *d, const char *name, fc_file **out)
 {
     int fd = openat(dir_of(d), name, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
@@ -186,7 +189,7 @@ static int posix_read(fc_file *f, void *buf, size_t n, uint64_t offset)
     return 0;
 }
 
-/* A read that ends early met a page that is not there, or the end of the file: the next one says which. */
+/* A short read means either an uncached page or end of file. The next read distinguishes them. */
 static int posix_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     HOLD_DESCRIPTORS(f->disk);
@@ -206,36 +209,35 @@ static int posix_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
     return 0;
 }
 
-/* A short write is continued, which is no retry: the kernel took what it says it took. EINTR before the first byte,
- * too. */
+/* Continuing after a short write or EINTR is safe, because neither is a failed write. */
 static int posix_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
 {
     for (const char *p = buf; n > 0;) {
-        ssize_t put = pwrite(fd_of(f), p, n, (off_t)offset);
-        if (put < 0 && errno == EINTR)
+        ssize_t written = pwrite(fd_of(f), p, n, (off_t)offset);
+        if (written < 0 && errno == EINTR)
             continue;
-        if (put <= 0)
-            return put < 0 ? -errno : -EIO;
-        p += put;
-        n -= (size_t)put;
-        offset += (size_t)put;
+        if (written <= 0)
+            return written < 0 ? -errno : -EIO;
+        p += written;
+        n -= (size_t)written;
+        offset += (size_t)written;
     }
     return 0;
 }
 
-/* The last pieces are not waited for: a writer that waits for each has to be woken for each, which on busy cores takes
- * a tick, 4 ms. Then a segment took a second. */
+/* Start writeback without waiting for the most recent chunks. Waiting for each chunk costs a 4 ms scheduler tick on
+ * busy cores, which made allocating a segment take a second. */
 static int posix_write_out(fc_file *f, uint64_t offset, uint64_t n)
 {
-    uint64_t before = offset < BYTES_UNDER_WAY ? 0 : offset - BYTES_UNDER_WAY;
+    uint64_t before = offset < WRITEBACK_WINDOW_BYTES ? 0 : offset - WRITEBACK_WINDOW_BYTES;
     if (before > 0 && sync_file_range(fd_of(f), 0, (off_t)before, SYNC_FILE_RANGE_WAIT_BEFORE) < 0)
         return errno == ENOSYS ? 0 : -errno;
     return sync_file_range(fd_of(f), (off_t)offset, (off_t)n, SYNC_FILE_RANGE_WRITE) < 0 && errno != ENOSYS ? -errno
                                                                                                             : 0;
 }
 
-/* fallocate first: it says ENOSPC before a byte is written. It leaves extents marked unwritten, and turning each into a
- * written one is a journal commit at the sync of the first write there; hence the zeros. */
+/* fallocate reports ENOSPC early, but leaves unwritten extents whose first write would force a journal commit. Writing
+ * zeros avoids that. */
 static int posix_allocate(fc_file *f, uint64_t size)
 {
     struct stat before;
@@ -258,12 +260,12 @@ static int posix_allocate(fc_file *f, uint64_t size)
             error = posix_write_out(f, at, n);
     }
     free(zeros);
-    return error ? error : result(fsync(fd_of(f)));
+    return error ? error : check_errno(fsync(fd_of(f)));
 }
 
-static int posix_truncate(fc_file *f, uint64_t size) { return result(ftruncate(fd_of(f), (off_t)size)); }
+static int posix_truncate(fc_file *f, uint64_t size) { return check_errno(ftruncate(fd_of(f), (off_t)size)); }
 
-static int posix_sync(fc_file *f) { return result(fdatasync(fd_of(f))); }
+static int posix_sync(fc_file *f) { return check_errno(fdatasync(fd_of(f))); }
 
 static int64_t posix_size(fc_file *f)
 {
@@ -334,15 +336,15 @@ void fc_disk_close_descriptors(fc_disk *disk)
     d->dir = -1;
 }
 
-/* The entry of a new directory lives in its parent, which must be synced for it to stay. */
+/* Sync the parent directory to make a new directory's entry durable. */
 static int sync_parent(int dir)
 {
     if (faccessat(dir, "..", W_OK, AT_EACCESS) < 0 && (errno == EACCES || errno == EROFS))
         return 0; /* This user did not create the entry. */
     int parent = openat(dir, "..", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (parent < 0)
-        return errno == EACCES ? result(syncfs(dir)) : -errno;
-    int error = result(fsync(parent));
+        return errno == EACCES ? check_errno(syncfs(dir)) : -errno;
+    int error = check_errno(fsync(parent));
     close(parent);
     return error;
 }

@@ -1,4 +1,4 @@
-/* Page cache and platter: what a sync carries from one to the other, and what a crash leaves. */
+/* Cached and durable state of the simulated disk, and the effects of syncs and crashes. */
 #include "sim_state.h"
 
 #include <errno.h>
@@ -10,8 +10,7 @@
 #define SECTOR 512u
 #define PAGE 4096u
 
-/* --- bytes ----------------------------------------------------------------------------------------------------------
- */
+/* File contents */
 
 static int bytes_resize(sim_bytes *b, uint64_t n)
 {
@@ -47,7 +46,7 @@ static int bytes_copy(sim_bytes *to, const sim_bytes *from)
     return 0;
 }
 
-sim_inode *sim_new_inode(sim_disk *d, bool folder)
+sim_inode *sim_new_inode(sim_disk *d, bool is_dir)
 {
     sim_inode *node = calloc(1, sizeof *node);
     if (node == NULL)
@@ -55,7 +54,7 @@ sim_inode *sim_new_inode(sim_disk *d, bool folder)
     node->last = &node->first;
     node->next = d->inodes;
     node->names = 1;
-    node->folder = folder;
+    node->is_dir = is_dir;
     d->inodes = node;
     return node;
 }
@@ -139,8 +138,7 @@ int sim_carry_bytes(sim_inode *node)
     return 0;
 }
 
-/* --- names ----------------------------------------------------------------------------------------------------------
- */
+/* Directory entries */
 
 static sim_name *find_in(sim_disk *d, const sim_inode *dir, const char *text, size_t n)
 {
@@ -150,13 +148,13 @@ static sim_name *find_in(sim_disk *d, const sim_inode *dir, const char *text, si
     return NULL;
 }
 
-/* The folder that a name is in, and its last part. False: there is no such folder. */
+/* Resolve a path to its parent directory and last component. Returns false if the parent does not exist. */
 static bool walk(sim_disk *d, const char *text, sim_inode **dir, const char **last)
 {
     *dir = NULL;
     for (const char *slash; (slash = strchr(text, '/')) != NULL; text = slash + 1) {
         sim_name *n = find_in(d, *dir, text, (size_t)(slash - text));
-        if (n == NULL || !n->file->folder)
+        if (n == NULL || !n->file->is_dir)
             return false;
         *dir = n->file;
     }
@@ -171,7 +169,7 @@ sim_name *sim_find(sim_disk *d, const char *text)
     return walk(d, text, &dir, &last) ? find_in(d, dir, last, strlen(last)) : NULL;
 }
 
-/* The entry for a name, made if there never was one. */
+/* Find or create the directory entry for a path. */
 static sim_name *entry(sim_disk *d, const char *text)
 {
     sim_inode *dir;
@@ -184,7 +182,7 @@ static sim_name *entry(sim_disk *d, const char *text)
     sim_name *n = calloc(1, sizeof *n);
     if (n == NULL)
         return NULL;
-    strcpy(n->text, last); /* sim_check_name has seen it */
+    strcpy(n->text, last); /* sim_check_name has checked the length. */
     n->dir = dir;
     sim_hold(dir);
     n->next = d->names;
@@ -196,7 +194,7 @@ bool sim_is_folder(sim_disk *d, const char *text, sim_inode **dir)
 {
     sim_name *n = *text ? sim_find(d, text) : NULL;
     *dir = n ? n->file : NULL;
-    return *text == '\0' || (n != NULL && n->file->folder);
+    return *text == '\0' || (n != NULL && n->file->is_dir);
 }
 
 bool sim_is_empty(sim_disk *d, const sim_inode *dir)
@@ -224,7 +222,7 @@ static void set_cached(sim_disk *d, sim_name *n, bool exists, sim_inode *file)
     n->file = file;
 }
 
-static void keep(sim_disk *d, sim_name *n, bool exists, sim_inode *file)
+static void set_durable(sim_disk *d, sim_name *n, bool exists, sim_inode *file)
 {
     sim_hold(file);
     sim_drop(d, n->kept_file);
@@ -232,7 +230,6 @@ static void keep(sim_disk *d, sim_name *n, bool exists, sim_inode *file)
     n->kept_file = file;
 }
 
-/* Makes a change in the cache and remembers it for the platter. */
 int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *unset)
 {
     sim_name *named = set == NULL ? NULL : entry(d, set);
@@ -252,15 +249,15 @@ int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *un
     return 0;
 }
 
-static void carry(sim_disk *d, const sim_name_change *c)
+static void persist_name_change(sim_disk *d, const sim_name_change *c)
 {
     if (c->set != NULL)
-        keep(d, c->set, true, c->file);
+        set_durable(d, c->set, true, c->file);
     if (c->unset != NULL)
-        keep(d, c->unset, false, NULL);
+        set_durable(d, c->unset, false, NULL);
 }
 
-/* Entries that nothing points at any more: a log uses thousands of names, each once. */
+/* Free unreferenced directory entries, because a WAL goes through thousands of file names. */
 static void sweep_names(sim_disk *d)
 {
     if (d->pending != NULL)
@@ -286,7 +283,7 @@ void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost)
             continue;
         }
         if (!lost)
-            carry(d, c);
+            persist_name_change(d, c);
         *at = c->next;
         sim_drop(d, c->file);
         free(c);
@@ -297,12 +294,10 @@ void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost)
     sweep_names(d);
 }
 
-/* --- the crash
- * -------------------------------------------------------------------------------------------------------- */
+/* Crash simulation */
 
-/* What was not synced: each piece of each change may have reached the platter. A piece that did keeps the order of its
- * own changes, for the device writes one version of a sector after the other; different pieces know nothing of each
- * other. */
+/* Persist a random subset of the unsynced sectors or pages. Writes to one sector stay ordered; different sectors are
+ * independent. */
 static int tear(sim_disk *d, sim_inode *node)
 {
     for (const sim_change *c = node->first; c != NULL; c = c->next) {
@@ -313,12 +308,12 @@ static int tear(sim_disk *d, sim_inode *node)
                 return -ENOMEM;
             continue;
         }
-        uint32_t mode = draw >> 2 & 3; /* all, nothing, or piece by piece */
+        uint32_t mode = draw >> 2 & 3; /* Persist all, none or a random part of the write. */
         for (uint64_t at = c->offset, end = c->offset + c->n; at < end;) {
             uint64_t next = (at / unit + 1) * unit;
             next = next < end ? next : end;
-            bool there = mode == 0 || (mode > 1 && fc_hash_next(&d->chance) & 1);
-            if (there && bytes_write(&node->platter, at, c->data + (at - c->offset), next - at) < 0)
+            bool persisted = mode == 0 || (mode > 1 && fc_hash_next(&d->chance) & 1);
+            if (persisted && bytes_write(&node->platter, at, c->data + (at - c->offset), next - at) < 0)
                 return -ENOMEM;
             at = next;
         }
@@ -337,23 +332,23 @@ static bool is_reachable(const sim_disk *d, const sim_inode *dir)
     return false;
 }
 
-/* What is in a folder whose own name was lost is lost with it. */
+/* Remove the contents of directories that were lost in the crash. */
 static void lose_orphans(sim_disk *d)
 {
     for (sim_name *n = d->names; n != NULL; n = n->next) {
         if (is_reachable(d, n->dir))
             continue;
         set_cached(d, n, false, NULL);
-        keep(d, n, false, NULL);
+        set_durable(d, n, false, NULL);
     }
 }
 
-static void free_pending(sim_disk *d, bool by_chance)
+static void free_pending(sim_disk *d, bool persist_randomly)
 {
     for (sim_name_change *c = d->pending, *next; c != NULL; c = next) {
         next = c->next;
-        if (by_chance && fc_hash_next(&d->chance) & 1)
-            carry(d, c);
+        if (persist_randomly && fc_hash_next(&d->chance) & 1)
+            persist_name_change(d, c);
         sim_drop(d, c->file);
         free(c);
     }

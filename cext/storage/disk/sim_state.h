@@ -1,9 +1,5 @@
-/* sim_state.h - what a simulated disk holds: bytes and names, each twice, in the cache and on the platter. Private to
- * cext/storage/disk.
- *
- * sim_state.c knows what is durable and what a crash makes of the rest; sim.c is the fc_disk over it, with its faults.
- * Everything here is called with the disk's lock held.
- */
+/* State of the simulated disk. File contents and directory entries each have a cached and a durable copy. All functions
+ * require the disk's lock. */
 #ifndef FC_STORAGE_DISK_SIM_STATE_H
 #define FC_STORAGE_DISK_SIM_STATE_H
 
@@ -11,41 +7,39 @@
 
 #include "fc/storage/disk_sim.h"
 
-/* Bytes that grow; what is beyond the old end reads as zeros. */
+/* A growable, zero-extended buffer. */
 typedef struct sim_bytes {
     char *p;
     uint64_t n, room;
 } sim_bytes;
 
-/* A change since the last sync, with what is needed to make it again on the platter. */
+/* An unsynced write or resize. */
 typedef struct sim_change {
     struct sim_change *next;
-    uint64_t offset, n; /* n bytes of data at offset; or */
-    bool resize;        /* the file is `offset` bytes long now */
+    uint64_t offset, n; /* Byte range of a write. */
+    bool resize;        /* If set, the file was resized to `offset` bytes. */
     char data[];
 } sim_change;
 
 typedef struct sim_inode {
     struct sim_inode *next;
-    uint32_t
-        names;   /* in the cache, on the platter and in pending changes of names, plus open files, names in a folder */
-    bool folder; /* it has no bytes: names refer to it (sim_name.dir), so that it can be renamed with what is in it */
+    uint32_t names; /* Reference count: directory entries, pending changes, open files and children. */
+    bool is_dir;    /* Children refer to their directory through sim_name.dir, so they follow a rename. */
     sim_bytes cache, platter;
-    sim_change *first, **last; /* unsynced, oldest first */
+    sim_change *first, **last; /* Unsynced changes, oldest first. */
 } sim_inode;
 
 typedef struct sim_name {
     struct sim_name *next;
-    sim_inode *dir;    /* that it is in, held; NULL: the root */
-    sim_inode *file;   /* or folder */
-    bool cached, kept; /* exists in the cache; on the platter */
+    sim_inode *dir;    /* Reference to the parent directory; NULL for the root. */
+    sim_inode *file;   /* File or directory inode. */
+    bool cached, kept; /* Whether the entry exists in the cache and in durable storage. */
     bool locked;
     sim_inode *kept_file;
     char text[FC_DISK_NAME_MAX + 1];
 } sim_name;
 
-/* A change of names that no sync_dir has carried to the platter. `set` gets `file`; `unset` goes; both or neither
- * happen. */
+/* An unsynced, atomic directory change: link `set` to `file` and remove `unset`. */
 typedef struct sim_name_change {
     struct sim_name_change *next;
     sim_name *set, *unset;
@@ -58,7 +52,7 @@ typedef struct sim_disk {
     fc_disk_sim_stats stats;
     pthread_mutex_t lock;
     uint64_t chance;
-    uint64_t epoch; /* raised by each crash: files opened before are dead */
+    uint64_t epoch; /* Incremented by each crash to invalidate open files. */
     bool off;
     sim_inode *inodes;
     sim_name *names;
@@ -66,41 +60,38 @@ typedef struct sim_disk {
     uint64_t used;
 } sim_disk;
 
-/* --- bytes ----------------------------------------------------------------------------------------------------------
- */
+/* File contents */
 
-/* A file or folder without a name yet; held once, for the caller. NULL without memory. */
-sim_inode *sim_new_inode(sim_disk *d, bool folder);
+/* Create an unlinked inode with one reference. Returns NULL if out of memory. */
+sim_inode *sim_new_inode(sim_disk *d, bool is_dir);
 void sim_hold(sim_inode *node);
-/* The last one to let go frees it. */
+/* Release a reference, and free the inode if it was the last. */
 void sim_drop(sim_disk *d, sim_inode *node);
-/* Both change the cache; -ENOSPC beyond the capacity is for the callers to see to. */
+/* Write to or resize the cached copy. The caller must check the disk's capacity. */
 int sim_write_cached(sim_disk *d, sim_inode *node, const void *p, uint64_t n, uint64_t offset);
 int sim_resize_cached(sim_disk *d, sim_inode *node, uint64_t size);
-/* What has changed goes to the platter. Pages that a failed sync made clean are not among it. */
+/* Apply the file's unsynced changes to its durable copy. */
 int sim_carry_bytes(sim_inode *node);
-/* What has changed never goes to the platter. */
+/* Discard the unsynced change list without persisting it, as a failed fsync does. */
 void sim_forget_bytes(sim_inode *node);
 
-/* --- names ----------------------------------------------------------------------------------------------------------
- */
+/* Directory entries */
 
-/* NULL when there is none of that name. */
+/* Look up a path. Returns NULL if it does not exist. */
 sim_name *sim_find(sim_disk *d, const char *text);
-/* Is it a folder, "" among them? *dir is it, NULL for the root. */
+/* Return whether the path is a directory, and set *dir to its inode (NULL for the root). */
 bool sim_is_folder(sim_disk *d, const char *text, sim_inode **dir);
 bool sim_is_empty(sim_disk *d, const sim_inode *dir);
-/* Of a name to be made: its length, and that its folder exists. */
+/* Check that a new path is not too long and that its parent exists. */
 int sim_check_name(sim_disk *d, const char *text);
-/* `set` (may be NULL) names `file` from now on; `unset` (may be NULL) goes. */
+/* Link `set` to `file` and remove `unset` in the cache. Either name may be NULL. */
 int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *unset);
-/* The changes in a folder go to the platter, or if `lost` are forgotten. */
+/* Persist the directory's pending changes, or discard them if `lost` is set. */
 void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost);
 
-/* --- all of it ------------------------------------------------------------------------------------------------------
- */
+/* Crash and cleanup */
 
-/* The cache goes; of what was not carried, the disk's chance decides. */
+/* Persist a random subset of the unsynced changes and drop the cache. */
 int sim_crash_state(sim_disk *d);
 void sim_free_state(sim_disk *d);
 

@@ -1,6 +1,6 @@
 #include "block.h"
 
-/* Three lengths and the tag; key and value follow. */
+/* Maximum entry header size: three varint lengths and the tag. */
 #define HEADER_MAX (3 * FC_VARINT32_MAX + FC_TAG_BYTES)
 
 void block_builder_free(block_builder *b)
@@ -73,7 +73,7 @@ bool block_finish(block_builder *b)
 typedef struct entry {
     uint32_t shared, key_n, value_n;
     uint64_t tag;
-    const char *key; /* the value follows */
+    const char *key; /* Unshared key suffix, followed by the value. */
     uint32_t next;
 } entry;
 
@@ -149,7 +149,7 @@ bool block_restarts_sound(const block_cursor *c)
     return i == c->restart_n;
 }
 
-static block_answer go(block_cursor *c, uint32_t offset)
+static block_answer seek_to_restart(block_cursor *c, uint32_t offset)
 {
     if (offset >= c->end)
         return BLOCK_DAMAGED;
@@ -158,12 +158,12 @@ static block_answer go(block_cursor *c, uint32_t offset)
     return block_next(c);
 }
 
-block_answer block_first(block_cursor *c) { return go(c, restart(c, 0)); }
+block_answer block_first(block_cursor *c) { return seek_to_restart(c, restart(c, 0)); }
 
-/* The entry that ends at `end`, from a restart before it on. */
+/* Scan from the restart point at `from` to the entry that ends at `end`. */
 static block_answer walk_to(block_cursor *c, uint32_t from, uint32_t end)
 {
-    block_answer answer = go(c, from);
+    block_answer answer = seek_to_restart(c, from);
     while (answer == BLOCK_HERE && c->next < end)
         answer = block_next(c);
     return answer == BLOCK_HERE && c->next != end ? BLOCK_DAMAGED : answer;
@@ -174,7 +174,7 @@ block_answer block_last(block_cursor *c) { return walk_to(c, restart(c, c->resta
 block_answer block_prev(block_cursor *c)
 {
     uint32_t at = c->at, from = 0, to = c->restart_n;
-    while (from < to) { /* restarts before the entry */
+    while (from < to) { /* Count the restart points before the current entry. */
         uint32_t middle = from + (to - from) / 2;
         if (restart(c, middle) < at)
             from = middle + 1;
@@ -189,10 +189,9 @@ block_answer block_prev(block_cursor *c)
 }
 
 #define LINE 64u
-#define FETCH_MAX 2048u /* an interval of 16 entries of 120 bytes */
+#define FETCH_MAX 2048u /* One restart interval of 16 entries of 120 bytes. */
 
-/* A block that was not read for a while is not in the processor's caches: all lines that a search will touch are asked
- * for at once, instead of each when the one before has come. */
+/* Prefetch the cache lines that a search will read, so that the misses overlap. */
 static void fetch(const block_cursor *c, uint32_t from, uint32_t to)
 {
     to = to < c->end ? to : c->end;
@@ -200,18 +199,18 @@ static void fetch(const block_cursor *c, uint32_t from, uint32_t to)
         __builtin_prefetch(c->p + at);
 }
 
-static void fetch_restarts(const block_cursor *c)
+static void prefetch_restarts(const block_cursor *c)
 {
     for (uint32_t i = 0; i < c->restart_n && i < 16; i++)
         fetch(c, restart(c, i), restart(c, i) + 1);
 }
 
-/* The last restart whose key is below (or at, so that the entry itself is found), else the first. */
+/* Find the last restart point whose key is <= the target, or else the first one. */
 static bool find_restart(const block_cursor *c, fc_slice user, uint64_t tag, uint32_t *offset)
 {
     uint32_t from = 1, to = c->restart_n;
     entry e;
-    fetch_restarts(c);
+    prefetch_restarts(c);
     while (from < to) {
         uint32_t middle = from + (to - from) / 2, at = restart(c, middle);
         if (at >= c->end || !parse(c, at, &e) || e.shared != 0)
@@ -231,15 +230,15 @@ block_answer block_seek(block_cursor *c, fc_slice user, uint64_t tag)
     uint32_t offset;
     if (!find_restart(c, user, tag, &offset))
         return BLOCK_DAMAGED;
-    block_answer answer = go(c, offset);
+    block_answer answer = seek_to_restart(c, offset);
     while (answer == BLOCK_HERE && fc_ikey_compare(bytes_slice(&c->key), c->tag, user, tag) < 0)
         answer = block_next(c);
     return answer;
 }
 
-/* `same` counts the bytes that the entry before has in common with the key looked for, which it is below. An entry that
- * shares more than those with it is below as well; one that shares fewer is above, if it is no restart; only for one
- * that shares just those do the bytes that it brings decide. */
+/* `same` is the length of the prefix that the previous (smaller) entry shares with the target. An entry that shares
+ * more than that with its predecessor is also smaller. One that shares less is larger, unless it is a restart point.
+ * Only otherwise must the suffix be compared. */
 block_answer block_get(block_cursor *c, fc_slice user, uint64_t tag)
 {
     uint32_t at;
@@ -256,20 +255,20 @@ block_answer block_get(block_cursor *c, fc_slice user, uint64_t tag)
         if (e.shared < same) {
             if (e.shared > 0)
                 return BLOCK_END;
-            same = 0; /* a restart says nothing of what it shares */
+            same = 0; /* A restart point stores the full key. */
         }
-        size_t brought = 0, n = e.key_n < user.n - same ? e.key_n : user.n - same;
-        while (brought < n && e.key[brought] == user.p[same + brought])
-            brought++;
-        same += brought;
-        if (brought == e.key_n && same == user.n) {
+        size_t matched = 0, n = e.key_n < user.n - same ? e.key_n : user.n - same;
+        while (matched < n && e.key[matched] == user.p[same + matched])
+            matched++;
+        same += matched;
+        if (matched == e.key_n && same == user.n) {
             if (e.tag > tag)
                 continue;
             c->tag = e.tag;
             c->value = (fc_slice){e.key + e.key_n, e.value_n};
             return BLOCK_HERE;
         }
-        if (brought < e.key_n && (same == user.n || (uint8_t)e.key[brought] > (uint8_t)user.p[same]))
+        if (matched < e.key_n && (same == user.n || (uint8_t)e.key[matched] > (uint8_t)user.p[same]))
             return BLOCK_END;
     }
     return BLOCK_END;

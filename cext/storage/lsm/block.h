@@ -1,8 +1,5 @@
-/* block.h - the inside of a data block: sorted entries that leave out what they share with the one before. Private to
- * cext/storage/lsm; the bytes are in docs/storage/table.md.
- *
- * Readers believe nothing: every length is checked against the block, whatever its checksum said.
- */
+/* Data blocks: sorted, prefix-compressed entries with restart points (see docs/storage/table.md). Readers bounds-check
+ * every length, even if the checksum is valid. */
 #ifndef FC_STORAGE_LSM_BLOCK_H
 #define FC_STORAGE_LSM_BLOCK_H
 
@@ -12,51 +9,49 @@
 /* --- building --------------------------------------------------------------------------------------------------- */
 
 typedef struct block_builder {
-    bytes out, key; /* key: of the last entry */
+    bytes out, key; /* Encoded block and last added key. */
     uint32_t *restarts;
     uint32_t restart_n, restart_cap, interval, since_restart;
 } block_builder;
 
 void block_builder_free(block_builder *b);
-/* REQUIRES: above the last entry. False without memory. */
+/* Append an entry, which must sort after the previous one. Returns false if out of memory. */
 bool block_add(block_builder *b, fc_slice user, uint64_t tag, fc_slice value);
-/* Appends the restarts; out is the block then. */
+/* Append the restart array, completing the block in b->out. */
 bool block_finish(block_builder *b);
 void block_reset(block_builder *b);
 static inline size_t block_bytes(const block_builder *b) { return b->out.n + 4 * (size_t)b->restart_n + 4; }
 
 /* --- reading ---------------------------------------------------------------------------------------------------- */
 
-/* A place in a block. */
+/* An iterator position within a block. */
 typedef struct block_cursor {
     const char *p;
-    uint32_t end;       /* of the entries */
-    uint32_t restart_n; /* their offsets lie at end */
-    uint32_t at, next;  /* offsets of the entry and of the one after; at == end: none */
+    uint32_t end;       /* Offset at which the entries end and the restart array starts. */
+    uint32_t restart_n; /* Number of restart points. */
+    uint32_t at, next;  /* Offsets of the current and next entry. at == end if there is none. */
     bytes key;
     uint64_t tag;
     fc_slice value;
 } block_cursor;
 
 typedef enum block_answer {
-    BLOCK_END = 0, /* no (further) entry */
+    BLOCK_END = 0, /* No more entries. */
     BLOCK_HERE = 1,
     BLOCK_DAMAGED = -1,
     BLOCK_NO_MEMORY = -2,
 } block_answer;
 
-/* Keeps the key's memory. */
+/* Attach the cursor to a block, reusing its key buffer. */
 block_answer block_open(block_cursor *c, const char *p, size_t n);
-/* Whether the restarts ascend and each is where an entry begins that shares nothing. A search that bisects other ones
- * finds an entry or not by the path it happens to take. */
+/* Return whether the restart offsets ascend and each points to an entry with a full key, as binary search requires. */
 bool block_restarts_sound(const block_cursor *c);
 block_answer block_first(block_cursor *c);
 block_answer block_last(block_cursor *c);
 block_answer block_next(block_cursor *c);
 block_answer block_prev(block_cursor *c);
 block_answer block_seek(block_cursor *c, fc_slice user, uint64_t tag);
-/* The newest version of the key at or below the tag, without a key being put together: tag and value of the cursor
- * only. */
+/* Find the newest version of `user` whose tag is <= `tag`. Sets the cursor's tag and value, but not its key. */
 block_answer block_get(block_cursor *c, fc_slice user, uint64_t tag);
 
 #endif

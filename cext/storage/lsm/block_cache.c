@@ -6,11 +6,11 @@
 #include "fc/base/hash.h"
 
 #define SHARDS_MAX 256u
-#define SMALL_PART 10u /* a tenth of a shard, as the paper has it */
+#define SMALL_PART 10u /* The small queue gets 1/10 of a shard, as in the S3-FIFO paper. */
 #define USES_MAX 3u
 #define LINE 64u
-#define FETCH_MAX 4352u   /* a block of 4 KiB and the entry that it is ended by */
-#define BLOCK_GUESS 4096u /* there are fingerprints for as many blocks of this size as there is room for */
+#define FETCH_MAX 4352u   /* A 4 KiB block plus its last entry. */
+#define BLOCK_GUESS 4096u /* Block size assumed when sizing the ghost table. */
 
 enum { SMALL, MAIN, NOWHERE };
 
@@ -19,9 +19,9 @@ typedef struct queue {
     uint64_t bytes;
 } queue;
 
-/* What left the small queue lately: a fingerprint and when, counted in evictions. */
+/* A block recently evicted from the small queue: its fingerprint and the eviction clock. */
 typedef struct ghost {
-    uint32_t print, when;
+    uint32_t fingerprint, when;
 } ghost;
 
 typedef struct shard {
@@ -40,9 +40,9 @@ struct fc_block_cache {
 };
 
 struct fc_cached_file {
-    uint64_t seed; /* of its blocks' hashes */
+    uint64_t seed; /* Seed for block hashes. */
     uint32_t n;
-    fc_block *slots[]; /* [lock of the block's shard; atomic] */
+    fc_block *slots[]; /* Protected by each block's shard lock; stored atomically. */
 };
 
 /* --- blocks ----------------------------------------------------------------------------------------------------- */
@@ -65,7 +65,7 @@ void fc_block_release(fc_block *b)
 
 static uint64_t size_of(const fc_block *b) { return sizeof *b + b->n; }
 
-/* --- the cache -------------------------------------------------------------------------------------------------- */
+/* Cache lifecycle */
 
 fc_block_cache *fc_block_cache_new(uint64_t bytes_max, unsigned shards)
 {
@@ -85,13 +85,13 @@ fc_block_cache *fc_block_cache_new(uint64_t bytes_max, unsigned shards)
     }
     c->shard_mask = shards - 1;
     c->ghost_mask = (uint32_t)(slots - 1);
-    bool whole = true;
+    bool ok = true;
     for (unsigned i = 0; i < shards; i++) {
         c->shards[i] = (shard){.bytes_max = part - own, .ghosts = calloc(slots, sizeof(ghost))};
         pthread_mutex_init(&c->shards[i].lock, NULL);
-        whole = whole && c->shards[i].ghosts;
+        ok = ok && c->shards[i].ghosts;
     }
-    if (!whole) {
+    if (!ok) {
         fc_block_cache_free(c);
         return NULL;
     }
@@ -128,12 +128,12 @@ fc_cached_file *fc_block_cache_open(fc_block_cache *c, uint32_t blocks)
     return f;
 }
 
-/* Numbers are ours, not a stranger's: no key is needed. */
+/* Block numbers are not attacker-controlled, so an unkeyed hash suffices. */
 static uint64_t hash_of(const fc_cached_file *f, uint32_t i) { return fc_hash_mix(f->seed + i); }
 
 static shard *shard_of(const fc_block_cache *c, uint64_t hash) { return &c->shards[hash >> 48 & c->shard_mask]; }
 
-/* Stored atomically for the sake of who looks without the lock, only to prefetch. */
+/* The store is atomic because fc_block_cache_get reads the slot without the lock to prefetch. */
 static void set(fc_block **slot, fc_block *b) { __atomic_store_n(slot, b, __ATOMIC_RELAXED); }
 
 static void push(shard *s, uint8_t which, fc_block *b)
@@ -147,7 +147,7 @@ static void push(shard *s, uint8_t which, fc_block *b)
     q->bytes += size_of(b);
 }
 
-static void pull(shard *s, fc_block *b)
+static void unlink_block(shard *s, fc_block *b)
 {
     queue *q = &s->queues[b->queue];
     *(b->newer ? &b->newer->older : &q->newest) = b->older;
@@ -155,28 +155,28 @@ static void pull(shard *s, fc_block *b)
     q->bytes -= size_of(b);
 }
 
-/* Out of the shard; its reference goes. */
+/* Remove the block from its shard and drop the cache's reference. */
 static void evict(const fc_block_cache *c, shard *s, fc_block *b)
 {
     set(b->slot, NULL);
-    pull(s, b);
+    unlink_block(s, b);
     if (b->queue == SMALL)
         s->ghosts[b->hash & c->ghost_mask] = (ghost){(uint32_t)(b->hash >> 32), ++s->clock};
     s->blocks--;
     fc_block_release(b);
 }
 
-/* A fingerprint counts for as many evictions as there are blocks now: about one filling of the cache. */
-static bool was_here(const fc_block_cache *c, shard *s, uint64_t hash)
+/* Consume the block's ghost entry, if any. It expires after as many evictions as the shard has blocks. */
+static bool take_ghost(const fc_block_cache *c, shard *s, uint64_t hash)
 {
     ghost *g = &s->ghosts[hash & c->ghost_mask];
-    bool here = g->when && g->print == (uint32_t)(hash >> 32) && s->clock - g->when <= s->blocks;
+    bool here = g->when && g->fingerprint == (uint32_t)(hash >> 32) && s->clock - g->when <= s->blocks;
     if (here)
         *g = (ghost){0};
     return here;
 }
 
-static void make_room(const fc_block_cache *c, shard *s, uint64_t bytes)
+static void evict_until_fits(const fc_block_cache *c, shard *s, uint64_t bytes)
 {
     queue *small = &s->queues[SMALL], *main = &s->queues[MAIN];
     while (small->bytes + main->bytes + bytes > s->bytes_max) {
@@ -189,20 +189,18 @@ static void make_room(const fc_block_cache *c, shard *s, uint64_t bytes)
             continue;
         }
         b->uses = from_small ? 0 : uses - 1;
-        pull(s, b);
+        unlink_block(s, b);
         push(s, MAIN, b);
     }
 }
 
-/* A block that was not read for a while is in none of the processor's caches. All of it is asked for at once, before
- * the lock is taken, the end first, for that is looked at first: what a search touches is known only step by step, and
- * each step would wait for memory (measured: 100 to 200 ns of the 1200 of a get). The block may be gone: only its
- * address is used. */
+/* Prefetch a block before locking, starting with the restart array at its end. This saves 100 to 200 ns of a 1200 ns
+ * lookup. The block may already be freed, so it must not be dereferenced. */
 static void fetch(const fc_block *b, uint32_t bytes)
 {
     __builtin_prefetch(b, 1);
-    for (uint32_t behind = 0; behind <= bytes && behind < FETCH_MAX; behind += LINE)
-        __builtin_prefetch((const char *)b + sizeof *b + bytes - behind);
+    for (uint32_t distance = 0; distance <= bytes && distance < FETCH_MAX; distance += LINE)
+        __builtin_prefetch((const char *)b + sizeof *b + bytes - distance);
 }
 
 fc_block *fc_block_cache_get(fc_block_cache *c, fc_cached_file *f, uint32_t i, uint32_t bytes)
@@ -220,7 +218,8 @@ fc_block *fc_block_cache_get(fc_block_cache *c, fc_cached_file *f, uint32_t i, u
         fc_block_hold(b);
     } else {
         s->misses++;
-        __builtin_prefetch(s->queues[SMALL].oldest, 1); /* while the caller reads the disk: who will be thrown out */
+        /* Prefetch eviction candidates during the caller's disk read. */
+        __builtin_prefetch(s->queues[SMALL].oldest, 1);
         __builtin_prefetch(s->queues[MAIN].oldest, 1);
     }
     pthread_mutex_unlock(&s->lock);
@@ -234,26 +233,26 @@ fc_block *fc_block_cache_put(fc_block_cache *c, fc_cached_file *f, uint32_t i, f
     if (size_of(b) > s->bytes_max)
         return b;
     pthread_mutex_lock(&s->lock);
-    fc_block *there = f->slots[i];
-    if (there) {
-        fc_block_hold(there);
+    fc_block *existing = f->slots[i];
+    if (existing) {
+        fc_block_hold(existing);
     } else {
         b->slot = &f->slots[i];
         b->hash = hash;
-        bool back = was_here(c, s, hash);
-        make_room(c, s, size_of(b));
+        bool ghost_hit = take_ghost(c, s, hash);
+        evict_until_fits(c, s, size_of(b));
         fc_block_hold(b);
         set(b->slot, b);
-        push(s, back ? MAIN : SMALL, b);
+        push(s, ghost_hit ? MAIN : SMALL, b);
         s->blocks++;
         s->inserted++;
-        s->returned += back;
+        s->returned += ghost_hit;
     }
     pthread_mutex_unlock(&s->lock);
-    if (there == NULL)
+    if (existing == NULL)
         return b;
     fc_block_release(b);
-    return there;
+    return existing;
 }
 
 void fc_block_cache_close(fc_block_cache *c, fc_cached_file *f)

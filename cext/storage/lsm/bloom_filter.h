@@ -1,10 +1,9 @@
-/* filter.h - a Bloom filter whose bits for one key all lie in one cache line (Putze et al., "Cache-, hash- and
- * space-efficient Bloom filters", 2007): one miss instead of six, for a false positive rate of 0.95 % instead of 0.8 %
- * at 10 bits a key (measured; cext/test/storage/lsm/test_table.c holds it to 1.3 %). Private to cext/storage/lsm.
+/* A blocked Bloom filter (Putze et al., "Cache-, hash- and space-efficient Bloom filters", 2007). All bits of a key are
+ * in one cache line, so a lookup costs one miss instead of six. The measured false positive rate at 10 bits per key is
+ * 0.95% instead of 0.8%.
  *
- * Bytes: lines of 64, then one byte, the number of probes. A hash chooses the line by its upper half; mixed, it gives
- * nine bits for each probe.
- */
+ * Format: 64-byte lines followed by one byte with the probe count. The upper half of the hash selects the line, and the
+ * remixed hash supplies nine bits per probe. */
 #ifndef FC_STORAGE_LSM_BLOOM_FILTER_H
 #define FC_STORAGE_LSM_BLOOM_FILTER_H
 
@@ -20,17 +19,17 @@ static inline size_t filter_bytes(uint64_t keys, uint32_t bits)
 
 static inline unsigned filter_probes(uint32_t bits)
 {
-    unsigned probes = bits * 6 / 10; /* less than the optimum ln 2 of a plain filter: lines are filled unevenly */
+    unsigned probes = bits * 6 / 10; /* Use a factor below the usual ln 2, because lines fill unevenly. */
     return probes < 1 ? 1 : probes > FILTER_PROBES_MAX ? FILTER_PROBES_MAX : probes;
 }
 
-/* Number of bytes before the line of a hash. */
+/* Return the byte offset of the cache line for `hash`. */
 static inline size_t filter_line(size_t n, uint64_t hash)
 {
     return (size_t)((hash >> 32) * (uint64_t)((n - 1) / FILTER_LINE) >> 32) * FILTER_LINE;
 }
 
-/* REQUIRES: out[0..n) zeroed, n from filter_bytes, not 1. */
+/* Build a filter from key hashes. REQUIRES: `out` is zeroed, and `n` comes from filter_bytes and exceeds 1. */
 static inline void filter_build(char *out, size_t n, uint32_t bits, const uint64_t *hashes, uint64_t keys)
 {
     unsigned probes = filter_probes(bits);
@@ -43,7 +42,7 @@ static inline void filter_build(char *out, size_t n, uint32_t bits, const uint64
     }
 }
 
-/* Whether p[0..n) is such a filter at all. */
+/* Return whether the filter has a valid size and probe count. */
 static inline bool filter_is(const char *p, size_t n)
 {
     return n > FILTER_LINE && n % FILTER_LINE == 1 && (uint8_t)p[n - 1] >= 1 && (uint8_t)p[n - 1] <= FILTER_PROBES_MAX;

@@ -1,4 +1,4 @@
-/* bytes.h - bytes that grow. Private to cext/storage/lsm. */
+/* A growable byte buffer. */
 #ifndef FC_STORAGE_LSM_BYTES_H
 #define FC_STORAGE_LSM_BYTES_H
 
@@ -12,7 +12,7 @@ typedef struct bytes {
     size_t n, cap;
 } bytes;
 
-/* Room for n more; p is not NULL then, even for none. */
+/* Reserve space for `n` more bytes. On success b->p is non-NULL, even if `n` is 0. */
 static inline bool bytes_reserve(bytes *b, size_t n)
 {
     if (FC_LIKELY(n <= b->cap - b->n && b->p != NULL))
@@ -26,7 +26,7 @@ static inline bool bytes_reserve(bytes *b, size_t n)
     return true;
 }
 
-/* The put functions REQUIRE that room was reserved. */
+/* The bytes_put functions require space reserved by bytes_reserve. */
 static inline void bytes_put(bytes *b, const void *p, size_t n)
 {
     if (n)
@@ -42,7 +42,7 @@ static inline void bytes_put_slice(bytes *b, fc_slice s)
     bytes_put(b, s.p, s.n);
 }
 
-/* False without memory; then nothing has changed. */
+/* Replace the contents. Returns false and leaves them unchanged if out of memory. */
 static inline bool bytes_set(bytes *b, const void *p, size_t n)
 {
     size_t before = b->n;
@@ -63,7 +63,7 @@ static inline void bytes_free(bytes *b)
 
 static inline fc_slice bytes_slice(const bytes *b) { return (fc_slice){b->p ? b->p : "", b->n}; }
 
-/* A slice behind its length; NULL when it does not end before `end`. */
+/* Decode a length-prefixed slice. Returns the next position, or NULL if the input is truncated. */
 static inline const char *get_slice(const char *p, const char *end, fc_slice *out)
 {
     uint64_t n;

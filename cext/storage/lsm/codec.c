@@ -4,10 +4,10 @@
 #include <limits.h>
 #include <string.h>
 
-#define ZSTD_LEVEL 1 /* compactions have half a core: level 3 takes twice the time for a few per cent */
+#define ZSTD_LEVEL 1 /* Level 3 takes twice the compaction CPU time to save a few percent. */
 
 /* C has no conversion from an object pointer to a function pointer; POSIX promises that the bits are the same. */
-static bool look_up(void *library, const char *name, void *function)
+static bool load_symbol(void *library, const char *name, void *function)
 {
     void *p = library ? dlsym(library, name) : NULL;
     memcpy(function, &p, sizeof p);
@@ -25,12 +25,12 @@ void fc_codecs_open(fc_codecs *c)
 {
     *c = (fc_codecs){.lz4 = dlopen("liblz4.so.1", RTLD_NOW | RTLD_LOCAL),
                      .zstd = dlopen("libzstd.so.1", RTLD_NOW | RTLD_LOCAL)};
-    if (!look_up(c->lz4, "LZ4_compress_default", &c->lz4_compress) ||
-        !look_up(c->lz4, "LZ4_decompress_safe", &c->lz4_decompress))
+    if (!load_symbol(c->lz4, "LZ4_compress_default", &c->lz4_compress) ||
+        !load_symbol(c->lz4, "LZ4_decompress_safe", &c->lz4_decompress))
         close_library(&c->lz4);
-    if (!look_up(c->zstd, "ZSTD_compress", &c->zstd_compress) ||
-        !look_up(c->zstd, "ZSTD_decompress", &c->zstd_decompress) ||
-        !look_up(c->zstd, "ZSTD_isError", &c->zstd_is_error))
+    if (!load_symbol(c->zstd, "ZSTD_compress", &c->zstd_compress) ||
+        !load_symbol(c->zstd, "ZSTD_decompress", &c->zstd_decompress) ||
+        !load_symbol(c->zstd, "ZSTD_isError", &c->zstd_is_error))
         close_library(&c->zstd);
 }
 
@@ -51,12 +51,12 @@ size_t fc_codec_compress(const fc_codecs *c, fc_codec codec, const char *src, si
         return 0;
     cap--;
     if (codec == FC_CODEC_LZ4 && c->lz4) {
-        int made = c->lz4_compress(src, dst, (int)n, (int)cap);
-        return made > 0 ? (size_t)made : 0;
+        int size = c->lz4_compress(src, dst, (int)n, (int)cap);
+        return size > 0 ? (size_t)size : 0;
     }
     if (codec == FC_CODEC_ZSTD && c->zstd) {
-        size_t made = c->zstd_compress(dst, cap, src, n, ZSTD_LEVEL);
-        return c->zstd_is_error(made) ? 0 : made;
+        size_t size = c->zstd_compress(dst, cap, src, n, ZSTD_LEVEL);
+        return c->zstd_is_error(size) ? 0 : size;
     }
     return 0;
 }
@@ -75,6 +75,6 @@ int fc_codec_expand(const fc_codecs *c, fc_codec codec, const char *src, size_t 
     }
     if (codec == FC_CODEC_LZ4)
         return c->lz4_decompress(src, dst, (int)n, (int)out_n) == (int)out_n ? 0 : FC_CODEC_EDAMAGED;
-    size_t made = c->zstd_decompress(dst, out_n, src, n);
-    return !c->zstd_is_error(made) && made == out_n ? 0 : FC_CODEC_EDAMAGED;
+    size_t size = c->zstd_decompress(dst, out_n, src, n);
+    return !c->zstd_is_error(size) && size == out_n ? 0 : FC_CODEC_EDAMAGED;
 }

@@ -38,8 +38,8 @@ int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out)
     return answer;
 }
 
-/* Two tables may meet in one key, so there may be more than one to ask. The answer is kept for as far as one table and
- * the gap before the next one reach; in gaps and where tables meet it is for this key alone. */
+/* Adjacent tables may share a boundary key, so more than one may need checking. The result is cacheable only within a
+ * table's key range, not in gaps or at boundaries. */
 void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range_cover *out)
 {
     *out = (fc_range_cover){.from_open = true, .until_open = true, .known = true};
@@ -54,20 +54,20 @@ void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range
     out->known = !out->until_open && fc_key_compare(key, out->until) < 0;
 }
 
-/* --- its iterator ----------------------------------------------------------------------------------------------- */
+/* Level iterator */
 
 typedef struct level_iter {
     fc_iter it;
     const fc_level *l;
     const fc_read_options *how;
-    fc_iter *inner; /* of table i, or NULL */
+    fc_iter *inner; /* Iterator of table i, or NULL. */
     size_t i;
 } level_iter;
 
 static const fc_read_options UNBOUNDED = {0};
 
-/* The iterator of table i, or NULL and the error is set. */
-static fc_iter *enter(level_iter *li, size_t i)
+/* Switch to table `i` and return its iterator. On failure, sets the error and returns NULL. */
+static fc_iter *switch_table(level_iter *li, size_t i)
 {
     if (li->inner && li->i == i)
         return li->inner;
@@ -79,7 +79,7 @@ static fc_iter *enter(level_iter *li, size_t i)
     return li->inner;
 }
 
-static void show(level_iter *li)
+static void update_current(level_iter *li)
 {
     const fc_iter *inner = li->inner;
     li->it.valid = inner->valid;
@@ -89,29 +89,29 @@ static void show(level_iter *li)
     li->it.value = inner->value;
 }
 
-static void on_forwards(level_iter *li)
+static void skip_empty_forward(level_iter *li)
 {
     while (!li->it.valid && li->it.error == 0 && li->i + 1 < li->l->n) {
         size_t next = li->i + 1;
         if (li->how->bounded_above && fc_key_compare(smallest(li->l, next), li->how->upper) >= 0)
             return;
-        if (!enter(li, next))
+        if (!switch_table(li, next))
             return;
         fc_iter_first(li->inner);
-        show(li);
+        update_current(li);
     }
 }
 
-static void on_backwards(level_iter *li)
+static void skip_empty_backward(level_iter *li)
 {
     while (!li->it.valid && li->it.error == 0 && li->i > 0) {
         size_t next = li->i - 1;
         if (li->how->bounded_below && fc_key_compare(largest(li->l, next), li->how->lower) < 0)
             return;
-        if (!enter(li, next))
+        if (!switch_table(li, next))
             return;
         fc_iter_last(li->inner);
-        show(li);
+        update_current(li);
     }
 }
 
@@ -119,7 +119,7 @@ static bool start(level_iter *li, size_t i)
 {
     li->it.valid = false;
     li->it.error = 0;
-    return i < li->l->n && enter(li, i);
+    return i < li->l->n && switch_table(li, i);
 }
 
 static void level_seek(fc_iter *it, fc_slice user, uint64_t tag)
@@ -129,14 +129,14 @@ static void level_seek(fc_iter *it, fc_slice user, uint64_t tag)
     if (!start(li, fc_level_find(li->l, below ? li->how->lower : user)))
         return;
     fc_iter_seek(li->inner, user, tag);
-    show(li);
-    /* A table may reach to the key by the end of a range alone, or share it with the next. */
+    update_current(li);
+    /* The key may be only a range tombstone's end in this table, with its entries in the next table. */
     while (!li->it.valid && li->it.error == 0 && li->i + 1 < li->l->n &&
-           fc_key_compare(smallest(li->l, li->i + 1), user) <= 0 && enter(li, li->i + 1)) {
+           fc_key_compare(smallest(li->l, li->i + 1), user) <= 0 && switch_table(li, li->i + 1)) {
         fc_iter_seek(li->inner, user, tag);
-        show(li);
+        update_current(li);
     }
-    on_forwards(li);
+    skip_empty_forward(li);
 }
 
 static void level_first(fc_iter *it)
@@ -145,35 +145,35 @@ static void level_first(fc_iter *it)
     if (!start(li, li->how->bounded_below ? fc_level_find(li->l, li->how->lower) : 0))
         return;
     fc_iter_first(li->inner);
-    show(li);
-    on_forwards(li);
+    update_current(li);
+    skip_empty_forward(li);
 }
 
 static void level_last(fc_iter *it)
 {
     level_iter *li = (level_iter *)it;
     size_t i = li->how->bounded_above ? fc_level_find(li->l, li->how->upper) : li->l->n;
-    if (!start(li, i < li->l->n ? i : li->l->n - 1)) /* n is 0: there is no table SIZE_MAX */
+    if (!start(li, i < li->l->n ? i : li->l->n - 1)) /* For an empty level the index wraps and start() fails. */
         return;
     fc_iter_last(li->inner);
-    show(li);
-    on_backwards(li);
+    update_current(li);
+    skip_empty_backward(li);
 }
 
 static void level_next(fc_iter *it)
 {
     level_iter *li = (level_iter *)it;
     fc_iter_next(li->inner);
-    show(li);
-    on_forwards(li);
+    update_current(li);
+    skip_empty_forward(li);
 }
 
 static void level_prev(fc_iter *it)
 {
     level_iter *li = (level_iter *)it;
     fc_iter_prev(li->inner);
-    show(li);
-    on_backwards(li);
+    update_current(li);
+    skip_empty_backward(li);
 }
 
 static void level_close(fc_iter *it)

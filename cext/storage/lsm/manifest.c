@@ -9,7 +9,7 @@
 struct fc_manifest {
     fc_file *file;
     uint64_t number, bytes;
-    uint64_t batch; /* where the batch began that is being written */
+    uint64_t batch; /* Start offset of the current batch. */
     int error;
     bytes buffer;
 };
@@ -53,13 +53,13 @@ int fc_manifest_append(fc_manifest *m, const fc_edit *edit)
     return write_record(m, MANIFEST_SEAL, (fc_slice){NULL, 0});
 }
 
-/* The steps of a change of CURRENT, each of which relies on the ones before. */
-static int point_current(fc_disk *disk, uint64_t number)
+/* Atomically and durably point CURRENT to the manifest `number`. */
+static int set_current_file(fc_disk *disk, uint64_t number)
 {
     char line[MANIFEST_CURRENT_BYTES];
     size_t n = manifest_put_current(line, number);
     fc_file *f;
-    int error = fc_disk_remove(disk, CURRENT_NEW); /* what a crash has left */
+    int error = fc_disk_remove(disk, CURRENT_NEW); /* A crash may have left this file. */
     if (error < 0 && error != -ENOENT)
         return error;
     error = fc_disk_file(disk, CURRENT_NEW, FC_FILE_CREATE, &f);
@@ -71,7 +71,7 @@ static int point_current(fc_disk *disk, uint64_t number)
     fc_file_close(f);
     if (error == 0)
         error = fc_disk_rename(disk, CURRENT_NEW, MANIFEST_CURRENT);
-    return error == 0 && !FC_UNSAFE(FC_UNSAFE_CURRENT_FOLDER_NOT_SYNCED) ? fc_disk_sync_dir(disk, "") : error;
+    return error == 0 && !FC_UNSAFE(FC_UNSAFE_CURRENT_DIR_NOT_SYNCED) ? fc_disk_sync_dir(disk, "") : error;
 }
 
 static int begin(fc_manifest *m, fc_disk *disk, const fc_edit *state)
@@ -82,12 +82,12 @@ static int begin(fc_manifest *m, fc_disk *disk, const fc_edit *state)
     if (error < 0)
         return error;
     m->bytes = MANIFEST_HEADER;
-    error = FC_UNSAFE(FC_UNSAFE_CURRENT_BEFORE_MANIFEST) ? point_current(disk, m->number) : 0;
+    error = FC_UNSAFE(FC_UNSAFE_CURRENT_BEFORE_MANIFEST) ? set_current_file(disk, m->number) : 0;
     if (error == 0)
         error = fc_manifest_append(m, state);
     if (error == 0)
         error = fc_disk_sync_dir(disk, "");
-    return error == 0 ? point_current(disk, m->number) : error;
+    return error == 0 ? set_current_file(disk, m->number) : error;
 }
 
 int fc_manifest_create(fc_disk *disk, uint64_t number, const fc_edit *state, fc_manifest **out)
@@ -126,14 +126,14 @@ void fc_manifest_close(fc_manifest *m)
 
 /* --- reading ---------------------------------------------------------------------------------------------------- */
 
-static int damaged(fc_manifest_report *r, int error, uint64_t offset, const char *what)
+static int report_corruption(fc_manifest_report *r, int error, uint64_t offset, const char *what)
 {
     r->damage.offset = offset;
     r->damage.what = what;
     return error;
 }
 
-/* The whole file, with room for a byte more. */
+/* Read a whole file into `out`, reserving one extra byte. */
 static int slurp(fc_disk *disk, const char *name, uint64_t most, bytes *out, fc_manifest_report *r)
 {
     fc_file *f;
@@ -145,17 +145,17 @@ static int slurp(fc_disk *disk, const char *name, uint64_t most, bytes *out, fc_
     if (size < 0)
         error = (int)size;
     else if ((uint64_t)size > most)
-        error = damaged(r, FC_MANIFEST_ECORRUPT, 0, "larger than any file of its kind");
+        error = report_corruption(r, FC_MANIFEST_ECORRUPT, 0, "file exceeds the maximum size");
     else if (!bytes_reserve(out, (size_t)size + 1))
         error = -ENOMEM;
     else
         error = fc_file_read(f, out->p, (size_t)size, 0);
     fc_file_close(f);
     out->n = error == 0 ? (size_t)size : 0;
-    return error == FC_DISK_SHORT ? damaged(r, FC_MANIFEST_ECORRUPT, 0, "the file has become shorter") : error;
+    return error == FC_DISK_SHORT ? report_corruption(r, FC_MANIFEST_ECORRUPT, 0, "unexpected end of file") : error;
 }
 
-/* Behind a record that does not check: is there one of a batch that began later? */
+/* Return whether a valid record of a later batch follows the invalid record at `bad`. */
 static bool later_batch(fc_slice file, uint64_t number, uint64_t bad)
 {
     manifest_head head;
@@ -165,13 +165,13 @@ static bool later_batch(fc_slice file, uint64_t number, uint64_t bad)
     return false;
 }
 
-static int give_items(fc_slice edit, fc_manifest_item_fn fn, void *ctx)
+static int deliver_items(fc_slice edit, fc_manifest_item_fn fn, void *ctx)
 {
     fc_edit_item item;
     size_t at = 0;
     int answer;
     while ((answer = fc_edit_next(edit, &at, &item)) == 1)
-        ; /* all of it can be read, or nothing is given */
+        ; /* Validate the whole edit before delivering any item. */
     for (at = 0; answer == 0 && fc_edit_next(edit, &at, &item) == 1;)
         answer = fn(ctx, &item);
     return answer;
@@ -180,36 +180,39 @@ static int give_items(fc_slice edit, fc_manifest_item_fn fn, void *ctx)
 static int read_records(fc_slice file, uint64_t number, fc_manifest_item_fn fn, void *ctx, fc_manifest_report *r)
 {
     if (file.n >= MANIFEST_HEADER && manifest_is_other_version(file.p))
-        return damaged(r, FC_MANIFEST_EFORMAT, 0, "a later version");
+        return report_corruption(r, FC_MANIFEST_EFORMAT, 0, "unsupported manifest format version");
     if (file.n < MANIFEST_HEADER || !manifest_is_header(file.p, number))
-        return damaged(r, FC_MANIFEST_ECORRUPT, 0, "no manifest of this number begins here");
+        return report_corruption(r, FC_MANIFEST_ECORRUPT, 0, "invalid manifest header");
     uint64_t at = r->bytes = MANIFEST_HEADER;
     for (manifest_head head; at < file.n; at += manifest_record_bytes(head.length)) {
         const char *p = file.p + at;
         if (!manifest_check(p, file.n - at, number, at, &head)) {
             if (later_batch(file, number, at))
-                return damaged(r, FC_MANIFEST_ECORRUPT, at, "a damaged record before sound ones");
+                return report_corruption(r, FC_MANIFEST_ECORRUPT, at,
+                                         "corrupt manifest record followed by valid records");
             break;
         }
         uint64_t end = at + manifest_record_bytes(head.length);
         for (uint64_t i = at + MANIFEST_RECORD + head.length; i < end; i++)
             if (file.p[i] != 0)
-                return damaged(r, FC_MANIFEST_ECORRUPT, i, "bytes between two records");
+                return report_corruption(r, FC_MANIFEST_ECORRUPT, i, "nonzero padding between manifest records");
         if (head.type == MANIFEST_SEAL)
             continue;
         if (head.type != MANIFEST_EDIT)
-            return damaged(r, FC_MANIFEST_EFORMAT, at, "a record of an unknown type");
-        int answer = give_items((fc_slice){p + MANIFEST_RECORD, head.length}, fn, ctx);
+            return report_corruption(r, FC_MANIFEST_EFORMAT, at, "unknown manifest record type");
+        int answer = deliver_items((fc_slice){p + MANIFEST_RECORD, head.length}, fn, ctx);
         if (answer == FC_MANIFEST_EFORMAT)
-            return damaged(r, answer, at, "an edit that cannot be read here");
+            return report_corruption(r, answer, at, "cannot decode version edit");
         if (answer != 0)
             return answer;
         r->records++;
         r->bytes = end;
     }
     r->torn_bytes = file.n - at;
-    /* CURRENT names a manifest only when its first record was durable. */
-    return r->records ? 0 : damaged(r, FC_MANIFEST_ECORRUPT, MANIFEST_HEADER, "the first record is damaged");
+    /* The first record is synced before CURRENT is updated, so it cannot be a torn write. */
+    return r->records
+               ? 0
+               : report_corruption(r, FC_MANIFEST_ECORRUPT, MANIFEST_HEADER, "the first manifest record is corrupt");
 }
 
 int fc_manifest_read_number(fc_disk *disk, uint64_t number, fc_manifest_item_fn fn, void *ctx,
@@ -233,17 +236,17 @@ int fc_manifest_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx, fc_manife
     *report = (fc_manifest_report){0};
     int error = slurp(disk, MANIFEST_CURRENT, MANIFEST_CURRENT_BYTES, &current, report);
     if (error == 0 && !manifest_get_current(bytes_slice(&current), &number))
-        error = damaged(report, FC_MANIFEST_ECORRUPT, 0, "CURRENT names no manifest");
+        error = report_corruption(report, FC_MANIFEST_ECORRUPT, 0, "CURRENT does not contain a valid manifest name");
     bytes_free(&current);
     if (error < 0)
         return error;
     error = fc_manifest_read_number(disk, number, fn, ctx, report);
-    if (error == -ENOENT) /* not to be taken for a store that is new */
-        return damaged(report, FC_MANIFEST_ECORRUPT, 0, "CURRENT names a manifest that is not there");
+    if (error == -ENOENT) /* The caller would mistake -ENOENT for a new store. */
+        return report_corruption(report, FC_MANIFEST_ECORRUPT, 0, "CURRENT refers to a missing manifest");
     return error;
 }
 
-int fc_manifest_salvage(fc_disk *disk, uint64_t number, void (*anew)(void *ctx), fc_manifest_item_fn fn, void *ctx)
+int fc_manifest_salvage(fc_disk *disk, uint64_t number, void (*reset)(void *ctx), fc_manifest_item_fn fn, void *ctx)
 {
     char name[FC_MANIFEST_NAME_MAX];
     bytes file = {0};
@@ -257,9 +260,9 @@ int fc_manifest_salvage(fc_disk *disk, uint64_t number, void (*anew)(void *ctx),
             continue;
         }
         if (at == MANIFEST_HEADER)
-            anew(ctx);
+            reset(ctx);
         if (head.type == MANIFEST_EDIT)
-            error = give_items((fc_slice){p + MANIFEST_RECORD, head.length}, fn, ctx);
+            error = deliver_items((fc_slice){p + MANIFEST_RECORD, head.length}, fn, ctx);
         at += manifest_record_bytes(head.length);
     }
     bytes_free(&file);
@@ -270,11 +273,11 @@ const char *fc_manifest_strerror(int error)
 {
     switch (error) {
     case FC_MANIFEST_ECORRUPT:
-        return "the manifest is damaged";
+        return "the manifest is corrupt";
     case FC_MANIFEST_EFORMAT:
-        return "not a manifest, or one of a later version";
+        return "unsupported manifest format";
     case FC_MANIFEST_ESIZE:
-        return "an edit or manifest that is too large, or an edit of an unknown kind";
+        return "manifest or version edit is too large, or the edit type is unknown";
     default:
         return error < 0 && error > -10000 ? strerror(-error) : "no error";
     }

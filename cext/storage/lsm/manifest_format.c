@@ -19,12 +19,12 @@ void fc_manifest_name(char out[FC_MANIFEST_NAME_MAX], uint64_t number)
 
 bool fc_manifest_parse_name(const char *name, uint64_t *number)
 {
-    char again[FC_MANIFEST_NAME_MAX];
-    if (strncmp(name, "MANIFEST-", 9) != 0 || strlen(name) >= sizeof again)
+    char canonical[FC_MANIFEST_NAME_MAX];
+    if (strncmp(name, "MANIFEST-", 9) != 0 || strlen(name) >= sizeof canonical)
         return false;
     *number = strtoull(name + 9, NULL, 10);
-    fc_manifest_name(again, *number);
-    return strcmp(again, name) == 0;
+    fc_manifest_name(canonical, *number);
+    return strcmp(canonical, name) == 0;
 }
 
 void manifest_put_header(char out[MANIFEST_HEADER], uint64_t number)
@@ -37,9 +37,9 @@ void manifest_put_header(char out[MANIFEST_HEADER], uint64_t number)
 
 bool manifest_is_header(const char in[MANIFEST_HEADER], uint64_t number)
 {
-    char right[MANIFEST_HEADER];
-    manifest_put_header(right, number);
-    return memcmp(in, right, MANIFEST_HEADER) == 0;
+    char expected[MANIFEST_HEADER];
+    manifest_put_header(expected, number);
+    return memcmp(in, expected, MANIFEST_HEADER) == 0;
 }
 
 bool manifest_is_other_version(const char in[MANIFEST_HEADER])
@@ -48,7 +48,7 @@ bool manifest_is_other_version(const char in[MANIFEST_HEADER])
            fc_get32(in + 20) == fc_crc32c_mask(fc_crc32c(0, in, 20));
 }
 
-/*  0 checksum of the rest, 4 length, 8 batch, 12 type, 13 three bytes of the checksum of 4 to 13, 16 payload */
+/* Record layout by offset: 0 checksum, 4 length, 8 batch, 12 type, 13 header checksum (3 bytes), 16 payload. */
 static uint32_t check_of(const char *p, uint64_t number, uint64_t offset)
 {
     return fc_crc32c(seed(number, offset), p + 4, 9) << 8;
@@ -87,11 +87,11 @@ size_t manifest_put_current(char out[MANIFEST_CURRENT_BYTES], uint64_t number)
 
 bool manifest_get_current(fc_slice in, uint64_t *number)
 {
-    char name[FC_MANIFEST_NAME_MAX] = {0}, again[MANIFEST_CURRENT_BYTES];
+    char name[FC_MANIFEST_NAME_MAX] = {0}, canonical[MANIFEST_CURRENT_BYTES];
     const char *space = memchr(in.p, ' ', in.n);
     if (space == NULL || (size_t)(space - in.p) >= sizeof name)
         return false;
     memcpy(name, in.p, (size_t)(space - in.p));
-    return fc_manifest_parse_name(name, number) && manifest_put_current(again, *number) == in.n &&
-           memcmp(again, in.p, in.n) == 0;
+    return fc_manifest_parse_name(name, number) && manifest_put_current(canonical, *number) == in.n &&
+           memcmp(canonical, in.p, in.n) == 0;
 }

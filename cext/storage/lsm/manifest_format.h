@@ -1,4 +1,4 @@
-/* manifest_format.h - manifests as bytes. Private to cext/storage/lsm; the layout is in docs/storage/manifest.md. */
+/* On-disk manifest encoding. See docs/storage/manifest.md. */
 #ifndef FC_STORAGE_LSM_MANIFEST_FORMAT_H
 #define FC_STORAGE_LSM_MANIFEST_FORMAT_H
 
@@ -6,17 +6,17 @@
 #include "fc/storage/manifest.h"
 
 #define MANIFEST_MAGIC "fcman001"
-#define MANIFEST_HEADER 24u /* of the file: magic, number, zeros, checksum */
-#define MANIFEST_RECORD 16u /* of a record */
+#define MANIFEST_HEADER 24u /* File header size: magic, number, zeros, checksum. */
+#define MANIFEST_RECORD 16u /* Record header size. */
 #define MANIFEST_ALIGN 8u
 #define MANIFEST_CURRENT "CURRENT"
-#define MANIFEST_CURRENT_BYTES 64u /* room for a name and its checksum */
+#define MANIFEST_CURRENT_BYTES 64u /* Maximum size of the CURRENT file. */
 
 typedef enum manifest_type { MANIFEST_EDIT = 1, MANIFEST_SEAL = 2 } manifest_type;
 
 typedef struct manifest_head {
-    uint32_t length; /* of the payload */
-    uint32_t batch;  /* bytes from the beginning of the batch to the record */
+    uint32_t length; /* Payload size. */
+    uint32_t batch;  /* Distance in bytes from the start of the batch. */
     uint8_t type;
 } manifest_head;
 
@@ -29,12 +29,12 @@ void manifest_put_header(char out[MANIFEST_HEADER], uint64_t number);
 bool manifest_is_header(const char in[MANIFEST_HEADER], uint64_t number);
 /* Return whether this is an intact header with another version in its magic. */
 bool manifest_is_other_version(const char in[MANIFEST_HEADER]);
-/* Completes the record whose payload lies at out + MANIFEST_RECORD. */
+/* Write the header and checksums for the payload at out + MANIFEST_RECORD. */
 void manifest_seal(char *out, uint64_t number, uint64_t offset, manifest_head head);
-/* The record at p, with n bytes behind p. */
+/* Decode and validate the record at `p`, where `n` bytes are available. */
 bool manifest_check(const char *p, uint64_t n, uint64_t number, uint64_t offset, manifest_head *head);
 
-/* Length of what CURRENT holds for the number. */
+/* Encode the contents of CURRENT and return their length. */
 size_t manifest_put_current(char out[MANIFEST_CURRENT_BYTES], uint64_t number);
 bool manifest_get_current(fc_slice in, uint64_t *number);
 

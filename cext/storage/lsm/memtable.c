@@ -4,11 +4,11 @@
 #include "memtable_layout.h"
 
 #define UNIT 8u
-/* Bytes of bound for one slot of the index: entries of a hundred bytes then fill two thirds of it. */
+/* Memtable capacity per hash slot. 100-byte entries give a load factor of about 2/3. */
 #define BYTES_PER_SLOT 128u
-/* Once in a while an insertion splits a block on every level of the list. */
+/* Headroom for an insertion that splits a block on every skip list level. */
 #define SLACK 8192u
-/* Sets of range deletions have a size of two powers each; there are not 2^34 ranges in 32 GiB. */
+/* Range tombstone sets have distinct power-of-two sizes, and 2^34 ranges do not fit in 32 GiB. */
 #define RANGE_SETS_MAX 34u
 
 static uint64_t rounded(uint64_t n) { return (n + UNIT - 1) & ~(uint64_t)(UNIT - 1); }
@@ -32,7 +32,7 @@ fc_memtable *fc_memtable_new(uint64_t bytes_max, const fc_hash_key *hash_key)
     while (slots * BYTES_PER_SLOT < bytes_max)
         slots *= 2;
     m->slot_mask = slots - 1;
-    m->arena_used = UNIT; /* ref 0 is none */
+    m->arena_used = UNIT; /* Offset 0 is the null reference. */
     m->arena = reserve(m->arena_size);
     m->slots = reserve(slots * sizeof *m->slots);
     if (m->arena == NULL || m->slots == NULL || fc_skiplist_open(&m->list, m->bytes_max, m->bytes_max) < 0) {
@@ -57,7 +57,8 @@ void fc_memtable_free(fc_memtable *m)
 
 uint64_t fc_memtable_bytes(const fc_memtable *m) { return fc_skiplist_bytes(&m->list) + LOAD(&m->arena_used); }
 
-/* Adding `more` ranges to n: each new one is copied once for each size of a set, each old one twice at most. */
+/* Return the worst-case memory to add `more` range tombstones to `n`. New ones are copied once per set size, and
+ * existing ones at most twice. */
 static uint64_t range_bytes(uint64_t n, uint64_t more)
 {
     uint64_t copies = 2 * n + more * RANGE_SETS_MAX;
@@ -74,8 +75,8 @@ bool fc_memtable_has_room(const fc_memtable *m, uint64_t operations, uint64_t ra
     return used <= m->bytes_max;
 }
 
-/* Room in the arena, or NULL: the arena or the bound is full. `list_bytes`: what will be asked of the list besides. */
-static void *take(fc_memtable *m, uint64_t bytes, uint64_t list_bytes, uint32_t *ref)
+/* Allocate from the arena, leaving `list_bytes` for the skip list. Returns NULL if the memtable is full. */
+static void *arena_alloc(fc_memtable *m, uint64_t bytes, uint64_t list_bytes, uint32_t *ref)
 {
     bytes = rounded(bytes);
     if (bytes > m->arena_size - m->arena_used || fc_memtable_bytes(m) + bytes + list_bytes > m->bytes_max)
@@ -87,7 +88,7 @@ static void *take(fc_memtable *m, uint64_t bytes, uint64_t list_bytes, uint32_t 
     return p;
 }
 
-/* --- the hash index --------------------------------------------------------------------------------------------- */
+/* Hash index */
 
 static uint64_t *slot_head(const fc_memtable *m, uint64_t slot)
 {
@@ -100,7 +101,7 @@ static fc_slice head_key(const uint64_t *head)
     return (fc_slice){(const char *)head - rounded(n), n};
 }
 
-/* The head word of a key. NULL: not in the index; *at is then the slot it would have. */
+/* Find a key's head word in the hash index. If it is absent, returns NULL and sets *at to the free slot. */
 static uint64_t *find_head(const fc_memtable *m, fc_slice key, uint64_t hash, uint64_t *at)
 {
     uint64_t i = hash & m->slot_mask, upper = hash >> 32;
@@ -125,7 +126,7 @@ static void index_head(fc_memtable *m, uint64_t hash, uint64_t at, const uint64_
     STORE(&m->slots[at], hash >> 32 << 32 | (uint64_t)((const char *)head - m->list.base) / UNIT);
 }
 
-/* For readers: from the index, or from the list where that may know more. */
+/* Find a key's head word, falling back to the skip list if the hash index is full. */
 static uint64_t *look_up_head(const fc_memtable *m, fc_slice key, uint64_t hash)
 {
     uint64_t at;
@@ -151,7 +152,7 @@ static void link_version(const fc_memtable *m, mem_version *v, uint32_t ref, uin
         v->jump = j->jump;
 }
 
-static void count(fc_memtable *m, uint64_t seq, uint64_t data_bytes)
+static void update_stats(fc_memtable *m, uint64_t seq, uint64_t data_bytes)
 {
     if (m->stats.first_seq == 0)
         STORE(&m->stats.first_seq, seq);
@@ -174,7 +175,7 @@ int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key
     uint64_t hash = fc_hash(&m->hash_key, key.p, key.n), at = 0, used = m->arena_used;
     uint64_t *head = find_head(m, key, hash, &at);
     uint32_t ref;
-    mem_version *v = take(m, sizeof *v + value.n, head ? 0 : key.n + FC_MEMTABLE_OPERATION_BYTES, &ref);
+    mem_version *v = arena_alloc(m, sizeof *v + value.n, head ? 0 : key.n + FC_MEMTABLE_OPERATION_BYTES, &ref);
     if (v == NULL)
         return FC_MEMTABLE_EFULL;
     v->tag = fc_tag(seq, type);
@@ -190,7 +191,7 @@ int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key
             STORE(&m->arena_used, used);
             return FC_MEMTABLE_EFULL;
         }
-        if (answer == 0) /* known to the list alone */
+        if (answer == 0) /* The key is in the skip list but not in the hash index. */
             head = mem_head(item.value);
         else
             index_head(m, hash, at, mem_head(item.value));
@@ -204,13 +205,13 @@ int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key
     STORE(&m->stats.entries, m->stats.entries + 1);
     if (type == FC_KEY_DELETE)
         STORE(&m->stats.deletes, m->stats.deletes + 1);
-    count(m, seq, key.n + value.n);
+    update_stats(m, seq, key.n + value.n);
     return 0;
 }
 
 void fc_memtable_expect_much(fc_memtable *m)
 {
-    madvise(m->arena, m->arena_size, MADV_HUGEPAGE); /* where there are none nothing is lost */
+    madvise(m->arena, m->arena_size, MADV_HUGEPAGE); /* Failure is harmless. */
     madvise(m->list.base, m->list.size, MADV_HUGEPAGE);
     madvise(m->slots, (m->slot_mask + 1) * sizeof *m->slots, MADV_HUGEPAGE);
 }
@@ -219,11 +220,12 @@ void fc_memtable_fetch(const fc_memtable *m, const fc_slice *keys, size_t n)
 {
     for (size_t i = 0; i < n; i++)
         __builtin_prefetch(&m->slots[fc_hash(&m->hash_key, keys[i].p, keys[i].n) & m->slot_mask], 1);
-    fc_skiplist_fetch(&m->list, keys, n);
+    fc_skiplist_prefetch(&m->list, keys, n);
 }
 
-/* Ranges of the smallest sets move into the new one while they are not more than it has already. */
-static size_t carried(const mem_ranges *old, size_t *kept)
+/* Return the size of the new tombstone set after it absorbs each trailing set that is no larger than itself. *kept is
+ * the number of remaining sets. */
+static size_t merged_set_size(const mem_ranges *old, size_t *kept)
 {
     size_t n = 1;
     for (*kept = old ? old->n : 0; *kept > 0 && old->set[*kept - 1].n <= n; --*kept)
@@ -238,10 +240,10 @@ int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_sl
     if (begin.n > FC_KEY_MAX || end.n > FC_KEY_MAX)
         return FC_MEMTABLE_ESIZE;
     const mem_ranges *old = m->ranges;
-    size_t kept, n = carried(old, &kept);
+    size_t kept, n = merged_set_size(old, &kept);
     uint64_t sets = sizeof *old + (kept + 1) * sizeof(fc_range_set);
     fc_range *ranges = malloc(n * sizeof *ranges);
-    char *p = ranges ? take(m, sets + fc_range_set_bytes(n) + begin.n + end.n, 0, NULL) : NULL;
+    char *p = ranges ? arena_alloc(m, sets + fc_range_set_bytes(n) + begin.n + end.n, 0, NULL) : NULL;
     if (p == NULL) {
         free(ranges);
         return FC_MEMTABLE_EFULL;
@@ -266,7 +268,7 @@ int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_sl
     STORE(&m->ranges, fresh);
     free(ranges);
     STORE(&m->stats.ranges, fresh->ranges);
-    count(m, seq, begin.n + end.n);
+    update_stats(m, seq, begin.n + end.n);
     return 0;
 }
 

@@ -12,8 +12,8 @@ typedef struct mem_iter {
 
 static const fc_read_options UNBOUNDED = {0};
 
-/* Stands on a version of the key at the cursor, if that is within the bounds. */
-static void stand(mem_iter *mi, uint32_t version)
+/* Position the iterator on a version of the current key. It becomes invalid if the key is out of bounds. */
+static void set_current(mem_iter *mi, uint32_t version)
 {
     const mem_version *v = mem_at(mi->m, version);
     const fc_read_options *how = mi->how;
@@ -27,18 +27,18 @@ static void stand(mem_iter *mi, uint32_t version)
 
 static uint32_t newest(const mem_iter *mi) { return mem_newest(LOAD(mem_head(mi->at.item.value))); }
 
-static void stand_newest(mem_iter *mi, bool there)
+static void select_newest(mem_iter *mi, bool found)
 {
-    mi->it.valid = there;
-    if (there)
-        stand(mi, newest(mi));
+    mi->it.valid = found;
+    if (found)
+        set_current(mi, newest(mi));
 }
 
-static void stand_oldest(mem_iter *mi, bool there)
+static void select_oldest(mem_iter *mi, bool found)
 {
-    mi->it.valid = there;
-    if (there)
-        stand(mi, mem_version_of_depth(mi->m, newest(mi), 0));
+    mi->it.valid = found;
+    if (found)
+        set_current(mi, mem_version_of_depth(mi->m, newest(mi), 0));
 }
 
 static void mem_seek(fc_iter *it, fc_slice user, uint64_t tag)
@@ -55,9 +55,9 @@ static void mem_seek(fc_iter *it, fc_slice user, uint64_t tag)
     if (fc_key_equal(mi->at.item.key, user))
         version = mem_version_at(mi->m, version, tag);
     if (version)
-        stand(mi, version);
+        set_current(mi, version);
     else
-        stand_newest(mi, fc_skiplist_next(&mi->m->list, &mi->at));
+        select_newest(mi, fc_skiplist_next(&mi->m->list, &mi->at));
 }
 
 static void mem_first(fc_iter *it)
@@ -66,7 +66,7 @@ static void mem_first(fc_iter *it)
     if (mi->how->bounded_below)
         mem_seek(it, mi->how->lower, UINT64_MAX);
     else
-        stand_newest(mi, fc_skiplist_seek(&mi->m->list, (fc_slice){"", 0}, FC_SKIPLIST_FIRST, &mi->at));
+        select_newest(mi, fc_skiplist_seek(&mi->m->list, (fc_slice){"", 0}, FC_SKIPLIST_FIRST, &mi->at));
 }
 
 static void mem_last(fc_iter *it)
@@ -74,7 +74,7 @@ static void mem_last(fc_iter *it)
     mem_iter *mi = (mem_iter *)it;
     bool bounded = mi->how->bounded_above;
     fc_slice upper = bounded ? mi->how->upper : (fc_slice){"", 0};
-    stand_oldest(mi, fc_skiplist_seek(&mi->m->list, upper, bounded ? FC_SKIPLIST_LT : FC_SKIPLIST_LAST, &mi->at));
+    select_oldest(mi, fc_skiplist_seek(&mi->m->list, upper, bounded ? FC_SKIPLIST_LT : FC_SKIPLIST_LAST, &mi->at));
 }
 
 static void mem_next(fc_iter *it)
@@ -82,9 +82,9 @@ static void mem_next(fc_iter *it)
     mem_iter *mi = (mem_iter *)it;
     uint32_t older = mem_at(mi->m, mi->version)->older;
     if (older)
-        stand(mi, older);
+        set_current(mi, older);
     else
-        stand_newest(mi, fc_skiplist_next(&mi->m->list, &mi->at));
+        select_newest(mi, fc_skiplist_next(&mi->m->list, &mi->at));
 }
 
 static void mem_prev(fc_iter *it)
@@ -92,9 +92,9 @@ static void mem_prev(fc_iter *it)
     mem_iter *mi = (mem_iter *)it;
     uint32_t head = newest(mi), depth = mem_at(mi->m, mi->version)->depth;
     if (mi->version != head)
-        stand(mi, mem_version_of_depth(mi->m, head, depth + 1));
+        set_current(mi, mem_version_of_depth(mi->m, head, depth + 1));
     else
-        stand_oldest(mi, fc_skiplist_prev(&mi->m->list, &mi->at));
+        select_oldest(mi, fc_skiplist_prev(&mi->m->list, &mi->at));
 }
 
 static void mem_close(fc_iter *it) { free(it); }

@@ -1,4 +1,4 @@
-/* memtable_layout.h - what a memtable is made of (see fc/storage/memtable.h). Private to cext/storage/lsm. */
+/* Internal memtable structures. */
 #ifndef FC_STORAGE_LSM_MEMTABLE_LAYOUT_H
 #define FC_STORAGE_LSM_MEMTABLE_LAYOUT_H
 
@@ -8,16 +8,16 @@
 #define LOAD(p) __atomic_load_n(p, __ATOMIC_ACQUIRE)
 #define STORE(p, x) __atomic_store_n(p, x, __ATOMIC_RELEASE)
 
-/* Immutable once it can be reached. Refs are offsets in the arena in units of 8 bytes; 0 is none. */
+/* One version of a key, immutable once published. References are arena offsets in 8-byte units; 0 is null. */
 typedef struct mem_version {
     uint64_t tag;
-    uint32_t older, jump; /* jump: an older one, the further the luckier; of the oldest, itself */
-    uint32_t depth;       /* number of older ones */
+    uint32_t older, jump; /* Previous version and skip pointer. The oldest version jumps to itself. */
+    uint32_t depth;       /* Number of older versions. */
     uint32_t value_n;
     char value[];
 } mem_version;
 
-/* Immutable: the sets of range deletions, the largest first. */
+/* An immutable list of range tombstone sets, largest first. */
 typedef struct mem_ranges {
     size_t n, ranges;
     fc_range_set set[];
@@ -27,17 +27,17 @@ struct fc_memtable {
     fc_skiplist list;
     char *arena;
     uint64_t bytes_max, arena_size;
-    uint64_t *slots; /* hash index: upper half of a hash, lower half offset in the list of a head word; 0 is empty */
+    uint64_t *slots; /* Hash index. High 32 bits: hash; low 32 bits: head word offset. 0 is empty. */
     uint64_t slot_mask;
-    uint32_t index_full; /* keys may be in the list that are not in the index */
+    uint32_t index_full; /* Some keys may be only in the skip list. */
     fc_hash_key hash_key;
     const mem_ranges *ranges;
-    /* the writer's, read by others for figures */
+    /* Only the writer updates these fields. Other threads read them for statistics. */
     uint64_t arena_used, indexed;
     fc_memtable_stats stats;
 };
 
-/* The word in the list: newest version below, length of the key above. */
+/* A head word has the newest version's reference in its low 32 bits and the key length in its high 32 bits. */
 static inline uint32_t mem_newest(uint64_t head) { return (uint32_t)head; }
 static inline uint32_t mem_key_n(uint64_t head) { return (uint32_t)(head >> 32); }
 
@@ -48,7 +48,7 @@ static inline const mem_version *mem_at(const fc_memtable *m, uint32_t ref)
     return (const mem_version *)(const void *)(m->arena + (uint64_t)ref * 8);
 }
 
-/* The newest version at or below the tag, from the ref of the newest on; 0 when there is none. */
+/* Return the newest version in the chain `ref` whose tag is <= `tag`, or 0. */
 static inline uint32_t mem_version_at(const fc_memtable *m, uint32_t ref, uint64_t tag)
 {
     while (ref) {
@@ -60,7 +60,7 @@ static inline uint32_t mem_version_at(const fc_memtable *m, uint32_t ref, uint64
     return ref;
 }
 
-/* The version with so many older ones. */
+/* Return the version that has exactly `depth` older versions. */
 static inline uint32_t mem_version_of_depth(const fc_memtable *m, uint32_t ref, uint32_t depth)
 {
     for (const mem_version *v; (v = mem_at(m, ref))->depth > depth;)

@@ -1,11 +1,11 @@
-/* merge_internal.h - what a view asks of its merge beyond an iterator's calls. Private to cext/storage/lsm. */
+/* Merging iterator extensions for snapshot views and compaction. */
 #ifndef FC_STORAGE_LSM_MERGE_INTERNAL_H
 #define FC_STORAGE_LSM_MERGE_INTERNAL_H
 
 #include "fc/storage/merge.h"
 
-/* Everything below `seq` in [from, until) is deleted: moves the sources that hold nothing newer on to until (backwards:
- * to before from). REQUIRES: valid; the direction is that of the last call. */
+/* Seek all sources that are older than the range tombstone `cover` past its interval, in the current direction.
+ * REQUIRES: the iterator is valid. */
 void merge_skip(fc_iter *merge, const fc_range_cover *cover);
 
 #endif

@@ -7,7 +7,7 @@ typedef struct child {
     uint64_t last_seq;
 } child;
 
-/* A heap of the children that stand on an entry; heap[0] stands on the one to show. */
+/* A k-way merge. Valid child iterators form a heap, and heap[0] has the current entry. */
 typedef struct merge {
     fc_iter it;
     child *children;
@@ -38,7 +38,7 @@ static void sift_down(merge *m, size_t i)
     m->heap[i] = moving;
 }
 
-static void show_top(merge *m)
+static void update_current(merge *m)
 {
     m->it.valid = m->heap_n > 0;
     if (m->it.valid) {
@@ -49,7 +49,7 @@ static void show_top(merge *m)
     }
 }
 
-/* All children have moved. */
+/* Rebuild the heap after the children were repositioned. */
 static void build_heap(merge *m)
 {
     m->heap_n = 0;
@@ -64,7 +64,7 @@ static void build_heap(merge *m)
         m->heap_n = 0;
     for (size_t i = m->heap_n / 2; i-- > 0;)
         sift_down(m, i);
-    show_top(m);
+    update_current(m);
 }
 
 static void merge_first(fc_iter *it)
@@ -94,7 +94,7 @@ static void merge_seek(fc_iter *it, fc_slice user, uint64_t tag)
     build_heap(m);
 }
 
-/* To the last entry below the internal key. */
+/* Seek to the last entry before the internal key. */
 static void seek_below(fc_iter *it, fc_slice user, uint64_t tag)
 {
     fc_iter_seek(it, user, tag);
@@ -104,8 +104,8 @@ static void seek_below(fc_iter *it, fc_slice user, uint64_t tag)
         fc_iter_last(it);
 }
 
-/* The others stand on the wrong side of the entry shown, which is the top child's and stays put meanwhile. */
-static void turn(merge *m, bool backwards)
+/* Reverse direction by moving all other children to the opposite side of the current entry. */
+static void reverse(merge *m, bool backwards)
 {
     child *top = m->heap[0];
     for (size_t i = 0; i < m->n; i++) {
@@ -123,14 +123,14 @@ static void turn(merge *m, bool backwards)
 static void step(merge *m, bool backwards)
 {
     child *top = m->heap[0];
-    bool turned = m->backwards != backwards;
-    if (turned)
-        turn(m, backwards);
+    bool reversed = m->backwards != backwards;
+    if (reversed)
+        reverse(m, backwards);
     if (backwards)
         fc_iter_prev(top->it);
     else
         fc_iter_next(top->it);
-    if (turned || top->it->error < 0) {
+    if (reversed || top->it->error < 0) {
         build_heap(m);
         return;
     }
@@ -138,7 +138,7 @@ static void step(merge *m, bool backwards)
         m->heap[0] = m->heap[m->heap_n];
     if (m->heap_n > 1)
         sift_down(m, 0);
-    show_top(m);
+    update_current(m);
 }
 
 static void merge_next(fc_iter *it) { step((merge *)it, false); }
@@ -174,15 +174,15 @@ static const fc_iter_ops OPS = {merge_seek, merge_first, merge_last, merge_next,
 fc_iter *fc_merge_iter(const fc_source *sources, size_t n)
 {
     merge *m = calloc(1, sizeof *m);
-    bool whole = m != NULL && n <= FC_SOURCES_MAX;
-    if (whole) {
+    bool ok = m != NULL && n <= FC_SOURCES_MAX;
+    if (ok) {
         m->children = calloc(n + 1, sizeof *m->children);
         m->heap = calloc(n + 1, sizeof(child *));
-        whole = m->children && m->heap;
+        ok = m->children && m->heap;
     }
     for (size_t i = 0; i < n; i++)
-        whole = whole && sources[i].points;
-    if (!whole) {
+        ok = ok && sources[i].points;
+    if (!ok) {
         for (size_t i = 0; i < n; i++)
             fc_iter_close(sources[i].points);
         if (m) {

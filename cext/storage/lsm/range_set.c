@@ -17,19 +17,19 @@ static int by_key(const void *a, const void *b)
     return fc_key_compare(*x, *y);
 }
 
-static fc_slice fill_reach(const fc_range *ranges, fc_slice *reach, size_t from, size_t to)
+static fc_slice fill_max_end(const fc_range *ranges, fc_slice *reach, size_t from, size_t to)
 {
     size_t middle = from + (to - from) / 2;
-    fc_slice most = ranges[middle].end;
+    fc_slice largest = ranges[middle].end;
     if (from < middle) {
-        fc_slice left = fill_reach(ranges, reach, from, middle);
-        most = fc_key_compare(left, most) > 0 ? left : most;
+        fc_slice left = fill_max_end(ranges, reach, from, middle);
+        largest = fc_key_compare(left, largest) > 0 ? left : largest;
     }
     if (middle + 1 < to) {
-        fc_slice right = fill_reach(ranges, reach, middle + 1, to);
-        most = fc_key_compare(right, most) > 0 ? right : most;
+        fc_slice right = fill_max_end(ranges, reach, middle + 1, to);
+        largest = fc_key_compare(right, largest) > 0 ? right : largest;
     }
-    return reach[middle] = most;
+    return reach[middle] = largest;
 }
 
 void fc_range_set_init(fc_range_set *s, void *memory, const fc_range *ranges, size_t n)
@@ -46,10 +46,10 @@ void fc_range_set_init(fc_range_set *s, void *memory, const fc_range *ranges, si
         borders[2 * i + 1] = sorted[i].end;
     }
     qsort(borders, 2 * n, sizeof *borders, by_key);
-    fill_reach(sorted, reach, 0, n);
+    fill_max_end(sorted, reach, 0, n);
 }
 
-/* As deep as log2 of the number of ranges, plus one step for each range that covers the key. */
+/* Search the interval tree for the newest visible tombstone that covers `key`. The recursion depth is log2(n). */
 static uint64_t highest(const fc_range_set *s, size_t from, size_t to, fc_slice key, uint64_t snapshot, uint64_t best)
 {
     while (from < to) {
@@ -75,7 +75,7 @@ uint64_t fc_range_set_seq(const fc_range_set *s, fc_slice key, uint64_t snapshot
 void fc_range_set_cover(const fc_range_set *s, fc_slice key, uint64_t snapshot, fc_range_cover *out)
 {
     size_t above = 0, to = 2 * s->n;
-    while (above < to) { /* the first border after the key */
+    while (above < to) { /* Find the first boundary after the key. */
         size_t middle = above + (to - above) / 2;
         if (fc_key_compare(s->borders[middle], key) <= 0)
             above = middle + 1;

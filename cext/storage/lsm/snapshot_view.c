@@ -3,24 +3,24 @@
 #include "bytes.h"
 #include "merge_internal.h"
 
-/* Versions of one key, or entries under one range deletion, that are stepped over before a search is cheaper. */
+/* Number of hidden entries to skip sequentially before a seek is cheaper. */
 #define STEPS_MAX 16u
 
-/* Where the view goes on from: forwards at the first entry not below (at, at_tag), backwards at the last one below it.
- * So tag 0 is behind all versions of the key, UINT64_MAX before them. */
+/* View state. Iteration resumes at the first entry >= (at, at_tag), or in reverse at the last entry before it. Tag 0
+ * sorts after all versions of a key, and UINT64_MAX before them. */
 typedef struct view {
     fc_view v;
-    fc_iter *merge; /* a lone source without range deletions is walked itself */
+    fc_iter *merge; /* A single source without range tombstones is used directly. */
     fc_view_options options;
-    fc_source *covers; /* sources with range deletions */
+    fc_source *covers; /* Sources that have range tombstones. */
     size_t cover_n;
     fc_range_cover cover;
-    bytes at, found, value; /* found, value: what is shown backwards */
+    bytes at, found, value; /* `found` and `value` hold the current entry in reverse iteration. */
     uint64_t at_tag;
-    bool at_end; /* backwards from the end, instead of from `at` */
+    bool at_end; /* Reverse iteration starts at the end instead of at `at`. */
     bool backwards;
-    uint32_t run;     /* entries passed over in this call */
-    uint32_t covered; /* of these, the last in a row under a range deletion */
+    uint32_t run;     /* Entries skipped in this call. */
+    uint32_t covered; /* Consecutive entries covered by a range tombstone. */
 } view;
 
 fc_view *fc_view_open(const fc_source *sources, size_t n, const fc_view_options *options)
@@ -62,7 +62,7 @@ static void fail(view *v, int error)
     v->v.error = error;
 }
 
-static bool place(view *v, fc_slice key, uint64_t tag)
+static bool save_position(view *v, fc_slice key, uint64_t tag)
 {
     v->at_tag = tag;
     v->at_end = false;
@@ -72,7 +72,7 @@ static bool place(view *v, fc_slice key, uint64_t tag)
     return false;
 }
 
-/* Sequence number of the newest range deletion over the key. */
+/* Return the sequence number of the newest range tombstone that covers `key`, or 0. */
 static uint64_t covering_seq(view *v, fc_slice key)
 {
     if (v->cover_n == 0)
@@ -88,8 +88,8 @@ static uint64_t covering_seq(view *v, fc_slice key)
     return v->cover.seq;
 }
 
-/* Whether the version, the newest of its key that the snapshot sees, is one to show. */
-static bool lives(view *v, fc_slice key, uint64_t tag, fc_slice stored)
+/* Return whether a key's newest visible version is neither deleted nor expired. */
+static bool is_live(view *v, fc_slice key, uint64_t tag, fc_slice stored)
 {
     bool covered = fc_tag_seq(tag) < covering_seq(v, key);
     v->covered = covered ? v->covered + 1 : 0;
@@ -100,8 +100,8 @@ static bool lives(view *v, fc_slice key, uint64_t tag, fc_slice stored)
     return !covered && fc_value_lives(tag, v->v.expires_ms, v->options.now_ms);
 }
 
-/* Counts an entry or key that is not shown; true: that is enough for one call. */
-static bool enough(view *v)
+/* Count a skipped entry. Returns true and sets FC_VIEW_ESKIPPED if skip_max is exceeded. */
+static bool skip_limit_reached(view *v)
 {
     v->v.skipped++;
     if (++v->run <= v->options.skip_max || v->options.skip_max == 0)
@@ -110,8 +110,8 @@ static bool enough(view *v)
     return true;
 }
 
-/* After a row of keys under one range deletion: to its other end, where the sources allow it. */
-static bool leap(view *v)
+/* Seek past a range tombstone after it has covered more than STEPS_MAX consecutive keys. */
+static bool skip_deleted_range(view *v)
 {
     if (v->covered <= STEPS_MAX || !v->cover.known || !v->merge->valid)
         return false;
@@ -120,11 +120,10 @@ static bool leap(view *v)
     return true;
 }
 
-/* --- forwards --------------------------------------------------------------------------------------------------- */
+/* Forward iteration */
 
-/* Past an entry of the key `at`, or one that is too new: to the first version that can matter, by steps or by a search.
- * */
-static bool pass(view *v, uint32_t *steps)
+/* Skip an entry that is overwritten or newer than the snapshot. Seeks after STEPS_MAX steps. */
+static bool skip_entry(view *v, uint32_t *steps)
 {
     fc_iter *m = v->merge;
     if (++*steps <= STEPS_MAX) {
@@ -133,13 +132,13 @@ static bool pass(view *v, uint32_t *steps)
     }
     *steps = 0;
     bool past = v->at_tag == 0 && fc_key_equal(m->key, bytes_slice(&v->at));
-    if (!past && !place(v, m->key, fc_tag_seek(v->options.snapshot)))
+    if (!past && !save_position(v, m->key, fc_tag_seek(v->options.snapshot)))
         return false;
     fc_iter_seek(m, bytes_slice(&v->at), v->at_tag);
     return true;
 }
 
-/* From where the merge stands to the first entry to show. Versions of the key `at` are past when at_tag is 0. */
+/* Advance to the next live entry. If at_tag is 0, all versions of the key `at` are skipped. */
 static void find_forwards(view *v)
 {
     fc_iter *m = v->merge;
@@ -149,22 +148,22 @@ static void find_forwards(view *v)
     while (m->valid) {
         bool past = v->at_tag == 0 && fc_key_equal(m->key, bytes_slice(&v->at));
         if (past || fc_tag_seq(m->tag) > v->options.snapshot) {
-            if (!pass(v, &steps))
+            if (!skip_entry(v, &steps))
                 return;
-        } else if (lives(v, m->key, m->tag, m->value)) {
+        } else if (is_live(v, m->key, m->tag, m->value)) {
             v->v.key = m->key;
             v->v.tag = m->tag;
             v->v.valid = true;
             return;
-        } else if (v->v.error < 0 || !place(v, m->key, 0)) {
+        } else if (v->v.error < 0 || !save_position(v, m->key, 0)) {
             return;
-        } else if (!leap(v)) {
+        } else if (!skip_deleted_range(v)) {
             fc_iter_next(m);
         }
-        if (m->valid && enough(v)) { /* the next call begins with the entry that comes now */
+        if (m->valid && skip_limit_reached(v)) { /* Save the position for the next call. */
             past = v->at_tag == 0 && fc_key_equal(m->key, bytes_slice(&v->at));
             if (!past)
-                place(v, m->key, m->tag);
+                save_position(v, m->key, m->tag);
             return;
         }
     }
@@ -182,7 +181,7 @@ static void go_forwards(view *v)
 void fc_view_seek(fc_view *public, fc_slice key)
 {
     view *v = (view *)public;
-    if (place(v, key, UINT64_MAX))
+    if (save_position(v, key, UINT64_MAX))
         go_forwards(v);
 }
 
@@ -191,7 +190,7 @@ void fc_view_first(fc_view *public) { fc_view_seek(public, (fc_slice){"", 0}); }
 void fc_view_next(fc_view *public)
 {
     view *v = (view *)public;
-    if (v->v.valid && !place(v, v->v.key, 0))
+    if (v->v.valid && !save_position(v, v->v.key, 0))
         return;
     if (!v->v.valid || v->backwards) {
         go_forwards(v);
@@ -202,9 +201,9 @@ void fc_view_next(fc_view *public)
     find_forwards(v);
 }
 
-/* --- backwards -------------------------------------------------------------------------------------------------- */
+/* Reverse iteration */
 
-/* To the last entry below (key, tag). */
+/* Seek to the last entry before (key, tag). */
 static void merge_below(fc_iter *m, fc_slice key, uint64_t tag)
 {
     fc_iter_seek(m, key, tag);
@@ -214,8 +213,8 @@ static void merge_below(fc_iter *m, fc_slice key, uint64_t tag)
         fc_iter_last(m);
 }
 
-/* Notes the version that the merge stands on. */
-static bool note(view *v)
+/* Copy the tag and value of the merging iterator's current entry. */
+static bool save_entry(view *v)
 {
     v->v.tag = v->merge->tag;
     if (bytes_set(&v->value, v->merge->value.p, v->merge->value.n))
@@ -224,9 +223,9 @@ static bool note(view *v)
     return false;
 }
 
-/* The newest version that the snapshot sees of the key the merge stands on the oldest entry of; then on to the key
- * before. Versions come oldest first, so each one seen replaces the one before. False: there is no key, or an error. */
-static bool gather(view *v, bool *seen)
+/* Move backward through the current key's versions, saving the newest visible one, and stop on the previous key.
+ * Returns false at the start of the data or on error. */
+static bool read_key_backwards(view *v, bool *seen)
 {
     fc_iter *m = v->merge;
     *seen = false;
@@ -237,14 +236,14 @@ static bool gather(view *v, bool *seen)
     bool here = m->valid;
     fc_slice key = bytes_slice(&v->found);
     for (uint32_t steps = 0; m->valid && fc_key_equal(m->key, key); fc_iter_prev(m)) {
-        bool sees = fc_tag_seq(m->tag) <= v->options.snapshot;
-        if (sees && !note(v))
+        bool visible = fc_tag_seq(m->tag) <= v->options.snapshot;
+        if (visible && !save_entry(v))
             return false;
-        *seen = *seen || sees;
+        *seen = *seen || visible;
         if (++steps <= STEPS_MAX)
             continue;
         fc_iter_seek(m, key, fc_tag_seek(v->options.snapshot));
-        if (m->valid && fc_key_equal(m->key, key) && !note(v))
+        if (m->valid && fc_key_equal(m->key, key) && !save_entry(v))
             return false;
         if (m->error == 0)
             merge_below(m, key, UINT64_MAX);
@@ -259,16 +258,16 @@ static void find_backwards(view *v)
     bool seen;
     v->v.error = 0;
     v->v.valid = false;
-    while (gather(v, &seen)) {
+    while (read_key_backwards(v, &seen)) {
         fc_slice key = bytes_slice(&v->found);
-        if (seen && lives(v, key, v->v.tag, bytes_slice(&v->value))) {
+        if (seen && is_live(v, key, v->v.tag, bytes_slice(&v->value))) {
             v->v.key = key;
             v->v.valid = true;
             return;
         }
-        if (v->v.error < 0 || !place(v, key, UINT64_MAX) || enough(v))
+        if (v->v.error < 0 || !save_position(v, key, UINT64_MAX) || skip_limit_reached(v))
             return;
-        leap(v);
+        skip_deleted_range(v);
     }
 }
 
@@ -287,7 +286,7 @@ static void go_backwards(view *v)
 void fc_view_seek_back(fc_view *public, fc_slice key)
 {
     view *v = (view *)public;
-    if (place(v, key, 0))
+    if (save_position(v, key, 0))
         go_backwards(v);
 }
 
@@ -301,7 +300,7 @@ void fc_view_last(fc_view *public)
 void fc_view_prev(fc_view *public)
 {
     view *v = (view *)public;
-    if (v->v.valid && !place(v, v->v.key, UINT64_MAX))
+    if (v->v.valid && !save_position(v, v->v.key, UINT64_MAX))
         return;
     if (!v->v.valid || !v->backwards) {
         go_backwards(v);

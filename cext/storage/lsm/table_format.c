@@ -2,7 +2,7 @@
 
 #include "fc/base/crc32c.h"
 
-/* Every checksum starts from whose and where: a block of another table, or from another place, does not check. */
+/* Seeding checksums with the table ID and offset detects misplaced blocks. */
 uint32_t table_seed(uint64_t id, uint64_t offset)
 {
     char both[16];
@@ -22,7 +22,8 @@ bool table_check(const char *p, size_t n, uint64_t id, uint64_t offset)
     return fc_get32(p + n + 1) == fc_crc32c_mask(fc_crc32c(table_seed(id, offset), p, n + 1));
 }
 
-/*  0 id, 8 data_bytes, 16 four sizes, 32 owner, 36 zero, 48 version, 52 checksum of what is before, 56 magic */
+/* Footer layout by offset: 0 id, 8 data_bytes, 16 meta block sizes, 32 owner, 36 zeros, 48 version, 52 checksum, 56
+ * magic. */
 void table_put_footer(char out[TABLE_FOOTER], const table_footer *f)
 {
     memset(out, 0, TABLE_FOOTER);
@@ -38,13 +39,13 @@ void table_put_footer(char out[TABLE_FOOTER], const table_footer *f)
 
 int table_get_footer(const char in[TABLE_FOOTER], uint64_t file_bytes, table_footer *f, const char **what)
 {
-    *what = "no table ends here";
+    *what = "bad table magic number";
     if (memcmp(in + 56, TABLE_MAGIC, 8) != 0)
         return FC_TABLE_ECORRUPT;
-    *what = "the footer's checksum is wrong";
+    *what = "footer checksum mismatch";
     if (fc_get32(in + 52) != fc_crc32c_mask(fc_crc32c(0, in, 52)))
         return FC_TABLE_ECORRUPT;
-    *what = "a later version";
+    *what = "unsupported table format version";
     if (fc_get32(in + 48) != TABLE_VERSION)
         return FC_TABLE_EFORMAT;
     f->id = fc_get64(in);
@@ -55,11 +56,11 @@ int table_get_footer(const char in[TABLE_FOOTER], uint64_t file_bytes, table_foo
         f->meta[i] = fc_get32(in + 16 + 4 * i);
         meta += meta_bytes(f->meta[i]);
     }
-    *what = "the file is longer or shorter than the footer says";
+    *what = "file size does not match the table footer";
     return f->data_bytes <= file_bytes && meta == file_bytes - TABLE_FOOTER - f->data_bytes ? 0 : FC_TABLE_ECORRUPT;
 }
 
-/* In the order of the bytes. */
+/* Numeric properties in on-disk order. */
 #define NUMBERS(p)                                                                                          \
     {&(p)->entries,     &(p)->keys,   &(p)->deletes,   &(p)->expiring, &(p)->ranges,       &(p)->key_bytes, \
      &(p)->value_bytes, &(p)->blocks, &(p)->first_seq, &(p)->last_seq, &(p)->first_expiry, &(p)->last_expiry}

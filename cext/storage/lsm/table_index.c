@@ -16,39 +16,39 @@ static size_t common_bytes(fc_slice a, fc_slice b)
     return i;
 }
 
-/* Entry: shared, brought, tag, bytes of the block without trailer, then the bytes brought. */
-static bool decode(table_index *x, fc_slice in, uint64_t data_bytes, bool *memory)
+/* Decode index entries: shared length, unshared length, tag, block size without trailer, key suffix. */
+static bool decode(table_index *x, fc_slice in, uint64_t data_bytes, bool *alloc_ok)
 {
     const char *p = in.p, *end = in.p + in.n;
     for (uint32_t i = 0; i < x->n; i++) {
-        uint32_t shared, brought, size;
+        uint32_t shared, unshared, size;
         fc_slice last = i ? table_separator(x, i - 1) : (fc_slice){NULL, 0};
-        if (!(p = fc_get_varint32(p, end, &shared)) || !(p = fc_get_varint32(p, end, &brought)) ||
+        if (!(p = fc_get_varint32(p, end, &shared)) || !(p = fc_get_varint32(p, end, &unshared)) ||
             !(p = fc_get_varint(p, end, &x->tags[i])) || !(p = fc_get_varint32(p, end, &size)))
             return false;
-        if (shared > last.n || brought > (uint64_t)(end - p) || shared + (uint64_t)brought > FC_KEY_MAX || size == 0 ||
-            (uint64_t)size + TABLE_TRAILER > data_bytes - x->offsets[i] ||
-            x->keys.n + shared + (uint64_t)brought > UINT32_MAX)
+        if (shared > last.n || unshared > (uint64_t)(end - p) || shared + (uint64_t)unshared > FC_KEY_MAX ||
+            size == 0 || (uint64_t)size + TABLE_TRAILER > data_bytes - x->offsets[i] ||
+            x->keys.n + shared + (uint64_t)unshared > UINT32_MAX)
             return false;
-        if (!bytes_reserve(&x->keys, shared + (size_t)brought))
-            return *memory = false;
+        if (!bytes_reserve(&x->keys, shared + (size_t)unshared))
+            return *alloc_ok = false;
         if (i)
-            bytes_put(&x->keys, table_separator(x, i - 1).p, shared); /* it may have moved */
-        bytes_put(&x->keys, p, brought);
+            bytes_put(&x->keys, table_separator(x, i - 1).p, shared); /* The buffer may have been reallocated. */
+        bytes_put(&x->keys, p, unshared);
         x->key_ends[i] = (uint32_t)x->keys.n;
         x->offsets[i + 1] = x->offsets[i] + size + TABLE_TRAILER;
         if (i && fc_ikey_compare(table_separator(x, i - 1), x->tags[i - 1], table_separator(x, i), x->tags[i]) >= 0)
             return false;
-        p += brought;
+        p += unshared;
     }
     return p == end && x->offsets[x->n] == data_bytes;
 }
 
-bool table_index_open(table_index *x, fc_slice in, uint64_t blocks, uint64_t data_bytes, bool *memory)
+bool table_index_open(table_index *x, fc_slice in, uint64_t blocks, uint64_t data_bytes, bool *alloc_ok)
 {
     *x = (table_index){0};
-    *memory = true;
-    if (blocks > in.n / 4 || blocks >= UINT32_MAX) /* an entry is four bytes at least */
+    *alloc_ok = true;
+    if (blocks > in.n / 4 || blocks >= UINT32_MAX) /* An index entry is at least four bytes. */
         return false;
     x->n = (uint32_t)blocks;
     x->words = malloc((blocks + 1) * sizeof *x->words);
@@ -56,8 +56,8 @@ bool table_index_open(table_index *x, fc_slice in, uint64_t blocks, uint64_t dat
     x->offsets = calloc(blocks + 1, sizeof *x->offsets);
     x->key_ends = malloc((blocks + 1) * sizeof *x->key_ends);
     if (!x->words || !x->tags || !x->offsets || !x->key_ends)
-        return *memory = false;
-    if (!decode(x, in, data_bytes, memory))
+        return *alloc_ok = false;
+    if (!decode(x, in, data_bytes, alloc_ok))
         return false;
     if (x->n)
         x->common = common_bytes(table_separator(x, 0), table_separator(x, x->n - 1));
@@ -75,7 +75,7 @@ void table_index_close(table_index *x)
     bytes_free(&x->keys);
 }
 
-/* Number of words below; halving without branches that could be guessed wrong. */
+/* Count the words less than `word` with a branchless binary search. */
 static uint32_t lower_bound(const table_index *x, uint64_t word)
 {
     uint32_t from = 0;

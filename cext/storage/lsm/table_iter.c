@@ -7,9 +7,9 @@ typedef struct table_iter {
     fc_iter it;
     fc_table *t;
     const fc_read_options *how;
-    fc_block *block; /* number i, or NULL */
+    fc_block *block; /* Data block i, or NULL. */
     uint32_t i;
-    bool look_below, look_above; /* the block may reach over that bound */
+    bool check_lower, check_upper; /* The block may contain keys beyond that bound. */
     block_cursor at;
 } table_iter;
 
@@ -22,7 +22,7 @@ static bool fail(table_iter *ti, int error)
     return false;
 }
 
-/* Makes block i the current one. */
+/* Load data block `i` as the current block. */
 static bool load(table_iter *ti, uint32_t i)
 {
     const fc_read_options *how = ti->how;
@@ -38,34 +38,34 @@ static bool load(table_iter *ti, uint32_t i)
     if (block_open(&ti->at, ti->block->data, ti->block->n) != BLOCK_HERE) {
         fc_block_release(ti->block);
         ti->block = NULL;
-        return fail(ti, table_damaged(ti->t, x->offsets[i], "a data block that cannot be read"));
+        return fail(ti, table_damaged(ti->t, x->offsets[i], "cannot decode data block"));
     }
-    ti->look_above = how->bounded_above && fc_key_compare(table_separator(x, i), how->upper) >= 0;
-    ti->look_below = how->bounded_below && (i == 0 || fc_key_compare(table_separator(x, i - 1), how->lower) < 0);
+    ti->check_upper = how->bounded_above && fc_key_compare(table_separator(x, i), how->upper) >= 0;
+    ti->check_lower = how->bounded_below && (i == 0 || fc_key_compare(table_separator(x, i - 1), how->lower) < 0);
     return true;
 }
 
-/* What the cursor found; false: nothing more in this block. */
-static bool stand(table_iter *ti, block_answer answer)
+/* Update the iterator from the block cursor. Returns false at the end of the block. */
+static bool update_current(table_iter *ti, block_answer answer)
 {
     if (answer == BLOCK_END)
         return ti->it.valid = false;
     if (answer != BLOCK_HERE) {
         fail(ti, answer == BLOCK_NO_MEMORY
                      ? -ENOMEM
-                     : table_damaged(ti->t, ti->t->index.offsets[ti->i], "a data block that cannot be read"));
+                     : table_damaged(ti->t, ti->t->index.offsets[ti->i], "cannot decode data block"));
         return true;
     }
     ti->it.key = bytes_slice(&ti->at.key);
     ti->it.tag = ti->at.tag;
     ti->it.value = ti->at.value;
-    ti->it.valid = !(ti->look_above && fc_key_compare(ti->it.key, ti->how->upper) >= 0) &&
-                   !(ti->look_below && fc_key_compare(ti->it.key, ti->how->lower) < 0);
+    ti->it.valid = !(ti->check_upper && fc_key_compare(ti->it.key, ti->how->upper) >= 0) &&
+                   !(ti->check_lower && fc_key_compare(ti->it.key, ti->how->lower) < 0);
     return true;
 }
 
-/* On from the end of the current block. */
-static void go_on(table_iter *ti)
+/* Move to the first entry of the next block. */
+static void next_block(table_iter *ti)
 {
     const table_index *x = &ti->t->index;
     ti->it.valid = false;
@@ -74,10 +74,10 @@ static void go_on(table_iter *ti)
     if (ti->how->bounded_above && fc_key_compare(table_separator(x, ti->i), ti->how->upper) >= 0)
         return;
     if (load(ti, ti->i + 1))
-        stand(ti, block_first(&ti->at));
+        update_current(ti, block_first(&ti->at));
 }
 
-static void go_back(table_iter *ti)
+static void prev_block(table_iter *ti)
 {
     const table_index *x = &ti->t->index;
     ti->it.valid = false;
@@ -86,7 +86,7 @@ static void go_back(table_iter *ti)
     if (ti->how->bounded_below && fc_key_compare(table_separator(x, ti->i - 1), ti->how->lower) < 0)
         return;
     if (load(ti, ti->i - 1))
-        stand(ti, block_last(&ti->at));
+        update_current(ti, block_last(&ti->at));
 }
 
 static void table_seek(fc_iter *it, fc_slice user, uint64_t tag)
@@ -99,8 +99,8 @@ static void table_seek(fc_iter *it, fc_slice user, uint64_t tag)
     it->error = 0;
     it->valid = false;
     uint32_t i = table_index_find(&ti->t->index, user, tag);
-    if (i < ti->t->index.n && load(ti, i) && !stand(ti, block_seek(&ti->at, user, tag)))
-        go_on(ti);
+    if (i < ti->t->index.n && load(ti, i) && !update_current(ti, block_seek(&ti->at, user, tag)))
+        next_block(ti);
 }
 
 static void table_first(fc_iter *it)
@@ -113,10 +113,10 @@ static void table_first(fc_iter *it)
     it->error = 0;
     it->valid = false;
     if (ti->t->index.n && load(ti, 0))
-        stand(ti, block_first(&ti->at));
+        update_current(ti, block_first(&ti->at));
 }
 
-/* The last entry below the upper bound: in the block where the bound would be, or at the end of the one before. */
+/* Seek to the last entry before the upper bound, which may be in the block preceding the bound's block. */
 static void last_below(table_iter *ti)
 {
     fc_slice upper = ti->how->upper;
@@ -128,8 +128,8 @@ static void last_below(table_iter *ti)
         answer = block_prev(&ti->at);
     else if (answer == BLOCK_END)
         answer = block_last(&ti->at);
-    if (!stand(ti, answer))
-        go_back(ti);
+    if (!update_current(ti, answer))
+        prev_block(ti);
 }
 
 static void table_last(fc_iter *it)
@@ -141,21 +141,21 @@ static void table_last(fc_iter *it)
     if (n && ti->how->bounded_above)
         last_below(ti);
     else if (n && load(ti, n - 1))
-        stand(ti, block_last(&ti->at));
+        update_current(ti, block_last(&ti->at));
 }
 
 static void table_next(fc_iter *it)
 {
     table_iter *ti = (table_iter *)it;
-    if (!stand(ti, block_next(&ti->at)))
-        go_on(ti);
+    if (!update_current(ti, block_next(&ti->at)))
+        next_block(ti);
 }
 
 static void table_prev(fc_iter *it)
 {
     table_iter *ti = (table_iter *)it;
-    if (!stand(ti, block_prev(&ti->at)))
-        go_back(ti);
+    if (!update_current(ti, block_prev(&ti->at)))
+        prev_block(ti);
 }
 
 static void table_iter_close(fc_iter *it)

@@ -32,24 +32,24 @@ static int open_ranges(fc_table *t, fc_slice in, uint64_t at)
 {
     uint64_t n = t->properties.ranges;
     const char *p = in.p, *end = in.p + in.n;
-    if (n > in.n / 3) /* a range is three bytes at least */
-        return table_damaged(t, at, "more range deletions than there is room for");
+    if (n > in.n / 3) /* An encoded range tombstone is at least three bytes. */
+        return table_damaged(t, at, "range tombstone count exceeds the block size");
     fc_range *ranges = malloc((n + 1) * sizeof *ranges);
     t->range_memory = malloc(fc_range_set_bytes(n) + 1);
     int error = ranges && t->range_memory ? 0 : -ENOMEM;
     for (uint64_t i = 0; i < n && error == 0; i++)
         if (!(p = get_slice(p, end, &ranges[i].begin)) || !(p = get_slice(p, end, &ranges[i].end)) ||
             !(p = fc_get_varint(p, end, &ranges[i].seq)))
-            error = table_damaged(t, at, "a range deletion is cut off");
+            error = table_damaged(t, at, "truncated range tombstone");
     if (error == 0 && p != end)
-        error = table_damaged(t, at, "more bytes than range deletions");
+        error = table_damaged(t, at, "trailing bytes in the range tombstone block");
     if (error == 0)
         fc_range_set_init(&t->ranges, t->range_memory, ranges, n);
     free(ranges);
     return error;
 }
 
-/* Everything between the data blocks and the footer. */
+/* Read and decode the filter, range tombstone, properties and index blocks. */
 static int open_meta(fc_table *t, const table_footer *f)
 {
     uint64_t total = t->properties.file_bytes - TABLE_FOOTER - f->data_bytes, at = f->data_bytes;
@@ -59,23 +59,23 @@ static int open_meta(fc_table *t, const table_footer *f)
         return -ENOMEM;
     int error = fc_file_read(t->file, t->meta, total, f->data_bytes);
     if (error < 0)
-        return error == FC_DISK_SHORT ? table_damaged(t, at, "the file has become shorter") : error;
+        return error == FC_DISK_SHORT ? table_damaged(t, at, "unexpected end of file") : error;
     const char *p = t->meta;
     uint64_t offsets[META_COUNT];
     for (size_t i = 0; i < META_COUNT; p += meta_bytes(f->meta[i]), at += meta_bytes(f->meta[i]), i++) {
         part[i] = (fc_slice){p, f->meta[i]};
         offsets[i] = at;
         if (f->meta[i] && (!table_check(p, f->meta[i], f->id, at) || p[f->meta[i]] != FC_CODEC_NONE))
-            return table_damaged(t, at, "the checksum of a block behind the data is wrong");
+            return table_damaged(t, at, "meta block checksum mismatch");
     }
     if (!table_get_properties(part[META_PROPERTIES], &t->properties, &t->hash_key))
-        return table_damaged(t, offsets[META_PROPERTIES], "the properties cannot be read");
+        return table_damaged(t, offsets[META_PROPERTIES], "cannot decode properties block");
     t->filter = part[META_FILTER];
     if (t->filter.n && !filter_is(t->filter.p, t->filter.n))
-        return table_damaged(t, offsets[META_FILTER], "the filter cannot be read");
-    bool memory;
-    if (!table_index_open(&t->index, part[META_INDEX], t->properties.blocks, f->data_bytes, &memory))
-        return memory ? table_damaged(t, offsets[META_INDEX], "the index cannot be read") : -ENOMEM;
+        return table_damaged(t, offsets[META_FILTER], "cannot decode filter block");
+    bool alloc_ok;
+    if (!table_index_open(&t->index, part[META_INDEX], t->properties.blocks, f->data_bytes, &alloc_ok))
+        return alloc_ok ? table_damaged(t, offsets[META_INDEX], "cannot decode index block") : -ENOMEM;
     return open_ranges(t, part[META_RANGES], offsets[META_RANGES]);
 }
 
@@ -86,11 +86,11 @@ static int open_footer(fc_table *t, table_footer *f)
     if (size < 0)
         return (int)size;
     if (size < (int64_t)TABLE_FOOTER)
-        return table_damaged(t, 0, "too short for a table");
+        return table_damaged(t, 0, "file is too short to be a table");
     uint64_t at = (uint64_t)size - TABLE_FOOTER;
     int error = fc_file_read(t->file, bytes, sizeof bytes, at);
     if (error < 0)
-        return error == FC_DISK_SHORT ? table_damaged(t, at, "the file has become shorter") : error;
+        return error == FC_DISK_SHORT ? table_damaged(t, at, "unexpected end of file") : error;
     const char *what;
     error = table_get_footer(bytes, (uint64_t)size, f, &what);
     if (error < 0)
@@ -156,15 +156,15 @@ uint64_t fc_table_memory(const fc_table *t)
 
 /* --- blocks ----------------------------------------------------------------------------------------------------- */
 
-/* The block that was written as `stored` (trailer at n), expanded. */
+/* Decompress `stored`, whose trailer is at offset `n`, into a new block. */
 static int expand(fc_table *t, uint64_t at, const fc_block *stored, uint32_t n, fc_block **out)
 {
     uint32_t raw = n >= 4 ? fc_get32(stored->data) : 0;
     if (n < 4 || raw > TABLE_RAW_MAX)
-        return table_damaged(t, at, "a compressed block without its length");
+        return table_damaged(t, at, "compressed block has an invalid length");
     fc_codec codec = (fc_codec)(uint8_t)stored->data[n];
     if (codec > FC_CODEC_ZSTD)
-        return table_damaged(t, at, "a block of an unknown codec");
+        return table_damaged(t, at, "block has an unknown compression type");
     if (t->codecs == NULL || !fc_codecs_have(t->codecs, codec))
         return FC_TABLE_ECODEC;
     fc_block *b = fc_block_new(raw);
@@ -176,14 +176,14 @@ static int expand(fc_table *t, uint64_t at, const fc_block *stored, uint32_t n, 
         return 0;
     }
     fc_block_release(b);
-    return table_damaged(t, at, "a block that cannot be expanded");
+    return table_damaged(t, at, "cannot decompress block");
 }
 
-int table_load(fc_table *t, uint32_t i, bool memory_only, bool keep_out, bool past, fc_block **out)
+int table_load(fc_table *t, uint32_t i, bool memory_only, bool keep_out, bool bypass_cache, fc_block **out)
 {
     uint64_t at = t->index.offsets[i];
     uint32_t n = (uint32_t)(t->index.offsets[i + 1] - at - TABLE_TRAILER);
-    if (t->cached && !past && (*out = fc_block_cache_get(t->cache, t->cached, i, n)))
+    if (t->cached && !bypass_cache && (*out = fc_block_cache_get(t->cache, t->cached, i, n)))
         return 0;
     if (memory_only && n > TABLE_NOW_BYTES)
         return FC_EWOULDREAD;
@@ -195,9 +195,9 @@ int table_load(fc_table *t, uint32_t i, bool memory_only, bool keep_out, bool pa
     if (memory_only && error == -EAGAIN)
         error = FC_EWOULDREAD;
     else if (error == FC_DISK_SHORT)
-        error = table_damaged(t, at, "the file has become shorter");
+        error = table_damaged(t, at, "unexpected end of file");
     else if (error == 0 && !table_check(b->data, n, t->properties.id, at))
-        error = table_damaged(t, at, "the checksum of a data block is wrong");
+        error = table_damaged(t, at, "data block checksum mismatch");
     if (error == 0 && b->data[n] != FC_CODEC_NONE) {
         fc_block *expanded = NULL;
         error = expand(t, at, b, n, &expanded);
@@ -210,11 +210,11 @@ int table_load(fc_table *t, uint32_t i, bool memory_only, bool keep_out, bool pa
         fc_block_release(b);
         return error;
     }
-    *out = t->cached && !keep_out && !past ? fc_block_cache_put(t->cache, t->cached, i, b) : b;
+    *out = t->cached && !keep_out && !bypass_cache ? fc_block_cache_put(t->cache, t->cached, i, b) : b;
     return 0;
 }
 
-/* --- one key ---------------------------------------------------------------------------------------------------- */
+/* Point lookups */
 
 static bool in_filter(const fc_table *t, const fc_lookup *l)
 {
@@ -224,38 +224,38 @@ static bool in_filter(const fc_table *t, const fc_lookup *l)
     return filter_may_have(t->filter.p, t->filter.n, same ? l->hash : fc_hash(&t->hash_key, l->key.p, l->key.n));
 }
 
-static bool in_reach(const fc_table *t, const fc_lookup *l)
+static bool in_key_range(const fc_table *t, const fc_lookup *l)
 {
     return fc_key_compare(l->key, t->properties.smallest) >= 0 && fc_key_compare(l->key, t->properties.largest) <= 0;
 }
 
 bool fc_table_may_have(const fc_table *t, const fc_lookup *l)
 {
-    return in_reach(t, l) &&
+    return in_key_range(t, l) &&
            ((t->index.n && in_filter(t, l)) || (t->ranges.n && fc_range_set_seq(&t->ranges, l->key, l->snapshot)));
 }
 
-static int answer_with(fc_table *t, const fc_lookup *l, uint64_t at, const block_cursor *c, fc_found *out)
+static int fill_result(fc_table *t, const fc_lookup *l, uint64_t at, const block_cursor *c, fc_found *out)
 {
     out->tag = c->tag;
     if (!fc_value_split(c->tag, c->value, &out->value, &out->expires_ms))
-        return table_damaged(t, at, "an expiring value without its expiry");
+        return table_damaged(t, at, "expiring value has no expiry time");
     return fc_value_lives(c->tag, out->expires_ms, l->now_ms) ? FC_FOUND : FC_DELETED;
 }
 
 int fc_table_get(fc_table *t, const fc_lookup *l, fc_found *out)
 {
     *out = (fc_found){0};
-    if (!in_reach(t, l))
+    if (!in_key_range(t, l))
         return FC_NOT_HERE;
     uint64_t covered = t->ranges.n ? fc_range_set_seq(&t->ranges, l->key, l->snapshot) : 0;
-    int nothing = covered ? FC_DELETED : FC_NOT_HERE;
+    int miss_result = covered ? FC_DELETED : FC_NOT_HERE;
     if (t->index.n == 0 || !in_filter(t, l))
-        return nothing;
+        return miss_result;
     uint64_t tag = fc_tag_seek(l->snapshot);
     uint32_t i = table_index_find(&t->index, l->key, tag);
     if (i == t->index.n)
-        return nothing;
+        return miss_result;
     fc_block *b;
     int answer = table_load(t, i, l->memory_only, false, false, &b);
     if (answer < 0)
@@ -266,9 +266,9 @@ int fc_table_get(fc_table *t, const fc_lookup *l, fc_found *out)
     if (found == BLOCK_HERE)
         found = block_get(&c, l->key, tag);
     if (found == BLOCK_HERE)
-        answer = fc_tag_seq(c.tag) < covered ? FC_DELETED : answer_with(t, l, at, &c, out);
+        answer = fc_tag_seq(c.tag) < covered ? FC_DELETED : fill_result(t, l, at, &c, out);
     else
-        answer = found == BLOCK_END ? nothing : table_damaged(t, at, "a data block that cannot be read");
+        answer = found == BLOCK_END ? miss_result : table_damaged(t, at, "cannot decode data block");
     if (answer == FC_FOUND)
         out->block = b;
     else
@@ -290,20 +290,20 @@ const char *fc_table_strerror(int error)
 {
     switch (error) {
     case FC_TABLE_ECORRUPT:
-        return "a table is damaged";
+        return "a table is corrupt";
     case FC_TABLE_EFORMAT:
-        return "a table has the format of a later version";
+        return "unsupported table format version";
     case FC_TABLE_EORDER:
-        return "an entry that is not above the one before";
+        return "table entries must be added in ascending order";
     case FC_TABLE_ESIZE:
-        return "a key, value or table that is too large, or of an unknown type";
+        return "key, value or table is too large, or the entry type is unknown";
     case FC_TABLE_ECODEC:
         return "the compression library of a table is missing; install liblz4.so.1 and libzstd.so.1, then open the "
                "store again";
     case FC_EWOULDREAD:
-        return "the answer is on the disk";
+        return "the read would block on disk I/O";
     case FC_DISK_SHORT:
-        return "the file ends too early";
+        return "unexpected end of file";
     default:
         return error < 0 && error > -10000 ? strerror(-error) : "no error";
     }

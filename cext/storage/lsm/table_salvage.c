@@ -6,24 +6,24 @@
 #include "fc/base/crc32c.h"
 #include "table_format.h"
 
-#define READ_PIECE (64u << 10) /* what one unreadable sector costs at most */
-/* How long a block may be that is looked for behind a damaged one: each place where it could begin is tried with each
- * length up to this, or four times the largest block seen. */
+#define READ_PIECE (64u << 10) /* Read size, and so the most data lost to one bad sector. */
+/* Maximum block length tried when resynchronizing after corruption, unless four times the largest block seen is
+ * more. */
 #define SEARCH_BYTES (64u << 10)
-#define BLOCK_MIN (3 + FC_TAG_BYTES + 8) /* an entry without key and value, a restart, their number */
+#define BLOCK_MIN (3 + FC_TAG_BYTES + 8) /* An empty entry, one restart point and the restart count. */
 
 struct fc_table_salvage {
-    char *p; /* the file; zeros where it cannot be read */
+    char *p; /* File contents, with unreadable parts zeroed. */
     uint64_t size, id, data_bytes;
     const fc_codecs *codecs;
     table_footer footer;
-    bool footer_known, index_known, ranges_given, end_reported;
+    bool footer_known, index_known, ranges_emitted, end_reported;
     table_index index;
     fc_slice ranges;
-    uint32_t next;    /* with an index: block */
-    uint64_t at;      /* without: offset */
-    uint64_t largest; /* block so far */
-    bytes last;       /* key given last */
+    uint32_t next;    /* Next block number, if the index is intact. */
+    uint64_t at;      /* Next file offset, if the index is lost. */
+    uint64_t largest; /* Largest block size seen. */
+    bytes last;       /* Last emitted key. */
     uint64_t last_tag;
     bool any;
     char *expanded;
@@ -50,18 +50,18 @@ static int slurp(fc_table_salvage *s, fc_disk *disk, const char *name)
     return size < 0 ? (int)size : s->p ? 0 : -ENOMEM;
 }
 
-/* An index says how many entries it has only in the properties, which may be damaged: they are counted. */
+/* Count the index entries, because the properties block that stores the count may be corrupt. */
 static bool count_blocks(fc_slice in, uint64_t *blocks)
 {
     const char *p = in.p, *end = in.p + in.n;
     for (*blocks = 0; p < end; ++*blocks) {
-        uint32_t shared, brought, size;
+        uint32_t shared, unshared, size;
         uint64_t tag;
-        if (!(p = fc_get_varint32(p, end, &shared)) || !(p = fc_get_varint32(p, end, &brought)) ||
+        if (!(p = fc_get_varint32(p, end, &shared)) || !(p = fc_get_varint32(p, end, &unshared)) ||
             !(p = fc_get_varint(p, end, &tag)) || !(p = fc_get_varint32(p, end, &size)) ||
-            brought > (uint64_t)(end - p))
+            unshared > (uint64_t)(end - p))
             return false;
-        p += brought;
+        p += unshared;
     }
     return true;
 }
@@ -81,12 +81,12 @@ static int open_parts(fc_table_salvage *s)
         fc_slice part = {s->p + at, s->footer.meta[i]};
         if (part.n == 0 || !table_check(part.p, part.n, s->id, at))
             continue;
-        bool memory = true;
+        bool alloc_ok = true;
         if (i == META_RANGES)
             s->ranges = part;
         else if (i == META_INDEX && count_blocks(part, &blocks))
-            s->index_known = table_index_open(&s->index, part, blocks, s->data_bytes, &memory);
-        if (!memory)
+            s->index_known = table_index_open(&s->index, part, blocks, s->data_bytes, &alloc_ok);
+        if (!alloc_ok)
             return -ENOMEM;
     }
     return 0;
@@ -128,9 +128,9 @@ bool fc_table_salvage_owner(const fc_table_salvage *s, uint32_t *owner)
     return s->footer_known;
 }
 
-/* --- one block -------------------------------------------------------------------------------------------------- */
+/* Block validation */
 
-/* Payload of n bytes at an offset, whose checksum is right, as entries: 1; 0, they are none; or an error. */
+/* Decompress a checksummed block into *raw if necessary. Returns 1, 0 if it is invalid, or an error. */
 static int expand(fc_table_salvage *s, uint64_t at, uint64_t n, fc_slice *raw)
 {
     const char *p = s->p + at;
@@ -149,8 +149,8 @@ static int expand(fc_table_salvage *s, uint64_t at, uint64_t n, fc_slice *raw)
     return fc_codec_expand(s->codecs, codec, p + 4, n - 4, s->expanded, raw->n) == 0;
 }
 
-/* All of it ascends, beginning above what was given last. 1, 0, -ENOMEM. */
-static int reads_well(fc_table_salvage *s, fc_slice raw)
+/* Check that the block's entries decode and ascend from the last emitted key. Returns 1, 0 if not, or -ENOMEM. */
+static int validate_entries(fc_table_salvage *s, fc_slice raw)
 {
     bytes last = {0};
     uint64_t last_tag = s->last_tag;
@@ -178,14 +178,14 @@ static int reads_well(fc_table_salvage *s, fc_slice raw)
     return answer == 1 && found != BLOCK_END ? 0 : answer;
 }
 
-/* Is the block of n bytes at this offset sound? *raw is what is in it. */
-static int sound(fc_table_salvage *s, uint64_t at, uint64_t n, fc_slice *raw)
+/* Validate the `n`-byte block at `at` and set *raw to its contents. Returns 1, 0 if it is corrupt, or an error. */
+static int validate_block(fc_table_salvage *s, uint64_t at, uint64_t n, fc_slice *raw)
 {
     int answer = table_check(s->p + at, n, s->id, at) ? expand(s, at, n, raw) : 0;
-    return answer == 1 ? reads_well(s, *raw) : answer;
+    return answer == 1 ? validate_entries(s, *raw) : answer;
 }
 
-static int give(fc_table_salvage *s, fc_slice raw, const fc_salvage_sink *sink)
+static int emit_entries(fc_table_salvage *s, fc_slice raw, const fc_salvage_sink *sink)
 {
     block_open(&s->cursor, raw.p, raw.n);
     for (block_answer a = block_first(&s->cursor); a == BLOCK_HERE; a = block_next(&s->cursor)) {
@@ -212,10 +212,10 @@ static int step_indexed(fc_table_salvage *s, const fc_salvage_sink *sink)
     uint32_t i = s->next++;
     uint64_t at = s->index.offsets[i], end = s->index.offsets[i + 1];
     fc_slice raw;
-    int answer = sound(s, at, end - at - TABLE_TRAILER, &raw);
+    int answer = validate_block(s, at, end - at - TABLE_TRAILER, &raw);
     if (answer != 0)
-        return answer < 0 ? answer : give(s, raw, sink);
-    fc_salvage_loss lost = loss_of(s, at, end, "a damaged data block");
+        return answer < 0 ? answer : emit_entries(s, raw, sink);
+    fc_salvage_loss lost = loss_of(s, at, end, "corrupt data block");
     if (i > 0) {
         lost.from = table_separator(&s->index, i - 1);
         lost.from_known = true;
@@ -226,10 +226,10 @@ static int step_indexed(fc_table_salvage *s, const fc_salvage_sink *sink)
     return 1;
 }
 
-/* --- without an index ------------------------------------------------------------------------------------------- */
+/* Scanning without an index */
 
-/* A sound block that begins here, of at most so many bytes: its checksum is carried on byte by byte. */
-static int measure(fc_table_salvage *s, uint64_t at, uint64_t most, uint64_t *n, fc_slice *raw)
+/* Find the length of a valid block at `at` by extending its CRC one byte at a time, up to `limit`. */
+static int find_block_length(fc_table_salvage *s, uint64_t at, uint64_t most, uint64_t *n, fc_slice *raw)
 {
     uint64_t left = s->data_bytes - at;
     if (left < BLOCK_MIN + TABLE_TRAILER)
@@ -238,18 +238,18 @@ static int measure(fc_table_salvage *s, uint64_t at, uint64_t most, uint64_t *n,
     const char *p = s->p + at;
     uint32_t crc = fc_crc32c(table_seed(s->id, at), p, BLOCK_MIN);
     for (*n = BLOCK_MIN; *n <= most; ++*n) {
-        crc = fc_crc32c(crc, p + *n, 1); /* what follows the payload is its codec */
+        crc = fc_crc32c(crc, p + *n, 1); /* The CRC includes the codec byte after the payload. */
         if ((uint8_t)p[*n] > FC_CODEC_ZSTD || fc_get32(p + *n + 1) != fc_crc32c_mask(crc))
             continue;
-        int answer = sound(s, at, *n, raw);
+        int answer = validate_block(s, at, *n, raw);
         if (answer != 0)
             return answer;
     }
     return 0;
 }
 
-/* Could a block that is not compressed begin here? Its first entry shares nothing and has a type; so late a sequence
- * number that its upper byte is not zero takes centuries. */
+/* Return whether an uncompressed block could start at `at`. Its first entry must have no shared prefix, a valid type
+ * and a sequence number below 2^48. */
 static bool plausible(const fc_table_salvage *s, uint64_t at)
 {
     const char *p = s->p + at, *end = s->p + s->data_bytes;
@@ -267,20 +267,20 @@ static int step_searching(fc_table_salvage *s, const fc_salvage_sink *sink)
 {
     uint64_t begin = s->at, n = 0, most = 4 * s->largest > SEARCH_BYTES ? 4 * s->largest : SEARCH_BYTES;
     fc_slice raw;
-    int answer = measure(s, begin, UINT64_MAX, &n, &raw);
+    int answer = find_block_length(s, begin, UINT64_MAX, &n, &raw);
     while (answer == 0 && ++s->at < s->data_bytes)
         if (plausible(s, s->at))
-            answer = measure(s, s->at, most, &n, &raw);
+            answer = find_block_length(s, s->at, most, &n, &raw);
     if (answer < 0)
         return answer;
     if (s->at > begin) {
-        fc_salvage_loss lost = loss_of(s, begin, s->at, "no sound data block begins here");
+        fc_salvage_loss lost = loss_of(s, begin, s->at, "no valid data block at this offset");
         if (answer == 1 && block_open(&s->cursor, raw.p, raw.n) == BLOCK_HERE &&
             block_first(&s->cursor) == BLOCK_HERE) {
             lost.to = bytes_slice(&s->cursor.key);
             lost.to_known = true;
-        } else if (answer == 0 && !s->footer_known) { /* range deletions may lie here, of any keys */
-            lost.what = "nothing sound from here on: entries, and range deletions if there were any";
+        } else if (answer == 0 && !s->footer_known) { /* The lost tail may hold range tombstones for any key. */
+            lost.what = "the rest of the table is unreadable, including any range deletions";
             lost.from_known = false;
             s->end_reported = true;
         }
@@ -290,19 +290,19 @@ static int step_searching(fc_table_salvage *s, const fc_salvage_sink *sink)
         return 1;
     s->largest = n > s->largest ? n : s->largest;
     s->at += n + TABLE_TRAILER;
-    return give(s, raw, sink);
+    return emit_entries(s, raw, sink);
 }
 
-/* --- range deletions -------------------------------------------------------------------------------------------- */
+/* Range tombstones */
 
-static int give_ranges(fc_table_salvage *s, const fc_salvage_sink *sink)
+static int emit_ranges(fc_table_salvage *s, const fc_salvage_sink *sink)
 {
     const char *p = s->ranges.p, *end = s->ranges.p + s->ranges.n;
     fc_range r;
     while (p < end) {
         if (!(p = get_slice(p, end, &r.begin)) || !(p = get_slice(p, end, &r.end)) ||
             !(p = fc_get_varint(p, end, &r.seq)))
-            break; /* cannot be, under a right checksum */
+            break; /* Not expected in a block with a valid checksum. */
         int error = sink->range(sink->ctx, &r);
         if (error)
             return error;
@@ -311,7 +311,7 @@ static int give_ranges(fc_table_salvage *s, const fc_salvage_sink *sink)
         uint64_t at = s->data_bytes + meta_bytes(s->footer.meta[META_FILTER]);
         fc_salvage_loss lost = {.offset = at,
                                 .bytes = meta_bytes(s->footer.meta[META_RANGES]),
-                                .what = "damaged range deletions: what they deleted may be back"};
+                                .what = "corrupt range deletions: deleted keys may reappear"};
         sink->loss(sink->ctx, &lost);
     }
     return 1;
@@ -319,9 +319,9 @@ static int give_ranges(fc_table_salvage *s, const fc_salvage_sink *sink)
 
 int fc_table_salvage_step(fc_table_salvage *s, const fc_salvage_sink *sink)
 {
-    if (!s->ranges_given) {
-        s->ranges_given = true;
-        return give_ranges(s, sink);
+    if (!s->ranges_emitted) {
+        s->ranges_emitted = true;
+        return emit_ranges(s, sink);
     }
     if (s->index_known)
         return s->next < s->index.n ? step_indexed(s, sink) : 0;

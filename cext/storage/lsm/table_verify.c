@@ -4,27 +4,27 @@
 #include "bloom_filter.h"
 #include "table_format.h"
 
-/* An entry against what stands elsewhere in the file: separators, filter, properties. */
-static const char *wrong_entry(const fc_table *t, uint32_t i, const block_cursor *c)
+/* Check an entry against the index, filter and properties. Returns a description of the problem, or NULL. */
+static const char *check_entry(const fc_table *t, uint32_t i, const block_cursor *c)
 {
     const table_index *x = &t->index;
     fc_slice key = bytes_slice(&c->key);
     if (i > 0 && fc_ikey_compare(table_separator(x, i - 1), x->tags[i - 1], key, c->tag) >= 0)
-        return "an entry that belongs before its block";
+        return "entry sorts before its block's key range";
     if (fc_ikey_compare(key, c->tag, table_separator(x, i), x->tags[i]) > 0)
-        return "an entry that belongs behind its block";
+        return "entry sorts after its block's key range";
     if (fc_key_compare(key, t->properties.smallest) < 0 || fc_key_compare(key, t->properties.largest) > 0)
-        return "an entry outside the table's bounds";
+        return "entry is outside the table's key range";
     if (fc_tag_seq(c->tag) < t->properties.first_seq || fc_tag_seq(c->tag) > t->properties.last_seq)
-        return "a sequence number outside the table's bounds";
+        return "sequence number is outside the table's range";
     if (t->filter.n && !filter_may_have(t->filter.p, t->filter.n, fc_hash(&t->hash_key, key.p, key.n)))
-        return "a key that is not in the filter";
+        return "key is missing from the Bloom filter";
     if (fc_tag_type(c->tag) == FC_KEY_EXPIRING && c->value.n < FC_EXPIRY_BYTES)
-        return "an expiring value without its expiry";
+        return "expiring value has no expiry time";
     return NULL;
 }
 
-/* Entry by entry: ascending, and each where a get would find it. */
+/* Verify that a block's entries are sorted and that a point lookup finds each one. */
 static int verify_entries(fc_table *t, uint32_t i, block_cursor *c, bytes *last, fc_table_check *check)
 {
     uint64_t at = t->index.offsets[i], last_tag = 0;
@@ -32,16 +32,17 @@ static int verify_entries(fc_table *t, uint32_t i, block_cursor *c, bytes *last,
     uint64_t before = check->entries;
     block_answer answer = block_first(c);
     if (block_open(&probe, c->p, c->end + 4 * (size_t)c->restart_n + 4) != BLOCK_HERE || !block_restarts_sound(c))
-        return table_damaged(t, at, "a data block that cannot be read");
+        return table_damaged(t, at, "cannot decode data block");
     for (; answer == BLOCK_HERE; answer = block_next(c)) {
         fc_slice key = bytes_slice(&c->key);
-        const char *wrong = wrong_entry(t, i, c);
-        if (wrong == NULL && check->entries > before && fc_ikey_compare(bytes_slice(last), last_tag, key, c->tag) >= 0)
-            wrong = "entries out of order";
-        if (wrong == NULL && (block_get(&probe, key, c->tag) != BLOCK_HERE || probe.value.p != c->value.p))
-            wrong = "an entry that a search of its block does not find";
-        if (wrong)
-            return table_damaged(t, at, wrong);
+        const char *problem = check_entry(t, i, c);
+        if (problem == NULL && check->entries > before &&
+            fc_ikey_compare(bytes_slice(last), last_tag, key, c->tag) >= 0)
+            problem = "entries out of order";
+        if (problem == NULL && (block_get(&probe, key, c->tag) != BLOCK_HERE || probe.value.p != c->value.p))
+            problem = "block lookup cannot find an existing entry";
+        if (problem)
+            return table_damaged(t, at, problem);
         if (!bytes_set(last, key.p, key.n))
             return -ENOMEM;
         last_tag = c->tag;
@@ -51,7 +52,7 @@ static int verify_entries(fc_table *t, uint32_t i, block_cursor *c, bytes *last,
     }
     if (answer == BLOCK_NO_MEMORY)
         return -ENOMEM;
-    return answer == BLOCK_END ? 0 : table_damaged(t, at, "a data block that cannot be read");
+    return answer == BLOCK_END ? 0 : table_damaged(t, at, "cannot decode data block");
 }
 
 static int verify_block(fc_table *t, uint32_t i, fc_table_check *check)
@@ -65,14 +66,14 @@ static int verify_block(fc_table *t, uint32_t i, fc_table_check *check)
     if (block_open(&c, b->data, b->n) == BLOCK_HERE)
         error = verify_entries(t, i, &c, &last, check);
     else
-        error = table_damaged(t, t->index.offsets[i], "a data block that cannot be read");
+        error = table_damaged(t, t->index.offsets[i], "cannot decode data block");
     bytes_free(&c.key);
     bytes_free(&last);
     fc_block_release(b);
     return error;
 }
 
-/* The parts in memory were checked when the table was opened; the disk may have rotted since. */
+/* Reread the meta blocks and footer to detect corruption since the table was opened. */
 static int verify_meta(fc_table *t)
 {
     uint64_t at = t->properties.data_bytes, n = t->properties.file_bytes - TABLE_FOOTER - at;
@@ -83,13 +84,13 @@ static int verify_meta(fc_table *t)
     if (error == 0)
         error = fc_file_read(t->file, footer, TABLE_FOOTER, at + n);
     if (error == FC_DISK_SHORT)
-        error = table_damaged(t, at, "the file has become shorter");
+        error = table_damaged(t, at, "unexpected end of file");
     if (error == 0 && (table_get_footer(footer, t->properties.file_bytes, &f, &what) < 0 || f.data_bytes != at))
-        error = table_damaged(t, at + n, "the footer has changed");
+        error = table_damaged(t, at + n, "footer changed after the table was opened");
     const char *p = meta;
     for (size_t i = 0; i < META_COUNT && error == 0; i++) {
         if (f.meta[i] && !table_check(p, f.meta[i], t->properties.id, at))
-            error = table_damaged(t, at, "the checksum of a block behind the data is wrong");
+            error = table_damaged(t, at, "meta block checksum mismatch");
         p += meta_bytes(f.meta[i]);
         at += meta_bytes(f.meta[i]);
     }
@@ -109,14 +110,14 @@ int fc_table_verify(fc_table *t, fc_table_check *check)
         return error < 0 ? error : 1;
     }
     check->over = true;
-    if (check->damaged) /* not all entries were counted */
+    if (check->damaged) /* The entry counts are incomplete. */
         return verify_meta(t);
     if (check->entries != p->entries || check->deletes != p->deletes || check->expiring != p->expiring)
-        return table_damaged(t, p->data_bytes, "not as many entries as the properties say");
+        return table_damaged(t, p->data_bytes, "entry count does not match the table properties");
     for (size_t i = 0; i < t->ranges.n; i++) {
         const fc_range *r = &t->ranges.ranges[i];
         if (fc_key_compare(r->begin, p->smallest) < 0 || fc_key_compare(r->end, p->largest) > 0 || r->seq > p->last_seq)
-            return table_damaged(t, p->data_bytes, "a range deletion outside the table's bounds");
+            return table_damaged(t, p->data_bytes, "range tombstone is outside the table's bounds");
     }
     return verify_meta(t);
 }

@@ -7,9 +7,7 @@
 
 const fc_table_options FC_TABLE_OPTIONS = {.block_bytes = 8192, .restart_interval = 16, .filter_bits = 10};
 
-#define SAVED_PART                                                                                    \
-    8u /* a block is written compressed when that saves an eighth: less is not worth expanding it for \
-        */
+#define MIN_SAVING_DIVISOR 8u /* Compression must save 1/8 of a block to be worthwhile. */
 
 struct fc_table_writer {
     fc_file *file;
@@ -18,14 +16,14 @@ struct fc_table_writer {
     int error;
     bool finished;
     block_builder block;
-    bytes last; /* user key added last */
+    bytes last; /* Last added user key. */
     uint64_t last_tag;
-    bytes buffer; /* of the file, from `offset` on */
+    bytes buffer; /* Pending output, starting at `offset`. */
     uint64_t offset, written_out;
-    bytes scratch; /* a block compressed */
+    bytes scratch; /* Compression buffer. */
     bytes index, separator, ranges, smallest, largest;
-    uint32_t ended;   /* bytes of a block that is written and not in the index yet; 0: none */
-    uint64_t *hashes; /* of the user keys */
+    uint32_t pending_block_size; /* Size of the written block that awaits its index entry, or 0. */
+    uint64_t *hashes;            /* User key hashes for the Bloom filter. */
     uint64_t hash_cap;
 };
 
@@ -89,7 +87,7 @@ static int flush(fc_table_writer *w)
     return error < 0 ? fail(w, error) : 0;
 }
 
-/* A block with its trailer. */
+/* Append a block and its trailer to the output. */
 static int emit(fc_table_writer *w, const char *p, size_t n, fc_codec codec)
 {
     if (!bytes_reserve(&w->buffer, n + TABLE_TRAILER))
@@ -101,7 +99,7 @@ static int emit(fc_table_writer *w, const char *p, size_t n, fc_codec codec)
     return w->buffer.n >= FC_TABLE_WRITE_BYTES ? flush(w) : 0;
 }
 
-/* Shortens *user, which is below next, to something from it on and below next, when that is shorter. */
+/* Replace *user with a shorter key in [*user, next) if possible, like LevelDB's FindShortestSeparator. */
 static void shorten(bytes *user, fc_slice next)
 {
     size_t i = 0;
@@ -113,8 +111,8 @@ static void shorten(bytes *user, fc_slice next)
     user->n = i + 1;
 }
 
-/* Puts the block that has ended into the index, now that it is known what comes after it; next NULL: nothing. */
-static int index_ended(fc_table_writer *w, const fc_slice *next)
+/* Add the index entry for the previous block. `next` is the following user key, or NULL at the end of the table. */
+static int add_index_entry(fc_table_writer *w, const fc_slice *next)
 {
     bytes *before = &w->separator, separator = {0};
     bool same = next && fc_key_equal(*next, bytes_slice(&w->last));
@@ -131,11 +129,11 @@ static int index_ended(fc_table_writer *w, const fc_slice *next)
     bytes_put_varint(&w->index, shared);
     bytes_put_varint(&w->index, separator.n - shared);
     bytes_put_varint(&w->index, tag);
-    bytes_put_varint(&w->index, w->ended);
+    bytes_put_varint(&w->index, w->pending_block_size);
     bytes_put(&w->index, separator.p + shared, separator.n - shared);
     bytes_free(before);
     *before = separator;
-    w->ended = 0;
+    w->pending_block_size = 0;
     return 0;
 }
 
@@ -144,21 +142,21 @@ static int end_block(fc_table_writer *w)
     if (!block_finish(&w->block))
         return fail(w, -ENOMEM);
     const char *p = w->block.out.p;
-    size_t n = w->block.out.n, most = n - n / SAVED_PART;
+    size_t n = w->block.out.n, most = n - n / MIN_SAVING_DIVISOR;
     fc_codec codec = FC_CODEC_NONE;
     if (w->options.codec != FC_CODEC_NONE && w->options.codecs && most > 4) {
         w->scratch.n = 0;
         if (!bytes_reserve(&w->scratch, most))
             return fail(w, -ENOMEM);
-        size_t made = fc_codec_compress(w->options.codecs, w->options.codec, p, n, w->scratch.p + 4, most - 4);
-        if (made) {
+        size_t compressed = fc_codec_compress(w->options.codecs, w->options.codec, p, n, w->scratch.p + 4, most - 4);
+        if (compressed) {
             fc_put32(w->scratch.p, (uint32_t)n);
             p = w->scratch.p;
-            n = made + 4;
+            n = compressed + 4;
             codec = w->options.codec;
         }
     }
-    w->ended = (uint32_t)n;
+    w->pending_block_size = (uint32_t)n;
     w->properties.data_bytes += n + TABLE_TRAILER;
     if (++w->properties.blocks >= UINT32_MAX)
         return fail(w, FC_TABLE_ESIZE);
@@ -167,7 +165,7 @@ static int end_block(fc_table_writer *w)
     return error;
 }
 
-static bool note_key(fc_table_writer *w, fc_slice user)
+static bool record_key(fc_table_writer *w, fc_slice user)
 {
     if (w->options.filter_bits && w->properties.keys == w->hash_cap) {
         uint64_t cap = w->hash_cap ? w->hash_cap * 2 : 1024;
@@ -183,16 +181,16 @@ static bool note_key(fc_table_writer *w, fc_slice user)
     return true;
 }
 
-static void note_seq(fc_table_properties *p, uint64_t seq)
+static void record_seq(fc_table_properties *p, uint64_t seq)
 {
     bool first = p->entries + p->ranges == 0;
     p->first_seq = first || seq < p->first_seq ? seq : p->first_seq;
     p->last_seq = seq > p->last_seq ? seq : p->last_seq;
 }
 
-static void note_entry(fc_table_properties *p, fc_slice user, uint64_t tag, fc_slice value)
+static void record_entry(fc_table_properties *p, fc_slice user, uint64_t tag, fc_slice value)
 {
-    note_seq(p, fc_tag_seq(tag));
+    record_seq(p, fc_tag_seq(tag));
     p->entries++;
     p->deletes += fc_tag_type(tag) == FC_KEY_DELETE;
     p->key_bytes += user.n + FC_TAG_BYTES;
@@ -205,7 +203,7 @@ static void note_entry(fc_table_properties *p, fc_slice user, uint64_t tag, fc_s
     }
 }
 
-static bool widen(fc_table_writer *w, fc_slice from, fc_slice to)
+static bool extend_bounds(fc_table_writer *w, fc_slice from, fc_slice to)
 {
     bool first = w->properties.entries + w->properties.ranges == 0;
     bool below = first || fc_key_compare(from, bytes_slice(&w->smallest)) < 0;
@@ -224,13 +222,13 @@ int fc_table_add(fc_table_writer *w, fc_slice user, uint64_t tag, fc_slice value
     int order = p->entries ? fc_key_compare(bytes_slice(&w->last), user) : -1;
     if (order > 0 || (order == 0 && w->last_tag <= tag))
         return fail(w, FC_TABLE_EORDER);
-    if (w->ended && index_ended(w, &user) < 0)
+    if (w->pending_block_size && add_index_entry(w, &user) < 0)
         return w->error;
-    if ((order < 0 && !note_key(w, user)) || (p->entries == 0 && !widen(w, user, user)) ||
+    if ((order < 0 && !record_key(w, user)) || (p->entries == 0 && !extend_bounds(w, user, user)) ||
         !block_add(&w->block, user, tag, value) || !bytes_set(&w->last, user.p, user.n))
         return fail(w, -ENOMEM);
     w->last_tag = tag;
-    note_entry(p, user, tag, value);
+    record_entry(p, user, tag, value);
     return block_bytes(&w->block) >= w->options.block_bytes ? end_block(w) : 0;
 }
 
@@ -242,12 +240,12 @@ int fc_table_add_range(fc_table_writer *w, const fc_range *r)
         return fail(w, FC_TABLE_ESIZE);
     if (fc_key_compare(r->begin, r->end) >= 0)
         return 0;
-    if (!bytes_reserve(&w->ranges, 3 * FC_VARINT64_MAX + r->begin.n + r->end.n) || !widen(w, r->begin, r->end))
+    if (!bytes_reserve(&w->ranges, 3 * FC_VARINT64_MAX + r->begin.n + r->end.n) || !extend_bounds(w, r->begin, r->end))
         return fail(w, -ENOMEM);
     bytes_put_slice(&w->ranges, r->begin);
     bytes_put_slice(&w->ranges, r->end);
     bytes_put_varint(&w->ranges, r->seq);
-    note_seq(&w->properties, r->seq);
+    record_seq(&w->properties, r->seq);
     w->properties.ranges++;
     return 0;
 }
@@ -288,9 +286,9 @@ int fc_table_finish(fc_table_writer *w, fc_table_properties *properties)
         return w->error < 0 ? w->error : -EINVAL;
     if (w->block.out.n && end_block(w) < 0)
         return w->error;
-    if (w->ended && index_ended(w, NULL) < 0)
+    if (w->pending_block_size && add_index_entry(w, NULL) < 0)
         return w->error;
-    if (w->properties.entries && !widen(w, bytes_slice(&w->last), bytes_slice(&w->last)))
+    if (w->properties.entries && !extend_bounds(w, bytes_slice(&w->last), bytes_slice(&w->last)))
         return fail(w, -ENOMEM);
     w->properties.smallest = bytes_slice(&w->smallest);
     w->properties.largest = bytes_slice(&w->largest);

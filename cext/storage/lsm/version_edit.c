@@ -3,7 +3,7 @@
 #include "bytes.h"
 #include "fc/storage/manifest.h"
 
-/* What the items of each kind are made of, in the order of the bytes: a letter for each field. */
+/* Return an item kind's fields in on-disk order, one letter each (see put_item), or NULL if it is unknown. */
 static const char *fields_of(unsigned kind)
 {
     switch (kind) {

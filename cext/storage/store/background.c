@@ -1,4 +1,4 @@
-/* Who does the work that nobody waits for: two threads, or fc_store_step. And what stops it: errors. */
+/* Background flush and compaction threads, and background error handling. */
 #include <errno.h>
 #include <signal.h>
 #include <sys/resource.h>
@@ -7,9 +7,9 @@
 #include "fc/base/clock.h"
 #include "store_internal.h"
 
-#define AGAIN_NS FC_NS_PER_S            /* after a flush or compaction that found no room, or no memory */
-#define LOOK_WAIT_NS (10 * FC_NS_PER_S) /* for what expires */
-#define COMPACT_NICE 5                  /* the program and its flushes come first where cores are few */
+#define RETRY_NS FC_NS_PER_S               /* Retry delay after running out of disk space or memory. */
+#define EXPIRY_CHECK_NS (10 * FC_NS_PER_S) /* Interval between checks for expired data. */
+#define COMPACT_NICE 5                     /* Give the application and flushes priority over compaction. */
 
 /* --- errors ----------------------------------------------------------------------------------------------------- */
 
@@ -41,7 +41,7 @@ void store_note_damage(fc_store *s, const fc_damage *damage)
     pthread_mutex_unlock(&s->lock);
 }
 
-/* A table knows of its own damage; readers that met it did not stop to tell. */
+/* Readers record corruption only in the affected table, so all tables must be checked. */
 bool fc_store_damage(fc_store *s, fc_damage *out)
 {
     pthread_mutex_lock(&s->lock);
@@ -64,21 +64,20 @@ int store_error_of(int error)
 
 bool store_alive(fc_store *s) { return s->lock_file && fc_file_size(s->lock_file) >= 0; }
 
-/* With the lock held. */
 void store_ask_compaction(fc_store *s) { pthread_cond_signal(&s->compact_work); }
 
-/* --- the threads ------------------------------------------------------------------------------------------------ */
+/* Threads */
 
-static struct timespec after(uint64_t ns)
+static struct timespec deadline_after(uint64_t ns)
 {
     uint64_t now = fc_monotonic_ns(), at = ns < INT64_MAX - now ? now + ns : INT64_MAX;
     return (struct timespec){(time_t)(at / FC_NS_PER_S), (long)(at % FC_NS_PER_S)};
 }
 
-/* Waits for something to do, or after a flush that failed for a while. */
+/* Wait for flush work, or for the retry delay after a failed flush. */
 static void await_flush(fc_store *s)
 {
-    struct timespec until = after(AGAIN_NS);
+    struct timespec until = deadline_after(RETRY_NS);
     if (s->flush_waits)
         pthread_cond_timedwait(&s->flush_work, &s->lock, &until);
     else
@@ -109,7 +108,7 @@ static void *flush_thread(void *ctx)
     return NULL;
 }
 
-/* With what nobody is told to wait for, an error is the store's (store_fail) and the thread has nothing more to do. */
+/* Run compactions until the store closes. After a fatal error (store_fail), the thread idles. */
 static void *compact_thread(void *ctx)
 {
     fc_store *s = ctx;
@@ -117,7 +116,7 @@ static void *compact_thread(void *ctx)
     uint64_t now = store_now_ms(s);
     pthread_mutex_lock(&s->lock);
     while (!s->closed) {
-        if (s->stalls && !s->flush_waits) { /* a flush is waited for: it shall have the disk alone */
+        if (s->stalls && !s->flush_waits) { /* Leave the disk to the flush while writers are stalled. */
             pthread_cond_wait(&s->progress, &s->lock);
         } else if (s->error == 0 && !s->compact_waits && store_compact_wanted(s, now)) {
             pthread_mutex_unlock(&s->lock);
@@ -125,7 +124,7 @@ static void *compact_thread(void *ctx)
             now = store_now_ms(s);
             pthread_mutex_lock(&s->lock);
         } else {
-            struct timespec until = after(s->compact_waits ? AGAIN_NS : LOOK_WAIT_NS);
+            struct timespec until = deadline_after(s->compact_waits ? RETRY_NS : EXPIRY_CHECK_NS);
             pthread_cond_timedwait(&s->compact_work, &s->lock, &until);
             s->compact_waits = false;
             pthread_mutex_unlock(&s->lock);
@@ -137,7 +136,7 @@ static void *compact_thread(void *ctx)
     return NULL;
 }
 
-/* With all signals blocked: they are for the program's own threads, whose system calls they interrupt. */
+/* Start the background threads with all signals blocked, so that signals reach application threads. */
 int store_start(fc_store *s)
 {
     sigset_t all, before;
@@ -158,7 +157,7 @@ int store_start(fc_store *s)
     return error;
 }
 
-/* Not with the lock held; `closed` is set. */
+/* Join the background threads and abort unfinished work. REQUIRES: s->closed is set and s->lock is not held. */
 void store_end(fc_store *s)
 {
     pthread_mutex_lock(&s->lock);
@@ -176,7 +175,7 @@ void store_end(fc_store *s)
     store_sweep(s);
 }
 
-/* --- without threads -------------------------------------------------------------------------------------------- */
+/* Single-threaded mode */
 
 static int log_step(fc_store *s) { return fc_wal_step(s->log); }
 
@@ -188,28 +187,29 @@ static int flush_step(fc_store *s)
     return wanted ? store_flush_step(s) : 0;
 }
 
-/* Whose turn it is comes from the seed: threads would run in any order, too. */
+/* The seed randomizes the order of tasks, to simulate thread scheduling. */
 int fc_store_step(fc_store *s)
 {
     static int (*const steps[])(fc_store *) = {log_step, flush_step, store_compact_step, store_sweep};
     if (s->options.threaded)
         return 0;
     pthread_mutex_lock(&s->lock);
-    int did = store_state(s);
+    int result = store_state(s);
     pthread_mutex_unlock(&s->lock);
-    uint64_t turn = s->options.seed ? fc_hash_next(&s->turns) : 0, stride = turn & 8 ? 3 : 1; /* up or down */
-    for (size_t i = 0; i < FC_ARRAY_LEN(steps) && did == 0; i++)
-        did = steps[(turn + i * stride) % FC_ARRAY_LEN(steps)](s);
-    return did;
+    /* Iterate forward or backward. */
+    uint64_t first = s->options.seed ? fc_hash_next(&s->turns) : 0, stride = first & 8 ? 3 : 1;
+    for (size_t i = 0; i < FC_ARRAY_LEN(steps) && result == 0; i++)
+        result = steps[(first + i * stride) % FC_ARRAY_LEN(steps)](s);
+    return result;
 }
 
 int store_progress(fc_store *s, const struct timespec *until)
 {
     int error = 0;
     if (s->options.threaded) {
-        int late =
+        int wait_error =
             until ? pthread_cond_timedwait(&s->progress, &s->lock, until) : pthread_cond_wait(&s->progress, &s->lock);
-        return -late;
+        return -wait_error;
     }
     pthread_mutex_unlock(&s->lock);
     error = fc_store_step(s);
@@ -217,9 +217,9 @@ int store_progress(fc_store *s, const struct timespec *until)
     return error < 0 ? error : error == 0;
 }
 
-/* --- room ------------------------------------------------------------------------------------------------------- */
+/* Write stalls */
 
-/* For the log to have written what its buffer holds. */
+/* If the WAL buffer was full, wait until it has been synced. */
 static int await_log(fc_store *s, uint64_t timeout_ns)
 {
     fc_wal_pos full = LOAD(&s->log_full);
@@ -233,7 +233,7 @@ static int await_log(fc_store *s, uint64_t timeout_ns)
 
 int fc_store_wait_room(fc_store *s, uint64_t timeout_ns)
 {
-    struct timespec until = after(timeout_ns);
+    struct timespec until = deadline_after(timeout_ns);
     int error = await_log(s, timeout_ns);
     pthread_mutex_lock(&s->lock);
     uint64_t failed = s->failed_flushes;

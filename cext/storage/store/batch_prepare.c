@@ -1,4 +1,4 @@
-/* What a batch asks of each keyspace: room for so much, and an end for ranges that have none. */
+/* Computes the memtable space that a batch needs in each keyspace, and end keys for unbounded range deletions. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -24,8 +24,8 @@ store_share *store_share_of(fc_store *s, store_keyspace *ks)
     return share;
 }
 
-/* Makes the end one behind the key, if it is not. */
-static int stretch(store_share *share, fc_slice key)
+/* Extend usage->end so that it sorts after `key`. */
+static int extend_end(store_share *share, fc_slice key)
 {
     if (share->bounded && fc_key_compare(key, (fc_slice){share->end.p, share->end.n}) < 0)
         return 0;
@@ -40,7 +40,7 @@ static int stretch(store_share *share, fc_slice key)
         memcpy(share->end.p, key.p, key.n);
     share->end.p[key.n] = '\0';
     share->end.n = key.n + 1;
-    if (key.n == FC_KEY_MAX) { /* no longer one: the next of those as long; it is not all 0xFF (batch.c) */
+    if (key.n == FC_KEY_MAX) { /* The key cannot grow, so increment it. Batches reject the all-0xFF key. */
         share->end.n = key.n;
         while ((uint8_t)share->end.p[share->end.n - 1] == 0xFF)
             share->end.n--;
@@ -50,19 +50,18 @@ static int stretch(store_share *share, fc_slice key)
     return 0;
 }
 
-static int stretch_memtable(store_share *share, const fc_memtable *m)
+static int extend_past_memtable(store_share *share, const fc_memtable *m)
 {
     fc_iter *it = fc_memtable_iter(m, NULL);
     if (it == NULL)
         return -ENOMEM;
     fc_iter_last(it);
-    int error = it->valid ? stretch(share, it->key) : it->error;
+    int error = it->valid ? extend_end(share, it->key) : it->error;
     fc_iter_close(it);
     return error;
 }
 
-/* The end of all keys, for a range deletion that has none: behind every key that is there, which is all that older
- * versions can be under. Known without the disk. */
+/* Compute an end key after all existing keys, for an unbounded range deletion. Needs no disk I/O. */
 static int find_end(fc_store *s, store_share *share)
 {
     int error = 0;
@@ -70,26 +69,26 @@ static int find_end(fc_store *s, store_share *share)
     store_version *v = store_version_ref(share->keyspace->version);
     pthread_mutex_unlock(&s->lock);
     for (size_t i = 0; i < v->mems_n && error == 0; i++)
-        error = stretch_memtable(share, v->mems[i]->table);
+        error = extend_past_memtable(share, v->mems[i]->table);
     for (size_t i = 0; i < v->at[FC_STORE_LEVELS] && error == 0; i++)
-        error = stretch(share, v->tables[i]->meta.largest);
+        error = extend_end(share, v->tables[i]->meta.largest);
     store_version_unref(s, v);
     return error;
 }
 
-static int add_to_share(store_share *share, const fc_batch_item *item)
+static int add_usage(store_share *share, const fc_batch_item *item)
 {
     bool range = item->type == FC_KEY_RANGE_DELETE;
     share->operations++;
     share->ranges += range;
     share->bytes += item->key.n + item->value.n;
     share->unbounded = share->unbounded || (range && item->value.n == 0);
-    return range ? 0 : stretch(share, item->key);
+    return range ? 0 : extend_end(share, item->key);
 }
 
 bool store_is_known(const store_keyspace *ks, uint64_t seq) { return ks == NULL || seq <= ks->recovered_seq; }
 
-/* In a batch of one keyspace and without ranges to the end, it is all known already. */
+/* A single-keyspace batch without unbounded ranges already has its totals and need not be decoded. */
 int store_divide(fc_store *s, const fc_batch *b, uint64_t seq)
 {
     fc_batch_item item;
@@ -111,7 +110,7 @@ int store_divide(fc_store *s, const fc_batch *b, uint64_t seq)
         if (s->replaying && store_is_known(ks, seq))
             continue;
         store_share *share = ks ? store_share_of(s, ks) : NULL;
-        error = share ? add_to_share(share, &item) : ks ? -ENOMEM : FC_STORE_ENOKEYSPACE;
+        error = share ? add_usage(share, &item) : ks ? -ENOMEM : FC_STORE_ENOKEYSPACE;
     }
     if (error == 0 && more < 0)
         error = more;

@@ -1,9 +1,8 @@
-/* A copy of the store at one moment, made of links.
+/* Checkpoints: point-in-time copies of the store made of hard links.
  *
- * The moment is between two writes: every keyspace's memtable is switched with the writers' lock held, and until these
- * are tables no later one is flushed (fc_store.hold), so what all tables together hold is the store at that moment.
- * Then the versions are held, which keeps their files, and everything goes on while the links are made.
- */
+ * All memtables are switched under the writers lock. Until they are flushed, fc_store.flush_barrier prevents newer
+ * memtables from being flushed, so the tables hold exactly that point in time. The versions are then pinned, and normal
+ * operation continues while the links are created. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,20 +10,20 @@
 #include "fc/base/unsafe.h"
 #include "store_internal.h"
 
-#define FOLDER_MAX 200u
+#define DIRECTORY_NAME_MAX 200u
 
 typedef struct checkpoint {
     fc_store *s;
-    char folder[FOLDER_MAX + 1], unfinished[FOLDER_MAX + 8];
+    char folder[DIRECTORY_NAME_MAX + 1], unfinished[DIRECTORY_NAME_MAX + 8];
     uint64_t seq;
-    store_version **versions; /* held */
+    store_version **versions; /* Pinned version of each keyspace. */
     size_t n;
     fc_edit state;
 } checkpoint;
 
-/* --- the moment ------------------------------------------------------------------------------------------------- */
+/* Capturing a consistent state */
 
-static int begin(checkpoint *c)
+static int set_flush_barrier(checkpoint *c)
 {
     fc_store *s = c->s;
     pthread_mutex_lock(&s->writers);
@@ -40,8 +39,8 @@ static int begin(checkpoint *c)
     return error;
 }
 
-/* With the lock held: is anything of before the moment still in a memtable? */
-static bool is_waiting(const fc_store *s)
+/* Return whether any memtable older than the flush barrier remains. REQUIRES: s->lock is held. */
+static bool has_unflushed(const fc_store *s)
 {
     for (size_t i = 0; i < s->keyspaces_n; i++) {
         const store_version *v = s->keyspaces[i]->version;
@@ -55,7 +54,7 @@ static int await_tables(fc_store *s)
 {
     uint64_t failed = s->failed_flushes;
     int error = 0;
-    while (error == 0 && is_waiting(s)) {
+    while (error == 0 && has_unflushed(s)) {
         error = store_state(s);
         if (error == 0 && s->failed_flushes != failed)
             error = s->flush_error;
@@ -65,8 +64,8 @@ static int await_tables(fc_store *s)
     return error > 0 ? FC_STORE_EBUSY : error;
 }
 
-/* With the lock held. */
-static int take(checkpoint *c)
+/* Pin all current versions and encode the manifest state. REQUIRES: s->lock is held. */
+static int pin_versions(checkpoint *c)
 {
     fc_store *s = c->s;
     c->versions = calloc(s->keyspaces_n + 1, sizeof(store_version *));
@@ -78,10 +77,10 @@ static int take(checkpoint *c)
     return c->state.error;
 }
 
-static int hold_moment(checkpoint *c)
+static int capture_state(checkpoint *c)
 {
     fc_store *s = c->s;
-    int error = begin(c);
+    int error = set_flush_barrier(c);
     if (error == 0) {
         pthread_mutex_lock(&s->lock);
         error = await_tables(s);
@@ -90,7 +89,7 @@ static int hold_moment(checkpoint *c)
     pthread_mutex_lock(&s->manifest_lock);
     pthread_mutex_lock(&s->lock);
     if (error == 0)
-        error = take(c);
+        error = pin_versions(c);
     s->hold = 0;
     pthread_cond_signal(&s->flush_work);
     pthread_mutex_unlock(&s->lock);
@@ -98,7 +97,7 @@ static int hold_moment(checkpoint *c)
     return error;
 }
 
-/* --- its folder ------------------------------------------------------------------------------------------------- */
+/* Building the checkpoint directory */
 
 static int link_tables(const checkpoint *c, const store_version *v)
 {
@@ -119,7 +118,7 @@ static int write_manifest(checkpoint *c)
     int error = fc_disk_folder(c->s->disk, c->unfinished, &inner);
     if (error < 0)
         return error;
-    error = fc_manifest_create(inner, store_new_number(c->s), &c->state, &m); /* syncs the folder, and so the links */
+    error = fc_manifest_create(inner, store_new_number(c->s), &c->state, &m); /* This also syncs the hard links. */
     if (error == 0) {
         fc_manifest_close(m);
         store_catalog_append(inner, &c->state);
@@ -131,7 +130,7 @@ static int write_manifest(checkpoint *c)
 static int build(checkpoint *c)
 {
     fc_disk *disk = c->s->disk;
-    if (store_is_unfinished(disk, c->unfinished)) { /* an attempt that failed */
+    if (store_is_unfinished(disk, c->unfinished)) { /* Clean up after a failed attempt. */
         int error = store_remove_folder(disk, c->unfinished);
         if (error < 0)
             return error;
@@ -153,30 +152,30 @@ static int build(checkpoint *c)
         return error;
     }
     error = FC_UNSAFE(FC_UNSAFE_CHECKPOINT_NOT_SYNCED) ? 0 : fc_disk_sync_dir(disk, "");
-    return error < 0 ? store_fail(c->s, error) : 0; /* other names may be lost with this one */
+    return error < 0 ? store_fail(c->s, error) : 0; /* A failed directory sync may lose other entries too. */
 }
 
-static int make(checkpoint *c)
+static int create_checkpoint(checkpoint *c)
 {
     pthread_mutex_lock(&c->s->lock);
     int error = store_state(c->s);
     pthread_mutex_unlock(&c->s->lock);
-    int there = error < 0 ? error : store_is_there(c->s->disk, c->folder);
-    if (there != 0)
-        return there < 0 ? there : FC_STORE_EEXISTS;
-    error = hold_moment(c);
+    int exists = error < 0 ? error : store_is_there(c->s->disk, c->folder);
+    if (exists != 0)
+        return exists < 0 ? exists : FC_STORE_EEXISTS;
+    error = capture_state(c);
     return error == 0 ? build(c) : error;
 }
 
 int fc_store_checkpoint(fc_store *s, const char *folder)
 {
     checkpoint c = {.s = s};
-    if (*folder == '\0' || strlen(folder) > FOLDER_MAX || strchr(folder, '/') != NULL)
+    if (*folder == '\0' || strlen(folder) > DIRECTORY_NAME_MAX || strchr(folder, '/') != NULL)
         return -EINVAL;
     snprintf(c.folder, sizeof c.folder, "%s", folder);
     snprintf(c.unfinished, sizeof c.unfinished, "%s" STORE_UNFINISHED, folder);
     pthread_mutex_lock(&s->checkpointing);
-    int error = make(&c);
+    int error = create_checkpoint(&c);
     pthread_mutex_unlock(&s->checkpointing);
     for (size_t i = 0; i < c.n; i++)
         store_version_unref(s, c.versions[i]);

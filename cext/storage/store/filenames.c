@@ -1,4 +1,4 @@
-/* Names on the disk. */
+/* File name and directory helpers. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -42,7 +42,7 @@ bool store_is_unfinished(fc_disk *disk, const char *name)
     size_t n = strlen(name), suffix = strlen(STORE_UNFINISHED);
     if (n <= suffix || strcmp(name + n - suffix, STORE_UNFINISHED) != 0)
         return false;
-    bool ours = store_list(disk, name, &l) == 0; /* else it is no folder */
+    bool ours = store_list(disk, name, &l) == 0; /* Listing fails for a regular file. */
     for (size_t i = 0; i < l.n; i++)
         ours = ours && (store_parse_table_name(l.names[i], &number) || fc_manifest_parse_name(l.names[i], &number) ||
                         strcmp(l.names[i], "CURRENT") == 0 || strcmp(l.names[i], "CURRENT.new") == 0 ||

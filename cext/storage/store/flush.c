@@ -1,4 +1,4 @@
-/* Full memtables become tables of level 0, in small steps, so that a test can stop between any two of them. */
+/* Flushes immutable memtables to level 0 tables, in small steps so that tests can crash between them. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -6,9 +6,9 @@
 #include "fc/base/unsafe.h"
 #include "store_internal.h"
 
-/* --- which ------------------------------------------------------------------------------------------------------ */
+/* Choosing a memtable */
 
-/* With the lock held: the keyspace whose oldest memtable is full and keeps the oldest log. */
+/* Return the keyspace whose immutable memtable pins the oldest WAL data. REQUIRES: s->lock is held. */
 static store_keyspace *next_keyspace(const fc_store *s)
 {
     store_keyspace *best = NULL;
@@ -81,17 +81,17 @@ static int add_ranges(store_flush *f)
     return error;
 }
 
-/* Versions that no snapshot and no later reader can get stay behind. */
+/* Write the current entry, unless it is overwritten and no snapshot needs it. */
 static int add_entry(store_flush *f)
 {
     const fc_iter *it = f->it;
     uint64_t seq = fc_tag_seq(it->tag);
     bool older = f->any && fc_key_equal(it->key, f->last);
     if (older &&
-        (!store_needed(f->snapshots, f->snapshots_n, seq, f->last_seq) || FC_UNSAFE(FC_UNSAFE_SNAPSHOTS_FORGOTTEN)))
+        (!store_needed(f->snapshots, f->snapshots_n, seq, f->last_seq) || FC_UNSAFE(FC_UNSAFE_SNAPSHOTS_IGNORED)))
         return 0;
     f->any = true;
-    f->last = it->key; /* the memtable's bytes, which stay */
+    f->last = it->key; /* Memtable keys are stable, so no copy is needed. */
     f->last_seq = seq;
     return fc_table_add(f->writer, it->key, it->tag, it->value);
 }
@@ -135,7 +135,7 @@ static int install(fc_store *s)
     if (t && error == FC_STORE_ENOKEYSPACE) {
         store_table_drop(s, t, true);
     } else if (t && error < 0) {
-        store_table_drop(s, t, false); /* a manifest may name it */
+        store_table_drop(s, t, false); /* Keep the file, because the manifest may refer to it. */
     } else if (t) {
         COUNT(&ks->flushes, 1);
         COUNT(&ks->flushed_bytes, t->meta.bytes);
@@ -164,7 +164,7 @@ void store_flush_abandon(fc_store *s)
         finish(s, true);
 }
 
-/* The order is the store's third invariant: bytes, name, log, and only then the manifest. */
+/* Run one flush stage. The table, its directory entry and the WAL must be durable before the manifest is updated. */
 static int step(fc_store *s)
 {
     store_flush *f = &s->flush;
@@ -180,7 +180,7 @@ static int step(fc_store *s)
         f->stage = FLUSH_NAME;
         break;
     case FLUSH_NAME:
-        error = f->nothing || FC_UNSAFE(FC_UNSAFE_TABLE_FOLDER_NOT_SYNCED) ? 0 : fc_disk_sync_dir(s->disk, "");
+        error = f->nothing || FC_UNSAFE(FC_UNSAFE_TABLE_DIR_NOT_SYNCED) ? 0 : fc_disk_sync_dir(s->disk, "");
         f->stage = FLUSH_LOG;
         break;
     case FLUSH_LOG:
@@ -200,8 +200,7 @@ static int step(fc_store *s)
     return error < 0 ? error : 1;
 }
 
-/* What may be better later. Nothing that was written is needed: the memtable and the log have it still, so a table that
- * is written anew is not the second try of a write that failed. */
+/* Retrying is safe because the partial table is discarded and a new one is written from the source data. */
 bool store_passes(int error) { return error == -ENOSPC || error == -ENOMEM || error == -EMFILE || error == -ENFILE; }
 
 int store_flush_step(fc_store *s)
@@ -209,10 +208,10 @@ int store_flush_step(fc_store *s)
     int answer = store_alive(s) ? step(s) : -EIO;
     if (answer >= 0)
         return answer;
-    bool again = store_passes(answer) && LOAD(&s->error) == 0;
+    bool retryable = store_passes(answer) && LOAD(&s->error) == 0;
     if (s->flush.stage != FLUSH_IDLE)
-        finish(s, again || s->flush.stage != FLUSH_INSTALL); /* else a manifest may name the file */
-    if (!again)
+        finish(s, retryable || s->flush.stage != FLUSH_INSTALL); /* Keep the file if the manifest may refer to it. */
+    if (!retryable)
         return store_fail(s, answer);
     pthread_mutex_lock(&s->lock);
     s->flush_waits = true;
@@ -223,7 +222,7 @@ int store_flush_step(fc_store *s)
     return answer;
 }
 
-/* --- asked for -------------------------------------------------------------------------------------------------- */
+/* Manual flush */
 
 int store_await_flushed(fc_store *s, store_keyspace *ks, uint64_t seq)
 {
@@ -238,7 +237,7 @@ int store_await_flushed(fc_store *s, store_keyspace *ks, uint64_t seq)
             error = store_progress(s, NULL);
     }
     pthread_mutex_unlock(&s->lock);
-    return error > 0 ? FC_STORE_EBUSY : error; /* there was nothing to do, and it is not done */
+    return error > 0 ? FC_STORE_EBUSY : error; /* The flush is incomplete but no work can run. */
 }
 
 int fc_store_flush(fc_store *s, uint32_t keyspace)
@@ -253,7 +252,7 @@ int fc_store_flush(fc_store *s, uint32_t keyspace)
             store_switch(s, ks);
         pthread_mutex_lock(&s->lock);
         const store_version *v = ks->version;
-        seq = 0; /* of the newest that is full */
+        seq = 0; /* Find the last sequence number in any immutable memtable. */
         for (size_t i = v->mems_n; i-- > 0;)
             if (v->mems[i]->full && v->mems[i]->last_seq > seq)
                 seq = v->mems[i]->last_seq;

@@ -1,14 +1,14 @@
-/* Keyspaces by name and number: made, changed, dropped. */
+/* Creating, looking up, reconfiguring and dropping keyspaces. */
 #include <errno.h>
 #include <stdlib.h>
 
 #include "store_internal.h"
 
-/* Where the keyspace is, or would go. */
-static size_t place_of(const fc_store *s, uint32_t id)
+/* Return the keyspace's index in s->keyspaces, or its insertion point. */
+static size_t index_of(const fc_store *s, uint32_t id)
 {
     size_t from = 0, to = s->keyspaces_n;
-    if (id < to && s->keyspaces[id]->id == id) /* none was dropped: the usual case */
+    if (id < to && s->keyspaces[id]->id == id) /* Fast path: no earlier keyspace was dropped. */
         return id;
     while (from < to) {
         size_t middle = from + (to - from) / 2;
@@ -22,7 +22,7 @@ static size_t place_of(const fc_store *s, uint32_t id)
 
 store_keyspace *store_find(fc_store *s, uint32_t id)
 {
-    size_t i = place_of(s, id);
+    size_t i = index_of(s, id);
     return i < s->keyspaces_n && s->keyspaces[i]->id == id ? s->keyspaces[i] : NULL;
 }
 
@@ -36,7 +36,7 @@ int store_keyspace_add(fc_store *s, store_keyspace *ks)
         s->keyspaces = grown;
         s->keyspaces_cap = cap;
     }
-    size_t i = place_of(s, ks->id);
+    size_t i = index_of(s, ks->id);
     memmove(s->keyspaces + i + 1, s->keyspaces + i, (s->keyspaces_n - i) * sizeof(store_keyspace *));
     s->keyspaces[i] = ks;
     s->keyspaces_n++;
@@ -45,12 +45,12 @@ int store_keyspace_add(fc_store *s, store_keyspace *ks)
 
 void store_keyspace_remove(fc_store *s, store_keyspace *ks)
 {
-    size_t i = place_of(s, ks->id);
+    size_t i = index_of(s, ks->id);
     memmove(s->keyspaces + i, s->keyspaces + i + 1, (--s->keyspaces_n - i) * sizeof(store_keyspace *));
 }
 
-/* With the lock held. */
-static store_keyspace *named(fc_store *s, fc_slice name)
+/* Find a keyspace by name. REQUIRES: s->lock is held. */
+static store_keyspace *find_by_name(fc_store *s, fc_slice name)
 {
     for (size_t i = 0; i < s->keyspaces_n; i++)
         if (fc_key_equal((fc_slice){s->keyspaces[i]->name.p, s->keyspaces[i]->name.n}, name))
@@ -70,8 +70,8 @@ static void unlock_both(fc_store *s)
     pthread_mutex_unlock(&s->writers);
 }
 
-/* With the manifest lock held, as the next ones. */
-static int make(fc_store *s, fc_slice name, const fc_store_keyspace_options *options, uint32_t *id)
+/* Create a keyspace durably. REQUIRES: s->manifest_lock is held. */
+static int create_keyspace(fc_store *s, fc_slice name, const fc_store_keyspace_options *options, uint32_t *id)
 {
     fc_edit e = {0};
     store_keyspace *ks = store_keyspace_new(s->next_keyspace, name, options ? options : &s->options.defaults);
@@ -93,7 +93,7 @@ static int make(fc_store *s, fc_slice name, const fc_store_keyspace_options *opt
         if (error < 0)
             store_unpublish(s, ks);
         unlock_both(s);
-        if (error < 0) /* the manifest has it, this store does not */
+        if (error < 0) /* The in-memory state no longer matches the manifest. */
             store_fail(s, error);
     }
     if (error < 0)
@@ -101,7 +101,7 @@ static int make(fc_store *s, fc_slice name, const fc_store_keyspace_options *opt
     return error;
 }
 
-static int change(fc_store *s, store_keyspace *ks, const fc_store_keyspace_options *options)
+static int set_options(fc_store *s, store_keyspace *ks, const fc_store_keyspace_options *options)
 {
     fc_edit e = {0};
     store_keyspace *changed = store_keyspace_new(ks->id, (fc_slice){ks->name.p, ks->name.n}, options);
@@ -130,18 +130,18 @@ int fc_store_keyspace(fc_store *s, fc_slice name, const fc_store_keyspace_option
         return -EINVAL;
     pthread_mutex_lock(&s->manifest_lock);
     pthread_mutex_lock(&s->lock);
-    store_keyspace *ks = named(s, name);
+    store_keyspace *ks = find_by_name(s, name);
     bool full = s->keyspaces_n >= FC_KEYSPACES_MAX;
     int error = store_state(s);
     pthread_mutex_unlock(&s->lock);
     if (ks) {
         *id = ks->id;
         if (error == 0 && options)
-            error = change(s, ks, options);
+            error = set_options(s, ks, options);
         else if (error != FC_STORE_ECLOSED)
-            error = 0; /* known without a write */
+            error = 0; /* Lookups still work on a read-only store. */
     } else if (error == 0) {
-        error = !create ? FC_STORE_ENOKEYSPACE : full ? FC_STORE_ESIZE : make(s, name, options, id);
+        error = !create ? FC_STORE_ENOKEYSPACE : full ? FC_STORE_ESIZE : create_keyspace(s, name, options, id);
     }
     pthread_mutex_unlock(&s->manifest_lock);
     return error;

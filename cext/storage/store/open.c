@@ -1,4 +1,4 @@
-/* A store's life from open to close. */
+/* Opening and closing a store. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -6,7 +6,7 @@
 
 #include "store_internal.h"
 
-static fc_store *make(fc_disk *disk, const fc_store_options *options)
+static fc_store *allocate_store(fc_disk *disk, const fc_store_options *options)
 {
     fc_store *s = calloc(1, sizeof *s);
     if (s == NULL)
@@ -77,11 +77,11 @@ static int random_key(fc_store *s)
 static int find_store(fc_disk *disk, fc_damage *damage)
 {
     bool any = false;
-    int there = store_is_there(disk, "CURRENT");
-    if (there == 0)
-        there = store_leftovers(disk, &any);
+    int exists = store_is_there(disk, "CURRENT");
+    if (exists == 0)
+        exists = store_leftovers(disk, &any);
     if (!any)
-        return there;
+        return exists;
     *damage = (fc_damage){.name = "CURRENT", .what = "the file is missing, but there are tables or a log"};
     return FC_STORE_ECORRUPT;
 }
@@ -138,19 +138,20 @@ static int record_log(fc_store *s)
     return error;
 }
 
-/* The manifest of a new store is there before its log is: a log without a manifest is a store that was damaged. */
-static int recover(fc_store *s, bool there, fc_damage *damage)
+/* Recover or create the store. A new store writes its manifest first, so a WAL without a manifest implies
+ * corruption. */
+static int recover(fc_store *s, bool exists, fc_damage *damage)
 {
-    int error = there ? store_read_manifest(s, damage) : create(s);
+    int error = exists ? store_read_manifest(s, damage) : create(s);
     if (error == 0) {
         STORE(&s->visible, s->last_seq);
         store_find(s, 0)->options = s->options.defaults;
-        error = there ? 0 : store_begin_manifest(s);
+        error = exists ? 0 : store_begin_manifest(s);
     }
     if (error == 0)
         error = open_log(s, damage);
     if (error == 0)
-        error = there ? store_begin_manifest(s) : record_log(s);
+        error = exists ? store_begin_manifest(s) : record_log(s);
     for (size_t i = 0; i < s->keyspaces_n && error == 0; i++)
         store_note_debt(s, s->keyspaces[i]);
     if (error == 0)
@@ -165,29 +166,29 @@ static int open_locked(fc_store *s, fc_damage *damage)
     int error = fc_disk_lock(s->disk, FC_STORE_LOCK, &s->lock_file);
     if (error < 0)
         return error == -EAGAIN ? FC_STORE_ELOCKED : error;
-    int there = find_store(s->disk, damage);
-    if (there < 0)
-        return there;
-    if (there && s->options.must_create)
+    int exists = find_store(s->disk, damage);
+    if (exists < 0)
+        return exists;
+    if (exists && s->options.must_create)
         return FC_STORE_EEXISTS;
-    if (!there && !s->options.create)
+    if (!exists && !s->options.create)
         return FC_STORE_EMISSING;
     s->cache = fc_block_cache_new(s->options.cache_bytes, 0);
-    return s->cache ? recover(s, there, damage) : -ENOMEM;
+    return s->cache ? recover(s, exists, damage) : -ENOMEM;
 }
 
 int fc_store_open(fc_disk *disk, const fc_store_options *options, fc_damage *damage, fc_store **out)
 {
-    fc_damage unasked, *where = damage ? damage : &unasked;
+    fc_damage unused, *where = damage ? damage : &unused;
     *where = (fc_damage){0};
     if (!store_options_sensible(options))
         return -EINVAL;
-    if (!options->create && !options->must_create) { /* leave no lock file where there is nothing */
-        int there = find_store(disk, where);
-        if (there <= 0)
-            return there < 0 ? there : FC_STORE_EMISSING;
+    if (!options->create && !options->must_create) { /* Do not create a lock file if there is no store. */
+        int exists = find_store(disk, where);
+        if (exists <= 0)
+            return exists < 0 ? exists : FC_STORE_EMISSING;
     }
-    fc_store *s = make(disk, options);
+    fc_store *s = allocate_store(disk, options);
     if (s == NULL)
         return -ENOMEM;
     int error = open_locked(s, where);
@@ -214,7 +215,7 @@ int fc_store_open(fc_disk *disk, const fc_store_options *options, fc_damage *dam
 
 /* --- closing ---------------------------------------------------------------------------------------------------- */
 
-/* False: another caller was first. */
+/* Mark the store closed. Returns false if it already was. */
 static bool begin_stop(fc_store *s)
 {
     pthread_mutex_lock(&s->writers);
@@ -231,7 +232,7 @@ int fc_store_stop(fc_store *s)
     bool first = begin_stop(s);
     if (first) {
         store_end(s);
-        pthread_mutex_lock(&s->checkpointing); /* who is at it ends first */
+        pthread_mutex_lock(&s->checkpointing); /* Wait for a running checkpoint. */
         pthread_mutex_lock(&s->manifest_lock);
         int error = fc_wal_stop(s->log);
         if (error < 0)

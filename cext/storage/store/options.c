@@ -40,7 +40,7 @@ bool store_options_sensible(const fc_store_options *o)
            o->log_bytes_max > 0;
 }
 
-/* Numbers in this order, behind their count; a later version may add some at the end. */
+/* Options are stored as a count followed by these values. Future versions may append more. */
 #define OPTION_NUMBERS(o)                                                                                  \
     {(o)->memtable_bytes, (o)->memtables_max, (o)->table_bytes,      (o)->level0_tables, (o)->level_bytes, \
      (o)->level_factor,   (o)->block_bytes,   (o)->restart_interval, (o)->filter_bits,   (o)->codec}
@@ -80,30 +80,30 @@ const char *fc_store_strerror(int error)
     case 0:
         return "no error";
     case FC_STORE_ECORRUPT:
-        return "the store is damaged";
+        return "the store is corrupt";
     case FC_STORE_EFORMAT:
-        return "not a store, or one of a later version";
+        return "unsupported store format";
     case FC_STORE_ELOCKED:
-        return "the store is open already, here or in another process";
+        return "the store is already open in this or another process";
     case FC_STORE_ECLOSED:
         return "the store is closed";
     case FC_STORE_EBUSY:
-        return "memtables or the log's buffer are full: wait for room, then again";
+        return "writes are stalled because the memtables or the WAL buffer are full; retry later";
     case FC_STORE_ECONFLICT:
-        return "an expectation of the batch does not hold";
+        return "a precondition of the write batch failed";
     case FC_STORE_ESIZE:
         return "a key, value or batch is larger than allowed";
     case FC_STORE_ENOKEYSPACE:
-        return "there is no such keyspace";
+        return "the keyspace does not exist";
     case FC_STORE_EMISSING:
-        return "there is no store here";
+        return "the store does not exist";
     case FC_STORE_EEXISTS:
-        return "it is there already";
+        return "the store, keyspace or directory already exists";
     default:
         if (error <= -10700)
             return fc_manifest_strerror(error);
-        if (error <= -10200) /* FC_EWOULDREAD and what tables answer */
+        if (error <= -10200) /* Table errors and FC_EWOULDREAD. */
             return fc_table_strerror(error);
-        return fc_wal_strerror(error); /* and errno values */
+        return fc_wal_strerror(error); /* This also handles errno values. */
     }
 }

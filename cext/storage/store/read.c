@@ -1,4 +1,4 @@
-/* One key at a time, and snapshots. */
+/* Point lookups and snapshots. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -10,7 +10,8 @@ uint64_t store_now_ms(fc_store *s)
     return s->options.now_ms ? s->options.now_ms(s->options.now_ctx) : fc_wall_ns() / FC_NS_PER_MS;
 }
 
-/* Version and sequence number in one moment: a later version may lack what this number needs. */
+/* Read the version and sequence number under one lock. A later version may have compacted away entries visible at this
+ * sequence number. */
 int fc_read_begin(fc_store *s, uint32_t keyspace, const fc_snapshot *snapshot, fc_read *out)
 {
     pthread_mutex_lock(&s->lock);
@@ -28,7 +29,7 @@ int fc_read_begin(fc_store *s, uint32_t keyspace, const fc_snapshot *snapshot, f
 
 void fc_read_end(fc_read *r) { store_version_unref(r->store, r->version); }
 
-/* From the newest source to the oldest. */
+/* Search memtables, level 0 and the deeper levels, from newest to oldest. */
 static int look_up(const store_version *v, const fc_lookup *l, fc_found *found)
 {
     int answer = FC_NOT_HERE;
@@ -88,7 +89,7 @@ void fc_snapshot_release(fc_snapshot *n)
     *(n->older ? &n->older->newer : &s->oldest) = n->newer;
     *(n->newer ? &n->newer->older : &s->newest) = n->older;
     s->snapshots_n--;
-    if (n->older == NULL && s->kept) { /* what it kept may be waste now */
+    if (n->older == NULL && s->kept) { /* Compaction can now drop data that this snapshot pinned. */
         s->kept = false;
         s->releases++;
         store_ask_compaction(s);

@@ -1,42 +1,42 @@
-/* What a store finds of itself: the manifest's tables, the log's operations, and files that no longer count. */
+/* Recovery on open: loads the manifest, replays the WAL and deletes obsolete files. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "store_internal.h"
 
-#define GATHERED_OPERATIONS 32u
-#define GATHERED_BYTES (64u << 10)
+#define REPLAY_OPERATIONS 32u
+#define REPLAY_BYTES (64u << 10)
 
-/* --- the manifest ----------------------------------------------------------------------------------------------- */
+/* Loading the manifest */
 
-typedef struct listed {
+typedef struct table_entry {
     uint64_t number, bytes;
     uint32_t keyspace, level;
-} listed;
+} table_entry;
 
-typedef struct reading {
+typedef struct manifest_loader {
     fc_store *s;
-    listed *tables;
+    table_entry *tables;
     size_t n, cap;
     bool hash_key;
-    const char *what; /* is wrong */
-} reading;
+    const char *what; /* Description of the error, or NULL. */
+} manifest_loader;
 
-static int wrong(reading *r, const char *what)
+static int corruption(manifest_loader *r, const char *what)
 {
     r->what = what;
     return FC_STORE_ECORRUPT;
 }
 
-/* Of a later version. */
-static int unknown(reading *r, const char *what)
+/* Report a manifest item from a newer format version. */
+static int unsupported(manifest_loader *r, const char *what)
 {
     r->what = what;
     return FC_STORE_EFORMAT;
 }
 
-static int read_number(reading *r, const fc_edit_item *item)
+static int read_number(manifest_loader *r, const fc_edit_item *item)
 {
     fc_store *s = r->s;
     store_keyspace *ks;
@@ -55,21 +55,21 @@ static int read_number(reading *r, const fc_edit_item *item)
         return 0;
     default:
         if (item->id < STORE_NUMBER_FLUSHED)
-            return unknown(r, "a number of an unknown kind");
+            return unsupported(r, "unknown numeric property in the manifest");
         ks = store_find(s, item->id - STORE_NUMBER_FLUSHED);
         if (ks == NULL)
-            return wrong(r, "a number of a keyspace that is not there");
+            return corruption(r, "manifest has a sequence number for an unknown keyspace");
         ks->flushed_seq = ks->recovered_seq = item->number;
         return 0;
     }
 }
 
-static int read_keyspace(reading *r, const fc_edit_item *item)
+static int read_keyspace(manifest_loader *r, const fc_edit_item *item)
 {
     fc_store_keyspace_options options;
     store_keyspace *ks = store_find(r->s, item->keyspace);
     if (!store_options_get(item->bytes, &options))
-        return unknown(r, "options of a keyspace that cannot be read");
+        return unsupported(r, "cannot decode keyspace options");
     if (ks) {
         ks->options = options;
         return 0;
@@ -81,7 +81,7 @@ static int read_keyspace(reading *r, const fc_edit_item *item)
     return error;
 }
 
-static void forget_tables(reading *r, uint32_t keyspace)
+static void remove_tables(manifest_loader *r, uint32_t keyspace)
 {
     size_t kept = 0;
     for (size_t i = 0; i < r->n; i++)
@@ -90,64 +90,64 @@ static void forget_tables(reading *r, uint32_t keyspace)
     r->n = kept;
 }
 
-static int read_drop(reading *r, const fc_edit_item *item)
+static int read_drop(manifest_loader *r, const fc_edit_item *item)
 {
     store_keyspace *ks = store_find(r->s, item->keyspace);
     if (ks == NULL)
-        return wrong(r, "a keyspace is dropped that is not there");
-    forget_tables(r, item->keyspace);
+        return corruption(r, "manifest drops an unknown keyspace");
+    remove_tables(r, item->keyspace);
     store_keyspace_remove(r->s, ks);
     store_keyspace_unref(ks);
     return 0;
 }
 
-static int add_table(reading *r, const fc_edit_item *item)
+static int add_table(manifest_loader *r, const fc_edit_item *item)
 {
     if (store_find(r->s, item->keyspace) == NULL || item->level >= FC_STORE_LEVELS)
-        return wrong(r, "a table in a keyspace or level that is not there");
+        return corruption(r, "manifest adds a table to an unknown keyspace or level");
     if (r->n == r->cap) {
         size_t cap = r->cap ? 2 * r->cap : 64;
-        listed *grown = realloc(r->tables, cap * sizeof *grown);
+        table_entry *grown = realloc(r->tables, cap * sizeof *grown);
         if (grown == NULL)
             return -ENOMEM;
         r->tables = grown;
         r->cap = cap;
     }
-    r->tables[r->n++] = (listed){item->table.number, item->table.bytes, item->keyspace, item->level};
+    r->tables[r->n++] = (table_entry){item->table.number, item->table.bytes, item->keyspace, item->level};
     return 0;
 }
 
-static int remove_table(reading *r, const fc_edit_item *item)
+static int remove_table(manifest_loader *r, const fc_edit_item *item)
 {
     for (size_t i = r->n; i-- > 0;) {
-        const listed *t = &r->tables[i];
+        const table_entry *t = &r->tables[i];
         if (t->number != item->table.number || t->keyspace != item->keyspace || t->level != item->level)
             continue;
         memmove(r->tables + i, r->tables + i + 1, (--r->n - i) * sizeof *r->tables);
         return 0;
     }
-    return wrong(r, "a table is removed that is not there");
+    return corruption(r, "manifest removes an unknown table");
 }
 
-static int read_cursor(reading *r, const fc_edit_item *item)
+static int read_cursor(manifest_loader *r, const fc_edit_item *item)
 {
     store_keyspace *ks = store_find(r->s, item->keyspace);
     if (ks == NULL || item->level >= FC_STORE_LEVELS)
-        return wrong(r, "a cursor of a level that is not there");
+        return corruption(r, "manifest has a compaction cursor for an unknown keyspace or level");
     return store_set_cursor(ks, item->level, item->bytes);
 }
 
 static int read_item(void *ctx, const fc_edit_item *item)
 {
-    reading *r = ctx;
+    manifest_loader *r = ctx;
     switch (item->kind) {
     case FC_EDIT_NUMBER:
         return read_number(r, item);
     case FC_EDIT_BYTES:
         if (item->id != STORE_BYTES_HASH_KEY)
-            return unknown(r, "bytes of an unknown kind");
+            return unsupported(r, "unknown binary property in the manifest");
         if (item->bytes.n != 16)
-            return wrong(r, "a hash key of another length");
+            return corruption(r, "hash key in the manifest must be 16 bytes");
         r->s->hash_key = (fc_hash_key){fc_get64(item->bytes.p), fc_get64(item->bytes.p + 8)};
         r->hash_key = true;
         return 0;
@@ -164,15 +164,15 @@ static int read_item(void *ctx, const fc_edit_item *item)
     }
 }
 
-/* --- its tables ------------------------------------------------------------------------------------------------- */
+/* Opening tables */
 
-static int open_table(fc_store *s, const listed *l, fc_damage *damage, store_placed *out)
+static int open_table(fc_store *s, const table_entry *l, fc_damage *damage, store_placed *out)
 {
     out->level = l->level;
     int error = store_table_open(s, l->number, damage, &out->table);
     if (error == 0 && out->table->meta.bytes != l->bytes) {
         damage->offset = 0;
-        damage->what = "a table of another length than the manifest says";
+        damage->what = "table size does not match the manifest";
         store_table_drop(s, out->table, false);
         return FC_STORE_ECORRUPT;
     }
@@ -181,7 +181,7 @@ static int open_table(fc_store *s, const listed *l, fc_damage *damage, store_pla
     return error;
 }
 
-static int open_keyspace(reading *r, store_keyspace *ks, fc_damage *damage)
+static int open_keyspace(manifest_loader *r, store_keyspace *ks, fc_damage *damage)
 {
     store_placed *add = calloc(r->n + 1, sizeof *add);
     size_t n = 0;
@@ -204,16 +204,16 @@ static bool has_keyspace(void *store, uint32_t id) { return store_find(store, id
 
 int store_read_manifest(fc_store *s, fc_damage *damage)
 {
-    reading r = {.s = s};
+    manifest_loader r = {.s = s};
     fc_manifest_report report;
     int error = fc_manifest_read(s->disk, read_item, &r, &report);
     *damage = report.damage;
     s->manifest_number = report.number;
     s->manifest_bytes = report.bytes;
     if (error == 0 && (!r.hash_key || store_find(s, 0) == NULL))
-        error = wrong(&r, "the state is not whole");
+        error = corruption(&r, "manifest lacks the hash key or the default keyspace");
     if (error == 0 && store_catalog_is_ahead(s->disk, s->next_keyspace, has_keyspace, s))
-        error = wrong(&r, STORE_MANIFEST_TRUNCATED);
+        error = corruption(&r, STORE_MANIFEST_TRUNCATED);
     if (r.what) {
         damage->offset = 0;
         damage->what = r.what;
@@ -224,7 +224,7 @@ int store_read_manifest(fc_store *s, fc_damage *damage)
     return error == FC_MANIFEST_ECORRUPT ? FC_STORE_ECORRUPT : error == FC_MANIFEST_EFORMAT ? FC_STORE_EFORMAT : error;
 }
 
-/* --- the log ---------------------------------------------------------------------------------------------------- */
+/* WAL replay */
 
 static int bad_record(fc_damage *damage, fc_wal_pos pos, const char *what)
 {
@@ -232,17 +232,16 @@ static int bad_record(fc_damage *damage, fc_wal_pos pos, const char *what)
     return FC_STORE_ECORRUPT;
 }
 
-/* Operations of records that follow each other, done together: the cache misses of so many are had side by side
- * (write.c). */
-typedef struct gathered {
+/* Operations from consecutive WAL records, replayed together so that memtable prefetches overlap. */
+typedef struct replay_buffer {
     char *p;
     size_t n, cap;
     uint32_t operations;
-    uint64_t seq, last; /* of the first and of the last */
+    uint64_t seq, last; /* First and last sequence number. */
     fc_wal_pos pos;
-} gathered;
+} replay_buffer;
 
-static int replay_gathered(fc_store *s, gathered *g)
+static int replay_buffered(fc_store *s, replay_buffer *g)
 {
     int error = 0;
     if (g->operations == 0)
@@ -258,15 +257,16 @@ static int replay_gathered(fc_store *s, gathered *g)
     return error;
 }
 
-static int gather(fc_store *s, gathered *g, fc_slice operations, uint32_t n, uint64_t seq, fc_wal_pos pos)
+static int buffer_operations(fc_store *s, replay_buffer *g, fc_slice operations, uint32_t n, uint64_t seq,
+                             fc_wal_pos pos)
 {
-    bool goes_on =
-        seq == g->last + 1 && g->operations + n <= GATHERED_OPERATIONS && g->n + operations.n <= GATHERED_BYTES;
-    int error = goes_on ? 0 : replay_gathered(s, g);
+    bool can_append =
+        seq == g->last + 1 && g->operations + n <= REPLAY_OPERATIONS && g->n + operations.n <= REPLAY_BYTES;
+    int error = can_append ? 0 : replay_buffered(s, g);
     if (error < 0)
         return error;
     if (g->n + operations.n > g->cap) {
-        size_t cap = g->n + operations.n > GATHERED_BYTES ? g->n + operations.n : GATHERED_BYTES;
+        size_t cap = g->n + operations.n > REPLAY_BYTES ? g->n + operations.n : REPLAY_BYTES;
         char *grown = realloc(g->p, cap);
         if (grown == NULL)
             return -ENOMEM;
@@ -282,7 +282,7 @@ static int gather(fc_store *s, gathered *g, fc_slice operations, uint32_t n, uin
     return 0;
 }
 
-static int replay(fc_store *s, const fc_wal_record *record, gathered *g, fc_damage *damage)
+static int replay(fc_store *s, const fc_wal_record *record, replay_buffer *g, fc_damage *damage)
 {
     fc_batch_item item;
     size_t at = 0;
@@ -291,16 +291,16 @@ static int replay(fc_store *s, const fc_wal_record *record, gathered *g, fc_dama
     if (record->type == STORE_RECORD_CLOSED && record->payload.n == 0)
         return 0;
     if (record->type != STORE_RECORD_BATCH || record->payload.n < STORE_RECORD_HEAD)
-        return bad_record(damage, record->pos, "a record of an unknown type");
+        return bad_record(damage, record->pos, "unknown WAL record type");
     uint64_t seq = fc_get64(record->payload.p);
     fc_slice operations = {record->payload.p + STORE_RECORD_HEAD, record->payload.n - STORE_RECORD_HEAD};
     while ((more = store_batch_next(operations, &at, &item)) == 1)
         n++;
     if (more < 0 || n == 0 || n != fc_get32(record->payload.p + 8))
-        return bad_record(damage, record->pos, "a record of operations that cannot be read");
+        return bad_record(damage, record->pos, "cannot decode write batch in the WAL");
     if (seq <= g->last || seq > FC_SEQ_MAX - n)
-        return bad_record(damage, record->pos, "sequence numbers that do not grow");
-    return gather(s, g, operations, n, seq, record->pos);
+        return bad_record(damage, record->pos, "WAL sequence numbers are out of order");
+    return buffer_operations(s, g, operations, n, seq, record->pos);
 }
 
 int store_check_log_range(fc_store *s, fc_damage *damage)
@@ -308,9 +308,9 @@ int store_check_log_range(fc_store *s, fc_damage *damage)
     fc_wal_report log;
     fc_wal_get_report(s->log, &log);
     if (s->log_begin > log.end)
-        return bad_record(damage, s->log_begin, "the log ends before the position from which the manifest needs it");
+        return bad_record(damage, s->log_begin, "the WAL ends before the position required by the manifest");
     if (s->log_begin < log.first)
-        return bad_record(damage, s->log_begin, "the log begins after the position from which the manifest needs it");
+        return bad_record(damage, s->log_begin, "the WAL starts after the position required by the manifest");
     return 0;
 }
 
@@ -318,7 +318,7 @@ int store_replay_log(fc_store *s, fc_damage *damage)
 {
     fc_wal_reader *r;
     fc_wal_record record;
-    gathered g = {0};
+    replay_buffer g = {0};
     int more;
     int error = fc_wal_reader_open(s->log, s->log_begin, &r);
     if (error < 0)
@@ -328,16 +328,16 @@ int store_replay_log(fc_store *s, fc_damage *damage)
         error = replay(s, &record, &g, damage);
     fc_wal_reader_close(r);
     if (error == 0)
-        error = replay_gathered(s, &g);
+        error = replay_buffered(s, &g);
     free(g.p);
     s->replay_unflushed = false;
     if (error == 0 && more < 0)
-        error = more == FC_WAL_ECORRUPT ? bad_record(damage, LOAD(&s->log_end), "the log is damaged") : more;
+        error = more == FC_WAL_ECORRUPT ? bad_record(damage, LOAD(&s->log_end), "the WAL is corrupt") : more;
     STORE(&s->log_end, fc_wal_end(s->log));
     return error;
 }
 
-/* --- files that no longer count --------------------------------------------------------------------------------- */
+/* Obsolete files */
 
 static bool is_log_file(const char *name)
 {
@@ -368,7 +368,7 @@ static bool has_table(const fc_store *s, uint64_t number)
     return false;
 }
 
-static int remove_leftovers(fc_store *s, const store_names *l)
+static int remove_obsolete_files(fc_store *s, const store_names *l)
 {
     int error = 0;
     for (size_t i = 0; i < l->n && error == 0; i++) {
@@ -380,7 +380,7 @@ static int remove_leftovers(fc_store *s, const store_names *l)
             error = fc_disk_remove(s->disk, name);
         else if (store_is_unfinished(s->disk, name))
             error = store_remove_folder(s->disk, name);
-        if (error == -ENOENT) /* CURRENT.new, by the new manifest */
+        if (error == -ENOENT) /* Creating the manifest has already renamed CURRENT.new. */
             error = 0;
     }
     return error;
@@ -417,7 +417,7 @@ int store_begin_manifest(fc_store *s)
         s->manifest_number = number;
         s->manifest_bytes = s->manifest_first = fc_manifest_bytes(s->manifest);
         store_catalog_rewrite(s);
-        error = remove_leftovers(s, &l);
+        error = remove_obsolete_files(s, &l);
     }
     free(l.names);
     return error;

@@ -1,4 +1,4 @@
-/* Walking over a keyspace. */
+/* Range scans over a keyspace. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -6,9 +6,9 @@
 
 struct fc_scan {
     fc_read read;
-    fc_read_options how; /* the sources keep pointers to it */
+    fc_read_options how; /* The source iterators point to this field. */
     fc_view *view;
-    char bounds[]; /* lower, upper */
+    char bounds[]; /* Storage for the lower and upper bound keys. */
 };
 
 static size_t sources_of(const store_version *v, const fc_read_options *how, fc_source *out)

@@ -1,4 +1,4 @@
-/* What a store has done, and what it holds. */
+/* Store and keyspace statistics. */
 #include "store_internal.h"
 
 void fc_store_get_stats(fc_store *s, fc_store_stats *out)
@@ -19,7 +19,7 @@ void fc_store_get_stats(fc_store *s, fc_store_stats *out)
     fc_block_cache_get_stats(s->cache, &out->cache);
 }
 
-static store_version *hold(fc_store *s, uint32_t keyspace)
+static store_version *pin_version(fc_store *s, uint32_t keyspace)
 {
     pthread_mutex_lock(&s->lock);
     store_keyspace *ks = store_find(s, keyspace);
@@ -44,7 +44,7 @@ static void count_levels(const store_version *v, fc_store_keyspace_stats *out)
 
 int fc_store_get_keyspace_stats(fc_store *s, uint32_t keyspace, fc_store_keyspace_stats *out)
 {
-    store_version *v = hold(s, keyspace);
+    store_version *v = pin_version(s, keyspace);
     if (v == NULL)
         return FC_STORE_ENOKEYSPACE;
     const store_keyspace *ks = v->keyspace;
@@ -67,10 +67,10 @@ int fc_store_get_keyspace_stats(fc_store *s, uint32_t keyspace, fc_store_keyspac
     return 0;
 }
 
-/* An empty end is the end of all keys: of a table, then, its largest. */
+/* An empty `end` extends the range to each table's largest key. */
 uint64_t fc_store_bytes_between(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice end)
 {
-    store_version *v = hold(s, keyspace);
+    store_version *v = pin_version(s, keyspace);
     uint64_t bytes = 0;
     for (size_t i = 0; v && i < v->at[FC_STORE_LEVELS]; i++) {
         const fc_table_meta *m = &v->tables[i]->meta;

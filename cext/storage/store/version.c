@@ -1,11 +1,11 @@
-/* What a keyspace consists of: immutable versions, and who still holds them. */
+/* Reference-counted versions and their tables, memtables and keyspaces. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "store_internal.h"
 
-#define MUCH_BYTES (16u << 20) /* of log for each keyspace, when it is replayed: large pages will be full */
+#define HUGE_PAGE_THRESHOLD (16u << 20) /* WAL bytes to replay per keyspace at which memtables use huge pages. */
 
 /* --- tables ----------------------------------------------------------------------------------------------------- */
 
@@ -16,12 +16,12 @@ void store_table_name(char out[STORE_NAME], uint64_t number)
 
 bool store_parse_table_name(const char *name, uint64_t *number)
 {
-    char again[STORE_NAME];
-    if (strlen(name) >= sizeof again)
+    char canonical[STORE_NAME];
+    if (strlen(name) >= sizeof canonical)
         return false;
     *number = strtoull(name, NULL, 10);
-    store_table_name(again, *number);
-    return strcmp(again, name) == 0;
+    store_table_name(canonical, *number);
+    return strcmp(canonical, name) == 0;
 }
 
 int store_table_open(fc_store *s, uint64_t number, fc_damage *damage, store_table **out)
@@ -41,11 +41,11 @@ int store_table_open(fc_store *s, uint64_t number, fc_damage *damage, store_tabl
             return 0;
         }
         damage->offset = 0;
-        damage->what = "a table of another number";
+        damage->what = "table ID does not match its file name";
         fc_table_close(t->table);
         error = FC_STORE_ECORRUPT;
     } else if (error == -ENOENT) {
-        damage->what = "a table that the manifest names is not there";
+        damage->what = "table listed in the manifest is missing";
         error = FC_STORE_ECORRUPT;
     }
     free(t);
@@ -55,7 +55,7 @@ int store_table_open(fc_store *s, uint64_t number, fc_damage *damage, store_tabl
 void store_remove_file(fc_store *s, const char *name)
 {
     if (store_alive(s))
-        fc_disk_remove(s->disk, name); /* if that fails it is removed when the store is opened again */
+        fc_disk_remove(s->disk, name); /* On failure, the next open deletes the file. */
 }
 
 void store_table_drop(fc_store *s, store_table *t, bool remove)
@@ -92,7 +92,7 @@ store_mem *store_mem_new(fc_store *s, uint64_t bytes_max, fc_wal_pos log_from)
         free(m);
         return NULL;
     }
-    if (s->replaying && s->log && (fc_wal_end(s->log) - log_from) / s->keyspaces_n >= MUCH_BYTES)
+    if (s->replaying && s->log && (fc_wal_end(s->log) - log_from) / s->keyspaces_n >= HUGE_PAGE_THRESHOLD)
         fc_memtable_expect_much(m->table);
     m->refs = 1;
     m->log_from = log_from;
@@ -150,7 +150,7 @@ store_version *store_version_ref(store_version *v)
     return v;
 }
 
-/* With the lock held. */
+/* Release a version reference. REQUIRES: s->lock is held. */
 static void unref(fc_store *s, store_version *v)
 {
     if (v == NULL || __atomic_sub_fetch(&v->refs, 1, __ATOMIC_ACQ_REL) > 0)
@@ -171,7 +171,7 @@ void store_version_unref(fc_store *s, store_version *v)
     pthread_mutex_unlock(&s->lock);
 }
 
-static void let_go(fc_store *s, store_version *v)
+static void free_version(fc_store *s, store_version *v)
 {
     for (size_t i = 0; i < v->at[FC_STORE_LEVELS]; i++)
         store_table_unref(s, v->tables[i]);
@@ -190,12 +190,12 @@ int store_sweep(fc_store *s)
     int any = v != NULL;
     for (store_version *next; v != NULL; v = next) {
         next = v->next;
-        let_go(s, v);
+        free_version(s, v);
     }
     return any;
 }
 
-/* One allocation: the structure, then its three arrays. */
+/* Allocate a version and its three arrays in one block. */
 static store_version *version_new(store_keyspace *ks, size_t mems, size_t tables)
 {
     store_version *v = calloc(1, sizeof *v + (mems + 2 * tables) * sizeof(void *));
@@ -218,8 +218,8 @@ static bool is_in(const store_placed *list, size_t n, unsigned level, const stor
     return false;
 }
 
-/* Before the tables that are there: in level 0 if it is newer, below if its keys are smaller. */
-static bool goes_before(unsigned level, const store_table *a, const store_table *b)
+/* Return whether table `a` sorts before `b`: newest first in level 0, otherwise by smallest key. */
+static bool sorts_before(unsigned level, const store_table *a, const store_table *b)
 {
     return level == 0 ? a->meta.last_seq > b->meta.last_seq : fc_key_compare(a->meta.smallest, b->meta.smallest) < 0;
 }
@@ -227,7 +227,7 @@ static bool goes_before(unsigned level, const store_table *a, const store_table 
 static void insert(store_version *v, size_t from, unsigned level, store_table *t)
 {
     size_t i = v->at[FC_STORE_LEVELS]++;
-    for (; i > from && goes_before(level, t, v->tables[i - 1]); i--)
+    for (; i > from && sorts_before(level, t, v->tables[i - 1]); i--)
         v->tables[i] = v->tables[i - 1];
     v->tables[i] = t;
     table_ref(t);
@@ -268,7 +268,7 @@ static void fill_mems(store_version *v, const store_version *old, const store_ch
         mem_ref(v->mems[i]);
 }
 
-/* Tables that the next version does not have at any level. */
+/* Mark removed tables obsolete, unless they moved to another level. */
 static void mark_obsolete(const store_change *c)
 {
     for (size_t i = 0; i < c->remove_n; i++) {
@@ -308,7 +308,7 @@ void store_unpublish(fc_store *s, store_keyspace *ks)
     unref(s, v);
 }
 
-/* An older version is what somebody gets whose snapshot is not below it but below the newer one. */
+/* The entry is needed if a snapshot lies in [seq, newer_seq). */
 bool store_needed(const uint64_t *snapshots, size_t n, uint64_t seq, uint64_t newer_seq)
 {
     size_t from = 0, to = n;

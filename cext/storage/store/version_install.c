@@ -1,4 +1,4 @@
-/* Changes of what the store consists of: durable in the manifest, then visible. */
+/* Installing versions: each change is logged to the manifest before it becomes visible. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -33,8 +33,8 @@ static void edit_cursor(fc_edit *e, uint32_t keyspace, unsigned level, fc_slice 
 
 fc_wal_pos store_log_needed(fc_store *s, const store_mem *without)
 {
-    /* Who has a memtable published it before it wrote to the log (write.c). So if there is none, everything up to the
-     * log's end is in tables; but only what is durable of it is not written anew after a crash. */
+    /* Writers publish a memtable before appending to the WAL, so without memtables the whole WAL is flushed. Stop at
+     * the durable position, because later positions may be reused after a crash. */
     fc_wal_pos durable = fc_wal_durable(s->log), needed = LOAD(&s->log_end);
     needed = durable < needed ? durable : needed;
     for (size_t i = 0; i < s->keyspaces_n; i++) {
@@ -92,12 +92,11 @@ void store_state_edit(fc_store *s, fc_edit *e)
     pthread_mutex_unlock(&s->lock);
 }
 
-/* --- the manifest ----------------------------------------------------------------------------------------------- */
+/* Manifest writes */
 
-/* A manifest that has grown too long is followed by a new one, as is one that found no room for an edit. That one's
- * state and the new one's are the same, so it is no harm if the change from one to the other fails halfway and is tried
- * again; but each try would leave a file, so there is none without room. */
-static int begin_anew(fc_store *s)
+/* Replace the manifest with a new one. Both describe the same state, so a failed rotation can be retried. Check free
+ * space first, because each failed attempt leaves a file. */
+static int rotate_manifest(fc_store *s)
 {
     char name[FC_MANIFEST_NAME_MAX];
     fc_manifest *fresh, *old = s->manifest;
@@ -121,7 +120,7 @@ static int begin_anew(fc_store *s)
     return 0;
 }
 
-/* The only error that is not for good: there was no room to write the edit. What was written of it is no record. */
+/* Append an edit. All errors are fatal except ENOSPC while writing the edit, whose partial record is invalid. */
 static int append(fc_store *s, const fc_edit *edit)
 {
     uint64_t before = fc_manifest_bytes(s->manifest);
@@ -138,17 +137,17 @@ int store_append_edit(fc_store *s, const fc_edit *edit)
     if (!store_alive(s))
         return store_fail(s, -EIO);
     if (s->manifest_full || fc_manifest_bytes(s->manifest) > STORE_MANIFEST_BYTES_MAX + 2 * s->manifest_first) {
-        int error = begin_anew(s);
+        int error = rotate_manifest(s);
         bool transient = error == -ENOSPC || error == -EMFILE || error == -ENFILE;
         if (transient && !s->manifest_full)
-            error = 0; /* the old one will do */
+            error = 0; /* Keep using the old manifest. */
         if (error < 0)
             return transient ? -ENOSPC : store_fail(s, error);
     }
     return append(s, edit);
 }
 
-/* --- changes of a keyspace -------------------------------------------------------------------------------------- */
+/* Version changes */
 
 int store_set_cursor(store_keyspace *ks, unsigned level, fc_slice key)
 {
@@ -190,14 +189,14 @@ static int make_visible(fc_store *s, store_keyspace *ks, const store_change *c, 
     pthread_cond_broadcast(&s->progress);
     store_ask_compaction(s);
     pthread_mutex_unlock(&s->lock);
-    return error < 0 ? store_fail(s, error) : 0; /* the manifest has it */
+    return error < 0 ? store_fail(s, error) : 0; /* The in-memory state no longer matches the manifest. */
 }
 
-/* Does nothing but in a test (fc/base/unsafe.h): what the edit makes superfluous goes before it is durable. */
-static void give_up_early(fc_store *s, const store_change *c, fc_wal_pos log_begin)
+/* Test-only fault (fc/base/unsafe.h): delete obsolete files before the edit is durable. */
+static void unsafe_delete_early(fc_store *s, const store_change *c, fc_wal_pos log_begin)
 {
     bool moves = c->add_n && c->remove_n && c->add[0].table == c->remove[0].table;
-    if (FC_UNSAFE(FC_UNSAFE_LOG_GIVEN_UP_EARLY) && c->remove_mem) {
+    if (FC_UNSAFE(FC_UNSAFE_LOG_REMOVED_EARLY) && c->remove_mem) {
         fc_wal_truncate_before(s->log, log_begin);
         fc_wal_step(s->log);
     }
@@ -217,7 +216,7 @@ int store_install(fc_store *s, store_keyspace *ks, const store_change *c)
     fc_wal_pos log_begin = c->remove_mem ? store_log_needed(s, c->remove_mem) : s->log_begin;
     pthread_mutex_unlock(&s->lock);
     if (error == 0) {
-        give_up_early(s, c, log_begin);
+        unsafe_delete_early(s, c, log_begin);
         edit_of(s, ks, c, log_begin, &e);
         error = store_append_edit(s, &e);
         if (error == 0)

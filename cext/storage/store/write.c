@@ -1,15 +1,15 @@
-/* The write path: conditions, room, log, memtables, visible. */
+/* The write path: check preconditions, reserve memtable space, append to the WAL, insert, and publish. */
 #include <errno.h>
 
 #include "fc/ds/skiplist.h"
 #include "store_internal.h"
 
-/* Reads of a condition's key from the disk, without the lock, before it is read with the lock held: a block that the
- * cache does not keep would be read for ever. */
+/* Attempts to load a precondition's key into the cache without the writers lock. After that it is read under the lock,
+ * because an uncacheable block would be retried forever. */
 #define EXPECT_TRIES 3u
-#define FETCH_FROM (4u << 20) /* bytes of a memtable: a smaller one is in the cache */
+#define PREFETCH_THRESHOLD (4u << 20) /* Smaller memtables fit in the CPU cache and need no prefetching. */
 
-/* --- room ------------------------------------------------------------------------------------------------------- */
+/* Memtable space */
 
 void store_switch(fc_store *s, store_keyspace *ks)
 {
@@ -22,19 +22,20 @@ void store_switch(fc_store *s, store_keyspace *ks)
     ks->active = NULL;
 }
 
-static bool has_room(const store_mem *m, const store_share *share)
+static bool has_space(const store_mem *m, const store_share *share)
 {
     return fc_memtable_has_room(m->table, share->operations, share->ranges, share->bytes);
 }
 
-/* A memtable that has room. The log may hold a batch for which today's options have none. */
-static store_mem *roomy(fc_store *s, const store_share *share, int *error)
+/* Create a memtable that fits the batch. During replay it may exceed memtable_bytes, because the batch may have been
+ * written with a larger limit. */
+static store_mem *new_memtable_for(fc_store *s, const store_share *share, int *error)
 {
     uint64_t bytes = share->keyspace->options.memtable_bytes;
     for (;; bytes *= 2) {
         store_mem *m = store_mem_new(s, bytes, s->log_end);
         *error = m ? 0 : -ENOMEM;
-        if (m == NULL || has_room(m, share))
+        if (m == NULL || has_space(m, share))
             return m;
         store_mem_unref(m);
         *error = FC_STORE_ESIZE;
@@ -54,17 +55,17 @@ static int stall(fc_store *s, store_keyspace *ks)
     return FC_STORE_EBUSY;
 }
 
-static int make_room(fc_store *s, const store_share *share)
+static int reserve_space(fc_store *s, const store_share *share)
 {
     store_keyspace *ks = share->keyspace;
     int error;
-    if (FC_LIKELY(ks->active && has_room(ks->active, share)))
+    if (FC_LIKELY(ks->active && has_space(ks->active, share)))
         return 0;
     if (ks->active && ks->active->last_seq)
         store_switch(s, ks);
     if (LOAD(&ks->mems) >= ks->options.memtables_max && !s->replay_unflushed)
         return stall(s, ks);
-    store_mem *m = roomy(s, share, &error);
+    store_mem *m = new_memtable_for(s, share, &error);
     if (m == NULL)
         return error;
     store_switch(s, ks);
@@ -77,18 +78,17 @@ static int make_room(fc_store *s, const store_share *share)
     return error;
 }
 
-static int make_all_room(fc_store *s)
+static int reserve_batch_space(fc_store *s)
 {
     int error = 0;
     for (size_t i = 0; i < s->shares_n && error == 0; i++)
-        error = make_room(s, &s->shares[i]);
+        error = reserve_space(s, &s->shares[i]);
     return error;
 }
 
-/* A keyspace that is seldom written to keeps the log from being given back: it is flushed when that gets too long, or
- * the disk is full and has room for its table. (One that is full is written to no more, so what is deleted later stays
- * in it.) */
-static void look_at_log(fc_store *s, bool full)
+/* Flush the keyspace that pins the oldest WAL data if the WAL is too large, or if the disk is full but the table would
+ * fit. If it would not fit, the memtable stays mutable, so that later deletions can still shrink the table. */
+static void limit_wal_size(fc_store *s, bool full)
 {
     store_keyspace *oldest = NULL;
     fc_wal_pos from = s->log_end;
@@ -123,24 +123,24 @@ static int apply_range(fc_store *s, store_mem *m, store_keyspace *ks, uint64_t s
     return fc_memtable_delete_range(m->table, seq, item->key, end);
 }
 
-/* Of the next operations' keys, those of the first one's keyspace. */
+/* Prefetch memtable nodes for the upcoming operations in the next operation's keyspace. */
 static void fetch(fc_store *s, fc_slice operations, size_t at)
 {
-    fc_slice keys[FC_SKIPLIST_FETCH];
+    fc_slice keys[FC_SKIPLIST_PREFETCH_MAX];
     fc_batch_item item;
     uint32_t id = 0;
     size_t n = 0;
-    for (unsigned i = 0; i < FC_SKIPLIST_FETCH && store_batch_next(operations, &at, &item) == 1; i++) {
+    for (unsigned i = 0; i < FC_SKIPLIST_PREFETCH_MAX && store_batch_next(operations, &at, &item) == 1; i++) {
         id = i == 0 ? item.keyspace : id;
         if (item.keyspace == id)
             keys[n++] = item.key;
     }
     const store_keyspace *ks = store_find(s, id);
-    if (ks && ks->active && fc_memtable_bytes(ks->active->table) > FETCH_FROM)
+    if (ks && ks->active && fc_memtable_bytes(ks->active->table) > PREFETCH_THRESHOLD)
         fc_memtable_fetch(ks->active->table, keys, n);
 }
 
-/* Every keyspace has room. */
+/* Insert operations into the memtables. REQUIRES: space has been reserved in every keyspace. */
 static int apply(fc_store *s, fc_slice operations, uint32_t n, uint64_t seq, fc_wal_pos pos)
 {
     fc_batch_item item;
@@ -148,7 +148,7 @@ static int apply(fc_store *s, fc_slice operations, uint32_t n, uint64_t seq, fc_
     int more, error = 0;
     store_keyspace *ks = NULL;
     for (uint32_t i = 0; error == 0; seq++, i++) {
-        if (n > 1 && i % FC_SKIPLIST_FETCH == 0)
+        if (n > 1 && i % FC_SKIPLIST_PREFETCH_MAX == 0)
             fetch(s, operations, at);
         if ((more = store_batch_next(operations, &at, &item)) != 1)
             break;
@@ -168,9 +168,9 @@ static int apply(fc_store *s, fc_slice operations, uint32_t n, uint64_t seq, fc_
     return error ? error : more;
 }
 
-/* --- conditions ------------------------------------------------------------------------------------------------- */
+/* Preconditions */
 
-/* 1 it holds, 0 not, or an error. */
+/* Return 1 if the precondition holds, 0 if not, or an error. */
 static int expectation_holds(fc_store *s, const fc_batch_item *e, bool memory_only)
 {
     fc_read r;
@@ -186,7 +186,7 @@ static int expectation_holds(fc_store *s, const fc_batch_item *e, bool memory_on
     return answer < 0 ? answer : same;
 }
 
-/* With writers held, which is given up for a read from the disk: then -EAGAIN. */
+/* Check the batch's preconditions with s->writers held. Returns -EAGAIN if the lock was released for a disk read. */
 static int check_expectations(fc_store *s, const fc_batch *b, unsigned flags, unsigned tries, fc_write_result *result)
 {
     fc_batch_item e;
@@ -213,13 +213,13 @@ static int check_expectations(fc_store *s, const fc_batch *b, unsigned flags, un
 
 static int append(fc_store *s, const fc_batch *b, unsigned flags, fc_wal_pos *pos)
 {
-    uint32_t how =
+    uint32_t wal_flags =
         (flags & FC_WRITE_URGENT ? FC_WAL_URGENT : 0) | (flags & FC_WRITE_UNSYNCED ? FC_WAL_CALLER_WRITES : 0);
     char head[STORE_RECORD_HEAD];
     fc_put64(head, s->last_seq + 1);
     fc_put32(head + 8, b->operations);
     fc_slice pieces[] = {{head, sizeof head}, {b->p, b->n}};
-    int error = fc_wal_append(s->log, STORE_RECORD_BATCH, pieces, 2, how, pos);
+    int error = fc_wal_append(s->log, STORE_RECORD_BATCH, pieces, 2, wal_flags, pos);
     if (error == FC_WAL_EFULL) {
         STORE(&s->log_full, s->log_end);
         return FC_STORE_EBUSY;
@@ -249,25 +249,25 @@ static int write_locked(fc_store *s, const fc_batch *b, unsigned flags, fc_write
         return FC_STORE_ESIZE;
     error = store_divide(s, b, result->version);
     if (error == 0)
-        error = make_all_room(s);
+        error = reserve_batch_space(s);
     if (error == 0)
         error = append(s, b, flags, &result->pos);
     if (error == -ENOSPC)
-        look_at_log(s, true);
+        limit_wal_size(s, true);
     if (error < 0)
         return error;
     STORE(&s->log_end, result->pos);
     error = apply(s, (fc_slice){b->p, b->n}, b->operations, result->version, result->pos);
-    if (error < 0) /* in the log, and not here */
+    if (error < 0) /* The batch is in the WAL but not fully applied. */
         return store_fail(s, error);
     s->last_seq += b->operations;
     __atomic_store_n(&s->visible, s->last_seq, __ATOMIC_RELEASE);
     if (s->log_end > s->log_look)
-        look_at_log(s, false);
+        limit_wal_size(s, false);
     return 0;
 }
 
-/* With writers held. */
+/* Return the longest throttling delay among the batch's keyspaces. REQUIRES: s->writers is held. */
 static uint64_t delay(const fc_store *s, uint64_t bytes)
 {
     uint64_t longest = 0, waiting = s->log_end - fc_wal_durable(s->log);
@@ -319,7 +319,7 @@ int store_replay(fc_store *s, fc_slice operations, uint32_t n, uint64_t first_se
     if (error == 0)
         error = store_divide(s, &b, first_seq);
     if (error == 0)
-        error = make_all_room(s);
+        error = reserve_batch_space(s);
     if (error == 0) {
         STORE(&s->log_end, pos);
         error = apply(s, operations, n, first_seq, pos);

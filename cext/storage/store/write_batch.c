@@ -1,8 +1,8 @@
-/* Operations as bytes: in a batch, and so in the log.
+/* Write batch encoding, which is also the WAL payload format.
  *
- *     operation = type (1 byte) varint keyspace, slice key, then: DELETE nothing; VALUE slice value; EXPIRING slice of
- *                 expiry (8 bytes) and value; RANGE_DELETE slice end, empty for the end of all keys
- */
+ * Each operation is a type byte, a varint keyspace ID and a length-prefixed key. All types but DELETE add a
+ * length-prefixed field: the value (VALUE), an 8-byte expiry and the value (EXPIRING), or the end key (RANGE_DELETE;
+ * empty if unbounded). */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -41,8 +41,8 @@ static const char *get_slice(const char *p, const char *end, fc_slice *out)
     return p + n;
 }
 
-/* The largest key of all is refused: a range deletion to the end of all keys could have no end behind it. */
-static bool is_key(fc_slice key)
+/* Validate a key. The largest possible key is rejected, because an unbounded range deletion could not end after it. */
+static bool is_valid_key(fc_slice key)
 {
     if (FC_LIKELY(key.n < FC_KEY_MAX))
         return true;
@@ -52,10 +52,11 @@ static bool is_key(fc_slice key)
     return key.n == FC_KEY_MAX && i < key.n;
 }
 
-/* Where the value or end goes; NULL: the batch has an error. */
+/* Encode an operation's type, keyspace and key. Returns the position for its value, or NULL if the batch has an
+ * error. */
 static char *begin(fc_batch *b, fc_key_type type, uint32_t keyspace, fc_slice key, size_t more)
 {
-    if (b->error == 0 && (!is_key(key) || more > FC_VALUE_MAX || b->operations == UINT32_MAX))
+    if (b->error == 0 && (!is_valid_key(key) || more > FC_VALUE_MAX || b->operations == UINT32_MAX))
         b->error = FC_STORE_ESIZE;
     if (b->error == 0 && !reserve(&b->p, b->n, &b->cap, 1 + 3 * FC_VARINT64_MAX + key.n + more))
         b->error = -ENOMEM;
@@ -107,7 +108,7 @@ void fc_batch_delete_range(fc_batch *b, uint32_t keyspace, fc_slice from, fc_sli
 
 void fc_batch_expect(fc_batch *b, uint32_t keyspace, fc_slice key, uint64_t version)
 {
-    if (b->error == 0 && !is_key(key))
+    if (b->error == 0 && !is_valid_key(key))
         b->error = FC_STORE_ESIZE;
     if (b->error == 0 && !reserve(&b->expected, b->expected_n, &b->expected_cap, 3 * FC_VARINT64_MAX + key.n))
         b->error = -ENOMEM;

@@ -33,8 +33,8 @@ static void put64(char *p, uint64_t v)
 
 static uint64_t get64(const char *p) { return get32(p) | (uint64_t)get32(p + 4) << 32; }
 
-/* Every checksum starts from salt and position, so that a record elsewhere, or of the segment's life before it was
- * recycled, or one that a payload contains, is none. */
+/* Seed checksums with the salt and position. This rejects misplaced records, stale records in recycled segments and
+ * records embedded in payloads. */
 static uint32_t seed(uint32_t salt, uint64_t begin)
 {
     char bytes[12];
@@ -69,9 +69,9 @@ int wal_decode_segment(const char in[WAL_HEADER], uint64_t base, wal_extent *out
     if (memcmp(in, MAGIC, 8) != 0)
         return FC_WAL_EFORMAT;
     *out = (wal_extent){get64(in + 8), get64(in + 16), get32(in + 24)};
-    bool right = out->base == base && base <= WAL_POSITION_MAX && out->size >= WAL_SEGMENT_MIN &&
+    bool valid = out->base == base && base <= WAL_POSITION_MAX && out->size >= WAL_SEGMENT_MIN &&
                  out->size <= WAL_SEGMENT_MAX && out->size % WAL_ALIGN == 0;
-    return right ? 0 : FC_WAL_ECORRUPT;
+    return valid ? 0 : FC_WAL_ECORRUPT;
 }
 
 static uint32_t check_of(const char *p, uint32_t salt, uint64_t begin)
@@ -98,14 +98,14 @@ bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head)
     return head->type != 0 && head->batch <= begin && check == check_of(p, salt, begin);
 }
 
-/* Behind each record but the end mark there is room for one. */
+/* Every user record must leave space for an end marker in its segment. */
 bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head)
 {
-    uint64_t begin = e.base + offset, room = e.size - offset;
-    if (offset > e.size || room < WAL_RECORD || !wal_peek(p, e.salt, begin, head))
+    uint64_t begin = e.base + offset, remaining = e.size - offset;
+    if (offset > e.size || remaining < WAL_RECORD || !wal_peek(p, e.salt, begin, head))
         return false;
     uint64_t bytes = wal_record_bytes(head->length);
-    if (bytes + (head->type == WAL_END ? 0 : WAL_RECORD) > room)
+    if (bytes + (head->type == WAL_END ? 0 : WAL_RECORD) > remaining)
         return false;
     uint32_t crc = fc_crc32c(seed(e.salt, begin), p + 4, WAL_RECORD - 4 + head->length);
     return get32(p) == fc_crc32c_mask(crc) || FC_UNSAFE(FC_UNSAFE_LOG_TORN_RECORD);

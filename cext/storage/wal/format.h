@@ -1,5 +1,4 @@
-/* wal_format.h - segments and records as bytes. Private to cext/storage/wal; the layout is described in
- * fc/storage/wal.h. */
+/* Encoding of WAL segments and records. The layout is described in fc/storage/wal.h. */
 #ifndef FC_STORAGE_WAL_FORMAT_H
 #define FC_STORAGE_WAL_FORMAT_H
 
@@ -7,16 +6,17 @@
 
 #include "fc/storage/wal.h"
 
-#define WAL_HEADER 32u /* of a segment */
-#define WAL_RECORD 16u /* of a record */
+#define WAL_HEADER 32u /* Segment header size. */
+#define WAL_RECORD 16u /* Record header size. */
 #define WAL_ALIGN 8u
-#define WAL_END 255 /* type of the last record of a segment that is full */
-#define WAL_NAME 24 /* room for "0123456789abcdef.wal" */
+#define WAL_END 255 /* Record type of the end marker in a full segment. */
+#define WAL_NAME 24 /* Buffer size for "0123456789abcdef.wal". */
 #define WAL_SEGMENT_MIN 4096u
 #define WAL_SEGMENT_MAX (1u << 30)
-#define WAL_POSITION_MAX (UINT64_MAX / 2) /* of a base: a forged one must not make positions wrap */
+#define WAL_POSITION_MAX (UINT64_MAX / 2) /* Limit on segment bases, so that a forged one cannot overflow positions. \
+                                           */
 
-/* What is said of a segment by its name and its header. */
+/* A segment's start position, size and checksum salt. */
 typedef struct wal_extent {
     uint64_t base, size;
     uint32_t salt;
@@ -33,19 +33,18 @@ static inline uint64_t wal_record_bytes(uint64_t length)
 }
 
 void wal_name(char out[WAL_NAME], uint64_t base);
-/* False when it is not the name of a segment. */
+/* Parse the base position from a segment file name. Returns false for any other name. */
 bool wal_parse_name(const char *name, uint64_t *base);
 
 void wal_encode_segment(char out[WAL_HEADER], wal_extent e);
-/* 0, size and salt, FC_WAL_EFORMAT or FC_WAL_ECORRUPT. */
+/* Decode a segment header. Returns 0, FC_WAL_EFORMAT or FC_WAL_ECORRUPT. */
 int wal_decode_segment(const char in[WAL_HEADER], uint64_t base, wal_extent *out);
 
-/* Completes the record whose payload of `head.length` bytes lies at out + WAL_RECORD; begin is its position in the log.
- */
+/* Write the header and checksums for the payload at out + WAL_RECORD. `begin` is the record's start position. */
 void wal_seal(char *out, uint32_t salt, uint64_t begin, wal_head head);
-/* The header at p alone; false when it cannot be one at that position. */
+/* Decode and validate a record header without checking the payload. */
 bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head);
-/* Is there a record at p, byte `offset` of its segment, of which all bytes are there? */
+/* Return whether a complete, valid record starts at `p`, which is at `offset` in its segment. */
 bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head);
 /* Return the length of the unreadable record at p, byte `offset` of its segment, or 0 if the log simply ends there.
  * terminated: the writer ended each write with zeros, so other bytes are a damaged header rather than stale data. */

@@ -1,4 +1,4 @@
-/* Appending, and the threads that write and tidy. */
+/* WAL appends, group commit, and the log and maintenance threads. */
 #include "fc/storage/wal.h"
 
 #include <errno.h>
@@ -14,13 +14,12 @@
 #include "fc/base/unsafe.h"
 #include "wal_internal.h"
 
-#define LOG_SLICE_NS 100000u          /* the shortest there is */
-#define LINGER_BYTES 65536u           /* worth a sync, whoever may still come */
+#define LOG_SLICE_NS 100000u          /* The shortest scheduler time slice that Linux allows. */
+#define LINGER_BYTES 65536u           /* Stop waiting for more writers once this much is buffered. */
 #define INLINE_WRITE_BYTES (1u << 20) /* The most that fc_wal_write writes itself, with the lock held. */
 #define FULL_DISK_RETRY_NS FC_NS_PER_S
 
-/* --- the gathering buffer -------------------------------------------------------------------------------------------
- */
+/* Append buffer */
 
 static int buffer_reserve(wal_buffer *b, size_t n)
 {
@@ -34,7 +33,7 @@ static int buffer_reserve(wal_buffer *b, size_t n)
         b->data = data;
         b->room = room;
     }
-    if (b->pieces_len + 2 > b->pieces_room) { /* an end mark, and a record in the next segment */
+    if (b->pieces_len + 2 > b->pieces_room) { /* An append may touch two segments. */
         size_t room = b->pieces_room ? 2 * b->pieces_room : 8;
         wal_piece *pieces = realloc(b->pieces, room * sizeof *pieces);
         if (pieces == NULL)
@@ -45,8 +44,8 @@ static int buffer_reserve(wal_buffer *b, size_t n)
     return 0;
 }
 
-/* Where the next record's bytes go, which are reserved: `bytes` of them, zeroed behind the payload. */
-static char *place(fc_wal *w, uint64_t bytes)
+/* Take `bytes` of reserved buffer space for the next record and zero its padding. */
+static char *allocate_record(fc_wal *w, uint64_t bytes)
 {
     wal_buffer *b = w->gathering;
     if (b->n == 0)
@@ -60,10 +59,10 @@ static char *place(fc_wal *w, uint64_t bytes)
     return p;
 }
 
-static void place_record(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t length)
+static void buffer_record(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t length)
 {
     uint64_t bytes = wal_record_bytes(length);
-    char *record = place(w, bytes), *p = record + WAL_RECORD;
+    char *record = allocate_record(w, bytes), *p = record + WAL_RECORD;
     for (size_t i = 0; i < n; i++) {
         if (pieces[i].n)
             memcpy(p, pieces[i].p, pieces[i].n);
@@ -74,7 +73,7 @@ static void place_record(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t
     w->gathering->end = w->next;
 }
 
-/* In this order: the thread has short slices, so on the same core it runs at once, and would find the lock taken. */
+/* Unlock before signaling. The log thread preempts this one on the same core and would block on the lock. */
 static void unlock_and_wake(fc_wal *w, bool has_work)
 {
     bool wakes = has_work && !w->writing && w->gathering->n >= w->awaited;
@@ -83,53 +82,53 @@ static void unlock_and_wake(fc_wal *w, bool has_work)
         pthread_cond_signal(&w->work);
 }
 
-int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t how, fc_wal_pos *pos)
+int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t flags, fc_wal_pos *pos)
 {
-    bool urgent = how & FC_WAL_URGENT;
+    bool urgent = flags & FC_WAL_URGENT;
     uint64_t length = 0;
     for (size_t i = 0; i < n; i++)
         length += pieces[i].n;
     if (type == 0 || type == WAL_END)
         return -EINVAL;
-    if (length > (how & FC_WAL_OVERSIZE ? WAL_SEGMENT_MAX / 2 : w->options.record_bytes_max))
+    if (length > (flags & FC_WAL_OVERSIZE ? WAL_SEGMENT_MAX / 2 : w->options.record_bytes_max))
         return FC_WAL_ELARGE;
     uint64_t bytes = wal_record_bytes(length);
 
     pthread_mutex_lock(&w->lock);
     wal_buffer *b = w->gathering;
-    bool roll = w->next - w->e.base + bytes + WAL_RECORD > w->e.size; /* room for an end mark is always left */
+    bool roll = w->next - w->e.base + bytes + WAL_RECORD > w->e.size; /* Always leave space for an end marker. */
     int error = w->error ? w->error : w->closing ? FC_WAL_ECLOSED : w->tight && !urgent ? -ENOSPC : 0;
     if (error == 0 && b->n > 0 && b->n + bytes > w->options.buffer_bytes_max)
         error = FC_WAL_EFULL;
     if (error == 0)
-        error = buffer_reserve(b, bytes + 2 * WAL_RECORD); /* with an end mark and the terminator */
+        error = buffer_reserve(b, bytes + 2 * WAL_RECORD); /* Include an end marker and the terminator. */
     if (error == 0 && roll)
         error = wal_segment_claim(w, urgent);
     if (error == 0) {
         if (roll) {
-            place_record(w, WAL_END, NULL, 0, 0);
+            buffer_record(w, WAL_END, NULL, 0, 0);
             uint64_t needed = WAL_HEADER + bytes + WAL_RECORD, usual = w->options.segment_bytes;
             w->e =
                 (wal_extent){w->e.base + w->e.size, needed > usual ? needed : usual, (uint32_t)fc_hash_next(&w->salts)};
             w->next = w->e.base + WAL_HEADER;
         }
-        place_record(w, type, pieces, n, (uint32_t)length);
+        buffer_record(w, type, pieces, n, (uint32_t)length);
         b->appends++;
-        b->lazy = b->lazy && how & (FC_WAL_LAZY | FC_WAL_CALLER_WRITES);
+        b->lazy = b->lazy && flags & (FC_WAL_LAZY | FC_WAL_CALLER_WRITES);
         w->report.appends++;
         w->report.bytes += length;
         *pos = w->next;
     } else if (error == -ENOSPC) {
-        pthread_cond_signal(&w->chores); /* there may be room again */
+        pthread_cond_signal(&w->chores); /* Check whether disk space was freed. */
     }
-    unlock_and_wake(w, error == 0 && !w->holds && !(how & FC_WAL_CALLER_WRITES));
+    unlock_and_wake(w, error == 0 && !w->holds && !(flags & FC_WAL_CALLER_WRITES));
     return error;
 }
 
-/* --- holding back
- * ------------------------------------------------------------------------------------------------------ */
+/* Deferred commits */
 
-/* What is held has time, unless somebody waits for it; so has what is lazy, once it is written. */
+/* Return whether a commit is due. Held records are deferred until a caller waits for them, and lazy syncs until then or
+ * their deadline. */
 static bool has_work(const fc_wal *w)
 {
     bool waits = w->wanted > w->durable || w->closing;
@@ -156,26 +155,25 @@ void wal_want(fc_wal *w, fc_wal_pos pos)
 {
     if (pos > w->wanted)
         w->wanted = pos;
-    /* The log thread may not have been woken for what has gathered: see FC_WAL_CALLER_WRITES. */
+    /* FC_WAL_CALLER_WRITES appends do not wake the log thread, so wake it here. */
     if (w->holds || w->unsynced || (w->gathering->n > 0 && w->gathering->lazy))
         pthread_cond_signal(&w->work);
 }
 
-/* --- the threads
- * ------------------------------------------------------------------------------------------------------ */
+/* Group commit */
 
 void wal_progress(fc_wal *w)
 {
     pthread_cond_broadcast(&w->progress);
     for (fc_wal_watch *watch = w->watches; watch != NULL; watch = watch->next) {
         const uint64_t one = 1;
-        bool wants = watch->wanted != FC_WAL_NOTHING || watch->written_wanted != FC_WAL_NOTHING;
-        bool has = watch->wanted <= w->durable || watch->written_wanted <= w->written || w->error || w->stopped;
-        if (!wants || !has)
+        bool armed = watch->wanted != FC_WAL_NOTHING || watch->written_wanted != FC_WAL_NOTHING;
+        bool reached = watch->wanted <= w->durable || watch->written_wanted <= w->written || w->error || w->stopped;
+        if (!armed || !reached)
             continue;
         watch->wanted = watch->written_wanted = FC_WAL_NOTHING;
-        ssize_t put = write(watch->event_fd, &one, sizeof one); /* a full counter is as good as a new one */
-        (void)put;
+        ssize_t written = write(watch->event_fd, &one, sizeof one); /* A saturated eventfd is already readable. */
+        (void)written;
     }
 }
 
@@ -186,13 +184,13 @@ void wal_fail(fc_wal *w, int error)
     wal_progress(w);
 }
 
-static void tell(fc_wal *w, fc_wal_pos durable, int error)
+static void notify_durable(fc_wal *w, fc_wal_pos durable, int error)
 {
     if (w->options.on_durable != NULL)
         w->options.on_durable(w->options.ctx, durable, error);
 }
 
-/* The last piece is followed by zeros, in the space that every segment keeps for an end mark. */
+/* Write one chunk of the buffer. The last is followed by zeros, in the space reserved for the end marker. */
 static int write_piece(fc_file *file, const wal_buffer *b, size_t i)
 {
     const wal_piece *piece = &b->pieces[i];
@@ -218,23 +216,23 @@ static int sync_segment(fc_wal *w, wal_extent e)
 {
     fc_file *file;
     int error = wal_segment_get(w, e, &file);
-    uint64_t began = fc_monotonic_ns();
+    uint64_t start_ns = fc_monotonic_ns();
     if (error == 0 && !FC_UNSAFE(FC_UNSAFE_LOG_NOT_SYNCED))
         error = fc_file_sync(file);
     if (error < 0)
         return error;
-    uint64_t took = fc_monotonic_ns() - began;
+    uint64_t elapsed_ns = fc_monotonic_ns() - start_ns;
     pthread_mutex_lock(&w->lock);
     w->report.syncs++;
-    w->report.sync_ns_total += took;
-    fc_hist_record(FC_WAL_SYNC_US, w->report.sync_us, (took + 999) / 1000);
-    if (took > w->report.sync_ns_max)
-        w->report.sync_ns_max = took;
+    w->report.sync_ns_total += elapsed_ns;
+    fc_hist_record(FC_WAL_SYNC_US, w->report.sync_us, (elapsed_ns + 999) / 1000);
+    if (elapsed_ns > w->report.sync_ns_max)
+        w->report.sync_ns_max = elapsed_ns;
     pthread_mutex_unlock(&w->lock);
     return 0;
 }
 
-/* unsynced: where earlier writes are that wait for it, or NULL. */
+/* Sync the buffer's segments, and `unsynced` (optional), the segment with earlier lazy writes. */
 static int sync_batch(fc_wal *w, const wal_buffer *b, const wal_extent *unsynced)
 {
     int error = 0;
@@ -242,7 +240,8 @@ static int sync_batch(fc_wal *w, const wal_buffer *b, const wal_extent *unsynced
         error = sync_segment(w, *unsynced);
     for (size_t i = 0; i < b->pieces_len && error == 0; i++)
         error = sync_segment(w, b->pieces[i].e);
-    if (error == 0 && b->pieces_len > 1) /* Nothing in a new segment is acknowledged until its loss would be noticed. */
+    /* Record a new segment before acknowledging its data, so that its loss is detectable. */
+    if (error == 0 && b->pieces_len > 1)
         error = wal_record_state(w, 0, b->end);
     return error;
 }
@@ -290,7 +289,7 @@ static void begin_overlap(fc_wal *w, fc_wal_pos written)
     pthread_mutex_unlock(&w->lock);
 }
 
-/* Lazy writes stay unsynced while they are in one segment. */
+/* Return whether the sync can be deferred. All unsynced records must be lazy and in one segment. */
 static bool may_be_lazy(const fc_wal *w, const wal_buffer *b)
 {
     return b->n > 0 && b->lazy && b->pieces_len == 1 && w->wanted <= w->durable && !w->closing &&
@@ -319,7 +318,7 @@ int wal_commit(fc_wal *w)
     if (lazy)
         mark_unsynced(w, b->pieces[0].e);
     b->n = b->pieces_len = b->appends = 0;
-    if (b->room > w->options.buffer_bytes_max / 4) { /* a burst's memory is not kept */
+    if (b->room > w->options.buffer_bytes_max / 4) { /* Release the memory after a burst. */
         free(b->data);
         b->data = NULL;
         b->room = 0;
@@ -341,14 +340,14 @@ int wal_commit(fc_wal *w)
         pthread_cond_signal(&w->chores);
     pthread_mutex_unlock(&w->lock);
     if (!lazy || error)
-        tell(w, durable, error);
+        notify_durable(w, durable, error);
     pthread_mutex_lock(&w->lock);
     return error;
 }
 
-/* Woken by the disk, the thread has little to do and many wait for it: with a short slice it need not wait for others'
- * to end (EEVDF, Linux 6.12; 4 ms at 250 ticks a second). A hint: older kernels ignore it, and anybody may give it. */
-static void ask_for_short_slices(void)
+/* Request a short time slice, so that the log thread runs promptly after a sync instead of waiting up to 4 ms (EEVDF,
+ * Linux 6.12). This needs no privileges, and older kernels ignore it. */
+static void request_short_time_slice(void)
 {
     struct {
         uint32_t size, policy;
@@ -356,13 +355,14 @@ static void ask_for_short_slices(void)
         int32_t nice;
         uint32_t priority;
         uint64_t runtime, deadline, period;
-    } hint = {.size = sizeof hint, .policy = SCHED_OTHER, .runtime = LOG_SLICE_NS}; /* not in every libc's headers */
+        /* Not every libc declares sched_attr. */
+    } hint = {.size = sizeof hint, .policy = SCHED_OTHER, .runtime = LOG_SLICE_NS};
     hint.nice = getpriority(PRIO_PROCESS, (id_t)gettid());
     if (sched_getscheduler(0) == SCHED_OTHER)
         syscall(SYS_sched_setattr, 0, &hint, 0);
 }
 
-/* False: that time has come. */
+/* Wait on `condition` until the monotonic time `ns`. Returns false on timeout. */
 static bool wait_until(fc_wal *w, pthread_cond_t *condition, uint64_t ns)
 {
     struct timespec until = {(time_t)(ns / FC_NS_PER_S), (long)(ns % FC_NS_PER_S)};
@@ -377,13 +377,13 @@ static void wait_for_work(fc_wal *w)
         pthread_cond_wait(&w->work, &w->lock);
 }
 
-/* Those whom a sync has just answered come back a moment after the next has begun, and so wait for two. They are known
- * by their bytes, roughly: a record may be one of many writers. */
-static void linger(fc_wal *w, size_t answered, uint64_t sync_ns)
+/* Delay the next commit until the writers just acknowledged append again; otherwise they would narrowly miss it and
+ * wait for two syncs. Progress is measured in bytes, because one record may serve many writers. */
+static void linger(fc_wal *w, size_t acked_bytes, uint64_t sync_ns)
 {
     uint64_t most = w->options.linger_ms * FC_NS_PER_MS;
     uint64_t until_ns = fc_monotonic_ns() + (sync_ns < most ? sync_ns : most);
-    size_t all = w->gathering->n + answered - answered / 8;
+    size_t all = w->gathering->n + acked_bytes - acked_bytes / 8;
     w->awaited = all < LINGER_BYTES ? all : LINGER_BYTES;
     while (w->gathering->n < w->awaited && !w->closing && wait_until(w, &w->work, until_ns))
         ;
@@ -392,16 +392,16 @@ static void linger(fc_wal *w, size_t answered, uint64_t sync_ns)
 
 static void commit_and_linger(fc_wal *w)
 {
-    uint64_t began = fc_monotonic_ns(), records = w->gathering->appends;
+    uint64_t start_ns = fc_monotonic_ns(), records = w->gathering->appends;
     size_t bytes = w->gathering->n;
     if (wal_commit(w) == 0 && w->options.linger_ms && !w->unsynced && records + w->gathering->appends > 1)
-        linger(w, bytes, fc_monotonic_ns() - began);
+        linger(w, bytes, fc_monotonic_ns() - start_ns);
 }
 
 void *wal_log_thread(void *ctx)
 {
     fc_wal *w = ctx;
-    ask_for_short_slices();
+    request_short_time_slice();
     pthread_mutex_lock(&w->lock);
     while (w->error == 0) {
         if (has_work(w))
@@ -415,7 +415,7 @@ void *wal_log_thread(void *ctx)
     return NULL;
 }
 
-/* Zero-filling and removing are slow and nobody waits for them. */
+/* Preallocate and delete segments, which is too slow for the commit path. */
 void *wal_chore_thread(void *ctx)
 {
     fc_wal *w = ctx;
@@ -441,14 +441,14 @@ void *wal_chore_thread(void *ctx)
 int fc_wal_step(fc_wal *w)
 {
     pthread_mutex_lock(&w->lock);
-    int did = w->error;
-    if (did == 0 && !w->writing && has_work(w))
-        did = (did = wal_commit(w)) < 0 ? did : 1;
-    bool chore = did == 0 && wal_has_chore(w);
+    int result = w->error;
+    if (result == 0 && !w->writing && has_work(w))
+        result = (result = wal_commit(w)) < 0 ? result : 1;
+    bool maintain = result == 0 && wal_has_chore(w);
     pthread_mutex_unlock(&w->lock);
-    if (chore)
-        did = wal_chore(w) > 0;
-    return did;
+    if (maintain)
+        result = wal_chore(w) > 0;
+    return result;
 }
 
 void fc_wal_truncate_before(fc_wal *w, fc_wal_pos pos)

@@ -1,4 +1,4 @@
-/* Opening, waiting, looking, closing. */
+/* Opening and closing the WAL, and waiting for durability. */
 #include "fc/storage/wal.h"
 
 #include <errno.h>
@@ -13,8 +13,7 @@
 
 const fc_wal_options FC_WAL_OPTIONS = FC_WAL_DEFAULTS;
 
-/* --- waiting and looking
- * ---------------------------------------------------------------------------------------------- */
+/* Status and waiting */
 
 fc_wal_pos fc_wal_durable(const fc_wal *w) { return __atomic_load_n(&w->durable, __ATOMIC_ACQUIRE); }
 
@@ -36,7 +35,7 @@ int fc_wal_error(fc_wal *w)
     return error;
 }
 
-/* With the lock held: fc_wal_state. */
+/* Implement fc_wal_state. REQUIRES: w->lock is held. */
 static int state(const fc_wal *w, fc_wal_pos pos)
 {
     if (w->durable >= pos)
@@ -64,13 +63,13 @@ int fc_wal_wait_for(fc_wal *w, fc_wal_pos pos, uint64_t timeout_ns)
 {
     struct timespec until = deadline(timeout_ns);
     pthread_mutex_lock(&w->lock);
-    int answer, late = 0;
-    while ((answer = state(w, pos)) == -EAGAIN && late == 0) {
+    int answer, timed_out = 0;
+    while ((answer = state(w, pos)) == -EAGAIN && timed_out == 0) {
         wal_want(w, pos);
         if (w->options.threaded || w->writing)
-            late = pthread_cond_timedwait(&w->progress, &w->lock, &until);
+            timed_out = pthread_cond_timedwait(&w->progress, &w->lock, &until);
         else
-            wal_commit(w); /* what is not durable and not being written has gathered */
+            wal_commit(w); /* There is no log thread, so commit on this thread. */
     }
     pthread_mutex_unlock(&w->lock);
     return answer == -EAGAIN ? -ETIMEDOUT : answer;
@@ -128,23 +127,23 @@ void fc_wal_watch_remove(fc_wal *w, fc_wal_watch *watch)
 bool fc_wal_watch_for(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos)
 {
     pthread_mutex_lock(&w->lock);
-    bool later = state(w, pos) == -EAGAIN;
-    if (later)
+    bool pending = state(w, pos) == -EAGAIN;
+    if (pending)
         wal_want(w, pos);
-    if (later && pos < watch->wanted)
+    if (pending && pos < watch->wanted)
         watch->wanted = pos;
     pthread_mutex_unlock(&w->lock);
-    return later;
+    return pending;
 }
 
 bool fc_wal_watch_written(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos)
 {
     pthread_mutex_lock(&w->lock);
-    bool later = w->written < pos && state(w, pos) == -EAGAIN;
-    if (later && pos < watch->written_wanted)
+    bool pending = w->written < pos && state(w, pos) == -EAGAIN;
+    if (pending && pos < watch->written_wanted)
         watch->written_wanted = pos;
     pthread_mutex_unlock(&w->lock);
-    return later;
+    return pending;
 }
 
 void fc_wal_get_report(fc_wal *w, fc_wal_report *out)
@@ -165,26 +164,25 @@ const char *fc_wal_strerror(int error)
     case FC_WAL_ECORRUPT:
         return "part of the write-ahead log is damaged or missing";
     case FC_WAL_EFULL:
-        return "too many bytes wait for the disk";
+        return "the write-ahead log buffer is full";
     case FC_WAL_ELARGE:
         return "the record is larger than record_bytes_max";
     case FC_WAL_ECLOSED:
         return "the log is closed";
     case FC_WAL_EFORMAT:
-        return "the files are not a log of this version";
+        return "unsupported write-ahead log format";
     case FC_WAL_EGONE:
-        return "that position has been truncated";
+        return "the requested log position has been truncated";
     case FC_WAL_ELOCKED:
-        return "the log is open already, here or in another process";
+        return "the log is already open in this or another process";
     case FC_DISK_SHORT:
-        return "a file of the log is shorter than it says";
+        return "unexpected end of file in the write-ahead log";
     default:
         return strerror(-error);
     }
 }
 
-/* --- opening
- * ---------------------------------------------------------------------------------------------------------- */
+/* Opening */
 
 static void close_files(fc_wal *w)
 {
@@ -215,14 +213,14 @@ static void release(fc_wal *w)
     free(w);
 }
 
-static bool sensible(const fc_wal_options *o)
+static bool options_valid(const fc_wal_options *o)
 {
     return o->segment_bytes >= WAL_SEGMENT_MIN && o->segment_bytes <= WAL_SEGMENT_MAX &&
            o->segment_bytes % WAL_ALIGN == 0 && o->record_bytes_max <= o->segment_bytes / 2 &&
            o->record_bytes_max <= o->buffer_bytes_max && o->buffer_bytes_max <= 1u << 30;
 }
 
-static fc_wal *make(fc_disk *disk, const fc_wal_options *options)
+static fc_wal *allocate_wal(fc_disk *disk, const fc_wal_options *options)
 {
     fc_wal *w = calloc(1, sizeof *w);
     if (w == NULL)
@@ -252,7 +250,7 @@ static void end_log_thread(fc_wal *w)
     pthread_join(w->log_thread, NULL);
 }
 
-/* Signals are for the program's own threads, whose system calls they interrupt. */
+/* Start the threads with all signals blocked, so that signals reach application threads. */
 static int start(fc_wal *w)
 {
     sigset_t all, before;
@@ -268,9 +266,9 @@ static int start(fc_wal *w)
 
 int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out)
 {
-    if (!sensible(options))
+    if (!options_valid(options))
         return -EINVAL;
-    fc_wal *w = make(disk, options);
+    fc_wal *w = allocate_wal(disk, options);
     if (w == NULL)
         return -ENOMEM;
     w->salts = options->salt_seed;
@@ -297,8 +295,7 @@ int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out)
     return error;
 }
 
-/* --- closing
- * ---------------------------------------------------------------------------------------------------------- */
+/* Closing */
 
 int fc_wal_stop(fc_wal *w)
 {
@@ -324,7 +321,7 @@ int fc_wal_stop(fc_wal *w)
         close_files(w);
         wal_progress(w);
     }
-    while (!w->stopped) /* another caller is at it */
+    while (!w->stopped) /* Another thread is stopping the log. */
         pthread_cond_wait(&w->progress, &w->lock);
     int error = w->error;
     pthread_mutex_unlock(&w->lock);

@@ -1,4 +1,4 @@
-/* A log looked at from outside: fc/storage/wal_scan.h. */
+/* Offline WAL scanning for integrity checks and repair. */
 #include "fc/storage/wal_scan.h"
 
 #include <errno.h>
@@ -9,16 +9,16 @@
 
 struct fc_wal_scan {
     fc_disk *disk;
-    wal_extent *segments; /* oldest first; size 0 until looked at */
+    wal_extent *segments; /* Oldest first. `size` is 0 until the header is read. */
     uint64_t *file_bytes;
     size_t n, room, next;
     wal_state_file state_file;
     bool state_damaged, finished;
-    bool searching; /* no record begins where one should */
+    bool searching; /* Resynchronizing after an invalid record. */
     struct {
         size_t segment;
         uint64_t offset, position;
-    } breach;
+    } first_invalid;
     fc_wal_scan_report report;
 };
 
@@ -46,7 +46,7 @@ static int ascending(const void *a, const void *b)
     return x->base < y->base ? -1 : x->base > y->base;
 }
 
-static int measure(fc_wal_scan *s)
+static int read_file_sizes(fc_wal_scan *s)
 {
     s->file_bytes = calloc(s->n + 1, sizeof *s->file_bytes);
     if (s->file_bytes == NULL)
@@ -78,7 +78,7 @@ int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out)
     if (s->n)
         qsort(s->segments, s->n, sizeof *s->segments, ascending);
     if (error == 0)
-        error = measure(s);
+        error = read_file_sizes(s);
     if (error == 0)
         error = wal_state_read(disk, &s->state_file);
     s->state_damaged = error == FC_WAL_ECORRUPT;
@@ -107,7 +107,7 @@ const fc_wal_scan_report *fc_wal_scan_get_report(const fc_wal_scan *s) { return 
 
 void fc_wal_scan_name(const fc_wal_scan *s, size_t i, char out[24]) { wal_name(out, s->segments[i].base); }
 
-/* The first `n` bytes of a segment's file, zeros where it cannot be read; to be freed. */
+/* Return a malloc'd copy of a segment's first `n` bytes, with unreadable parts zeroed. */
 static char *load(fc_wal_scan *s, size_t i, uint64_t n)
 {
     enum { PIECE = 64 << 10 };
@@ -125,7 +125,8 @@ static char *load(fc_wal_scan *s, size_t i, uint64_t n)
     return p;
 }
 
-static void tell(fc_wal_scan *s, size_t i, uint64_t offset, const char *what, fc_wal_damage_fn fn, void *ctx)
+static void report_corruption(fc_wal_scan *s, size_t i, uint64_t offset, const char *what, fc_wal_damage_fn fn,
+                              void *ctx)
 {
     char name[WAL_NAME];
     wal_name(name, s->segments[i].base);
@@ -141,14 +142,14 @@ static void report_missing(fc_wal_scan *s, uint64_t base, fc_wal_damage_fn fn, v
     fn(ctx, name, 0, WAL_MISSING_SEGMENT);
 }
 
-static uint32_t number(const char *p)
+static uint32_t get32(const char *p)
 {
     return (uint32_t)(uint8_t)p[0] | (uint32_t)(uint8_t)p[1] << 8 | (uint32_t)(uint8_t)p[2] << 16 |
            (uint32_t)(uint8_t)p[3] << 24;
 }
 
-/* A damaged header is told of, and what it says of the salt is tried: no record would check under a wrong one. A sound
- * one of another version is not ours to judge. */
+/* Read a segment header. A corrupt header is reported, but its salt is still tried, since a wrong salt validates no
+ * records. Another format version gives FC_WAL_EFORMAT. */
 static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
 {
     wal_extent *e = &s->segments[i];
@@ -160,42 +161,43 @@ static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
     if (error < 0) {
         uint64_t size = s->file_bytes[i] & ~(uint64_t)(WAL_ALIGN - 1);
         size = size > WAL_SEGMENT_MAX ? WAL_SEGMENT_MAX : size < WAL_HEADER ? WAL_HEADER : size;
-        *e = (wal_extent){base, size, number(p + 24)};
-        tell(s, i, 0, WAL_DAMAGED_HEADER, fn, ctx);
+        *e = (wal_extent){base, size, get32(p + 24)};
+        report_corruption(s, i, 0, WAL_DAMAGED_HEADER, fn, ctx);
     } else if (s->file_bytes[i] < e->size) {
-        tell(s, i, s->file_bytes[i], WAL_SHORT_SEGMENT, fn, ctx);
+        report_corruption(s, i, s->file_bytes[i], WAL_SHORT_SEGMENT, fn, ctx);
     }
     free(p);
     return error == FC_WAL_EFORMAT ? error : 0;
 }
 
-/* No record begins where one should. */
-static void search(fc_wal_scan *s, size_t i, uint64_t offset)
+/* Record the position of an invalid record and start resynchronizing. */
+static void start_resync(fc_wal_scan *s, size_t i, uint64_t offset)
 {
     s->searching = true;
-    s->breach.segment = i;
-    s->breach.offset = offset;
-    s->breach.position = s->segments[i].base + offset;
+    s->first_invalid.segment = i;
+    s->first_invalid.offset = offset;
+    s->first_invalid.position = s->segments[i].base + offset;
 }
 
-/* Record for record, or searching. */
-static void walk(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_fn fn, void *ctx)
+/* Scan a segment's records, resynchronizing after invalid ones. */
+static void scan_segment(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_fn fn, void *ctx)
 {
     const wal_extent *e = &s->segments[i];
     for (uint64_t offset = WAL_HEADER; offset + WAL_RECORD <= e->size;) {
         wal_head head;
         bool good = p[offset + 12] != 0 && wal_check(p + offset, *e, offset, &head);
         if (good && s->searching &&
-            (e->base + offset - head.batch > s->breach.position || s->state_file.state.synced > s->breach.position)) {
-            tell(s, s->breach.segment, s->breach.offset, WAL_DAMAGED_RECORD, fn, ctx);
+            (e->base + offset - head.batch > s->first_invalid.position ||
+             s->state_file.state.synced > s->first_invalid.position)) {
+            report_corruption(s, s->first_invalid.segment, s->first_invalid.offset, WAL_DAMAGED_RECORD, fn, ctx);
             s->searching = false;
         }
         if (good && head.type == WAL_END && !s->searching && i + 1 < s->n) {
             s->report.end = e->base + offset;
             return;
         }
-        if (!s->searching && (!good || head.type == WAL_END)) { /* an end mark without a next segment is none */
-            search(s, i, offset);
+        if (!s->searching && (!good || head.type == WAL_END)) { /* An end marker needs a next segment. */
+            start_resync(s, i, offset);
             s->report.torn_bytes = good ? 0 : wal_unreadable_bytes(p + offset, *e, offset, s->state_file.present);
         }
         if (!good) {
@@ -216,8 +218,8 @@ static void finish(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
 {
     wal_state state = s->state_file.state;
     if (s->searching)
-        s->report.end = s->breach.position;
-    if (!s->searching || state.synced > s->breach.position)
+        s->report.end = s->first_invalid.position;
+    if (!s->searching || state.synced > s->first_invalid.position)
         s->report.torn_bytes = 0;
     if (s->n == 0 ? s->state_file.log_existed : s->state_damaged) {
         s->report.damages++;
@@ -227,8 +229,8 @@ static void finish(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
             report_missing(s, state.first, fn, ctx);
         if (state.synced > s->report.beyond)
             report_missing(s, s->report.beyond, fn, ctx);
-        else if (s->searching && state.synced > s->breach.position)
-            tell(s, s->breach.segment, s->breach.offset, WAL_DAMAGED_RECORD, fn, ctx);
+        else if (s->searching && state.synced > s->first_invalid.position)
+            report_corruption(s, s->first_invalid.segment, s->first_invalid.offset, WAL_DAMAGED_RECORD, fn, ctx);
     }
     if (s->report.beyond < state.synced)
         s->report.beyond = state.synced;
@@ -247,7 +249,7 @@ int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
     if (error < 0)
         return error;
     const wal_extent *e = &s->segments[i], *before = i ? &s->segments[i - 1] : NULL;
-    if (before && before->base + before->size != e->base) { /* cannot be from a crash: it comes before what is newer */
+    if (before && before->base + before->size != e->base) { /* A crash cannot leave a gap between segments. */
         report_missing(s, before->base + before->size, fn, ctx);
         s->searching = false;
     }
@@ -256,7 +258,7 @@ int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
         return -ENOMEM;
     if (s->report.end < e->base + WAL_HEADER)
         s->report.end = e->base + WAL_HEADER;
-    walk(s, i, p, fn, ctx);
+    scan_segment(s, i, p, fn, ctx);
     free(p);
     s->report.bytes_done += s->file_bytes[i];
     s->report.beyond = e->base + e->size;

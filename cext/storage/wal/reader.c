@@ -1,4 +1,4 @@
-/* Going through the records of an open log. */
+/* Sequential reader for an open WAL. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,26 +9,26 @@
 
 struct fc_wal_reader {
     fc_wal *log;
-    fc_wal_pos after; /* records that end at or before this are passed over */
-    wal_extent e;     /* of the segment being read */
+    fc_wal_pos after; /* Records that end at or before this position are skipped. */
+    wal_extent e;     /* Current segment. */
     uint64_t offset;
     fc_file *file;
-    char *window; /* bytes of the segment from window_at on */
+    char *window; /* Read buffer, starting at segment offset window_at. */
     uint64_t window_at, window_len, room;
 };
 
-/* Has the segment been given back? Its file may be gone, or hold another segment by now. */
+/* Return whether the current segment was truncated, in which case its file may be deleted or recycled. */
 static bool was_truncated(fc_wal_reader *r)
 {
     fc_wal *w = r->log;
     pthread_mutex_lock(&w->lock);
-    bool gone = w->segments_len > 0 && r->e.base < w->segments[0].e.base;
+    bool truncated = w->segments_len > 0 && r->e.base < w->segments[0].e.base;
     pthread_mutex_unlock(&w->lock);
-    return gone;
+    return truncated;
 }
 
-/* The segment that `position` lies in; with 0 the oldest. */
-static int choose(fc_wal_reader *r, uint64_t position)
+/* Select the segment that contains `position`, or the oldest if it is 0. */
+static int select_segment(fc_wal_reader *r, uint64_t position)
 {
     fc_wal *w = r->log;
     int error = 0;
@@ -37,7 +37,7 @@ static int choose(fc_wal_reader *r, uint64_t position)
     while (i > 1 && w->segments[i - 1].e.base > position)
         i--;
     if (i == 0)
-        error = FC_WAL_ECORRUPT; /* there is one always, but where not even the first header could be read */
+        error = FC_WAL_ECORRUPT; /* The list is empty only if the first segment header was corrupt. */
     else if (w->segments[i - 1].e.base > position && position != 0)
         error = FC_WAL_EGONE;
     else
@@ -50,8 +50,8 @@ static int open_segment(fc_wal_reader *r, uint64_t position)
 {
     char name[WAL_NAME];
     int error;
-    do { /* the oldest may have gone since it was chosen, and another be the oldest */
-        error = choose(r, position);
+    do { /* Retry if the oldest segment is truncated concurrently. */
+        error = select_segment(r, position);
         if (error < 0)
             return error;
         wal_name(name, r->e.base);
@@ -78,34 +78,33 @@ int fc_wal_reader_open(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out)
     return 0;
 }
 
-/* n bytes of the segment at r->offset, in the window, which holds nothing that is not durable: it would not see it
- * change. */
+/* Ensure that `n` bytes at r->offset are buffered. Only durable bytes are buffered, because later ones may change. */
 static int fill(fc_wal_reader *r, uint64_t n, fc_wal_pos durable)
 {
     if (r->offset >= r->window_at && r->offset + n <= r->window_at + r->window_len)
         return 0;
     uint64_t end = durable - r->e.base < r->e.size ? durable - r->e.base : r->e.size;
-    uint64_t left = end - r->offset, take = n > WINDOW ? n : WINDOW;
+    uint64_t left = end - r->offset, read_size = n > WINDOW ? n : WINDOW;
     if (n > left)
         return FC_WAL_ECORRUPT;
-    take = take < left ? take : left;
-    if (take > r->room) {
-        char *window = realloc(r->window, take);
+    read_size = read_size < left ? read_size : left;
+    if (read_size > r->room) {
+        char *window = realloc(r->window, read_size);
         if (window == NULL)
             return -ENOMEM;
         r->window = window;
-        r->room = take;
+        r->room = read_size;
     }
     r->window_len = 0;
-    int error = fc_file_read(r->file, r->window, take, r->offset);
+    int error = fc_file_read(r->file, r->window, read_size, r->offset);
     if (error < 0)
         return error == FC_DISK_SHORT ? FC_WAL_ECORRUPT : error;
     r->window_at = r->offset;
-    r->window_len = take;
+    r->window_len = read_size;
     return 0;
 }
 
-/* The record at r->offset, which is durable. */
+/* Read and validate the durable record at r->offset. */
 static int read_record(fc_wal_reader *r, fc_wal_pos durable, wal_head *head, const char **p)
 {
     int error = fill(r, WAL_RECORD, durable);
@@ -121,14 +120,14 @@ static int read_record(fc_wal_reader *r, fc_wal_pos durable, wal_head *head, con
     return wal_check(*p, r->e, r->offset, head) ? 0 : FC_WAL_ECORRUPT;
 }
 
-static int failed(fc_wal_reader *r, int error)
+static int handle_error(fc_wal_reader *r, int error)
 {
     if (error != FC_WAL_ECORRUPT)
         return error;
     if (was_truncated(r))
         return FC_WAL_EGONE;
     pthread_mutex_lock(&r->log->lock);
-    if (!r->log->read_only) { /* else recovery has said where */
+    if (!r->log->read_only) { /* Otherwise recovery has already recorded the location. */
         wal_name(r->log->report.corrupt_name, r->e.base);
         r->log->report.corrupt_offset = r->offset;
         r->log->report.corrupt_what = WAL_DAMAGED_RECORD;
@@ -137,7 +136,7 @@ static int failed(fc_wal_reader *r, int error)
     return error;
 }
 
-/* Behind an end mark, which was synced after the next segment had its name. */
+/* Open the next segment. It must exist, because it is created before the end marker is synced. */
 static int next_segment(fc_wal_reader *r)
 {
     uint64_t next = r->e.base + r->e.size;
@@ -165,7 +164,7 @@ int fc_wal_reader_next(fc_wal_reader *r, fc_wal_record *out)
                 continue;
         }
         if (error < 0)
-            return failed(r, error);
+            return handle_error(r, error);
         r->offset += wal_record_bytes(head.length);
         if (r->e.base + r->offset <= r->after)
             continue;

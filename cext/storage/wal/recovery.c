@@ -1,4 +1,4 @@
-/* What a log finds of itself when it is opened: fc/storage/wal.h tells how a torn tail differs from corruption. */
+/* WAL recovery on open. fc/storage/wal.h explains how a torn tail is distinguished from corruption. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -53,7 +53,7 @@ static int corrupt(fc_wal *w, uint64_t base, uint64_t offset, const char *what)
     return corrupt_file(w, name, offset, what);
 }
 
-/* What a segment says of itself. */
+/* Read and validate a segment's header and file size. */
 static int read_header(fc_wal *w, uint64_t base, wal_extent *e)
 {
     char name[WAL_NAME], header[WAL_HEADER];
@@ -74,7 +74,7 @@ static int read_header(fc_wal *w, uint64_t base, wal_extent *e)
     return error;
 }
 
-/* All segments, oldest first and without a hole between them. */
+/* List the segments, oldest first, and check that they are contiguous. */
 static int find_segments(fc_wal *w)
 {
     bases found = {0};
@@ -91,12 +91,12 @@ static int find_segments(fc_wal *w)
             error = wal_segment_add(w, e);
     }
     free(found.items);
-    if (error == FC_WAL_ECORRUPT && w->segments_len > 0) /* can be read until a record is missing */
+    if (error == FC_WAL_ECORRUPT && w->segments_len > 0) /* Keep the segments before the corruption readable. */
         w->durable = w->next = w->segments[w->segments_len - 1].e.base + w->segments[w->segments_len - 1].e.size;
     return error;
 }
 
-/* Room for a segment, used for one after the other: fresh memory for each is a fault for each page. */
+/* A segment buffer, reused to avoid page faults. */
 typedef struct bytes {
     char *p;
     uint64_t room;
@@ -122,16 +122,16 @@ static int load(fc_wal *w, const wal_segment *s, bytes *out)
     return error;
 }
 
-/* The first place at which no record of the log begins. */
-typedef struct breach {
+/* The end of the valid log: the first position without a valid record. */
+typedef struct log_end {
     size_t segment;
     uint64_t offset, position;
-    uint64_t tail;  /* end, in its segment, of the last record behind it that checks; offset when there is none */
-    uint64_t batch; /* where the last batch before it begins */
-} breach;
+    uint64_t tail;  /* End offset of the last valid record later in this segment, or `offset` if none. */
+    uint64_t batch; /* Start position of the last batch before the end. */
+} log_end;
 
-/* Looks behind the breach, in this segment from `offset`. */
-static int look_behind(fc_wal *w, const wal_segment *s, const char *p, uint64_t offset, breach *b)
+/* Scan past the end of the valid log. A record of a later batch proves corruption; others are part of a torn tail. */
+static int scan_tail(fc_wal *w, const wal_segment *s, const char *p, uint64_t offset, log_end *b)
 {
     bool same = s->e.base == w->segments[b->segment].e.base;
     for (; offset + WAL_RECORD <= s->e.size; offset += WAL_ALIGN) {
@@ -150,26 +150,26 @@ static int look_behind(fc_wal *w, const wal_segment *s, const char *p, uint64_t 
     return 0;
 }
 
-/* Goes through the records. *b is where they end. */
-static int find_end(fc_wal *w, bytes *room, breach *b)
+/* Scan all records and set *b to the end of the valid log. */
+static int find_end(fc_wal *w, bytes *buffer, log_end *b)
 {
     bool broken = false;
     uint64_t batch = 0;
     for (size_t i = 0; i < w->segments_len; i++) {
         const wal_segment *s = &w->segments[i];
         uint64_t offset = WAL_HEADER;
-        int error = load(w, s, room);
+        int error = load(w, s, buffer);
         if (error < 0)
             return error;
-        const char *p = room->p;
+        const char *p = buffer->p;
         wal_head head = {0};
         while (!broken) {
             bool good = wal_check(p + offset, s->e, offset, &head);
             if (good && head.type == WAL_END && i + 1 < w->segments_len)
                 break;
             if (!good ||
-                head.type == WAL_END) { /* an end mark without a next segment was never part of a whole batch */
-                *b = (breach){i, offset, s->e.base + offset, offset, batch};
+                head.type == WAL_END) { /* An end marker without a next segment belongs to an incomplete batch. */
+                *b = (log_end){i, offset, s->e.base + offset, offset, batch};
                 broken = true;
                 if (!good)
                     w->report.torn_bytes = wal_unreadable_bytes(p + offset, s->e, offset, w->state_file.present);
@@ -180,7 +180,7 @@ static int find_end(fc_wal *w, bytes *room, breach *b)
             offset += wal_record_bytes(head.length);
         }
         if (broken)
-            error = look_behind(w, s, p, b->segment == i ? offset : WAL_HEADER, b);
+            error = scan_tail(w, s, p, b->segment == i ? offset : WAL_HEADER, b);
         if (error < 0)
             return error;
     }
@@ -188,7 +188,7 @@ static int find_end(fc_wal *w, bytes *room, breach *b)
 }
 
 /* Check that the segments cover what the state file requires. */
-static int check_state(fc_wal *w, const breach *end)
+static int check_state(fc_wal *w, const log_end *end)
 {
     wal_state state = w->state_file.state;
     wal_extent last = w->segments[w->segments_len - 1].e;
@@ -201,8 +201,8 @@ static int check_state(fc_wal *w, const breach *end)
     return 0;
 }
 
-/* A segment's bytes from one position of the log to another, as they are. */
-static int write_again(fc_file *file, const wal_segment *s, uint64_t from, uint64_t to)
+/* Rewrite the segment's bytes in the position range [from, to) to mark their pages dirty. */
+static int rewrite_range(fc_file *file, const wal_segment *s, uint64_t from, uint64_t to)
 {
     char piece[WRITE_PIECE];
     int error = 0;
@@ -217,10 +217,9 @@ static int write_again(fc_file *file, const wal_segment *s, uint64_t from, uint6
     return error;
 }
 
-/* After a kill, without a power cut, what was found may never have been synced; a record that is written next vouches
- * for it. If the sync of the last batch has failed, its pages count as written though they are not: only writing them
- * again brings them to the disk. */
-static int sync_all(fc_wal *w, const breach *end)
+/* Sync the recovered log, which may be only in the page cache after a process crash. Rewrite the last batch first,
+ * because a failed sync leaves its pages clean but unwritten. */
+static int sync_all(fc_wal *w, const log_end *end)
 {
     int error = fc_disk_sync_dir(w->disk, "");
     for (size_t i = 0; i < w->segments_len && error == 0; i++) {
@@ -231,7 +230,7 @@ static int sync_all(fc_wal *w, const breach *end)
         error = fc_disk_file(w->disk, name, FC_FILE_WRITE, &file);
         if (error == 0) {
             if (s->e.base + s->e.size > end->batch)
-                error = write_again(file, s, end->batch, end->position);
+                error = rewrite_range(file, s, end->batch, end->position);
             if (error == 0)
                 error = fc_file_sync(file);
             fc_file_close(file);
@@ -240,9 +239,9 @@ static int sync_all(fc_wal *w, const breach *end)
     return error;
 }
 
-/* Later segments go, newest first, then what is left of the unfinished batch: one of its records, found again after new
- * ones had been written up to it, would come back to life. */
-static int cut(fc_wal *w, const breach *b)
+/* Delete later segments, newest first, and zero the torn tail. Otherwise its records could reappear once new appends
+ * reach them. */
+static int truncate_torn_tail(fc_wal *w, const log_end *b)
 {
     char name[WAL_NAME];
     int error = 0;
@@ -272,8 +271,8 @@ static int cut(fc_wal *w, const breach *b)
     return error;
 }
 
-/* What another life was preparing is made anew, but for a ballast of the right size. */
-static int clear_preparations(fc_wal *w)
+/* Delete spare segments from the previous run. Keep the ballast file if it has the right size. */
+static int remove_spare_files(fc_wal *w)
 {
     static const char *const names[] = {WAL_SPARE, WAL_NEXT};
     fc_file *file;
@@ -290,7 +289,7 @@ static int clear_preparations(fc_wal *w)
     return w->ballast ? 0 : fc_disk_remove(w->disk, WAL_BALLAST);
 }
 
-/* Start a new log, unless one has been here. Its first segment is created by wal_recover. */
+/* Start a new log, or report corruption if one existed before. wal_recover creates the first segment. */
 static int begin(fc_wal *w)
 {
     if (w->options.must_exist || w->state_file.log_existed)
@@ -304,7 +303,7 @@ static int begin(fc_wal *w)
 /* Find the end of an existing log and cut a torn tail off. Changes nothing if the log is damaged. */
 static int resume(fc_wal *w, bool state_damaged)
 {
-    breach end = {0};
+    log_end end = {0};
     bytes buffer = {0};
     int error = find_end(w, &buffer, &end);
     free(buffer.p);
@@ -316,7 +315,7 @@ static int resume(fc_wal *w, bool state_damaged)
     w->report.torn_offset = end.offset;
     error = state_damaged ? corrupt_file(w, WAL_STATE, 0, WAL_DAMAGED_STATE) : check_state(w, &end);
     if (error == 0)
-        error = cut(w, &end);
+        error = truncate_torn_tail(w, &end);
     return error == 0 ? sync_all(w, &end) : error;
 }
 
@@ -336,7 +335,7 @@ int wal_recover(fc_wal *w)
     if (error == 0)
         error = w->segments_len > 0 ? resume(w, state_error < 0) : begin(w);
     if (error == 0)
-        error = clear_preparations(w);
+        error = remove_spare_files(w);
     if (error == 0)
         error = wal_segment_get(w, w->e, &file);
     if (error < 0)

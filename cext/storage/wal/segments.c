@@ -1,4 +1,4 @@
-/* Segments come and go: made ahead of need, recycled, given back oldest first. */
+/* Preallocation, recycling and deletion of WAL segments. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -69,9 +69,8 @@ int wal_record_state(fc_wal *w, uint64_t first, fc_wal_pos synced)
     return error;
 }
 
-/* A file of a segment's size of zeros under that name; what was there before goes. Nothing is left behind on an error.
- */
-static int make_zeros(fc_wal *w, const char *name)
+/* Create or replace `name` with a zero-filled file of one segment's size. On error, the file is removed. */
+static int create_zeroed_file(fc_wal *w, const char *name)
 {
     fc_file *file;
     int error = fc_disk_remove(w->disk, name);
@@ -101,8 +100,8 @@ int wal_segment_claim(fc_wal *w, bool urgent)
     return 0;
 }
 
-/* The file to make a segment of. A spare under way is waited for: a second one beside it would make both late. On a
- * full disk the ballast is one, and so is what the other thread was making with the last room there was. */
+/* Choose the file for a new segment. Wait for a spare that is being allocated, since allocating two would slow both. On
+ * a full disk, fall back to a newly finished spare or the ballast. */
 static int find_spare(fc_wal *w, const char **name)
 {
     pthread_mutex_lock(&w->lock);
@@ -113,22 +112,21 @@ static int find_spare(fc_wal *w, const char **name)
     *name = WAL_SPARE;
     if (spare)
         return 0;
-    *name = WAL_NEXT; /* a name of its own: the other thread may be making a spare at this moment */
-    int error = make_zeros(w, *name);
+    *name = WAL_NEXT; /* The maintenance thread may be creating WAL_SPARE concurrently. */
+    int error = create_zeroed_file(w, *name);
     if (error != -ENOSPC)
         return error;
     pthread_mutex_lock(&w->lock);
     while (w->making != WAL_MAKING_NOTHING)
         pthread_cond_wait(&w->progress, &w->lock);
-    w->full = true; /* whatever the other thread got since */
+    w->full = true; /* The maintenance thread may have cleared this flag. */
     *name = w->spare ? WAL_SPARE : w->ballast ? WAL_BALLAST : NULL;
     pthread_mutex_unlock(&w->lock);
     return *name ? 0 : error;
 }
 
-/* Its name is free again: not earlier, or the other thread would make a new file under it that is then taken for this
- * one. */
-static void spare_is_used(fc_wal *w, const char *name)
+/* Mark a spare file as consumed. Call this only after the rename, or the maintenance thread could replace the file. */
+static void consume_spare(fc_wal *w, const char *name)
 {
     pthread_mutex_lock(&w->lock);
     if (strcmp(name, WAL_SPARE) == 0)
@@ -141,7 +139,7 @@ static void spare_is_used(fc_wal *w, const char *name)
     pthread_mutex_unlock(&w->lock);
 }
 
-/* The header is synced before the file gets its name, and the name before a record in it counts as durable. */
+/* Create a segment. Sync its header before the rename, and the directory before any record is acknowledged. */
 static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
 {
     const char *spare;
@@ -154,7 +152,7 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
     error = open_file(w, spare, FC_FILE_WRITE, out);
     if (error < 0)
         return error;
-    if (e.size > w->options.segment_bytes) /* FC_WAL_OVERSIZE */
+    if (e.size > w->options.segment_bytes) /* The segment holds an FC_WAL_OVERSIZE record. */
         error = fc_file_allocate(*out, e.size);
     if (error == 0)
         error = fc_file_write(*out, header, sizeof header, 0);
@@ -163,16 +161,15 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
     if (error == 0)
         error = fc_disk_rename(w->disk, spare, name);
     if (error == 0) {
-        spare_is_used(w, spare);
-        error = FC_UNSAFE(FC_UNSAFE_LOG_FOLDER_NOT_SYNCED) ? 0 : sync_directory(w);
+        consume_spare(w, spare);
+        error = FC_UNSAFE(FC_UNSAFE_LOG_DIR_NOT_SYNCED) ? 0 : sync_directory(w);
     }
     if (error < 0)
         fc_file_close(*out);
     return error;
 }
 
-/* A log that outlived a simulated crash is dead, as its process would be: its open files are, and it must not open
- * others. */
+/* Return an error after a simulated crash, so that the stale log opens no more files. */
 static int check_alive(fc_wal *w)
 {
     int64_t size = fc_file_size(w->lock_file);
@@ -220,18 +217,16 @@ void wal_segments_passed(fc_wal *w)
         if (s->e.base + s->e.size > w->durable)
             continue;
         if (s->file == NULL)
-            break; /* nor has an older one */
+            break; /* Older segments are already closed. */
         fc_file_close(s->file);
         s->file = NULL;
     }
 }
 
-/* --- chores
- * ------------------------------------------------------------------------------------------------------------ */
+/* Background maintenance */
 
-/* May the i-th segment go? Everything in it is older than truncate_before, and it is not the one written to, nor one of
- * a batch under way. */
-static bool may_go(const fc_wal *w, size_t i)
+/* Return whether segment `i` is inactive, fully durable and entirely before truncate_before. */
+static bool is_obsolete(const fc_wal *w, size_t i)
 {
     if (i + 1 >= w->segments_len)
         return false;
@@ -239,28 +234,28 @@ static bool may_go(const fc_wal *w, size_t i)
     return end <= w->truncate_before && end <= w->durable;
 }
 
-/* The last one that may go stays while there is a spare, to be the next: a log that is truncated as it grows then never
- * writes zeros, which were half of what it wrote and what its syncs queued behind. Not if room is short. */
-static bool oldest_shall_go(const fc_wal *w)
+/* Return whether to release the oldest segment now. Unless the disk is full, one obsolete segment is kept as the next
+ * spare. This avoids zero-filling, which doubled the bytes written and delayed syncs. */
+static bool should_release_oldest(const fc_wal *w)
 {
-    return may_go(w, 0) && (!w->spare || may_go(w, 1) || w->full || w->tight);
+    return is_obsolete(w, 0) && (!w->spare || is_obsolete(w, 1) || w->full || w->tight);
 }
 
 static bool wants_ballast(const fc_wal *w) { return w->options.ballast && !w->ballast; }
 
-bool wal_has_chore(const fc_wal *w) { return oldest_shall_go(w) || !w->spare || wants_ballast(w); }
+bool wal_has_chore(const fc_wal *w) { return should_release_oldest(w) || !w->spare || wants_ballast(w); }
 
-/* The log is out of its straits when there is room for both. */
-static void room_found(fc_wal *w)
+/* Accept normal appends again once both the spare and the ballast exist. */
+static void update_urgent_only(fc_wal *w)
 {
     if (w->spare && !wants_ballast(w))
         w->tight = false;
 }
 
-/* One at a time, its absence synced before the next: a crash must not leave a hole between older and newer ones. For
- * the same reason one that cannot be removed stays in the list, in front of the others. It leaves the list before its
- * file is used again, so that a reader who meets bytes that are not its own finds that the segment is gone. */
-static int give_back_oldest(fc_wal *w)
+/* Recycle or delete the oldest segment. Each removal is synced before the next, and a failed one stays in the list, so
+ * a crash cannot leave a gap. The segment is unlisted before reuse, so readers report truncation instead of
+ * corruption. */
+static int release_oldest(fc_wal *w)
 {
     char name[WAL_NAME];
     pthread_mutex_lock(&w->lock);
@@ -287,18 +282,18 @@ static int give_back_oldest(fc_wal *w)
     memmove(w->segments, w->segments + 1, --w->segments_len * sizeof *w->segments);
     if (error == 0 && recycle)
         w->spare = true;
-    room_found(w);
+    update_urgent_only(w);
     pthread_mutex_unlock(&w->lock);
     return error < 0 ? error : 1;
 }
 
-/* The ballast first. */
-static int make_room(fc_wal *w, bool ballast)
+/* Allocate the ballast file or the spare segment. */
+static int preallocate(fc_wal *w, bool ballast)
 {
     pthread_mutex_lock(&w->lock);
     w->making = ballast ? WAL_MAKING_BALLAST : WAL_MAKING_SPARE;
     pthread_mutex_unlock(&w->lock);
-    int error = make_zeros(w, ballast ? WAL_BALLAST : WAL_SPARE);
+    int error = create_zeroed_file(w, ballast ? WAL_BALLAST : WAL_SPARE);
     pthread_mutex_lock(&w->lock);
     w->making = WAL_MAKING_NOTHING;
     if (error == 0 && ballast)
@@ -306,7 +301,7 @@ static int make_room(fc_wal *w, bool ballast)
     else if (error == 0)
         w->spare = true;
     if (error == 0)
-        room_found(w);
+        update_urgent_only(w);
     pthread_cond_broadcast(&w->progress);
     pthread_mutex_unlock(&w->lock);
     return error < 0 ? error : 1;
@@ -315,10 +310,10 @@ static int make_room(fc_wal *w, bool ballast)
 int wal_chore(fc_wal *w)
 {
     pthread_mutex_lock(&w->lock);
-    bool oldest = oldest_shall_go(w), ballast = wants_ballast(w), spare = !w->spare;
+    bool oldest = should_release_oldest(w), ballast = wants_ballast(w), spare = !w->spare;
     pthread_mutex_unlock(&w->lock);
     int error = check_alive(w);
     if (error < 0)
         return error;
-    return oldest ? give_back_oldest(w) : ballast ? make_room(w, true) : spare ? make_room(w, false) : 0;
+    return oldest ? release_oldest(w) : ballast ? preallocate(w, true) : spare ? preallocate(w, false) : 0;
 }

@@ -1,4 +1,4 @@
-/* wal_state.h - the state file, which records what the log must contain. Private to cext/storage/wal.
+/* The state file, which records what the log must contain. Private to cext/storage/wal.
  *
  * Segments alone cannot show that the oldest or newest of them was deleted, or that a damaged last record had been
  * synced.

@@ -1,7 +1,5 @@
-/* disk_watch.h - looks over a simulated disk's shoulder: which kind of step did the power go out at?
- *
- * Counted by what was done, to what, and for what (a word of the test's). One disk at a time, one thread.
- */
+/* Instruments a simulated disk to count power losses by test phase, file kind and operation. Supports one disk and one
+ * thread at a time. */
 #ifndef FC_TEST_SUPPORT_DISK_WATCH_H
 #define FC_TEST_SUPPORT_DISK_WATCH_H
 
@@ -38,25 +36,26 @@ typedef enum watch_what {
     WATCH_WHATS,
 } watch_what;
 
-#define WATCH_DOING_MAX 16
+#define WATCH_PHASES_MAX 16
 #define WATCH_FILES_MAX 512
 
-static const char *const WATCH_OP_NAMES[] = {"open",   "write",       "allocate", "truncate",    "sync",
-                                             "rename", "link",        "remove",   "make folder", "remove folder",
-                                             "list",   "sync folder", "lock"};
-static const char *const WATCH_WHAT_NAMES[] = {"log", "table", "manifest", "CURRENT", "folder", "checkpoint", "other"};
+static const char *const WATCH_OP_NAMES[] = {"open",   "write",          "allocate", "truncate", "sync",
+                                             "rename", "link",           "remove",   "mkdir",    "rmdir",
+                                             "list",   "sync directory", "lock"};
+static const char *const WATCH_WHAT_NAMES[] = {"log",       "table",      "manifest", "CURRENT",
+                                               "directory", "checkpoint", "other"};
 
 static struct {
-    const fc_disk_ops *ops; /* the disk's own */
-    const char *doing;
+    const fc_disk_ops *ops; /* The disk's original operations. */
+    const char *phase;
     struct {
         fc_file *file;
-        watch_what what;
+        watch_what kind;
     } files[WATCH_FILES_MAX];
     size_t files_n;
-    const char *doings[WATCH_DOING_MAX];
-    size_t doings_n;
-    unsigned long hits[WATCH_DOING_MAX][WATCH_WHATS][WATCH_OPS];
+    const char *phases[WATCH_PHASES_MAX];
+    size_t phases_n;
+    unsigned long hits[WATCH_PHASES_MAX][WATCH_WHATS][WATCH_OPS];
 } watched;
 
 static inline watch_what watch_name(const char *name)
@@ -82,22 +81,22 @@ static inline watch_what watch_file(fc_file *f)
 {
     for (size_t i = watched.files_n; i > 0; i--)
         if (watched.files[i - 1].file == f)
-            return watched.files[i - 1].what;
+            return watched.files[i - 1].kind;
     return WATCH_OTHER;
 }
 
-/* After each operation: was it this one? */
-static inline int watch_step(fc_disk *d, bool was_off, watch_op op, watch_what what, int answer)
+/* Count the operation if the power failed during it, and return `result`. */
+static inline int watch_step(fc_disk *d, bool was_off, watch_op op, watch_what kind, int answer)
 {
     if (was_off || !fc_disk_sim_off(d))
         return answer;
     size_t i = 0;
-    while (i < watched.doings_n && strcmp(watched.doings[i], watched.doing) != 0)
+    while (i < watched.phases_n && strcmp(watched.phases[i], watched.phase) != 0)
         i++;
-    if (i == watched.doings_n && i < WATCH_DOING_MAX)
-        watched.doings[watched.doings_n++] = watched.doing;
-    if (i < WATCH_DOING_MAX)
-        watched.hits[i][what][op]++;
+    if (i == watched.phases_n && i < WATCH_PHASES_MAX)
+        watched.phases[watched.phases_n++] = watched.phase;
+    if (i < WATCH_PHASES_MAX)
+        watched.hits[i][kind][op]++;
     return answer;
 }
 
@@ -105,7 +104,7 @@ static inline int watch_opened(fc_disk *d, bool off, watch_op op, const char *na
 {
     if (answer == 0 && watched.files_n < WATCH_FILES_MAX) {
         watched.files[watched.files_n].file = *out;
-        watched.files[watched.files_n++].what = watch_name(name);
+        watched.files[watched.files_n++].kind = watch_name(name);
     }
     return watch_step(d, off, op, watch_name(name), answer);
 }
@@ -198,7 +197,7 @@ static inline int watch_sync(fc_file *f)
     return watch_step(f->disk, off, WATCH_SYNC, watch_file(f), watched.ops->sync(f));
 }
 
-/* From now on, until the disk is closed. */
+/* Instrument `d` until it is closed. */
 static inline void watch_disk(fc_disk *d)
 {
     static fc_disk_ops ops;
@@ -221,23 +220,22 @@ static inline void watch_disk(fc_disk *d)
     d->ops = &ops;
 }
 
-/* How often the power went out doing `doing` (NULL: anything), with `what` (WATCH_WHATS: anything), at such an
- * operation. */
-static inline unsigned long watch_count(const char *doing, watch_what what, watch_op op)
+/* Count the power losses in `phase` (NULL for any) during `op` on files of `kind` (WATCH_KINDS for any). */
+static inline unsigned long watch_count(const char *phase, watch_what kind, watch_op op)
 {
     unsigned long sum = 0;
-    for (size_t i = 0; i < watched.doings_n; i++)
+    for (size_t i = 0; i < watched.phases_n; i++)
         for (int w = 0; w < WATCH_WHATS; w++)
-            if ((doing == NULL || strcmp(doing, watched.doings[i]) == 0) &&
-                (what == WATCH_WHATS || what == (watch_what)w))
+            if ((phase == NULL || strcmp(phase, watched.phases[i]) == 0) &&
+                (kind == WATCH_WHATS || kind == (watch_what)w))
                 sum += watched.hits[i][w][op];
     return sum;
 }
 
 static inline void watch_print(void)
 {
-    for (size_t i = 0; i < watched.doings_n; i++) {
-        printf("  %-12s", watched.doings[i]);
+    for (size_t i = 0; i < watched.phases_n; i++) {
+        printf("  %-12s", watched.phases[i]);
         for (int w = 0; w < WATCH_WHATS; w++)
             for (int op = 0; op < WATCH_OPS; op++)
                 if (watched.hits[i][w][op])

@@ -1,30 +1,28 @@
-/* fc/base/unsafe.h - safety steps that a test may leave out, to show that its crashes would notice.
+/* Fault injection: disables individual safety steps to verify that the simulations detect their absence.
  *
- * FC_UNSAFE(step) is false, and the compiler removes what hangs on it. In a library built with -DFC_TEST_UNSAFE
- * (`make -C cext check VARIANT=unsafe`) it is true for the step that cext/test/test_unsafe_*.c have named, which
- * require that each one is caught.
- */
+ * FC_UNSAFE(step) is the constant 0 in normal builds. With -DFC_TEST_UNSAFE (`make -C cext check VARIANT=unsafe`), it
+ * is true for the step that a test_unsafe_*.c program selects. */
 #ifndef FC_BASE_UNSAFE_H
 #define FC_BASE_UNSAFE_H
 
 typedef enum fc_unsafe_step {
     FC_UNSAFE_NOTHING = 0,
-    FC_UNSAFE_LOG_NOT_SYNCED,        /* a batch counts as durable when it was written */
-    FC_UNSAFE_LOG_FOLDER_NOT_SYNCED, /* a new segment's name may be lost */
-    FC_UNSAFE_LOG_TORN_RECORD,       /* a record whose checksum is wrong is replayed */
-    FC_UNSAFE_LOG_GIVEN_UP_EARLY,    /* before the manifest says that it is not needed */
-    FC_UNSAFE_LOG_NOT_WAITED_FOR,    /* a table is installed whose batches may be half in the log */
-    FC_UNSAFE_TABLE_NOT_SYNCED,      /* before the manifest names it */
-    FC_UNSAFE_TABLE_FOLDER_NOT_SYNCED,
-    FC_UNSAFE_TABLE_AFTER_MANIFEST, /* the manifest names a table that is synced afterwards */
-    FC_UNSAFE_TABLES_REMOVED_EARLY, /* before the manifest says so */
+    FC_UNSAFE_LOG_NOT_SYNCED,     /* Treat a batch as durable without syncing the log. */
+    FC_UNSAFE_LOG_DIR_NOT_SYNCED, /* Skip the directory sync after creating a log segment. */
+    FC_UNSAFE_LOG_TORN_RECORD,    /* Replay a record whose checksum is wrong. */
+    FC_UNSAFE_LOG_REMOVED_EARLY,  /* Delete log segments before the manifest marks them obsolete. */
+    FC_UNSAFE_LOG_NOT_WAITED_FOR, /* Install a table before its batches are completely logged. */
+    FC_UNSAFE_TABLE_NOT_SYNCED,   /* Add a table to the manifest without syncing the table. */
+    FC_UNSAFE_TABLE_DIR_NOT_SYNCED,
+    FC_UNSAFE_TABLE_AFTER_MANIFEST, /* Sync a table only after adding it to the manifest. */
+    FC_UNSAFE_TABLES_REMOVED_EARLY, /* Delete tables that the manifest still lists. */
     FC_UNSAFE_MANIFEST_NOT_SYNCED,
-    FC_UNSAFE_CURRENT_BEFORE_MANIFEST, /* CURRENT names a manifest that is synced afterwards */
-    FC_UNSAFE_CURRENT_FOLDER_NOT_SYNCED,
-    FC_UNSAFE_DELETIONS_DROPPED,   /* above the last level */
-    FC_UNSAFE_SNAPSHOTS_FORGOTTEN, /* by compaction */
+    FC_UNSAFE_CURRENT_BEFORE_MANIFEST, /* Point CURRENT at a manifest before syncing that manifest. */
+    FC_UNSAFE_CURRENT_DIR_NOT_SYNCED,
+    FC_UNSAFE_DELETIONS_DROPPED, /* Drop tombstones above the last level. */
+    FC_UNSAFE_SNAPSHOTS_IGNORED, /* Ignore open snapshots during compaction. */
     FC_UNSAFE_CHECKPOINT_NOT_SYNCED,
-    FC_UNSAFE_STEPS, /* of the store */
+    FC_UNSAFE_STEPS, /* End of the storage engine's steps. */
 
     FC_UNSAFE_RAFT_VOTE_NOT_SAVED = FC_UNSAFE_STEPS, /* Send a vote before it is durable. */
     FC_UNSAFE_RAFT_VOTES_TWICE,                      /* Vote twice in one term. */
@@ -58,7 +56,7 @@ typedef enum fc_unsafe_step {
 } fc_unsafe_step;
 
 #ifdef FC_TEST_UNSAFE
-extern fc_unsafe_step fc_unsafe_now; /* the test's */
+extern fc_unsafe_step fc_unsafe_now; /* The step to omit. The test program defines it. */
 #define FC_UNSAFE(step) (fc_unsafe_now == (step))
 #else
 #define FC_UNSAFE(step) 0

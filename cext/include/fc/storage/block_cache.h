@@ -1,27 +1,22 @@
-/* fc/storage/block_cache.h - blocks of tables in memory: bounded, shared by threads, and not emptied by a scan.
+/* A bounded, scan-resistant cache of SSTable blocks.
  *
- * S3-FIFO (Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023) in each of the shards: a new
- * block comes into a small queue (a tenth of the bytes). At its end, who was asked for again goes on to the main queue,
- * who was not is thrown out, and only a fingerprint of it is kept for a while; if it comes back meanwhile, it goes
- * straight to the main queue. There a block is given another round for each time it was used, three at most. So what a
- * scan reads once passes through the tenth and leaves the rest alone. A hit changes one counter and moves nothing,
- * unlike LRU.
+ * Each shard uses S3-FIFO (Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023). New blocks enter
+ * a small queue that has 10% of the capacity. Blocks that are hit there move to the main queue; the others are evicted
+ * and leave a ghost entry. A block with a ghost entry is inserted directly into the main queue, where each hit (up to
+ * three) earns one reinsertion. Unlike in LRU, a hit only increments a counter.
  *
- * A block is found by its number in its file: each file that is open has an array of pointers, one for each block,
- * which costs 8 bytes a block. A hash table would need less where most of a file is not in memory; but its chains are
- * one more wait for memory in every get, of some five, and the fruitless ones wait, too.
+ * Each open file has an array of block pointers (8 bytes per block). A hash table would be smaller for mostly uncached
+ * files, but would add a CPU cache miss to the roughly five of each lookup.
  *
- * A block is whoever holds a reference's to read; evicting it drops the cache's reference only.
+ * Blocks are reference-counted. Eviction drops only the cache's reference.
  *
- * Invariants
- *   1. The bytes of the blocks in the cache, their headers and fingerprints included, never exceed `bytes_max`; the
- *      files' arrays come to it. A block larger than a shard's part is not taken. What is evicted while somebody holds
- * it is no longer the cache's.
- *   2. A block's bytes never change once it has been put into the cache.
- *   3. A file that is closed has no block in the cache.
+ * Invariants:
+ *   1. Cached blocks, their headers and ghost entries never exceed `bytes_max`. The per-file arrays and evicted blocks
+ *   that are still referenced are not counted. Blocks larger than a shard are not cached.
+ *   2. Cached blocks are immutable.
+ *   3. A closed file has no cached blocks.
  *
- * Thread safety: any thread may call anything, but fc_block_cache_free, which is the last call.
- */
+ * All functions except fc_block_cache_free are thread-safe. */
 #ifndef FC_STORAGE_BLOCK_CACHE_H
 #define FC_STORAGE_BLOCK_CACHE_H
 
@@ -32,43 +27,43 @@ typedef struct fc_cached_file fc_cached_file;
 
 typedef struct fc_block {
     uint64_t refs;
-    struct fc_block **slot;         /* of its file, once it is in the cache */
-    uint64_t hash;                  /* of file and number */
-    struct fc_block *newer, *older; /* in its queue */
-    uint32_t n;                     /* bytes of data */
+    struct fc_block **slot;         /* Entry in the file's block array, once cached. */
+    uint64_t hash;                  /* Hash of the file and the block number. */
+    struct fc_block *newer, *older; /* Eviction queue links. */
+    uint32_t n;                     /* Size of `data` in bytes. */
     uint8_t uses, queue;
     char data[];
 } fc_block;
 
 typedef struct fc_block_cache_stats {
     uint64_t bytes, blocks, hits, misses, inserted, evicted;
-    uint64_t returned; /* insertions that a fingerprint sent to the main queue */
+    uint64_t returned; /* Insertions that matched a ghost entry. */
 } fc_block_cache_stats;
 
 #define FC_BLOCK_CACHE_MIN_BYTES 65536u
 
-/* shards: a power of two, each with a lock of its own; 0: one for every 512 KiB, 16 at most. NULL: no memory, or a size
- * or number that makes no sense. */
+/* Create a cache. `shards` must be a power of two, or 0 for one shard per 512 KiB (at most 16). Returns NULL if out of
+ * memory or if an argument is out of range. */
 fc_block_cache *fc_block_cache_new(uint64_t bytes_max, unsigned shards);
-/* REQUIRES: no other call goes on or comes; all files are closed. Blocks that are still held live on until they are
- * released. */
+/* Free the cache. Referenced blocks stay valid until released. REQUIRES: all files are closed and no other thread uses
+ * the cache. */
 void fc_block_cache_free(fc_block_cache *c);
 
-/* A file of so many blocks; NULL without memory. */
+/* Register a file with the given number of blocks. Returns NULL if out of memory. */
 fc_cached_file *fc_block_cache_open(fc_block_cache *c, uint32_t blocks);
-/* Its blocks leave the cache. REQUIRES: no other call with this file goes on or comes. NULL is fine. */
+/* Evict the file's blocks and free `f`, which may be NULL. REQUIRES: no other thread uses `f`. */
 void fc_block_cache_close(fc_block_cache *c, fc_cached_file *f);
 
-/* A block of n bytes with one reference, the caller's; NULL without memory. The caller fills data. */
+/* Allocate a block of `n` uninitialized bytes. The caller owns the only reference. Returns NULL if out of memory. */
 fc_block *fc_block_new(uint32_t n);
 void fc_block_hold(fc_block *b);
-/* NULL is fine. */
+/* Release a reference to `b`, which may be NULL. */
 void fc_block_release(fc_block *b);
 
-/* A reference to block i, or NULL. `bytes` are about as many as it has: a hint. */
+/* Return a new reference to block `i`, or NULL on a miss. `bytes` is the approximate block size, for prefetching. */
 fc_block *fc_block_cache_get(fc_block_cache *c, fc_cached_file *f, uint32_t i, uint32_t bytes);
-/* Gives a block that the caller has made to the cache. Returns the block to use, with the caller's reference: the same,
- * or the one that another thread was faster to put there. */
+/* Insert `b` as block `i` and return it. If another thread inserted the block first, release `b` and return a reference
+ * to the cached block instead. */
 fc_block *fc_block_cache_put(fc_block_cache *c, fc_cached_file *f, uint32_t i, fc_block *b);
 
 void fc_block_cache_get_stats(fc_block_cache *c, fc_block_cache_stats *out);

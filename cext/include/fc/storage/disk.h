@@ -1,25 +1,21 @@
-/* fc/storage/disk.h - everything the storage engine asks of a disk, behind one small table of functions.
+/* File system abstraction for the storage engine, like LevelDB's Env.
  *
- * The real disk (fc_disk_open) is a directory; the simulated one (fc/storage/disk_sim.h) is memory that loses, tears
- * and reorders what was not synced, so the code above is the same in production and in a seeded test.
+ * fc_disk_open provides a real directory; fc/storage/disk_sim.h provides an in-memory implementation with fault
+ * injection. Names are relative to the root, as in "checkpoint/000012.tbl". All I/O is positional.
  *
- * Names are relative to the disk's root: "000012.log", or in a folder, "checkpoint/000012.tbl". Offsets and lengths are
- * the caller's: there is no file position.
+ * Crash guarantees:
+ *   1. A successful fc_file_sync makes earlier writes and the file size durable.
+ *   2. A successful fc_disk_sync_dir makes earlier creations, renames, links and removals in that directory durable.
+ *   Renames are atomic.
+ *   3. Anything else may be lost, reordered, or torn at 512-byte boundaries.
  *
- * What a caller may rely on after a crash, and nothing more:
- *   1. Bytes written before a successful fc_file_sync are there, and so is the file's length.
- *   2. A name made, renamed, linked or removed before a successful fc_disk_sync_dir of its folder stays so. A rename is
- *      atomic: one of the two names, never neither.
- *   3. Anything else may be there, partly there (in pieces of 512 bytes) or absent, in any order.
+ * Never retry a failed write or sync; switch to read-only mode instead. Linux marks the pages clean, so a second sync
+ * succeeds although the data is lost (Rebello et al., ATC 2020).
  *
- * A failed write or sync is never retried: Linux marks the pages clean, so that a second sync answers success and the
- * bytes are gone (Rebello et al., ATC 2020). The caller becomes read-only.
+ * A disk is thread-safe. A file must be used by one thread at a time, except that reads and fc_file_sync may run
+ * concurrently with a writer.
  *
- * Thread safety: a disk may be used from any thread; a file from one thread at a time, except fc_file_read and
- * fc_file_read_now, which any number may call beside a writer, and fc_file_sync, which may overlap a write.
- *
- * Errors are negative errno values. FC_DISK_SHORT is a read that met the end of the file.
- */
+ * Errors are negative errno values, or FC_DISK_SHORT for a read past the end of a file. */
 #ifndef FC_STORAGE_DISK_H
 #define FC_STORAGE_DISK_H
 
@@ -36,11 +32,11 @@ typedef struct fc_file fc_file;
 
 enum {
     FC_FILE_READ = 0,
-    FC_FILE_WRITE = 1,  /* an existing file, for reading and writing */
-    FC_FILE_CREATE = 2, /* a new one; -EEXIST when it is there */
+    FC_FILE_WRITE = 1,  /* Open an existing file for reading and writing. */
+    FC_FILE_CREATE = 2, /* Create a file; fail with -EEXIST if it exists. */
 };
 
-/* Called with each name in a folder, in no particular order; a nonzero answer stops. */
+/* Callback for each directory entry, in no particular order. Return nonzero to stop. */
 typedef int (*fc_disk_name_fn)(void *ctx, const char *name);
 
 typedef struct fc_disk_ops {
@@ -61,7 +57,7 @@ typedef struct fc_disk_ops {
     int (*write)(fc_file *f, const void *buf, size_t n, uint64_t offset);
     int (*allocate)(fc_file *f, uint64_t size);
     int (*truncate)(fc_file *f, uint64_t size);
-    int (*write_out)(fc_file *f, uint64_t offset, uint64_t n); /* NULL: nothing is to be gained */
+    int (*write_out)(fc_file *f, uint64_t offset, uint64_t n); /* Optional; may be NULL. */
     int (*sync)(fc_file *f);
     int64_t (*size)(fc_file *f);
     void (*close_file)(fc_file *f);
@@ -75,77 +71,73 @@ struct fc_file {
     fc_disk *disk;
 };
 
-/* --- disks ---------------------------------------------------------------------------------------------------------
- */
+/* Directory operations */
 
-/* The directory `path`, made if `create` and absent (its parent's entry is synced). */
+/* Open the directory `path`. If `create` is set, create it if missing and sync its parent. */
 int fc_disk_open(const char *path, bool create, fc_disk **out);
 
-/* A folder of another disk as a disk of its own; the folder is to be there, and `disk` to outlive it. */
+/* Open an existing subdirectory of `disk` as a disk of its own. `disk` must outlive the result. */
 int fc_disk_folder(fc_disk *disk, const char *folder, fc_disk **out);
 
 static inline void fc_disk_close(fc_disk *d) { d->ops->close(d); }
 
-/* 0 and a file to be closed with fc_file_close, or an error. */
+/* Open a file with an FC_FILE_* mode. Returns 0 or an error. Close the file with fc_file_close. */
 static inline int fc_disk_file(fc_disk *d, const char *name, int mode, fc_file **out)
 {
     return d->ops->open(d, name, mode, out);
 }
 
-/* A folder may be renamed, with what is in it. Replaces `to` if it is there: a file a file, a folder an empty one.
- * Durable after fc_disk_sync_dir. */
+/* Rename a file or directory, replacing an existing file or empty directory. Durable after fc_disk_sync_dir. */
 static inline int fc_disk_rename(fc_disk *d, const char *from, const char *to) { return d->ops->rename(d, from, to); }
-/* A second name for the same bytes. */
+/* Create a hard link. */
 static inline int fc_disk_link(fc_disk *d, const char *from, const char *to) { return d->ops->link(d, from, to); }
 static inline int fc_disk_remove(fc_disk *d, const char *name) { return d->ops->remove(d, name); }
-/* 0 also when it is there already. */
+/* Create a directory. Succeeds if it already exists. */
 static inline int fc_disk_make_dir(fc_disk *d, const char *name) { return d->ops->make_dir(d, name); }
-/* An empty one; -ENOTEMPTY. */
+/* Remove a directory. Fails with -ENOTEMPTY unless it is empty. */
 static inline int fc_disk_remove_dir(fc_disk *d, const char *name) { return d->ops->remove_dir(d, name); }
-/* "" is the root. */
+/* Call `fn` for each entry of `dir`. Pass "" for the root. */
 static inline int fc_disk_list(fc_disk *d, const char *dir, fc_disk_name_fn fn, void *ctx)
 {
     return d->ops->list(d, dir, fn, ctx);
 }
 static inline int fc_disk_sync_dir(fc_disk *d, const char *dir) { return d->ops->sync_dir(d, dir); }
-/* Takes the file `name` for this process alone, made if absent; given back by fc_file_close and by death. -EAGAIN:
- * somebody has it. Two opens in one process exclude each other, too. */
+/* Lock the file `name` exclusively, creating it if missing. fc_file_close or process exit releases the lock. Returns
+ * -EAGAIN if it is already locked, even by this process. */
 static inline int fc_disk_lock(fc_disk *d, const char *name, fc_file **out) { return d->ops->lock(d, name, out); }
-/* What an unprivileged writer may still use, or an error. */
+/* Return the free bytes available to unprivileged users, or an error. */
 static inline int64_t fc_disk_free_bytes(fc_disk *d) { return d->ops->free_bytes(d); }
 
-/* --- files ---------------------------------------------------------------------------------------------------------
- */
+/* File operations */
 
-/* All n bytes at offset; FC_DISK_SHORT when the file ends before, the bytes before its end then are read. */
+/* Read exactly `n` bytes at `offset`. At end of file, reads the available bytes and returns FC_DISK_SHORT. */
 static inline int fc_file_read(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     return f->disk->ops->read(f, buf, n, offset);
 }
-/* The same without waiting for the disk: -EAGAIN when some of the bytes are not in the kernel's memory, or when the
- * file system cannot tell. Who gets that reads again where it may wait; the kernel may have begun to fetch them. */
+/* Read like fc_file_read, but without blocking. Returns -EAGAIN if the data is not in the page cache or the file system
+ * lacks non-blocking reads; retry with fc_file_read on a thread that may block. */
 static inline int fc_file_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     return f->disk->ops->read_now(f, buf, n, offset);
 }
-/* All n bytes, or an error after which the range holds anything. */
+/* Write all `n` bytes at `offset`. After an error, the contents of that range are undefined. */
 static inline int fc_file_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
 {
     return f->disk->ops->write(f, buf, n, offset);
 }
-/* Makes the file at least `size` bytes long, with zeros from its old end on that are written out and synced: a later
- * write inside changes no metadata, so its sync need not commit a journal. -ENOSPC before any harm is done. */
+/* Extend the file to at least `size` bytes with synced zeros, so that later syncs need no journal commit. -ENOSPC
+ * leaves existing data intact. */
 static inline int fc_file_allocate(fc_file *f, uint64_t size) { return f->disk->ops->allocate(f, size); }
 static inline int fc_file_truncate(fc_file *f, uint64_t size) { return f->disk->ops->truncate(f, size); }
-/* Begins to write n bytes at offset to the disk, and waits for those long before them: whoever writes a file from begin
- * to end calls it every FC_DISK_PIECE, so that what a sync beside it (the log's) queues behind is a few pieces and not
- * a whole file. Nothing is durable by it. An error is one of a write: the kernel tells each once, so the sync would
- * not. */
+/* Start writeback of `n` bytes at `offset` and wait for much older writeback. Sequential writers call this every
+ * FC_DISK_PIECE bytes, so that WAL syncs do not queue behind a whole file. It provides no durability. Treat an error as
+ * a failed write: the kernel does not report it again on sync. */
 static inline int fc_file_write_out(fc_file *f, uint64_t offset, uint64_t n)
 {
     return f->disk->ops->write_out ? f->disk->ops->write_out(f, offset, n) : 0;
 }
-/* Data and what is needed to find it (fdatasync). */
+/* Make the file's data and size durable (fdatasync). */
 static inline int fc_file_sync(fc_file *f) { return f->disk->ops->sync(f); }
 static inline int64_t fc_file_size(fc_file *f) { return f->disk->ops->size(f); }
 static inline void fc_file_close(fc_file *f) { f->disk->ops->close_file(f); }

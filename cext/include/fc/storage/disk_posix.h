@@ -1,4 +1,4 @@
-/* fc/storage/disk_posix.h - operations that only the real disk (fc_disk_open) has. */
+/* Operations specific to the POSIX disk (fc_disk_open). */
 #ifndef FC_STORAGE_DISK_POSIX_H
 #define FC_STORAGE_DISK_POSIX_H
 

@@ -1,24 +1,21 @@
-/* fc/storage/disk_sim.h - a disk in memory that keeps its promises and nothing more.
+/* An in-memory disk with deterministic fault injection.
  *
- * What is written lies in the page cache, where reads see it; a sync carries it to the platter. fc_disk_sim_crash
- * switches the power off: of everything that was not synced, each piece of 512 or 4096 bytes may be there in any of the
- * versions it had since, and each change of a name may be there or not, chosen by the seed. Linux's ext4 loses less
- * than that; what survives here survives there.
+ * Writes go to a simulated page cache and become durable on sync. fc_disk_sim_crash simulates a power loss: each
+ * unsynced 512- or 4096-byte unit ends up in any of its versions, and each unsynced directory change may be lost. A
+ * lost directory loses its contents. This is harsher than ext4.
  *
- * Faults
- *   power     every operation counts one step; at step `crash_at` and after it all answer -EIO until the crash is
- * taken. Running a workload once for each step crashes it at every kind of step. sync      fails with -EIO, and the
- * pages are clean all the same: they stay readable, no later sync writes them, and a crash loses them (what Linux does;
- * Rebello et al., ATC 2020). A failed sync of a folder forgets its changes of names alike. folder    one whose own name
- * was lost in a crash takes what was in it along. write     fails with -EIO; any part of it may have been made. cold
- * fc_file_read_now answers -EAGAIN, as with a page cache that holds nothing: always, unless `cached_ppm` says how often
- * it shall find what it wants. space     beyond `capacity` bytes of file sizes, -ENOSPC. stall     a sync sleeps: for
- * tests with real threads, of who is kept waiting. bit flip  fc_disk_sim_flip changes a bit of a file, cached and on
- * the platter.
+ * Faults:
+ *   - Power loss: operations are counted as steps. From step `crash_at` they fail with -EIO until fc_disk_sim_crash.
+ *   - Failed sync: returns -EIO but marks the pages clean, as Linux does (Rebello et al., ATC 2020). They stay readable
+ *     until a crash loses them. Directory syncs fail the same way.
+ *   - Failed write: returns -EIO after a partial write.
+ *   - Cold cache: fc_file_read_now returns -EAGAIN, except with probability `cached_ppm`.
+ *   - Full disk: growing beyond `capacity` returns -ENOSPC.
+ *   - Slow sync: each sync sleeps for `sync_stall_ms`.
+ *   - Bit rot: see fc_disk_sim_flip.
  *
- * One seed, one history: chances are drawn from a stream of the disk's own, in the order of operations.
- * Thread safety: as fc/storage/disk.h asks; one lock for everything, not held while a sync stalls.
- */
+ * The same seed and operations produce the same faults. One mutex protects the disk; it is released while a sync
+ * sleeps. */
 #ifndef FC_STORAGE_DISK_SIM_H
 #define FC_STORAGE_DISK_SIM_H
 
@@ -26,29 +23,29 @@
 
 typedef struct fc_disk_sim_options {
     uint64_t seed;
-    uint64_t capacity;       /* bytes; 0 is no bound */
-    uint64_t crash_at;       /* step at which the power goes; 0 never */
-    uint32_t write_fail_ppm; /* chances in a million for each operation */
+    uint64_t capacity;       /* Disk size in bytes. 0 is unlimited. */
+    uint64_t crash_at;       /* Step at which the power fails. 0 is never. */
+    uint32_t write_fail_ppm; /* Failure probability per write, in parts per million. */
     uint32_t sync_fail_ppm;
     uint32_t sync_stall_ms;
-    uint32_t cached_ppm; /* chance that fc_file_read_now need not wait */
+    uint32_t cached_ppm; /* Probability of a page cache hit in fc_file_read_now. */
 } fc_disk_sim_options;
 
 typedef struct fc_disk_sim_stats {
-    uint64_t steps, writes, written_bytes, syncs, dir_syncs; /* a sync counts when it begins */
-    uint64_t faults; /* errors given on purpose, without those of a lost power */
+    uint64_t steps, writes, written_bytes, syncs, dir_syncs; /* Syncs are counted when they start. */
+    uint64_t faults;                                         /* Injected errors, excluding power loss. */
 } fc_disk_sim_stats;
 
-/* NULL without memory. Closed by fc_disk_close, with everything in it. */
+/* Create an empty simulated disk, or return NULL if out of memory. Free it with fc_disk_close. */
 fc_disk *fc_disk_sim_new(const fc_disk_sim_options *options);
-/* New chances and faults from here on; the step count starts at 0. */
+/* Replace the fault options, reseed the RNG and reset the step count. */
 void fc_disk_sim_set(fc_disk *d, const fc_disk_sim_options *options);
-/* Takes the crash and switches the power on again. Files that are open are dead: every use of them answers -EIO, but
- * closing. So is a log that was open. -ENOMEM, or 0. */
+/* Simulate a power loss and reboot. Files and WALs that were open fail with -EIO and can only be closed. Returns 0 or
+ * -ENOMEM. */
 int fc_disk_sim_crash(fc_disk *d);
-/* Has the power gone? */
+/* Return whether the simulated power has failed. */
 bool fc_disk_sim_off(const fc_disk *d);
-/* Inverts one bit. -ENOENT, or -EINVAL past the end. */
+/* Flip one bit of a file, in both cached and durable data. Returns 0, -ENOENT, or -EINVAL past the end of the file. */
 int fc_disk_sim_flip(fc_disk *d, const char *name, uint64_t bit);
 void fc_disk_sim_get_stats(fc_disk *d, fc_disk_sim_stats *out);
 

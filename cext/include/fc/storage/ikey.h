@@ -1,31 +1,29 @@
-/* fc/storage/ikey.h - internal keys of the storage engine: what a user's key becomes when it has versions.
+/* Internal keys: a user key plus a tag of a 56-bit sequence number and an 8-bit type, as in LevelDB.
  *
- * An internal key is the user's key and a tag: 56 bits of sequence number, 8 bits of type. Order: user key by memcmp,
- * then length; of one user key the highest tag, so the newest version, first. Encoded, the tag follows the key as 8
- * bytes, little-endian; encoded keys are compared by these functions, never by memcmp.
+ * Keys sort bytewise by user key, then by descending tag (newest first). The encoded tag follows the user key as 8
+ * little-endian bytes, so encoded keys must not be compared with memcmp.
  *
- * Invariants
- *   1. No two operations of a store have the same sequence number, so no two entries have equal internal keys.
- *   2. fc_ikey_decode refuses types it does not know, so a type added later is not misread by today's code.
+ * Invariants:
+ *   1. Sequence numbers, and therefore internal keys, are unique within a store.
+ *   2. fc_ikey_decode rejects unknown types, so future types cannot be misread.
  *
- * Thread and process safety: pure functions.
- */
+ * All functions are pure. */
 #ifndef FC_STORAGE_IKEY_H
 #define FC_STORAGE_IKEY_H
 
 #include "fc/base/varint.h"
 
-#define FC_SEQ_MAX ((1ull << 56) - 1) /* as a snapshot: everything */
-#define FC_KEY_MAX (1u << 20)         /* bytes of a user key: a bound on what readers copy, and the skip list's */
-#define FC_VALUE_MAX (1u << 28)       /* bytes of a value */
+#define FC_SEQ_MAX ((1ull << 56) - 1) /* A snapshot at this sequence number sees all writes. */
+#define FC_KEY_MAX (1u << 20)         /* Maximum user key size in bytes. */
+#define FC_VALUE_MAX (1u << 28)       /* Maximum value size in bytes. */
 #define FC_TAG_BYTES 8u
 
-/* What an operation was. The numbers are on disk. */
+/* Entry type. These values are stored on disk. */
 typedef enum fc_key_type {
     FC_KEY_DELETE = 1,
     FC_KEY_VALUE = 2,
-    FC_KEY_EXPIRING = 3,     /* the value begins with 8 bytes: when it expires, in milliseconds since 1970 */
-    FC_KEY_RANGE_DELETE = 4, /* from the key to the one that is its value, that one not included */
+    FC_KEY_EXPIRING = 3,     /* The value is prefixed with an 8-byte expiry time in Unix milliseconds. */
+    FC_KEY_RANGE_DELETE = 4, /* Range tombstone for [key, value). */
 } fc_key_type;
 
 #define FC_EXPIRY_BYTES 8u
@@ -38,16 +36,16 @@ typedef struct fc_ikey {
 static inline uint64_t fc_tag(uint64_t seq, fc_key_type type) { return seq << 8 | type; }
 static inline uint64_t fc_tag_seq(uint64_t tag) { return tag >> 8; }
 static inline fc_key_type fc_tag_type(uint64_t tag) { return (fc_key_type)(tag & 0xFF); }
-/* Where the versions that a snapshot sees begin. */
+/* Return the tag to seek to for the newest version visible at `snapshot`. */
 static inline uint64_t fc_tag_seek(uint64_t snapshot) { return snapshot << 8 | 0xFF; }
 
-/* Types that stand in a table's or memtable's order: all but range deletions, which are kept aside. */
+/* Return whether `type` is a value or a point tombstone. Range tombstones are stored separately. */
 static inline bool fc_type_is_point(unsigned type) { return type >= FC_KEY_DELETE && type <= FC_KEY_EXPIRING; }
 
-/* Below 0, 0, above 0. */
+/* Compare user keys bytewise. Returns a negative value, 0 or a positive value. */
 static inline int fc_key_compare(fc_slice a, fc_slice b)
 {
-    if (FC_LIKELY(a.n >= 8 && b.n >= 8)) { /* most keys differ in their first word, or begin alike and are longer */
+    if (FC_LIKELY(a.n >= 8 && b.n >= 8)) { /* Fast path: compare the first 8 bytes. */
         uint64_t x = __builtin_bswap64(fc_get64(a.p)), y = __builtin_bswap64(fc_get64(b.p));
         if (x != y)
             return x < y ? -1 : 1;
@@ -68,7 +66,7 @@ static inline int fc_ikey_compare(fc_slice a, uint64_t a_tag, fc_slice b, uint64
     return c ? c : (a_tag < b_tag) - (a_tag > b_tag);
 }
 
-/* key.user.n + FC_TAG_BYTES bytes at out. */
+/* Encode `key` into key.user.n + FC_TAG_BYTES bytes at `out`. */
 static inline void fc_ikey_encode(char *out, fc_ikey key)
 {
     if (key.user.n)
@@ -76,7 +74,7 @@ static inline void fc_ikey_encode(char *out, fc_ikey key)
     fc_put64(out + key.user.n, key.tag);
 }
 
-/* False when it is none. The key points into `in`. */
+/* Decode an internal key that points into `in`. Returns false if it is malformed. */
 static inline bool fc_ikey_decode(fc_slice in, fc_ikey *out)
 {
     if (in.n < FC_TAG_BYTES || in.n > FC_KEY_MAX + FC_TAG_BYTES)

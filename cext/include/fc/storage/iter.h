@@ -1,33 +1,28 @@
-/* fc/storage/iter.h - what is walked through in the storage engine, and what is looked up: the shapes that memtables,
- * tables and merges share.
+/* Iterator and point lookup interfaces shared by memtables, tables and merging iterators.
  *
- * An iterator stands on an entry or on none. Entries come in internal key order (fc/storage/ikey.h), every version of
- * every key, deletions included; range deletions are not among them (fc/storage/range_set.h).
+ * Iterators yield all versions and point tombstones in internal key order (fc/storage/ikey.h). Range tombstones are
+ * separate (fc/storage/range_set.h).
  *
- * Invariants
- *   1. valid says whether it stands on an entry. Then key, tag and value are it, and readable until the next call on
- *      the iterator.
- *   2. Not valid and error 0: the end, in the direction of the last call. Not valid and error below 0: that is why. An
- *      error is never taken for the end.
- *   3. next and prev REQUIRE valid; first, last and seek begin anew, after an error too.
- *   4. An iterator with bounds stands on keys in [lower, upper) only.
+ * Invariants:
+ *   1. If `valid` is set, key, tag and value describe the current entry until the next call.
+ *   2. Otherwise `error` is 0 at the end of the data, and negative after a failure.
+ *   3. next and prev require `valid`. first, last and seek also work after an error.
+ *   4. A bounded iterator yields only keys in [lower, upper).
  *
- * Thread safety: an iterator has one user at a time; any number of iterators may walk one source.
- */
+ * An iterator is not thread-safe, but several may read one source concurrently. */
 #ifndef FC_STORAGE_ITER_H
 #define FC_STORAGE_ITER_H
 
 #include "fc/base/hash.h"
 #include "fc/storage/ikey.h"
 
-/* Answered where the bytes are not in memory, neither ours nor the kernel's, and the caller had said that it will not
- * wait for the disk: ask again from a thread that may. An iterator that met it begins anew. */
+/* A memory_only read needs disk I/O. Retry on a thread that may block. An iterator must be repositioned. */
 #define FC_EWOULDREAD (-10201)
 
 typedef struct fc_iter fc_iter;
 
 typedef struct fc_iter_ops {
-    void (*seek)(fc_iter *it, fc_slice user, uint64_t tag); /* to the first entry at or after the internal key */
+    void (*seek)(fc_iter *it, fc_slice user, uint64_t tag); /* Move to the first entry >= the internal key. */
     void (*first)(fc_iter *it);
     void (*last)(fc_iter *it);
     void (*next)(fc_iter *it);
@@ -55,21 +50,21 @@ static inline void fc_iter_close(fc_iter *it)
         it->ops->close(it);
 }
 
-/* How to read. The iterator keeps the pointer it is given and looks at it with every call. */
+/* Read options. Iterators keep a pointer to this struct and reread it on every call. */
 typedef struct fc_read_options {
-    bool memory_only; /* FC_EWOULDREAD rather than waiting for the disk */
-    bool keep_out;    /* blocks that were read are not put in the cache: compactions, backups */
+    bool memory_only; /* Fail with FC_EWOULDREAD instead of blocking on disk I/O. */
+    bool keep_out;    /* Do not add blocks to the cache (for compactions and backups). */
     bool bounded_below, bounded_above;
-    fc_slice lower, upper; /* of keys; the bytes are the caller's and stay */
+    fc_slice lower, upper; /* User key bounds. The caller must keep their bytes valid. */
 } fc_read_options;
 
-/* --- looking one key up ----------------------------------------------------------------------------------------- */
+/* Point lookups */
 
-/* A key as every source wants it: hashed once, however many tables are asked. */
+/* A lookup key with its hash, which is computed once for all memtables and tables. */
 typedef struct fc_lookup {
     fc_slice key;
-    uint64_t snapshot; /* versions with a higher sequence number are not seen */
-    uint64_t now_ms;   /* what expires at or before it is deleted */
+    uint64_t snapshot; /* Highest visible sequence number. */
+    uint64_t now_ms;   /* Values that expire by this time are treated as deleted. */
     fc_hash_key hash_key;
     uint64_t hash;
     bool memory_only;
@@ -80,25 +75,23 @@ static inline fc_lookup fc_lookup_of(fc_slice key, uint64_t snapshot, uint64_t n
     return (fc_lookup){key, snapshot, now_ms, *hash_key, fc_hash(hash_key, key.p, key.n), false};
 }
 
-/* What a source said: of sources that are asked from the newest to the oldest the first that does not answer
- * FC_NOT_HERE is right. */
+/* Lookup results. Sources are searched from newest to oldest until one finds a value or a deletion. */
 enum {
-    FC_NOT_HERE = 0, /* ask the next one */
+    FC_NOT_HERE = 0, /* Continue with the next older source. */
     FC_FOUND = 1,
-    FC_DELETED = 2, /* deleted, expired, or under a range deletion */
+    FC_DELETED = 2, /* The key is deleted, expired or covered by a range tombstone. */
 };
 
 struct fc_block;
 
 typedef struct fc_found {
-    fc_slice value;      /* without the expiry */
-    uint64_t tag;        /* with FC_FOUND and FC_DELETED, 0 when a range deletion decided */
-    uint64_t expires_ms; /* 0: never */
-    struct fc_block
-        *block; /* what value lies in, to be given back by fc_block_release (fc/storage/block_cache.h); or NULL */
+    fc_slice value;         /* The value without its expiry prefix. */
+    uint64_t tag;           /* The entry's tag, or 0 if a range tombstone covers the key. */
+    uint64_t expires_ms;    /* Expiry in Unix milliseconds, or 0 for none. */
+    struct fc_block *block; /* Block that pins `value`, or NULL. Release it with fc_block_release. */
 } fc_found;
 
-/* Splits a stored value. False when it is damaged: an expiring one without its expiry. */
+/* Split a stored value into the user value and expiry time. Returns false if the expiry prefix is truncated. */
 static inline bool fc_value_split(uint64_t tag, fc_slice stored, fc_slice *value, uint64_t *expires_ms)
 {
     *value = stored;
@@ -112,7 +105,7 @@ static inline bool fc_value_split(uint64_t tag, fc_slice stored, fc_slice *value
     return true;
 }
 
-/* Whether the entry is something a reader gets: a value that has not expired. */
+/* Return whether the entry is a value that has not expired. */
 static inline bool fc_value_lives(uint64_t tag, uint64_t expires_ms, uint64_t now_ms)
 {
     return fc_tag_type(tag) != FC_KEY_DELETE && (fc_tag_type(tag) != FC_KEY_EXPIRING || expires_ms > now_ms);

@@ -1,28 +1,23 @@
-/* fc/storage/manifest.h - what a store consists of, as a log of changes: which tables on which level, keyspaces,
- * numbers.
+/* The manifest: a log of version edits that records a store's tables, keyspaces and counters.
  *
- * A manifest is a file "MANIFEST-<number>" of edits. Each edit is one record: it counts wholly or not at all. The first
- * one is the whole state; what follows are changes. The file CURRENT names the manifest that counts, with a checksum;
- * it is replaced by writing a new file, syncing it, renaming it over CURRENT, and syncing the folder. A store that
- * opens reads the manifest, then begins a new one (fc_manifest_create), so that none is ever written to after a crash
- * and none grows without end.
+ * Each edit is one atomic record in "MANIFEST-<number>". The first holds the full state; later ones are deltas. The
+ * checksummed file CURRENT names the active manifest and is replaced atomically (write, sync, rename, sync the
+ * directory). A store starts a new manifest on open, so it never appends to one after a crash.
  *
- * A record's checksum is seeded with the manifest's number and the record's place. What had been synced and what had
- * not is told apart as in the log (fc/storage/wal.h): a record says how far back the batch began that it was written
- * in, and a batch begins after a sync. After each sync a seal is written, without a sync of its own: where it is found,
- * the edit before it had been durable. So a damaged record with any valid one of a later batch behind it is corruption;
- * with none, it is an edit that nobody was told is there, and the state before it counts.
+ * Checksums are seeded with the manifest number and record offset. Torn writes are distinguished from corruption as in
+ * fc/storage/wal.h: each record stores the start of its batch, and a batch starts after a sync. An unsynced seal record
+ * follows each sync and proves that the previous edit was durable. An invalid record followed by a valid record of a
+ * later batch is corruption; otherwise it is an unacknowledged edit and is ignored.
  *
- * Invariants
- *   1. When fc_manifest_append has answered 0 the edit is there after every crash.
- *   2. A manifest is readable before CURRENT names it: its bytes and its name are synced first.
- *   3. After an error nothing more is written; every later append answers that error.
- *   4. A reader gives an item only after all of its record was checked, and gives nothing of a manifest that is damaged
- *      where it had been durable, but for the records before (which no caller may use then).
- *   5. Kinds that a reader does not know are refused (FC_MANIFEST_EFORMAT), those from FC_EDIT_OPTIONAL on passed over.
+ * Invariants:
+ *   1. An edit is durable once fc_manifest_append returns 0.
+ *   2. A manifest and its directory entry are synced before CURRENT refers to it.
+ *   3. Write errors are sticky.
+ *   4. Readers validate a whole record before delivering its items. They stop at corruption, and the caller must then
+ *   discard the items already delivered.
+ *   5. Unknown kinds fail with FC_MANIFEST_EFORMAT, except that kinds >= FC_EDIT_OPTIONAL are skipped.
  *
- * Thread safety: a manifest has one user at a time.
- */
+ * A manifest is not thread-safe. */
 #ifndef FC_STORAGE_MANIFEST_H
 #define FC_STORAGE_MANIFEST_H
 
@@ -33,77 +28,77 @@
 typedef struct fc_manifest fc_manifest;
 
 enum {
-    FC_MANIFEST_ECORRUPT = -10701, /* damaged; the report says where */
-    FC_MANIFEST_EFORMAT = -10702,  /* not a manifest, of a later version, or with an edit that is not known here */
-    FC_MANIFEST_ESIZE = -10703,    /* an edit or manifest larger than allowed */
+    FC_MANIFEST_ECORRUPT = -10701, /* Corruption; fc_manifest_report has the location. */
+    FC_MANIFEST_EFORMAT = -10702,  /* Unsupported format version or edit kind. */
+    FC_MANIFEST_ESIZE = -10703,    /* The edit or manifest is too large. */
 };
 
-#define FC_MANIFEST_EDIT_MAX (256u << 20)  /* bytes of an edit */
-#define FC_MANIFEST_BYTES_MAX (1ull << 30) /* of a file that a reader will look at; begin a new one long before */
+#define FC_MANIFEST_EDIT_MAX (256u << 20)  /* Maximum edit size in bytes. */
+#define FC_MANIFEST_BYTES_MAX (1ull << 30) /* Maximum file size. Rotate the manifest well before this. */
 #define FC_MANIFEST_NAME_MAX 32u
 
-/* --- edits ------------------------------------------------------------------------------------------------------ */
+/* Version edits */
 
-/* The numbers are on disk. */
+/* Item kinds, each with the fc_edit_item fields that it uses. These values are stored on disk. */
 typedef enum fc_edit_kind {
-    FC_EDIT_NUMBER = 1,       /* id, number: a counter or position of the store's */
-    FC_EDIT_BYTES = 2,        /* id, bytes: anything else of the store's */
-    FC_EDIT_KEYSPACE = 3,     /* keyspace, name, bytes: made, or its options (bytes) changed */
-    FC_EDIT_DROP = 4,         /* keyspace: gone, with its tables */
-    FC_EDIT_ADD_TABLE = 5,    /* keyspace, level, table */
-    FC_EDIT_REMOVE_TABLE = 6, /* keyspace, level, table.number */
-    FC_EDIT_CURSOR = 7,       /* keyspace, level, bytes: the key at which the compaction of the level goes on */
-    FC_EDIT_OPTIONAL = 128,   /* kinds from here on may be passed over by who does not know them */
+    FC_EDIT_NUMBER = 1,       /* Set a counter or WAL position (id, number). */
+    FC_EDIT_BYTES = 2,        /* Set an opaque store property (id, bytes). */
+    FC_EDIT_KEYSPACE = 3,     /* Create a keyspace or change its options (keyspace, name, bytes). */
+    FC_EDIT_DROP = 4,         /* Drop a keyspace and its tables (keyspace). */
+    FC_EDIT_ADD_TABLE = 5,    /* Add a table (keyspace, level, table). */
+    FC_EDIT_REMOVE_TABLE = 6, /* Remove a table (keyspace, level, table.number). */
+    FC_EDIT_CURSOR = 7,       /* Set the key at which compaction resumes (keyspace, level, bytes). */
+    FC_EDIT_OPTIONAL = 128,   /* Readers may skip unknown kinds from this value up. */
 } fc_edit_kind;
 
-/* What a store knows of a table without opening it. */
+/* Table metadata stored in the manifest, like LevelDB's FileMetaData. */
 typedef struct fc_table_meta {
-    uint64_t number; /* its name, and its id (fc_table_options.id) */
+    uint64_t number; /* File number, equal to fc_table_options.id. */
     uint64_t bytes;
     uint64_t entries, deletes, ranges, expiring;
     uint64_t first_seq, last_seq, first_expiry;
-    fc_slice smallest, largest; /* user keys */
+    fc_slice smallest, largest; /* User key bounds. */
 } fc_table_meta;
 
 typedef struct fc_edit_item {
     fc_edit_kind kind;
-    uint32_t id; /* of FC_EDIT_NUMBER and FC_EDIT_BYTES: the store's to give */
+    uint32_t id; /* Store-defined property ID for FC_EDIT_NUMBER and FC_EDIT_BYTES. */
     uint32_t keyspace, level;
     uint64_t number;
     fc_slice name, bytes;
     fc_table_meta table;
 } fc_edit_item;
 
-/* A record in the making. Begin with zeros. */
+/* An encoded version edit. Zero-initialize before use. */
 typedef struct fc_edit {
     char *p;
     size_t n, cap;
-    int error; /* -ENOMEM or FC_MANIFEST_ESIZE: remembered, so that only append need be looked at */
+    int error; /* Sticky -ENOMEM or FC_MANIFEST_ESIZE, returned by fc_manifest_append. */
 } fc_edit;
 
-/* Fields that the kind does not have are not looked at. */
+/* Append an item to the edit. Fields that its kind does not use are ignored. */
 void fc_edit_add(fc_edit *e, const fc_edit_item *item);
 void fc_edit_clear(fc_edit *e);
 void fc_edit_free(fc_edit *e);
-/* The item at *at (begin with 0) of an edit's bytes, and on to the next one. 1, 0 at the end, or an error. Slices point
- * into the bytes. */
+/* Decode the item at offset *at (initially 0) and advance *at. Returns 1, 0 at the end, or an error. Slices point into
+ * `edit`. */
 int fc_edit_next(fc_slice edit, size_t *at, fc_edit_item *item);
 
 fc_table_meta fc_table_meta_of(const fc_table_properties *p);
 
 /* --- writing ---------------------------------------------------------------------------------------------------- */
 
-/* A new manifest with that number, whose first record is `state`; CURRENT names it when the answer is 0. With an error
- * CURRENT names the old one or, if it was the last step that failed, either: the store must not go on writing. */
+/* Create a manifest whose first record is `state`, and point CURRENT to it. After an error, CURRENT may refer to either
+ * the old or the new manifest, so the store must stop writing. */
 int fc_manifest_create(fc_disk *disk, uint64_t number, const fc_edit *state, fc_manifest **out);
-/* Writes, syncs, seals. */
+/* Append and sync an edit. Returns 0 or an error. */
 int fc_manifest_append(fc_manifest *m, const fc_edit *edit);
 uint64_t fc_manifest_bytes(const fc_manifest *m);
 uint64_t fc_manifest_number(const fc_manifest *m);
 void fc_manifest_close(fc_manifest *m);
 
 void fc_manifest_name(char out[FC_MANIFEST_NAME_MAX], uint64_t number);
-/* False when it is not the name of one. */
+/* Parse the number from a manifest file name. Returns false for any other name. */
 bool fc_manifest_parse_name(const char *name, uint64_t *number);
 
 /* --- reading ---------------------------------------------------------------------------------------------------- */
@@ -111,23 +106,23 @@ bool fc_manifest_parse_name(const char *name, uint64_t *number);
 typedef struct fc_manifest_report {
     uint64_t number;
     uint64_t records;
-    uint64_t bytes;      /* up to the end of the last edit that counts */
-    uint64_t torn_bytes; /* behind it, of an edit that had not been durable */
-    fc_damage damage;    /* with FC_MANIFEST_ECORRUPT and FC_MANIFEST_EFORMAT */
+    uint64_t bytes;      /* End offset of the last valid edit. */
+    uint64_t torn_bytes; /* Size of the torn tail. */
+    fc_damage damage;    /* Set for FC_MANIFEST_ECORRUPT and FC_MANIFEST_EFORMAT. */
 } fc_manifest_report;
 
-/* Called with each item in order; a nonzero answer stops, and is the answer. */
+/* Callback for each item, in order. A nonzero result stops reading and is returned to the caller. */
 typedef int (*fc_manifest_item_fn)(void *ctx, const fc_edit_item *item);
 
-/* The manifest that CURRENT names. -ENOENT: there is no CURRENT. */
+/* Read the manifest that CURRENT refers to, calling `fn` for each item. Returns -ENOENT if CURRENT is missing. */
 int fc_manifest_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx, fc_manifest_report *report);
-/* A given one, whatever CURRENT says: for repair. */
+/* Read the manifest with the given number, ignoring CURRENT. Used by repair. */
 int fc_manifest_read_number(fc_disk *disk, uint64_t number, fc_manifest_item_fn fn, void *ctx,
                             fc_manifest_report *report);
 
-/* What can be read of a damaged one: the items of every record that checks, those behind damage too. `anew` is called
- * before the first record's items, if that one is sound: it is the whole state. 0, or an error that is no damage. */
-int fc_manifest_salvage(fc_disk *disk, uint64_t number, void (*anew)(void *ctx), fc_manifest_item_fn fn, void *ctx);
+/* Call `fn` for the items of every intact record, skipping corruption. If the first record (the full state) is intact,
+ * `reset` is called before its items. Returns 0, or an error other than corruption. */
+int fc_manifest_salvage(fc_disk *disk, uint64_t number, void (*reset)(void *ctx), fc_manifest_item_fn fn, void *ctx);
 
 const char *fc_manifest_strerror(int error);
 

@@ -1,104 +1,96 @@
-/* fc/storage/merge.h - many sources read as one: the tables of a level one after the other, sources merged, and what a
- * snapshot sees of them.
+/* Iterators that combine several sources:
+ *   - fc_level concatenates the disjoint tables of a level and opens their iterators lazily.
+ *   - fc_merge_iter merges iterators in internal key order.
+ *   - fc_view yields the live user keys and values at a snapshot, in either direction, like LevelDB's DBIter.
  *
- *   fc_level  tables that do not overlap, as one iterator; a table's iterator is made when it is come to
- *   fc_merge  all entries of several iterators in internal order: what flushes and compactions read
- *   fc_view   the user's keys and values: of each key the newest version up to the snapshot, unless that is deleted,
- *             expired or under a range deletion; forwards and backwards
+ * Invariants:
+ *   1. An error in any source ends the iteration with that error.
+ *   2. A view yields exactly the keys that a point lookup would find, in order and once each.
+ *   3. Internal keys are unique across sources. If one is duplicated, a view still yields it once.
+ *   4. After FC_EWOULDREAD or FC_VIEW_ESKIPPED, next or prev in the same direction resumes where the view stopped.
+ *   After FC_EWOULDREAD, clear memory_only first.
+ *   5. After several keys under one range tombstone, sources with no newer data seek past the range.
  *
- * Invariants
- *   1. An error of any source ends the walk with that error; nothing is left out in silence.
- *   2. A view shows a key at most once, in ascending (next) or descending (prev) order, and exactly those for which
- *      asking the sources from the newest to the oldest (fc/storage/iter.h, FC_FOUND) finds a value.
- *   3. No two sources hold the same internal key (fc/storage/ikey.h, invariant 1). If they do, it is shown once by a
- * view.
- *   4. After FC_EWOULDREAD or FC_VIEW_ESKIPPED the view knows where it was: next or prev, in the direction it was
- *      going, goes on from there (with the fc_read_options of the sources changed so that they may read).
- *   5. What is walked over inside a range deletion is not read where a source has nothing newer: the source is moved to
- *      the range's other end after some steps.
- *
- * Thread safety: one user at a time, as for every iterator. The sources must outlive it.
- */
+ * Iterators are not thread-safe. Sources must outlive them. */
 #ifndef FC_STORAGE_MERGE_H
 #define FC_STORAGE_MERGE_H
 
 #include "fc/storage/memtable.h"
 #include "fc/storage/table.h"
 
-/* --- a level ---------------------------------------------------------------------------------------------------- */
+/* Levels */
 
-/* REQUIRES: all versions of a user key, and all range deletions that cover it, are in one table of the level: tables
- * are cut between user keys, and range deletions with them. The end of a range may be the smallest key of the next
- * table. */
+/* A sorted run of tables. REQUIRES: all versions of a user key and all range tombstones that cover it are in one table.
+ * A range tombstone's end may equal the next table's smallest key. */
 typedef struct fc_level {
-    fc_table *const *tables; /* ascending; the largest key of one is at most the smallest of the next */
+    fc_table *const *tables; /* Sorted by key. Adjacent tables may share a boundary key. */
     size_t n;
     bool has_ranges;
     uint64_t last_seq;
 } fc_level;
 
-/* The array stays the caller's. Looks at every table's properties: once for each version of the store, not for each
- * read. */
+/* Initialize a level that borrows `tables`. This is O(n), so call it once per version rather than per read. */
 void fc_level_init(fc_level *l, fc_table *const *tables, size_t n);
-/* The first table that reaches to the key or beyond; n when there is none. */
+/* Return the index of the first table whose largest key is >= `user`, or l->n. */
 size_t fc_level_find(const fc_level *l, fc_slice user);
-/* FC_FOUND, FC_DELETED, FC_NOT_HERE, or an error; asks two tables at most. */
+/* Look up a key in at most two tables. Returns FC_FOUND, FC_DELETED, FC_NOT_HERE or an error. */
 int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out);
-/* NULL without memory. */
+/* Create an iterator over the level. Returns NULL if out of memory. */
 fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *how);
 void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range_cover *out);
 
-/* --- sources merged --------------------------------------------------------------------------------------------- */
+/* Merging iterator */
 
 typedef struct fc_source {
     fc_iter *points;
-    uint64_t last_seq; /* no entry is newer */
-    /* NULL: no range deletions */
+    uint64_t last_seq; /* Upper bound on the source's sequence numbers. */
+    /* Finds the range tombstone that covers a key. NULL if the source has none. */
     void (*cover)(const void *owner, fc_slice key, uint64_t snapshot, fc_range_cover *out);
     const void *owner;
 } fc_source;
 
-/* points is NULL in an answer without memory, which whoever takes sources understands. A memtable's range deletions
- * count from the moment of the call on: get the snapshot before. */
+/* Create a merge source. If out of memory, `points` is NULL, which consumers detect. Take the snapshot first, because
+ * range tombstones added to a memtable after this call may be missed. */
 fc_source fc_source_memtable(const fc_memtable *m, const fc_read_options *how);
 fc_source fc_source_table(fc_table *t, const fc_read_options *how);
 fc_source fc_source_level(const fc_level *l, const fc_read_options *how);
 
 #define FC_SOURCES_MAX 4096u
 
-/* All entries. Takes the iterators, in failure too (NULL: no memory, or more than FC_SOURCES_MAX). */
+/* Create a merging iterator. Takes ownership of the source iterators, even on failure. Returns NULL if out of memory or
+ * if `n` exceeds FC_SOURCES_MAX. */
 fc_iter *fc_merge_iter(const fc_source *sources, size_t n);
 
-/* --- a view ----------------------------------------------------------------------------------------------------- */
+/* Snapshot view */
 
 enum {
-    FC_VIEW_ESKIPPED = -10601, /* skip_max entries were passed over without finding one to show */
+    FC_VIEW_ESKIPPED = -10601, /* The call skipped skip_max entries without finding a live key. */
 };
 
 typedef struct fc_view_options {
     uint64_t snapshot;
     uint64_t now_ms;
-    uint32_t skip_max; /* entries that a call may pass over before FC_VIEW_ESKIPPED; 0: any number */
+    uint32_t skip_max; /* Entries that one call may skip before FC_VIEW_ESKIPPED. 0 is unlimited. */
 } fc_view_options;
 
 typedef struct fc_view {
-    fc_slice key, value; /* readable until the next call */
-    uint64_t tag;        /* of the version */
-    uint64_t expires_ms; /* 0: never */
-    uint64_t skipped;    /* entries passed over so far: deleted, covered, too new or too old */
+    fc_slice key, value; /* Valid until the next call. */
+    uint64_t tag;        /* Sequence number and type of the current entry. */
+    uint64_t expires_ms; /* Expiry in Unix milliseconds, or 0 for none. */
+    uint64_t skipped;    /* Total deleted, overwritten or invisible entries skipped. */
     int error;
     bool valid;
 } fc_view;
 
-/* Takes the iterators of the sources, in failure too. NULL without memory. */
+/* Create a view. Takes ownership of the source iterators, even on failure. Returns NULL if out of memory. */
 fc_view *fc_view_open(const fc_source *sources, size_t n, const fc_view_options *options);
 void fc_view_close(fc_view *v);
 
 void fc_view_first(fc_view *v);
 void fc_view_last(fc_view *v);
-void fc_view_seek(fc_view *v, fc_slice key);      /* the first key at or after it */
-void fc_view_seek_back(fc_view *v, fc_slice key); /* the last key at or before it */
-/* REQUIRE: valid, or one of the errors of invariant 4. */
+void fc_view_seek(fc_view *v, fc_slice key);      /* Move to the first key >= `key`. */
+void fc_view_seek_back(fc_view *v, fc_slice key); /* Move to the last key <= `key`. */
+/* Move to the next or previous key. REQUIRES: the view is valid, or failed with FC_EWOULDREAD or FC_VIEW_ESKIPPED. */
 void fc_view_next(fc_view *v);
 void fc_view_prev(fc_view *v);
 

@@ -1,19 +1,11 @@
-/* fc/storage/range_set.h - range deletions kept aside: which of them cover a key?
+/* An immutable, thread-safe set of range tombstones.
  *
- * An immutable set of [begin, end) at a sequence number, sorted by begin with the implicit tree of a sorted array on
- * top, in which each node knows the largest end below it (an interval tree without pointers). Memory is linear in the
- * number of ranges however they overlap; cutting them into pieces that do not overlap, with a stack of numbers each,
- * would be quadratic.
+ * The set is an implicit interval tree: an array sorted by begin key, in which each node stores the largest end key of
+ * its subtree. Memory is linear in the number of ranges, whereas fragmenting them could be quadratic.
  *
- * An answer holds for every key between two neighbouring ends of ranges, so a scan asks again only when it leaves that
- * piece (fc_range_cover_holds).
+ * A lookup result is valid between two adjacent range boundaries, so scans can cache it (fc_range_cover_holds).
  *
- * Invariants
- *   1. The bytes of begin and end are the caller's and stay as long as the set.
- *   2. Empty ranges (end <= begin) cover nothing.
- *
- * Thread safety: immutable once built.
- */
+ * Key bytes are borrowed and must outlive the set. Empty ranges (end <= begin) cover nothing. */
 #ifndef FC_STORAGE_RANGE_SET_H
 #define FC_STORAGE_RANGE_SET_H
 
@@ -25,32 +17,32 @@ typedef struct fc_range {
 } fc_range;
 
 typedef struct fc_range_set {
-    const fc_range *ranges;  /* by begin, then seq */
-    const fc_slice *reach;   /* largest end in the subtree whose root is ranges[i] */
-    const fc_slice *borders; /* all begins and ends, sorted */
+    const fc_range *ranges;  /* Sorted by begin key, then sequence number. */
+    const fc_slice *reach;   /* Largest end key in the subtree rooted at ranges[i]. */
+    const fc_slice *borders; /* All begin and end keys, sorted. */
     size_t n;
 } fc_range_set;
 
-/* The newest range at or below a snapshot that covers a key; seq 0: none does. The same for all keys in [from, until).
- * */
+/* Result of a range tombstone lookup, valid for all keys in [from, until). `seq` belongs to the newest visible covering
+ * tombstone, or is 0 if there is none. */
 typedef struct fc_range_cover {
     uint64_t seq;
     fc_slice from, until;
-    bool from_open, until_open; /* there is no border on that side */
+    bool from_open, until_open; /* The interval is unbounded on that side. */
     bool known;
 } fc_range_cover;
 
-/* Bytes fc_range_set_init needs for n ranges, at an address aligned to 8. */
+/* Return the bytes of 8-byte-aligned memory that fc_range_set_init needs for `n` ranges. */
 size_t fc_range_set_bytes(size_t n);
-/* Copies ranges[0..n) in any order, into `memory`. */
+/* Build a set in `memory` from `n` unsorted ranges. */
 void fc_range_set_init(fc_range_set *s, void *memory, const fc_range *ranges, size_t n);
 
-/* Highest sequence number up to `snapshot` of a range over the key, 0 when there is none. */
+/* Return the sequence number of the newest tombstone that covers `key` at `snapshot`, or 0. */
 uint64_t fc_range_set_seq(const fc_range_set *s, fc_slice key, uint64_t snapshot);
-/* The same with the piece it holds for. */
+/* Look up `key` like fc_range_set_seq, and also report the key interval for which the result is valid. */
 void fc_range_set_cover(const fc_range_set *s, fc_slice key, uint64_t snapshot, fc_range_cover *out);
 
-/* What two sets say of one key: the newer range, for the keys that both answers are for. */
+/* Combine two lookup results for one key into `c`: keep the newer tombstone and intersect the intervals. */
 void fc_range_cover_meet(fc_range_cover *c, const fc_range_cover *other);
 
 static inline bool fc_range_cover_holds(const fc_range_cover *c, fc_slice key)

@@ -1,14 +1,10 @@
-/* fc/storage/store_check.h - is everything of a store (fc/storage/store.h) as it was written? And what to do when it is
- * not: fc_store_check looks and reports every damage, fc_store_repair makes the store one that opens again.
+/* Integrity checking and repair of a store. See docs/storage/operations.md.
  *
- * Both go in steps, so that a caller can show how far they are and stop; both hold the store's lock meanwhile, so
- * nobody has it open. docs/storage/operations.md tells operators, and what repair can and cannot bring back.
+ * Both run in steps, so callers can report progress or cancel, and both hold the store's lock file. A check verifies
+ * CURRENT, the manifest, every table block, table metadata, level ordering and the WAL. It writes nothing but the lock
+ * file.
  *
- * A check looks at CURRENT and the manifest, at every block of every table, at tables against the manifest's metadata
- * and against each other, at the log. It writes nothing but the lock file.
- *
- * Thread safety: one user at a time.
- */
+ * Neither object is thread-safe. */
 #ifndef FC_STORAGE_STORE_CHECK_H
 #define FC_STORAGE_STORE_CHECK_H
 
@@ -17,9 +13,9 @@
 /* --- problems --------------------------------------------------------------------------------------------------- */
 
 typedef enum fc_problem_kind {
-    FC_PROBLEM_DAMAGE = 1, /* bytes that are not what was written */
-    FC_PROBLEM_MISSING,    /* a file that ought to be there */
-    FC_PROBLEM_LEFTOVER,   /* a file that nothing refers to; no damage: the store removes it when it is opened */
+    FC_PROBLEM_DAMAGE = 1, /* A file is corrupt. */
+    FC_PROBLEM_MISSING,    /* A required file is missing. */
+    FC_PROBLEM_LEFTOVER,   /* A harmless unreferenced file, which the next open deletes. */
 } fc_problem_kind;
 
 typedef struct fc_problem {
@@ -27,82 +23,79 @@ typedef struct fc_problem {
     fc_damage damage;
 } fc_problem;
 
-#define FC_PROBLEMS_MAX 65536u /* kept; what is beyond is only counted */
+#define FC_PROBLEMS_MAX 65536u /* Problems beyond this limit are counted but not stored. */
 
 /* --- checking --------------------------------------------------------------------------------------------------- */
 
 typedef struct fc_store_check fc_store_check;
 
 typedef struct fc_store_check_report {
-    uint64_t bytes_done, bytes; /* of tables and log */
+    uint64_t bytes_done, bytes; /* Progress through the tables and the WAL. */
     uint64_t keyspaces, tables, blocks, entries;
-    uint64_t log_records, log_torn_bytes; /* torn: not durable when power went, nobody was told that they are there */
+    uint64_t log_records, log_torn_bytes; /* Torn bytes are unacknowledged writes cut off by a crash. */
     uint64_t damages, missing, leftovers;
-    bool manifest; /* it could be read: tables were looked at against it */
+    bool manifest; /* The manifest was readable, and tables were checked against it. */
 } fc_store_check_report;
 
-/* 0; FC_STORE_EMISSING: there is nothing of a store; FC_STORE_ELOCKED: somebody has it open; or an error. */
+/* Start checking a closed store. Returns 0, FC_STORE_EMISSING, FC_STORE_ELOCKED if it is open, or another error. */
 int fc_store_check_open(fc_disk *disk, fc_store_check **out);
-/* The tables of a store that is open, as it consists of them now; log and manifest are not looked at. Closed before the
- * store is. */
+/* Start checking the current tables of an open store, but not its WAL or manifest. Close the check before the store. */
 int fc_store_check_live(fc_store *s, fc_store_check **out);
-/* The next piece: 1, more to do; 0, that was all; or an error, which is none of a problem found. */
+/* Run one step of the check. Returns 1 if more remains, 0 when done, or an error. Finding corruption is not an
+ * error. */
 int fc_store_check_step(fc_store_check *c);
 void fc_store_check_get_report(const fc_store_check *c, fc_store_check_report *out);
-/* Problems found so far. */
+/* Set *out to the problems found so far and return their count. */
 size_t fc_store_check_problems(const fc_store_check *c, const fc_problem **out);
 void fc_store_check_close(fc_store_check *c);
 
 /* --- repairing -------------------------------------------------------------------------------------------------- */
 
-/* What repair does:
- *   - sound tables stay; of a damaged one the sound blocks are copied to a new table in its place;
- *   - without a sound manifest the tables on the disk are taken, by the keyspace each says it is of, and merged anew:
- *     their levels, and with them which is newer, are lost. Names and options of keyspaces come from what can be read
- *     of any manifest;
- *   - a damaged log is read up to the damage and beyond it into tables, and a new one begun behind it. Where a table
- *     was damaged and the log still has operations of it, they are taken from there, and are no loss if it has all;
- *   - files that were damaged or replaced are moved into the folder "lost", never removed.
+/* A repair in progress. Repair works as follows:
+ *   - Intact tables are kept. A corrupt table is replaced by a copy of its intact blocks.
+ *   - Without a usable manifest, levels are unknown, so all tables on disk are merged per keyspace. Keyspace names and
+ *     options are salvaged from any manifest.
+ *   - The intact records of a corrupt WAL are converted to tables, and a new WAL starts after it. Data lost from a
+ *     table is restored from the WAL where possible.
+ *   - Corrupt and replaced files are moved to the directory "lost", never deleted.
  *
- * Invariants
- *   1. Nothing is made up: every entry afterwards was in a sound block or record, under its own sequence number.
- *   2. Of each key the newest version that is left anywhere is what a reader gets. A deletion that was lost is not
- *      left: what it had deleted may be back.
- *   3. Sequence and file numbers go on above all that were ever seen.
- *   4. A crash at any moment leaves what can be repaired, with nothing lost that was there.
- *   5. A store in which nothing is damaged is not changed.
- */
+ * Invariants:
+ *   1. Every resulting entry comes from an intact block or record and keeps its sequence number.
+ *   2. Readers see the newest surviving version of each key. If a tombstone was lost, deleted data may reappear.
+ *   3. New sequence and file numbers exceed all that were seen.
+ *   4. After a crash, repair can run again without further loss.
+ *   5. An intact store is not modified. */
 typedef struct fc_store_repair fc_store_repair;
 
-/* Something that could not be brought back. */
+/* Describes data that repair could not recover. */
 typedef struct fc_store_loss {
     fc_damage damage;
-    uint64_t bytes; /* of the file, lost */
+    uint64_t bytes; /* File bytes lost. */
     uint32_t keyspace;
     bool keyspace_known, from_known, to_known;
-    fc_slice from, to;  /* lost keys are not outside [from, to] */
-    uint64_t first_seq; /* no lost operation is older; 0: not known */
+    fc_slice from, to;  /* All lost keys are within [from, to]. */
+    uint64_t first_seq; /* Lower bound on the lost sequence numbers, or 0 if unknown. */
 } fc_store_loss;
 
 typedef struct fc_store_repair_report {
     uint64_t bytes_done, bytes;
     uint64_t tables_sound, tables_salvaged, tables_lost, tables_written;
-    uint64_t entries_salvaged;  /* of damaged tables */
-    uint64_t log_records;       /* read into tables */
-    uint64_t keyspaces_rebuilt; /* whose tables were all merged anew */
+    uint64_t entries_salvaged;  /* Entries recovered from corrupt tables. */
+    uint64_t log_records;       /* WAL records replayed into tables. */
+    uint64_t keyspaces_rebuilt; /* Keyspaces whose tables were all merged again. */
     uint64_t bytes_lost;
-    bool changed; /* false: there was nothing to repair */
+    bool changed; /* False if there was nothing to repair. */
     bool manifest_lost, log_replaced;
 } fc_store_repair_report;
 
 int fc_store_repair_open(fc_disk *disk, fc_store_repair **out);
-/* As fc_store_check_step. After an error the store is as it was, but for files nobody refers to: repair it again. */
+/* Run one step of the repair. Returns 1 if more remains, 0 when done, or an error. After an error, run repair again. */
 int fc_store_repair_step(fc_store_repair *r);
 void fc_store_repair_get_report(const fc_store_repair *r, fc_store_repair_report *out);
 size_t fc_store_repair_losses(const fc_store_repair *r, const fc_store_loss **out);
-/* Name of a keyspace that a loss names by its number; false: there is none. */
+/* Get the name of the keyspace `id`. Returns false if it is unknown. */
 bool fc_store_repair_keyspace(const fc_store_repair *r, uint32_t id, fc_slice *name);
-/* Names of the files that were moved into "lost". */
+/* Set *out to the names of the files moved to "lost" and return their count. */
 size_t fc_store_repair_moved(const fc_store_repair *r, const char *const **out);
 void fc_store_repair_close(fc_store_repair *r);
 

@@ -1,36 +1,26 @@
-/* fc/storage/table.h - sorted tables: files of internal keys and values, written once from front to back, then only
- * read.
+/* SSTables: immutable files of sorted internal keys and values.
  *
- * A table is data blocks, one after the other, then what is needed to find things in them, which a reader keeps in
- * memory: a Bloom filter over user keys, range deletions, properties, an index with one separator for each block, a
- * footer (docs/storage/table.md has the bytes). Every byte of the file is under a checksum that is seeded with the
- * table's id and the place it was written to, so a block of another table, or of another place, is no block of this
- * one.
+ * Data blocks are followed by a Bloom filter of user keys, range tombstones, properties, an index with one separator
+ * key per block, and a footer (see docs/storage/table.md). Checksums cover the whole file and are seeded with the table
+ * ID and offset, which detects misplaced blocks.
  *
- * The index is one level and stays in memory with the filter: for tables of 64 MiB in blocks of 8 KiB it takes some 450
- * KiB and the filter of half a million keys 640 KiB. A second level would save memory where tables are many and seldom
- * read, and cost the rest a block more for every get; a store that must bound this memory closes tables that nobody
- * asks.
+ * Readers keep the single-level index and the filter in memory: about 450 KiB for a 64 MiB table with 8 KiB blocks, and
+ * 640 KiB for half a million keys. A partitioned index would save memory for cold tables, but cost an extra block read
+ * per lookup.
  *
- * Within a block every 16th key is written out, the others without the beginning they share with the one before. A get
- * halves its way between those and then steps over at most 16 entries comparing only bytes that can differ; a hash
- * index in the block would save two comparisons of some five, and is left out.
+ * Keys are prefix-compressed, with a restart point every 16 keys. A lookup binary-searches the restart points and then
+ * scans. A per-block hash index would save only two of about five comparisons.
  *
- * Invariants
- *   1. Entries are added in strictly ascending internal order; anything else is refused (FC_TABLE_EORDER), so a table
- *      that was finished is ordered.
- *   2. A reader never answers from bytes whose checksum is wrong, and checks every number it reads against its bounds
- *      even though the checksum was right. Damage is FC_TABLE_ECORRUPT, and fc_table_damage says where and what: never
- *      other data.
- *   3. A finished file is not durable: fc_table_writer_sync, then fc_disk_sync_dir of its folder, are the caller's to
- *      call before anything refers to the table.
- *   4. After an error a writer answers that error to everything; the file is the caller's to remove.
- *   5. A writer holds one block, a buffer of FC_TABLE_WRITE_BYTES, the separators of the blocks so far, 8 bytes for
- *      each user key (for the filter) and the range deletions; it is bounded by the size at which the caller ends the
- *      table.
+ * Invariants:
+ *   1. Entries must be added in strictly ascending internal key order (FC_TABLE_EORDER).
+ *   2. Readers verify checksums and also bounds-check all decoded values. Corruption gives FC_TABLE_ECORRUPT (see
+ *   fc_table_damage), never wrong data.
+ *   3. The caller must call fc_table_writer_sync and fc_disk_sync_dir before referring to a finished table.
+ *   4. Writer errors are sticky. The caller must delete the file.
+ *   5. A writer holds one block, FC_TABLE_WRITE_BYTES of output, the index, 8 bytes per user key and the range
+ *   tombstones.
  *
- * Thread safety: a writer has one user. A reader may be used by any number of threads; each iterator has one user.
- */
+ * An open table is thread-safe. Writers and iterators are not. */
 #ifndef FC_STORAGE_TABLE_H
 #define FC_STORAGE_TABLE_H
 
@@ -44,11 +34,11 @@ typedef struct fc_table fc_table;
 typedef struct fc_table_writer fc_table_writer;
 
 enum {
-    FC_TABLE_ECORRUPT = -10501, /* damaged; fc_damage says where */
-    FC_TABLE_EFORMAT = -10502,  /* an intact footer of a later version */
-    FC_TABLE_EORDER = -10503,   /* not above the entry before */
-    FC_TABLE_ESIZE = -10504,    /* a key or value too large, a table of more than 2^32 blocks, an unknown type */
-    FC_TABLE_ECODEC = -10505,   /* the block's codec is not on this machine */
+    FC_TABLE_ECORRUPT = -10501, /* Corruption; fc_damage has the location. */
+    FC_TABLE_EFORMAT = -10502,  /* The footer has an unsupported format version. */
+    FC_TABLE_EORDER = -10503,   /* The entry does not sort after the previous one. */
+    FC_TABLE_ESIZE = -10504,    /* Oversized key or value, over 2^32 blocks, or unknown entry type. */
+    FC_TABLE_ECODEC = -10505,   /* The block's compression library is not installed. */
 };
 
 #define FC_TABLE_WRITE_BYTES (128u << 10)
@@ -56,93 +46,93 @@ enum {
 #define FC_TABLE_BLOCK_MAX (1u << 20)
 
 typedef struct fc_table_options {
-    uint32_t block_bytes;      /* a data block is ended when it has reached so many, before compression */
-    uint32_t restart_interval; /* 1 to 128 */
-    uint32_t filter_bits;      /* for each user key; 0: no filter; at most 32. At 10, 1 % of absent keys pass */
-    fc_codec codec;            /* used for a block where it saves an eighth, and when it is there */
-    const fc_codecs *codecs;   /* may be NULL */
-    fc_hash_key hash_key;      /* of the filter: the store's (fc_lookup.hash_key), else every get hashes again */
-    uint64_t id;               /* the table's, say its number */
-    uint32_t owner;            /* whose it is, say its keyspace: for when nothing but the file is left */
+    uint32_t block_bytes;      /* Target uncompressed data block size. */
+    uint32_t restart_interval; /* Keys between restart points, from 1 to 128. */
+    uint32_t filter_bits;      /* Bloom filter bits per key, from 0 (no filter) to 32. 10 gives 1% false positives. */
+    fc_codec codec;            /* Compression, used if it is available and saves 1/8 of a block. */
+    const fc_codecs *codecs;   /* Compression libraries, or NULL. */
+    fc_hash_key hash_key;      /* Filter hash key. Lookups rehash unless it equals fc_lookup.hash_key. */
+    uint64_t id;               /* Table ID, usually the file number. */
+    uint32_t owner;            /* Keyspace ID, for repair without a manifest. */
 } fc_table_options;
 
-extern const fc_table_options FC_TABLE_OPTIONS; /* 8 KiB, 16, 10, none, id 0, key 0 */
+/* Defaults: 8 KiB blocks, restart interval 16, 10 filter bits, no compression. */
+extern const fc_table_options FC_TABLE_OPTIONS;
 
-/* What a table holds. Slices belong to whoever answered. */
+/* Table statistics. Slices are owned by the table or writer that returned them. */
 typedef struct fc_table_properties {
     uint64_t id;
     uint32_t owner;
-    uint64_t entries, keys; /* versions, and user keys they are of */
+    uint64_t entries, keys; /* Number of entries and of distinct user keys. */
     uint64_t deletes, expiring, ranges;
-    uint64_t key_bytes, value_bytes; /* before compression, tags included */
+    uint64_t key_bytes, value_bytes; /* Uncompressed sizes, including tags. */
     uint64_t blocks, data_bytes, file_bytes;
-    uint64_t first_seq, last_seq;       /* ranges included; 0, 0 of an empty table */
-    uint64_t first_expiry, last_expiry; /* ms; of the expiring ones */
-    fc_slice smallest, largest;         /* user keys; no entry and no range reaches outside [smallest, largest] */
+    uint64_t first_seq, last_seq;       /* Sequence range, including range tombstones. 0 if empty. */
+    uint64_t first_expiry, last_expiry; /* Earliest and latest expiry in Unix milliseconds. */
+    fc_slice smallest, largest;         /* Inclusive user key bounds, including range tombstones. */
 } fc_table_properties;
 
-/* Where a file is damaged. */
+/* The location and description of corruption in a file. */
 typedef struct fc_damage {
     char name[FC_DISK_NAME_MAX + 1];
     uint64_t offset;
-    const char *what; /* one sentence */
+    const char *what; /* Static description. */
 } fc_damage;
 
 /* --- writing ---------------------------------------------------------------------------------------------------- */
 
-/* A new file; -EEXIST when there is one. -EINVAL for options out of range. */
+/* Create a table file. Returns 0, -EEXIST if it exists, -EINVAL for invalid options, or another error. */
 int fc_table_writer_open(fc_disk *disk, const char *name, const fc_table_options *options, fc_table_writer **out);
-/* 0 or an error. A version of a key, of a type for which fc_type_is_point holds. */
+/* Append a value or point tombstone, in ascending internal key order. Returns 0 or an error. */
 int fc_table_add(fc_table_writer *w, fc_slice user, uint64_t tag, fc_slice value);
-/* In any order, at any time before finish; an empty range is left out. */
+/* Add a range tombstone, in any order, before fc_table_finish. Empty ranges are ignored. */
 int fc_table_add_range(fc_table_writer *w, const fc_range *range);
-/* What the file would have about now if it were finished. */
+/* Estimate the file size if the table were finished now. */
 uint64_t fc_table_writer_bytes(const fc_table_writer *w);
-/* Writes the rest. The slices of *properties, if not NULL, are readable until the writer is closed. */
+/* Write the last block, metadata and footer. Slices in `properties` (optional) are valid until the writer is closed. */
 int fc_table_finish(fc_table_writer *w, fc_table_properties *properties);
 int fc_table_writer_sync(fc_table_writer *w);
-/* Closes the file, finished or not. */
+/* Close the file, finished or not, and free the writer. */
 void fc_table_writer_close(fc_table_writer *w);
 
 /* --- reading ---------------------------------------------------------------------------------------------------- */
 
-/* cache and codecs may be NULL and must outlive the table. `damage`, if not NULL, is filled in with FC_TABLE_ECORRUPT
- * and FC_TABLE_EFORMAT. */
+/* Open a table for reading. `cache` and `codecs` are optional and must outlive it. `damage` (optional) is filled in on
+ * FC_TABLE_ECORRUPT and FC_TABLE_EFORMAT. */
 int fc_table_open(fc_disk *disk, const char *name, fc_block_cache *cache, const fc_codecs *codecs, fc_damage *damage,
                   fc_table **out);
-/* REQUIRES: no iterator and no call is left. Its blocks leave the cache. */
+/* Close the table and evict its cached blocks. REQUIRES: no iterators or calls are active. */
 void fc_table_close(fc_table *t);
 
 const fc_table_properties *fc_table_get_properties(const fc_table *t);
 const fc_range_set *fc_table_ranges(const fc_table *t);
-/* Bytes that the open table keeps outside the cache. */
+/* Return the table's memory usage in bytes, excluding cached blocks. */
 uint64_t fc_table_memory(const fc_table *t);
-/* The first damage that any thread met; false when none was. */
+/* Get the first corruption detected in the table. Returns false if there is none. */
 bool fc_table_damage(const fc_table *t, fc_damage *out);
 
-/* FC_FOUND, FC_DELETED, FC_NOT_HERE, or an error. */
+/* Look up a key. Returns FC_FOUND, FC_DELETED, FC_NOT_HERE or an error. */
 int fc_table_get(fc_table *t, const fc_lookup *lookup, fc_found *out);
-/* False: the key is not in the table, nor under a range deletion of it. Reads nothing. */
+/* Return false if the table definitely has no entry or range tombstone for the key. Does no disk I/O. */
 bool fc_table_may_have(const fc_table *t, const fc_lookup *lookup);
 
-/* NULL without memory. `how` may be NULL. */
+/* Create an iterator, or return NULL if out of memory. `read_options` may be NULL. */
 fc_iter *fc_table_iter(fc_table *t, const fc_read_options *how);
 
-/* About how many bytes of data blocks lie between the keys. Reads nothing. */
+/* Estimate the size of the data blocks between two keys, without disk I/O. */
 uint64_t fc_table_bytes_between(const fc_table *t, fc_slice from, fc_slice to);
 
-/* A look at every block, one for each call: 1, more to do; 0, it is over; or the error. Begin with zeros. Past the
- * cache, so that it is the disk that is looked at.
- *
- * After FC_TABLE_ECORRUPT, unless it was over, the next call goes on behind the damage. fc_table_damage keeps saying
- * the first: who wants each has the table to himself and calls fc_table_forget_damage in between. */
+/* Progress of fc_table_verify. Zero-initialize before use. */
 typedef struct fc_table_check {
-    uint64_t block; /* next one, of fc_table_properties.blocks */
+    uint64_t block; /* Index of the next block to verify. */
     uint64_t entries, deletes, expiring;
-    uint64_t damaged; /* blocks that were */
+    uint64_t damaged; /* Number of corrupt blocks. */
     bool over;
 } fc_table_check;
 
+/* Verify the next block, bypassing the cache. Returns 1 if more remain, 0 when done, or an error. After
+ * FC_TABLE_ECORRUPT, verification can continue unless check->done is set. To see each corruption, call
+ * fc_table_forget_damage between calls; this requires exclusive access to the table. */
 int fc_table_verify(fc_table *t, fc_table_check *check);
 void fc_table_forget_damage(fc_table *t);
 

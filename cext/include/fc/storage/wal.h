@@ -1,58 +1,49 @@
-/* fc/storage/wal.h - a write-ahead log with group commit: many appenders, one C thread that writes and syncs.
+/* A write-ahead log (WAL) with group commit: many appenders and one thread that writes and syncs.
  *
- * Appends go into one of two buffers. While the thread writes and syncs one, the other gathers; when it is done it
- * takes what gathered, at once and without a timer, so that a lone writer waits for one sync and a thousand writers
- * wait for two at most. A record's position (`fc_wal_pos`) is also its token: it is durable when fc_wal_durable() has
- * passed it. With `linger_ms` it first gives those it has just answered time to come back, never longer than that sync
- * took, and not for a lone writer: writers in a loop then wait for one sync instead of two, others for three at most.
+ * Appends fill one buffer while the log thread commits the other. The thread then swaps them immediately, so a single
+ * writer waits for one sync and concurrent writers for at most two. A record is durable once fc_wal_durable() reaches
+ * its position. With `linger_ms` and multiple writers, the thread first waits (at most as long as the last sync took)
+ * for the writers that it just acknowledged. Closed-loop writers then wait for one sync, and others for at most three.
  *
- * Format (docs/storage/wal.md has the page): segments "<base, 16 hex digits>.wal" of a fixed size, zero-filled before
- * use so that a sync commits no metadata. A segment holds the bytes of the log from position `base` on: a header of 32
- * bytes, then records, each on 8 bytes and whole, the last one an end mark:
+ * Format (see docs/storage/wal.md): fixed-size segments named "<base, 16 hex digits>.wal" are preallocated, so syncs
+ * commit no metadata. A segment starts at position `base` and holds a 32-byte header, unfragmented 8-byte-aligned
+ * records and an end marker. Record fields by offset:
+ *   - 0, crc: masked CRC32C of the rest of the record, seeded with the segment's salt and the record's position.
+ *   - 4, length: payload size.
+ *   - 8, batch: distance in bytes from the start of the record's batch.
+ *   - 12, type: 1 to 254 for user records, 255 for the end marker.
+ *   - 13, check: low 24 bits of the CRC of length, batch and type.
+ *   - 16: payload.
  *
- *     0  crc     CRC32C, masked, of bytes 4 to the end of the payload, seeded with the segment's salt and the record's
- * position 4  length  of the payload 8  batch   bytes from the beginning of the batch this record was written in to
- * this record 12 type    1 to 254: the user's; 255: the segment ends here, go on in the next 13 check   low 24 bits of
- * the CRC of bytes 4 to 13: is this a header at all? 16 payload
+ * A batch is the data covered by one sync; with lazy records it may span several writes. Each write ends with 16 zero
+ * bytes, so recovery can distinguish the end of the log from a corrupt header. Once fc_wal_write has been used, writes
+ * overlap syncs, and a record's batch starts at the position that was durable when it was appended.
  *
- * A batch is what one sync is for; lazy records may make it several writes. Each write ends with 16 zero bytes, so that
- * recovery can tell the end of the log from a damaged record header. Once fc_wal_write has been used, writes overlap
- * syncs, and a record's batch begins at the position that was durable when it was appended.
+ * Batch N+1 is written only after batch N is synced. An invalid record followed by a valid record of a later batch is
+ * therefore corruption, which is always reported. Otherwise it is an unacknowledged torn tail, which is truncated and
+ * described in fc_wal_report.
  *
- * Telling a torn tail from corruption: batch N+1 is written only after the sync of batch N. So when a record does not
- * check and a later one does, then if the later one belongs to a later batch the bad one had been synced: corruption,
- * reported with its place and never dropped. If all later ones belong to the bad one's batch (the disk wrote the end of
- * it first), nobody was told that they are there: a torn tail, which is cut off and described in fc_wal_report.
+ * The file "wal.state" records the oldest required segment and a synced position. It is updated on open, on stop, when
+ * a segment gets its first record and before one is removed. A missing segment is therefore corruption, as is an
+ * invalid last record after a clean stop. A log without a state file is accepted and gets one.
  *
- * The file "wal.state" records the oldest segment that must exist and a position up to which the log was synced. It is
- * updated on open, on stop, when a segment gets its first record and before one is removed. A missing segment is
- * therefore corruption, and so is a damaged last record after a clean stop. Only after a crash does damage in the last
- * batch look like a torn tail. A log without a state file is accepted as it is, and gets one.
+ * The random per-segment salt prevents a payload from being mistaken for a record, by accident or by an attacker's
+ * design.
  *
- * The salt is random for each segment, so that no payload can hold what reads as a record where one is expected:
- * neither by chance nor by somebody who knows the format.
+ * Invariants:
+ *   1. Positions increase monotonically. A record's position is its end offset in the log.
+ *   2. I/O errors are sticky and are returned by every later append and wait. Durable records stay durable.
+ *   3. Recovery never drops a record that was reported durable.
+ *   4. On a full disk, an append that needs a new segment fails with -ENOSPC, changes nothing and triggers a check for
+ *   free space. A ballast file reserves one segment for urgent appends; once it is used, other appends fail until the
+ *   ballast and a spare segment are recreated. The log can still fail permanently with -ENOSPC if there is no ballast
+ *   yet, or if buffer_bytes_max exceeds half a segment.
+ *   5. A lock file prevents a second open, in any process.
  *
- * Invariants
- *   1. Positions only grow; the position of a record is where it ends, so "durable >= position" needs no plus one.
- *   2. After an I/O error the log is failed for good: every append and wait answers that error. What was durable before
- * stays so.
- *   3. Nothing that was reported durable is ever cut off or skipped by recovery after a crash.
- *   4. On a full disk nothing is damaged: room for a segment is taken whole, before it is used, and an append for which
- * none is left answers -ENOSPC and changes nothing. One segment's worth is kept in a ballast file for urgent appends
- *      (deletions, shutdown); once it is in use all others are refused, until there is room for both again. A refused
- *      append makes the log look for room. (Without a ballast, as in a new log's first moments, an append may be
- * granted a segment before anybody has found that there is no room for it; with buffer_bytes_max beyond half a segment,
- * what gathers while the disk fills up may need more segments than are kept: the log then fails with -ENOSPC.)
- *   5. One log has its files at a time: a lock file excludes other processes, and other opens in this one.
+ * All functions except fc_wal_close are thread-safe. If options.threaded is false, call fc_wal_step to run background
+ * work. The log's threads block all signals.
  *
- * Thread safety: everything may be called from any thread, but fc_wal_close, which is the last call and no other may be
- * under way; fc_wal_stop may. Without a thread (options.threaded false, for simulated disks) fc_wal_step does its next
- * piece of work. The log's threads have all signals blocked.
- *
- * Fork: a log belongs to the process that opened it. A child has no log thread and perhaps a lock that nobody will give
- * back: it must call nothing, closing included. It also holds the lock file as long as it lives or until it executes a
- * program.
- */
+ * A forked child must not use or close the log. It inherits the lock file descriptor until it exits or calls exec. */
 #ifndef FC_STORAGE_WAL_H
 #define FC_STORAGE_WAL_H
 
@@ -63,30 +54,29 @@ typedef struct fc_wal fc_wal;
 typedef uint64_t fc_wal_pos;
 
 enum {
-    FC_WAL_ECORRUPT = -10101, /* durable data is damaged or missing: fc_wal_report says where */
-    FC_WAL_EFULL =
-        -10102, /* more bytes wait for the disk than `buffer_bytes_max`: let durable advance, then try again */
-    FC_WAL_ELARGE = -10103, /* a record longer than record_bytes_max */
+    FC_WAL_ECORRUPT = -10101, /* Durable data is corrupt or missing; see fc_wal_report. */
+    FC_WAL_EFULL = -10102,    /* Buffered data exceeds buffer_bytes_max. Retry after a sync. */
+    FC_WAL_ELARGE = -10103,   /* The record exceeds record_bytes_max. */
     FC_WAL_ECLOSED = -10104,
-    FC_WAL_EFORMAT = -10105, /* not a log of ours, or of a later version */
-    FC_WAL_EGONE = -10106,   /* asked for a position that has been truncated */
-    FC_WAL_ELOCKED = -10107, /* somebody has the log open */
+    FC_WAL_EFORMAT = -10105, /* Unsupported WAL format. */
+    FC_WAL_EGONE = -10106,   /* The requested position has been truncated. */
+    FC_WAL_ELOCKED = -10107, /* The log is already open. */
 };
 
 typedef struct fc_wal_report fc_wal_report;
 
 typedef struct fc_wal_options {
-    uint64_t segment_bytes;    /* 64 MiB; the unit in which space is taken and given back */
-    uint32_t record_bytes_max; /* 16 MiB, at most half a segment */
-    uint32_t buffer_bytes_max; /* 32 MiB: what may wait for the disk before appends answer FC_WAL_EFULL */
-    uint32_t lazy_ms;          /* after which lazy records are synced though nobody waits for them; 0: 1000 */
-    uint32_t linger_ms;        /* the most that a sync is put off for writers who are expected; 0: never */
-    bool ballast;              /* keep one segment's room for urgent appends; true */
-    bool threaded;             /* true; false: fc_wal_step does the work */
+    uint64_t segment_bytes;    /* Segment file size. Default: 64 MiB. */
+    uint32_t record_bytes_max; /* Payload limit, at most half a segment. Default: 16 MiB. */
+    uint32_t buffer_bytes_max; /* Buffer limit before FC_WAL_EFULL. Default: 32 MiB. */
+    uint32_t lazy_ms;          /* Maximum delay before lazy records are synced. 0 means 1000. */
+    uint32_t linger_ms;        /* Maximum group commit delay. 0 disables it. */
+    bool ballast;              /* Reserve one segment for urgent appends. Default: true. */
+    bool threaded;             /* Use background threads instead of fc_wal_step. Default: true. */
     bool must_exist;           /* The caller knows that a log was created here; finding none is FC_WAL_ECORRUPT. */
     fc_wal_report *recovery;   /* Unless NULL, receives what fc_wal_open found, also if it fails. */
-    uint64_t salt_seed;        /* salts of new segments come from it; 0: from the system's random source */
-    void (*on_durable)(void *ctx, fc_wal_pos durable, int error); /* from the log thread, may be NULL */
+    uint64_t salt_seed;        /* Seed for segment salts. 0 uses system randomness. */
+    void (*on_durable)(void *ctx, fc_wal_pos durable, int error); /* Optional; called on the log thread. */
     void *ctx;
 } fc_wal_options;
 
@@ -99,51 +89,50 @@ typedef struct fc_wal_options {
 
 extern const fc_wal_options FC_WAL_OPTIONS;
 
-/* How long syncs took, in microseconds: 12 % too much at most. */
+/* Histogram layout for sync latency in microseconds. Values are overestimated by at most 12%. */
 #define FC_WAL_SYNC_US ((fc_hist_layout){.sub = 3, .min_log2 = 3, .max_log2 = 26})
 #define FC_WAL_SYNC_CELLS 195u /* fc_hist_cells(FC_WAL_SYNC_US) */
 
-/* What recovery found, and what the log has done since. */
+/* Recovery results and statistics since the log was opened. */
 struct fc_wal_report {
-    fc_wal_pos first, end; /* positions that can be read: [first, end) */
-    uint64_t records;      /* found by recovery */
-    uint64_t torn_bytes;   /* cut off the tail by recovery, from torn_offset in the file torn_name */
+    fc_wal_pos first, end; /* Readable positions: [first, end). */
+    uint64_t records;      /* Records found by recovery. */
+    uint64_t torn_bytes;   /* Size of the torn tail truncated at torn_offset in torn_name. */
     uint64_t torn_offset;
     char torn_name[24];
-    uint64_t corrupt_offset;  /* with FC_WAL_ECORRUPT: where in which segment */
+    uint64_t corrupt_offset;  /* Offset in corrupt_name, for FC_WAL_ECORRUPT. */
     char corrupt_name[24];    /* "*.wal" if the whole log is missing */
-    const char *corrupt_what; /* a static description */
+    const char *corrupt_what; /* Static description of the corruption. */
     uint64_t appends, bytes, batches, syncs;
     uint64_t sync_ns_total, sync_ns_max;
     uint64_t sync_us[FC_WAL_SYNC_CELLS];
-    int error; /* the sticky one */
-    bool full; /* there is no room for another segment: soon, or already, only urgent appends are taken */
+    int error; /* Sticky error, or 0. */
+    bool full; /* No space for another segment; non-urgent appends fail now or soon. */
 };
 
-/* Opens, recovers, starts the thread; a new log takes room for its first segment. On FC_WAL_ECORRUPT *out is a log that
- * can only be read, up to the damage, where its readers answer the same. On any other error there is no log. */
+/* Open or create a log, recover it and start its threads. On FC_WAL_ECORRUPT, *out is a read-only log that can be read
+ * up to the corruption. On other errors, *out is not set. */
 int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out);
-/* Writes and syncs what waits, ends the threads, gives the lock file back. Waits that are under way end. The log then
- * answers FC_WAL_ECLOSED; readers and reports still work. The sticky error, if there is one. A second call does
- * nothing. */
+/* Sync pending records, stop the threads, wake waiters and release the lock file. Readers and reports keep working;
+ * other calls fail with FC_WAL_ECLOSED. Returns the sticky error, or 0. Idempotent. */
 int fc_wal_stop(fc_wal *w);
-/* Stops, if that has not been done, and frees. */
+/* Stop the log if necessary and free it. Returns the sticky error, or 0. */
 int fc_wal_close(fc_wal *w);
 
 enum {
-    FC_WAL_URGENT = 1, /* also when the disk is full */
-    FC_WAL_LAZY =
-        2, /* written at once, and synced with the next that is not lazy, when somebody waits, or after lazy_ms */
+    FC_WAL_URGENT = 1, /* May use reserved space when the disk is full. */
+    FC_WAL_LAZY = 2,   /* Write immediately, but defer the sync until a non-lazy append, a wait, or lazy_ms. */
     FC_WAL_CALLER_WRITES =
         4, /* Like FC_WAL_LAZY, but does not wake the log thread. The caller must call fc_wal_write. */
-    /* Ignore record_bytes_max, up to 512 MiB. A record that needs it gets a larger segment. No room is reserved for
-     * that, so it fails the log if the disk is full. */
+    /* Ignore record_bytes_max, up to 512 MiB, and enlarge the segment if needed. No space is reserved for that, so the
+     * log fails if the disk is full. */
     FC_WAL_OVERSIZE = 8,
 };
 
-/* A record of the pieces one after the other. how: of the above. 0 and its position; it is durable later (fc_wal_wait,
- * fc_wal_watch). */
-int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t how, fc_wal_pos *pos);
+/* Append one record whose payload is the concatenation of `pieces`. `type` must be 1 to 254, and `flags` combines the
+ * FC_WAL_* append flags. Returns 0 and sets *pos, or returns an error. Use fc_wal_wait or fc_wal_watch to wait for
+ * durability. */
+int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t flags, fc_wal_pos *pos);
 
 /* Hand everything up to `pos` to the operating system, so that it survives the process. It is synced later, as lazy
  * records are.
@@ -153,32 +142,32 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
  * fc_wal_wait. */
 int fc_wal_write(fc_wal *w, fc_wal_pos pos, bool wait);
 
-/* What is appended until fc_wal_release belongs together: the thread leaves it alone, so that who writes several
- * records waits for one sync and not for two. As soon as somebody waits for one of them, or the log stops, it is
- * written all the same. Nests: the last release counts. One without a hold does nothing. */
+/* Defer commits until fc_wal_release, so that several appends share one sync. Waiting for one of the records or
+ * stopping the log commits them anyway. Holds nest; an unmatched release is ignored. */
 void fc_wal_hold(fc_wal *w);
 void fc_wal_release(fc_wal *w);
 
-/* The position up to which everything is on the disk. Never blocks. */
+/* Return the position up to which the log is synced. Never blocks. */
 fc_wal_pos fc_wal_durable(const fc_wal *w);
-/* The position up to which the system has everything: it survives the process, and may not survive a loss of power. */
+/* Return the position up to which the log is written to the OS. That data survives a process crash, but may not survive
+ * a power loss. */
 fc_wal_pos fc_wal_written(const fc_wal *w);
-/* The position of the last append. */
+/* Return the position of the last appended record. */
 fc_wal_pos fc_wal_end(fc_wal *w);
-/* 0, or the sticky error. */
+/* Return the sticky error, or 0. */
 int fc_wal_error(fc_wal *w);
-/* Blocks the calling thread until pos is durable (0), the log has failed (its error) or is stopped (FC_WAL_ECLOSED).
- * -EINVAL: pos is beyond fc_wal_end(). Without a thread the caller does the work. */
+/* Wait until `pos` is durable. Returns 0, the sticky error, FC_WAL_ECLOSED, or -EINVAL if `pos` exceeds fc_wal_end().
+ * Without threads, commits on the calling thread. */
 int fc_wal_wait(fc_wal *w, fc_wal_pos pos);
-/* The same for at most so many nanoseconds, then -ETIMEDOUT. */
+/* Wait like fc_wal_wait, but return -ETIMEDOUT after `timeout_ns`. */
 int fc_wal_wait_for(fc_wal *w, fc_wal_pos pos, uint64_t timeout_ns);
 
-/* How an event loop waits: each has one eventfd (non-blocking), to which 1 is added once when the position it wants has
- * become durable, the log has failed or is stopped; then it must ask again. Nobody is woken for nothing. */
+/* A one-shot notification for event loops. The non-blocking eventfd is signaled when the watched position becomes
+ * durable, or the log fails or stops. There are no spurious wakeups. */
 typedef struct fc_wal_watch {
     struct fc_wal_watch *next;
     int event_fd;
-    fc_wal_pos wanted; /* FC_WAL_NOTHING: nothing */
+    fc_wal_pos wanted; /* Watched position, or FC_WAL_NOTHING. */
     fc_wal_pos written_wanted;
 } fc_wal_watch;
 
@@ -186,16 +175,16 @@ typedef struct fc_wal_watch {
 
 void fc_wal_watch_add(fc_wal *w, fc_wal_watch *watch);
 void fc_wal_watch_remove(fc_wal *w, fc_wal_watch *watch);
-/* Tell when pos, or what was wanted before if that is less, is durable. False, and nothing changes, if there is nothing
- * to wait for: fc_wal_state(w, pos) answers. */
+/* Arm the watch for `pos`, unless it is armed for a lower position. Returns false without arming it if fc_wal_state
+ * already has the result. */
 bool fc_wal_watch_for(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos);
-/* The same for what the system has; whichever comes first ends both. */
+/* Arm the watch to fire when `pos` is written to the OS. Firing disarms both the written and the durable position. */
 bool fc_wal_watch_written(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos);
-/* Of waiting for pos: 0 it is durable, -EAGAIN not yet, or what fc_wal_wait answers. Never blocks. */
+/* Poll `pos` without blocking. Returns 0 if it is durable, -EAGAIN if it is pending, or an fc_wal_wait error. */
 int fc_wal_state(fc_wal *w, fc_wal_pos pos);
 
-/* Segments that lie before pos as a whole are given back, soon: recycled or removed, oldest first. The one that is
- * being written stays, and one more while there is a spare: it will be the next one's file. */
+/* Schedule segments entirely before `pos` for recycling or deletion, oldest first. The active segment is kept, and one
+ * obsolete segment may be kept for reuse. */
 void fc_wal_truncate_before(fc_wal *w, fc_wal_pos pos);
 
 /* --- reading -------------------------------------------------------------------------------------------------------
@@ -204,19 +193,19 @@ void fc_wal_truncate_before(fc_wal *w, fc_wal_pos pos);
 typedef struct fc_wal_reader fc_wal_reader;
 
 typedef struct fc_wal_record {
-    fc_wal_pos pos; /* where it ends: the token append gave */
+    fc_wal_pos pos; /* End position, as returned by fc_wal_append. */
     uint8_t type;
-    fc_slice payload; /* good until the next call */
+    fc_slice payload; /* Valid until the next call. */
 } fc_wal_record;
 
-/* From the first record whose position is > pos (0: from the beginning) to what is durable at the time of each call. A
- * reader that truncation overtakes answers FC_WAL_EGONE. One thread at a time; closed before the log is. */
+/* Open a reader of the durable records after `pos` (0 for all). It fails with FC_WAL_EGONE if its position is
+ * truncated. A reader is not thread-safe and must be closed before the log. */
 int fc_wal_reader_open(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out);
-/* 1 and a record, 0 at the end for now, or an error (FC_WAL_ECORRUPT, FC_WAL_EGONE). */
+/* Read the next record. Returns 1, 0 if no more are durable yet, or an error (FC_WAL_ECORRUPT, FC_WAL_EGONE). */
 int fc_wal_reader_next(fc_wal_reader *r, fc_wal_record *out);
 void fc_wal_reader_close(fc_wal_reader *r);
 
-/* The thread's next piece of work: 1 when it did something, 0 when there was nothing to do, or the error it met. */
+/* Run one step of background work. Returns 1, 0 if idle, or an error. */
 int fc_wal_step(fc_wal *w);
 
 void fc_wal_get_report(fc_wal *w, fc_wal_report *out);

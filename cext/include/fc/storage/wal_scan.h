@@ -1,16 +1,14 @@
-/* fc/storage/wal_scan.h - a log looked at without being opened: where is it damaged, and which records are there all
- * the same?
+/* Offline WAL scanning for integrity checks and repair.
  *
- * For checks and repair. Nothing is written, no lock is taken: the caller sees to it that nobody has the log open. What
- * tells a torn tail from corruption is in fc/storage/wal.h; here the walk goes on behind corruption.
+ * Unlike recovery, a scan continues past corruption. It writes nothing and takes no lock, so the caller must ensure
+ * that the log is closed.
  *
- * Invariants
- *   1. The end is where fc_wal_open would end the log if nothing were damaged: what had not been durable is behind it.
- *   2. fc_wal_scan_records gives every record before the end whose checksum is right, in order.
- *   3. Memory for one segment at a time.
+ * Invariants:
+ *   1. The reported end is where fc_wal_open would end an intact log; it excludes a torn tail.
+ *   2. fc_wal_scan_records yields every record before the end that has a valid checksum, in order.
+ *   3. Only one segment is in memory at a time.
  *
- * Thread safety: one user at a time.
- */
+ * Not thread-safe. */
 #ifndef FC_STORAGE_WAL_SCAN_H
 #define FC_STORAGE_WAL_SCAN_H
 
@@ -18,27 +16,27 @@
 
 typedef struct fc_wal_scan fc_wal_scan;
 
-/* Called with each damage: where in which file, and a sentence. */
+/* Callback that receives the file name, offset and description of each corruption. */
 typedef void (*fc_wal_damage_fn)(void *ctx, const char *name, uint64_t offset, const char *what);
-/* A nonzero answer stops, and is the answer. */
+/* Callback for each record. A nonzero result stops the scan and is returned to the caller. */
 typedef int (*fc_wal_record_fn)(void *ctx, const fc_wal_record *record);
 
 typedef struct fc_wal_scan_report {
-    fc_wal_pos first, end; /* end counts when the walk is over */
-    fc_wal_pos beyond;     /* no segment reaches further */
+    fc_wal_pos first, end; /* `end` is valid once the scan is complete. */
+    fc_wal_pos beyond;     /* Upper bound on the positions in all segments. */
     uint64_t records, torn_bytes, damages;
-    uint64_t segments, bytes, bytes_done; /* of the files, and of those looked at */
+    uint64_t segments, bytes, bytes_done; /* Segment count, total size and bytes scanned. */
 } fc_wal_scan_report;
 
-/* Find the segments. A log without any ends where a new one begins; the walk reports it as damage if a log had existed.
- */
+/* List the segments and start a scan. A log without segments is empty, or corrupt if other files show that it
+ * existed. */
 int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out);
-/* Looks at the next segment: 1, more to do; 0, that was all; or an error (not damage). */
+/* Scan the next segment and report corruption to `fn`. Returns 1 if more remains, 0 when done, or an error. */
 int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx);
-/* REQUIRES: the walk is over. The records of segment i (of report.segments) whose position is above `after`. */
+/* Call `fn` for each record of segment `i` whose position exceeds `after`. REQUIRES: the scan is complete. */
 int fc_wal_scan_records(fc_wal_scan *s, size_t i, fc_wal_pos after, fc_wal_record_fn fn, void *ctx);
 const fc_wal_scan_report *fc_wal_scan_get_report(const fc_wal_scan *s);
-/* Name of segment i. */
+/* Get the file name of segment `i`. */
 void fc_wal_scan_name(const fc_wal_scan *s, size_t i, char out[24]);
 void fc_wal_scan_close(fc_wal_scan *s);
 

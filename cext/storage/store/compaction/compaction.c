@@ -4,15 +4,15 @@
 #include "internal.h"
 #include "storage/lsm/merge_internal.h"
 
-/* Entries under one range deletion that are stepped over before a search for its end is cheaper. */
+/* Number of entries under a range tombstone to skip sequentially before a seek is cheaper. */
 #define STEPS_MAX 16u
-/* What an entry counts beyond its key and value, so that steps end whatever there is. */
+/* Fixed cost per entry, which bounds a step even if entries are tiny. */
 #define ENTRY_BYTES 16u
 
 static size_t stripe_of(const fc_compaction *c, uint64_t seq)
 {
     size_t from = 0, to = c->options.snapshots_n;
-    while (from < to) { /* the first snapshot that sees it */
+    while (from < to) { /* Find the oldest snapshot that sees `seq`. */
         size_t middle = from + (to - from) / 2;
         if (c->snapshots[middle] < seq)
             from = middle + 1;
@@ -123,19 +123,19 @@ bool compact_below(const fc_compaction *c, fc_slice from, fc_slice to)
     return false;
 }
 
-/* --- what stays ------------------------------------------------------------------------------------------------- */
+/* Entry filtering */
 
-/* The newest range deletion of the stripe over the key; keys ascend. */
-static const fc_range *piece_over(stripe *s, fc_slice key)
+/* Return the stripe's range tombstone fragment that covers `key`, or NULL. Keys must be passed in ascending order. */
+static const fc_range *covering_fragment(stripe *s, fc_slice key)
 {
     while (s->look < s->n && fc_key_compare(s->pieces[s->look].end, key) <= 0)
         s->look++;
     return s->look < s->n && fc_key_compare(s->pieces[s->look].begin, key) <= 0 ? &s->pieces[s->look] : NULL;
 }
 
-/* After a row of entries under a range deletion of the oldest stripe: everything older under it goes, whatever its
- * stripe, so sources that hold nothing newer need not be read there. */
-static bool leap(fc_compaction *c, const fc_range *piece)
+/* Seek past a range tombstone after more than STEPS_MAX covered entries. This is valid only in the oldest snapshot
+ * stripe, where no snapshot can see the covered data. */
+static bool skip_deleted_range(fc_compaction *c, const fc_range *piece)
 {
     if (++c->covered <= STEPS_MAX)
         return false;
@@ -145,8 +145,8 @@ static bool leap(fc_compaction *c, const fc_range *piece)
     return true;
 }
 
-/* Looks at the entry that the merge stands on and goes on to the next one. */
-static int take(fc_compaction *c)
+/* Write or drop the current entry, then advance the input. */
+static int process_entry(fc_compaction *c)
 {
     fc_iter *m = c->merge;
     uint64_t seq = fc_tag_seq(m->tag);
@@ -154,7 +154,7 @@ static int take(fc_compaction *c)
     bool same = c->key_known && fc_key_equal(m->key, bytes_slice(&c->key));
     bool hidden = same && number == c->key_stripe;
     stripe *s = hidden ? NULL : stripe_find(c, number);
-    const fc_range *piece = s ? piece_over(s, m->key) : NULL;
+    const fc_range *piece = s ? covering_fragment(s, m->key) : NULL;
     bool covered = piece && piece->seq > seq;
     fc_slice value = m->value, live;
     uint64_t tag = m->tag, expires_ms;
@@ -172,7 +172,7 @@ static int take(fc_compaction *c)
         c->counts.dropped_old++;
     } else if (covered) {
         c->counts.dropped_deleted++;
-        if (number == 0 && leap(c, piece))
+        if (number == 0 && skip_deleted_range(c, piece))
             return 0;
         fc_iter_next(m);
         return 0;
@@ -210,7 +210,7 @@ int fc_compaction_step(fc_compaction *c, uint64_t bytes)
     c->begun = true;
     uint64_t before = c->counts.bytes_read + ENTRY_BYTES * c->counts.entries_in;
     while (c->merge->valid && c->counts.bytes_read + ENTRY_BYTES * c->counts.entries_in - before < bytes)
-        if ((c->error = take(c)) < 0)
+        if ((c->error = process_entry(c)) < 0)
             return c->error;
     if (c->merge->valid)
         return 1;

@@ -1,11 +1,11 @@
-/* Compactions as the store does them: one at a time, in small steps, so that a test can stop between any two. */
+/* Runs the store's compaction jobs, one at a time and in small steps so that tests can crash between them. */
 #include <errno.h>
 #include <stdlib.h>
 
 #include "storage/store/store_internal.h"
 
-/* A table may meet so many tables of the usual size below, for each that a level is larger than the one above it. */
-#define BELOW_TABLES 2u
+/* Limit on an output's grandparent overlap, in units of level_factor * table_bytes. */
+#define GRANDPARENT_OVERLAP_FACTOR 2u
 
 /* --- merging ---------------------------------------------------------------------------------------------------- */
 
@@ -72,7 +72,8 @@ static int begin_merge(fc_store *s)
                                      .now_ms = j->now_ms,
                                      .below = &j->levels[below < FC_STORE_LEVELS ? below : 0],
                                      .below_n = FC_STORE_LEVELS - below,
-                                     .below_bytes = (uint64_t)BELOW_TABLES * o->level_factor * o->table_bytes,
+                                     .below_bytes =
+                                         (uint64_t)GRANDPARENT_OVERLAP_FACTOR * o->level_factor * o->table_bytes,
                                      .new_number = new_number,
                                      .name = name,
                                      .ctx = s};
@@ -85,11 +86,11 @@ static int begin(fc_store *s)
 {
     store_job *j = &s->job;
     pthread_mutex_lock(&s->lock);
-    bool asked = s->asks && !s->job_asked;
+    bool manual = s->asks && !s->job_asked;
     pthread_mutex_unlock(&s->lock);
-    s->job_asked = asked;
-    int answer = asked ? store_job_choose_asked(s) : store_job_choose(s);
-    if (answer == 0 && !asked) {
+    s->job_asked = manual;
+    int answer = manual ? store_job_choose_asked(s) : store_job_choose(s);
+    if (answer == 0 && !manual) {
         answer = store_job_choose_asked(s);
         s->job_asked = true;
     }
@@ -113,7 +114,7 @@ static void remove_outputs(fc_store *s)
     }
 }
 
-/* Opens the outputs, or takes what is moved. */
+/* Build the version change from the new outputs or the trivially moved tables. */
 static int fill_change(fc_store *s, store_placed *add, store_placed *removed, store_change *change)
 {
     store_job *j = &s->job;
@@ -140,7 +141,7 @@ static int fill_change(fc_store *s, store_placed *add, store_placed *removed, st
     return error;
 }
 
-static void count(const store_job *j)
+static void update_stats(const store_job *j)
 {
     store_keyspace *ks = j->version->keyspace;
     fc_compaction_counts counts = {0};
@@ -154,7 +155,7 @@ static void count(const store_job *j)
     COUNT(&ks->written_bytes, counts.bytes_written);
 }
 
-/* *tried: the manifest was written to. */
+/* Install the compaction results. Sets *tried if the manifest may have been written. */
 static int install(fc_store *s, bool *tried)
 {
     store_job *j = &s->job;
@@ -170,7 +171,7 @@ static int install(fc_store *s, bool *tried)
     if (error == FC_STORE_ENOKEYSPACE)
         *tried = false;
     if (error == 0)
-        count(j);
+        update_stats(j);
     for (size_t i = 0; i < change.add_n && !j->pick.move; i++) {
         if (error == 0)
             store_table_unref(s, add[i].table);
@@ -194,7 +195,7 @@ static void finish(fc_store *s)
 
 /* --- steps ------------------------------------------------------------------------------------------------------ */
 
-/* The order is the store's third invariant: the outputs' bytes, their names, and only then the manifest. */
+/* Run one job stage. The outputs and their directory entries must be durable before the manifest is updated. */
 static int step(fc_store *s, bool *tried)
 {
     store_job *j = &s->job;
@@ -226,20 +227,20 @@ int store_compact_step(fc_store *s)
     if (answer >= 0)
         return answer;
     store_ask *ask = s->job.ask;
-    bool again = store_passes(answer) && LOAD(&s->error) == 0;
-    if (again || !tried) /* else a manifest may name the files */
+    bool retryable = store_passes(answer) && LOAD(&s->error) == 0;
+    if (retryable || !tried) /* Otherwise the manifest may refer to the files. */
         remove_outputs(s);
     store_job_clear(s);
     if (ask)
         store_ask_finish(s, ask, store_error_of(answer));
     if (answer == FC_STORE_ENOKEYSPACE)
         return 1;
-    if (!again)
+    if (!retryable)
         return store_fail(s, store_error_of(answer));
     pthread_mutex_lock(&s->lock);
     s->compact_waits = true;
     pthread_mutex_unlock(&s->lock);
-    return 0; /* nothing has changed, and there is nothing to do before there is room */
+    return 0; /* The error is transient, so stay idle until the retry. */
 }
 
 void store_compact_abandon(fc_store *s)

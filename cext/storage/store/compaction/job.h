@@ -1,65 +1,60 @@
-/* store_compact.h - compaction as a store does it. A part of store_internal.h, which includes it behind its types.
- *
- * compact_choose.c says what is next, compact_job.c merges and installs, compact_ask.c is what fc_store_compact asks
- * for.
- */
+/* Compaction jobs and manual compaction requests. Included by store_internal.h after the types that it needs. */
 #ifndef FC_STORAGE_STORE_COMPACTION_JOB_H
 #define FC_STORAGE_STORE_COMPACTION_JOB_H
 
 #include "fc/storage/compaction.h"
 
-/* What fc_store_compact asks for. The level and `at` are the worker's, who alone takes it off the queue. */
+/* A request from fc_store_compact. Only the compaction thread dequeues it or accesses `level` and `at`. */
 typedef struct store_ask {
-    struct store_ask *next; /* [lock] */
-    uint32_t refs;          /* [lock] the queue's and the asker's */
+    struct store_ask *next; /* [lock] Queue link. */
+    uint32_t refs;          /* [lock] References held by the queue and the caller. */
     store_keyspace *keyspace;
-    store_key begin, end; /* end.n 0: the end of all keys */
-    unsigned level;       /* that is next */
-    store_key at;         /* and where it goes on there */
-    bool gone, done;      /* [lock] the asker has left; it is finished, or failed: */
-    int error;            /* [lock] */
+    store_key begin, end; /* Key range. An empty `end` is unbounded. */
+    unsigned level;       /* Next level to compact. */
+    store_key at;         /* Key at which to resume in `level`. */
+    bool gone, done;      /* [lock] The caller stopped waiting; the request has completed. */
+    int error;            /* [lock] Result, once `done` is set. */
 } store_ask;
 
 typedef enum job_stage { JOB_IDLE, JOB_MERGE, JOB_NAME, JOB_INSTALL } job_stage;
 
 typedef struct store_job {
     job_stage stage;
-    store_version *version; /* held: its tables are the inputs, and what lies below them */
-    store_ask *ask;         /* NULL: nobody's */
+    store_version *version; /* Pinned input version. */
+    store_ask *ask;         /* NULL for an automatic compaction. */
     fc_pick pick;
-    fc_pick_table *tables; /* of the version, as picking wants them: */
+    fc_pick_table *tables; /* Picker metadata for the version's tables. */
     fc_pick_level levels[FC_STORE_LEVELS];
     fc_store_keyspace_options options;
     uint64_t now_ms;
     uint64_t *snapshots;
     size_t snapshots_n;
-    fc_table **inputs; /* upper, lower */
+    fc_table **inputs; /* Input-level tables followed by output-level tables. */
     fc_level upper, lower;
     fc_range *ranges;
     fc_read_options how;
-    fc_compaction *merge; /* NULL: the tables are moved */
+    fc_compaction *merge; /* NULL for a trivial move. */
 } store_job;
 
-/* With the lock held: may there be something to compact? */
+/* Return whether compaction may have work. REQUIRES: s->lock is held. */
 bool store_compact_wanted(const fc_store *s, uint64_t now_ms);
-/* The next piece of it: 1, 0 when there was nothing to do, or an error. By the compaction thread, or fc_store_step. */
+/* Run one compaction step on the compaction thread or in fc_store_step. Returns 1, 0 if idle, or an error. */
 int store_compact_step(fc_store *s);
-/* Gives up what is under way and what was asked for. */
+/* Abort the running compaction and fail all queued manual compactions. */
 void store_compact_abandon(fc_store *s);
-/* The keyspace has another version: how much has compaction to write? With the manifest lock held. */
+/* Recompute the keyspace's pending compaction bytes. REQUIRES: s->manifest_lock is held. */
 void store_note_debt(fc_store *s, store_keyspace *ks);
-/* The job becomes what is next. 1: there is something, or what was asked for is finished; 0: there is nothing; or an
- * error. */
+/* Pick the next automatic or manual job into s->job. Returns 1 if a job was picked or a request completed, 0 if idle,
+ * or an error. */
 int store_job_choose(fc_store *s);
 int store_job_choose_asked(fc_store *s);
 void store_job_clear(fc_store *s);
-/* What the first ask in the queue wants next. 1: *pick; 0: it wants nothing more and is finished; or an error. The
- * levels are those of the keyspace's version. */
+/* Pick the next job for a manual compaction. Returns 1, 0 after completing the request, or an error. */
 int store_ask_pick(fc_store *s, store_ask *ask, const fc_pick_level *levels, const fc_pick_options *options,
                    fc_pick *pick);
-/* A job for it is done. */
+/* Advance a manual compaction past the inputs of a finished job. */
 int store_ask_advance(store_ask *ask, const fc_pick *pick, const fc_pick_level *levels);
-/* Off the queue, with the result. */
+/* Dequeue a manual compaction and wake its caller with `error`. */
 void store_ask_finish(fc_store *s, store_ask *ask, int error);
 
 #endif

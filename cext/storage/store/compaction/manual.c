@@ -1,5 +1,4 @@
-/* Compaction that was asked for: level after level from the top, each from the front of the range to its end, in jobs
- * of bounded size between which others take their turn. */
+/* Manual compaction. It proceeds level by level in bounded jobs that alternate with automatic compactions. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -19,7 +18,7 @@ static bool copy(store_key *to, fc_slice from)
     return true;
 }
 
-/* --- the worker's side ------------------------------------------------------------------------------------------ */
+/* Compaction thread */
 
 int store_ask_pick(fc_store *s, store_ask *ask, const fc_pick_level *levels, const fc_pick_options *options,
                    fc_pick *pick)
@@ -45,7 +44,7 @@ int store_ask_advance(store_ask *ask, const fc_pick *pick, const fc_pick_level *
     return copy(&ask->at, l->tables[pick->upper[pick->upper_n - 1]].meta->largest) ? 0 : -ENOMEM;
 }
 
-/* With the lock held. */
+/* Release a request reference. REQUIRES: the store's `lock` is held. */
 static void unref(store_ask *ask)
 {
     if (--ask->refs)
@@ -71,9 +70,9 @@ void store_ask_finish(fc_store *s, store_ask *ask, int error)
     pthread_mutex_unlock(&s->lock);
 }
 
-/* --- the asker's side ------------------------------------------------------------------------------------------- */
+/* Calling thread */
 
-static store_ask *ask_new(fc_slice begin, fc_slice end)
+static store_ask *request_new(fc_slice begin, fc_slice end)
 {
     store_ask *ask = calloc(1, sizeof *ask);
     if (ask && copy(&ask->begin, begin) && copy(&ask->end, end)) {
@@ -86,8 +85,8 @@ static store_ask *ask_new(fc_slice begin, fc_slice end)
     return NULL;
 }
 
-/* With the lock held. */
-static int queue(fc_store *s, uint32_t keyspace, store_ask *ask)
+/* Enqueue a manual compaction. REQUIRES: s->lock is held. */
+static int enqueue(fc_store *s, uint32_t keyspace, store_ask *ask)
 {
     store_keyspace *ks = store_find(s, keyspace);
     int error = store_state(s);
@@ -108,11 +107,11 @@ static int queue(fc_store *s, uint32_t keyspace, store_ask *ask)
 int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice end)
 {
     int error = fc_store_flush(s, keyspace);
-    store_ask *ask = error == 0 ? ask_new(begin, end) : NULL;
+    store_ask *ask = error == 0 ? request_new(begin, end) : NULL;
     if (ask == NULL)
         return error < 0 ? error : -ENOMEM;
     pthread_mutex_lock(&s->lock);
-    error = queue(s, keyspace, ask);
+    error = enqueue(s, keyspace, ask);
     if (error < 0) {
         pthread_mutex_unlock(&s->lock);
         free(ask->begin.p);
@@ -130,6 +129,5 @@ int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice en
     ask->gone = true;
     unref(ask);
     pthread_mutex_unlock(&s->lock);
-    return error > 0 ? -ENOSPC
-                     : error; /* with no threads: another job has found no room, and nothing else can be done */
+    return error > 0 ? -ENOSPC : error; /* In single-threaded mode, another job ran out of space. */
 }

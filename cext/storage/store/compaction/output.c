@@ -2,8 +2,8 @@
 
 #include "internal.h"
 
-/* Where a table of below[0] begins is a good place to end an output that is nearly full: what is merged with it later
- * then need not be merged with a second one for a few keys. Of it: */
+/* An output of at least this size ends at the next grandparent table boundary. This keeps a later compaction from
+ * rewriting an extra table for a few keys. */
 #define NEARLY_FULL(bytes) ((bytes) / 4 * 3)
 
 static int open_output(fc_compaction *c)
@@ -25,11 +25,11 @@ static int open_output(fc_compaction *c)
     fc_table_options table = c->options.table;
     table.id = out->number;
     int error = fc_table_writer_open(c->options.disk, name, &table, &c->writer);
-    c->outputs_n += error == 0 || error != -EEXIST; /* somebody else's file is not ours to remove */
+    c->outputs_n += error == 0 || error != -EEXIST; /* Cleanup must not delete a preexisting file. */
     return error;
 }
 
-/* Smallest and largest are the writer's and go with it. */
+/* Copy the properties, including the key bounds, which are freed with the writer. */
 static int keep_properties(fc_compaction_output *out, const fc_table_properties *p)
 {
     char *keys = malloc(p->smallest.n + p->largest.n + 1);
@@ -41,8 +41,8 @@ static int keep_properties(fc_compaction_output *out, const fc_table_properties 
     return 0;
 }
 
-/* Range deletions of the stripe from where the output begins up to `to` (NULL: all). A piece goes on in the next output
- * when it reaches further. */
+/* Write the stripe's range tombstones, clipped to [c->from, to). A NULL `to` is unbounded. A clipped fragment continues
+ * in the next output. */
 static int write_ranges(fc_compaction *c, stripe *s, const fc_slice *to)
 {
     for (; s->write < s->n; s->write++) {
@@ -67,7 +67,7 @@ static int write_ranges(fc_compaction *c, stripe *s, const fc_slice *to)
     return 0;
 }
 
-/* Ends the output before the key `to` (NULL: at the end of all keys). */
+/* Finish the current output before the key `to`, which is NULL for the last output. */
 static int end_output(fc_compaction *c, const fc_slice *to)
 {
     int error = 0;
@@ -102,8 +102,9 @@ static bool anything_before(const fc_compaction *c, fc_slice key)
     return c->writer != NULL;
 }
 
-/* Past the tables of below[0] that begin up to the key (NULL: all), ending outputs at their begins. */
-static int pass_borders(fc_compaction *c, const fc_slice *key)
+/* Advance over the grandparent tables that start at or before `key` (all if NULL), splitting outputs at their
+ * boundaries as needed. */
+static int advance_grandparents(fc_compaction *c, const fc_slice *key)
 {
     const fc_pick_level *next = c->options.below;
     for (; c->options.below_n && c->border < next->n; c->border++) {
@@ -115,8 +116,8 @@ static int pass_borders(fc_compaction *c, const fc_slice *key)
             continue;
         }
         bool full = c->writer && fc_table_writer_bytes(c->writer) >= NEARLY_FULL(c->options.table_bytes);
-        bool far = c->options.below_bytes && c->border_bytes + m->bytes > c->options.below_bytes;
-        int error = full || far ? end_output(c, &m->smallest) : 0;
+        bool overlap_exceeded = c->options.below_bytes && c->border_bytes + m->bytes > c->options.below_bytes;
+        int error = full || overlap_exceeded ? end_output(c, &m->smallest) : 0;
         if (error < 0)
             return error;
         c->border_bytes += m->bytes;
@@ -126,7 +127,7 @@ static int pass_borders(fc_compaction *c, const fc_slice *key)
 
 int compact_write(fc_compaction *c, bool first, fc_slice key, uint64_t tag, fc_slice value)
 {
-    int error = first ? pass_borders(c, &key) : 0;
+    int error = first ? advance_grandparents(c, &key) : 0;
     if (error == 0 && first && c->writer && fc_table_writer_bytes(c->writer) >= c->options.table_bytes)
         error = end_output(c, &key);
     if (error == 0)
@@ -136,6 +137,6 @@ int compact_write(fc_compaction *c, bool first, fc_slice key, uint64_t tag, fc_s
 
 int compact_write_end(fc_compaction *c)
 {
-    int error = c->stripes_n ? pass_borders(c, NULL) : 0;
+    int error = c->stripes_n ? advance_grandparents(c, NULL) : 0;
     return error < 0 ? error : end_output(c, NULL);
 }

@@ -3,24 +3,22 @@
 #include <errno.h>
 #include <stdlib.h>
 
-/* A table is written anew, or sent down, when half of its entries are of no use: less is not worth the writing. */
-#define WASTE_PART 2u
-/* A level is put in between when it would have a third of level_bytes: so the first level has from 0.3 to 3.3 times
- * level_bytes. In the simulation (cext/test/storage/store/test_compaction_picker.c, a store 25 to 250 times
- * level_bytes) that wrote as little as any other part, 11 to 14 times what came in; at a tenth it was 14.2, at one 13.8
- * in jobs of 10 times level_bytes. */
-#define FIRST_PART 3u
-/* Inputs of one job that was asked for, in tables of the usual size for each table it may meet below: it holds up the
- * compactions that level 0 waits for. */
-#define ASKED_TABLES 2u
+/* A table is worth compacting once 1/2 of its entries are garbage. */
+#define GARBAGE_DIVISOR 2u
+/* A level is added when its target reaches level_bytes / 3, so the base level holds 0.3 to 3.3 times level_bytes. In
+ * test_compaction_picker.c (25 to 250 times level_bytes of data), this gave the lowest write amplification, 11 to 14. A
+ * divisor of 10 gave 14.2, and 1 gave 13.8 with jobs of 10 times level_bytes. */
+#define BASE_LEVEL_DIVISOR 3u
+/* Input limit of a manual job, in units of level_factor * table_bytes. It bounds the delay to level 0 compactions. */
+#define MANUAL_INPUT_FACTOR 2u
 
 /* --- levels ------------------------------------------------------------------------------------------------------- */
 
-static uint64_t bytes_of(const fc_pick_level *l, bool busy_too)
+static uint64_t bytes_of(const fc_pick_level *l, bool include_busy)
 {
     uint64_t bytes = 0;
     for (size_t i = 0; i < l->n; i++)
-        bytes += busy_too || !l->tables[i].busy ? l->tables[i].meta->bytes : 0;
+        bytes += include_busy || !l->tables[i].busy ? l->tables[i].meta->bytes : 0;
     return bytes;
 }
 
@@ -51,16 +49,16 @@ bool fc_pick_reaches(const fc_pick_level *l, fc_slice from, fc_slice to)
     return i < l->n && fc_key_compare(l->tables[i].meta->smallest, to) <= 0;
 }
 
-/* Tables [*first, *end) of a level that reach into [from, to]. Where two tables touch at the end of a range both are
- * taken, which does no harm. */
-static void meet(const fc_pick_level *l, fc_slice from, fc_slice to, size_t *first, size_t *end)
+/* Find the tables [*first, *end) that overlap [from, to]. Tables that only touch the boundary are harmlessly
+ * included. */
+static void find_overlapping(const fc_pick_level *l, fc_slice from, fc_slice to, size_t *first, size_t *end)
 {
     *first = *end = fc_pick_find(l, from);
     while (*end < l->n && fc_key_compare(l->tables[*end].meta->smallest, to) <= 0)
         ++*end;
 }
 
-static bool nothing_below(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, const fc_table_meta *t)
+static bool is_bottommost(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, const fc_table_meta *t)
 {
     for (unsigned i = level + 1; i < o->levels; i++)
         if (fc_pick_reaches(&levels[i], t->smallest, t->largest))
@@ -68,7 +66,7 @@ static bool nothing_below(const fc_pick_level *levels, const fc_pick_options *o,
     return true;
 }
 
-/* --- sizes -------------------------------------------------------------------------------------------------------- */
+/* Level targets */
 
 void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o, uint64_t *targets,
                            unsigned *base_level)
@@ -83,9 +81,9 @@ void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o
     }
     targets[0] = 0;
     targets[last] = size > o->level_bytes ? size : o->level_bytes;
-    /* One that is there goes when it is only half that size, so that none comes and goes with every compaction. */
+    /* Hysteresis: a level in use is retired only at half the threshold, to avoid flapping. */
     while (base > 1) {
-        uint64_t least = o->level_bytes / (levels[base - 1].n ? 2 * FIRST_PART : FIRST_PART);
+        uint64_t least = o->level_bytes / (levels[base - 1].n ? 2 * BASE_LEVEL_DIVISOR : BASE_LEVEL_DIVISOR);
         size /= o->level_factor;
         if (size < least)
             break;
@@ -94,7 +92,7 @@ void fc_compaction_targets(const fc_pick_level *levels, const fc_pick_options *o
     *base_level = used < base ? used : base;
 }
 
-/* What every level sends down when it is over its size is merged with as much of the next one as lies in its way. */
+/* Each level's excess is assumed to merge with a proportional part of the next level. */
 uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *o)
 {
     uint64_t targets[FC_LEVELS_MAX];
@@ -115,10 +113,10 @@ uint64_t fc_compaction_debt(const fc_pick_level *levels, const fc_pick_options *
     return (uint64_t)debt;
 }
 
-/* --- waste -------------------------------------------------------------------------------------------------------- */
+/* Garbage estimates */
 
-/* Entries that writing the table anew would drop: deletions are only then dropped when nothing lies below. */
-static uint64_t waste(const fc_pick_table *t, const fc_pick_options *o, bool bottom)
+/* Estimate the droppable entries: tombstones, plus overwritten versions if the table is bottommost. */
+static uint64_t count_garbage(const fc_pick_table *t, const fc_pick_options *o, bool bottom)
 {
     const fc_table_meta *m = t->meta;
     if (m->last_seq > o->oldest_snapshot)
@@ -126,8 +124,8 @@ static uint64_t waste(const fc_pick_table *t, const fc_pick_options *o, bool bot
     return m->deletes + (bottom && t->keys ? m->entries - t->keys : 0);
 }
 
-/* Those that have expired, taking the times to be spread evenly. */
-static uint64_t expired(const fc_pick_table *t, const fc_pick_options *o)
+/* Estimate the expired entries, assuming uniformly distributed expiry times. */
+static uint64_t count_expired(const fc_pick_table *t, const fc_pick_options *o)
 {
     const fc_table_meta *m = t->meta;
     if (m->expiring == 0 || m->first_expiry > o->now_ms)
@@ -138,18 +136,18 @@ static uint64_t expired(const fc_pick_table *t, const fc_pick_options *o)
     return (uint64_t)(part * (double)m->expiring);
 }
 
-static fc_pick_reason wasteful(const fc_pick_table *t, const fc_pick_options *o, bool bottom)
+static fc_pick_reason garbage_reason(const fc_pick_table *t, const fc_pick_options *o, bool bottom)
 {
     const fc_table_meta *m = t->meta;
-    uint64_t dropped = waste(t, o, bottom), gone = expired(t, o);
-    /* A range deletion at the bottom was kept for a snapshot, and what it deletes with it, be that little or much. */
+    uint64_t dropped = count_garbage(t, o, bottom), expired_entries = count_expired(t, o);
+    /* A bottommost range tombstone was kept only for a snapshot, and may cover any amount of data. */
     bool ranges = bottom && m->ranges && m->last_seq <= o->oldest_snapshot;
-    if (ranges || (dropped && dropped * WASTE_PART >= m->entries))
+    if (ranges || (dropped && dropped * GARBAGE_DIVISOR >= m->entries))
         return FC_PICK_DELETIONS;
-    return gone && gone * WASTE_PART >= m->entries ? FC_PICK_EXPIRED : FC_PICK_NOTHING;
+    return expired_entries && expired_entries * GARBAGE_DIVISOR >= m->entries ? FC_PICK_EXPIRED : FC_PICK_NOTHING;
 }
 
-/* --- a choice ----------------------------------------------------------------------------------------------------- */
+/* Pick results */
 
 void fc_pick_free(fc_pick *p)
 {
@@ -158,7 +156,7 @@ void fc_pick_free(fc_pick *p)
     *p = (fc_pick){0};
 }
 
-static bool number(size_t **out, size_t *n, size_t from, size_t to)
+static bool fill_indexes(size_t **out, size_t *n, size_t from, size_t to)
 {
     *n = to - from;
     if (*n == 0)
@@ -169,15 +167,15 @@ static bool number(size_t **out, size_t *n, size_t from, size_t to)
     return *out != NULL;
 }
 
-/* A move spares the merge, but a table that holds much that could be dropped where it comes to lie is written anew. */
-static bool may_move(const fc_pick_level *levels, const fc_pick_options *o, const fc_pick *p)
+/* Return whether a trivial move is possible. A table with much droppable garbage is rewritten instead. */
+static bool is_trivial_move(const fc_pick_level *levels, const fc_pick_options *o, const fc_pick *p)
 {
     if (p->lower_n || p->level == p->output_level || p->reason == FC_PICK_DELETIONS || p->reason == FC_PICK_EXPIRED)
         return false;
     const fc_pick_table *tables = levels[p->level].tables;
     for (size_t i = 0; i < p->upper_n; i++) {
         const fc_pick_table *t = &tables[p->upper[i]];
-        if (wasteful(t, o, nothing_below(levels, o, p->output_level, t->meta)) != FC_PICK_NOTHING)
+        if (garbage_reason(t, o, is_bottommost(levels, o, p->output_level, t->meta)) != FC_PICK_NOTHING)
             return false;
     }
     return p->level > 0 || p->upper_n == 1;
@@ -189,13 +187,13 @@ static int finish(const fc_pick_level *levels, const fc_pick_options *o, fc_pick
         p->bytes += levels[p->level].tables[p->upper[i]].meta->bytes;
     for (size_t i = 0; i < p->lower_n; i++)
         p->bytes += levels[p->output_level].tables[p->lower[i]].meta->bytes;
-    p->move = may_move(levels, o, p);
+    p->move = is_trivial_move(levels, o, p);
     return 0;
 }
 
-/* --- below level 0 ------------------------------------------------------------------------------------------------ */
+/* Levels 1 and deeper */
 
-/* Tables [from, to) of a level and what they meet in the next one, [lower, lower_to). */
+/* Input tables [from, to) and the overlapping tables [lower, lower_to) in the next level. */
 typedef struct span {
     size_t from, to, lower, lower_to;
     uint64_t upper_bytes, lower_bytes;
@@ -211,7 +209,7 @@ static span span_of(const fc_pick_level *levels, const fc_pick_options *o, unsig
     if (level + 1 == o->levels)
         return s;
     const fc_pick_level *next = &levels[level + 1];
-    meet(next, l->tables[from].meta->smallest, l->tables[to - 1].meta->largest, &s.lower, &s.lower_to);
+    find_overlapping(next, l->tables[from].meta->smallest, l->tables[to - 1].meta->largest, &s.lower, &s.lower_to);
     s.busy = s.busy || any_busy(next, s.lower, s.lower_to);
     for (size_t i = s.lower; i < s.lower_to; i++)
         s.lower_bytes += next->tables[i].meta->bytes;
@@ -222,16 +220,16 @@ static int take_span(const fc_pick_level *levels, const fc_pick_options *o, unsi
                      fc_pick_reason reason, fc_pick *out)
 {
     *out = (fc_pick){.reason = reason, .level = level, .output_level = level + 1 < o->levels ? level + 1 : level};
-    if (!number(&out->upper, &out->upper_n, s->from, s->to) ||
-        !number(&out->lower, &out->lower_n, s->lower, s->lower_to)) {
+    if (!fill_indexes(&out->upper, &out->upper_n, s->from, s->to) ||
+        !fill_indexes(&out->lower, &out->lower_n, s->lower, s->lower_to)) {
         fc_pick_free(out);
         return -ENOMEM;
     }
     return finish(levels, o, out);
 }
 
-/* Neighbours that meet nothing more below come along: what lies there is written once for all of them. */
-static span widen(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, span s)
+/* Add adjacent input tables as long as the overlap with the next level does not grow. */
+static span expand_inputs(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, span s)
 {
     bool grown = s.lower < s.lower_to;
     while (grown) {
@@ -249,8 +247,8 @@ static span widen(const fc_pick_level *levels, const fc_pick_options *o, unsigne
     return s;
 }
 
-/* The table whose merge costs least for what it takes off the level. A deletion will go, and what it deletes with it,
- * so it counts twice. */
+/* Pick the table with the lowest ratio of next-level overlap to its own size. Tombstones get double weight because they
+ * also remove older data. */
 static int pick_cheapest(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, fc_pick *out)
 {
     const fc_pick_level *l = &levels[level];
@@ -259,7 +257,7 @@ static int pick_cheapest(const fc_pick_level *levels, const fc_pick_options *o, 
     for (size_t i = 0; i < l->n; i++) {
         span s = span_of(levels, o, level, i, i + 1);
         const fc_table_meta *m = l->tables[i].meta;
-        double gain = 1 + 2 * (double)waste(&l->tables[i], o, false) / (double)(m->entries + 1);
+        double gain = 1 + 2 * (double)count_garbage(&l->tables[i], o, false) / (double)(m->entries + 1);
         double cost = (double)s.lower_bytes / ((double)s.upper_bytes * gain + 1);
         if (s.busy || (best.to && cost >= least))
             continue;
@@ -268,16 +266,16 @@ static int pick_cheapest(const fc_pick_level *levels, const fc_pick_options *o, 
     }
     if (best.to == 0)
         return 0;
-    best = widen(levels, o, level, best);
+    best = expand_inputs(levels, o, level, best);
     return take_span(levels, o, level, &best, FC_PICK_SIZE, out);
 }
 
-static int pick_wasteful(const fc_pick_level *levels, const fc_pick_options *o, fc_pick *out)
+static int pick_by_garbage(const fc_pick_level *levels, const fc_pick_options *o, fc_pick *out)
 {
     for (unsigned level = 1; level < o->levels; level++)
         for (size_t i = 0; i < levels[level].n; i++) {
             const fc_pick_table *t = &levels[level].tables[i];
-            fc_pick_reason reason = t->busy ? FC_PICK_NOTHING : wasteful(t, o, level + 1 == o->levels);
+            fc_pick_reason reason = t->busy ? FC_PICK_NOTHING : garbage_reason(t, o, level + 1 == o->levels);
             if (reason == FC_PICK_NOTHING)
                 continue;
             span s = span_of(levels, o, level, i, i + 1);
@@ -303,8 +301,8 @@ static int ascending(const void *a, const void *b)
     return (*x > *y) - (*x < *y);
 }
 
-/* The tables of level 0 that reach into [from, to], and those that these overlap, and so on; with what they meet in the
- * base level. One such job at a time: the outputs of two might overlap. */
+/* Pick the level 0 tables that transitively overlap [from, to], and their overlap in the base level. Only one such job
+ * may run, because outputs could overlap. */
 static int pick_level0(const fc_pick_level *levels, const fc_pick_options *o, unsigned base, fc_slice from, fc_slice to,
                        fc_pick_reason reason, fc_pick *out)
 {
@@ -322,16 +320,16 @@ static int pick_level0(const fc_pick_level *levels, const fc_pick_options *o, un
         out->upper[out->upper_n++] = i;
         from = fc_key_compare(m->smallest, from) < 0 ? m->smallest : from;
         to = fc_key_compare(m->largest, to) > 0 ? m->largest : to;
-        i = l->n; /* the span may have grown: once more from the oldest on */
+        i = l->n; /* The key range may have grown, so restart the search. */
     }
     size_t first, end;
-    meet(&levels[base], from, to, &first, &end);
+    find_overlapping(&levels[base], from, to, &first, &end);
     if (out->upper_n == 0 || any_busy(&levels[base], first, end)) {
         fc_pick_free(out);
         return 0;
     }
     qsort(out->upper, out->upper_n, sizeof *out->upper, ascending);
-    if (!number(&out->lower, &out->lower_n, first, end)) {
+    if (!fill_indexes(&out->lower, &out->lower_n, first, end)) {
         fc_pick_free(out);
         return -ENOMEM;
     }
@@ -339,7 +337,7 @@ static int pick_level0(const fc_pick_level *levels, const fc_pick_options *o, un
     return finish(levels, o, out);
 }
 
-/* --- the whole ---------------------------------------------------------------------------------------------------- */
+/* Entry points */
 
 int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *o, fc_pick *out)
 {
@@ -355,7 +353,7 @@ int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *o, fc
         unsigned level = 0;
         for (unsigned i = 1; i + 1 < o->levels; i++)
             level = scores[i] > scores[level] ? i : level;
-        /* Level 0 counts full at its number, others only above their size. */
+        /* Level 0 triggers at its limit; other levels trigger only above theirs. */
         if (scores[level] < 1 || (level && scores[level] <= 1))
             break;
         scores[level] = 0;
@@ -369,14 +367,14 @@ int fc_compaction_pick(const fc_pick_level *levels, const fc_pick_options *o, fc
         if (error < 0 || out->reason)
             return error;
     }
-    return pick_wasteful(levels, o, out);
+    return pick_by_garbage(levels, o, out);
 }
 
-/* Any waste at all is enough for who asked. */
-static bool worth_asking(const fc_pick_table *t, const fc_pick_options *o)
+/* Return whether the table has any garbage, which is enough for a manual compaction. */
+static bool has_garbage(const fc_pick_table *t, const fc_pick_options *o)
 {
-    bool gone = t->meta->expiring && t->meta->first_expiry <= o->now_ms;
-    return gone || waste(t, o, true) || wasteful(t, o, true) != FC_PICK_NOTHING;
+    bool expired_entries = t->meta->expiring && t->meta->first_expiry <= o->now_ms;
+    return expired_entries || count_garbage(t, o, true) || garbage_reason(t, o, true) != FC_PICK_NOTHING;
 }
 
 int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, fc_slice begin,
@@ -384,7 +382,7 @@ int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options 
 {
     const fc_pick_level *l = &levels[level];
     bool last = level + 1 == o->levels;
-    uint64_t targets[FC_LEVELS_MAX], most = (uint64_t)ASKED_TABLES * o->level_factor * o->table_bytes;
+    uint64_t targets[FC_LEVELS_MAX], most = (uint64_t)MANUAL_INPUT_FACTOR * o->level_factor * o->table_bytes;
     unsigned base;
     *out = (fc_pick){0};
     if (level == 0) {
@@ -398,7 +396,7 @@ int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options 
     for (size_t i = fc_pick_find(l, begin); i < l->n; i++) {
         if (end.n && fc_key_compare(l->tables[i].meta->smallest, end) >= 0)
             break;
-        bool wanted = !l->tables[i].busy && (!last || worth_asking(&l->tables[i], o));
+        bool wanted = !l->tables[i].busy && (!last || has_garbage(&l->tables[i], o));
         if (!wanted && s.to)
             break;
         if (!wanted)

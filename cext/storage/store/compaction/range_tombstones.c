@@ -2,8 +2,8 @@
 
 #include "internal.h"
 
-/* Of ranges that overlap only the newest counts at each place, as long as no snapshot lies between them. A sweep over
- * their begins, with those that may still reach on in a heap by age: n log n, and fewer than 2n pieces. */
+/* Range tombstone fragmentation. Within a snapshot stripe, only the newest tombstone over each key matters. A sweep
+ * with a heap of active tombstones takes O(n log n) and yields fewer than 2n fragments. */
 
 static int by_begin(const void *a, const void *b)
 {
@@ -18,7 +18,7 @@ static void swap(const fc_range **a, const fc_range **b)
     *b = t;
 }
 
-/* heap[0] is the newest. */
+/* Push onto a max-heap ordered by sequence number. */
 static void push(const fc_range **heap, size_t *n, const fc_range *r)
 {
     size_t i = (*n)++;

@@ -1,12 +1,12 @@
-/* Which compaction is next, of which keyspace; and how much there is to do. */
+/* Chooses the next keyspace to compact and tracks pending compaction bytes. */
 #include <errno.h>
 #include <stdlib.h>
 
 #include "storage/store/store_internal.h"
 
-#define LOOK_MS 10000u /* how often what expires is looked at */
+#define EXPIRY_CHECK_MS 10000u /* Interval between checks for expired data. */
 
-/* --- what there is ---------------------------------------------------------------------------------------------- */
+/* Picker input */
 
 static fc_pick_table *pick_levels(const store_version *v, fc_pick_level *levels)
 {
@@ -46,8 +46,8 @@ void store_note_debt(fc_store *s, store_keyspace *ks)
         store_version_unref(s, v);
 }
 
-/* With the lock held. */
-static bool to_look_at(const fc_store *s, const store_keyspace *ks, uint64_t now_ms)
+/* Return whether the picker must examine the keyspace again. REQUIRES: s->lock is held. */
+static bool check_is_due(const fc_store *s, const store_keyspace *ks, uint64_t now_ms)
 {
     return ks->unsettled || ks->releases != s->releases || now_ms >= ks->look_ms;
 }
@@ -56,11 +56,11 @@ bool store_compact_wanted(const fc_store *s, uint64_t now_ms)
 {
     bool wanted = s->job.stage != JOB_IDLE || s->asks != NULL;
     for (size_t i = 0; i < s->keyspaces_n && !wanted; i++)
-        wanted = to_look_at(s, s->keyspaces[i], now_ms);
+        wanted = check_is_due(s, s->keyspaces[i], now_ms);
     return wanted;
 }
 
-/* --- what is next ----------------------------------------------------------------------------------------------- */
+/* Job selection */
 
 void store_job_clear(fc_store *s)
 {
@@ -76,8 +76,8 @@ void store_job_clear(fc_store *s)
     *j = (store_job){0};
 }
 
-/* With the lock held: the job's view of a keyspace. */
-static bool hold(fc_store *s, store_keyspace *ks)
+/* Capture the keyspace's version, options and snapshots for the job. REQUIRES: s->lock is held. */
+static bool pin_inputs(fc_store *s, store_keyspace *ks)
 {
     store_job *j = &s->job;
     j->version = store_version_ref(ks->version);
@@ -93,7 +93,7 @@ static int levels_of_job(store_job *j, fc_pick_options *options)
     return j->tables ? 0 : -ENOMEM;
 }
 
-/* Would there be something to do if there were no snapshots? */
+/* Return whether a compaction would be picked if there were no snapshots. */
 static bool kept_by_snapshots(const store_job *j, fc_pick_options options)
 {
     fc_pick pick;
@@ -105,8 +105,8 @@ static bool kept_by_snapshots(const store_job *j, fc_pick_options options)
     return kept;
 }
 
-/* Nothing to do: until the version changes, the oldest snapshot goes, or time has passed for what expires. */
-static void settle(fc_store *s, const fc_pick_options *options)
+/* Skip this keyspace until its version changes, the oldest snapshot is released or an expiry check is due. */
+static void mark_idle(fc_store *s, const fc_pick_options *options)
 {
     store_job *j = &s->job;
     store_keyspace *ks = j->version->keyspace;
@@ -117,13 +117,13 @@ static void settle(fc_store *s, const fc_pick_options *options)
     if (ks->version == j->version && options->oldest_snapshot == (s->oldest ? s->oldest->seq : FC_SEQ_MAX)) {
         ks->unsettled = false;
         ks->releases = s->releases;
-        ks->look_ms = expiring ? j->now_ms + LOOK_MS : UINT64_MAX;
+        ks->look_ms = expiring ? j->now_ms + EXPIRY_CHECK_MS : UINT64_MAX;
         s->kept = s->kept || kept;
     }
     pthread_mutex_unlock(&s->lock);
 }
 
-/* The keyspaces take turns. */
+/* Keyspaces are examined in round-robin order. */
 int store_job_choose(fc_store *s)
 {
     store_job *j = &s->job;
@@ -135,19 +135,19 @@ int store_job_choose(fc_store *s)
         n = s->keyspaces_n;
         s->job_keyspace = s->job_keyspace + 1 < n ? s->job_keyspace + 1 : 0;
         store_keyspace *ks = n ? s->keyspaces[s->job_keyspace] : NULL;
-        bool look = ks && to_look_at(s, ks, now_ms);
-        bool memory = !look || hold(s, ks);
+        bool due = ks && check_is_due(s, ks, now_ms);
+        bool alloc_ok = !due || pin_inputs(s, ks);
         pthread_mutex_unlock(&s->lock);
-        if (!look)
+        if (!due)
             continue;
         j->now_ms = now_ms;
-        answer = memory ? levels_of_job(j, &options) : -ENOMEM;
+        answer = alloc_ok ? levels_of_job(j, &options) : -ENOMEM;
         if (answer == 0)
             answer = fc_compaction_pick(j->levels, &options, &j->pick);
         if (answer == 0 && j->pick.reason)
             return 1;
         if (answer == 0)
-            settle(s, &options);
+            mark_idle(s, &options);
         store_job_clear(s);
     }
     return answer;
@@ -159,17 +159,17 @@ int store_job_choose_asked(fc_store *s)
     fc_pick_options options;
     pthread_mutex_lock(&s->lock);
     store_ask *ask = s->asks;
-    bool left = ask && (ask->gone || ask->keyspace->dropped);
-    bool memory = ask == NULL || left || hold(s, ask->keyspace);
+    bool cancelled = ask && (ask->gone || ask->keyspace->dropped);
+    bool alloc_ok = ask == NULL || cancelled || pin_inputs(s, ask->keyspace);
     pthread_mutex_unlock(&s->lock);
     if (ask == NULL)
         return 0;
-    if (left) {
+    if (cancelled) {
         store_ask_finish(s, ask, FC_STORE_ENOKEYSPACE);
         return 1;
     }
     j->now_ms = store_now_ms(s);
-    int answer = memory ? levels_of_job(j, &options) : -ENOMEM;
+    int answer = alloc_ok ? levels_of_job(j, &options) : -ENOMEM;
     if (answer == 0)
         answer = store_ask_pick(s, ask, j->levels, &options, &j->pick);
     if (answer == 1) {

@@ -1,9 +1,9 @@
-/* The end of a repair. In this order, so that a crash between any two steps leaves what can be repaired again:
- *   1. what is to go is linked into lost/, which is synced;
- *   2. a new log begins behind the damaged one: until that is gone there is a hole between them, so that no store opens
- *      with the old log's positions under a manifest that is beyond them;
- *   3. the new manifest comes into force;
- *   4. names that are in lost/ as well, and tables that were made on the way, are removed. */
+/* Commits a repair. This order keeps the store repairable after a crash at any point:
+ *   1. Link the replaced files into lost/ and sync it.
+ *   2. Start a new WAL after the corrupt one. The gap between them prevents the store from opening until the old WAL is
+ *   removed.
+ *   3. Install the new manifest.
+ *   4. Unlink the replaced files and intermediate tables. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,7 +12,7 @@
 #include "repair.h"
 
 #define LOG_ALIGN 4096u
-/* A lost log may have held operations that somebody was told the versions of: they are not given again. */
+/* Sequence numbers to skip after WAL loss, so that versions already returned to clients are not reused. */
 #define SEQ_GAP (1ull << 32)
 
 static int move_log(fc_store_repair *r)
@@ -35,7 +35,7 @@ static bool exists(fc_disk *disk, const char *name)
     return true;
 }
 
-/* A name in lost/ that is free: an earlier repair may have put one of the same name there. */
+/* Choose an unused name in lost/, which may hold files from an earlier repair. */
 static void choose_name(fc_store_repair *r, repair_name *m)
 {
     snprintf(m->to, sizeof m->to, REPAIR_LOST "/%s", m->from);
@@ -43,7 +43,7 @@ static void choose_name(fc_store_repair *r, repair_name *m)
         snprintf(m->to, sizeof m->to, REPAIR_LOST "/%s.%u", m->from, i);
 }
 
-/* Where the disk has no links the names are changed later. */
+/* Link replaced files into lost/. Without hard link support, remove_old renames them later. */
 static int link_moved(fc_store_repair *r)
 {
     if (r->moved_n == 0)
@@ -74,14 +74,14 @@ static int begin_log(fc_store_repair *r)
     return fc_wal_begin_at(r->disk, from, salt);
 }
 
-/* Above all that is anywhere. */
-static void count_on(fc_store_repair *r)
+/* Advance the last sequence number past all that were found, and set the WAL replay position. */
+static void advance_counters(fc_store_repair *r)
 {
     inventory *v = &r->inventory;
     v->last_seq = r->last_seq > v->last_seq ? r->last_seq : v->last_seq;
     const fc_wal_scan_report *log = fc_wal_scan_get_report(r->log);
     if (r->report.manifest_lost && !r->log_damaged)
-        v->log_begin = log->segments ? log->end : 0; /* all before is in tables */
+        v->log_begin = log->segments ? log->end : 0; /* The whole WAL was replayed into tables. */
     for (size_t i = 0; i < v->n; i++) {
         const inventory_keyspace *ks = &v->keyspaces[i];
         v->last_seq = ks->flushed_seq > v->last_seq ? ks->flushed_seq : v->last_seq;
@@ -96,9 +96,9 @@ static int put_manifest(fc_store_repair *r)
     fc_edit e = {0};
     fc_manifest *m;
     uint64_t number = r->inventory.next_file++;
-    count_on(r);
+    advance_counters(r);
     inventory_edit(&r->inventory, &e);
-    int error = e.error ? e.error : fc_manifest_create(r->disk, number, &e, &m); /* syncs the tables' names, too */
+    int error = e.error ? e.error : fc_manifest_create(r->disk, number, &e, &m); /* This also syncs the directory. */
     if (error == 0)
         fc_manifest_close(m);
     fc_edit_free(&e);
@@ -114,7 +114,7 @@ static bool is_in_use(const fc_store_repair *r, uint64_t number)
     return false;
 }
 
-/* CURRENT has a new meaning by now. */
+/* Remove replaced files and unused tables. CURRENT stays, because it now refers to the new manifest. */
 static int remove_old(fc_store_repair *r)
 {
     char name[STORE_NAME];
@@ -157,7 +157,7 @@ int repair_commit(fc_store_repair *r)
     if (error == 0 && r->log_damaged)
         error = begin_log(r);
     if (error == 0) {
-        r->committed = true; /* from here on nobody knows whether the manifest names the new tables */
+        r->committed = true; /* From here on, the manifest may refer to the new tables. */
         error = put_manifest(r);
     }
     return error == 0 ? remove_old(r) : error;

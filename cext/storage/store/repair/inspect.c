@@ -26,7 +26,7 @@ static bool is_segment(const char *name)
     return n == 20 && strcmp(name + 16, ".wal") == 0;
 }
 
-static int take(void *ctx, const char *name)
+static int classify_file(void *ctx, const char *name)
 {
     store_files *f = ctx;
     uint64_t number;
@@ -49,7 +49,7 @@ static int ascending(const void *a, const void *b)
 int store_files_list(fc_disk *disk, store_files *f)
 {
     *f = (store_files){0};
-    int error = fc_disk_list(disk, "", take, f);
+    int error = fc_disk_list(disk, "", classify_file, f);
     if (f->tables_n)
         qsort(f->tables, f->tables_n, sizeof *f->tables, ascending);
     if (f->manifests_n)
@@ -86,9 +86,9 @@ int store_lock(fc_disk *disk, fc_file **out)
     return error == -EAGAIN ? FC_STORE_ELOCKED : error;
 }
 
-/* --- one table -------------------------------------------------------------------------------------------------- */
+/* Table verification */
 
-static void tell(store_look *l, fc_problem_kind kind, uint64_t offset, const char *what)
+static void report_problem(store_look *l, fc_problem_kind kind, uint64_t offset, const char *what)
 {
     l->problems++;
     l->missing = l->missing || kind == FC_PROBLEM_MISSING;
@@ -98,20 +98,20 @@ static void tell(store_look *l, fc_problem_kind kind, uint64_t offset, const cha
 
 /* Report a damaged or missing table and return 0. Other errors, such as a later format or a missing codec, are
  * returned. */
-static int tell_error(store_look *l, int error, const fc_damage *damage)
+static int report_error(store_look *l, int error, const fc_damage *damage)
 {
     if (error == FC_TABLE_ECORRUPT)
-        tell(l, FC_PROBLEM_DAMAGE, damage->offset, damage->what ? damage->what : fc_table_strerror(error));
+        report_problem(l, FC_PROBLEM_DAMAGE, damage->offset, damage->what ? damage->what : fc_table_strerror(error));
     else if (error == FC_DISK_SHORT || error == -EIO)
-        tell(l, FC_PROBLEM_DAMAGE, damage->offset, "the disk cannot read it");
+        report_problem(l, FC_PROBLEM_DAMAGE, damage->offset, "I/O error while reading the table");
     else if (error == -ENOENT)
-        tell(l, FC_PROBLEM_MISSING, 0, "a table that the manifest names is not there");
+        report_problem(l, FC_PROBLEM_MISSING, 0, "table listed in the manifest is missing");
     else
         return store_error_of(error);
     return 0;
 }
 
-static bool same(const fc_table_meta *a, const fc_table_meta *b)
+static bool meta_equal(const fc_table_meta *a, const fc_table_meta *b)
 {
     return a->bytes == b->bytes && a->entries == b->entries && a->deletes == b->deletes && a->ranges == b->ranges &&
            a->expiring == b->expiring && a->first_seq == b->first_seq && a->last_seq == b->last_seq &&
@@ -130,17 +130,17 @@ int store_look_open(store_look *l, fc_disk *disk, const fc_codecs *codecs, uint6
     int error = fc_table_open(disk, l->name, NULL, codecs, &damage, &l->table);
     if (error < 0) {
         l->table = NULL;
-        return tell_error(l, error, &damage);
+        return report_error(l, error, &damage);
     }
     const fc_table_properties *p = fc_table_get_properties(l->table);
-    fc_table_meta here = fc_table_meta_of(p);
+    fc_table_meta actual = fc_table_meta_of(p);
     if (p->id != number) {
-        tell(l, FC_PROBLEM_DAMAGE, 0, "a table of another number");
+        report_problem(l, FC_PROBLEM_DAMAGE, 0, "table ID does not match its file name");
         store_look_close(l);
         return 0;
     }
-    if (meta && !same(meta, &here))
-        tell(l, FC_PROBLEM_DAMAGE, 0, "the table is not what the manifest says of it");
+    if (meta && !meta_equal(meta, &actual))
+        report_problem(l, FC_PROBLEM_DAMAGE, 0, "table properties do not match the manifest");
     return 1;
 }
 
@@ -154,10 +154,10 @@ int store_look_step(store_look *l)
     fc_table_damage(l->table, &damage);
     fc_table_forget_damage(l->table);
     bool corrupt = answer == FC_TABLE_ECORRUPT;
-    int error = tell_error(l, answer, &damage);
+    int error = report_error(l, answer, &damage);
     if (error < 0)
         return error;
-    if (!corrupt && !l->check.over && l->check.block == block) { /* on behind what the disk cannot read */
+    if (!corrupt && !l->check.over && l->check.block == block) { /* Skip the unreadable block. */
         l->check.block++;
         l->check.damaged++;
     }

@@ -118,9 +118,9 @@ static void clear_tables(inventory_keyspace *ks)
         inventory_remove_table(ks, ks->n - 1);
 }
 
-/* --- items ------------------------------------------------------------------------------------------------------ */
+/* Applying manifest items */
 
-static int take_number(inventory *v, const fc_edit_item *item)
+static int apply_number(inventory *v, const fc_edit_item *item)
 {
     uint64_t *known = item->id == STORE_NUMBER_NEXT_FILE       ? &v->next_file
                       : item->id == STORE_NUMBER_LAST_SEQ      ? &v->last_seq
@@ -142,7 +142,7 @@ static int take_number(inventory *v, const fc_edit_item *item)
     return 0;
 }
 
-static int take_bytes(inventory *v, const fc_edit_item *item)
+static int apply_bytes(inventory *v, const fc_edit_item *item)
 {
     if (item->id == STORE_BYTES_HASH_KEY && item->bytes.n == sizeof v->hash_key) {
         memcpy(v->hash_key, item->bytes.p, sizeof v->hash_key);
@@ -153,8 +153,8 @@ static int take_bytes(inventory *v, const fc_edit_item *item)
     return v->others.error;
 }
 
-/* Moves of a table are a removal and an addition in one edit, in either order: levels tell them apart. */
-static int take_table(inventory *v, inventory_keyspace *ks, const fc_edit_item *item)
+/* A trivial move removes and adds a table in either order, so tables are matched by both level and number. */
+static int apply_table(inventory *v, inventory_keyspace *ks, const fc_edit_item *item)
 {
     size_t i = find_table(ks, item->level, item->table.number);
     int error = mention(v, item->table.number);
@@ -171,9 +171,9 @@ int inventory_item(void *ctx, const fc_edit_item *item)
 {
     inventory *v = ctx;
     if (item->kind == FC_EDIT_NUMBER)
-        return take_number(v, item);
+        return apply_number(v, item);
     if (item->kind == FC_EDIT_BYTES)
-        return take_bytes(v, item);
+        return apply_bytes(v, item);
     v->contradictions += item->kind != FC_EDIT_KEYSPACE && inventory_find(v, item->keyspace) == NULL;
     inventory_keyspace *ks = inventory_need(v, item->keyspace);
     if (ks == NULL)
@@ -185,9 +185,9 @@ int inventory_item(void *ctx, const fc_edit_item *item)
         ks->dropped = false;
         return set_key(&ks->name, item->name) < 0 || set_key(&ks->options, item->bytes) < 0 ? -ENOMEM : 0;
     } else if (item->kind == FC_EDIT_ADD_TABLE || item->kind == FC_EDIT_REMOVE_TABLE) {
-        return take_table(v, ks, item);
+        return apply_table(v, ks, item);
     }
-    return 0; /* where a compaction goes on is of no account here */
+    return 0; /* Compaction cursors are ignored. */
 }
 
 void inventory_clear(inventory *v)
@@ -212,7 +212,7 @@ void inventory_free(inventory *v)
     *v = (inventory){0};
 }
 
-/* --- as an edit ------------------------------------------------------------------------------------------------- */
+/* Encoding */
 
 static void put_number(fc_edit *e, uint32_t id, uint64_t number)
 {

@@ -1,34 +1,32 @@
-/* Repair of levels: all tables of a keyspace become one run of tables that do not overlap, on the last level. Needed
- * where levels, and so what is newer, are not known. Every version is kept, deletions too; what is in two tables is
- * kept once.
- *
- * Tables are chained where they do not overlap, so that there are about as many sources as there were levels. */
+/* Rebuilds a keyspace whose level assignment is unknown by merging all its tables into the last level. All versions and
+ * tombstones are kept; only duplicates are dropped. Disjoint tables are chained into sorted runs to limit the number of
+ * merge sources. */
 #include <errno.h>
 #include <stdlib.h>
 
 #include "repair.h"
 
-#define STEP_BYTES (1u << 20) /* of entries */
+#define STEP_BYTES (1u << 20) /* Input processed per step. */
 
 struct repair_merge {
     uint32_t keyspace;
-    inventory_table *inputs; /* by smallest key */
+    inventory_table *inputs; /* Sorted by smallest key. */
     size_t n;
-    fc_table **tables;  /* of inputs */
-    fc_table **chained; /* the same, chain by chain */
+    fc_table **tables;  /* Readers for `inputs`. */
+    fc_table **chained; /* `tables` grouped by sorted run. */
     fc_level *chains;
     size_t chains_n;
     fc_range *ranges;
     size_t ranges_n;
     fc_iter *it;
-    store_key last, from; /* key before; first key that the table being written answers for */
+    store_key last, from; /* Previous key, and lower bound of the current output. */
     uint64_t last_tag;
     bool any, from_known;
     fc_table_writer *writer;
     uint64_t table_bytes;
 };
 
-static const fc_read_options HOW = {.keep_out = true};
+static const fc_read_options READ_OPTIONS = {.keep_out = true};
 
 /* --- opening ---------------------------------------------------------------------------------------------------- */
 
@@ -52,7 +50,7 @@ static int open_tables(fc_store_repair *r, repair_merge *m)
     return 0;
 }
 
-/* Each table goes to the first chain that ends before it begins. */
+/* Assign each table to the first sorted run that ends before its smallest key. */
 static int chain(repair_merge *m)
 {
     size_t *chain_of = malloc((m->n + 1) * sizeof *chain_of), *last = malloc((m->n + 1) * sizeof *last), at = 0;
@@ -87,7 +85,7 @@ static int open_sources(repair_merge *m)
     int error = m->chains_n > FC_SOURCES_MAX ? FC_STORE_ESIZE : sources && m->ranges ? 0 : -ENOMEM;
     if (error == 0) {
         for (size_t c = 0; c < m->chains_n; c++)
-            sources[c] = fc_source_level(&m->chains[c], &HOW);
+            sources[c] = fc_source_level(&m->chains[c], &READ_OPTIONS);
         m->it = fc_merge_iter(sources, m->chains_n);
         error = m->it ? 0 : -ENOMEM;
     }
@@ -164,9 +162,8 @@ static int set_key(store_key *k, fc_slice s)
     return 0;
 }
 
-/* The table answers for the keys from its `from` to before `until`, and so for the range deletions' parts there:
- * where one table ends the next begins, whatever keys they have. NULL: to the end of all. */
-static int end_table(fc_store_repair *r, repair_merge *m, const fc_slice *until)
+/* Finish the output, adding range tombstones clipped to [m->from, until). A NULL `until` is unbounded. */
+static int finish_output(fc_store_repair *r, repair_merge *m, const fc_slice *until)
 {
     int error = 0;
     fc_slice from = {m->from.p, m->from.n};
@@ -191,7 +188,7 @@ static int end_table(fc_store_repair *r, repair_merge *m, const fc_slice *until)
     return error;
 }
 
-static int take(fc_store_repair *r, repair_merge *m)
+static int write_entry(fc_store_repair *r, repair_merge *m)
 {
     fc_iter *it = m->it;
     uint64_t number;
@@ -201,7 +198,7 @@ static int take(fc_store_repair *r, repair_merge *m)
     if (same_key && it->tag == m->last_tag)
         return 0;
     if (m->writer && !same_key && fc_table_writer_bytes(m->writer) >= m->table_bytes)
-        error = end_table(r, m, &it->key);
+        error = finish_output(r, m, &it->key);
     if (error == 0 && m->writer == NULL)
         error = repair_writer(r, m->keyspace, &m->writer, &number);
     if (error == 0)
@@ -213,8 +210,7 @@ static int take(fc_store_repair *r, repair_merge *m)
     return error;
 }
 
-/* What was merged is in the new tables: originals go to lost/ all the same, for the levels they stood in are not
- * known. */
+/* Finish the merge and schedule the original tables to be moved to lost/. */
 static int end(fc_store_repair *r, repair_merge *m)
 {
     uint64_t number;
@@ -222,7 +218,7 @@ static int end(fc_store_repair *r, repair_merge *m)
     if (error == 0 && m->writer == NULL && m->ranges_n)
         error = repair_writer(r, m->keyspace, &m->writer, &number);
     if (error == 0 && m->writer)
-        error = end_table(r, m, NULL);
+        error = finish_output(r, m, NULL);
     for (size_t i = 0; i < m->n && error == 0; i++) {
         char name[STORE_NAME];
         bool ours = false;
@@ -242,7 +238,7 @@ static int end(fc_store_repair *r, repair_merge *m)
 static int step(fc_store_repair *r, repair_merge *m)
 {
     for (uint64_t bytes = 0; m->it->valid && bytes < STEP_BYTES; fc_iter_next(m->it)) {
-        int error = take(r, m);
+        int error = write_entry(r, m);
         if (error < 0)
             return error;
         bytes += m->it->key.n + m->it->value.n;
@@ -250,7 +246,7 @@ static int step(fc_store_repair *r, repair_merge *m)
     return m->it->valid ? 1 : end(r, m);
 }
 
-/* --- which keyspaces -------------------------------------------------------------------------------------------- */
+/* Selecting keyspaces to rebuild */
 
 static int by_level(const void *a, const void *b)
 {

@@ -1,4 +1,4 @@
-/* Repair as a whole: what the store consists of, the order of things, the report. */
+/* The repair driver: discovers the store's files, runs the stages and builds the report. */
 #include "repair.h"
 
 #include <errno.h>
@@ -50,12 +50,12 @@ inventory_keyspace *repair_need(fc_store_repair *r, uint32_t id)
     if (ks == NULL)
         return NULL;
     snprintf(name, sizeof name, id ? "recovered-%u" : "default", id);
-    fc_slice made = {name, strlen(name)};
-    bool right = (ks->name.p || copy(&ks->name, made)) &&
-                 (ks->options.p || copy(&ks->options, store_options_put(options, &FC_STORE_KEYSPACE_OPTIONS)));
+    fc_slice default_name = {name, strlen(name)};
+    bool ok = (ks->name.p || copy(&ks->name, default_name)) &&
+              (ks->options.p || copy(&ks->options, store_options_put(options, &FC_STORE_KEYSPACE_OPTIONS)));
     if (id >= r->inventory.next_keyspace)
         r->inventory.next_keyspace = (uint64_t)id + 1;
-    return right ? ks : NULL;
+    return ok ? ks : NULL;
 }
 
 int repair_lose(fc_store_repair *r, const fc_store_loss *loss)
@@ -85,7 +85,7 @@ int repair_move(fc_store_repair *r, const char *name)
     return 0;
 }
 
-/* --- tables that are written ------------------------------------------------------------------------------------ */
+/* Output tables */
 
 static void number_seen(fc_store_repair *r, uint64_t number)
 {
@@ -134,12 +134,12 @@ int repair_writer_end(fc_store_repair *r, uint32_t keyspace, uint32_t level, fc_
     return error;
 }
 
-/* --- what the store consists of --------------------------------------------------------------------------------- */
+/* Discovering the store's contents */
 
-/* A manifest's first record is the whole state. */
-static void begin_anew(void *ctx) { inventory_clear(ctx); }
+/* Reset the inventory, because a manifest's first record holds the full state. */
+static void reset_inventory(void *ctx) { inventory_clear(ctx); }
 
-static int take_catalog_item(void *ctx, const fc_edit_item *item)
+static int apply_catalog_item(void *ctx, const fc_edit_item *item)
 {
     fc_store_repair *r = ctx;
     const inventory_keyspace *ks = inventory_find(&r->inventory, item->keyspace);
@@ -148,15 +148,15 @@ static int take_catalog_item(void *ctx, const fc_edit_item *item)
     return error == 0 && repair_need(r, item->keyspace) == NULL ? -ENOMEM : error;
 }
 
-/* Whatever can be read of any manifest, older ones first: names and options, and which tables are there no more. */
-static int gather(fc_store_repair *r)
+/* Salvage keyspace names, options and table removals from all manifests, oldest first. */
+static int salvage_manifests(fc_store_repair *r)
 {
     for (size_t i = 0; i < r->files.manifests_n; i++) {
-        int error = fc_manifest_salvage(r->disk, r->files.manifests[i], begin_anew, inventory_item, &r->inventory);
+        int error = fc_manifest_salvage(r->disk, r->files.manifests[i], reset_inventory, inventory_item, &r->inventory);
         if (error == -ENOMEM)
             return error;
     }
-    return store_catalog_read(r->disk, take_catalog_item, r);
+    return store_catalog_read(r->disk, apply_catalog_item, r);
 }
 
 static bool on_disk(const fc_store_repair *r, uint64_t number)
@@ -167,9 +167,9 @@ static bool on_disk(const fc_store_repair *r, uint64_t number)
     return false;
 }
 
-/* Tables it names are missing, and there are others that it never named: its last edits may be damaged so that they
- * look as if they had not been durable. */
-static bool is_behind(const fc_store_repair *r)
+/* Return whether listed tables are missing while unlisted ones exist. This suggests that the manifest's last edits were
+ * corrupted and mistaken for a torn tail. */
+static bool manifest_is_stale(const fc_store_repair *r)
 {
     bool missing = false, unknown = false;
     for (size_t i = 0; i < r->inventory.n; i++)
@@ -186,19 +186,19 @@ static int read_manifest(fc_store_repair *r)
     int error = fc_manifest_read(r->disk, inventory_item, &r->inventory, &m);
     uint64_t newest = r->files.manifests_n ? r->files.manifests[r->files.manifests_n - 1] : 0;
     bool current_lost = error == -ENOENT || (error < 0 && strcmp(m.damage.name, "CURRENT") == 0);
-    if (current_lost && r->files.manifests_n) { /* one that was begun without coming into force says the same */
+    if (current_lost && r->files.manifests_n) { /* Even an uninstalled newest manifest has the right state. */
         inventory_clear(&r->inventory);
         error = fc_manifest_read_number(r->disk, newest, inventory_item, &r->inventory, &m);
         r->report.changed = true;
     }
-    if (error == 0 && r->inventory.contradictions == 0 && !is_behind(r) &&
+    if (error == 0 && r->inventory.contradictions == 0 && !manifest_is_stale(r) &&
         !inventory_is_truncated(&r->inventory, r->disk))
         return 0;
     if (error == -ENOMEM || error == FC_MANIFEST_EFORMAT)
-        return error == -ENOMEM ? error : FC_STORE_EFORMAT; /* sound, and of a version that knows more */
+        return error == -ENOMEM ? error : FC_STORE_EFORMAT; /* Do not repair a newer format. */
     r->report.manifest_lost = r->report.changed = true;
     inventory_clear(&r->inventory);
-    error = gather(r);
+    error = salvage_manifests(r);
     for (size_t i = 0; i < r->files.manifests_n && error == 0; i++) {
         char name[FC_MANIFEST_NAME_MAX];
         fc_manifest_name(name, r->files.manifests[i]);
@@ -222,15 +222,15 @@ static int add_item(fc_store_repair *r, uint32_t keyspace, uint32_t level, uint6
     return 0;
 }
 
-/* The inventory's tables become items, and come back when they have been looked at. */
-static int take_named(fc_store_repair *r)
+/* Move the inventory's tables to the work list. Each is added back after verification. */
+static int queue_listed_tables(fc_store_repair *r)
 {
     for (size_t i = 0; i < r->inventory.n; i++) {
         inventory_keyspace *ks = &r->inventory.keyspaces[i];
         for (size_t k = 0; k < ks->n; k++) {
             int error = add_item(r, ks->id, ks->tables[k].level, ks->tables[k].meta.number, &ks->tables[k]);
             if (error < 0)
-                return error; /* the process is as good as dead: who owns the bounds is of no account */
+                return error; /* Out of memory. Keys not yet moved stay owned by the inventory. */
             ks->tables[k].bounds = NULL;
         }
         ks->n = 0;
@@ -246,8 +246,8 @@ static bool is_item(const fc_store_repair *r, uint64_t number)
     return false;
 }
 
-/* Without a manifest to be trusted: all tables on the disk, but those that some manifest had given up. */
-static int take_all(fc_store_repair *r)
+/* Add all other tables on disk to the work list, except those that a manifest has removed. */
+static int queue_unlisted_tables(fc_store_repair *r)
 {
     for (size_t i = 0; i < r->files.tables_n; i++) {
         char name[STORE_NAME];
@@ -280,10 +280,10 @@ static int begin(fc_store_repair *r)
         error = read_manifest(r);
     number_seen(r, r->files.largest);
     if (error == 0)
-        error = take_named(r);
+        error = queue_listed_tables(r);
     if (error == 0 && r->report.manifest_lost)
-        error = take_all(r);
-    if (error == 0 && !r->inventory.hash_key_known) { /* the tables that are there have theirs within them */
+        error = queue_unlisted_tables(r);
+    if (error == 0 && !r->inventory.hash_key_known) { /* Existing tables store their own hash key. */
         if (getrandom(r->inventory.hash_key, sizeof r->inventory.hash_key, 0) < 0)
             error = -errno;
         r->inventory.hash_key_known = true;
@@ -350,7 +350,7 @@ size_t fc_store_repair_moved(const fc_store_repair *r, const char *const **out)
     return r->committed ? r->moved_n : 0;
 }
 
-/* Tables of a repair that did not come to its end are of no use: the next one makes its own. */
+/* Delete the output tables of an uncommitted repair. */
 static void remove_created(fc_store_repair *r)
 {
     char name[STORE_NAME];

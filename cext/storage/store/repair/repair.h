@@ -1,9 +1,7 @@
-/* repair.h - a repair under way (fc/storage/store_check.h). Private to cext/storage/store.
+/* Internal repair state.
  *
- * Stages: every table is looked at and, where damaged, salvaged; the log is looked at and, where needed, read into
- * tables; keyspaces whose levels cannot be trusted are merged anew; then, if anything changed, a new manifest says
- * what there is now. Until then only files were added that nothing refers to.
- */
+ * Repair verifies and salvages each table, scans the WAL and replays it if needed, rebuilds unreliable levels, and
+ * finally writes a new manifest. Before that last stage it only adds unreferenced files. */
 #ifndef FC_STORAGE_STORE_REPAIR_REPAIR_H
 #define FC_STORAGE_STORE_REPAIR_REPAIR_H
 
@@ -13,25 +11,25 @@
 #include "inventory.h"
 
 #define REPAIR_LOST "lost"
-#define REPAIR_MEMTABLE_BYTES (16u << 20) /* of the log's operations, for each keyspace, before they become a table */
-#define REPAIR_NOBODY UINT32_MAX          /* a table whose keyspace is not known yet */
+#define REPAIR_MEMTABLE_BYTES (16u << 20) /* Per-keyspace memtable size for WAL replay. */
+#define REPAIR_NOBODY UINT32_MAX          /* Keyspace ID of a table whose owner is unknown. */
 
-/* A table that is there, or ought to be. */
+/* A table to verify, found on disk or in the manifest. */
 typedef struct repair_item {
     uint32_t keyspace, level;
     uint64_t number, bytes;
-    inventory_table said; /* what the manifest says; bounds NULL: nothing */
+    inventory_table said; /* Metadata from the manifest. `bounds` is NULL if there is none. */
 } repair_item;
 
-/* What one keyspace needs besides its place in the inventory. */
+/* Per-keyspace repair state. */
 typedef struct repair_keyspace {
     uint32_t id;
-    bool damaged;         /* a table of it has lost something */
-    uint64_t damaged_seq; /* and no operation in those tables is newer */
+    bool damaged;         /* One of the keyspace's tables lost data. */
+    uint64_t damaged_seq; /* Upper bound on the lost sequence numbers. */
     bool rebuild, merged;
-    bool replayed; /* all its operations of the log that matter are in tables */
+    bool replayed; /* WAL operations were replayed into tables. */
     fc_memtable *mem;
-    store_key largest; /* key seen: a range deletion to the end of all keys ends behind it */
+    store_key largest; /* Largest key seen, for resolving unbounded range deletions. */
 } repair_keyspace;
 
 typedef struct repair_name {
@@ -62,19 +60,19 @@ struct fc_store_repair {
     size_t items_n, items_cap, next;
     store_look look;
     fc_table_salvage *salvage;
-    fc_table_writer *writer; /* of the table that is being salvaged or replayed into */
-    uint64_t writing;        /* its number */
+    fc_table_writer *writer; /* Current salvage or replay output. */
+    uint64_t writing;        /* File number of `writer`. */
 
     fc_wal_scan *log;
     size_t segment;
     bool log_damaged, replay;
-    uint64_t first_seq, last_seq; /* met in the log; 0: none */
+    uint64_t first_seq, last_seq; /* Sequence range found in the WAL, or 0. */
 
     repair_keyspace *keyspaces;
     size_t keyspaces_n, keyspaces_cap;
     repair_merge *merge;
 
-    uint64_t *created; /* tables written here; removed unless a manifest names them in the end */
+    uint64_t *created; /* Output tables. Those not in the final manifest are deleted. */
     size_t created_n, created_cap;
     repair_name *moved;
     const char **moved_names;
@@ -85,27 +83,29 @@ struct fc_store_repair {
     fc_store_repair_report report;
 };
 
-/* Room for one more in a list. */
+/* Grow an array to fit one more item. Returns false if out of memory. */
 bool repair_grow(void *list, size_t n, size_t *cap, size_t item_bytes);
 
 /* repair.c */
 
-repair_keyspace *repair_keyspace_of(fc_store_repair *r, uint32_t id); /* found or made; NULL without memory */
-/* In the inventory, with a name and options even if nobody said any. NULL without memory. */
+/* Find or add a keyspace's repair state. Returns NULL if out of memory. */
+repair_keyspace *repair_keyspace_of(fc_store_repair *r, uint32_t id);
+/* Ensure that the inventory has the keyspace, with a generated name and default options if needed. Returns NULL if out
+ * of memory. */
 inventory_keyspace *repair_need(fc_store_repair *r, uint32_t id);
 int repair_lose(fc_store_repair *r, const fc_store_loss *loss);
-int repair_move(fc_store_repair *r, const char *name); /* into lost/, at the end */
-/* A new table of a keyspace; its number is noted as created. */
+int repair_move(fc_store_repair *r, const char *name); /* Schedule a file to be moved to lost/ on commit. */
+/* Create an output table for a keyspace and add its number to r->created. */
 int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out, uint64_t *number);
-/* Finishes and syncs, and puts the table into the inventory if there is anything in it. */
+/* Finish and close an output table. Unless it is empty, sync it and add it to the inventory. */
 int repair_writer_end(fc_store_repair *r, uint32_t keyspace, uint32_t level, fc_table_writer *w);
 
-/* Each does a piece: 1, more to do; 0, the stage is over; or an error. */
-int repair_step_tables(fc_store_repair *r); /* repair_table.c */
-int repair_step_log(fc_store_repair *r);    /* repair_log.c */
+/* Run one step of a stage. Each returns 1 if more remains, 0 when the stage is done, or an error. */
+int repair_step_tables(fc_store_repair *r);
+int repair_step_log(fc_store_repair *r);
 int repair_step_replay(fc_store_repair *r);
-int repair_step_merge(fc_store_repair *r); /* repair_merge.c */
+int repair_step_merge(fc_store_repair *r);
 void repair_merge_close(repair_merge *m);
-int repair_commit(fc_store_repair *r); /* repair_commit.c */
+int repair_commit(fc_store_repair *r);
 
 #endif

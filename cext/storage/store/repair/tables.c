@@ -1,4 +1,4 @@
-/* Repair of tables: each is looked at; of a damaged one what is sound becomes a new table in its place. */
+/* Verifies each table and replaces a corrupt one with a copy of its intact blocks. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 
 static repair_item *current(fc_store_repair *r) { return &r->items[r->next]; }
 
-/* Known before it is looked at, or what the file says of itself. */
+/* Return the table's keyspace according to the manifest, or else to its footer. */
 static uint32_t owner_of(fc_store_repair *r, uint32_t in_file, bool known)
 {
     uint32_t id = current(r)->keyspace;
@@ -33,16 +33,16 @@ static int next_item(fc_store_repair *r)
     return 1;
 }
 
-/* --- a sound one ------------------------------------------------------------------------------------------------ */
+/* Intact tables */
 
-static int keep(fc_store_repair *r)
+static int keep_table(fc_store_repair *r)
 {
     repair_item *i = current(r);
     const fc_table_properties *p = fc_table_get_properties(r->look.table);
     fc_table_meta meta = fc_table_meta_of(p);
     uint32_t id = owner_of(r, p->owner, true);
     inventory_keyspace *ks = inventory_find(&r->inventory, id);
-    if (ks && ks->dropped) { /* its files had not been removed yet */
+    if (ks && ks->dropped) { /* The table is left over from a dropped keyspace. */
         r->report.changed = true;
         return repair_move(r, r->look.name);
     }
@@ -56,22 +56,22 @@ static int keep(fc_store_repair *r)
     return ks ? inventory_add_table(ks, i->level, &meta) : -ENOMEM;
 }
 
-/* --- a damaged one ---------------------------------------------------------------------------------------------- */
+/* Corrupt tables */
 
-static int take_entry(void *ctx, fc_slice user, uint64_t tag, fc_slice value)
+static int on_entry(void *ctx, fc_slice user, uint64_t tag, fc_slice value)
 {
     fc_store_repair *r = ctx;
     r->report.entries_salvaged++;
     return fc_table_add(r->writer, user, tag, value);
 }
 
-static int take_range(void *ctx, const fc_range *range)
+static int on_range(void *ctx, const fc_range *range)
 {
     fc_store_repair *r = ctx;
     return fc_table_add_range(r->writer, range);
 }
 
-static void take_loss(void *ctx, const fc_salvage_loss *l)
+static void on_loss(void *ctx, const fc_salvage_loss *l)
 {
     fc_store_repair *r = ctx;
     const repair_item *i = current(r);
@@ -91,7 +91,7 @@ static void take_loss(void *ctx, const fc_salvage_loss *l)
     r->no_memory = repair_lose(r, &loss) < 0 || damaged(r, id) < 0 || r->no_memory;
 }
 
-static int lose_table(fc_store_repair *r, const char *what)
+static int report_lost_table(fc_store_repair *r, const char *what)
 {
     const repair_item *i = current(r);
     fc_store_loss loss = {.damage = {.what = what},
@@ -109,8 +109,7 @@ static int lose_table(fc_store_repair *r, const char *what)
     return error == 0 ? repair_lose(r, &loss) : error;
 }
 
-/* Opens what the damaged table's sound blocks go into. 1; 0 when nobody knows whose they are, or wants them; or an
- * error. */
+/* Start salvaging the current table. Returns 1, 0 if its keyspace is unknown or dropped, or an error. */
 static int begin_salvage(fc_store_repair *r)
 {
     repair_item *i = current(r);
@@ -126,7 +125,7 @@ static int begin_salvage(fc_store_repair *r)
     if (error == 0 && ks && ks->dropped)
         return 0;
     if (error == 0 && i->keyspace == REPAIR_NOBODY)
-        return lose_table(r, "a damaged table, and nothing says which keyspace it is of");
+        return report_lost_table(r, "the table is corrupt and its keyspace is unknown");
     if (error == 0)
         error = repair_need(r, i->keyspace) ? 0 : -ENOMEM;
     if (error == 0)
@@ -151,8 +150,7 @@ static int end_salvage(fc_store_repair *r)
 
 static int step_salvage(fc_store_repair *r)
 {
-    int answer =
-        r->writer ? fc_table_salvage_step(r->salvage, &(fc_salvage_sink){take_entry, take_range, take_loss, r}) : 0;
+    int answer = r->writer ? fc_table_salvage_step(r->salvage, &(fc_salvage_sink){on_entry, on_range, on_loss, r}) : 0;
     if (r->no_memory)
         return -ENOMEM;
     return answer == 0 ? end_salvage(r) : answer;
@@ -160,18 +158,18 @@ static int step_salvage(fc_store_repair *r)
 
 /* --- steps ------------------------------------------------------------------------------------------------------ */
 
-/* The table has been looked at as a whole. */
-static int judge(fc_store_repair *r, bool there)
+/* Keep or salvage the verified table, or report it as lost. */
+static int finish_verification(fc_store_repair *r, bool exists)
 {
     int error;
     if (r->look.problems == 0) {
-        error = keep(r);
+        error = keep_table(r);
         store_look_close(&r->look);
         return error < 0 ? error : next_item(r);
     }
     store_look_close(&r->look);
-    if (!there) {
-        error = lose_table(r, "the table is missing");
+    if (!exists) {
+        error = report_lost_table(r, "the table is missing");
         return error < 0 ? error : next_item(r);
     }
     error = begin_salvage(r);
@@ -186,8 +184,8 @@ int repair_step_tables(fc_store_repair *r)
         return step_salvage(r);
     if (r->look.table == NULL) {
         int answer = store_look_open(&r->look, r->disk, &r->codecs, current(r)->number, NULL);
-        return answer == 0 ? judge(r, !r->look.missing) : answer;
+        return answer == 0 ? finish_verification(r, !r->look.missing) : answer;
     }
     int answer = store_look_step(&r->look);
-    return answer == 0 ? judge(r, true) : answer;
+    return answer == 0 ? finish_verification(r, true) : answer;
 }

@@ -1,4 +1,4 @@
-/* A store looked at without being opened, or its tables while it is: fc/storage/store_check.h. */
+/* Integrity checks of a closed store, or of the tables of an open store. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -7,13 +7,13 @@
 #include "inspect.h"
 #include "inventory.h"
 
-/* A table to look at; without a sound manifest all that are on the disk are, for themselves. */
+/* A table to verify. Without a readable manifest, every table on disk is verified on its own. */
 typedef struct item {
     uint64_t number, bytes;
-    const fc_table_meta *meta; /* NULL: nobody says what it should be */
+    const fc_table_meta *meta; /* Expected metadata from the manifest, or NULL. */
 } item;
 
-typedef enum stage { STAGE_TABLES, STAGE_LOG, STAGE_OVER } stage;
+typedef enum stage { STAGE_TABLES, STAGE_LOG, STAGE_DONE } stage;
 
 struct fc_store_check {
     fc_disk *disk;
@@ -21,7 +21,7 @@ struct fc_store_check {
     fc_codecs codecs;
     store_files files;
     inventory inventory;
-    uint64_t manifest; /* the number of the one that counts */
+    uint64_t manifest; /* Number of the active manifest. */
     item *items;
     size_t items_n, next;
     store_look look;
@@ -31,14 +31,14 @@ struct fc_store_check {
     size_t problems_n, problems_cap;
     fc_store_check_report report;
     bool no_memory;
-    fc_store *live; /* whose versions are held */
+    fc_store *live; /* The open store whose versions are pinned, or NULL. */
     store_version **versions;
     size_t versions_n;
 };
 
 /* --- problems --------------------------------------------------------------------------------------------------- */
 
-static void tell(void *ctx, fc_problem_kind kind, const char *name, uint64_t offset, const char *what)
+static void report_problem(void *ctx, fc_problem_kind kind, const char *name, uint64_t offset, const char *what)
 {
     fc_store_check *c = ctx;
     uint64_t *counts[] = {&c->report.damages, &c->report.missing, &c->report.leftovers};
@@ -60,12 +60,12 @@ static void tell(void *ctx, fc_problem_kind kind, const char *name, uint64_t off
     snprintf(p->damage.name, sizeof p->damage.name, "%s", name);
 }
 
-static void tell_log(void *ctx, const char *name, uint64_t offset, const char *what)
+static void report_wal_problem(void *ctx, const char *name, uint64_t offset, const char *what)
 {
-    tell(ctx, FC_PROBLEM_DAMAGE, name, offset, what);
+    report_problem(ctx, FC_PROBLEM_DAMAGE, name, offset, what);
 }
 
-/* --- the manifest ----------------------------------------------------------------------------------------------- */
+/* Manifest checks */
 
 static int read_manifest(fc_store_check *c)
 {
@@ -75,14 +75,14 @@ static int read_manifest(fc_store_check *c)
         c->report.manifest = true;
         c->manifest = r.number;
         if (c->inventory.contradictions)
-            tell(c, FC_PROBLEM_DAMAGE, r.damage.name, 0, "the manifest contradicts itself");
+            report_problem(c, FC_PROBLEM_DAMAGE, r.damage.name, 0, "the manifest contains inconsistent edits");
         if (inventory_is_truncated(&c->inventory, c->disk))
-            tell(c, FC_PROBLEM_DAMAGE, r.damage.name, r.bytes, STORE_MANIFEST_TRUNCATED);
+            report_problem(c, FC_PROBLEM_DAMAGE, r.damage.name, r.bytes, STORE_MANIFEST_TRUNCATED);
     } else if (error == -ENOENT) {
-        tell(c, FC_PROBLEM_MISSING, "CURRENT", 0, "nothing says which manifest counts");
+        report_problem(c, FC_PROBLEM_MISSING, "CURRENT", 0, "the CURRENT file is missing");
     } else if (error == FC_MANIFEST_ECORRUPT || error == -EIO) {
-        tell(c, FC_PROBLEM_DAMAGE, r.damage.name, r.damage.offset,
-             r.damage.what ? r.damage.what : "the disk cannot read it");
+        report_problem(c, FC_PROBLEM_DAMAGE, r.damage.name, r.damage.offset,
+                       r.damage.what ? r.damage.what : "I/O error while reading the manifest");
     } else {
         return error == FC_MANIFEST_EFORMAT ? FC_STORE_EFORMAT : error;
     }
@@ -99,8 +99,8 @@ static int by_smallest(const void *a, const void *b)
     return fc_key_compare(x->meta.smallest, y->meta.smallest);
 }
 
-/* Below level 0 tables follow each other; the end of a range deletion may be the next one's first key. */
-static void look_at_levels(fc_store_check *c, inventory_keyspace *ks)
+/* Check that tables below level 0 are disjoint. A range tombstone may end at the next table's first key. */
+static void check_levels(fc_store_check *c, inventory_keyspace *ks)
 {
     char name[STORE_NAME];
     if (ks->n)
@@ -110,7 +110,7 @@ static void look_at_levels(fc_store_check *c, inventory_keyspace *ks)
         int order = a->level == b->level && b->level > 0 ? fc_key_compare(a->meta.largest, b->meta.smallest) : -1;
         if (order > 0 || (order == 0 && a->meta.ranges == 0)) {
             store_table_name(name, b->meta.number);
-            tell(c, FC_PROBLEM_DAMAGE, name, 0, "the table overlaps another one of its level");
+            report_problem(c, FC_PROBLEM_DAMAGE, name, 0, "the table overlaps another table in the same level");
         }
     }
 }
@@ -130,7 +130,7 @@ static bool add_item(fc_store_check *c, uint64_t number, const fc_table_meta *me
     return true;
 }
 
-static bool named(const inventory *v, uint64_t number)
+static bool is_listed(const inventory *v, uint64_t number)
 {
     for (size_t i = 0; i < v->n; i++)
         for (size_t k = 0; k < v->keyspaces[i].n; k++)
@@ -139,18 +139,18 @@ static bool named(const inventory *v, uint64_t number)
     return false;
 }
 
-static void tell_leftovers(fc_store_check *c)
+static void report_obsolete_files(fc_store_check *c)
 {
     char name[FC_MANIFEST_NAME_MAX > STORE_NAME ? FC_MANIFEST_NAME_MAX : STORE_NAME];
     for (size_t i = 0; i < c->files.tables_n; i++)
-        if (!named(&c->inventory, c->files.tables[i])) {
+        if (!is_listed(&c->inventory, c->files.tables[i])) {
             store_table_name(name, c->files.tables[i]);
-            tell(c, FC_PROBLEM_LEFTOVER, name, 0, "no manifest names this table");
+            report_problem(c, FC_PROBLEM_LEFTOVER, name, 0, "the table is not listed in the manifest");
         }
     for (size_t i = 0; i < c->files.manifests_n; i++)
         if (c->files.manifests[i] != c->manifest) {
             fc_manifest_name(name, c->files.manifests[i]);
-            tell(c, FC_PROBLEM_LEFTOVER, name, 0, "CURRENT names another manifest");
+            report_problem(c, FC_PROBLEM_LEFTOVER, name, 0, "obsolete manifest; CURRENT refers to another one");
         }
 }
 
@@ -159,7 +159,7 @@ static int list_items(fc_store_check *c)
     for (size_t i = 0; i < c->inventory.n; i++) {
         inventory_keyspace *ks = &c->inventory.keyspaces[i];
         c->report.keyspaces += !ks->dropped;
-        look_at_levels(c, ks);
+        check_levels(c, ks);
         for (size_t k = 0; k < ks->n; k++)
             if (!add_item(c, ks->tables[k].meta.number, &ks->tables[k].meta))
                 return -ENOMEM;
@@ -178,7 +178,7 @@ static fc_store_check *check_new(fc_disk *disk)
     if (c == NULL)
         return NULL;
     c->disk = disk;
-    c->look.fn = tell;
+    c->look.fn = report_problem;
     c->look.ctx = c;
     fc_codecs_open(&c->codecs);
     return c;
@@ -188,12 +188,12 @@ static int begin(fc_store_check *c)
 {
     int error = store_files_list(c->disk, &c->files);
     if (error == 0 && !store_files_any(&c->files))
-        error = FC_STORE_EMISSING; /* before a lock file is made in a folder that is none of ours */
+        error = FC_STORE_EMISSING; /* Do not create a lock file in an unrelated directory. */
     if (error == 0)
         error = store_lock(c->disk, &c->lock);
     store_files_free(&c->files);
     if (error == 0)
-        error = store_files_list(c->disk, &c->files); /* nobody changes them now */
+        error = store_files_list(c->disk, &c->files); /* List the files again under the lock. */
     if (error == 0)
         error = read_manifest(c);
     if (error == 0)
@@ -218,7 +218,7 @@ int fc_store_check_open(fc_disk *disk, fc_store_check **out)
     return error;
 }
 
-/* Versions keep the files of their tables. */
+/* Pin the current versions so that their table files are not deleted. */
 static int pin(fc_store_check *c, fc_store *s)
 {
     c->live = s;
@@ -297,7 +297,7 @@ static int step_table(fc_store_check *c)
     return answer == 0 ? end_table(c) : answer;
 }
 
-/* The log must reach back to where the manifest needs it, and not end before. */
+/* Check that the WAL contains the manifest's replay position. */
 static void end_log(fc_store_check *c)
 {
     const fc_wal_scan_report *r = fc_wal_scan_get_report(c->log);
@@ -307,24 +307,24 @@ static void end_log(fc_store_check *c)
     if (!c->report.manifest)
         return;
     if (r->segments == 0 && needed > 0 && r->damages == 0)
-        tell(c, FC_PROBLEM_MISSING, "*.wal", 0, "the write-ahead log is missing");
+        report_problem(c, FC_PROBLEM_MISSING, "*.wal", 0, "the write-ahead log is missing");
     else if (r->segments && r->end < needed)
-        tell(c, FC_PROBLEM_MISSING, "*.wal", 0, "the log ends before the place from which the manifest needs it");
+        report_problem(c, FC_PROBLEM_MISSING, "*.wal", 0, "the WAL ends before the position required by the manifest");
     else if (r->segments && r->first > needed)
-        tell(c, FC_PROBLEM_MISSING, "*.wal", 0, "the log begins behind the place from which the manifest needs it");
+        report_problem(c, FC_PROBLEM_MISSING, "*.wal", 0, "the WAL starts after the position required by the manifest");
 }
 
 static int step_log(fc_store_check *c)
 {
     uint64_t before = fc_wal_scan_get_report(c->log)->bytes_done;
-    int answer = fc_wal_scan_step(c->log, tell_log, c);
+    int answer = fc_wal_scan_step(c->log, report_wal_problem, c);
     c->report.bytes_done += fc_wal_scan_get_report(c->log)->bytes_done - before;
     if (answer != 0)
         return answer;
     end_log(c);
     if (c->report.manifest)
-        tell_leftovers(c);
-    c->stage = STAGE_OVER;
+        report_obsolete_files(c);
+    c->stage = STAGE_DONE;
     return 1;
 }
 
@@ -332,7 +332,7 @@ int fc_store_check_step(fc_store_check *c)
 {
     int answer = 0;
     if (c->stage == STAGE_TABLES && c->next == c->items_n)
-        c->stage = c->log ? STAGE_LOG : STAGE_OVER;
+        c->stage = c->log ? STAGE_LOG : STAGE_DONE;
     if (c->stage == STAGE_TABLES)
         answer = step_table(c);
     else if (c->stage == STAGE_LOG)

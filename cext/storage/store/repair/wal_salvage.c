@@ -1,37 +1,37 @@
-/* Repair of the log: its records, those behind damage too, become tables of level 0, and a new log begins behind it. */
+/* Converts the intact WAL records, including those after corruption, into level 0 tables. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "repair.h"
 
-/* --- looking ---------------------------------------------------------------------------------------------------- */
+/* Scanning */
 
-static void lose(fc_store_repair *r, const char *name, uint64_t offset, const char *what)
+static void report_loss(fc_store_repair *r, const char *name, uint64_t offset, const char *what)
 {
     fc_store_loss loss = {.damage = {.offset = offset, .what = what}};
     snprintf(loss.damage.name, sizeof loss.damage.name, "%s", name);
     r->no_memory = repair_lose(r, &loss) < 0 || r->no_memory;
 }
 
-static void saw(void *ctx, const char *name, uint64_t offset, const char *what)
+static void on_corruption(void *ctx, const char *name, uint64_t offset, const char *what)
 {
     fc_store_repair *r = ctx;
     r->log_damaged = true;
-    lose(r, name, offset, what);
+    report_loss(r, name, offset, what);
 }
 
-/* A log that does not reach from where the manifest needs it to where it must have got. */
-static void judge(fc_store_repair *r)
+/* Check that the WAL contains the manifest's replay position, and decide whether to replay it. */
+static void plan_replay(fc_store_repair *r)
 {
     const fc_wal_scan_report *log = fc_wal_scan_get_report(r->log);
     uint64_t needed = r->inventory.log_begin;
     if (!r->report.manifest_lost && log->segments == 0 && needed > 0 && log->damages == 0)
-        saw(r, "*.wal", 0, "the write-ahead log is missing");
+        on_corruption(r, "*.wal", 0, "the write-ahead log is missing");
     else if (!r->report.manifest_lost && log->segments > 0 && log->end < needed)
-        saw(r, "*.wal", 0, "the log ends before the place from which the manifest needs it");
+        on_corruption(r, "*.wal", 0, "the WAL ends before the position required by the manifest");
     else if (!r->report.manifest_lost && log->segments > 0 && log->first > needed)
-        saw(r, "*.wal", 0, "the log begins behind the place from which the manifest needs it");
+        on_corruption(r, "*.wal", 0, "the WAL starts after the position required by the manifest");
     r->replay = r->log_damaged || r->report.manifest_lost;
     for (size_t i = 0; i < r->keyspaces_n; i++)
         r->replay = r->replay || r->keyspaces[i].damaged;
@@ -42,14 +42,14 @@ static void judge(fc_store_repair *r)
 int repair_step_log(fc_store_repair *r)
 {
     uint64_t before = fc_wal_scan_get_report(r->log)->bytes_done;
-    int answer = fc_wal_scan_step(r->log, saw, r);
+    int answer = fc_wal_scan_step(r->log, on_corruption, r);
     r->report.bytes_done += fc_wal_scan_get_report(r->log)->bytes_done - before;
     if (answer == 0)
-        judge(r);
+        plan_replay(r);
     return r->no_memory ? -ENOMEM : answer;
 }
 
-/* --- taking operations ------------------------------------------------------------------------------------------ */
+/* Replay */
 
 static int flush(fc_store_repair *r, repair_keyspace *k)
 {
@@ -81,7 +81,7 @@ static int flush(fc_store_repair *r, repair_keyspace *k)
     return error;
 }
 
-static int note_largest(repair_keyspace *k, fc_slice key)
+static int update_largest(repair_keyspace *k, fc_slice key)
 {
     if (k->largest.p && fc_key_compare(key, (fc_slice){k->largest.p, k->largest.n}) <= 0)
         return 0;
@@ -90,7 +90,7 @@ static int note_largest(repair_keyspace *k, fc_slice key)
         return -ENOMEM;
     if (key.n)
         memcpy(p, key.p, key.n);
-    p[key.n] = 0; /* the key with this behind it is the next one of all */
+    p[key.n] = 0; /* Appending a zero byte gives the key's immediate successor. */
     k->largest = (store_key){p, key.n};
     return 0;
 }
@@ -100,10 +100,10 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
     size_t bytes = item->key.n + item->value.n;
     bool range = item->type == FC_KEY_RANGE_DELETE;
     fc_slice end = item->value;
-    int error = note_largest(k, item->key);
-    if (error == 0 && range && end.n == 0) /* to the end of all keys there are */
+    int error = update_largest(k, item->key);
+    if (error == 0 && range && end.n == 0) /* Resolve an unbounded range deletion. */
         end = (fc_slice){k->largest.p, k->largest.n < FC_KEY_MAX ? k->largest.n + 1 : k->largest.n};
-    for (int turn = 0; error == 0 && turn < 2; turn++) {
+    for (int attempt = 0; error == 0 && attempt < 2; attempt++) {
         if (k->mem == NULL) {
             uint64_t most = REPAIR_MEMTABLE_BYTES + 2 * (uint64_t)bytes;
             k->mem = fc_memtable_new(
@@ -117,20 +117,20 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
             if (answer != FC_MEMTABLE_EORDER)
                 return answer;
         }
-        error = flush(r, k); /* full, or a sequence number that is not above the last: into the next one */
+        error = flush(r, k); /* The memtable is full or `seq` is out of order, so start a new one. */
     }
     return error < 0 ? error : FC_MEMTABLE_EFULL;
 }
 
-/* Whether an operation of the log belongs into a table now. Where a damaged table may have had some of them all are
- * taken: a deletion that compaction had dropped together with what it deleted is as much needed as that is. */
-static bool wanted(const fc_store_repair *r, const repair_keyspace *k, uint64_t flushed, uint64_t seq)
+/* Return whether to replay an operation. If the WAL overlaps a corrupt table, all of the keyspace's operations are
+ * replayed, so that compacted-away values do not return without their tombstones. */
+static bool should_replay(const fc_store_repair *r, const repair_keyspace *k, uint64_t flushed, uint64_t seq)
 {
     return r->report.manifest_lost || (k->damaged && r->first_seq <= k->damaged_seq) ||
            (r->log_damaged && seq > flushed);
 }
 
-static int take_operation(fc_store_repair *r, uint64_t seq, const fc_batch_item *item)
+static int replay_operation(fc_store_repair *r, uint64_t seq, const fc_batch_item *item)
 {
     inventory_keyspace *ks = inventory_find(&r->inventory, item->keyspace);
     if (ks == NULL && r->report.manifest_lost)
@@ -141,17 +141,17 @@ static int take_operation(fc_store_repair *r, uint64_t seq, const fc_batch_item 
     repair_keyspace *k = repair_keyspace_of(r, item->keyspace);
     if (k == NULL)
         return -ENOMEM;
-    if (!wanted(r, k, flushed, seq))
+    if (!should_replay(r, k, flushed, seq))
         return 0;
     for (size_t i = 0; !k->replayed && i < ks->n; i++)
-        if (note_largest(k, ks->tables[i].meta.largest) < 0)
+        if (update_largest(k, ks->tables[i].meta.largest) < 0)
             return -ENOMEM;
-    k->rebuild = k->rebuild || seq <= flushed; /* tables have it as well: only merging can tell which is newer */
+    k->rebuild = k->rebuild || seq <= flushed; /* Replaying flushed data breaks level ordering, so rebuild. */
     k->replayed = true;
     return add(r, k, seq, item);
 }
 
-static int take_record(void *ctx, const fc_wal_record *record)
+static int replay_record(void *ctx, const fc_wal_record *record)
 {
     fc_store_repair *r = ctx;
     fc_slice in = record->payload;
@@ -163,8 +163,8 @@ static int take_record(void *ctx, const fc_wal_record *record)
     uint64_t seq = fc_get64(in.p);
     fc_slice operations = {in.p + STORE_RECORD_HEAD, in.n - STORE_RECORD_HEAD};
     while ((answer = store_batch_next(operations, &at, &item)) == 1) {
-        r->first_seq = r->first_seq == 0 ? seq : r->first_seq; /* they ascend */
-        int error = take_operation(r, seq, &item);
+        r->first_seq = r->first_seq == 0 ? seq : r->first_seq; /* Sequence numbers ascend in the WAL. */
+        int error = replay_operation(r, seq, &item);
         if (error < 0)
             return error;
         r->last_seq = seq > r->last_seq ? seq : r->last_seq;
@@ -174,8 +174,8 @@ static int take_record(void *ctx, const fc_wal_record *record)
     return answer < 0 ? FC_STORE_EFORMAT : 0;
 }
 
-/* A sound log that begins before the first operation of a damaged table has all that the table had. */
-static void forgive_losses(fc_store_repair *r)
+/* Remove the loss reports for tables whose data was fully restored from an intact WAL. */
+static void remove_recovered_losses(fc_store_repair *r)
 {
     size_t kept = 0;
     for (size_t i = 0; i < r->losses_n; i++) {
@@ -207,7 +207,7 @@ static int end_replay(fc_store_repair *r)
         if ((k->replayed || r->log_damaged || r->report.manifest_lost) && r->last_seq > ks->flushed_seq)
             ks->flushed_seq = r->last_seq;
     }
-    forgive_losses(r);
+    remove_recovered_losses(r);
     return 0;
 }
 
@@ -217,6 +217,6 @@ int repair_step_replay(fc_store_repair *r)
         return 0;
     if (r->segment == fc_wal_scan_get_report(r->log)->segments)
         return end_replay(r);
-    int error = fc_wal_scan_records(r->log, r->segment++, 0, take_record, r);
+    int error = fc_wal_scan_records(r->log, r->segment++, 0, replay_record, r);
     return error < 0 ? error : 1;
 }

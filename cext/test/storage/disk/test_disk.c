@@ -1,4 +1,4 @@
-/* One contract, both disks; then what only the simulated one promises: to lose all that nobody has asked it to keep. */
+/* Contract tests for the POSIX and simulated disks, and tests of the simulator's fault model. */
 #include "fc/storage/disk.h"
 
 #include <errno.h>
@@ -14,10 +14,9 @@
 #include "fc/storage/disk_sim.h"
 #include "test/support/check.h"
 
-/* --- the contract ----------------------------------------------------------------------------------------------------
- */
+/* Shared contract */
 
-static fc_file *made(fc_disk *d, const char *name, const char *text)
+static fc_file *create_open(fc_disk *d, const char *name, const char *text)
 {
     fc_file *f = NULL;
     CHECK(fc_disk_file(d, name, FC_FILE_CREATE, &f) == 0);
@@ -25,10 +24,10 @@ static fc_file *made(fc_disk *d, const char *name, const char *text)
     return f;
 }
 
-static void make(fc_disk *d, const char *name, const char *text) { fc_file_close(made(d, name, text)); }
+static void create_file(fc_disk *d, const char *name, const char *text) { fc_file_close(create_open(d, name, text)); }
 
-/* Is the file there, with exactly this in it? */
-static bool holds(fc_disk *d, const char *name, const char *text)
+/* Return whether the file exists and contains exactly `text`. */
+static bool has_contents(fc_disk *d, const char *name, const char *text)
 {
     char got[256] = {0};
     fc_file *f;
@@ -41,7 +40,7 @@ static bool holds(fc_disk *d, const char *name, const char *text)
     return same;
 }
 
-static bool is_there(fc_disk *d, const char *name)
+static bool exists(fc_disk *d, const char *name)
 {
     fc_file *f;
     int error = fc_disk_file(d, name, FC_FILE_READ, &f);
@@ -52,7 +51,7 @@ static bool is_there(fc_disk *d, const char *name)
 
 typedef struct names {
     unsigned n, stop_at;
-    uint64_t hash; /* of all names, in any order */
+    uint64_t hash; /* Order-independent hash of the names. */
 } names;
 
 static uint64_t hash_name(const char *name)
@@ -70,14 +69,14 @@ static int count_name(void *ctx, const char *name)
     return ++seen->n == seen->stop_at ? 7 : 0;
 }
 
-static void test_files(fc_disk *d)
+static void test_file_read_write_and_resize_follow_posix(fc_disk *d)
 {
     fc_file *f, *g;
     char got[64];
     CHECK(fc_disk_file(d, "a", FC_FILE_READ, &f) == -ENOENT);
     CHECK(fc_disk_file(d, "a", FC_FILE_WRITE, &f) == -ENOENT);
     CHECK(fc_disk_file(d, "none/a", FC_FILE_CREATE, &f) == -ENOENT);
-    f = made(d, "a", "0123456789");
+    f = create_open(d, "a", "0123456789");
     CHECK(fc_disk_file(d, "a", FC_FILE_CREATE, &g) == -EEXIST);
     CHECK(fc_file_size(f) == 10);
     CHECK(fc_file_read(f, got, 4, 3) == 0 && memcmp(got, "3456", 4) == 0);
@@ -99,51 +98,50 @@ static void test_files(fc_disk *d)
     CHECK(fc_disk_file(d, "a", FC_FILE_WRITE, &g) == 0);
     CHECK(fc_file_write(g, "Z", 1, 0) == 0 && fc_file_read(f, got, 1, 0) == 0 && got[0] == 'Z');
     fc_file_close(g);
-    CHECK(fc_disk_remove(d, "a") == 0 && !is_there(d, "a"));
-    CHECK(fc_file_read(f, got, 1, 0) == 0 && got[0] == 'Z'); /* open files outlive their names */
+    CHECK(fc_disk_remove(d, "a") == 0 && !exists(d, "a"));
+    CHECK(fc_file_read(f, got, 1, 0) == 0 && got[0] == 'Z'); /* An unlinked file stays readable while open. */
     fc_file_close(f);
     CHECK(fc_disk_remove(d, "a") == -ENOENT);
     CHECK(fc_disk_free_bytes(d) > 0);
 }
 
-/* The same bytes at once, or none: a disk may always say that it would have to wait, and one that was told to, does
- * not. */
-static void test_read_now(fc_disk *d, bool answers)
+/* A non-blocking read may return -EAGAIN unless `cached` is set. */
+static void test_nonblocking_read_matches_blocking_read(fc_disk *d, bool cached)
 {
     char got[16] = "";
-    fc_file *f = made(d, "a", "0123456789");
+    fc_file *f = create_open(d, "a", "0123456789");
     CHECK(fc_file_read(f, got, 10, 0) == 0);
     for (size_t from = 0; from < 12; from++)
         for (size_t n = 1; n < 12; n++) {
-            int right = fc_file_read(f, got, n, from);
+            int expected = fc_file_read(f, got, n, from);
             char now[16] = "xxxxxxxxxxxxxxx";
             int answer = fc_file_read_now(f, now, n, from);
-            CHECK(answer == right || (answer == -EAGAIN && !answers));
+            CHECK(answer == expected || (answer == -EAGAIN && !cached));
             CHECK(answer != 0 || memcmp(got, now, n) == 0);
         }
     fc_file_close(f);
     CHECK(fc_disk_remove(d, "a") == 0);
 }
 
-static void test_names(fc_disk *d)
+static void test_rename_link_and_list_follow_posix(fc_disk *d)
 {
-    make(d, "one", "1");
-    make(d, "two", "2");
+    create_file(d, "one", "1");
+    create_file(d, "two", "2");
     CHECK(fc_disk_rename(d, "none", "x") == -ENOENT);
-    CHECK(fc_disk_rename(d, "one", "none/x") == -ENOENT && holds(d, "one", "1"));
-    CHECK(fc_disk_rename(d, "one", "two") == 0 && holds(d, "two", "1") && !is_there(d, "one"));
-    CHECK(fc_disk_rename(d, "two", "two") == 0 && holds(d, "two", "1"));
-    CHECK(fc_disk_link(d, "two", "three") == 0 && holds(d, "three", "1"));
+    CHECK(fc_disk_rename(d, "one", "none/x") == -ENOENT && has_contents(d, "one", "1"));
+    CHECK(fc_disk_rename(d, "one", "two") == 0 && has_contents(d, "two", "1") && !exists(d, "one"));
+    CHECK(fc_disk_rename(d, "two", "two") == 0 && has_contents(d, "two", "1"));
+    CHECK(fc_disk_link(d, "two", "three") == 0 && has_contents(d, "three", "1"));
     CHECK(fc_disk_link(d, "two", "three") == -EEXIST && fc_disk_link(d, "none", "four") == -ENOENT);
-    CHECK(fc_disk_rename(d, "two", "three") == 0 && holds(d, "two", "1") && holds(d, "three", "1"));
-    CHECK(fc_disk_remove(d, "two") == 0 && holds(d, "three", "1"));
+    CHECK(fc_disk_rename(d, "two", "three") == 0 && has_contents(d, "two", "1") && has_contents(d, "three", "1"));
+    CHECK(fc_disk_remove(d, "two") == 0 && has_contents(d, "three", "1"));
 
     CHECK(fc_disk_make_dir(d, "dir") == 0 && fc_disk_make_dir(d, "dir") == 0);
     CHECK(fc_disk_make_dir(d, "none/dir") == -ENOENT);
-    make(d, "dir/inner", "i");
+    create_file(d, "dir/inner", "i");
     CHECK(fc_disk_link(d, "three", "dir/three") == 0 && fc_disk_rename(d, "three", "dir/four") == 0);
-    CHECK(fc_disk_rename(d, "dir/inner", "dir") < 0 && holds(d, "dir/inner", "i"));
-    CHECK(fc_disk_remove(d, "dir") < 0 && holds(d, "dir/inner", "i"));
+    CHECK(fc_disk_rename(d, "dir/inner", "dir") < 0 && has_contents(d, "dir/inner", "i"));
+    CHECK(fc_disk_remove(d, "dir") < 0 && has_contents(d, "dir/inner", "i"));
     fc_file *f;
     CHECK(fc_disk_file(d, "dir", FC_FILE_WRITE, &f) == -EISDIR);
     CHECK(fc_disk_file(d, "dir", FC_FILE_CREATE, &f) == -EEXIST);
@@ -166,31 +164,34 @@ static void test_names(fc_disk *d)
           fc_disk_remove(d, "dir/four") == 0);
 }
 
-static void test_folders(fc_disk *d)
+static void test_subdirectory_operations_follow_posix(fc_disk *d)
 {
     fc_disk *inner;
     fc_file *f, *g;
     CHECK(fc_disk_make_dir(d, "old") == 0 && fc_disk_make_dir(d, "old/deep") == 0 && fc_disk_make_dir(d, "full") == 0);
-    make(d, "old/one", "1");
-    make(d, "old/deep/two", "2");
-    make(d, "full/x", "x");
-    make(d, "file", "f");
+    create_file(d, "old/one", "1");
+    create_file(d, "old/deep/two", "2");
+    create_file(d, "full/x", "x");
+    create_file(d, "file", "f");
     CHECK(fc_disk_remove_dir(d, "old") == -ENOTEMPTY && fc_disk_remove_dir(d, "file") == -ENOTDIR);
     CHECK(fc_disk_remove_dir(d, "none") == -ENOENT);
     CHECK(fc_disk_rename(d, "old", "file") == -ENOTDIR && fc_disk_rename(d, "file", "old") == -EISDIR);
     CHECK(fc_disk_rename(d, "old", "full") == -ENOTEMPTY && fc_disk_rename(d, "old", "old/in") == -EINVAL);
     CHECK(fc_disk_link(d, "old", "link") == -EPERM);
-    CHECK(fc_disk_rename(d, "old", "new") == 0 && holds(d, "new/one", "1") && holds(d, "new/deep/two", "2"));
-    CHECK(!is_there(d, "old/one") && fc_disk_sync_dir(d, "old") == -ENOENT && fc_disk_sync_dir(d, "new/deep") == 0);
-    CHECK(fc_disk_make_dir(d, "empty") == 0 && fc_disk_rename(d, "new", "empty") == 0 && holds(d, "empty/one", "1"));
+    CHECK(fc_disk_rename(d, "old", "new") == 0 && has_contents(d, "new/one", "1") &&
+          has_contents(d, "new/deep/two", "2"));
+    CHECK(!exists(d, "old/one") && fc_disk_sync_dir(d, "old") == -ENOENT && fc_disk_sync_dir(d, "new/deep") == 0);
+    CHECK(fc_disk_make_dir(d, "empty") == 0 && fc_disk_rename(d, "new", "empty") == 0 &&
+          has_contents(d, "empty/one", "1"));
 
     CHECK(fc_disk_folder(d, "none", &inner) == -ENOENT && fc_disk_folder(d, "empty", &inner) == 0);
     names seen = {0};
-    CHECK(holds(inner, "one", "1") && holds(inner, "deep/two", "2") && fc_disk_free_bytes(inner) > 0);
+    CHECK(has_contents(inner, "one", "1") && has_contents(inner, "deep/two", "2") && fc_disk_free_bytes(inner) > 0);
     CHECK(fc_disk_list(inner, "", count_name, &seen) == 0 && seen.hash == hash_name("one") + hash_name("deep"));
-    make(inner, "three", "3");
+    create_file(inner, "three", "3");
     CHECK(fc_disk_link(inner, "three", "four") == 0 && fc_disk_rename(inner, "four", "five") == 0);
-    CHECK(holds(d, "empty/five", "3") && fc_disk_sync_dir(inner, "") == 0 && fc_disk_sync_dir(inner, "deep") == 0);
+    CHECK(has_contents(d, "empty/five", "3") && fc_disk_sync_dir(inner, "") == 0 &&
+          fc_disk_sync_dir(inner, "deep") == 0);
     CHECK(fc_disk_file(inner, "", FC_FILE_READ, &f) == -ENOENT &&
           fc_disk_file(inner, "x", FC_FILE_READ, &f) == -ENOENT);
     CHECK(fc_disk_lock(inner, "lock", &f) == 0 && fc_disk_lock(d, "empty/lock", &g) == -EAGAIN);
@@ -205,7 +206,7 @@ static void test_folders(fc_disk *d)
     CHECK(fc_disk_remove_dir(d, "empty") == 0 && fc_disk_remove_dir(d, "full") == 0);
 }
 
-static void test_locks(fc_disk *d)
+static void test_file_lock_is_exclusive_until_closed(fc_disk *d)
 {
     fc_file *f, *g;
     CHECK(fc_disk_lock(d, "lock", &f) == 0);
@@ -216,7 +217,7 @@ static void test_locks(fc_disk *d)
     CHECK(fc_disk_remove(d, "lock") == 0);
 }
 
-/* Any number may read beside one who writes. */
+/* State of a thread that reads concurrently with a writer. */
 typedef struct reader {
     fc_file *file;
     bool right;
@@ -235,13 +236,13 @@ static void *read_always(void *ctx)
     return NULL;
 }
 
-static void test_readers(fc_disk *d)
+static void test_reads_are_correct_during_concurrent_writes(fc_disk *d)
 {
     char text[193] = {0};
     pthread_t threads[3];
     reader readers[3];
     memset(text, 'r', sizeof text - 1);
-    fc_file *f = made(d, "shared", text);
+    fc_file *f = create_open(d, "shared", text);
     for (int i = 0; i < 3; i++) {
         readers[i] = (reader){f, false};
         pthread_create(&threads[i], NULL, read_always, &readers[i]);
@@ -256,31 +257,31 @@ static void test_readers(fc_disk *d)
     CHECK(fc_disk_remove(d, "shared") == 0);
 }
 
-static void test_contract(fc_disk *d)
+static void check_contract(fc_disk *d)
 {
-    test_files(d);
-    test_read_now(d, false);
-    test_names(d);
-    test_folders(d);
-    test_locks(d);
-    test_readers(d);
+    test_file_read_write_and_resize_follow_posix(d);
+    test_nonblocking_read_matches_blocking_read(d, false);
+    test_rename_link_and_list_follow_posix(d);
+    test_subdirectory_operations_follow_posix(d);
+    test_file_lock_is_exclusive_until_closed(d);
+    test_reads_are_correct_during_concurrent_writes(d);
 }
 
-static void test_real_disk(void)
+static void test_posix_disk_satisfies_contract(void)
 {
     char path[] = "/tmp/fc-disk-XXXXXX", inner[64], command[64];
     fc_disk *d;
     if (mkdtemp(path) == NULL) {
-        CHECK(!"a folder in /tmp");
+        CHECK(!"cannot create a temporary directory");
         return;
     }
     snprintf(inner, sizeof inner, "%s/made", path);
     CHECK(fc_disk_open(inner, false, &d) == -ENOENT);
     CHECK(fc_disk_open(inner, true, &d) == 0);
-    test_contract(d);
+    check_contract(d);
     fc_disk_close(d);
-    CHECK(fc_disk_open(inner, true, &d) == 0); /* what is there is taken as it is */
-    make(d, "file", "text");
+    CHECK(fc_disk_open(inner, true, &d) == 0); /* An existing directory is reused. */
+    create_file(d, "file", "text");
     fc_disk_close(d);
     snprintf(inner, sizeof inner, "%s/made/file", path);
     CHECK(fc_disk_open(inner, false, &d) == -ENOTDIR && fc_disk_open(inner, true, &d) == -ENOTDIR);
@@ -288,15 +289,14 @@ static void test_real_disk(void)
     CHECK(system(command) == 0);
 }
 
-/* --- the simulated disk's own promises -------------------------------------------------------------------------------
- */
+/* Simulated faults */
 
 #define RUNS 300
 
 static fc_disk *sim(uint64_t seed) { return fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed}); }
 
-/* A file of 16 KiB of 'o', on the platter with its name. */
-static fc_file *settled(fc_disk *d)
+/* Create a durable 16 KiB file filled with 'o'. */
+static fc_file *create_durable_file(fc_disk *d)
 {
     static char old[16384];
     fc_file *f;
@@ -306,12 +306,12 @@ static fc_file *settled(fc_disk *d)
     return f;
 }
 
-static void test_synced_stays(void)
+static void test_synced_data_survives_crash(void)
 {
     for (uint64_t seed = 1; seed <= RUNS; seed++) {
         fc_disk *d = sim(seed);
         char got[16384];
-        fc_file *f = settled(d);
+        fc_file *f = create_durable_file(d);
         CHECK(fc_file_write(f, "new", 3, 5000) == 0 && fc_file_sync(f) == 0);
         CHECK(fc_disk_sim_crash(d) == 0);
         CHECK(fc_file_read(f, got, 1, 0) == -EIO && fc_file_write(f, "x", 1, 0) == -EIO && fc_file_size(f) == -EIO);
@@ -327,19 +327,19 @@ static void test_synced_stays(void)
     }
 }
 
-/* In every way: all of it, nothing, pages, sectors; each piece whole, in one of the versions it had. */
-static void test_unsynced_may_go(void)
+/* Each sector must hold one complete version, and all tearing patterns must occur across seeds. */
+static void test_crash_tears_unsynced_writes_at_sector_boundaries(void)
 {
     unsigned all = 0, none = 0, sectors = 0, pages = 0, middle = 0;
     for (uint64_t seed = 1; seed <= RUNS; seed++) {
         fc_disk *d = sim(seed);
         static char change[16384], got[16384];
-        fc_file *f = settled(d);
+        fc_file *f = create_durable_file(d);
         for (char version = 'a'; version <= 'b'; version++) {
             memset(change, version, sizeof change);
             CHECK(fc_file_write(f, change, sizeof change, 0) == 0);
         }
-        CHECK(fc_file_read(f, got, sizeof got, 0) == 0 && got[0] == 'b'); /* the cache has it */
+        CHECK(fc_file_read(f, got, sizeof got, 0) == 0 && got[0] == 'b'); /* Reads see the page cache. */
         fc_file_close(f);
         CHECK(fc_disk_sim_crash(d) == 0);
         CHECK(fc_disk_file(d, "f", FC_FILE_READ, &f) == 0 && fc_file_read(f, got, sizeof got, 0) == 0);
@@ -363,102 +363,100 @@ static void test_unsynced_may_go(void)
     CHECK(all > RUNS / 20 && none > RUNS / 50 && pages > RUNS / 50 && sectors > RUNS / 10 && middle > 0);
 }
 
-/* Names made and not synced: each may be there or not. Synced ones are. */
-static void test_names_after_a_crash(void)
+static void test_crash_may_lose_only_unsynced_directory_changes(void)
 {
-    unsigned there = 0, renamed = 0, both = 0, removed = 0, folder = 0;
+    unsigned created = 0, renamed = 0, both = 0, removed = 0, folder = 0;
     for (uint64_t seed = 1; seed <= RUNS; seed++) {
         fc_disk *d = sim(seed);
-        make(d, "kept", "");
-        make(d, "from", "");
-        make(d, "gone", "");
-        make(d, "linked", "");
+        create_file(d, "kept", "");
+        create_file(d, "from", "");
+        create_file(d, "gone", "");
+        create_file(d, "linked", "");
         CHECK(fc_disk_make_dir(d, "old") == 0);
         CHECK(fc_disk_sync_dir(d, "") == 0);
-        make(d, "made", "");
+        create_file(d, "made", "");
         CHECK(fc_disk_rename(d, "from", "to") == 0 && fc_disk_remove(d, "gone") == 0);
         CHECK(fc_disk_link(d, "linked", "link") == 0 && fc_disk_make_dir(d, "new") == 0);
-        make(d, "old/x", "");
-        make(d, "new/x", "");
+        create_file(d, "old/x", "");
+        create_file(d, "new/x", "");
         CHECK(fc_disk_sync_dir(d, "new") == 0 && fc_disk_sync_dir(d, "old") == 0);
         CHECK(fc_disk_sim_crash(d) == 0);
-        CHECK(is_there(d, "kept") && is_there(d, "linked") && is_there(d, "old/x"));
-        CHECK(is_there(d, "from") != is_there(d, "to")); /* a rename is atomic */
+        CHECK(exists(d, "kept") && exists(d, "linked") && exists(d, "old/x"));
+        CHECK(exists(d, "from") != exists(d, "to")); /* Renames are atomic. */
         names seen = {0};
         int listed = fc_disk_list(d, "new", count_name, &seen);
-        CHECK((listed == 0) == is_there(d, "new/x")); /* a folder that is lost takes its files along */
-        there += is_there(d, "made");
-        renamed += is_there(d, "to");
-        removed += !is_there(d, "gone");
-        both += is_there(d, "link");
+        CHECK((listed == 0) == exists(d, "new/x")); /* A lost directory loses its files. */
+        created += exists(d, "made");
+        renamed += exists(d, "to");
+        removed += !exists(d, "gone");
+        both += exists(d, "link");
         folder += listed == 0;
         fc_disk_close(d);
     }
-    const unsigned counts[] = {there, renamed, removed, both, folder};
+    const unsigned counts[] = {created, renamed, removed, both, folder};
     for (size_t i = 0; i < FC_ARRAY_LEN(counts); i++)
         CHECK(counts[i] > RUNS / 4 && counts[i] < RUNS * 3 / 4);
 }
 
-/* A folder that is renamed has what was in it, under the old name or the new one. */
-static void test_renamed_folder(void)
+static void test_renamed_directory_keeps_contents_after_crash(void)
 {
     unsigned new = 0;
     for (uint64_t seed = 1; seed <= RUNS; seed++) {
         fc_disk *d = sim(seed);
         CHECK(fc_disk_make_dir(d, "a") == 0);
-        fc_file *f = made(d, "a/x", "text");
+        fc_file *f = create_open(d, "a/x", "text");
         CHECK(fc_file_sync(f) == 0 && fc_disk_sync_dir(d, "a") == 0 && fc_disk_sync_dir(d, "") == 0);
         fc_file_close(f);
-        CHECK(fc_disk_rename(d, "a", "b") == 0 && holds(d, "b/x", "text"));
+        CHECK(fc_disk_rename(d, "a", "b") == 0 && has_contents(d, "b/x", "text"));
         if (seed % 3 == 0)
             CHECK(fc_disk_sync_dir(d, "") == 0);
         CHECK(fc_disk_sim_crash(d) == 0);
-        CHECK(holds(d, "a/x", "text") != holds(d, "b/x", "text"));
-        CHECK(seed % 3 != 0 || holds(d, "b/x", "text"));
-        new += seed % 3 != 0 && holds(d, "b/x", "text");
+        CHECK(has_contents(d, "a/x", "text") != has_contents(d, "b/x", "text"));
+        CHECK(seed % 3 != 0 || has_contents(d, "b/x", "text"));
+        new += seed % 3 != 0 && has_contents(d, "b/x", "text");
         fc_disk_close(d);
     }
     CHECK(new > RUNS / 6 && new < RUNS / 2);
 }
 
-/* An atomic replacement, as CURRENT is replaced: the old text or the new one, never neither nor a mixture. */
-static void test_replacing_a_file(void)
+/* This is how CURRENT is replaced. */
+static void test_replacement_by_rename_is_atomic_across_crash(void)
 {
     unsigned new = 0;
     for (uint64_t seed = 1; seed <= RUNS; seed++) {
         fc_disk *d = sim(seed);
-        fc_file *f = made(d, "current", "old");
+        fc_file *f = create_open(d, "current", "old");
         CHECK(fc_file_sync(f) == 0 && fc_disk_sync_dir(d, "") == 0);
         fc_file_close(f);
-        f = made(d, "temp", "new!");
+        f = create_open(d, "temp", "new!");
         CHECK(fc_file_sync(f) == 0 && fc_disk_rename(d, "temp", "current") == 0);
         fc_file_close(f);
         CHECK(fc_disk_sim_crash(d) == 0);
-        CHECK(holds(d, "current", "old") || holds(d, "current", "new!"));
-        new += holds(d, "current", "new!");
+        CHECK(has_contents(d, "current", "old") || has_contents(d, "current", "new!"));
+        new += has_contents(d, "current", "new!");
         fc_disk_close(d);
     }
     CHECK(new > RUNS / 4 && new < RUNS * 3 / 4);
 }
 
-/* A failed sync loses the pages for good: they are still read, a later sync says yes, and the crash takes them. */
-static void test_failed_syncs(void)
+/* After a failed sync the pages stay readable, but a crash loses them. */
+static void test_retrying_failed_sync_does_not_persist_data(void)
 {
     for (uint64_t seed = 1; seed <= 50; seed++) {
         fc_disk *d = sim(seed);
         char got[3];
-        fc_file *f = settled(d);
+        fc_file *f = create_durable_file(d);
         CHECK(fc_file_write(f, "new", 3, 0) == 0);
-        make(d, "name", "");
+        create_file(d, "name", "");
         fc_disk_sim_set(d, &(fc_disk_sim_options){.seed = seed, .sync_fail_ppm = 1000000});
         CHECK(fc_file_sync(f) == -EIO && fc_disk_sync_dir(d, "") == -EIO);
         fc_disk_sim_set(d, &(fc_disk_sim_options){.seed = seed});
         CHECK(fc_file_sync(f) == 0 && fc_disk_sync_dir(d, "") == 0);
-        CHECK(fc_file_read(f, got, 3, 0) == 0 && memcmp(got, "new", 3) == 0 && is_there(d, "name"));
+        CHECK(fc_file_read(f, got, 3, 0) == 0 && memcmp(got, "new", 3) == 0 && exists(d, "name"));
         fc_file_close(f);
         CHECK(fc_disk_sim_crash(d) == 0);
         CHECK(fc_disk_file(d, "f", FC_FILE_READ, &f) == 0);
-        CHECK(fc_file_read(f, got, 3, 0) == 0 && memcmp(got, "ooo", 3) == 0 && !is_there(d, "name"));
+        CHECK(fc_file_read(f, got, 3, 0) == 0 && memcmp(got, "ooo", 3) == 0 && !exists(d, "name"));
         fc_file_close(f);
         fc_disk_sim_stats stats;
         fc_disk_sim_get_stats(d, &stats);
@@ -467,13 +465,13 @@ static void test_failed_syncs(void)
     }
 }
 
-static void test_failed_writes(void)
+static void test_failed_write_may_be_partial(void)
 {
     unsigned partly = 0;
     for (uint64_t seed = 1; seed <= 50; seed++) {
         fc_disk *d = sim(seed);
         char got[8];
-        fc_file *f = settled(d);
+        fc_file *f = create_durable_file(d);
         fc_disk_sim_set(d, &(fc_disk_sim_options){.seed = seed, .write_fail_ppm = 1000000});
         CHECK(fc_file_write(f, "nnnnnnnn", 8, 0) == -EIO);
         CHECK(fc_file_read(f, got, 8, 0) == 0);
@@ -489,7 +487,7 @@ static void test_failed_writes(void)
     CHECK(partly > 20);
 }
 
-static void test_capacity(void)
+static void test_growth_beyond_capacity_returns_enospc(void)
 {
     fc_disk *d = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 1000});
     char bytes[600] = {0};
@@ -498,18 +496,17 @@ static void test_capacity(void)
     CHECK(fc_file_write(f, bytes, 600, 0) == 0 && fc_disk_free_bytes(d) == 400);
     CHECK(fc_file_write(g, bytes, 600, 0) == -ENOSPC && fc_file_size(g) == 0);
     CHECK(fc_file_allocate(g, 401) == -ENOSPC && fc_file_truncate(g, 401) == -ENOSPC && fc_file_size(g) == 0);
-    CHECK(fc_file_write(f, bytes, 600, 0) == 0); /* what is there can be written again */
+    CHECK(fc_file_write(f, bytes, 600, 0) == 0); /* Overwriting needs no new space. */
     CHECK(fc_file_allocate(g, 400) == 0 && fc_disk_free_bytes(d) == 0);
     CHECK(fc_disk_remove(d, "f") == 0 &&
-          fc_disk_free_bytes(d) == 0); /* it is open yet, and so is its name on the platter */
+          fc_disk_free_bytes(d) == 0); /* The file is still open, and its removal is not yet durable. */
     fc_file_close(f);
     CHECK(fc_disk_sync_dir(d, "") == 0 && fc_disk_free_bytes(d) == 600);
     fc_file_close(g);
     fc_disk_close(d);
 }
 
-/* Every operation is a step, and from the one at which the power goes nothing works any more. */
-static void test_power(void)
+static void test_all_operations_fail_after_power_loss(void)
 {
     for (uint64_t at = 1; at <= 5; at++) {
         fc_disk *d = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .crash_at = at});
@@ -534,41 +531,40 @@ static void test_power(void)
     }
 }
 
-static void test_locks_end_with_the_power(void)
+static void test_crash_releases_file_locks(void)
 {
     fc_disk *d = sim(1);
     fc_file *f = NULL, *g = NULL;
     CHECK(fc_disk_lock(d, "lock", &f) == 0 && fc_disk_sim_crash(d) == 0);
     CHECK(fc_disk_lock(d, "lock", &g) == 0);
-    fc_file_close(f); /* of an earlier life: frees nothing */
+    fc_file_close(f); /* Closing a pre-crash handle must not release the new lock. */
     CHECK(fc_disk_lock(d, "lock", &f) == -EAGAIN);
     fc_file_close(g);
     fc_disk_close(d);
 }
 
-static void test_flips(void)
+static void test_bit_flip_changes_cached_and_durable_data(void)
 {
     fc_disk *d = sim(1);
-    make(d, "f", "abc");
-    CHECK(fc_disk_sim_flip(d, "f", 8 + 1) == 0 && holds(d, "f", "a`c"));
+    create_file(d, "f", "abc");
+    CHECK(fc_disk_sim_flip(d, "f", 8 + 1) == 0 && has_contents(d, "f", "a`c"));
     CHECK(fc_disk_sim_flip(d, "f", 24) == -EINVAL && fc_disk_sim_flip(d, "none", 0) == -ENOENT);
     fc_file *f;
     CHECK(fc_disk_file(d, "f", FC_FILE_WRITE, &f) == 0 && fc_file_sync(f) == 0 && fc_disk_sync_dir(d, "") == 0);
     fc_file_close(f);
     CHECK(fc_disk_sim_flip(d, "f", 0) == 0 && fc_disk_sim_crash(d) == 0);
-    CHECK(!holds(d, "f", "abc") && is_there(d, "f")); /* flipped on the platter, too */
+    CHECK(!has_contents(d, "f", "abc") && exists(d, "f")); /* The flip survives the crash. */
     fc_disk_close(d);
 }
 
 static void *sync_once(void *ctx) { return fc_file_sync(ctx) == 0 ? NULL : ctx; }
 
-/* Only the one that syncs is kept waiting. */
-static void test_stalls(void)
+static void test_stalled_sync_does_not_block_readers(void)
 {
     fc_disk *d = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 2000});
     pthread_t thread;
     char got[1];
-    fc_file *f = made(d, "f", "x");
+    fc_file *f = create_open(d, "f", "x");
     uint64_t began = fc_monotonic_ns();
     pthread_create(&thread, NULL, sync_once, f);
     fc_disk_sim_stats stats = {0};
@@ -576,7 +572,7 @@ static void test_stalls(void)
         fc_disk_sim_get_stats(d, &stats);
     for (int i = 0; i < 100; i++)
         CHECK(fc_file_read(f, got, 1, 0) == 0);
-    fc_disk_sim_set(d, &(fc_disk_sim_options){.seed = 1});  /* the stall that is under way goes on */
+    fc_disk_sim_set(d, &(fc_disk_sim_options){.seed = 1});  /* The running sync stays stalled. */
     CHECK(fc_monotonic_ns() - began < 2000 * FC_NS_PER_MS); /* The reads finished before the sync could. */
     void *failed;
     pthread_join(thread, &failed);
@@ -585,7 +581,7 @@ static void test_stalls(void)
     fc_disk_close(d);
 }
 
-/* What is left of a history of writes, syncs, renames and faults that a seed makes. */
+/* Run a seeded workload with faults, and return a hash of its results and final state. */
 static uint64_t history(uint64_t seed)
 {
     fc_disk *d = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .write_fail_ppm = 20000, .sync_fail_ppm = 20000});
@@ -597,7 +593,7 @@ static uint64_t history(uint64_t seed)
         snprintf(name, sizeof name, "%u", (unsigned)(draw % 7));
         snprintf(other, sizeof other, "%u", (unsigned)(draw >> 8) % 7);
         memset(bytes, (int)i, sizeof bytes);
-        if (fc_disk_file(d, name, is_there(d, name) ? FC_FILE_WRITE : FC_FILE_CREATE, &f) == 0) {
+        if (fc_disk_file(d, name, exists(d, name) ? FC_FILE_WRITE : FC_FILE_CREATE, &f) == 0) {
             hash = hash * 31 + (uint64_t)fc_file_write(f, bytes, draw >> 16 & 2047, draw >> 32 & 4095);
             if (draw >> 50 & 1)
                 hash = hash * 31 + (uint64_t)fc_file_sync(f);
@@ -626,7 +622,7 @@ static uint64_t history(uint64_t seed)
     return hash;
 }
 
-static void test_one_seed_one_history(void)
+static void test_simulation_is_deterministic_per_seed(void)
 {
     for (uint64_t seed = 1; seed <= 20; seed++) {
         CHECK(history(seed) == history(seed));
@@ -636,24 +632,24 @@ static void test_one_seed_one_history(void)
 
 int main(void)
 {
-    test_real_disk();
+    test_posix_disk_satisfies_contract();
     fc_disk *d = sim(1);
-    test_contract(d);
+    check_contract(d);
     fc_disk_sim_set(d, &(fc_disk_sim_options){.cached_ppm = 1000000});
-    test_read_now(d, true);
+    test_nonblocking_read_matches_blocking_read(d, true);
     fc_disk_close(d);
-    test_synced_stays();
-    test_unsynced_may_go();
-    test_names_after_a_crash();
-    test_renamed_folder();
-    test_replacing_a_file();
-    test_failed_syncs();
-    test_failed_writes();
-    test_capacity();
-    test_power();
-    test_locks_end_with_the_power();
-    test_flips();
-    test_stalls();
-    test_one_seed_one_history();
+    test_synced_data_survives_crash();
+    test_crash_tears_unsynced_writes_at_sector_boundaries();
+    test_crash_may_lose_only_unsynced_directory_changes();
+    test_renamed_directory_keeps_contents_after_crash();
+    test_replacement_by_rename_is_atomic_across_crash();
+    test_retrying_failed_sync_does_not_persist_data();
+    test_failed_write_may_be_partial();
+    test_growth_beyond_capacity_returns_enospc();
+    test_all_operations_fail_after_power_loss();
+    test_crash_releases_file_locks();
+    test_bit_flip_changes_cached_and_durable_data();
+    test_stalled_sync_does_not_block_readers();
+    test_simulation_is_deterministic_per_seed();
     return check_done("test_disk");
 }

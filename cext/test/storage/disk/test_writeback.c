@@ -1,5 +1,4 @@
-/* Who writes much beside the log's syncs does it in pieces, and as little as can be: tables, the log's next segments.
- */
+/* Tests that table writes and segment allocation interfere as little as possible with WAL syncs. */
 #include <errno.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -13,36 +12,35 @@
 #include "fc/storage/wal.h"
 #include "test/support/check.h"
 
-static const fc_disk_ops *right;
-static fc_disk_ops watching;
+static const fc_disk_ops *real_ops;
+static fc_disk_ops spy_ops;
 
 static fc_disk *watched_disk(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    watching = *(right = disk->ops);
-    disk->ops = &watching;
+    spy_ops = *(real_ops = disk->ops);
+    disk->ops = &spy_ops;
     return disk;
 }
 
 static void done(fc_disk *disk)
 {
-    disk->ops = right;
+    disk->ops = real_ops;
     fc_disk_close(disk);
 }
 
-/* --- tables
- * ------------------------------------------------------------------------------------------------------------ */
+/* Tables */
 
 static uint64_t begun, calls, longest;
-static int answer;
+static int injected_error;
 
-static int note_write_out(fc_file *f, uint64_t offset, uint64_t n)
+static int spy_writeback(fc_file *f, uint64_t offset, uint64_t n)
 {
     CHECK(offset == begun && offset + n <= (uint64_t)fc_file_size(f));
     begun += n;
     calls++;
     longest = n > longest ? n : longest;
-    return answer;
+    return injected_error;
 }
 
 static int write_table(fc_table_writer *w, unsigned n)
@@ -57,27 +55,27 @@ static int write_table(fc_table_writer *w, unsigned n)
     return error ? error : fc_table_finish(w, &p);
 }
 
-static void test_a_table_is_written_out_as_it_grows(void)
+static void test_table_writer_starts_writeback_incrementally(void)
 {
     fc_disk *disk = watched_disk();
     fc_table_writer *w;
-    watching.write_out = note_write_out;
+    spy_ops.write_out = spy_writeback;
     CHECK(fc_table_writer_open(disk, "1.tbl", &FC_TABLE_OPTIONS, &w) == 0);
     CHECK(write_table(w, 10000) == 0);
     CHECK(calls >= 7 && longest < 2 * FC_DISK_PIECE && begun >= 9 * FC_DISK_PIECE);
     CHECK(fc_table_writer_sync(w) == 0);
     fc_table_writer_close(w);
 
-    /* The kernel tells an error once: had it been passed over here, the sync would have been told that all is well. */
+    /* The kernel reports a writeback error only once, so the writer must remember it. */
     begun = 0;
-    answer = -EIO;
+    injected_error = -EIO;
     CHECK(fc_table_writer_open(disk, "2.tbl", &FC_TABLE_OPTIONS, &w) == 0);
     CHECK(write_table(w, 10000) == -EIO && fc_table_writer_sync(w) == -EIO);
     fc_table_writer_close(w);
     done(disk);
 }
 
-static void test_a_real_disk_writes_out(void)
+static void test_posix_writeback_preserves_data(void)
 {
     char path[] = "/tmp/fc_write_out_XXXXXX", piece[4096];
     fc_disk *disk;
@@ -86,7 +84,7 @@ static void test_a_real_disk_writes_out(void)
     CHECK(fc_disk_open(path, false, &disk) == 0);
     CHECK(fc_disk_file(disk, "f", FC_FILE_CREATE, &f) == 0);
     memset(piece, 7, sizeof piece);
-    for (uint64_t i = 0; i < 2048; i++) { /* beyond what may be under way */
+    for (uint64_t i = 0; i < 2048; i++) { /* Exceed the writeback window. */
         CHECK(fc_file_write(f, piece, sizeof piece, i * sizeof piece) == 0);
         CHECK(fc_file_write_out(f, i * sizeof piece, sizeof piece) == 0);
     }
@@ -97,8 +95,7 @@ static void test_a_real_disk_writes_out(void)
     fc_disk_close(disk);
 }
 
-/* --- the log's segments
- * ------------------------------------------------------------------------------------------------ */
+/* WAL segments */
 
 #define SEGMENT 4096u
 
@@ -115,15 +112,15 @@ static fc_wal_options small(bool threaded)
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t changed = PTHREAD_COND_INITIALIZER;
-static unsigned allocated, under_way, most_under_way, stopped_at, stopped;
+static unsigned allocated, in_flight, max_in_flight, stopped_at, stopped;
 
-/* The one with the number stopped_at stays under way until that is 0. */
-static int note_allocate(fc_file *f, uint64_t size)
+/* Count allocations, and block allocation number `stopped_at` until that variable is reset. */
+static int spy_allocate(fc_file *f, uint64_t size)
 {
     pthread_mutex_lock(&lock);
     allocated++;
-    if (++under_way > most_under_way)
-        most_under_way = under_way;
+    if (++in_flight > max_in_flight)
+        max_in_flight = in_flight;
     if (allocated == stopped_at) {
         stopped = 1;
         pthread_cond_broadcast(&changed);
@@ -131,9 +128,9 @@ static int note_allocate(fc_file *f, uint64_t size)
             pthread_cond_wait(&changed, &lock);
     }
     pthread_mutex_unlock(&lock);
-    int error = right->allocate(f, size);
+    int error = real_ops->allocate(f, size);
     pthread_mutex_lock(&lock);
-    under_way--;
+    in_flight--;
     pthread_cond_broadcast(&changed);
     pthread_mutex_unlock(&lock);
     return error;
@@ -160,13 +157,13 @@ static fc_wal_pos append(fc_wal *w)
     return pos;
 }
 
-static void test_a_log_that_is_truncated_as_it_grows(void)
+static void test_regularly_truncated_wal_recycles_segments(void)
 {
     fc_disk *disk = watched_disk();
     fc_wal_options options = small(false);
     fc_wal_pos pos = 0, before;
     fc_wal *w;
-    watching.allocate = note_allocate;
+    spy_ops.allocate = spy_allocate;
     CHECK(fc_wal_open(disk, &options, &w) == 0);
     unsigned settled = 0;
     for (int i = 0; i < 300; i++) {
@@ -175,15 +172,15 @@ static void test_a_log_that_is_truncated_as_it_grows(void)
         while (fc_wal_step(w) > 0)
             ;
         if (before > 2 * SEGMENT)
-            fc_wal_truncate_before(w, before - 2 * SEGMENT); /* as a store does: behind a memtable that is flushed */
+            fc_wal_truncate_before(w, before - 2 * SEGMENT); /* A store does this after each flush. */
         if (i == 20)
             settled = allocated;
     }
     while (fc_wal_step(w) > 0)
         ;
-    CHECK(settled > 0 && allocated == settled); /* a hundred segments later */
+    CHECK(settled > 0 && allocated == settled); /* A hundred more segments needed no allocation. */
     CHECK(segments(disk) <= 5);
-    fc_wal_truncate_before(w, pos); /* one may stay, and the one that is written */
+    fc_wal_truncate_before(w, pos); /* The active segment and one for recycling remain. */
     while (fc_wal_step(w) > 0)
         ;
     CHECK(segments(disk) == 2);
@@ -191,21 +188,19 @@ static void test_a_log_that_is_truncated_as_it_grows(void)
     done(disk);
 }
 
-/* A log that needs a segment while the other thread is making one waits for that, and does not make a second beside it.
- */
-static void test_a_spare_under_way_is_waited_for(void)
+static void test_wal_waits_for_pending_spare_instead_of_allocating_another(void)
 {
     fc_disk *disk = watched_disk();
     fc_wal_options options = small(true);
     fc_wal_pos pos;
     fc_wal *w;
     options.ballast = false;
-    watching.allocate = note_allocate;
-    allocated = most_under_way = 0;
-    stopped_at = 3; /* after the first segment and its spare: the spare's successor */
+    spy_ops.allocate = spy_allocate;
+    allocated = max_in_flight = 0;
+    stopped_at = 3; /* Block the allocation of the second spare. */
     CHECK(fc_wal_open(disk, &options, &w) == 0);
     pthread_mutex_lock(&lock);
-    while (allocated < 2 || under_way)
+    while (allocated < 2 || in_flight)
         pthread_cond_wait(&changed, &lock);
     pthread_mutex_unlock(&lock);
     for (int i = 0; i < 5; i++) {
@@ -226,49 +221,48 @@ static void test_a_spare_under_way_is_waited_for(void)
     pthread_mutex_unlock(&lock);
     CHECK(fc_wal_wait(w, pos) == 0);
     CHECK(fc_wal_close(w) == 0);
-    CHECK(most_under_way == 1);
+    CHECK(max_in_flight == 1);
     done(disk);
 }
 
-/* --- the log's thread
- * -------------------------------------------------------------------------------------------------- */
+/* Log thread */
 
 static uint64_t slice_ns(void)
 {
-    uint64_t attributes[6] = {0}; /* size, policy; flags; nice, priority; runtime */
+    uint64_t attributes[6] = {0}; /* struct sched_attr; index 3 is sched_runtime. */
     CHECK(syscall(SYS_sched_getattr, 0, attributes, sizeof attributes, 0) == 0);
     return attributes[3];
 }
 
-static void note_slice(void *ctx, fc_wal_pos pos, int error)
+static void record_slice(void *ctx, fc_wal_pos pos, int error)
 {
     (void)pos;
     (void)error;
     *(uint64_t *)ctx = slice_ns();
 }
 
-static void test_the_log_thread_has_short_slices(void)
+static void test_log_thread_requests_short_time_slice(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small(true);
     uint64_t slice = 0;
     fc_wal *w;
-    options.on_durable = note_slice;
+    options.on_durable = record_slice;
     options.ctx = &slice;
     CHECK(fc_wal_open(disk, &options, &w) == 0);
     append(w);
     CHECK(fc_wal_close(w) == 0);
-    if (slice_ns() > 0) /* else the kernel has none to give, or tells of none */
+    if (slice_ns() > 0) /* Older kernels do not report time slices. */
         CHECK(slice == 100000 && slice < slice_ns());
     fc_disk_close(disk);
 }
 
 int main(void)
 {
-    test_the_log_thread_has_short_slices();
-    test_a_table_is_written_out_as_it_grows();
-    test_a_real_disk_writes_out();
-    test_a_log_that_is_truncated_as_it_grows();
-    test_a_spare_under_way_is_waited_for();
-    return check_done("write_out");
+    test_log_thread_requests_short_time_slice();
+    test_table_writer_starts_writeback_incrementally();
+    test_posix_writeback_preserves_data();
+    test_regularly_truncated_wal_recycles_segments();
+    test_wal_waits_for_pending_spare_instead_of_allocating_another();
+    return check_done("writeback");
 }

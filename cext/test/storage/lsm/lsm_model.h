@@ -1,4 +1,4 @@
-/* lsm_model.h - a history of operations on a few keys, and what a reader of any snapshot of it must see. */
+/* Reference model: a history of operations and the expected read results at any snapshot. */
 #ifndef FC_TEST_STORAGE_LSM_LSM_MODEL_H
 #define FC_TEST_STORAGE_LSM_LSM_MODEL_H
 
@@ -14,14 +14,14 @@ static const fc_hash_key HASH = {1, 2};
 
 typedef struct operation {
     fc_key_type type;
-    unsigned key, end; /* end: of a range */
+    unsigned key, end; /* `end` is used only by range deletions. */
     char value[24];
     size_t value_n;
 } operation;
 
-static operation history[OPERATIONS + 1]; /* by sequence number */
+static operation history[OPERATIONS + 1]; /* Indexed by sequence number. */
 
-/* Keys that are prefixes of each other, with zeros in them, of 0 to 40 bytes; in the order of their numbers. */
+/* Return the i-th key in sorted order. Keys contain zero bytes and are prefixes of each other. */
 static inline fc_slice key_of(unsigned i, char out[48])
 {
     size_t n = i % 4 * 8;
@@ -32,7 +32,7 @@ static inline fc_slice key_of(unsigned i, char out[48])
     return (fc_slice){out, 1 + n};
 }
 
-/* What a reader at the snapshot gets: sequence number of the value, 0 for none; *known: anything at all is said. */
+/* Return the sequence number of the value visible at `snapshot`, or 0. Sets *known if any operation affects the key. */
 static inline uint64_t model_get(unsigned key, uint64_t snapshot, uint64_t now, bool *known)
 {
     for (uint64_t seq = snapshot; seq > 0; seq--) {

@@ -1,5 +1,4 @@
-/* Manifests against the list of edits that were acknowledged: power lost at every step, every bit flipped, edits of all
- * kinds. */
+/* Tests of manifest durability, corruption detection and version edit encoding. */
 #include "fc/storage/manifest.h"
 
 #include <errno.h>
@@ -11,13 +10,13 @@
 #include "fc/storage/disk_sim.h"
 #include "test/support/check.h"
 
-/* What a reader saw: FC_EDIT_NUMBER items, whose numbers count 1, 2, 3. `state`: how far the first record goes. */
+/* Summary of the FC_EDIT_NUMBER items read, whose values must be consecutive. */
 typedef struct seen {
     uint64_t last, items;
     bool gap;
 } seen;
 
-static int see(void *ctx, const fc_edit_item *item)
+static int record_item(void *ctx, const fc_edit_item *item)
 {
     seen *s = ctx;
     s->gap = s->gap || item->kind != FC_EDIT_NUMBER || (s->items > 0 && item->number != s->last + 1);
@@ -31,15 +30,15 @@ static void add_number(fc_edit *e, uint64_t number)
     fc_edit_add(e, &(fc_edit_item){.kind = FC_EDIT_NUMBER, .id = 1, .number = number});
 }
 
-/* Reads, begins a manifest with what was read, appends some edits; `acked` is the last number that was acknowledged,
- * `tried` the last one that was given at all. */
-static int live(fc_disk *disk, uint64_t number, uint64_t *acked, uint64_t *tried, uint64_t chance)
+/* Recover, create a new manifest and append edits. Sets *acked and *tried to the last acknowledged and attempted
+ * values. */
+static int run_session(fc_disk *disk, uint64_t number, uint64_t *acked, uint64_t *tried, uint64_t chance)
 {
     seen s = {0};
     fc_manifest_report report;
     fc_edit e = {0};
     fc_manifest *m;
-    int error = fc_manifest_read(disk, see, &s, &report);
+    int error = fc_manifest_read(disk, record_item, &s, &report);
     if (error < 0 && error != -ENOENT)
         return error;
     CHECK(!s.gap && s.last >= *acked && s.last <= *tried);
@@ -64,14 +63,14 @@ static int live(fc_disk *disk, uint64_t number, uint64_t *acked, uint64_t *tried
     return error;
 }
 
-static void test_crash_at_every_step(void)
+static void test_acknowledged_edits_survive_crash_at_every_step(void)
 {
     for (uint64_t seed = 1; seed <= 60; seed++)
         for (uint64_t at = 1; at < 60; at++) {
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .crash_at = at});
             uint64_t acked = 0, tried = 0;
             for (uint64_t life = 1; life <= 4; life++) {
-                int error = live(disk, life, &acked, &tried, seed * 100 + at);
+                int error = run_session(disk, life, &acked, &tried, seed * 100 + at);
                 CHECK(error == 0 || error == -EIO);
                 bool off = fc_disk_sim_off(disk);
                 CHECK(fc_disk_sim_crash(disk) == 0);
@@ -81,15 +80,15 @@ static void test_crash_at_every_step(void)
         }
 }
 
-/* A sync that fails is for good; what it was for may be there or not. */
-static void test_failing_disk(void)
+/* The failed edit may or may not be recovered. */
+static void test_sync_error_fails_all_later_appends(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_edit e = {0};
     fc_manifest *m;
     seen s = {0};
     fc_manifest_report report;
-    CHECK(fc_manifest_read(disk, see, &s, &report) == -ENOENT);
+    CHECK(fc_manifest_read(disk, record_item, &s, &report) == -ENOENT);
     add_number(&e, 1);
     CHECK(fc_manifest_create(disk, 7, &e, &m) == 0 && fc_manifest_number(m) == 7);
     CHECK(fc_manifest_create(disk, 7, &e, &(fc_manifest *){NULL}) == -EEXIST);
@@ -101,38 +100,36 @@ static void test_failing_disk(void)
     CHECK(fc_manifest_append(m, &e) == -EIO);
     fc_manifest_close(m);
     CHECK(fc_disk_sim_crash(disk) == 0);
-    CHECK(fc_manifest_read(disk, see, &s, &report) == 0 && s.last >= 1 && s.last <= 2 && !s.gap);
+    CHECK(fc_manifest_read(disk, record_item, &s, &report) == 0 && s.last >= 1 && s.last <= 2 && !s.gap);
     fc_edit_free(&e);
     fc_disk_close(disk);
 }
 
-/* A full disk: the old manifest still counts. */
-static void test_full_disk(void)
+static void test_old_manifest_stays_valid_when_disk_is_full(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     uint64_t acked = 0, tried = 0;
-    CHECK(live(disk, 1, &acked, &tried, 1) == 0);
+    CHECK(run_session(disk, 1, &acked, &tried, 1) == 0);
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .capacity = 1});
-    CHECK(live(disk, 2, &acked, &tried, 1) == -ENOSPC);
+    CHECK(run_session(disk, 2, &acked, &tried, 1) == -ENOSPC);
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1});
-    CHECK(live(disk, 3, &acked, &tried, 1) == 0);
+    CHECK(run_session(disk, 3, &acked, &tried, 1) == 0);
     fc_disk_close(disk);
 }
 
-/* Every bit of a manifest and of CURRENT: noticed, or nothing is missing. The last record is an edit's seal, so the
- * last edit is not taken for one that was torn. */
-static void test_flipped_bits(void)
+/* The final seal record keeps a corrupt last edit from being mistaken for a torn write. */
+static void test_every_bit_flip_is_detected_or_harmless(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     uint64_t acked = 0, tried = 0;
-    CHECK(live(disk, 1, &acked, &tried, 3) == 0);
+    CHECK(run_session(disk, 1, &acked, &tried, 3) == 0);
     const char *names[] = {"MANIFEST-000001", "CURRENT"};
     unsigned noticed = 0, harmless = 0;
     for (size_t i = 0; i < 2; i++)
         for (uint64_t bit = 0; fc_disk_sim_flip(disk, names[i], bit) == 0; bit++) {
             seen s = {0};
             fc_manifest_report report;
-            int error = fc_manifest_read(disk, see, &s, &report);
+            int error = fc_manifest_read(disk, record_item, &s, &report);
             if (error == FC_MANIFEST_ECORRUPT) {
                 CHECK(strcmp(report.damage.name, names[i]) == 0 && report.damage.what);
                 CHECK(report.damage.offset <= bit / 8);
@@ -143,7 +140,7 @@ static void test_flipped_bits(void)
             }
             CHECK(fc_disk_sim_flip(disk, names[i], bit) == 0);
         }
-    CHECK(noticed > 2000 && harmless == 16 * 8); /* the last seal alone */
+    CHECK(noticed > 2000 && harmless == 16 * 8); /* Only flips in the last seal go undetected. */
     fc_disk_close(disk);
 }
 
@@ -154,7 +151,7 @@ static int collect(void *ctx, const fc_edit_item *item)
     return 0;
 }
 
-static void test_items(void)
+static void test_all_edit_kinds_round_trip(void)
 {
     fc_slice name = {"users", 5}, blob = {"a\0b", 3}, none = {"", 0};
     fc_table_properties p = {.id = 9, .entries = 1ull << 40, .deletes = 3, .ranges = 4, .expiring = 5, .file_bytes = 6};
@@ -190,7 +187,7 @@ static void test_items(void)
     }
     fc_edit_item item;
     CHECK(fc_edit_next((fc_slice){e.p, e.n}, &at, &item) == 0);
-    for (size_t n = 1; n < e.n; n++) { /* cut anywhere: the whole items before, or an error */
+    for (size_t n = 1; n < e.n; n++) { /* A truncated edit yields complete items or an error. */
         int answer;
         at = 0;
         while ((answer = fc_edit_next((fc_slice){e.p, n}, &at, &item)) == 1)
@@ -202,7 +199,7 @@ static void test_items(void)
     fc_manifest_report report;
     CHECK(fc_manifest_create(disk, 1, &e, &m) == 0);
     uint64_t bytes = fc_manifest_bytes(m);
-    CHECK(fc_manifest_append(m, &again) == 0 && fc_manifest_bytes(m) > bytes); /* an empty edit is one */
+    CHECK(fc_manifest_append(m, &again) == 0 && fc_manifest_bytes(m) > bytes); /* An empty edit is still a record. */
     fc_manifest_close(m);
     CHECK(fc_manifest_read(disk, collect, &again, &report) == 0 && report.records == 2 && report.torn_bytes == 0);
     CHECK(again.n == e.n && memcmp(again.p, e.p, e.n) == 0);
@@ -229,10 +226,10 @@ static void test_items(void)
 
 int main(void)
 {
-    test_crash_at_every_step();
-    test_failing_disk();
-    test_full_disk();
-    test_flipped_bits();
-    test_items();
+    test_acknowledged_edits_survive_crash_at_every_step();
+    test_sync_error_fails_all_later_appends();
+    test_old_manifest_stays_valid_when_disk_is_full();
+    test_every_bit_flip_is_detected_or_harmless();
+    test_all_edit_kinds_round_trip();
     return check_done("manifest");
 }

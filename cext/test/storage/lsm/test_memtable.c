@@ -1,4 +1,4 @@
-/* The memtable against a list of all that was written to it, and readers beside its writer. */
+/* Model-based and concurrency tests of the memtable. */
 #include "fc/storage/memtable.h"
 
 #include <pthread.h>
@@ -27,7 +27,7 @@ static void check_gets(const fc_memtable *m, uint64_t snapshot)
     }
 }
 
-/* All versions in internal key order, by sequence number. */
+/* List the sequence numbers of all point entries in internal key order. */
 static size_t model_order(uint64_t last, unsigned from, unsigned to, uint64_t *out)
 {
     size_t n = 0;
@@ -73,7 +73,7 @@ static void check_walks(const fc_memtable *m, uint64_t last, uint64_t *chance)
             if (o->key > key || (o->key == key && order[i] <= snapshot))
                 break;
         }
-        for (int step = 0; step < 5; step++) { /* to and fro */
+        for (int step = 0; step < 5; step++) { /* Step in random directions. */
             CHECK(i < n ? stands_on(it, order[i]) : !it->valid);
             if (!it->valid || i >= n)
                 break;
@@ -89,7 +89,7 @@ static void check_walks(const fc_memtable *m, uint64_t last, uint64_t *chance)
     fc_iter_close(it);
 }
 
-static void test_model(void)
+static void test_lookups_and_iterators_match_model(void)
 {
     for (uint64_t seed = 1; seed <= 30; seed++) {
         uint64_t chance = seed;
@@ -116,8 +116,8 @@ static void test_model(void)
     }
 }
 
-/* Every answer of a set of ranges, and the piece it says it holds for, against all ranges. */
-static void test_range_cover(void)
+/* This also checks the key interval for which each result claims to be valid. */
+static void test_range_tombstone_lookup_matches_brute_force(void)
 {
     uint64_t chance = 5;
     for (int round = 0; round < 200; round++) {
@@ -148,7 +148,7 @@ static void test_range_cover(void)
     }
 }
 
-static void test_bounds(void)
+static void test_oversized_or_out_of_order_writes_are_rejected(void)
 {
     static char big[FC_KEY_MAX + 1];
     fc_memtable *m = fc_memtable_new(FC_MEMTABLE_MIN_BYTES, &HASH);
@@ -167,7 +167,7 @@ static void test_bounds(void)
     CHECK(fc_memtable_add(m, 6, FC_KEY_VALUE, (fc_slice){big, 65000}, key) == FC_MEMTABLE_EFULL);
     CHECK(fc_memtable_delete_range(m, 6, (fc_slice){big, 65000}, key) == FC_MEMTABLE_EFULL);
     uint64_t seq = 6, before = fc_memtable_bytes(m);
-    for (; fc_memtable_has_room(m, 10, 0, 10 * 16); seq += 10) /* what it says fits does fit */
+    for (; fc_memtable_has_room(m, 10, 0, 10 * 16); seq += 10) /* Writes that pass the space check must succeed. */
         for (uint64_t i = seq; i < seq + 10; i++) {
             char name[16];
             fc_slice k = {name, (size_t)snprintf(name, sizeof name, "%08lx", (unsigned long)fc_hash_mix(i) >> 32)};
@@ -191,8 +191,7 @@ static void test_bounds(void)
     fc_memtable_free(m);
 }
 
-/* Range deletions that are said to fit do fit, however many sets have to be merged. */
-static void test_room_for_ranges(void)
+static void test_range_deletions_fit_after_successful_space_check(void)
 {
     fc_memtable *m = fc_memtable_new(1 << 18, &HASH);
     uint64_t seq = 0;
@@ -204,15 +203,14 @@ static void test_room_for_ranges(void)
     CHECK(seq > 300);
     while (fc_memtable_delete_range(m, seq + 1, (fc_slice){"a", 1}, (fc_slice){"b", 1}) == 0)
         seq++;
-    CHECK(seq > 400); /* 256 KiB hold so many only when sets are merged */
+    CHECK(seq > 400); /* This many fit in 256 KiB only if sets are merged. */
     fc_range_cover cover;
     fc_memtable_cover(m, (fc_slice){"a", 1}, FC_SEQ_MAX, &cover);
     CHECK(cover.seq == seq && fc_memtable_ranges(m, NULL, 0) == seq);
     fc_memtable_free(m);
 }
 
-/* Tiny entries outnumber the slots of the index: all are found still. */
-static void test_full_index(void)
+static void test_keys_are_found_when_hash_index_overflows(void)
 {
     fc_memtable *m = fc_memtable_new(1 << 20, &HASH);
     uint32_t n = 0;
@@ -237,12 +235,13 @@ static void test_full_index(void)
 
 typedef struct shared {
     fc_memtable *m;
-    uint64_t *visible; /* released by the writer */
+    uint64_t *visible; /* Last sequence number published by the writer. */
     uint64_t seed;
     unsigned long wrong, reads;
 } shared;
 
-/* Write number seq goes to key seq * 7 mod SHARED_KEYS with the value seq; every 1000th deletes keys 0 to 99. */
+/* Check reads during writes. Write `seq` stores seq under key seq * 7 % SHARED_KEYS; every 1000th deletes keys 0 to
+ * 99. */
 static void *read_along(void *arg)
 {
     shared *own = arg;
@@ -291,7 +290,7 @@ static void *read_along(void *arg)
     return NULL;
 }
 
-static void test_readers(void)
+static void test_concurrent_readers_see_consistent_snapshots(void)
 {
     shared all[3];
     pthread_t threads[3];
@@ -318,11 +317,11 @@ static void test_readers(void)
 
 int main(void)
 {
-    test_model();
-    test_range_cover();
-    test_bounds();
-    test_room_for_ranges();
-    test_full_index();
-    test_readers();
+    test_lookups_and_iterators_match_model();
+    test_range_tombstone_lookup_matches_brute_force();
+    test_oversized_or_out_of_order_writes_are_rejected();
+    test_range_deletions_fit_after_successful_space_check();
+    test_keys_are_found_when_hash_index_overflows();
+    test_concurrent_readers_see_consistent_snapshots();
     return check_done("memtable");
 }

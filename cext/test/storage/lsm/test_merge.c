@@ -1,4 +1,4 @@
-/* Views over memtables, tables and a level against the history of operations that is spread over them. */
+/* Model-based tests of merging iterators and snapshot views. */
 #include "fc/storage/merge.h"
 
 #include <stdlib.h>
@@ -11,7 +11,7 @@
 #define LEVEL_MAX 16
 #define SOURCES 4
 
-/* The history in pieces, from the newest to the oldest: a memtable, two tables, a level. */
+/* The history split across sources, newest first: a memtable, two tables and a level. */
 typedef struct world {
     fc_disk *disk;
     fc_block_cache *cache;
@@ -29,7 +29,7 @@ static fc_memtable *memtable_of(uint64_t from, uint64_t to)
     return m;
 }
 
-/* Keys from number `from` on and below `to` of the memtable as a table; range deletions are cut to these. */
+/* Write the memtable's keys [from, to) to a table, clipping range tombstones. */
 static fc_table *table_of(world *w, const fc_memtable *m, unsigned from, unsigned to)
 {
     static unsigned number;
@@ -89,7 +89,7 @@ static void build(world *w, uint64_t seed, uint64_t last)
     fc_memtable_free(newer);
 }
 
-static void unbuild(world *w)
+static void destroy(world *w)
 {
     for (size_t i = 0; i < w->part_n; i++)
         fc_table_close(w->parts[i]);
@@ -108,7 +108,7 @@ static void sources_of(const world *w, const fc_read_options *how, fc_source out
     out[3] = fc_source_level(&w->level, how);
 }
 
-/* The entry a view at the snapshot must show for the key: its sequence number, or 0. */
+/* Return the sequence number of the key's value at `snapshot`, or 0. */
 static uint64_t expected(unsigned key, uint64_t snapshot)
 {
     bool known;
@@ -134,7 +134,7 @@ static void check_gets(const world *w, uint64_t snapshot)
     }
 }
 
-/* What a level says of a key, it says of every key that it says it holds for. */
+/* Check that each range tombstone lookup is correct throughout its reported interval. */
 static void check_cover(const world *w, uint64_t snapshot)
 {
     char a[48], b[48];
@@ -154,7 +154,7 @@ static void check_cover(const world *w, uint64_t snapshot)
             CHECK(!fc_range_cover_holds(&covers[key], key_of(other, b)) || covers[other].seq == covers[key].seq);
 }
 
-static bool shows(const fc_view *v, unsigned key, uint64_t seq)
+static bool is_positioned_at(const fc_view *v, unsigned key, uint64_t seq)
 {
     char buf[48];
     operation *o = &history[seq];
@@ -163,7 +163,7 @@ static bool shows(const fc_view *v, unsigned key, uint64_t seq)
            v->value.n == o->value_n - skip && memcmp(v->value.p, o->value + skip, v->value.n) == 0;
 }
 
-/* One call, again and again while it only gives up for a while. */
+/* Move by one key, resuming after FC_VIEW_ESKIPPED and FC_EWOULDREAD. */
 static void move(fc_view *v, fc_read_options *how, bool backwards)
 {
     int tries = 0;
@@ -176,7 +176,7 @@ static void move(fc_view *v, fc_read_options *how, bool backwards)
     } while ((v->error == FC_VIEW_ESKIPPED || v->error == FC_EWOULDREAD) && ++tries < 100000);
 }
 
-/* The model's cursor: the next key to show from `key` on, KEYS or -1 at the ends. */
+/* Return the model's next live key in direction `step`, or KEYS or -1 at the end. */
 static int model_move(int key, int step, uint64_t snapshot, int lower, int upper)
 {
     for (key += step; key >= lower && key < upper; key += step)
@@ -190,7 +190,7 @@ static void check_at(const fc_view *v, int key, uint64_t snapshot)
     if (key < 0 || key >= KEYS)
         CHECK(!v->valid && v->error == 0);
     else
-        CHECK(shows(v, (unsigned)key, expected((unsigned)key, snapshot)));
+        CHECK(is_positioned_at(v, (unsigned)key, expected((unsigned)key, snapshot)));
 }
 
 static void check_view(const world *w, uint64_t snapshot, uint64_t *chance)
@@ -250,7 +250,7 @@ static void check_view(const world *w, uint64_t snapshot, uint64_t *chance)
     fc_view_close(v);
 }
 
-/* Everything, as a compaction reads it. */
+/* Check that the merging iterator yields every entry in order. */
 static void check_merge(const world *w, uint64_t last)
 {
     fc_source sources[SOURCES];
@@ -264,7 +264,7 @@ static void check_merge(const world *w, uint64_t last)
                 continue;
             CHECK(it->valid && fc_tag_seq(it->tag) == seq);
             n++;
-            if (seq % 7 == 0 && it->valid) { /* back, and on again */
+            if (seq % 7 == 0 && it->valid) { /* Reverse direction twice. */
                 fc_iter_prev(it);
                 CHECK(it->valid == (n > 1));
                 if (it->valid)
@@ -283,7 +283,7 @@ static void check_merge(const world *w, uint64_t last)
     fc_iter_close(it);
 }
 
-static void test_model(void)
+static void test_merged_views_match_model_at_random_snapshots(void)
 {
     for (uint64_t seed = 1; seed <= 300; seed++) {
         world w;
@@ -297,13 +297,11 @@ static void test_model(void)
             for (int k = 0; k < 3; k++)
                 check_view(&w, snapshot, &chance);
         }
-        unbuild(&w);
+        destroy(&w);
     }
 }
 
-/* Many versions of few keys, most of them newer than the snapshot, and a whole table under a range deletion: nothing is
- * walked that can be leapt over. */
-static void test_leaps(void)
+static void test_view_seeks_past_hidden_versions_and_deleted_ranges(void)
 {
     enum { N = 20000 };
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
@@ -316,7 +314,7 @@ static void test_leaps(void)
     CHECK(fc_table_add_range(writer, &early) == 0);
     for (uint64_t i = 0; i < N; i++) {
         snprintf(key, sizeof key, "k%06lu", (unsigned long)i);
-        if (i == N / 2) /* newer than the table's own range deletion, which may not be leapt over for it */
+        if (i == N / 2) /* This entry is newer than the table's range tombstone and must not be skipped. */
             CHECK(fc_table_add(writer, (fc_slice){key, 7}, fc_tag(N + 2, FC_KEY_VALUE), (fc_slice){"w", 1}) == 0);
         CHECK(fc_table_add(writer, (fc_slice){key, 7}, fc_tag(i + 1, FC_KEY_VALUE), (fc_slice){"v", 1}) == 0);
     }
@@ -348,8 +346,7 @@ static void test_leaps(void)
     fc_disk_close(disk);
 }
 
-/* A damaged block ends a walk with its error, in either direction and in any source. */
-static void test_damage(void)
+static void test_corrupt_block_fails_iteration_in_both_directions(void)
 {
     world w;
     build(&w, 4, OPERATIONS);
@@ -358,7 +355,7 @@ static void test_damage(void)
     char name[16];
     fc_damage damage;
     uint64_t middle = fc_table_get_properties(t)->data_bytes / 2;
-    for (unsigned number = 1; number < 10000; number++) { /* the name of the table is not told: the one of its size */
+    for (unsigned number = 1; number < 10000; number++) { /* Identify the table's file by its size. */
         fc_file *f;
         snprintf(name, sizeof name, "%u", number);
         if (fc_disk_file(w.disk, name, FC_FILE_READ, &f) < 0)
@@ -378,10 +375,10 @@ static void test_damage(void)
     CHECK(v->error == FC_TABLE_ECORRUPT);
     fc_view_close(v);
     CHECK(fc_table_damage(t, &damage) && damage.offset <= middle);
-    unbuild(&w);
+    destroy(&w);
 }
 
-static void test_bounds(void)
+static void test_empty_sources_yield_nothing_and_null_sources_fail(void)
 {
     fc_view *v = fc_view_open(NULL, 0, &(fc_view_options){FC_SEQ_MAX, 0, 0});
     fc_view_first(v);
@@ -406,9 +403,9 @@ static void test_bounds(void)
 
 int main(void)
 {
-    test_model();
-    test_leaps();
-    test_damage();
-    test_bounds();
+    test_merged_views_match_model_at_random_snapshots();
+    test_view_seeks_past_hidden_versions_and_deleted_ranges();
+    test_corrupt_block_fails_iteration_in_both_directions();
+    test_empty_sources_yield_nothing_and_null_sources_fail();
     return check_done("merge");
 }

@@ -1,5 +1,4 @@
-/* Tables against the array of entries they were made from, under many options; every bit of one flipped; disks that
- * fail. */
+/* Tests of SSTable round trips, corruption detection and disk failures. */
 #include "fc/storage/table.h"
 
 #include <errno.h>
@@ -37,12 +36,12 @@ static int by_order(const void *a, const void *b)
     return fc_ikey_compare(key_of(x), x->tag, key_of(y), y->tag);
 }
 
-/* A key of a small world: prefixes of each other, zeros, bytes above 127, and the empty one. */
+/* Generate a key from a small set that includes shared prefixes, zero bytes, high bytes and the empty key. */
 static size_t draw_key(uint64_t *chance, char *out)
 {
     static const char alphabet[] = {0, 'a', 'b', (char)0xFF};
     uint64_t draw = fc_hash_next(chance);
-    if (draw % 3 == 0) { /* a long common beginning */
+    if (draw % 3 == 0) { /* Use a long common prefix. */
         memcpy(out, "customer/000000/", 16);
         out[16] = (char)('0' + (draw >> 8) % 10);
         out[17] = (char)('0' + (draw >> 16) % 10);
@@ -61,7 +60,7 @@ static void draw_items(uint64_t seed, size_t n, bool with_ranges)
         uint64_t draw = fc_hash_next(&chance);
         items[i] = (item){.key_n = draw_key(&chance, items[i].key)};
         fc_key_type type = draw % 8 == 0 ? FC_KEY_DELETE : draw % 8 == 1 ? FC_KEY_EXPIRING : FC_KEY_VALUE;
-        if (i > 0 && draw % 5 == 2) { /* one more version of a key that is there */
+        if (i > 0 && draw % 5 == 2) { /* Add another version of an existing key. */
             memcpy(items[i].key, items[draw % i].key, sizeof items[i].key);
             items[i].key_n = items[draw % i].key_n;
         }
@@ -102,7 +101,7 @@ static int build(fc_disk *disk, const char *name, const fc_table_options *option
     return error == 0 ? fc_disk_sync_dir(disk, "") : error;
 }
 
-/* --- what the model says ---------------------------------------------------------------------------------------- */
+/* Reference model */
 
 static uint64_t model_cover(fc_slice key, uint64_t snapshot)
 {
@@ -147,10 +146,10 @@ static void check_get(fc_table *t, fc_slice key, uint64_t snapshot, const fc_has
     fc_lookup l = fc_lookup_of(key, snapshot, 50, hash_key);
     fc_found found;
     const item *expected = NULL;
-    int answer = fc_table_get(t, &l, &found), right = model_get(key, snapshot, 50, &expected);
-    CHECK(answer == right);
-    CHECK(right == FC_NOT_HERE || fc_table_may_have(t, &l));
-    if (answer == FC_FOUND && right == FC_FOUND) {
+    int answer = fc_table_get(t, &l, &found), expected_result = model_get(key, snapshot, 50, &expected);
+    CHECK(answer == expected_result);
+    CHECK(expected_result == FC_NOT_HERE || fc_table_may_have(t, &l));
+    if (answer == FC_FOUND && expected_result == FC_FOUND) {
         size_t skip = fc_tag_type(expected->tag) == FC_KEY_EXPIRING ? 8 : 0;
         CHECK(found.tag == expected->tag && found.value.n == expected->value_n - skip);
         CHECK(memcmp(found.value.p, expected->value + skip, found.value.n) == 0);
@@ -184,9 +183,9 @@ static void check_walks(fc_table *t, uint64_t *chance)
         i = model_seek(key, tag);
         i = i < from ? from : i;
         for (int step = 0; step < 6; step++) {
-            bool there = i >= from && i < to;
-            CHECK(there ? stands_on(it, i) : !it->valid && it->error == 0);
-            if (!it->valid || !there)
+            bool present = i >= from && i < to;
+            CHECK(present ? stands_on(it, i) : !it->valid && it->error == 0);
+            if (!it->valid || !present)
                 break;
             if (fc_hash_next(chance) % 2)
                 fc_iter_prev(it), i--;
@@ -241,7 +240,7 @@ static void check_table(fc_disk *disk, const char *name, fc_block_cache *cache, 
     fc_table_close(t);
 }
 
-static void test_model(const fc_codecs *codecs)
+static void test_table_reads_match_model_across_options(const fc_codecs *codecs)
 {
     static const size_t sizes[] = {0, 1, 2, 17, 300, ENTRIES_MAX};
     static const uint32_t intervals[] = {1, 2, 16, 128}, bits[] = {0, 1, 10, 20};
@@ -261,15 +260,15 @@ static void test_model(const fc_codecs *codecs)
         CHECK(build(disk, "t", &o, &written) == 0);
         check_table(disk, "t", cache, codecs, &written, seed);
         CHECK(build(disk, "t", &o, &written) == -EEXIST);
-        CHECK(fc_disk_sim_crash(disk) == 0); /* after the syncs nothing is lost */
+        CHECK(fc_disk_sim_crash(disk) == 0); /* The synced table must survive. */
         check_table(disk, "t", cache, codecs, &written, seed + 1);
         fc_block_cache_free(cache);
         fc_disk_close(disk);
     }
 }
 
-/* Reads all there is, by every way; what comes must be right. False: damage was met. */
-static bool reads_right(fc_disk *disk, const fc_codecs *codecs)
+/* Read the table through every API and check all returned data. Returns false if corruption was detected. */
+static bool reads_cleanly(fc_disk *disk, const fc_codecs *codecs)
 {
     fc_damage damage = {.offset = UINT64_MAX}, later;
     fc_table *t;
@@ -307,8 +306,7 @@ static bool reads_right(fc_disk *disk, const fc_codecs *codecs)
     return right && verified == 0;
 }
 
-/* Each bit of a small table: there is no bit that may be wrong unnoticed. */
-static void test_flipped_bits(const fc_codecs *codecs)
+static void test_every_bit_flip_and_truncation_is_detected(const fc_codecs *codecs)
 {
     for (uint64_t seed = 2; seed <= 4; seed++) {
         draw_items(seed, 40, true);
@@ -320,18 +318,18 @@ static void test_flipped_bits(const fc_codecs *codecs)
         fc_table_properties p;
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         CHECK(build(disk, "t", &o, &p) == 0);
-        CHECK(reads_right(disk, codecs));
+        CHECK(reads_cleanly(disk, codecs));
         unsigned long unnoticed = 0;
         for (uint64_t bit = 0; bit < p.file_bytes * 8; bit++) {
             CHECK(fc_disk_sim_flip(disk, "t", bit) == 0);
-            unnoticed += reads_right(disk, codecs);
+            unnoticed += reads_cleanly(disk, codecs);
             CHECK(fc_disk_sim_flip(disk, "t", bit) == 0);
         }
         CHECK(unnoticed == 0);
         fc_file *f;
         CHECK(fc_disk_file(disk, "t", FC_FILE_WRITE, &f) == 0);
         for (uint64_t n = p.file_bytes; n-- > 0;) {
-            CHECK(fc_file_truncate(f, n) == 0 && !reads_right(disk, codecs));
+            CHECK(fc_file_truncate(f, n) == 0 && !reads_cleanly(disk, codecs));
             n -= n > 70 ? n % 13 : 0;
         }
         fc_file_close(f);
@@ -339,8 +337,7 @@ static void test_flipped_bits(const fc_codecs *codecs)
     }
 }
 
-/* Blocks in each other's place have right checksums, but not there. */
-static void test_swapped_blocks(void)
+static void test_misplaced_blocks_fail_checksum(void)
 {
     draw_items(9, 0, false);
     for (item_n = 0; item_n < 100; item_n++) {
@@ -361,8 +358,8 @@ static void test_swapped_blocks(void)
     CHECK(fc_disk_file(disk, "a", FC_FILE_WRITE, &fa) == 0 && fc_disk_file(disk, "b", FC_FILE_WRITE, &fb) == 0);
     CHECK(fc_file_read(fa, a, p.file_bytes, 0) == 0 && fc_file_read(fb, b, p.file_bytes, 0) == 0);
     uint64_t block = p.data_bytes / p.blocks;
-    CHECK(fc_file_write(fa, b, block, 0) == 0);     /* the same bytes, of another table */
-    CHECK(fc_file_write(fb, b, block, block) == 0); /* of this table, from another place */
+    CHECK(fc_file_write(fa, b, block, 0) == 0);     /* Copy an identical block from another table. */
+    CHECK(fc_file_write(fb, b, block, block) == 0); /* Copy a block to another offset in the same table. */
     fc_lookup first = fc_lookup_of((fc_slice){"00000000", 8}, FC_SEQ_MAX, 0, &o.hash_key);
     fc_lookup second = fc_lookup_of(key_of(&items[p.entries / p.blocks + 1]), FC_SEQ_MAX, 0, &o.hash_key);
     fc_found found;
@@ -377,9 +374,8 @@ static void test_swapped_blocks(void)
     fc_disk_close(disk);
 }
 
-/* A restart that is no entry's beginning, under a checksum that is right: every entry may still be found, by the way
- * this search happens to go, and the next search goes another. */
-static void test_restarts(void)
+/* The checksum is valid and lookups might succeed by chance, so verification must check the restart array itself. */
+static void test_verify_detects_invalid_restart_points(void)
 {
     for (item_n = 0; item_n < 32; item_n++) {
         items[item_n] = (item){.key_n = 8, .tag = fc_tag(item_n + 1, FC_KEY_VALUE), .value_n = 10};
@@ -399,7 +395,7 @@ static void test_restarts(void)
     CHECK(restarts == 8);
     for (uint32_t i = 0; i < restarts; i++) {
         char *at = block + n - 4 - 4 * (size_t)(restarts - i);
-        uint32_t right = fc_get32(at), wrong[] = {right, right + 1, fc_get32(i ? at - 4 : at + 4)};
+        uint32_t original = fc_get32(at), wrong[] = {original, original + 1, fc_get32(i ? at - 4 : at + 4)};
         for (size_t k = 0; k < 3; k++) {
             fc_put32(at, wrong[k]);
             table_seal(block, n, FC_CODEC_NONE, o.id, 0);
@@ -410,14 +406,13 @@ static void test_restarts(void)
             CHECK(fc_table_verify(t, &check) == (k == 0 ? 1 : FC_TABLE_ECORRUPT));
             fc_table_close(t);
         }
-        fc_put32(at, right);
+        fc_put32(at, original);
     }
     fc_file_close(f);
     fc_disk_close(disk);
 }
 
-/* Separators that are shortened still part the blocks: long keys that differ early, a few to a block. */
-static void test_separators(void)
+static void test_shortened_index_separators_locate_all_keys(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_table_options o = FC_TABLE_OPTIONS;
@@ -433,7 +428,8 @@ static void test_separators(void)
     qsort(items, item_n, sizeof *items, by_order);
     o.block_bytes = 512;
     CHECK(build(disk, "t", &o, &p) == 0 && p.blocks > 300);
-    CHECK(p.file_bytes - p.data_bytes < 3000 + 8 * p.blocks + p.keys * 10 / 8); /* 3 bytes of 24 are kept */
+    /* Separators keep about 3 of 24 bytes. */
+    CHECK(p.file_bytes - p.data_bytes < 3000 + 8 * p.blocks + p.keys * 10 / 8);
     CHECK(fc_table_open(disk, "t", NULL, NULL, NULL, &t) == 0);
     CHECK(verify(t) == 0);
     for (size_t i = 0; i < item_n; i++)
@@ -442,7 +438,7 @@ static void test_separators(void)
     fc_disk_close(disk);
 }
 
-static void test_filter_rate(void)
+static void test_bloom_filter_false_positive_rate_is_near_one_percent(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_table_options o = FC_TABLE_OPTIONS;
@@ -460,19 +456,19 @@ static void test_filter_rate(void)
     unsigned passed = 0;
     for (uint64_t i = 0; i < 100000; i++) {
         snprintf(key, sizeof key, "%08lu", (unsigned long)i * 2);
-        fc_lookup there = fc_lookup_of((fc_slice){key, 8}, 1, 0, &o.hash_key);
-        CHECK(fc_table_may_have(t, &there));
+        fc_lookup present = fc_lookup_of((fc_slice){key, 8}, 1, 0, &o.hash_key);
+        CHECK(fc_table_may_have(t, &present));
         snprintf(key, sizeof key, "%08lu", (unsigned long)i * 2 + 1);
         fc_lookup absent = fc_lookup_of((fc_slice){key, 8}, 1, 0, &o.hash_key);
         passed += fc_table_may_have(t, &absent);
     }
-    printf("table: filter of 10 bits a key: %.2f %% false positives\n", passed / 1000.0);
+    printf("table: Bloom filter with 10 bits per key: %.2f%% false positives\n", passed / 1000.0);
     CHECK(passed < 1300);
     fc_table_close(t);
     fc_disk_close(disk);
 }
 
-static void test_bounds(const fc_codecs *codecs)
+static void test_writer_enforces_order_and_size_limits(const fc_codecs *codecs)
 {
     static char big[FC_KEY_MAX + 1];
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
@@ -510,7 +506,7 @@ static void test_bounds(const fc_codecs *codecs)
     bad[4].codec = (fc_codec)3;
     for (size_t i = 0; i < FC_ARRAY_LEN(bad); i++)
         CHECK(fc_table_writer_open(disk, "w", &bad[i], &w) == -EINVAL);
-    /* The longest key, a value of several blocks, and a table compressed by what the reader does not have. */
+    /* Check a maximum-size key, a value larger than a block, and a missing codec. */
     fc_table *t;
     static char value[300000];
     o.codec = FC_CODEC_LZ4;
@@ -542,8 +538,8 @@ static void test_bounds(const fc_codecs *codecs)
     fc_disk_close(disk);
 }
 
-/* Who must not wait gets an answer from memory or none; nothing is taken for the end. */
-static void test_memory_only(void)
+/* A cache miss must not be mistaken for the end of the table. */
+static void test_memory_only_read_of_uncached_block_returns_ewouldread(void)
 {
     draw_items(5, 2000, false);
     fc_table_options o = FC_TABLE_OPTIONS;
@@ -557,13 +553,13 @@ static void test_memory_only(void)
     fc_found found;
     l.memory_only = true;
     CHECK(fc_table_get(t, &l, &found) == FC_EWOULDREAD);
-    fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .cached_ppm = 1000000}); /* the kernel has it */
+    fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .cached_ppm = 1000000}); /* Simulate page cache hits. */
     fc_lookup other = fc_lookup_of(key_of(&items[item_n - 1]), FC_SEQ_MAX, 0, &o.hash_key);
     other.memory_only = true;
     CHECK(fc_table_get(t, &other, &found) >= 0);
     fc_block_release(found.block);
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1});
-    CHECK(fc_table_get(t, &other, &found) >= 0); /* now we have it */
+    CHECK(fc_table_get(t, &other, &found) >= 0); /* The block is now in the block cache. */
     fc_block_release(found.block);
     CHECK(fc_table_get(t, &l, &found) == FC_EWOULDREAD);
     l.memory_only = false;
@@ -599,8 +595,7 @@ static void test_memory_only(void)
     fc_disk_close(disk);
 }
 
-/* A disk that fails or is full at any step: an error, and the writer stays failed; a table that was synced is whole. */
-static void test_failing_disk(void)
+static void test_disk_failure_yields_error_or_complete_table(void)
 {
     draw_items(6, 2000, true);
     fc_table_options o = FC_TABLE_OPTIONS;
@@ -652,13 +647,13 @@ static void *read_along(void *arg)
     return NULL;
 }
 
-static void test_threads(void)
+static void test_concurrent_table_reads_match_model(void)
 {
     draw_items(7, 1500, false);
     fc_table_options o = FC_TABLE_OPTIONS;
     o.block_bytes = 1024;
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    fc_block_cache *cache = fc_block_cache_new(1 << 16, 1); /* smaller than the table */
+    fc_block_cache *cache = fc_block_cache_new(1 << 16, 1); /* The cache is smaller than the table. */
     fc_table_properties p;
     fc_table *t;
     CHECK(build(disk, "t", &o, &p) == 0);
@@ -682,16 +677,16 @@ int main(void)
 {
     fc_codecs codecs;
     fc_codecs_open(&codecs);
-    test_model(&codecs);
-    test_flipped_bits(&codecs);
-    test_swapped_blocks();
-    test_restarts();
-    test_separators();
-    test_filter_rate();
-    test_bounds(&codecs);
-    test_memory_only();
-    test_failing_disk();
-    test_threads();
+    test_table_reads_match_model_across_options(&codecs);
+    test_every_bit_flip_and_truncation_is_detected(&codecs);
+    test_misplaced_blocks_fail_checksum();
+    test_verify_detects_invalid_restart_points();
+    test_shortened_index_separators_locate_all_keys();
+    test_bloom_filter_false_positive_rate_is_near_one_percent();
+    test_writer_enforces_order_and_size_limits(&codecs);
+    test_memory_only_read_of_uncached_block_returns_ewouldread();
+    test_disk_failure_yields_error_or_complete_table();
+    test_concurrent_table_reads_match_model();
     fc_codecs_close(&codecs);
     return check_done("table");
 }

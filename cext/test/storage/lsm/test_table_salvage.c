@@ -1,5 +1,5 @@
-/* What is left of a table with every byte of it damaged in turn, with its index damaged as well, cut short, and
- * without a footer: all that is given was there, and all that is missing lies in a loss. */
+/* Tests of table salvage. Every recovered entry must be genuine, and every missing entry must be within a reported
+ * loss. */
 #include "fc/storage/table_salvage.h"
 
 #include <errno.h>
@@ -17,7 +17,7 @@
 
 static fc_slice key_of(unsigned i, char out[16]) { return (fc_slice){out, (size_t)snprintf(out, 16, "key-%05u", i)}; }
 
-static uint64_t make(fc_disk *disk, const fc_codecs *codecs, fc_codec codec)
+static uint64_t write_table(fc_disk *disk, const fc_codecs *codecs, fc_codec codec)
 {
     fc_table_options options = FC_TABLE_OPTIONS;
     fc_table_writer *w;
@@ -46,7 +46,7 @@ typedef struct found {
     bool have[ENTRIES], ranges;
     unsigned n, losses;
     uint64_t lost_bytes;
-    unsigned lost_from, lost_to; /* keys that a loss may hold */
+    unsigned lost_from, lost_to; /* Range of keys covered by loss reports. */
 } found;
 
 static int entry(void *ctx, fc_slice user, uint64_t tag, fc_slice value)
@@ -55,9 +55,9 @@ static int entry(void *ctx, fc_slice user, uint64_t tag, fc_slice value)
     char key[16];
     unsigned i = (unsigned)(fc_tag_seq(tag) - 1000);
     CHECK(i < ENTRIES && fc_key_equal(user, key_of(i, key)) && value.n == i % 64);
-    char right[64];
-    memset(right, (int)i, sizeof right);
-    CHECK(memcmp(value.p, right, value.n) == 0);
+    char expected[64];
+    memset(expected, (int)i, sizeof expected);
+    CHECK(memcmp(value.p, expected, value.n) == 0);
     CHECK(!f->have[i]);
     f->have[i] = true;
     f->n++;
@@ -78,7 +78,7 @@ static void loss(void *ctx, const fc_salvage_loss *l)
     char key[16];
     f->losses++;
     f->lost_bytes += l->bytes;
-    for (unsigned i = 0; i < ENTRIES; i++) /* what a loss may hold is between its bounds */
+    for (unsigned i = 0; i < ENTRIES; i++) /* Convert the loss bounds to key indexes. */
         if (f->lost_from == ENTRIES && (!l->from_known || fc_key_compare(key_of(i, key), l->from) >= 0))
             f->lost_from = i;
     for (unsigned i = 0; i < ENTRIES; i++)
@@ -103,11 +103,10 @@ static found salvage(fc_disk *disk, const fc_codecs *codecs)
     return f;
 }
 
-/* One damaged byte costs one block, the range deletions, or nothing. */
-static void test_each_byte(const fc_codecs *codecs, fc_codec codec)
+static void test_single_corrupt_byte_loses_at_most_one_block(const fc_codecs *codecs, fc_codec codec)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    uint64_t bytes = make(disk, codecs, codec), chance = 5;
+    uint64_t bytes = write_table(disk, codecs, codec), chance = 5;
     unsigned untouched = 0, fewest = ENTRIES;
     for (uint64_t at = 0; at < bytes; at++) {
         uint64_t bit = 8 * at + fc_hash_next(&chance) % 8;
@@ -123,11 +122,10 @@ static void test_each_byte(const fc_codecs *codecs, fc_codec codec)
     fc_disk_close(disk);
 }
 
-/* The index is damaged, and a byte of the data besides. */
-static void test_without_index(void)
+static void test_salvage_finds_intact_blocks_without_index(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    uint64_t bytes = make(disk, NULL, FC_CODEC_NONE), chance = 6;
+    uint64_t bytes = write_table(disk, NULL, FC_CODEC_NONE), chance = 6;
     fc_table *t;
     CHECK(fc_table_open(disk, NAME, NULL, NULL, NULL, &t) == 0);
     uint64_t data = fc_table_get_properties(t)->data_bytes;
@@ -147,12 +145,11 @@ static void test_without_index(void)
     fc_disk_close(disk);
 }
 
-/* Ends of the file that are missing: without a footer the name's number is the id. Another number's blocks do not
- * count. */
-static void test_cut(void)
+/* Without a footer, the table ID comes from the file name. Blocks with another ID must be rejected. */
+static void test_salvage_recovers_prefix_of_truncated_table(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    uint64_t bytes = make(disk, NULL, FC_CODEC_NONE);
+    uint64_t bytes = write_table(disk, NULL, FC_CODEC_NONE);
     fc_file *file;
     fc_table_salvage *s;
     uint32_t owner;
@@ -180,8 +177,7 @@ static void test_cut(void)
     fc_disk_close(disk);
 }
 
-/* Verifying goes on behind damage and says each. */
-static void test_verify_goes_on(void)
+static void test_verify_continues_and_reports_each_corrupt_block(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_table *t;
@@ -189,7 +185,7 @@ static void test_verify_goes_on(void)
     fc_damage damage;
     unsigned problems = 0;
     int answer;
-    make(disk, NULL, FC_CODEC_NONE);
+    write_table(disk, NULL, FC_CODEC_NONE);
     CHECK(fc_table_open(disk, NAME, NULL, NULL, NULL, &t) == 0);
     uint64_t data = fc_table_get_properties(t)->data_bytes, last = 0;
     CHECK(fc_disk_sim_flip(disk, NAME, 8 * 100) == 0 && fc_disk_sim_flip(disk, NAME, 8 * 3000) == 0);
@@ -212,12 +208,12 @@ int main(void)
 {
     fc_codecs codecs;
     fc_codecs_open(&codecs);
-    test_each_byte(NULL, FC_CODEC_NONE);
+    test_single_corrupt_byte_loses_at_most_one_block(NULL, FC_CODEC_NONE);
     if (fc_codecs_have(&codecs, FC_CODEC_ZSTD))
-        test_each_byte(&codecs, FC_CODEC_ZSTD);
-    test_without_index();
-    test_cut();
-    test_verify_goes_on();
+        test_single_corrupt_byte_loses_at_most_one_block(&codecs, FC_CODEC_ZSTD);
+    test_salvage_finds_intact_blocks_without_index();
+    test_salvage_recovers_prefix_of_truncated_table();
+    test_verify_continues_and_reports_each_corrupt_block();
     fc_codecs_close(&codecs);
     return check_done("table_salvage");
 }

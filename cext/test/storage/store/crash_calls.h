@@ -1,7 +1,5 @@
-/* crash_calls.h - a store's calls, each drawn at random and its answer compared with the model.
- *
- * The work ends (`dead`) at the first error that the disk's faults explain; any other is `wrong` (crash_model.h).
- */
+/* Random store operations whose results are checked against crash_model.h. An error explained by injected faults ends
+ * the session (`dead`); any other error is a test failure. */
 #ifndef FC_TEST_STORAGE_STORE_CRASH_CALLS_H
 #define FC_TEST_STORAGE_STORE_CRASH_CALLS_H
 
@@ -15,20 +13,20 @@
 #define CHECKPOINTS 3
 
 typedef struct held_snapshot {
-    fc_snapshot *snapshot; /* NULL: none */
+    fc_snapshot *snapshot; /* NULL if the slot is unused. */
     state at;
     model_space spaces[SPACES];
 } held_snapshot;
 
 typedef struct held_scan {
     fc_scan *scan;
-    cell cells[KEYS];   /* what it shows */
-    uint32_t space, at; /* at KEYS: on nothing */
+    cell cells[KEYS];   /* Expected contents of the scan. */
+    uint32_t space, at; /* `at` is KEYS when the iterator is invalid. */
 } held_scan;
 
 typedef struct held_checkpoint {
     char folder[8];
-    bool whole; /* it was answered */
+    bool complete; /* fc_store_checkpoint succeeded. */
     state at;
     model_space spaces[SPACES];
 } held_checkpoint;
@@ -39,17 +37,17 @@ typedef struct workload {
     fc_store *store;
     fc_store_options options;
     uint64_t chance;
-    bool faulty; /* the disk may fail for other reasons than a lost power */
+    bool faulty; /* Disk errors other than power loss are expected. */
     bool dead;
-    bool unasked; /* no flush and no compaction is asked for: full memtables and steps bring them about */
+    bool unasked; /* Rely on automatic flushes and compactions only. */
     held_snapshot snapshots[SNAPSHOTS_HELD];
     held_scan scans[SCANS_HELD];
     held_checkpoint checkpoints[CHECKPOINTS];
     unsigned checkpoints_n, checkpoints_made;
-    unsigned long refused; /* -ENOSPC */
+    unsigned long refused; /* Number of -ENOSPC errors. */
 } workload;
 
-/* So small that everything happens within a hundred calls. */
+/* Return options small enough to trigger flushes and compactions within a hundred operations. */
 static inline fc_store_options work_options(workload *w, uint64_t seed)
 {
     fc_store_options o = FC_STORE_OPTIONS;
@@ -79,8 +77,8 @@ static inline fc_store_options work_options(workload *w, uint64_t seed)
 
 static inline uint64_t work_draw(workload *w) { return fc_hash_next(&w->chance); }
 
-/* True when it was done. */
-static inline bool ok(workload *w, int answer, const char *doing)
+/* Return whether an operation succeeded, and record an unexpected error as a failure. */
+static inline bool ok(workload *w, int answer, const char *operation)
 {
     if (answer >= 0)
         return true;
@@ -90,12 +88,12 @@ static inline bool ok(workload *w, int answer, const char *doing)
     if (full && w->store && fc_store_error(w->store) == 0)
         return false;
     if (!full && (answer != -EIO || !(w->faulty || fc_disk_sim_off(w->disk))))
-        wrong(&w->m, "%s answers %d (%s)", doing, answer, fc_store_strerror(answer));
+        wrong(&w->m, "%s returned %d (%s)", operation, answer, fc_store_strerror(answer));
     w->dead = true;
     return false;
 }
 
-static inline void doing(const char *what) { watched.doing = what; }
+static inline void doing(const char *what) { watched.phase = what; }
 
 /* --- snapshots and scans ---------------------------------------------------------------------------------------- */
 
@@ -148,8 +146,8 @@ static inline void work_scan_open(workload *w, held_scan *h)
     ok(w, fc_scan_open(w->store, is->id, &how, &h->scan), "opening a scan");
 }
 
-/* The next key from `at` on that the scan shows, KEYS when there is none; at beyond the ends is allowed. */
-static inline uint32_t shown_from(const held_scan *h, uint32_t at, int by)
+/* Return the first expected key from `at` in direction `by`, or KEYS. `at` may be out of range. */
+static inline uint32_t next_expected_key(const held_scan *h, uint32_t at, int by)
 {
     while (at < KEYS && h->cells[at].version == 0)
         at += (uint32_t)by;
@@ -167,17 +165,17 @@ static inline void work_scan_step(workload *w, held_scan *h)
     if (h->at == KEYS && kind != 0 && kind != 8)
         kind = forwards ? 1 : 9;
     if (kind == 0)
-        fc_view_first(v), h->at = shown_from(h, 0, 1);
+        fc_view_first(v), h->at = next_expected_key(h, 0, 1);
     else if (kind == 8)
-        fc_view_last(v), h->at = shown_from(h, KEYS - 1, -1);
+        fc_view_last(v), h->at = next_expected_key(h, KEYS - 1, -1);
     else if (kind == 1)
-        fc_view_seek(v, model_key(to, bytes)), h->at = shown_from(h, to, 1);
+        fc_view_seek(v, model_key(to, bytes)), h->at = next_expected_key(h, to, 1);
     else if (kind == 9)
-        fc_view_seek_back(v, model_key(to, bytes)), h->at = shown_from(h, to, -1);
+        fc_view_seek_back(v, model_key(to, bytes)), h->at = next_expected_key(h, to, -1);
     else if (forwards)
-        fc_view_next(v), h->at = shown_from(h, h->at + 1, 1);
+        fc_view_next(v), h->at = next_expected_key(h, h->at + 1, 1);
     else
-        fc_view_prev(v), h->at = shown_from(h, h->at - 1, -1);
+        fc_view_prev(v), h->at = next_expected_key(h, h->at - 1, -1);
     while (v->error == FC_EWOULDREAD || v->error == FC_VIEW_ESKIPPED) {
         fc_scan_memory_only(h->scan, false);
         (forwards ? fc_view_next : fc_view_prev)(v);
@@ -186,11 +184,11 @@ static inline void work_scan_step(workload *w, held_scan *h)
         return;
     uint32_t seen = v->valid ? model_key_number(v->key) : KEYS;
     if (seen != h->at)
-        wrong(&w->m, "a scan that was held (%u) shows key %u, not %u", kind, seen, h->at);
+        wrong(&w->m, "open scan (operation %u) is at key %u, expected %u", kind, seen, h->at);
     else if (v->valid) {
         cell c = model_cell_of(v);
         if (!cell_same(&h->cells[seen], &c, 0))
-            wrong(&w->m, "a scan that was held shows version %lu of key %u, not %lu", (unsigned long)c.version, seen,
+            wrong(&w->m, "open scan returned version %lu of key %u, expected %lu", (unsigned long)c.version, seen,
                   (unsigned long)h->cells[seen].version);
     }
 }
@@ -218,12 +216,12 @@ static inline int work_put(workload *w, const fc_batch *b, unsigned flags, fc_wr
         if (error == 0)
             error = fc_store_write(w->store, b, flags, result);
     }
-    if (error == 0 && flags & FC_WRITE_UNSYNCED) /* The log keeps an error for the next call. */
+    if (error == 0 && flags & FC_WRITE_UNSYNCED) /* WAL errors are sticky, so the next call reports them. */
         fc_wal_write(fc_store_log(w->store), result->pos, true);
     return error;
 }
 
-/* Conditions on some keys, of which at most one does not hold. */
+/* Add random preconditions. Returns the index of the one that must fail, or UINT32_MAX. */
 static inline uint32_t work_expect(workload *w, fc_batch *out)
 {
     uint32_t broken = UINT32_MAX;
@@ -263,7 +261,8 @@ static inline void work_write(workload *w, bool expecting)
         error = work_put(w, &batch, 0, &result);
     if (broken != UINT32_MAX && (error == 0 || error == FC_STORE_ECONFLICT)) {
         if (error == 0 || result.conflict != broken)
-            wrong(&w->m, "condition %u does not hold, and the answer is %d about %u", broken, error, result.conflict);
+            wrong(&w->m, "precondition %u must fail, but the write returned %d with conflict index %u", broken, error,
+                  result.conflict);
     } else if (ok(w, error, "a write")) {
         b.pos = result.pos;
         b.version = result.version;
@@ -280,11 +279,11 @@ static inline void work_wait(workload *w)
         return;
     uint64_t d = work_draw(w);
     fc_wal_pos pos = m->batches[d % 2 ? m->n - 1 : m->durable + (d >> 1) % (m->n - m->durable)].pos;
-    if (ok(w, fc_wal_wait(fc_store_log(w->store), pos), "a wait"))
+    if (ok(w, fc_wal_wait(fc_store_log(w->store), pos), "waiting for durability"))
         model_durable(m, pos);
 }
 
-/* --- the rest --------------------------------------------------------------------------------------------------- */
+/* Maintenance and keyspaces */
 
 static inline uint32_t work_some_space(workload *w)
 {
@@ -301,7 +300,7 @@ static inline void work_step(workload *w)
                         fc_store_get_keyspace_stats(w->store, w->m.spaces[i].id, &stats) == 0 && stats.memtables > 1);
     doing(full ? "step: flush" : "step");
     for (uint64_t n = 1 + work_draw(w) % (w->unasked ? 40 : 8); n > 0 && !w->dead; n--)
-        if (fc_disk_sim_off(w->disk) || !ok(w, fc_store_step(w->store), "a step"))
+        if (fc_disk_sim_off(w->disk) || !ok(w, fc_store_step(w->store), "background step"))
             break;
     model_durable(&w->m, fc_wal_durable(fc_store_log(w->store)));
 }
@@ -323,7 +322,8 @@ static inline void work_spaces(workload *w)
     if (is->there == SPACE_GONE) {
         doing("keyspace");
         is->there = SPACE_UNSURE;
-        if (ok(w, fc_store_keyspace(w->store, (fc_slice){name, strlen(name)}, NULL, true, &is->id), "a new keyspace"))
+        if (ok(w, fc_store_keyspace(w->store, (fc_slice){name, strlen(name)}, NULL, true, &is->id),
+               "creating a keyspace"))
             is->there = SPACE_THERE;
         else if (!w->dead)
             is->there = SPACE_GONE;
@@ -342,7 +342,7 @@ static inline void work_spaces(workload *w)
 
 /* --- checkpoints ------------------------------------------------------------------------------------------------ */
 
-/* Opens one and compares it. An unfinished one may be no store. */
+/* Open a checkpoint and compare it with the model. An incomplete checkpoint may be absent. */
 static inline void work_look_at(workload *w, held_checkpoint *c)
 {
     fc_disk *folder;
@@ -351,13 +351,13 @@ static inline void work_look_at(workload *w, held_checkpoint *c)
     options.create = false;
     doing("read");
     int error = fc_disk_folder(w->disk, c->folder, &folder);
-    bool there = error == 0;
-    if (there)
+    bool opened = error == 0;
+    if (opened)
         error = fc_store_open(folder, &options, NULL, &s);
-    if (!c->whole && error == -ENOENT)
+    if (!c->complete && error == -ENOENT)
         return;
     fc_store *parent = w->store;
-    w->store = NULL; /* the error is not its */
+    w->store = NULL; /* Do not attribute errors to the parent store. */
     if (ok(w, error, "opening a checkpoint")) {
         for (uint32_t space = 0; space < SPACES && error == 0; space++) {
             cell seen[KEYS];
@@ -366,7 +366,7 @@ static inline void work_look_at(workload *w, held_checkpoint *c)
             error = fc_store_keyspace(s, name, NULL, false, &id);
             if (c->spaces[space].there != SPACE_THERE) {
                 if (error == 0)
-                    wrong(&w->m, "a checkpoint with a keyspace that was not there");
+                    wrong(&w->m, "checkpoint contains an unexpected keyspace");
                 error = 0;
                 continue;
             }
@@ -381,7 +381,7 @@ static inline void work_look_at(workload *w, held_checkpoint *c)
         error = fc_store_close(s);
         ok(w, error, "closing a checkpoint");
     }
-    if (there)
+    if (opened)
         fc_disk_close(folder);
     w->store = parent;
 }
@@ -395,12 +395,12 @@ static inline void work_checkpoint(workload *w)
     snprintf(c->folder, sizeof c->folder, "cp%u", w->checkpoints_made++ % 10000);
     memcpy(c->spaces, w->m.spaces, sizeof c->spaces);
     doing("checkpoint");
-    c->whole = ok(w, fc_store_checkpoint(w->store, c->folder), "a checkpoint");
-    if (c->whole && work_draw(w) % 2)
+    c->complete = ok(w, fc_store_checkpoint(w->store, c->folder), "a checkpoint");
+    if (c->complete && work_draw(w) % 2)
         work_look_at(w, c);
 }
 
-/* After a crash. */
+/* Verify all checkpoints after a restart. */
 static inline void work_look_at_all(workload *w)
 {
     for (unsigned i = 0; i < w->checkpoints_n && !w->dead; i++)

@@ -1,10 +1,8 @@
-/* crash_model.h - what a store must hold: a few keys in a few keyspaces, each batch since the last opening, and how
- * many of them were acknowledged as durable.
+/* Reference model for crash tests. It records the batches written since the last open and how many were acknowledged as
+ * durable.
  *
- * After a crash the store must hold what it held after one of the batches, none that was acknowledged missing
- * (model_recover finds out which). Nothing here stops at the first difference: it is remembered in `wrong`, for a test
- * that wants it (a safety step was removed) as well as for one that does not.
- */
+ * After a crash, the store must equal a prefix of the batches that includes all acknowledged ones. Mismatches are
+ * stored in `failure` instead of aborting, because test_unsafe_store.c expects them. */
 #ifndef FC_TEST_STORAGE_STORE_CRASH_MODEL_H
 #define FC_TEST_STORAGE_STORE_CRASH_MODEL_H
 
@@ -16,13 +14,13 @@
 #include "fc/base/hash.h"
 #include "fc/storage/store.h"
 
-#define SPACES 3u /* the last one is dropped and made again */
+#define SPACES 3u /* The last keyspace is repeatedly dropped and recreated. */
 #define KEYS 64u
 #define VALUE_BYTES 4096u
 #define BATCH_OPS 8u
 #define BATCH_BYTES 12000u
 
-/* What a reader gets of a key. Version 0: nothing. */
+/* The expected value of a key. Version 0 means absent. */
 typedef struct cell {
     uint64_t version, expires_ms, hash;
     uint32_t length;
@@ -33,8 +31,8 @@ typedef struct state {
 } state;
 
 typedef struct model_op {
-    fc_key_type type;                        /* 0: of a keyspace that has been dropped since */
-    uint32_t space, key, end, write, length; /* write: the value's number; end KEYS: the end of all keys */
+    fc_key_type type;                        /* 0 if the keyspace was later dropped. */
+    uint32_t space, key, end, write, length; /* `write` seeds the value. end == KEYS is unbounded. */
     uint64_t expires_ms;
 } model_op;
 
@@ -49,19 +47,19 @@ typedef enum space_there { SPACE_GONE = 0, SPACE_THERE, SPACE_UNSURE } space_the
 
 typedef struct model_space {
     uint32_t id;
-    space_there there; /* unsure: a call that makes or drops it has failed */
+    space_there there; /* Unknown after a failed create or drop. */
 } model_space;
 
 typedef struct model {
-    state base, now; /* before the first of the batches; after the last */
+    state base, now; /* State before and after `batches`. */
     model_batch *batches;
     size_t n, room;
-    size_t durable;   /* so many were acknowledged */
-    size_t recovered; /* so many were there at the last opening */
+    size_t durable;   /* Number of acknowledged batches. */
+    size_t recovered; /* Number of batches found by the last recovery. */
     uint32_t writes;
     uint64_t last_version, clock_ms;
     model_space spaces[SPACES];
-    char wrong[256]; /* the first thing that was, or "" */
+    char wrong[256]; /* First failure message, or "". */
 } model;
 
 static const char *const SPACE_NAMES[SPACES] = {"default", "second", "passing"};
@@ -91,13 +89,12 @@ static inline void model_free(model *m)
 
 static inline uint64_t model_clock(void *ctx)
 {
-    return __atomic_load_n(&((model *)ctx)->clock_ms, __ATOMIC_RELAXED); /* the store's threads ask, too */
+    return __atomic_load_n(&((model *)ctx)->clock_ms, __ATOMIC_RELAXED); /* Background threads also read the clock. */
 }
 
 /* --- keys and values -------------------------------------------------------------------------------------------- */
 
-/* "", then a, a0, a00 to a0000000 (zeros, not digits), b, b0...: in the order of their numbers, prefixes of each other.
- */
+/* Return the i-th key in sorted order: the empty key, then each letter followed by 0 to 7 zero bytes. */
 static inline fc_slice model_key(uint32_t i, char out[16])
 {
     memset(out, 0, 16);
@@ -106,7 +103,7 @@ static inline fc_slice model_key(uint32_t i, char out[16])
     return (fc_slice){out, i > 0 ? 1 + (i - 1) % 8 : 0};
 }
 
-/* The key's number; KEYS when it is none of these. */
+/* Return the key's index, or KEYS if it is not a model key. */
 static inline uint32_t model_key_number(fc_slice key)
 {
     char bytes[16];
@@ -114,7 +111,7 @@ static inline uint32_t model_key_number(fc_slice key)
     return i < KEYS && fc_key_equal(key, model_key(i, bytes)) ? i : KEYS;
 }
 
-/* Halfway between what can be compressed and what cannot. */
+/* Generate a value that is about 50% compressible. */
 static inline fc_slice model_value(uint32_t write, uint32_t length, char out[VALUE_BYTES])
 {
     uint64_t chance = write;
@@ -129,7 +126,7 @@ static inline uint64_t model_hash(fc_slice value) { return fc_hash(&MODEL_HASH, 
 
 /* --- batches ---------------------------------------------------------------------------------------------------- */
 
-/* A batch of random operations on the keyspaces that are there. */
+/* Generate a random batch on the existing keyspaces. */
 static inline void model_draw(model *m, uint64_t *chance, model_batch *b)
 {
     uint64_t d = fc_hash_next(chance);
@@ -142,7 +139,7 @@ static inline void model_draw(model *m, uint64_t *chance, model_batch *b)
         if (m->spaces[o->space].there != SPACE_THERE)
             o->space = 0;
         if (d >> 16 & 1)
-            o->key %= KEYS / 4; /* some are written more often */
+            o->key %= KEYS / 4; /* Make a quarter of the keys hot. */
         uint64_t kind = (d >> 20) % 32;
         if (kind < 6) {
             o->type = FC_KEY_DELETE;
@@ -195,11 +192,12 @@ static inline void model_apply(state *s, const model_batch *b)
     }
 }
 
-/* The store has taken it. */
+/* Record a batch that the store accepted. */
 static inline void model_written(model *m, const model_batch *b)
 {
     if (b->version <= m->last_version)
-        wrong(m, "version %lu after %lu", (unsigned long)b->version, (unsigned long)m->last_version);
+        wrong(m, "version %lu must be greater than the previous version %lu", (unsigned long)b->version,
+              (unsigned long)m->last_version);
     m->last_version = b->version + b->n - 1;
     if (m->n == m->room) {
         m->room = m->room ? 2 * m->room : 128;
@@ -211,7 +209,7 @@ static inline void model_written(model *m, const model_batch *b)
     model_apply(&m->now, b);
 }
 
-/* All up to the position are acknowledged. */
+/* Mark all batches up to `pos` as durable. */
 static inline void model_durable(model *m, fc_wal_pos pos)
 {
     while (m->durable < m->n && m->batches[m->durable].pos <= pos)
@@ -244,7 +242,7 @@ static inline bool cell_same(const cell *want, const cell *seen, uint64_t now_ms
            want->length == seen->length;
 }
 
-/* The first key that differs, KEYS when none does. */
+/* Return the index of the first differing key, or KEYS. */
 static inline uint32_t cells_differ(const cell *want, const cell *seen, uint64_t now_ms)
 {
     uint32_t i = 0;
@@ -258,7 +256,7 @@ static inline cell model_cell_of(const fc_view *v)
     return (cell){fc_tag_seq(v->tag), v->expires_ms, model_hash(v->value), (uint32_t)v->value.n};
 }
 
-/* All that a scan of the keyspace shows: 0, or the store's error. */
+/* Scan a keyspace into `out`. Returns 0 or the store's error. */
 static inline int model_see(model *m, fc_store *s, uint32_t id, const fc_snapshot *snapshot, bool back, cell out[KEYS])
 {
     fc_scan *scan;
@@ -272,7 +270,7 @@ static inline int model_see(model *m, fc_store *s, uint32_t id, const fc_snapsho
     for ((back ? fc_view_last : fc_view_first)(v); v->valid; (back ? fc_view_prev : fc_view_next)(v)) {
         uint32_t i = model_key_number(v->key);
         if (i == KEYS || (back ? i >= before : before > i)) {
-            wrong(m, "a scan of keyspace %u shows key %u after %u", id, i, before);
+            wrong(m, "scan of keyspace %u returned key %u out of order after %u", id, i, before);
             break;
         }
         before = back ? i : i + 1;
@@ -283,7 +281,7 @@ static inline int model_see(model *m, fc_store *s, uint32_t id, const fc_snapsho
     return error;
 }
 
-/* Some keys one by one. */
+/* Check point lookups of a few random keys. */
 static inline int model_get_some(model *m, fc_store *s, uint32_t id, const fc_snapshot *snapshot, const cell *want,
                                  uint64_t *chance)
 {
@@ -312,8 +310,7 @@ static inline int model_get_some(model *m, fc_store *s, uint32_t id, const fc_sn
     return error;
 }
 
-/* Everything in the keyspaces that are there; `at`: what they were when the state was taken (NULL: as they are). 0, or
- * the store's error. */
+/* Compare the store with `want`. If `at` is set, skip keyspaces created since then. Returns 0 or the store's error. */
 static inline int model_compare(model *m, fc_store *s, const fc_snapshot *snapshot, const state *want,
                                 const model_space *at, const char *what, uint64_t *chance)
 {
@@ -338,7 +335,7 @@ static inline int model_compare(model *m, fc_store *s, const fc_snapshot *snapsh
 
 /* --- after a crash ---------------------------------------------------------------------------------------------- */
 
-/* Which keyspaces there are, where a call that changes them was not answered. */
+/* Check which keyspaces exist, and resolve interrupted creates and drops. */
 static inline int model_find_spaces(model *m, fc_store *s)
 {
     for (uint32_t space = 1; space < SPACES; space++) {
@@ -348,7 +345,7 @@ static inline int model_find_spaces(model *m, fc_store *s)
         if (error < 0 && error != FC_STORE_ENOKEYSPACE)
             return error;
         if (is->there != SPACE_UNSURE && (error == 0) != (is->there == SPACE_THERE))
-            wrong(m, "keyspace %s is %s", SPACE_NAMES[space], error == 0 ? "back" : "gone");
+            wrong(m, "keyspace %s is unexpectedly %s", SPACE_NAMES[space], error == 0 ? "present" : "missing");
         if (error < 0)
             model_dropped(m, space);
         else
@@ -366,8 +363,8 @@ static inline bool state_same(const model *m, const state *want, const state *se
     return true;
 }
 
-/* The store has been opened again: it must hold the state after `durable` of the batches or more, from which the model
- * goes on. 0, or the store's error. */
+/* Check that the reopened store matches a prefix of at least m->durable batches, and continue from that state. Returns
+ * 0 or the store's error. */
 static inline int model_recover(model *m, fc_store *s)
 {
     state seen = {0}, at;
@@ -388,13 +385,13 @@ static inline int model_recover(model *m, fc_store *s)
             model_apply(&at, &m->batches[n]);
     }
     if (found == SIZE_MAX)
-        wrong(m, "it holds what it never held (%zu of %zu batches were durable)", m->durable, m->n);
+        wrong(m, "recovered state matches no prefix of the writes (%zu of %zu batches were durable)", m->durable, m->n);
     else if (found < m->durable)
-        wrong(m, "%zu batches, of which %zu were durable, and %zu are there", m->n, m->durable, found);
+        wrong(m, "lost durable writes: %zu batches written, %zu durable, %zu recovered", m->n, m->durable, found);
     m->base = m->now;
     m->recovered = found;
     m->n = m->durable = 0;
-    m->last_version = 0; /* those of batches that are lost come again */
+    m->last_version = 0; /* Sequence numbers of lost batches are reused. */
     for (uint32_t space = 0; space < SPACES; space++)
         for (uint32_t i = 0; i < KEYS; i++)
             if (seen.cells[space][i].version > m->last_version)

@@ -1,13 +1,10 @@
-/* crash_workload.h - seeded work on a store on a simulated disk: lives from opening to a crash or a close.
- *
- * One seed, one history: the same seed, options and faults give the same calls (crash_calls.h) and answers.
- */
+/* A deterministic, seeded store workload on a simulated disk. A session lasts from open until a crash or close. */
 #ifndef FC_TEST_STORAGE_STORE_CRASH_WORKLOAD_H
 #define FC_TEST_STORAGE_STORE_CRASH_WORKLOAD_H
 
 #include "crash_calls.h"
 
-/* --- a life ----------------------------------------------------------------------------------------------------- */
+/* Sessions */
 
 static inline void work_open(workload *w)
 {
@@ -22,13 +19,13 @@ static inline void work_open(workload *w)
         w->store = NULL;
         return;
     }
-    if (!ok(w, model_recover(&w->m, w->store), "reading what was recovered"))
+    if (!ok(w, model_recover(&w->m, w->store), "reading the recovered state"))
         return;
     if (w->m.spaces[1].there != SPACE_THERE) {
         doing("keyspace");
         w->m.spaces[1].there = SPACE_UNSURE;
         fc_slice name = {SPACE_NAMES[1], strlen(SPACE_NAMES[1])};
-        if (ok(w, fc_store_keyspace(w->store, name, NULL, true, &w->m.spaces[1].id), "a new keyspace"))
+        if (ok(w, fc_store_keyspace(w->store, name, NULL, true, &w->m.spaces[1].id), "creating a keyspace"))
             w->m.spaces[1].there = SPACE_THERE;
         else if (!w->dead)
             w->m.spaces[1].there = SPACE_GONE;
@@ -95,15 +92,14 @@ static inline void work_turn(workload *w)
     }
 }
 
-/* Until so many turns are done, the disk gives up or something is wrong. */
+/* Run up to `rounds` random operations, stopping at a disk fault or test failure. */
 static inline void work_turns(workload *w, unsigned turns)
 {
     while (turns-- > 0 && !w->dead && w->store && w->m.wrong[0] == '\0' && !fc_disk_sim_off(w->disk))
         work_turn(w);
 }
 
-/* Ends with something after which the order of what is durable matters most: batches that nobody waited for, in tables.
- */
+/* End a session with unsynced writes and a flush or checkpoint, where sync ordering matters most. */
 static inline void work_last(workload *w)
 {
     if (w->dead || w->store == NULL || w->m.wrong[0])
@@ -117,7 +113,7 @@ static inline void work_last(workload *w)
         work_checkpoint(w);
 }
 
-/* The power goes out, if it has not, and comes back with new chances. */
+/* Cut the power if it is still on, then restart the disk with the options `next`. */
 static inline void work_crash(workload *w, const fc_disk_sim_options *next)
 {
     if (!fc_disk_sim_off(w->disk)) {

@@ -1,4 +1,4 @@
-/* store_model.h - small stores for tests, and what one must hold: random operations on a few keys in two keyspaces. */
+/* Small test stores and a reference model of random operations on two keyspaces. */
 #ifndef FC_TEST_STORAGE_STORE_STORE_MODEL_H
 #define FC_TEST_STORAGE_STORE_STORE_MODEL_H
 
@@ -45,7 +45,7 @@ static inline fc_store *opened(fc_disk *disk, const fc_store_options *o)
     return s;
 }
 
-/* Once more when there is no room. */
+/* Write a batch, retrying after write stalls. */
 static inline int write_all(fc_store *s, const fc_batch *b, fc_write_result *result)
 {
     int error;
@@ -57,14 +57,14 @@ static inline int write_all(fc_store *s, const fc_batch *b, fc_write_result *res
     return error;
 }
 
-/* --- the model -------------------------------------------------------------------------------------------------- */
+/* Reference model */
 
 #define MODEL_KEYS 48
 #define MODEL_SPACES 2
 #define MODEL_VALUE_MAX 1500
 
 typedef struct model_value {
-    uint64_t version; /* 0: none */
+    uint64_t version; /* 0 if the key is absent. */
     uint64_t expires_ms;
     uint32_t n;
     char fill;
@@ -75,7 +75,7 @@ typedef struct model {
     uint64_t seq;
 } model;
 
-/* Ascending with i; some are prefixes of others, one is empty. */
+/* Return the i-th key in sorted order. Key 0 is empty, and some keys are prefixes of others. */
 static inline fc_slice model_key(unsigned i, char out[24])
 {
     if (i == 0)
@@ -98,7 +98,7 @@ static inline bool model_is_value(const model_value *m, fc_slice value)
     return same;
 }
 
-/* A random operation: into the batch, and done to the model. */
+/* Add a random operation to the batch and apply it to the model. */
 static inline void model_operation(model *m, uint64_t *chance, uint64_t now, fc_batch *b, bool ranges)
 {
     static char bytes[MODEL_VALUE_MAX];
@@ -144,7 +144,7 @@ static inline bool model_same_get(fc_store *s, const model *m, const fc_snapshot
     return same;
 }
 
-/* From key `low` to before `high`, in both directions. */
+/* Return whether forward and reverse scans of [low, high) match the model. */
 static inline bool model_same_scan(fc_store *s, const model *m, const fc_snapshot *snapshot, unsigned space,
                                    uint64_t now, unsigned low, unsigned high)
 {

@@ -1,5 +1,4 @@
-/* store_repair_model.h - a store with a known history on a simulated disk, to be damaged: what may be read of each key
- * afterwards. */
+/* A store with a known history, for checking which values may be read after corruption and repair. */
 #ifndef FC_TEST_STORAGE_STORE_STORE_REPAIR_MODEL_H
 #define FC_TEST_STORAGE_STORE_STORE_REPAIR_MODEL_H
 
@@ -17,15 +16,15 @@
 #define SPACES 2u
 #define ROUNDS_MAX 16
 
-/* Of each key its values by round: 0 nothing was done, else what it was from then on; GONE deleted. */
-#define GONE UINT32_MAX
+/* Marks a deleted key in model.by_round, which holds each key's value after each round. */
+#define DELETED UINT32_MAX
 typedef struct model {
     uint32_t by_round[SPACES][KEYS][ROUNDS_MAX];
-    uint32_t under[SPACES][KEYS][ROUNDS_MAX]; /* what a range deletion of the same round has deleted */
+    uint32_t under[SPACES][KEYS][ROUNDS_MAX]; /* Values removed by a range deletion in the same round. */
     unsigned rounds;
     uint64_t last_version;
-    uint32_t other;             /* id of the second keyspace */
-    bool covered[SPACES][KEYS]; /* by a loss that repair told of */
+    uint32_t other;             /* ID of the second keyspace. */
+    bool covered[SPACES][KEYS]; /* The key is within a loss that repair reported. */
 } model;
 
 static inline fc_slice key_of(unsigned i, char out[24])
@@ -39,7 +38,7 @@ static inline size_t value_of(uint32_t n, char out[120])
     return (size_t)snprintf(out, 16, "%010u", n) + n % 100;
 }
 
-static uint64_t segment_bytes = 8192; /* of the log: small ones are given back as tables are made */
+static uint64_t segment_bytes = 8192; /* Small WAL segments are released soon after a flush. */
 
 static inline fc_store_options small_store(void)
 {
@@ -71,13 +70,13 @@ static inline fc_store *open_store(fc_disk *disk, model *m)
         CHECK(error == 0);
         return NULL;
     }
-    /* its name may have been lost with the manifest */
+    /* The keyspace name may have been lost with the manifest. */
     if (fc_store_keyspace(store, (fc_slice){"recovered-1", 11}, NULL, false, &m->other) < 0)
         CHECK(fc_store_keyspace(store, (fc_slice){"other", 5}, NULL, true, &m->other) == 0);
     return store;
 }
 
-static inline void write_out(fc_store *s, model *m, fc_batch *b)
+static inline void write_durably(fc_store *s, model *m, fc_batch *b)
 {
     fc_write_result result;
     CHECK(b->error == 0 && fc_store_write(s, b, 0, &result) == 0);
@@ -87,7 +86,7 @@ static inline void write_out(fc_store *s, model *m, fc_batch *b)
     fc_batch_clear(b);
 }
 
-/* Every key with this chance in four is written, some are deleted; one range deletion. */
+/* Write or delete each key with probability chance_in_4 / 4, then delete one range. */
 static inline void play_round(fc_store *s, model *m, unsigned chance_in_4, uint64_t *chance)
 {
     fc_batch b = {0};
@@ -98,26 +97,26 @@ static inline void play_round(fc_store *s, model *m, unsigned chance_in_4, uint6
         for (unsigned i = 0; i < KEYS; i++) {
             uint32_t *now = &m->by_round[space][i][round];
             uint64_t draw = fc_hash_next(chance);
-            *now = round ? m->by_round[space][i][round - 1] : GONE;
+            *now = round ? m->by_round[space][i][round - 1] : DELETED;
             if (draw % 4 >= chance_in_4)
                 continue;
-            *now = draw % 32 == 0 ? GONE : round * 1000 + i + 1;
-            if (*now == GONE)
+            *now = draw % 32 == 0 ? DELETED : round * 1000 + i + 1;
+            if (*now == DELETED)
                 fc_batch_delete(&b, space_of(m, space), key_of(i, k));
             else
                 fc_batch_put(&b, space_of(m, space), key_of(i, k), (fc_slice){value, value_of(*now, value)}, 0);
             if (b.operations >= 10)
-                write_out(s, m, &b);
+                write_durably(s, m, &b);
         }
         if (round > 0) {
             fc_batch_delete_range(&b, space_of(m, space), key_of(from, k), key_of(to, k2));
             for (unsigned i = from; i < to; i++) {
                 m->under[space][i][round] = m->by_round[space][i][round];
-                m->by_round[space][i][round] = GONE;
+                m->by_round[space][i][round] = DELETED;
             }
         }
         if (b.operations)
-            write_out(s, m, &b);
+            write_durably(s, m, &b);
     }
     fc_batch_free(&b);
 }
@@ -125,11 +124,11 @@ static inline void play_round(fc_store *s, model *m, unsigned chance_in_4, uint6
 static inline bool is_value(uint32_t n, int found, fc_slice v)
 {
     char value[120];
-    return n == GONE ? found == 0 : found == 1 && v.n == value_of(n, value) && memcmp(v.p, value, v.n) == 0;
+    return n == DELETED ? found == 0 : found == 1 && v.n == value_of(n, value) && memcmp(v.p, value, v.n) == 0;
 }
 
-/* What is read of a key: the round it is of (the newest that has this value), ROUNDS_MAX: what that round deleted
- * again, -1: of none. */
+/* Read a key and return the latest round that had this value, ROUNDS_MAX if it was range-deleted, or -1 if it was never
+ * written. */
 static inline int round_of(fc_store *s, const model *m, unsigned space, unsigned i)
 {
     char k[24];
@@ -146,14 +145,14 @@ static inline int round_of(fc_store *s, const model *m, unsigned space, unsigned
             round = ROUNDS_MAX;
     }
     if (round < 0 && found == 0)
-        round = 0; /* never written, or all of it lost */
+        round = 0; /* The key was never written, or all its versions were lost. */
     if (found == 1)
         fc_value_release(&v);
     fc_read_end(&r);
     return round;
 }
 
-/* How many keys do not have their newest value; none has one that it never had, and all are in what was told lost. */
+/* Count the keys with stale values. Each must have a genuine older value and be within a reported loss. */
 static inline unsigned behind(fc_store *s, const model *m)
 {
     unsigned n = 0;
@@ -190,7 +189,7 @@ static inline fc_store_check_report check_store(fc_disk *disk)
 
 static inline bool is_sound(const fc_store_check_report *r) { return r->damages + r->missing == 0; }
 
-static inline void note_losses(const fc_store_repair *r, model *m)
+static inline void record_losses(const fc_store_repair *r, model *m)
 {
     const fc_store_loss *l;
     size_t n = fc_store_repair_losses(r, &l);
@@ -206,7 +205,7 @@ static inline void note_losses(const fc_store_repair *r, model *m)
             }
 }
 
-/* 0, or the error; *report is the repair's. */
+/* Run a repair and fill in *report. Returns 0 or an error. */
 static inline int repair_store(fc_disk *disk, model *m, fc_store_repair_report *report)
 {
     fc_store_repair *r;
@@ -218,7 +217,7 @@ static inline int repair_store(fc_disk *disk, model *m, fc_store_repair_report *
         ;
     fc_store_repair_get_report(r, report);
     if (m)
-        note_losses(r, m);
+        record_losses(r, m);
     fc_store_repair_close(r);
     return answer;
 }

@@ -1,5 +1,4 @@
-/* A small tree of tables made by flushes, moves and compactions, against the history of operations that went into it:
- * what every snapshot sees stays the same, and what nobody can see goes. */
+/* Model-based compaction tests: every snapshot's view is preserved, and invisible data is dropped. */
 #include "fc/storage/compaction.h"
 
 #include <errno.h>
@@ -66,8 +65,8 @@ static fc_compaction_options options_of(const tree *t, unsigned output_level)
     return o;
 }
 
-/* Metadata anew after a change. */
-static void look(tree *t)
+/* Rebuild the picker metadata after a change. */
+static void refresh_metadata(tree *t)
 {
     for (unsigned l = 0; l < LEVELS; l++) {
         for (size_t i = 0; i < t->n[l]; i++) {
@@ -95,7 +94,7 @@ static void insert(tree *t, unsigned level, fc_table *table)
     CHECK(t->n[level] < TABLES_MAX - 1);
 }
 
-static fc_table *take_out(tree *t, unsigned level, size_t i)
+static fc_table *remove_table(tree *t, unsigned level, size_t i)
 {
     fc_table *table = t->tables[level][i];
     t->n[level]--;
@@ -105,7 +104,7 @@ static fc_table *take_out(tree *t, unsigned level, size_t i)
 
 /* --- changes ------------------------------------------------------------------------------------------------------ */
 
-/* Runs a job in steps of any size; the outputs' numbers. */
+/* Run a compaction in random-sized steps. Stores the output file numbers and returns their count. */
 static size_t run(fc_compaction *c, uint64_t *chance, uint64_t *numbers)
 {
     const fc_compaction_output *outputs;
@@ -132,7 +131,7 @@ static size_t run(fc_compaction *c, uint64_t *chance, uint64_t *numbers)
     return n;
 }
 
-/* A memtable as a table of level 0: by a job that has nothing to merge it with. */
+/* Flush operations [from, to] to level 0, using a single-input compaction. */
 static void flush(tree *t, uint64_t from, uint64_t to, uint64_t *chance)
 {
     fc_memtable *m = fc_memtable_new(1 << 20, &HASH);
@@ -142,7 +141,7 @@ static void flush(tree *t, uint64_t from, uint64_t to, uint64_t *chance)
         CHECK(apply(m, seq) == 0);
     fc_source source = fc_source_memtable(m, NULL);
     fc_compaction_options o = options_of(t, 0);
-    /* Older tables of level 0 lie below, too, so nothing may be dropped for good. */
+    /* Older level 0 tables may hold any key, so tombstones must be kept. */
     fc_table_meta anything = {.smallest = {"", 0}, .largest = {"\xff", 1}};
     fc_pick_table pick = {.meta = &anything};
     fc_pick_level below = {&pick, 1};
@@ -157,7 +156,7 @@ static void flush(tree *t, uint64_t from, uint64_t to, uint64_t *chance)
     t->last = to;
     if (n)
         insert(t, 0, open_table(t, numbers[0]));
-    look(t);
+    refresh_metadata(t);
 }
 
 static size_t ranges_of(fc_table *const *tables, size_t n, fc_range *out)
@@ -171,7 +170,7 @@ static size_t ranges_of(fc_table *const *tables, size_t n, fc_range *out)
     return found;
 }
 
-/* What was picked, done. */
+/* Run a picked compaction and install its outputs. */
 static void compact(tree *t, const fc_pick *p, uint64_t *chance)
 {
     fc_table *upper[TABLES_MAX], *lower[TABLES_MAX];
@@ -198,9 +197,9 @@ static void compact(tree *t, const fc_pick *p, uint64_t *chance)
         outputs = run(fc_compaction_open(sources, n, ranges, ranges_n, &o), chance, numbers);
     }
     for (size_t i = p->upper_n; i-- > 0;)
-        CHECK(take_out(t, p->level, p->upper[i]) == upper[i]);
+        CHECK(remove_table(t, p->level, p->upper[i]) == upper[i]);
     for (size_t i = p->lower_n; i-- > 0;)
-        CHECK(take_out(t, p->output_level, p->lower[i]) == lower[i]);
+        CHECK(remove_table(t, p->output_level, p->lower[i]) == lower[i]);
     for (size_t i = 0; i < p->upper_n; i++) {
         if (p->move)
             insert(t, p->output_level, upper[i]);
@@ -213,10 +212,10 @@ static void compact(tree *t, const fc_pick *p, uint64_t *chance)
         insert(t, p->output_level, open_table(t, numbers[i]));
     t->moves += p->move;
     t->merges += !p->move;
-    look(t);
+    refresh_metadata(t);
 }
 
-/* --- what is seen ------------------------------------------------------------------------------------------------- */
+/* Read checks */
 
 static void check_snapshot(const tree *t, uint64_t snapshot)
 {
@@ -265,7 +264,7 @@ static void check_all(const tree *t)
         check_snapshot(t, t->snapshots[i]);
 }
 
-/* --- the property ------------------------------------------------------------------------------------------------- */
+/* Property test */
 
 static void change_snapshots(tree *t, uint64_t *chance)
 {
@@ -277,17 +276,17 @@ static void change_snapshots(tree *t, uint64_t *chance)
         t->snapshots_n--;
         memmove(&t->snapshots[i], &t->snapshots[i + 1], (t->snapshots_n - i) * sizeof *t->snapshots);
     }
-    look(t);
+    refresh_metadata(t);
 }
 
-/* Everything down to the last level, and that written anew: only what lives is left. */
-static void check_settled(tree *t, uint64_t *chance)
+/* Compact everything into the last level and check that only live entries remain. */
+static void check_full_compaction(tree *t, uint64_t *chance)
 {
     fc_pick p;
     fc_slice all = {"", 0};
     bool known;
     t->snapshots_n = 0;
-    look(t);
+    refresh_metadata(t);
     for (unsigned l = 0; l < LEVELS; l++)
         for (int i = 0; fc_compaction_pick_range(t->levels, &t->pick, l, all, all, &p) == 0 && p.reason; i++) {
             CHECK(i < 1000 && p.reason == FC_PICK_ASKED && p.level == l);
@@ -306,7 +305,7 @@ static void check_settled(tree *t, uint64_t *chance)
     CHECK(entries == live && t->n[0] + t->n[1] + t->n[2] == 0);
 }
 
-/* Some histories walk through the keys, so that tables can be moved; in others most values expire. */
+/* Generate a history. Some seeds write sequential keys to allow trivial moves; others write mostly expiring values. */
 static void draw_history(uint64_t seed, uint64_t *chance)
 {
     for (uint64_t seq = 1; seq <= OPERATIONS; seq++) {
@@ -325,7 +324,7 @@ static void draw_history(uint64_t seed, uint64_t *chance)
     }
 }
 
-static void test_model(void)
+static void test_random_compactions_preserve_all_snapshots(void)
 {
     uint64_t moves = 0, merges = 0, reasons[5] = {0};
     for (uint64_t seed = 1; seed <= 150; seed++) {
@@ -335,7 +334,7 @@ static void test_model(void)
         t = (tree){.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed}),
                    .pick = {LEVELS, 3, 1500, 3, 450, 0, 0}};
         draw_history(seed, &chance);
-        look(&t);
+        refresh_metadata(&t);
         while (t.last < OPERATIONS) {
             uint64_t to = t.last + 1 + fc_hash_next(&chance) % 40, d = fc_hash_next(&chance);
             to = to < OPERATIONS ? to : OPERATIONS;
@@ -344,7 +343,7 @@ static void test_model(void)
             flush(&t, t.last + 1, to, &chance);
             change_snapshots(&t, &chance);
             t.now += (d >> 40) % 4;
-            look(&t);
+            refresh_metadata(&t);
             fc_pick p = {0};
             if (d % 4 == 0) {
                 unsigned from = (unsigned)(d >> 8) % KEYS, end = (unsigned)(d >> 16) % KEYS;
@@ -353,7 +352,7 @@ static void test_model(void)
             } else if (d % 4 < 3) {
                 CHECK(fc_compaction_pick(t.levels, &t.pick, &p) == 0);
             }
-            for (int i = 0; p.reason; i++) { /* some of them until there is nothing to pick any more */
+            for (int i = 0; p.reason; i++) { /* Some rounds compact until no work is left. */
                 reasons[p.reason]++;
                 compact(&t, &p, &chance);
                 check_all(&t);
@@ -365,7 +364,7 @@ static void test_model(void)
             check_all(&t);
         }
         t.now += 25;
-        look(&t);
+        refresh_metadata(&t);
         fc_pick p;
         for (int i = 0; fc_compaction_pick(t.levels, &t.pick, &p) == 0 && p.reason; i++) {
             reasons[p.reason]++;
@@ -375,26 +374,26 @@ static void test_model(void)
             CHECK(i < 200);
         }
         CHECK(fc_compaction_debt(t.levels, &t.pick) == 0);
-        check_settled(&t, &chance);
+        check_full_compaction(&t, &chance);
         moves += t.moves;
         merges += t.merges;
         for (unsigned l = 0; l < LEVELS; l++)
             while (t.n[l])
-                fc_table_close(take_out(&t, l, 0));
+                fc_table_close(remove_table(&t, l, 0));
         fc_disk_close(t.disk);
     }
-    printf("compaction: %lu merges, %lu moves; picked for size %lu, deletions %lu, expiry %lu, asked %lu\n",
+    printf("compaction: %lu merges, %lu moves; picked for size %lu, deletions %lu, expiry %lu, manual %lu\n",
            (unsigned long)merges, (unsigned long)moves, (unsigned long)reasons[FC_PICK_SIZE],
            (unsigned long)reasons[FC_PICK_DELETIONS], (unsigned long)reasons[FC_PICK_EXPIRED],
            (unsigned long)reasons[FC_PICK_ASKED]);
     CHECK(moves > 50 && reasons[FC_PICK_DELETIONS] > 50 && reasons[FC_PICK_EXPIRED] > 20);
 }
 
-/* --- one thing at a time ------------------------------------------------------------------------------------------ */
+/* Individual cases */
 
 static fc_slice nth(unsigned i, char out[16]) { return (fc_slice){out, (size_t)snprintf(out, 16, "k%06u", i)}; }
 
-/* A table of keys from..to-1, all at seq. */
+/* Create a table of the keys [from, to), all at sequence number `seq`. */
 static fc_table *sorted_table(tree *t, unsigned from, unsigned to, uint64_t seq)
 {
     char key[16], name[FC_DISK_NAME_MAX + 1];
@@ -409,8 +408,7 @@ static fc_table *sorted_table(tree *t, unsigned from, unsigned to, uint64_t seq)
     return open_table(t, number);
 }
 
-/* What lies under a range deletion is not read; what a snapshot sees below it is kept, and the range with it. */
-static void test_leaps(void)
+static void test_deleted_range_is_skipped_unless_snapshot_needs_it(void)
 {
     enum { N = 20000 };
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
@@ -445,8 +443,7 @@ static void test_leaps(void)
     fc_disk_close(t.disk);
 }
 
-/* A row of entries under a range deletion, then one that a snapshot sees below it: no leap over that. */
-static void test_no_leap(void)
+static void test_range_skip_keeps_entries_visible_to_older_snapshot(void)
 {
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     char a[16], b[16];
@@ -467,8 +464,8 @@ static void test_no_leap(void)
     fc_disk_close(t.disk);
 }
 
-/* Outputs meet no more of the level below than they may, a range deletion without any entries, too. */
-static void test_borders(void)
+/* The limit also applies to outputs that hold only a range tombstone. */
+static void test_outputs_are_split_at_grandparent_overlap_limit(void)
 {
     enum { PARTS = 20, PART = 100 };
     static tree t;
@@ -476,7 +473,7 @@ static void test_borders(void)
     t = (tree){.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     for (unsigned i = 0; i < PARTS; i++)
         insert(&t, 2, sorted_table(&t, i * PART, (i + 1) * PART, 1));
-    look(&t);
+    refresh_metadata(&t);
     uint64_t part = t.metas[2][0].bytes;
     for (int points = 0; points < 2; points++) {
         fc_table *table = points ? sorted_table(&t, 0, PARTS * PART, 9) : NULL;
@@ -500,12 +497,11 @@ static void test_borders(void)
         fc_table_close(table);
     }
     while (t.n[2])
-        fc_table_close(take_out(&t, 2, 0));
+        fc_table_close(remove_table(&t, 2, 0));
     fc_disk_close(t.disk);
 }
 
-/* An error stays, and the files are named. */
-static void test_errors(void)
+static void test_failed_compaction_keeps_error_and_lists_output_files(void)
 {
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     fc_table *all = sorted_table(&t, 0, 1000, 5);
@@ -541,10 +537,10 @@ static void test_errors(void)
 
 int main(void)
 {
-    test_model();
-    test_leaps();
-    test_no_leap();
-    test_borders();
-    test_errors();
+    test_random_compactions_preserve_all_snapshots();
+    test_deleted_range_is_skipped_unless_snapshot_needs_it();
+    test_range_skip_keeps_entries_visible_to_older_snapshot();
+    test_outputs_are_split_at_grandparent_overlap_limit();
+    test_failed_compaction_keeps_error_and_lists_output_files();
     return check_done("compaction");
 }

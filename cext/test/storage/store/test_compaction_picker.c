@@ -1,5 +1,4 @@
-/* What compaction picks: a simulation of thousands of flushes in which a table is a sorted array of numbers, and small
- * cases one by one. */
+/* Tests of compaction picking: individual cases, and a simulation that models tables as sorted integer arrays. */
 #include "fc/storage/compaction.h"
 
 #include <stdlib.h>
@@ -9,15 +8,15 @@
 
 #define LEVELS 7u
 #define ENTRY_BYTES 100u
-#define FLUSH 1000u /* entries of a memtable */
-#define TABLE 500u  /* and of a table below level 0 */
+#define FLUSH 1000u /* Entries per memtable. */
+#define TABLE 500u  /* Entries per table below level 0. */
 #define FACTOR 10u
 #define TABLES_MAX 20000u
 
-/* --- a store of numbers ------------------------------------------------------------------------------------------- */
+/* Simulation */
 
 typedef struct numbers {
-    uint32_t *keys; /* ascending */
+    uint32_t *keys; /* Sorted keys. */
     size_t n;
     char smallest[4], largest[4];
     fc_table_meta meta;
@@ -29,7 +28,7 @@ typedef struct sim {
     fc_pick_level levels[LEVELS];
     fc_pick_options options;
     uint64_t flushed, written, picks_n, moves, largest_pick;
-    size_t level0_most;
+    size_t level0_max;
 } sim;
 
 static int by_number(const void *a, const void *b)
@@ -63,7 +62,7 @@ static void drop(numbers *t)
     free(t);
 }
 
-static void look(sim *s)
+static void refresh_metadata(sim *s)
 {
     bool ordered = true;
     for (unsigned l = 0; l < LEVELS; l++)
@@ -83,10 +82,10 @@ static void insert(sim *s, unsigned level, numbers *t)
     s->tables[level][at] = t;
     l->n++;
     CHECK(l->n < TABLES_MAX - 1);
-    look(s);
+    refresh_metadata(s);
 }
 
-static numbers *take_out(sim *s, unsigned level, size_t i)
+static numbers *remove_table(sim *s, unsigned level, size_t i)
 {
     numbers *t = s->tables[level][i];
     fc_pick_level *l = &s->levels[level];
@@ -95,24 +94,24 @@ static numbers *take_out(sim *s, unsigned level, size_t i)
     return t;
 }
 
-/* The union of the inputs, cut at the usual size and, nearly full, where a table of the next level begins. */
+/* Merge the inputs. Split outputs at the target size, or at a grandparent boundary when nearly full. */
 static void merge(sim *s, const fc_pick *p)
 {
     static uint32_t all[20000000];
     size_t n = 0, unique = 0;
     for (size_t i = p->upper_n; i-- > 0;) {
-        numbers *t = take_out(s, p->level, p->upper[i]);
+        numbers *t = remove_table(s, p->level, p->upper[i]);
         memcpy(all + n, t->keys, t->n * sizeof *all);
         n += t->n;
         drop(t);
     }
     for (size_t i = p->lower_n; i-- > 0;) {
-        numbers *t = take_out(s, p->output_level, p->lower[i]);
+        numbers *t = remove_table(s, p->output_level, p->lower[i]);
         memcpy(all + n, t->keys, t->n * sizeof *all);
         n += t->n;
         drop(t);
     }
-    look(s);
+    refresh_metadata(s);
     qsort(all, n, sizeof *all, by_number);
     for (size_t i = 0; i < n; i++)
         if (unique == 0 || all[unique - 1] != all[i])
@@ -145,11 +144,11 @@ static void run(sim *s, const fc_pick *p)
         return;
     }
     for (size_t i = p->upper_n; i-- > 0;)
-        insert(s, p->output_level, take_out(s, p->level, p->upper[i]));
+        insert(s, p->output_level, remove_table(s, p->level, p->upper[i]));
 }
 
-/* One compaction takes as long as `speed` bytes of it for each byte that is flushed. */
-static void settle(sim *s, double speed, double *credit)
+/* Run compactions with a budget of `speed` compacted bytes per flushed byte. */
+static void run_compactions(sim *s, double speed, double *credit)
 {
     fc_pick p;
     while (*credit > 0 && fc_compaction_pick(s->levels, &s->options, &p) == 0 && p.reason) {
@@ -201,11 +200,11 @@ static void empty(sim *s)
 {
     for (unsigned l = 0; l < LEVELS; l++)
         while (s->levels[l].n)
-            drop(take_out(s, l, s->levels[l].n - 1));
+            drop(remove_table(s, l, s->levels[l].n - 1));
 }
 
-/* Random writes over a growing, then a fixed set of keys, with compaction as fast as it has to be, and slower. */
-static void simulate(const char *name, uint32_t keys, unsigned flushes, double speed, double most_written)
+/* Simulate random writes and check write and space amplification. */
+static void simulate(const char *name, uint32_t keys, unsigned flushes, double speed, double max_write_amp)
 {
     static sim s;
     uint64_t chance = 7;
@@ -226,29 +225,31 @@ static void simulate(const char *name, uint32_t keys, unsigned flushes, double s
                 batch[n++] = batch[i];
         insert(&s, 0, table_of(batch, n));
         s.flushed += n * ENTRY_BYTES;
-        s.level0_most = s.levels[0].n > s.level0_most ? s.levels[0].n : s.level0_most;
-        settle(&s, speed, &credit);
+        s.level0_max = s.levels[0].n > s.level0_max ? s.levels[0].n : s.level0_max;
+        run_compactions(&s, speed, &credit);
     }
     double written = 1 + (double)s.written / (double)s.flushed;
     credit = 1e18;
-    settle(&s, 0, &credit);
+    run_compactions(&s, 0, &credit);
     double total = 0;
     for (unsigned l = 1; l < LEVELS; l++)
         total += (double)entries_of(&s, l);
-    printf("pick: %s: written %.1f times, space %.2f, level 0 up to %lu tables, a job up to %.1f MB of %.1f MB;", name,
-           written, total / live, (unsigned long)s.level0_most, (double)s.largest_pick / 1e6, live * ENTRY_BYTES / 1e6);
+    printf("picker: %s: write amplification %.1f, space amplification %.2f, max level 0 tables %lu, largest job %.1f "
+           "MB of %.1f MB;",
+           name, written, total / live, (unsigned long)s.level0_max, (double)s.largest_pick / 1e6,
+           live * ENTRY_BYTES / 1e6);
     for (unsigned l = 1; l < LEVELS; l++)
         printf(" %.2f", (double)entries_of(&s, l) * ENTRY_BYTES / 1e6);
     printf(" MB\n");
     check_shape(&s, live, 1.15);
-    CHECK(written < most_written);
+    CHECK(written < max_write_amp);
     empty(&s);
     free(seen);
 }
 
-/* --- one case at a time ------------------------------------------------------------------------------------------- */
+/* Individual cases */
 
-/* Tables of keys [from, to], written "af" for a to f. */
+/* A hand-built tree. The string "af" denotes a table with the key range [a, f]. */
 typedef struct small {
     fc_table_meta metas[LEVELS][16];
     fc_pick_table picks[LEVELS][16];
@@ -279,7 +280,7 @@ static fc_table_meta *add(small *s, unsigned level, const char *span, uint64_t b
     return &s->metas[level][i];
 }
 
-/* The pick as text: its reason, levels, tables and whether it is a move. */
+/* Format a pick as its reason, levels, input tables and trivial move flag. */
 static const char *text_of(const small *s, int error, fc_pick *p)
 {
     static char out[160];
@@ -318,7 +319,7 @@ static const char *picked_range(const small *s, unsigned level, const char *begi
             fprintf(stderr, "    got \"%s\" instead of \"%s\"\n", got, expected); \
     } while (0)
 
-static void test_level0(void)
+static void test_level0_pick_includes_all_overlapping_tables(void)
 {
     small s;
     begin_small(&s);
@@ -326,13 +327,13 @@ static void test_level0(void)
     add(&s, 0, "ac", 10);
     add(&s, 0, "ef", 10);
     add(&s, 0, "bd", 10);
-    SAME(picked(&s), "0"); /* three are not too many */
+    SAME(picked(&s), "0"); /* Three tables are below the trigger. */
     add(&s, 0, "gh", 10);
-    SAME(picked(&s), "1 0>6 gh move"); /* the oldest, which overlaps nothing */
+    SAME(picked(&s), "1 0>6 gh move"); /* The oldest table overlaps no other. */
     SAME(picked_range(&s, 0, "d", "dz"), "4 0>6 ac bd ");
     SAME(picked_range(&s, 0, "e", ""), "4 0>6 ef gh ");
     SAME(picked_range(&s, 0, "i", ""), "0");
-    add(&s, 0, "dg", 10); /* older still, and it holds all of them together */
+    add(&s, 0, "dg", 10); /* This older table connects all the others. */
     SAME(picked(&s), "1 0>6 ac ef bd gh dg ");
     add(&s, 6, "Aa", 10);
     add(&s, 6, "hk", 10);
@@ -341,16 +342,16 @@ static void test_level0(void)
     s.picks[6][1].busy = true;
     SAME(picked(&s), "0");
     s.picks[6][1].busy = false;
-    s.picks[0][1].busy = true; /* one job of level 0 at a time */
+    s.picks[0][1].busy = true; /* Only one level 0 compaction may run. */
     SAME(picked(&s), "0");
     s.picks[0][1].busy = false;
-    add(&s, 4, "xy", 10); /* nothing may go past a level that is in use, not wanted though it is */
+    add(&s, 4, "xy", 10); /* A non-empty level cannot be skipped, even if its target size is 0. */
     SAME(picked(&s), "1 4>5 xy move");
     s.picks[4][0].busy = true;
     SAME(picked(&s), "1 0>4 ac ef bd gh dg ");
 }
 
-static void test_cheapest(void)
+static void test_picks_table_with_lowest_overlap_ratio(void)
 {
     small s;
     begin_small(&s);
@@ -366,20 +367,20 @@ static void test_cheapest(void)
     fc_compaction_targets(s.levels, &s.options, targets, &base);
     CHECK(base == 5 && targets[5] == 600 && targets[6] == 6000 && targets[4] == 0 && targets[0] == 0);
     CHECK(fc_compaction_debt(s.levels, &s.options) == 100 + 100 * 6000 / 700);
-    /* "cc" and "dd" cost ten times their size each, and share what they meet; "de" as much alone. */
+    /* "cc", "dd" and "de" all have an overlap ratio of 10, but the first two share their overlap. */
     SAME(picked(&s), "1 5>6 cc dd +cd ");
-    s.metas[5][0].deletes = 90; /* 13 for each byte, but it gives most of it back */
+    s.metas[5][0].deletes = 90; /* The tombstones outweigh the overlap ratio of 13. */
     SAME(picked(&s), "1 5>6 ab +ab ");
-    s.options.oldest_snapshot = 49; /* not while somebody needs it */
+    s.options.oldest_snapshot = 49; /* A snapshot now pins the tombstones. */
     SAME(picked(&s), "1 5>6 cc dd +cd ");
     s.picks[6][1].busy = true;
     SAME(picked(&s), "1 5>6 ab +ab ");
     s.picks[5][0].busy = true;
-    s.picks[6][1].busy = false; /* what is left is not too much */
+    s.picks[6][1].busy = false; /* The remaining idle tables are within the target size. */
     SAME(picked(&s), "0");
 }
 
-static void test_waste(void)
+static void test_picks_tables_with_mostly_deleted_or_expired_entries(void)
 {
     small s;
     begin_small(&s);
@@ -393,7 +394,7 @@ static void test_waste(void)
     SAME(picked(&s), "0");
     s.options.oldest_snapshot = FC_SEQ_MAX;
     m->deletes = 0;
-    s.picks[6][0].keys = 50; /* two versions of each key */
+    s.picks[6][0].keys = 50; /* Each key has two versions. */
     SAME(picked(&s), "2 6>6 ab ");
     s.picks[6][0].keys = 0;
     SAME(picked(&s), "0");
@@ -409,7 +410,8 @@ static void test_waste(void)
     SAME(picked(&s), "3 6>6 ab ");
     m->expiring = 0;
     SAME(picked_range(&s, 6, "", ""), "0");
-    m = add(&s, 5, "bc", 10); /* above, deletions are sent down, the few ranges not; never as they are */
+    /* Above the last level, only point tombstones trigger a pick, and never a trivial move. */
+    m = add(&s, 5, "bc", 10);
     s.options.level_bytes = 30;
     m->ranges = 1;
     SAME(picked(&s), "0");
@@ -422,8 +424,7 @@ static void test_waste(void)
     SAME(picked_range(&s, 5, "", ""), "4 5>6 cc move");
 }
 
-/* What is asked for comes in parts, none of which leaves out a table in its midst. */
-static void test_parts(void)
+static void test_manual_compaction_picks_bounded_contiguous_inputs(void)
 {
     small s;
     begin_small(&s);
@@ -453,9 +454,9 @@ int main(void)
     simulate("a growing store", 100000, 1200, 1e9, 10);
     simulate("three levels", 800000, 3000, 30, 15);
     simulate("compaction too slow", 300000, 2000, 9, 12);
-    test_level0();
-    test_cheapest();
-    test_waste();
-    test_parts();
+    test_level0_pick_includes_all_overlapping_tables();
+    test_picks_table_with_lowest_overlap_ratio();
+    test_picks_tables_with_mostly_deleted_or_expired_entries();
+    test_manual_compaction_picks_bounded_contiguous_inputs();
     return check_done("pick");
 }

@@ -1,4 +1,4 @@
-/* The store against a model: random operations, snapshots, closing and opening, power lost. */
+/* Model-based store tests with random operations, snapshots, reopening and power loss. */
 #include "fc/storage/store.h"
 
 #include <errno.h>
@@ -36,14 +36,14 @@ static fc_store_options tiny(uint64_t seed)
     return o;
 }
 
-static void note_compactions(fc_store *s)
+static void count_compactions(fc_store *s)
 {
     fc_store_keyspace_stats stats;
     CHECK(s && fc_store_get_keyspace_stats(s, 0, &stats) == 0);
     compactions += s ? stats.compactions : 0;
 }
 
-static void test_random(uint64_t seed)
+static void test_random_operations_match_model(uint64_t seed)
 {
     uint64_t chance = seed;
     fc_store_options o = tiny(seed);
@@ -87,7 +87,7 @@ static void test_random(uint64_t seed)
                 fc_snapshot_release(snapshots[k]);
                 snapshots[k] = NULL;
             }
-            note_compactions(s);
+            count_compactions(s);
             CHECK(fc_store_close(s) == 0);
             s = opened(disk, &o);
             CHECK(s && model_same(s, &now, NULL, test_now));
@@ -95,18 +95,18 @@ static void test_random(uint64_t seed)
     }
     for (int k = 0; k < SNAPSHOTS; k++)
         fc_snapshot_release(snapshots[k]);
-    note_compactions(s);
+    count_compactions(s);
     if (s)
         CHECK(fc_store_close(s) == 0);
     fc_disk_close(disk);
 }
 
-/* --- power ------------------------------------------------------------------------------------------------------ */
+/* Power loss */
 
 #define WRITES 120
 
-/* One life up to the loss of power: states[i] is what i writes made. */
-static size_t live(fc_disk *disk, const fc_store_options *o, model *states, uint64_t *chance, size_t *durable)
+/* Write until the power fails. states[i] receives the expected state after i writes. */
+static size_t run_session(fc_disk *disk, const fc_store_options *o, model *states, uint64_t *chance, size_t *durable)
 {
     fc_store *s = NULL;
     fc_write_result result;
@@ -121,8 +121,8 @@ static size_t live(fc_disk *disk, const fc_store_options *o, model *states, uint
         states[n + 1] = states[n];
         error = write_some(s, &states[n + 1], chance, &result);
         if (error < 0 && !fc_disk_sim_off(disk))
-            CHECK(!"a write fails without a reason");
-        n += error == 0 || fc_disk_sim_off(disk); /* what was refused may be in the log */
+            CHECK(!"write failed without an injected fault");
+        n += error == 0 || fc_disk_sim_off(disk); /* A failed write may still be in the WAL. */
         if (error == 0 && d % 8 == 0) {
             error = fc_wal_wait(fc_store_log(s), result.pos);
             *durable = error == 0 ? n : *durable;
@@ -137,7 +137,7 @@ static size_t live(fc_disk *disk, const fc_store_options *o, model *states, uint
     return n;
 }
 
-/* After the crash there is what one of the states was, not older than what was durable. */
+/* Reopen the store and return whether it matches one of states[durable..n]. */
 static bool is_one_of(fc_disk *disk, const fc_store_options *o, model *states, size_t n, size_t durable, model *found)
 {
     fc_store *s = NULL;
@@ -162,7 +162,7 @@ static bool is_one_of(fc_disk *disk, const fc_store_options *o, model *states, s
     return fc_store_close(s) == 0 && same;
 }
 
-static void test_power(void)
+static void test_durable_writes_survive_power_loss(void)
 {
     model *states = calloc(WRITES + 2, sizeof *states);
     unsigned steps = 0;
@@ -176,14 +176,14 @@ static void test_power(void)
             size_t durable;
             uint64_t at = 1 + fc_hash_next(&chance) % 400;
             fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed + (uint64_t)life * 1000, .crash_at = at});
-            size_t n = live(disk, &o, states, &chance, &durable);
+            size_t n = run_session(disk, &o, states, &chance, &durable);
             steps += fc_disk_sim_off(disk);
             CHECK(fc_disk_sim_crash(disk) == 0);
             model found;
             bool same = is_one_of(disk, &o, states, n, durable, &found);
             CHECK(same);
             if (!same) {
-                fprintf(stderr, "seed %lu, life %d\n", (unsigned long)seed, life);
+                fprintf(stderr, "seed %lu, session %d\n", (unsigned long)seed, life);
                 break;
             }
             states[0] = found;
@@ -194,8 +194,8 @@ static void test_power(void)
     free(states);
 }
 
-/* One keyspace is flushed, the other is not: the log must be durable before the table counts. */
-static void test_half_a_batch(void)
+/* The WAL must be durable before the table is installed. */
+static void test_batch_stays_atomic_after_partial_flush_and_crash(void)
 {
     model states[2] = {0};
     model *m = &states[1];
@@ -222,10 +222,10 @@ static void test_half_a_batch(void)
 
 int main(void)
 {
-    test_half_a_batch();
+    test_batch_stays_atomic_after_partial_flush_and_crash();
     for (uint64_t seed = 1; seed <= 12; seed++)
-        test_random(seed);
+        test_random_operations_match_model(seed);
     CHECK(compactions > 50);
-    test_power();
+    test_durable_writes_survive_power_loss();
     return check_done("store");
 }

@@ -1,8 +1,7 @@
-/* A bit is flipped in a file of a store that was closed: opening refuses, or reading answers the error, or verifying
- * the tables does; or it was a bit that nothing is kept in, and all is as it was. Never other data.
+/* Flips one bit in a closed store. Opening, reading or verifying must detect it, unless the bit is unused. Reads must
+ * never return wrong data.
  *
- * FASTCORE_FLIPS=2000: so many flips.
- */
+ * FASTCORE_FLIPS sets the number of flips. */
 #include "crash_workload.h"
 #include "test/support/check.h"
 
@@ -32,7 +31,7 @@ static bool is_damage(int error)
     return error == FC_STORE_ECORRUPT || error == FC_STORE_EFORMAT || error == FC_TABLE_ECORRUPT;
 }
 
-/* All of it both ways and each key: 1 when damage was met, 0 when all is right. */
+/* Check scans in both directions and point lookups. Returns 1 if corruption was detected, or 0. */
 static int read_all(workload *w)
 {
     model *m = &w->m;
@@ -47,17 +46,17 @@ static int read_all(workload *w)
             int error = model_see(m, w->store, is->id, NULL, back, seen);
             damage = damage || is_damage(error);
             if (error < 0 && !is_damage(error))
-                wrong(m, "a scan answers %d", error);
-            for (uint32_t i = 0; i < KEYS; i++) /* what was shown before the error is right */
+                wrong(m, "scan returned unexpected error %d", error);
+            for (uint32_t i = 0; i < KEYS; i++) /* Entries returned before an error must be correct. */
                 if ((error == 0 || seen[i].version) && !cell_same(&want[i], &seen[i], m->clock_ms))
-                    wrong(m, "a scan shows version %lu of key %u, not %lu", (unsigned long)seen[i].version, i,
+                    wrong(m, "scan returned version %lu of key %u, expected %lu", (unsigned long)seen[i].version, i,
                           (unsigned long)want[i].version);
         }
         for (int n = 0; n < 40; n++) {
             int error = model_get_some(m, w->store, is->id, NULL, want, &w->chance);
             damage = damage || is_damage(error);
             if (error < 0 && !is_damage(error))
-                wrong(m, "a get answers %d", error);
+                wrong(m, "get returned unexpected error %d", error);
         }
     }
     return damage;
@@ -110,8 +109,7 @@ static void flip(uint64_t number)
     } else {
         int answer = what == WATCH_TABLE ? verify(w->disk, name) : 0;
         (answer == FC_TABLE_ECORRUPT ? verified : unseen)[what]++;
-        /* Zeros behind the log's end and segments kept for later; the seal that ends a manifest (or the log); a table
-         * that did not count any more, and is gone now. */
+        /* Flips may go undetected only in unused WAL space, a final seal record or an obsolete table. */
         CHECK(answer == FC_TABLE_ECORRUPT || what == WATCH_LOG || what == WATCH_MANIFEST || answer == -ENOENT);
     }
     CHECK(w->m.wrong[0] == '\0' && check_failed == 0);
@@ -128,16 +126,16 @@ int main(void)
     unsigned long flips = text ? strtoul(text, NULL, 10) : FLIPS, seen = 0;
     if (only) {
         flip(strtoul(only, NULL, 10));
-        return check_done("store_flip");
+        return check_done("store_bit_flips");
     }
     for (uint64_t i = 0; i < flips && check_failed == 0; i++)
         flip(i);
     for (int what = 0; what < WATCH_WHATS; what++) {
         seen += refused[what] + errors[what] + verified[what];
         if (refused[what] + errors[what] + verified[what] + unseen[what])
-            printf("  %-9s refused when opened %lu, when read %lu, when verified %lu; nothing was kept there %lu\n",
-                   WATCH_WHAT_NAMES[what], refused[what], errors[what], verified[what], unseen[what]);
+            printf("  %-9s detected on open %lu, on read %lu, on verify %lu; harmless %lu\n", WATCH_WHAT_NAMES[what],
+                   refused[what], errors[what], verified[what], unseen[what]);
     }
     CHECK(seen > flips / 2);
-    return check_done("store_flip");
+    return check_done("store_bit_flips");
 }

@@ -1,4 +1,4 @@
-/* Checkpoints: the store at one moment, whole or not there, while the store goes on. */
+/* Tests that checkpoints are consistent, atomic and durable. */
 #include <errno.h>
 #include <stdio.h>
 
@@ -23,7 +23,7 @@ static void write_random(fc_store *s, model *m, uint64_t *chance, unsigned times
     }
 }
 
-static bool holds_model(fc_disk *disk, const char *folder, const model *m, uint64_t seed)
+static bool matches_model(fc_disk *disk, const char *folder, const model *m, uint64_t seed)
 {
     fc_disk *inner;
     fc_store *s = NULL;
@@ -42,7 +42,7 @@ static bool holds_model(fc_disk *disk, const char *folder, const model *m, uint6
     return same;
 }
 
-static void test_checkpoint(uint64_t seed)
+static void test_checkpoint_is_unaffected_by_later_writes(uint64_t seed)
 {
     uint64_t chance = seed;
     model m = {0}, old;
@@ -57,16 +57,16 @@ static void test_checkpoint(uint64_t seed)
     old = m;
     write_random(s, &m, &chance, 150);
     CHECK(fc_store_checkpoint(s, "two") == 0);
-    CHECK(holds_model(disk, "one", &old, seed) && holds_model(disk, "two", &m, seed + 1));
+    CHECK(matches_model(disk, "one", &old, seed) && matches_model(disk, "two", &m, seed + 1));
     CHECK(model_same(s, &m, NULL, test_now));
     old = m;
     write_random(s, &m, &chance, 50);
     CHECK(fc_store_close(s) == 0 && fc_disk_sim_crash(disk) == 0);
-    CHECK(holds_model(disk, "two", &old, seed)); /* it was durable */
+    CHECK(matches_model(disk, "two", &old, seed)); /* The checkpoint survived the crash. */
     fc_disk_close(disk);
 }
 
-static bool is_name(fc_disk *disk, const char *name)
+static bool exists(fc_disk *disk, const char *name)
 {
     fc_file *f;
     int error = fc_disk_file(disk, name, FC_FILE_READ, &f);
@@ -75,10 +75,9 @@ static bool is_name(fc_disk *disk, const char *name)
     return error != -ENOENT;
 }
 
-/* Power lost at every step of one. */
-static void test_power(void)
+static void test_checkpoint_is_complete_or_absent_after_power_loss(void)
 {
-    unsigned whole = 0, gone = 0;
+    unsigned complete = 0, absent = 0;
     for (uint64_t seed = 1; seed <= 4; seed++)
         for (uint64_t at = seed; at < 160; at += 2) {
             uint64_t chance = seed;
@@ -96,21 +95,20 @@ static void test_power(void)
             CHECK(fc_disk_sim_crash(disk) == 0);
             s = opened(disk, &o);
             CHECK(s && model_same(s, &m, NULL, test_now));
-            CHECK(!is_name(disk, "copy.new")); /* opening has tidied up */
-            bool there = is_name(disk, "copy");
-            CHECK(error < 0 || there);
-            CHECK(!there || holds_model(disk, "copy", &m, seed));
-            CHECK(fc_store_checkpoint(s, "again") == 0 && holds_model(disk, "again", &m, seed));
+            CHECK(!exists(disk, "copy.new")); /* Recovery removed the incomplete checkpoint. */
+            bool present = exists(disk, "copy");
+            CHECK(error < 0 || present);
+            CHECK(!present || matches_model(disk, "copy", &m, seed));
+            CHECK(fc_store_checkpoint(s, "again") == 0 && matches_model(disk, "again", &m, seed));
             CHECK(s && fc_store_close(s) == 0);
-            whole += there;
-            gone += !there;
+            complete += present;
+            absent += !present;
             fc_disk_close(disk);
         }
-    CHECK(whole > 20 && gone > 20);
+    CHECK(complete > 20 && absent > 20);
 }
 
-/* What failed leaves nothing behind, and the store goes on. */
-static void test_full_disk(void)
+static void test_checkpoint_on_full_disk_cleans_up_and_can_be_retried(void)
 {
     uint64_t chance = 1;
     model m = {0};
@@ -121,9 +119,9 @@ static void test_full_disk(void)
     write_random(s, &m, &chance, 60);
     CHECK(fc_store_flush(s, 0) == 0 && fc_store_flush(s, 1) == 0);
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .capacity = 1});
-    CHECK(fc_store_checkpoint(s, "copy") == -ENOSPC && !is_name(disk, "copy") && !is_name(disk, "copy.new"));
+    CHECK(fc_store_checkpoint(s, "copy") == -ENOSPC && !exists(disk, "copy") && !exists(disk, "copy.new"));
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1});
-    CHECK(fc_store_checkpoint(s, "copy") == 0 && holds_model(disk, "copy", &m, 1));
+    CHECK(fc_store_checkpoint(s, "copy") == 0 && matches_model(disk, "copy", &m, 1));
     CHECK(fc_store_error(s) == 0 && fc_store_close(s) == 0);
     fc_disk_close(disk);
 }
@@ -131,8 +129,8 @@ static void test_full_disk(void)
 int main(void)
 {
     for (uint64_t seed = 1; seed <= 5; seed++)
-        test_checkpoint(seed);
-    test_power();
-    test_full_disk();
+        test_checkpoint_is_unaffected_by_later_writes(seed);
+    test_checkpoint_is_complete_or_absent_after_power_loss();
+    test_checkpoint_on_full_disk_cleans_up_and_can_be_retried();
     return check_done("store checkpoint");
 }

@@ -1,5 +1,4 @@
-/* Compaction in a store: tiny memtables, tables and levels, with snapshots and scans held meanwhile; nothing that a
- * reader sees changes, nothing that nobody sees stays, no file is left behind. */
+/* Tests that compaction in a store preserves open snapshots and scans, drops garbage and leaks no files. */
 #include <errno.h>
 #include <pthread.h>
 
@@ -32,7 +31,7 @@ static void write_some(fc_store *s, model *m, uint64_t *chance)
     fc_batch_free(&b);
 }
 
-/* --- what is held ------------------------------------------------------------------------------------------------- */
+/* Open snapshots and scans */
 
 typedef struct held {
     model m;
@@ -42,7 +41,7 @@ typedef struct held {
     fc_scan *scan;
 } held;
 
-/* A scan sees what was there when it was opened, at the time it was then. */
+/* Check that a scan still sees the data and clock from when it was opened. */
 static void check_scan(const held *h)
 {
     char text[24];
@@ -59,7 +58,7 @@ static void check_scan(const held *h)
     CHECK(!v->valid && v->error == 0);
 }
 
-static void let_go(fc_store *s, held *h)
+static void check_and_release(fc_store *s, held *h)
 {
     if (h->snapshot)
         CHECK(model_same(s, &h->m, h->snapshot, test_now));
@@ -74,7 +73,7 @@ static void let_go(fc_store *s, held *h)
 static void change_held(fc_store *s, held *h, const model *m, uint64_t d)
 {
     if (h->snapshot || h->scan) {
-        let_go(s, h);
+        check_and_release(s, h);
         return;
     }
     *h = (held){.m = *m, .now = test_now, .space = d & 1};
@@ -113,7 +112,7 @@ static uint64_t tables_of(fc_store *s, uint32_t keyspace, fc_level_stats *total)
     return total->tables;
 }
 
-/* With nothing held and everything compacted only what lives is there, in files that count. */
+/* Compact fully, then check that only live entries and referenced files remain. */
 static void check_all_compacted(fc_store *s, fc_disk *disk, const model *m)
 {
     fc_slice all = {"", 0};
@@ -129,14 +128,14 @@ static void check_all_compacted(fc_store *s, fc_disk *disk, const model *m)
     }
     while (fc_store_step(s) == 1)
         ;
-    CHECK(files_of(disk) == tables || fc_store_step(s) == 0); /* threads may still be about to remove one */
+    CHECK(files_of(disk) == tables || fc_store_step(s) == 0); /* A background deletion may be pending. */
 }
 
-/* --- the test ----------------------------------------------------------------------------------------------------- */
+/* Tests */
 
-static void test_random(uint64_t seed, bool threaded)
+static void test_compaction_preserves_open_snapshots_and_scans(uint64_t seed, bool threaded)
 {
-    static held helds[HELD];
+    static held readers[HELD];
     static model m;
     uint64_t chance = seed, compactions = 0, moves = 0;
     fc_store_options o = tiny(seed, threaded);
@@ -144,7 +143,7 @@ static void test_random(uint64_t seed, bool threaded)
     fc_store *s = opened(disk, &o);
     fc_store_keyspace_stats stats;
     m = (model){0};
-    memset(helds, 0, sizeof helds);
+    memset(readers, 0, sizeof readers);
     for (int i = 0; i < WRITES && s; i++) {
         uint64_t d = fc_hash_next(&chance);
         write_some(s, &m, &chance);
@@ -152,7 +151,7 @@ static void test_random(uint64_t seed, bool threaded)
         for (uint64_t k = (d >> 16) % 4; k > 0; k--)
             CHECK(fc_store_step(s) >= 0);
         if ((d >> 20) % 24 == 0)
-            change_held(s, &helds[(d >> 32) % HELD], &m, d >> 36);
+            change_held(s, &readers[(d >> 32) % HELD], &m, d >> 36);
         if ((d >> 24) % 12 == 0)
             CHECK(fc_store_flush(s, d >> 40 & 1) == 0);
         if ((d >> 28) % 16 == 0)
@@ -165,7 +164,7 @@ static void test_random(uint64_t seed, bool threaded)
         }
         if (i % 500 == 499) {
             for (int k = 0; k < HELD; k++)
-                let_go(s, &helds[k]);
+                check_and_release(s, &readers[k]);
             if (i % 1000 == 499)
                 check_all_compacted(s, disk, &m);
             CHECK(fc_store_get_keyspace_stats(s, 0, &stats) == 0);
@@ -188,10 +187,9 @@ static void test_random(uint64_t seed, bool threaded)
     fc_disk_close(disk);
 }
 
-/* A keyspace that goes while it is compacted leaves nothing behind. */
-static void test_drop(void)
+static void test_dropping_keyspace_during_compaction_leaks_no_files(void)
 {
-    uint64_t given_up = 0;
+    uint64_t aborted = 0;
     for (uint64_t seed = 1; seed <= 40; seed++) {
         fc_store_options o = tiny(seed, false);
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
@@ -211,7 +209,7 @@ static void test_drop(void)
         for (uint64_t i = 0; i < seed % 16; i++)
             CHECK(fc_store_step(s) >= 0);
         fc_level_stats total;
-        given_up += files_of(disk) > tables_of(s, id, &total);
+        aborted += files_of(disk) > tables_of(s, id, &total);
         CHECK(fc_store_drop(s, id) == 0);
         while (fc_store_step(s) == 1)
             ;
@@ -221,7 +219,7 @@ static void test_drop(void)
         CHECK(fc_store_close(s) == 0);
         fc_disk_close(disk);
     }
-    CHECK(given_up > 5);
+    CHECK(aborted > 5);
 }
 
 static void fill(fc_store *s, unsigned flushes)
@@ -251,16 +249,15 @@ static uint64_t entries_after_work(fc_store *s)
     return total.entries;
 }
 
-/* What was kept for a snapshot goes when the snapshot goes, at once if it is much, else when it is asked for; what
- * expires goes with time. */
-static void test_waste(void)
+/* Large amounts of garbage are compacted automatically; small amounts need a manual compaction. */
+static void test_garbage_is_reclaimed_after_snapshot_release_or_expiry(void)
 {
     fc_store_options o = tiny(0, false);
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_slice all = {"", 0};
     fc_batch b = {0};
     fc_write_result result;
-    o.defaults.table_bytes = 1 << 20; /* one table */
+    o.defaults.table_bytes = 1 << 20; /* Keep all data in one table. */
     fc_store *s = opened(disk, &o);
     fill(s, 1);
     fc_snapshot *snapshot = fc_store_snapshot(s);
@@ -287,10 +284,9 @@ static void test_waste(void)
     fc_disk_close(disk);
 }
 
-/* Without room for its outputs a compaction is given up, nothing else; with room it is made up for. */
-static void test_no_space(void)
+static void test_compaction_aborts_on_full_disk_and_succeeds_later(void)
 {
-    fc_store_options o = tiny(0, false); /* no seed: the log, flushes and compaction in this order */
+    fc_store_options o = tiny(0, false); /* Seed 0 fixes the step order: WAL, flush, compaction. */
     o.defaults.level0_tables = 4;
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_store *s = opened(disk, &o);
@@ -302,11 +298,12 @@ static void test_no_space(void)
     fc_level_stats total;
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .capacity = 1 << 30});
     uint64_t used = (1 << 30) - (uint64_t)fc_disk_free_bytes(disk);
-    for (uint64_t room = 0; error == -ENOSPC && room < 100000; room += 50) { /* for an edit of the manifest, too */
-        fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .capacity = used + room});
+    /* Small steps also make the manifest edit fail. */
+    for (uint64_t free_bytes = 0; error == -ENOSPC && free_bytes < 100000; free_bytes += 50) {
+        fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .capacity = used + free_bytes});
         error = fc_store_compact(s, 0, all, all);
         CHECK(error == 0 || (files_of(disk) == 3 && fc_store_error(s) == 0));
-        CHECK(fc_disk_sync_dir(disk, "") == 0); /* before, what was removed still takes its room */
+        CHECK(fc_disk_sync_dir(disk, "") == 0); /* Deleted files occupy space until this sync. */
         refused += error == -ENOSPC;
     }
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1});
@@ -316,8 +313,7 @@ static void test_no_space(void)
     fc_disk_close(disk);
 }
 
-/* A sync that fails makes the store read-only; what it held is there when it is opened again. */
-static void test_failed_sync(void)
+static void test_compaction_io_error_makes_store_read_only_without_data_loss(void)
 {
     unsigned failed = 0;
     for (uint64_t seed = 1; seed <= 60; seed++) {
@@ -352,12 +348,12 @@ static void test_failed_sync(void)
 int main(void)
 {
     for (uint64_t seed = 1; seed <= 6; seed++)
-        test_random(seed, false);
+        test_compaction_preserves_open_snapshots_and_scans(seed, false);
     for (uint64_t seed = 1; seed <= 3; seed++)
-        test_random(seed, true);
-    test_drop();
-    test_waste();
-    test_no_space();
-    test_failed_sync();
+        test_compaction_preserves_open_snapshots_and_scans(seed, true);
+    test_dropping_keyspace_during_compaction_leaks_no_files();
+    test_garbage_is_reclaimed_after_snapshot_release_or_expiry();
+    test_compaction_aborts_on_full_disk_and_succeeds_later();
+    test_compaction_io_error_makes_store_read_only_without_data_loss();
     return check_done("store compaction");
 }

@@ -1,15 +1,15 @@
-/* The store on a disk that loses power at every step, fails and fills up: what was acknowledged is there, as a prefix
- * of what was written, compared with the model.
+/* Crash tests with power loss, I/O errors and full disks. Recovery must yield a prefix of the writes that includes all
+ * acknowledged ones.
  *
- *   FASTCORE_CRASH_RUNS=5000                             so many runs
- *   FASTCORE_CRASH_SEED=7 FASTCORE_CRASH_STEP=123        that one alone, as the message of a failure says
- *   FASTCORE_CRASH_SEED=7 FASTCORE_CRASH_DISK=full       on a disk that is full, or failing
- */
+ * Environment variables:
+ *   - FASTCORE_CRASH_RUNS sets the number of runs.
+ *   - FASTCORE_CRASH_SEED and FASTCORE_CRASH_STEP reproduce one power loss.
+ *   - FASTCORE_CRASH_SEED and FASTCORE_CRASH_DISK (full or failing) reproduce one disk fault. */
 #include "crash_workload.h"
 #include "test/support/check.h"
 
 #define RUNS 1000
-#define LIVES 3
+#define SESSIONS 3
 #define TURNS 160
 
 static unsigned long number_of(const char *name, unsigned long otherwise)
@@ -18,12 +18,12 @@ static unsigned long number_of(const char *name, unsigned long otherwise)
     return text ? strtoul(text, NULL, 10) : otherwise;
 }
 
-/* Some lives, the first of which ends at step `at` (0: without a crash). Returns the steps of the first life. */
+/* Run several sessions, crashing the first at step `at` (0 for never). Returns the first session's step count. */
 static uint64_t run(uint64_t seed, uint64_t at)
 {
     workload *w = work_new(seed, &(fc_disk_sim_options){.seed = seed, .crash_at = at});
     uint64_t steps = 0;
-    for (unsigned life = 0; life < LIVES && w->m.wrong[0] == '\0'; life++) {
+    for (unsigned life = 0; life < SESSIONS && w->m.wrong[0] == '\0'; life++) {
         work_open(w);
         work_turns(w, TURNS);
         work_last(w);
@@ -32,13 +32,13 @@ static uint64_t run(uint64_t seed, uint64_t at)
             fc_disk_sim_get_stats(w->disk, &stats);
             steps = stats.steps;
         }
-        /* The next one dies while it recovers, or later. */
-        uint64_t d = work_draw(w), next = life + 2 == LIVES ? 0 : 1 + (d >> 1) % (d & 1 ? 40 : 400);
-        if (next && d >> 40 & 1) /* the same crash, however many tries recovery has had */
+        /* Crash the next session during or after recovery. */
+        uint64_t d = work_draw(w), next = life + 2 == SESSIONS ? 0 : 1 + (d >> 1) % (d & 1 ? 40 : 400);
+        if (next && d >> 40 & 1) /* Sometimes add an extra crash early in recovery. */
             work_crash(w, &(fc_disk_sim_options){.seed = seed + life, .crash_at = 1 + (d >> 41) % 20}), work_open(w);
         work_crash(w, &(fc_disk_sim_options){.seed = seed * 3 + life, .crash_at = next});
     }
-    if (w->m.wrong[0] == '\0') { /* closed as it should be: nothing at all is missing */
+    if (w->m.wrong[0] == '\0') { /* A clean close must lose nothing. */
         work_open(w);
         work_turns(w, TURNS / 4);
         work_close(w);
@@ -48,14 +48,14 @@ static uint64_t run(uint64_t seed, uint64_t at)
     }
     CHECK(w->m.wrong[0] == '\0');
     if (w->m.wrong[0])
-        fprintf(stderr, "%s\n  again: FASTCORE_CRASH_SEED=%lu FASTCORE_CRASH_STEP=%lu test_store_crash\n", w->m.wrong,
-                (unsigned long)seed, (unsigned long)at);
+        fprintf(stderr, "%s\n  reproduce: FASTCORE_CRASH_SEED=%lu FASTCORE_CRASH_STEP=%lu test_store_crash\n",
+                w->m.wrong, (unsigned long)seed, (unsigned long)at);
     work_free(w);
     return steps;
 }
 
-/* Half of the runs go over every step of one seed after the other; the others have a seed each. */
-static void test_crashes(unsigned long runs)
+/* Half of the runs crash one seed at each of its steps; the others each use a new seed. */
+static void test_acknowledged_writes_survive_repeated_crashes(unsigned long runs)
 {
     uint64_t seed = 0, steps = 0, at = 0, chance = 1;
     for (unsigned long i = 0; i < runs && check_failed < 5; i++) {
@@ -68,12 +68,11 @@ static void test_crashes(unsigned long runs)
             at = 0;
         }
         at++;
-        run(seed, 1 + at * 7919 % steps); /* a prime: every step once, and some of all sorts when the runs are few */
+        run(seed, 1 + at * 7919 % steps); /* A prime stride visits every step once and spreads out short runs. */
     }
 }
 
-/* That the power went out at each kind of step at all. */
-static void test_kinds(void)
+static void test_crashes_covered_every_kind_of_disk_operation(void)
 {
     watch_print();
     CHECK(watch_count("wait", WATCH_LOG, WATCH_WRITE) + watch_count("step", WATCH_LOG, WATCH_WRITE) > 0);
@@ -94,19 +93,18 @@ static void test_kinds(void)
     CHECK(watch_count("open", WATCH_WHATS, WATCH_WRITE) > 0);
 }
 
-/* --- disks that fail -------------------------------------------------------------------------------------------- */
+/* Disk errors */
 
-static void failed(const workload *w, const char *how, uint64_t seed)
+static void check_no_failure(const workload *w, const char *fault, uint64_t seed)
 {
     CHECK(w->m.wrong[0] == '\0');
     if (w->m.wrong[0])
-        fprintf(stderr, "%s\n  again: FASTCORE_CRASH_SEED=%lu FASTCORE_CRASH_DISK=%s test_store_crash\n", w->m.wrong,
-                (unsigned long)seed, how);
+        fprintf(stderr, "%s\n  reproduce: FASTCORE_CRASH_SEED=%lu FASTCORE_CRASH_DISK=%s test_store_crash\n",
+                w->m.wrong, (unsigned long)seed, fault);
 }
 
-/* Writes and syncs fail: from the first one that mattered on nothing more is taken, what was taken can be read, and the
- * next opening finds all that was acknowledged. */
-static void test_failing_disk(uint64_t first, unsigned long runs)
+/* After a fatal I/O error, reads must keep working and recovery must find all acknowledged writes. */
+static void test_io_error_blocks_writes_and_keeps_durable_data(uint64_t first, unsigned long runs)
 {
     unsigned long sticky = 0;
     for (uint64_t seed = first; seed < first + runs && check_failed < 5; seed++) {
@@ -126,25 +124,24 @@ static void test_failing_disk(uint64_t first, unsigned long runs)
             fc_batch_free(&b);
             fc_disk_sim_set(w->disk, &(fc_disk_sim_options){.seed = seed});
             w->dead = false;
-            if (w->m.spaces[SPACES - 1].there == SPACE_UNSURE) /* half dropped */
+            if (w->m.spaces[SPACES - 1].there == SPACE_UNSURE) /* A create or drop was interrupted. */
                 w->m.spaces[SPACES - 1].there = SPACE_GONE;
             work_compare(w);
             w->m.spaces[SPACES - 1].there = SPACE_UNSURE;
         }
         w->dead = true;
-        /* After a failed sync only a crash shows what is there: what the cache still shows is on no disk. */
+        /* After a failed sync the page cache holds data that is not on disk, so crash to discard it. */
         work_crash(w, &(fc_disk_sim_options){.seed = seed});
         w->faulty = false;
         work_open(w);
         work_turns(w, TURNS);
-        failed(w, "failing", seed);
+        check_no_failure(w, "failing", seed);
         work_free(w);
     }
     CHECK(sticky > runs / 4 || runs == 1);
 }
 
-/* A disk that is full refuses; nothing is lost, and with room again all goes on. */
-static void test_full_disk(uint64_t first, unsigned long runs)
+static void test_full_disk_rejects_writes_without_data_loss(uint64_t first, unsigned long runs)
 {
     unsigned long refused = 0;
     for (uint64_t seed = first; seed < first + runs && check_failed < 5; seed++) {
@@ -170,7 +167,7 @@ static void test_full_disk(uint64_t first, unsigned long runs)
         w->faulty = false;
         work_open(w);
         work_turns(w, TURNS);
-        failed(w, "full", seed);
+        check_no_failure(w, "full", seed);
         work_free(w);
     }
     CHECK(refused > runs || runs == 1);
@@ -180,19 +177,20 @@ int main(void)
 {
     const char *seed = getenv("FASTCORE_CRASH_SEED");
     unsigned long runs = number_of("FASTCORE_CRASH_RUNS", RUNS);
-    const char *how = getenv("FASTCORE_CRASH_DISK");
+    const char *fault = getenv("FASTCORE_CRASH_DISK");
     if (seed) {
         uint64_t one = strtoull(seed, NULL, 10);
-        if (how)
-            (strcmp(how, "full") == 0 ? test_full_disk : test_failing_disk)(one, 1);
+        if (fault)
+            (strcmp(fault, "full") == 0 ? test_full_disk_rejects_writes_without_data_loss
+                                        : test_io_error_blocks_writes_and_keeps_durable_data)(one, 1);
         else
             run(one, number_of("FASTCORE_CRASH_STEP", 0));
         return check_done("store_crash");
     }
-    test_crashes(runs);
-    test_kinds();
-    test_failing_disk(1, runs / 5 + 1);
-    test_full_disk(1, runs / 5 + 1);
+    test_acknowledged_writes_survive_repeated_crashes(runs);
+    test_crashes_covered_every_kind_of_disk_operation();
+    test_io_error_blocks_writes_and_keeps_durable_data(1, runs / 5 + 1);
+    test_full_disk_rejects_writes_without_data_loss(1, runs / 5 + 1);
     printf("store_crash: %lu runs\n", runs);
     return check_done("store_crash");
 }

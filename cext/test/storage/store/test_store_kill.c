@@ -1,9 +1,7 @@
-/* kill -9 on a real disk: a child writes numbered batches and says through shared memory which are durable; it is
- * killed at a random moment, and what is found is what the store held after one of its batches, none that was durable
- * missing.
+/* SIGKILL tests on a real disk. A child writes numbered batches and reports the durable ones through shared memory.
+ * After each kill, the store must hold a prefix of the batches that includes all durable ones.
  *
- * FASTCORE_KILLS=200: so many kills. They happen to one store, which grows old.
- */
+ * FASTCORE_KILLS sets the number of kills, which all use the same store. */
 #include <errno.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -16,11 +14,11 @@
 #include "test/support/check.h"
 
 #define KILLS 10
-#define BATCHES_MAX 100000u /* of a child: it is killed long before */
+#define BATCHES_MAX 100000u /* Per-child limit; the kill comes much earlier. */
 
-/* What the child says. */
+/* The child's progress, in shared memory. */
 typedef struct report {
-    uint64_t tried, durable; /* batches, of all lives; atomic */
+    uint64_t tried, durable; /* Cumulative batch counts, accessed atomically. */
     int error;
 } report;
 
@@ -43,8 +41,7 @@ static fc_store_options options_of(model *m, bool threaded)
     return o;
 }
 
-/* The n-th batch ever, 1 the first; the same in every process. Its first operation sets a key that all of them do, so
- * that no two leave the same. */
+/* Generate batch `n` (1-based) deterministically. Every batch overwrites key 1, so each prefix has a distinct state. */
 static void batch_of(model *m, uint64_t n, model_batch *b)
 {
     uint64_t chance = n;
@@ -53,7 +50,7 @@ static void batch_of(model *m, uint64_t n, model_batch *b)
     b->ops[0] = (model_op){.type = FC_KEY_VALUE, .key = 1, .write = (uint32_t)n * (BATCH_OPS + 1), .length = 8};
 }
 
-/* The child: writes batches from `begin` on, waits for some, now and then compacts or makes a checkpoint of its own. */
+/* Write batches from `begin` in the child, with occasional syncs, flushes and compactions. */
 static int child(const char *path, model *m, uint64_t begin, report *r)
 {
     fc_disk *disk;
@@ -84,9 +81,9 @@ static int child(const char *path, model *m, uint64_t begin, report *r)
     return 1;
 }
 
-/* The child's versions are not known here when it dies: they count operations, from where the store had come to. */
+/* Replay the child's batches into the model, numbering operations after `version`, and compare the recovered store. */
 static void open_and_compare(const char *path, model *m, uint64_t done, const report *r, uint64_t version,
-                             uint64_t *there)
+                             uint64_t *recovered)
 {
     fc_disk *disk;
     fc_store *s;
@@ -105,19 +102,19 @@ static void open_and_compare(const char *path, model *m, uint64_t done, const re
     error = fc_store_open(disk, &options, NULL, &s);
     CHECK(error == 0);
     if (error < 0) {
-        fprintf(stderr, "opening answers %d: %s\n", error, fc_store_strerror(error));
+        fprintf(stderr, "open returned %d: %s\n", error, fc_store_strerror(error));
         fc_disk_close(disk);
         return;
     }
     CHECK(model_recover(m, s) == 0);
-    *there = done + (m->recovered == SIZE_MAX ? 0 : m->recovered);
+    *recovered = done + (m->recovered == SIZE_MAX ? 0 : m->recovered);
     fc_store_get_stats(s, &stats);
     m->last_version = stats.last_seq;
     CHECK(fc_store_close(s) == 0);
     fc_disk_close(disk);
 }
 
-/* Makes the store with its two keyspaces. */
+/* Create the store with two keyspaces. */
 static void begin(const char *path, model *m)
 {
     fc_disk *disk;
@@ -168,7 +165,7 @@ int main(void)
         CHECK(pid >= 0);
         if (pid == 0)
             _exit(child(path, &m, done + 1, r));
-        /* The moment is counted in batches, and then a little later: while something is written or tidied. */
+        /* Wait for a random batch and then a random delay, so that the kill interrupts I/O. */
         while (__atomic_load_n(&r->tried, __ATOMIC_ACQUIRE) < until &&
                __atomic_load_n(&r->error, __ATOMIC_ACQUIRE) == 0)
             usleep(100);
@@ -177,21 +174,21 @@ int main(void)
         int status;
         CHECK(waitpid(pid, &status, 0) == pid && WIFSIGNALED(status));
         if (r->error < 0)
-            fprintf(stderr, "the child: %d (%s)\n", r->error, fc_store_strerror(r->error));
+            fprintf(stderr, "child failed with error %d (%s)\n", r->error, fc_store_strerror(r->error));
         CHECK(r->error == 0);
         tried += r->tried - done;
         durable += r->durable > done ? r->durable - done : 0;
         open_and_compare(path, &m, done, r, m.last_version, &done);
         CHECK(m.wrong[0] == '\0');
         if (m.wrong[0])
-            fprintf(stderr, "kill %lu, %lu batches there: %s\n", i, (unsigned long)done, m.wrong);
+            fprintf(stderr, "kill %lu, %lu batches recovered: %s\n", i, (unsigned long)done, m.wrong);
     }
-    printf("store_kill: %lu kills; of %lu batches %lu were there, and had to be: %lu\n", kills, (unsigned long)tried,
-           (unsigned long)done, (unsigned long)durable);
+    printf("store_kill: %lu kills; %lu batches attempted, %lu recovered, %lu acknowledged\n", kills,
+           (unsigned long)tried, (unsigned long)done, (unsigned long)durable);
     if (check_failed == 0)
         clear(path);
     else
-        fprintf(stderr, "what is left: %s\n", path);
+        fprintf(stderr, "store kept for inspection in %s\n", path);
     model_free(&m);
     munmap(r, sizeof *r);
     return check_done("store_kill");

@@ -1,4 +1,4 @@
-/* A store's edges: opening, keyspaces, conditions, limits, full and failing disks, damage. */
+/* Tests of opening, keyspaces, write batches and preconditions. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,8 +21,8 @@ static int put(fc_store *s, uint32_t keyspace, const char *key, const char *valu
     return error;
 }
 
-/* What is there; "" for nothing, "!" for an error. */
-static const char *got(fc_store *s, uint32_t keyspace, const char *key)
+/* Return the key's value, "" if it is absent, or "!" on error. */
+static const char *get_value(fc_store *s, uint32_t keyspace, const char *key)
 {
     static char out[32];
     fc_read r;
@@ -39,9 +39,9 @@ static const char *got(fc_store *s, uint32_t keyspace, const char *key)
     return out;
 }
 
-static bool gets(fc_store *s, uint32_t keyspace, const char *key, const char *value)
+static bool has_value(fc_store *s, uint32_t keyspace, const char *key, const char *value)
 {
-    return strcmp(got(s, keyspace, key), value) == 0;
+    return strcmp(get_value(s, keyspace, key), value) == 0;
 }
 
 /* --- opening ---------------------------------------------------------------------------------------------------- */
@@ -53,31 +53,31 @@ static int count(void *ctx, const char *name)
     return 0;
 }
 
-static void test_open(void)
+static void test_open_enforces_create_flags_and_exclusive_lock(void)
 {
     fc_disk *disk = sim();
-    fc_store_options o = small(1), wrong;
+    fc_store_options o = small(1), modified;
     fc_store *s, *other;
     unsigned names = 0;
     CHECK(memcmp(&FC_STORE_OPTIONS.log, &FC_WAL_OPTIONS, sizeof FC_WAL_OPTIONS) == 0);
     CHECK(memcmp(&FC_STORE_OPTIONS.defaults, &FC_STORE_KEYSPACE_OPTIONS, sizeof FC_STORE_KEYSPACE_OPTIONS) == 0);
-    wrong = o;
-    wrong.defaults.memtable_bytes = 1;
-    CHECK(fc_store_open(disk, &wrong, NULL, &s) == -EINVAL);
-    wrong = o;
-    wrong.create = false;
-    CHECK(fc_store_open(disk, &wrong, NULL, &s) == FC_STORE_EMISSING);
-    CHECK(fc_disk_list(disk, "", count, &names) == 0 && names == 0); /* and nothing was made */
-    wrong.create = wrong.must_create = true;
-    CHECK(fc_store_open(disk, &wrong, NULL, &s) == 0);
+    modified = o;
+    modified.defaults.memtable_bytes = 1;
+    CHECK(fc_store_open(disk, &modified, NULL, &s) == -EINVAL);
+    modified = o;
+    modified.create = false;
+    CHECK(fc_store_open(disk, &modified, NULL, &s) == FC_STORE_EMISSING);
+    CHECK(fc_disk_list(disk, "", count, &names) == 0 && names == 0); /* No files were created. */
+    modified.create = modified.must_create = true;
+    CHECK(fc_store_open(disk, &modified, NULL, &s) == 0);
     CHECK(fc_store_open(disk, &o, NULL, &other) == FC_STORE_ELOCKED);
-    CHECK(put(s, 0, "key", "value") == 0 && gets(s, 0, "key", "value"));
+    CHECK(put(s, 0, "key", "value") == 0 && has_value(s, 0, "key", "value"));
     CHECK(fc_store_stop(s) == 0 && fc_store_stop(s) == 0);
     CHECK(put(s, 0, "key", "late") == FC_STORE_ECLOSED && fc_store_flush(s, 0) == FC_STORE_ECLOSED);
     CHECK(fc_store_checkpoint(s, "copy") == FC_STORE_ECLOSED && fc_store_step(s) == FC_STORE_ECLOSED);
-    CHECK(fc_store_wait_room(s, 0) == FC_STORE_ECLOSED && gets(s, 0, "key", "value"));
-    CHECK(fc_store_open(disk, &wrong, NULL, &other) == FC_STORE_EEXISTS);
-    CHECK(fc_store_open(disk, &o, NULL, &other) == 0 && gets(other, 0, "key", "value"));
+    CHECK(fc_store_wait_room(s, 0) == FC_STORE_ECLOSED && has_value(s, 0, "key", "value"));
+    CHECK(fc_store_open(disk, &modified, NULL, &other) == FC_STORE_EEXISTS);
+    CHECK(fc_store_open(disk, &o, NULL, &other) == 0 && has_value(other, 0, "key", "value"));
     CHECK(fc_store_close(s) == 0);
     CHECK(fc_store_close(other) == 0);
     for (int error = 0; error > -10900; error--)
@@ -87,13 +87,13 @@ static void test_open(void)
 
 /* --- keyspaces -------------------------------------------------------------------------------------------------- */
 
-static void see_name(void *ctx, uint32_t id, fc_slice name)
+static void append_name(void *ctx, uint32_t id, fc_slice name)
 {
     char *seen = ctx;
     snprintf(seen + strlen(seen), 64, "%u=%.*s ", id, (int)name.n, name.p);
 }
 
-static void test_keyspaces(void)
+static void test_keyspace_create_and_drop_persist_across_reopen(void)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -109,8 +109,9 @@ static void test_keyspaces(void)
     CHECK(fc_store_keyspace(s, text(""), NULL, true, &a) == FC_STORE_ESIZE);
     CHECK(fc_store_keyspace(s, text("a"), &other, true, &a) == 0 && a == 1);
     CHECK(fc_store_keyspace(s, text("b"), NULL, true, &b) == 0 && b == 2);
-    CHECK(put(s, a, "k", "a") == 0 && put(s, b, "k", "b") == 0 && gets(s, a, "k", "a") && gets(s, b, "k", "b"));
-    CHECK(gets(s, 0, "k", "") && gets(s, 7, "k", "!") && put(s, 7, "k", "v") == FC_STORE_ENOKEYSPACE);
+    CHECK(put(s, a, "k", "a") == 0 && put(s, b, "k", "b") == 0 && has_value(s, a, "k", "a") &&
+          has_value(s, b, "k", "b"));
+    CHECK(has_value(s, 0, "k", "") && has_value(s, 7, "k", "!") && put(s, 7, "k", "v") == FC_STORE_ENOKEYSPACE);
     CHECK(fc_store_flush(s, a) == 0 && fc_store_flush(s, 7) == FC_STORE_ENOKEYSPACE);
     CHECK(put(s, a, "l", "memory") == 0);
 
@@ -118,28 +119,27 @@ static void test_keyspaces(void)
     fc_value v;
     CHECK(fc_read_begin(s, a, NULL, &held) == 0);
     CHECK(fc_store_drop(s, 0) == -EINVAL && fc_store_drop(s, a) == 0 && fc_store_drop(s, a) == FC_STORE_ENOKEYSPACE);
-    CHECK(gets(s, a, "k", "!") && put(s, a, "k", "v") == FC_STORE_ENOKEYSPACE);
-    CHECK(fc_read_get(&held, text("k"), false, &v) == 1 && v.value.p[0] == 'a'); /* who has it keeps it */
+    CHECK(has_value(s, a, "k", "!") && put(s, a, "k", "v") == FC_STORE_ENOKEYSPACE);
+    CHECK(fc_read_get(&held, text("k"), false, &v) == 1 && v.value.p[0] == 'a'); /* An open read survives the drop. */
     fc_value_release(&v);
     fc_read_end(&held);
     while (fc_store_step(s) == 1)
         ;
-    CHECK(fc_store_keyspace(s, text("a"), NULL, true, &again) == 0 && again == 3 && gets(s, again, "k", ""));
+    CHECK(fc_store_keyspace(s, text("a"), NULL, true, &again) == 0 && again == 3 && has_value(s, again, "k", ""));
     CHECK(put(s, again, "k", "new") == 0);
-    fc_store_keyspaces(s, see_name, seen);
+    fc_store_keyspaces(s, append_name, seen);
     CHECK(strcmp(seen, "0=default 2=b 3=a ") == 0);
-    CHECK(fc_store_close(s) == 0 && fc_store_open(disk, &o, NULL, &s) == 0); /* the log has some of the one dropped */
+    /* The WAL still has writes to the dropped keyspace. */
+    CHECK(fc_store_close(s) == 0 && fc_store_open(disk, &o, NULL, &s) == 0);
     seen[0] = '\0';
-    fc_store_keyspaces(s, see_name, seen);
+    fc_store_keyspaces(s, append_name, seen);
     CHECK(strcmp(seen, "0=default 2=b 3=a ") == 0);
-    CHECK(gets(s, again, "k", "new") && gets(s, b, "k", "b") && gets(s, a, "k", "!"));
+    CHECK(has_value(s, again, "k", "new") && has_value(s, b, "k", "b") && has_value(s, a, "k", "!"));
     CHECK(fc_store_close(s) == 0);
     fc_disk_close(disk);
 }
 
-/* Options that are changed hold for what comes, after opening, too; a batch in the log for which they have no room is
- * there all the same. */
-static void test_smaller_options(void)
+static void test_replay_accepts_batch_larger_than_new_memtable_limit(void)
 {
     static char value[14000];
     fc_disk *disk = sim();
@@ -160,7 +160,7 @@ static void test_smaller_options(void)
     CHECK(fc_store_open(disk, &o, NULL, &s) == 0);
     fc_store_keyspace_stats stats;
     CHECK(fc_store_get_keyspace_stats(s, 0, &stats) == 0 && stats.memtable_entries == 10);
-    CHECK(fc_store_write(s, &b, 0, &result) == FC_STORE_ESIZE); /* but not a new one */
+    CHECK(fc_store_write(s, &b, 0, &result) == FC_STORE_ESIZE); /* New writes must obey the limit. */
     CHECK(fc_store_write(s, &b, 0, &result) == FC_STORE_ESIZE && put(s, 0, "k", "v") == 0);
     fc_batch_free(&b);
     CHECK(fc_store_close(s) == 0);
@@ -169,7 +169,7 @@ static void test_smaller_options(void)
 
 /* --- batches ---------------------------------------------------------------------------------------------------- */
 
-static void test_batches(void)
+static void test_batches_round_trip_and_invalid_batches_are_rejected(void)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -179,7 +179,7 @@ static void test_batches(void)
     fc_write_result result;
     size_t at = 0;
     char *large = calloc(1, FC_KEY_MAX + 1);
-    CHECK(fc_store_write(s, &b, 0, &result) == 0); /* nothing */
+    CHECK(fc_store_write(s, &b, 0, &result) == 0); /* An empty batch is valid. */
     fc_batch_put(&b, 0, text("a"), text("1"), 77);
     fc_batch_delete(&more, 1, text("b"));
     fc_batch_delete_range(&more, 1, text("c"), text(""));
@@ -192,7 +192,7 @@ static void test_batches(void)
     CHECK(fc_batch_next((fc_slice){b.p, b.n}, &at, &item) == 1 && item.type == FC_KEY_RANGE_DELETE);
     CHECK(item.value.n == 0);
     CHECK(fc_batch_next((fc_slice){b.p, b.n}, &at, &item) == 0);
-    for (size_t n = 0; n < b.n; n++) { /* cut off anywhere it is read up to there, or refused */
+    for (size_t n = 0; n < b.n; n++) { /* A truncated batch yields complete operations or an error. */
         int answer = 1;
         for (at = 0; answer == 1;)
             answer = fc_batch_next((fc_slice){b.p, n}, &at, &item);
@@ -206,12 +206,12 @@ static void test_batches(void)
     fc_batch_put(&b, 0, (fc_slice){large, FC_KEY_MAX}, text(""), 0);
     CHECK(b.error == FC_STORE_ESIZE);
     fc_batch_clear(&b);
-    fc_batch_put(&b, 0, text("k"), (fc_slice){large, 20000}, 0); /* beyond a record of the log */
-    CHECK(fc_store_write(s, &b, 0, &result) == FC_STORE_ESIZE && gets(s, 0, "k", ""));
+    fc_batch_put(&b, 0, text("k"), (fc_slice){large, 20000}, 0); /* This exceeds record_bytes_max. */
+    CHECK(fc_store_write(s, &b, 0, &result) == FC_STORE_ESIZE && has_value(s, 0, "k", ""));
     fc_batch_clear(&b);
     fc_batch_put(&b, 0, text("k"), text("v"), 0);
     fc_batch_put(&b, 9, text("k"), text("v"), 0);
-    CHECK(fc_store_write(s, &b, 0, &result) == FC_STORE_ENOKEYSPACE && gets(s, 0, "k", ""));
+    CHECK(fc_store_write(s, &b, 0, &result) == FC_STORE_ENOKEYSPACE && has_value(s, 0, "k", ""));
     fc_batch_free(&b);
     fc_batch_free(&more);
     free(large);
@@ -219,8 +219,8 @@ static void test_batches(void)
     fc_disk_close(disk);
 }
 
-/* Everything goes, in memtables and tables, with the largest keys that can be; what comes later does not. */
-static void test_delete_to_the_end(void)
+/* Covers memtables, tables, WAL replay and maximum-size keys. */
+static void test_unbounded_range_deletion_removes_only_earlier_writes(void)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -250,7 +250,8 @@ static void test_delete_to_the_end(void)
         fc_batch_clear(&b);
         if (flushed == 2)
             CHECK(fc_store_close(s) == 0 && fc_store_open(disk, &o, NULL, &s) == 0);
-        CHECK(gets(s, 0, "a", "a") && gets(s, 0, "z", "") && gets(s, 0, "zz", "") && gets(s, 0, "y", "later"));
+        CHECK(has_value(s, 0, "a", "a") && has_value(s, 0, "z", "") && has_value(s, 0, "zz", "") &&
+              has_value(s, 0, "y", "later"));
         CHECK(fc_read_begin(s, 0, NULL, &r) == 0 && fc_read_get(&r, (fc_slice){large, FC_KEY_MAX}, false, &v) == 0);
         fc_read_end(&r);
     }
@@ -260,9 +261,9 @@ static void test_delete_to_the_end(void)
     fc_disk_close(disk);
 }
 
-/* --- conditions ------------------------------------------------------------------------------------------------- */
+/* Preconditions */
 
-static int expecting(fc_store *s, const char *key, uint64_t version, unsigned flags, fc_write_result *result)
+static int conditional_put(fc_store *s, const char *key, uint64_t version, unsigned flags, fc_write_result *result)
 {
     fc_batch b = {0};
     fc_batch_expect(&b, 0, text("never"), 0);
@@ -273,7 +274,7 @@ static int expecting(fc_store *s, const char *key, uint64_t version, unsigned fl
     return error;
 }
 
-static void test_conditions(void)
+static void test_write_applies_only_if_expected_version_matches(void)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -281,23 +282,24 @@ static void test_conditions(void)
     fc_write_result result;
     fc_batch b = {0};
     test_now = 1000;
-    CHECK(expecting(s, "k", 1, 0, &result) == FC_STORE_ECONFLICT && result.conflict == 1 && gets(s, 0, "k", ""));
-    CHECK(expecting(s, "k", 0, 0, &result) == 0 && result.version == 1 && gets(s, 0, "k", "changed"));
-    CHECK(expecting(s, "k", 0, 0, &result) == FC_STORE_ECONFLICT);
-    CHECK(expecting(s, "k", 1, 0, &result) == 0 && result.version == 2);
-    fc_batch_expect(&b, 0, text("k"), 2); /* nothing but a look */
+    CHECK(conditional_put(s, "k", 1, 0, &result) == FC_STORE_ECONFLICT && result.conflict == 1 &&
+          has_value(s, 0, "k", ""));
+    CHECK(conditional_put(s, "k", 0, 0, &result) == 0 && result.version == 1 && has_value(s, 0, "k", "changed"));
+    CHECK(conditional_put(s, "k", 0, 0, &result) == FC_STORE_ECONFLICT);
+    CHECK(conditional_put(s, "k", 1, 0, &result) == 0 && result.version == 2);
+    fc_batch_expect(&b, 0, text("k"), 2); /* This batch has only a precondition. */
     CHECK(fc_store_write(s, &b, 0, &result) == 0);
     fc_batch_clear(&b);
     fc_batch_put(&b, 0, text("e"), text("v"), 1010);
     CHECK(fc_store_write(s, &b, 0, &result) == 0 && result.version == 3);
-    CHECK(expecting(s, "e", 0, 0, &result) == FC_STORE_ECONFLICT);
+    CHECK(conditional_put(s, "e", 0, 0, &result) == FC_STORE_ECONFLICT);
     test_now = 1010;
-    CHECK(expecting(s, "e", 0, 0, &result) == 0); /* what has expired is not there */
+    CHECK(conditional_put(s, "e", 0, 0, &result) == 0); /* An expired key counts as absent. */
     CHECK(fc_store_flush(s, 0) == 0 && fc_store_close(s) == 0);
-    s = opened(disk, &o); /* nothing is cached now */
-    CHECK(expecting(s, "k", 2, FC_WRITE_MEMORY_ONLY, &result) == FC_EWOULDREAD);
-    CHECK(expecting(s, "k", 2, 0, &result) == 0 && gets(s, 0, "k", "changed"));
-    CHECK(expecting(s, "k", result.version, FC_WRITE_MEMORY_ONLY, &result) == 0);
+    s = opened(disk, &o); /* Reopening empties the block cache. */
+    CHECK(conditional_put(s, "k", 2, FC_WRITE_MEMORY_ONLY, &result) == FC_EWOULDREAD);
+    CHECK(conditional_put(s, "k", 2, 0, &result) == 0 && has_value(s, 0, "k", "changed"));
+    CHECK(conditional_put(s, "k", result.version, FC_WRITE_MEMORY_ONLY, &result) == 0);
     fc_batch_free(&b);
     CHECK(fc_store_close(s) == 0);
     fc_disk_close(disk);
@@ -305,11 +307,11 @@ static void test_conditions(void)
 
 int main(void)
 {
-    test_open();
-    test_keyspaces();
-    test_smaller_options();
-    test_batches();
-    test_delete_to_the_end();
-    test_conditions();
-    return check_done("store life");
+    test_open_enforces_create_flags_and_exclusive_lock();
+    test_keyspace_create_and_drop_persist_across_reopen();
+    test_replay_accepts_batch_larger_than_new_memtable_limit();
+    test_batches_round_trip_and_invalid_batches_are_rejected();
+    test_unbounded_range_deletion_removes_only_earlier_writes();
+    test_write_applies_only_if_expected_version_matches();
+    return check_done("store lifecycle");
 }

@@ -1,4 +1,4 @@
-/* What happens when something runs out or breaks: memtables, the log, the disk's room, the disk. */
+/* Tests of write stalls, size limits, full disks, I/O errors and corruption. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,7 +27,7 @@ static unsigned number_of(fc_slice key)
     return (unsigned)strtoul(text, NULL, 10);
 }
 
-/* Keys 0 to n - 1 and no others, of their values; found[i]: whether it has to be there. */
+/* Return whether the keyspace holds exactly the keys i < n with found[i] set, with the right values. */
 static bool has_all(fc_store *s, uint32_t keyspace, const bool *found, unsigned n)
 {
     fc_scan *scan;
@@ -51,7 +51,7 @@ static bool has_all(fc_store *s, uint32_t keyspace, const bool *found, unsigned 
 
 /* --- memory ----------------------------------------------------------------------------------------------------- */
 
-static void test_busy(void)
+static void test_stalled_writes_return_ebusy_and_change_nothing(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_store_options o = small(1);
@@ -80,8 +80,7 @@ static void test_busy(void)
     fc_disk_close(disk);
 }
 
-/* A keyspace that was written to once does not keep the log for ever. */
-static void test_log_bytes(void)
+static void test_idle_keyspace_is_flushed_when_wal_exceeds_limit(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_store_options o = small(1);
@@ -105,20 +104,19 @@ static void test_log_bytes(void)
     fc_disk_close(disk);
 }
 
-/* --- the disk --------------------------------------------------------------------------------------------------- */
+/* Disk faults */
 
-/* A full disk: writes and flushes are refused, nothing is lost, and when there is room again all goes on. */
-static void test_full_disk(void)
+static void test_writes_resume_after_disk_space_is_freed(void)
 {
     for (uint64_t capacity = 100000; capacity < 400000; capacity += 30000) {
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = capacity});
         fc_store_options o = small(capacity);
-        o.log.buffer_bytes_max = 16384; /* half a segment: fc/storage/wal.h, invariant 4 */
+        o.log.buffer_bytes_max = 16384; /* At most half a segment; see invariant 4 in fc/storage/wal.h. */
         fc_store *s = opened(disk, &o);
         fc_write_result result;
         bool found[700] = {false};
         unsigned full = 0;
-        while (fc_store_step(s) == 1) /* the log's spare and ballast */
+        while (fc_store_step(s) == 1) /* Allocate the WAL's spare and ballast files. */
             ;
         fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = capacity, .capacity = capacity});
         for (unsigned i = 0; i < 700; i++) {
@@ -126,9 +124,9 @@ static void test_full_disk(void)
                 fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = capacity});
             int error = put_bytes(s, 0, i, 1000, 0, &result);
             if (error == FC_STORE_EBUSY) {
-                int room = fc_store_wait_room(s, UINT64_MAX);
-                CHECK(room == 0 || room == -ENOSPC);
-                error = room == 0 ? put_bytes(s, 0, i, 1000, 0, &result) : room;
+                int wait_error = fc_store_wait_room(s, UINT64_MAX);
+                CHECK(wait_error == 0 || wait_error == -ENOSPC);
+                error = wait_error == 0 ? put_bytes(s, 0, i, 1000, 0, &result) : wait_error;
             }
             CHECK(error == 0 || error == -ENOSPC || error == FC_STORE_EBUSY);
             found[i] = error == 0;
@@ -146,8 +144,7 @@ static void test_full_disk(void)
     }
 }
 
-/* A sync that fails: read-only from then on, for good; opened again it has what was durable. */
-static void test_failing_disk(void)
+static void test_io_error_makes_store_read_only_until_reopened(void)
 {
     unsigned failed = 0;
     for (uint64_t seed = 1; seed < 60; seed++) {
@@ -174,7 +171,7 @@ static void test_failing_disk(void)
             CHECK(error == -EIO && fc_store_error(s) == -EIO);
             CHECK(put_bytes(s, 0, 0, 10, 0, &result) == -EIO && fc_store_flush(s, 0) == -EIO);
             CHECK(fc_store_wait_room(s, 0) == -EIO && fc_store_step(s) == -EIO && fc_store_checkpoint(s, "x") == -EIO);
-            CHECK(has_all(s, 0, found, 200)); /* reads go on */
+            CHECK(has_all(s, 0, found, 200)); /* Reads still work. */
         }
         fc_wal_pos durable = fc_wal_durable(fc_store_log(s));
         CHECK((fc_store_close(s) < 0) == (error < 0));
@@ -187,13 +184,13 @@ static void test_failing_disk(void)
     CHECK(failed > 20);
 }
 
-/* --- damage ----------------------------------------------------------------------------------------------------- */
+/* Corruption */
 
 typedef struct files {
     char table[64], manifest[64], log[64];
 } files;
 
-static int note(void *ctx, const char *name)
+static int classify_file(void *ctx, const char *name)
 {
     files *f = ctx;
     if (strstr(name, ".tbl"))
@@ -205,7 +202,7 @@ static int note(void *ctx, const char *name)
     return 0;
 }
 
-static void refused(fc_disk *disk, const fc_store_options *o, const char *name)
+static void check_open_fails(fc_disk *disk, const fc_store_options *o, const char *name)
 {
     fc_damage damage;
     fc_store *s;
@@ -213,7 +210,7 @@ static void refused(fc_disk *disk, const fc_store_options *o, const char *name)
     CHECK(strcmp(damage.name, name) == 0 && damage.what != NULL);
 }
 
-static void test_damage(void)
+static void test_corruption_is_reported_with_file_name(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_store_options o = small(1);
@@ -229,7 +226,7 @@ static void test_damage(void)
         CHECK(put_bytes(s, 0, i, 100, 0, &result) == 0);
         CHECK(fc_wal_wait(fc_store_log(s), result.pos) == 0);
     }
-    CHECK(fc_store_close(s) == 0 && fc_disk_list(disk, "", note, &f) == 0);
+    CHECK(fc_store_close(s) == 0 && fc_disk_list(disk, "", classify_file, &f) == 0);
     fc_file *file;
     CHECK(fc_disk_file(disk, f.table, FC_FILE_READ, &file) == 0);
     uint64_t table_bits = (uint64_t)fc_file_size(file) * 8;
@@ -238,19 +235,19 @@ static void test_damage(void)
     const struct {
         const char *name;
         uint64_t bit;
-    } places[] = {{f.manifest, 300}, {"CURRENT", 80}, {f.table, table_bits - 100}, {f.log, 8 * 11000}};
-    for (size_t i = 0; i < FC_ARRAY_LEN(places); i++) {
-        CHECK(fc_disk_sim_flip(disk, places[i].name, places[i].bit) == 0);
-        refused(disk, &o, places[i].name);
-        CHECK(fc_disk_sim_flip(disk, places[i].name, places[i].bit) == 0);
+    } targets[] = {{f.manifest, 300}, {"CURRENT", 80}, {f.table, table_bits - 100}, {f.log, 8 * 11000}};
+    for (size_t i = 0; i < FC_ARRAY_LEN(targets); i++) {
+        CHECK(fc_disk_sim_flip(disk, targets[i].name, targets[i].bit) == 0);
+        check_open_fails(disk, &o, targets[i].name);
+        CHECK(fc_disk_sim_flip(disk, targets[i].name, targets[i].bit) == 0);
     }
     CHECK(fc_disk_rename(disk, f.table, "hidden") == 0);
-    refused(disk, &o, f.table);
+    check_open_fails(disk, &o, f.table);
     CHECK(fc_disk_rename(disk, "hidden", f.table) == 0 && fc_disk_rename(disk, "CURRENT", "hidden") == 0);
-    refused(disk, &o, "CURRENT"); /* not taken for a new store */
+    check_open_fails(disk, &o, "CURRENT"); /* This must not be mistaken for a new store. */
     CHECK(fc_disk_rename(disk, "hidden", "CURRENT") == 0);
 
-    CHECK(fc_disk_sim_flip(disk, f.table, 800) == 0); /* in a data block: found when it is read */
+    CHECK(fc_disk_sim_flip(disk, f.table, 800) == 0); /* Data block corruption is detected on read. */
     s = opened(disk, &o);
     CHECK(!fc_store_damage(s, &damage) && !has_all(s, 0, found, 0));
     CHECK(fc_store_damage(s, &damage) && strcmp(damage.name, f.table) == 0 && damage.offset == 0);
@@ -269,10 +266,9 @@ static void test_damage(void)
     fc_disk_close(disk);
 }
 
-/* --- the manifest ----------------------------------------------------------------------------------------------- */
+/* Manifest */
 
-/* It is begun anew before it gets too long, and only the last one stays. */
-static void test_long_manifest(void)
+static void test_manifest_is_rotated_at_size_limit(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_store_options o = small(1);
@@ -285,18 +281,18 @@ static void test_long_manifest(void)
     files before = {"", "", ""}, after = {"", "", ""};
     memset(name, 'n', sizeof name);
     CHECK(put_bytes(s, 0, 0, 100, 0, &result) == 0 && fc_store_flush(s, 0) == 0);
-    CHECK(fc_disk_list(disk, "", note, &before) == 0);
+    CHECK(fc_disk_list(disk, "", classify_file, &before) == 0);
     for (unsigned i = 0; i < 15000; i++) {
         fc_store_keyspace_options options = o.defaults;
         options.level0_tables = 1 + i;
         if (fc_store_keyspace(s, (fc_slice){name, sizeof name}, &options, true, &id) < 0)
-            CHECK(!"options cannot be changed");
+            CHECK(!"failed to change keyspace options");
         fc_store_get_stats(s, &stats);
         longest = stats.manifest_bytes > longest ? stats.manifest_bytes : longest;
     }
     CHECK(longest > 4 << 20 && longest < 5 << 20 && stats.manifest_bytes < longest);
     CHECK(put_bytes(s, id, 0, 100, 0, &result) == 0 && fc_store_close(s) == 0);
-    CHECK(fc_disk_list(disk, "", note, &after) == 0 && strcmp(before.manifest, after.manifest) != 0);
+    CHECK(fc_disk_list(disk, "", classify_file, &after) == 0 && strcmp(before.manifest, after.manifest) != 0);
     s = opened(disk, &o);
     bool found[1] = {true};
     CHECK(has_all(s, 0, found, 1) && has_all(s, id, found, 1));
@@ -306,11 +302,11 @@ static void test_long_manifest(void)
 
 int main(void)
 {
-    test_busy();
-    test_log_bytes();
-    test_full_disk();
-    test_failing_disk();
-    test_damage();
-    test_long_manifest();
+    test_stalled_writes_return_ebusy_and_change_nothing();
+    test_idle_keyspace_is_flushed_when_wal_exceeds_limit();
+    test_writes_resume_after_disk_space_is_freed();
+    test_io_error_makes_store_read_only_until_reopened();
+    test_corruption_is_reported_with_file_name();
+    test_manifest_is_rotated_at_size_limit();
     return check_done("store limits");
 }

@@ -1,5 +1,5 @@
-/* The same operations under many options: the answers are the same, and the model's. When memtables are flushed, tables
- * merged and the store opened anew is drawn for each set of options apart. */
+/* Metamorphic test: the same operations must give the same results under all option sets, regardless of when flushes,
+ * compactions and reopens happen. */
 #include <stdlib.h>
 
 #include "crash_model.h"
@@ -22,19 +22,19 @@ typedef struct trial {
     const option_set *set;
     fc_disk *disk;
     fc_store *store;
-    uint64_t chance, own; /* of the operations; of what these options do beside them */
-    uint64_t trace;       /* of all answers */
+    uint64_t chance, maintenance_rng; /* RNG states for operations and for maintenance. */
+    uint64_t trace;                   /* Hash of all results. */
     fc_snapshot *snapshots[SNAPSHOTS];
     state at[SNAPSHOTS];
     model_space spaces[SNAPSHOTS][SPACES];
 } trial;
 
-static void answer(trial *t, uint64_t word) { t->trace = fc_hash_mix(t->trace * 31 + word); }
+static void add_to_trace(trial *t, uint64_t word) { t->trace = fc_hash_mix(t->trace * 31 + word); }
 
-static void right(trial *t, int error, const char *what)
+static void expect_success(trial *t, int error, const char *what)
 {
     if (error < 0)
-        wrong(&t->m, "%s answers %d (%s)", what, error, fc_store_strerror(error));
+        wrong(&t->m, "%s returned %d (%s)", what, error, fc_store_strerror(error));
 }
 
 static void open_store(trial *t)
@@ -47,23 +47,23 @@ static void open_store(trial *t)
     o.log.record_bytes_max = 16384;
     o.log.buffer_bytes_max = 65536;
     o.defaults = t->set->keyspace;
-    o.seed = t->own | 1;
+    o.seed = t->maintenance_rng | 1;
     o.now_ms = model_clock;
     o.now_ctx = &t->m;
     t->store = NULL;
-    right(t, fc_store_open(t->disk, &o, NULL, &t->store), "opening");
+    expect_success(t, fc_store_open(t->disk, &o, NULL, &t->store), "opening");
 }
 
 static void spaces(trial *t, uint32_t space)
 {
     model_space *is = &t->m.spaces[space];
     if (is->there == SPACE_THERE) {
-        right(t, fc_store_drop(t->store, is->id), "dropping a keyspace");
+        expect_success(t, fc_store_drop(t->store, is->id), "dropping a keyspace");
         model_dropped(&t->m, space);
         return;
     }
     fc_slice name = {SPACE_NAMES[space], strlen(SPACE_NAMES[space])};
-    right(t, fc_store_keyspace(t->store, name, NULL, true, &is->id), "a new keyspace");
+    expect_success(t, fc_store_keyspace(t->store, name, NULL, true, &is->id), "creating a keyspace");
     is->there = SPACE_THERE;
 }
 
@@ -88,20 +88,20 @@ static void write_batch(trial *t, bool expecting)
     while ((error = fc_store_write(t->store, &batch, 0, &result)) == FC_STORE_EBUSY)
         if ((error = fc_store_wait_room(t->store, 10000000000ull)) < 0)
             break;
-    answer(t, (uint64_t)error);
+    add_to_trace(t, (uint64_t)error);
     if (!holds) {
         if (error != FC_STORE_ECONFLICT)
-            wrong(&t->m, "a condition that does not hold is answered by %d", error);
+            wrong(&t->m, "write with a failing precondition returned %d", error);
     } else {
-        right(t, error, "a write");
-        answer(t, result.version);
+        expect_success(t, error, "a write");
+        add_to_trace(t, result.version);
         b.version = result.version;
         model_written(&t->m, &b);
     }
     fc_batch_free(&batch);
 }
 
-/* Part of a keyspace in one direction; what is shown is part of the answer. */
+/* Scan a random range, check it against the model and add it to the trace. */
 static void scan(trial *t)
 {
     char low[16], high[16];
@@ -113,7 +113,7 @@ static void scan(trial *t)
     bool back = d >> 25 & 1;
     fc_scan *s;
     int error = fc_scan_open(t->store, t->m.spaces[space].id, &how, &s);
-    right(t, error, "opening a scan");
+    expect_success(t, error, "opening a scan");
     if (error < 0)
         return;
     fc_view *v = fc_scan_view(s);
@@ -121,16 +121,16 @@ static void scan(trial *t)
     for ((back ? fc_view_last : fc_view_first)(v); v->valid; (back ? fc_view_prev : fc_view_next)(v)) {
         uint32_t i = model_key_number(v->key);
         cell c = model_cell_of(v);
-        answer(t, i);
-        answer(t, c.version ^ c.hash ^ c.expires_ms);
+        add_to_trace(t, i);
+        add_to_trace(t, c.version ^ c.hash ^ c.expires_ms);
         const cell *want = t->m.now.cells[space];
         while (at != i && at < KEYS && !cell_lives(&want[at], t->m.clock_ms))
             at += back ? -1u : 1u;
         if (at != i || i < from || i >= to || !cell_same(&want[i], &c, t->m.clock_ms))
-            wrong(&t->m, "a scan from %u to %u shows key %u where %u ought to be", from, to, i, at);
+            wrong(&t->m, "scan from %u to %u returned key %u, expected %u", from, to, i, at);
         at += back ? -1u : 1u;
     }
-    right(t, v->error, "a scan");
+    expect_success(t, v->error, "a scan");
     fc_scan_close(s);
 }
 
@@ -142,37 +142,39 @@ static void snapshot(trial *t)
         t->snapshots[i] = fc_store_snapshot(t->store);
         t->at[i] = t->m.now;
         memcpy(t->spaces[i], t->m.spaces, sizeof t->m.spaces);
-        answer(t, fc_snapshot_seq(t->snapshots[i]));
+        add_to_trace(t, fc_snapshot_seq(t->snapshots[i]));
         return;
     }
-    right(t, model_compare(&t->m, t->store, t->snapshots[i], &t->at[i], t->spaces[i], "a snapshot", &t->chance),
-          "reading a snapshot");
+    expect_success(t,
+                   model_compare(&t->m, t->store, t->snapshots[i], &t->at[i], t->spaces[i], "a snapshot", &t->chance),
+                   "reading a snapshot");
     fc_snapshot_release(t->snapshots[i]);
     t->snapshots[i] = NULL;
 }
 
-/* What nobody who reads may notice. */
-static void upkeep(trial *t)
+/* Run random maintenance, which must not change any read result. */
+static void run_maintenance(trial *t)
 {
-    uint64_t d = fc_hash_next(&t->own);
+    uint64_t d = fc_hash_next(&t->maintenance_rng);
     uint32_t space = d >> 32 & 1;
     bool held = false;
     for (unsigned i = 0; i < SNAPSHOTS; i++)
         held = held || t->snapshots[i];
     if (d % 8 == 0) {
-        right(t, fc_store_flush(t->store, t->m.spaces[space].id), "a flush");
+        expect_success(t, fc_store_flush(t->store, t->m.spaces[space].id), "a flush");
     } else if (d % 8 == 1) {
-        right(t, fc_store_compact(t->store, t->m.spaces[space].id, (fc_slice){"", 0}, (fc_slice){"", 0}), "compaction");
+        expect_success(t, fc_store_compact(t->store, t->m.spaces[space].id, (fc_slice){"", 0}, (fc_slice){"", 0}),
+                       "compaction");
     } else if (d % 16 == 2 && t->set->reopens && !held) {
-        right(t, fc_store_close(t->store), "closing");
+        expect_success(t, fc_store_close(t->store), "closing");
         open_store(t);
     } else {
         for (int n = 0; n < 10; n++)
-            right(t, fc_store_step(t->store), "a step");
+            expect_success(t, fc_store_step(t->store), "background step");
     }
 }
 
-static void turn(trial *t)
+static void run_operation(trial *t)
 {
     uint64_t d = fc_hash_next(&t->chance) % 100;
     if (d < 60)
@@ -186,26 +188,26 @@ static void turn(trial *t)
     else if (d < 94)
         spaces(t, SPACES - 1);
     else
-        right(t, model_compare(&t->m, t->store, NULL, &t->m.now, NULL, "the store", &t->chance), "reading");
-    if (t->store && fc_hash_next(&t->own) % 8 == 0)
-        upkeep(t);
+        expect_success(t, model_compare(&t->m, t->store, NULL, &t->m.now, NULL, "the store", &t->chance), "reading");
+    if (t->store && fc_hash_next(&t->maintenance_rng) % 8 == 0)
+        run_maintenance(t);
 }
 
-static uint64_t run(const option_set *set, uint64_t seed, uint64_t own)
+static uint64_t run(const option_set *set, uint64_t seed, uint64_t maintenance_rng)
 {
     trial *t = calloc(1, sizeof *t);
     if (t == NULL)
         abort();
     t->set = set;
     t->chance = seed;
-    t->own = own;
+    t->maintenance_rng = maintenance_rng;
     model_init(&t->m);
     t->disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     open_store(t);
     if (t->store)
         spaces(t, 1);
     for (int i = 0; i < OPERATIONS && t->store && t->m.wrong[0] == '\0'; i++)
-        turn(t);
+        run_operation(t);
     CHECK(t->m.wrong[0] == '\0');
     if (t->m.wrong[0])
         fprintf(stderr, "options \"%s\", seed %lu: %s\n", set->name, (unsigned long)seed, t->m.wrong);
@@ -240,15 +242,15 @@ int main(void)
         __VA_ARGS__;                \
     } while (0)
     SET("small", (void)0);
-    SET("as it comes", s->keyspace = FC_STORE_KEYSPACE_OPTIONS);
-    SET("never opened again", s->reopens = false);
+    SET("defaults", s->keyspace = FC_STORE_KEYSPACE_OPTIONS);
+    SET("no reopen", s->reopens = false);
     SET("large memtables", s->keyspace.memtable_bytes = 1 << 20);
     SET("two memtables", s->keyspace.memtables_max = 2);
     SET("eight memtables", s->keyspace.memtables_max = 8);
     SET("smallest blocks", s->keyspace.block_bytes = FC_TABLE_BLOCK_MIN);
     SET("large blocks", s->keyspace.block_bytes = 65536);
-    SET("every key written out", s->keyspace.restart_interval = 1);
-    SET("restarts far apart", s->keyspace.restart_interval = 128);
+    SET("no prefix compression", s->keyspace.restart_interval = 1);
+    SET("long restart interval", s->keyspace.restart_interval = 128);
     SET("no filter", s->keyspace.filter_bits = 0);
     SET("a filter of 2 bits", s->keyspace.filter_bits = 2);
     SET("lz4", s->keyspace.codec = FC_CODEC_LZ4);
@@ -257,14 +259,14 @@ int main(void)
     SET("large tables", s->keyspace.table_bytes = 1 << 20);
     SET("tall tree", s->keyspace.level_factor = 2, s->keyspace.level_bytes = 4096, s->keyspace.table_bytes = 4096);
     SET("flat tree", s->keyspace.level_factor = 100);
-    SET("level 0 of one", s->keyspace.level0_tables = 1);
-    SET("level 0 of twelve", s->keyspace.level0_tables = 12);
-    SET("hardly a cache", s->cache_bytes = 65536);
+    SET("level 0 trigger 1", s->keyspace.level0_tables = 1);
+    SET("level 0 trigger 12", s->keyspace.level0_tables = 12);
+    SET("minimal cache", s->cache_bytes = 65536);
     SET("large cache", s->cache_bytes = 16 << 20);
-    SET("small segments of the log", s->log_segment_bytes = 32768, s->log_bytes_max = 65536);
-    SET("large segments of the log", s->log_segment_bytes = 1 << 20, s->log_bytes_max = 8 << 20);
+    SET("small WAL segments", s->log_segment_bytes = 32768, s->log_bytes_max = 65536);
+    SET("large WAL segments", s->log_segment_bytes = 1 << 20, s->log_bytes_max = 8 << 20);
     SET("threads", s->threaded = true);
-    SET("threads, never opened again", s->threaded = true, s->reopens = false);
+    SET("threads, no reopen", s->threaded = true, s->reopens = false);
     SET("threads, lz4, no filter", s->threaded = true, s->keyspace.codec = FC_CODEC_LZ4, s->keyspace.filter_bits = 0);
     SET("threads, two memtables, tiny tables", s->threaded = true, s->keyspace.memtables_max = 2,
         s->keyspace.table_bytes = 4096);

@@ -1,5 +1,4 @@
-/* What a store reads when it is opened: manifests and logs made by hand, changes of tables installed by hand, more log
- * than there is memory for. */
+/* Recovery tests with hand-built manifests, WAL records and version changes. */
 #include <errno.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -32,7 +31,7 @@ static unsigned number_of(fc_slice key)
     return (unsigned)strtoul(text, NULL, 10);
 }
 
-/* Exactly keys from to before `until`, by scan and by get. */
+/* Return whether scans and lookups find exactly the keys [from, until). */
 static bool has(fc_store *s, uint32_t keyspace, unsigned from, unsigned until)
 {
     fc_scan *scan;
@@ -70,7 +69,7 @@ static void add_state(fc_edit *e)
                                    .bytes = store_options_put(options, &FC_STORE_KEYSPACE_OPTIONS)});
 }
 
-static void test_manifests(void)
+static void test_open_rejects_inconsistent_manifest_edits(void)
 {
     const struct {
         fc_edit_item item;
@@ -84,10 +83,10 @@ static void test_manifests(void)
         {{.kind = FC_EDIT_BYTES, .id = STORE_BYTES_HASH_KEY, .bytes = {"x", 1}}, FC_STORE_ECORRUPT},
         {{.kind = FC_EDIT_KEYSPACE, .keyspace = 1, .name = {"x", 1}, .bytes = {"", 0}}, FC_STORE_EFORMAT},
         {{.kind = FC_EDIT_DROP, .keyspace = 1}, FC_STORE_ECORRUPT},
-        {{.kind = FC_EDIT_DROP, .keyspace = 0}, FC_STORE_ECORRUPT}, /* "default" is missing then */
+        {{.kind = FC_EDIT_DROP, .keyspace = 0}, FC_STORE_ECORRUPT}, /* This drops "default". */
         {{.kind = FC_EDIT_ADD_TABLE, .keyspace = 1, .table = {.number = 5}}, FC_STORE_ECORRUPT},
         {{.kind = FC_EDIT_ADD_TABLE, .level = 7, .table = {.number = 5}}, FC_STORE_ECORRUPT},
-        {{.kind = FC_EDIT_ADD_TABLE, .table = {.number = 5}}, FC_STORE_ECORRUPT}, /* there is no such file */
+        {{.kind = FC_EDIT_ADD_TABLE, .table = {.number = 5}}, FC_STORE_ECORRUPT}, /* The file does not exist. */
         {{.kind = FC_EDIT_REMOVE_TABLE, .table = {.number = 5}}, FC_STORE_ECORRUPT},
         {{.kind = FC_EDIT_CURSOR, .level = 7, .bytes = {"x", 1}}, FC_STORE_ECORRUPT},
         {{.kind = FC_EDIT_CURSOR, .level = 3, .bytes = {"x", 1}}, 0},
@@ -115,7 +114,7 @@ static void test_manifests(void)
 
 /* --- logs ------------------------------------------------------------------------------------------------------- */
 
-static void test_logs(void)
+static void test_open_rejects_malformed_wal_records(void)
 {
     static const struct {
         uint8_t type;
@@ -126,15 +125,15 @@ static void test_logs(void)
         int error;
     } cases[] = {
         {1, 9, 1, "\1\0\1k", 4, 0},
-        {2, 9, 1, "\1\0\1k", 4, FC_STORE_ECORRUPT}, /* what closes a log holds nothing */
+        {2, 9, 1, "\1\0\1k", 4, FC_STORE_ECORRUPT}, /* A close record must be empty. */
         {3, 9, 1, "\1\0\1k", 4, FC_STORE_ECORRUPT},
         {1, 9, 2, "\1\0\1k", 4, FC_STORE_ECORRUPT},
         {1, 9, 0, "", 0, FC_STORE_ECORRUPT},
         {1, 9, 1, "\1\0\2k", 4, FC_STORE_ECORRUPT},
-        {1, 9, 1, "\3\0\1k\2xx", 7, FC_STORE_ECORRUPT}, /* expiring, without its expiry */
+        {1, 9, 1, "\3\0\1k\2xx", 7, FC_STORE_ECORRUPT}, /* The expiry time is truncated. */
         {1, 1, 1, "\1\0\1k", 4, FC_STORE_ECORRUPT},
         {1, FC_SEQ_MAX, 1, "\1\0\1k", 4, FC_STORE_ECORRUPT},
-        {1, 9, 1, "\1\7\1k", 4, 0}, /* of a keyspace that was dropped */
+        {1, 9, 1, "\1\7\1k", 4, 0}, /* Writes to a dropped keyspace are ignored. */
     };
     for (size_t i = 0; i < FC_ARRAY_LEN(cases); i++) {
         fc_disk *disk = sim();
@@ -159,8 +158,7 @@ static void test_logs(void)
     }
 }
 
-/* More in the log than today's memtables hold: they are flushed while it is read. */
-static void test_much_log(bool threaded)
+static void test_replay_flushes_when_wal_exceeds_memtable_capacity(bool threaded)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -205,13 +203,13 @@ static store_table *table_at(fc_store *s, unsigned level, size_t i)
     return v->at[level] + i < v->at[level + 1] ? v->tables[v->at[level] + i] : NULL;
 }
 
-static fc_store *again(fc_store *s, fc_disk *disk, const fc_store_options *o)
+static fc_store *reopen(fc_store *s, fc_disk *disk, const fc_store_options *o)
 {
     CHECK(fc_store_close(s) == 0 && fc_store_open(disk, o, NULL, &s) == 0);
     return s;
 }
 
-/* Moves the oldest table of level 0, as a compaction would. */
+/* Move the oldest level 0 table to `level`, as a trivial move would. */
 static void move_oldest(fc_store *s, unsigned level, const char *cursor)
 {
     store_keyspace *ks = s->keyspaces[0];
@@ -223,8 +221,8 @@ static void move_oldest(fc_store *s, unsigned level, const char *cursor)
     CHECK(store_install(s, ks, &change) == 0);
 }
 
-/* Tables move, get out of order, go while they are read; the levels are what the manifest says after opening, too. */
-static void test_changes(void)
+/* Removed tables must also stay on disk until their last reader is done. */
+static void test_table_moves_and_removals_persist_across_reopen(void)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -244,7 +242,7 @@ static void test_changes(void)
             CHECK(number_of(table_at(s, 4, i)->meta.smallest) == (i == 0 ? 0 : i * 10 + 10));
         CHECK(s->keyspaces[0]->cursors[4].n == 6 && memcmp(s->keyspaces[0]->cursors[4].p, "cursor", 6) == 0);
         if (life == 0)
-            s = again(s, disk, &o);
+            s = reopen(s, disk, &o);
     }
     uint64_t all = fc_store_bytes_between(s, 0, (fc_slice){"", 0}, (fc_slice){"", 0});
     uint64_t some = fc_store_bytes_between(s, 0, (fc_slice){"000020", 6}, (fc_slice){"000030", 6});
@@ -254,23 +252,22 @@ static void test_changes(void)
     fc_scan *scan;
     fc_scan_options scan_all = {.fill_cache = true};
     CHECK(fc_scan_open(s, 0, &scan_all, &scan) == 0);
-    store_placed gone[] = {{4, table_at(s, 4, 0)}, {4, table_at(s, 4, 1)}, {4, table_at(s, 4, 2)}};
-    CHECK(store_install(s, s->keyspaces[0], &(store_change){.remove = gone, .remove_n = 3}) == 0);
+    store_placed removed[] = {{4, table_at(s, 4, 0)}, {4, table_at(s, 4, 1)}, {4, table_at(s, 4, 2)}};
+    CHECK(store_install(s, s->keyspaces[0], &(store_change){.remove = removed, .remove_n = 3}) == 0);
     while (fc_store_step(s) == 1)
         ;
-    CHECK(has(s, 0, 10, 20) && tables_on_disk(disk) == 4); /* somebody reads them */
+    CHECK(has(s, 0, 10, 20) && tables_on_disk(disk) == 4); /* The open scan pins the removed tables. */
     unsigned n = 0;
     for (fc_view_first(fc_scan_view(scan)); fc_scan_view(scan)->valid; fc_view_next(fc_scan_view(scan)))
         n++;
     fc_scan_close(scan);
     CHECK(n == 40 && fc_store_step(s) == 1 && tables_on_disk(disk) == 1);
-    s = again(s, disk, &o);
+    s = reopen(s, disk, &o);
     CHECK(has(s, 0, 10, 20) && fc_store_close(s) == 0);
     fc_disk_close(disk);
 }
 
-/* Versions that no reader can get are left out of a table; those that a snapshot sees are not. */
-static void test_shadowed(void)
+static void test_flush_drops_versions_that_no_snapshot_needs(void)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -292,8 +289,7 @@ static void test_shadowed(void)
     fc_disk_close(disk);
 }
 
-/* A manifest without room for an edit: refused, and begun anew when there is. */
-static void test_full_manifest(void)
+static void test_manifest_is_rotated_after_edit_hits_full_disk(void)
 {
     fc_disk *disk = sim();
     fc_store_options o = small(1);
@@ -315,21 +311,21 @@ static void test_full_manifest(void)
     fc_disk_close(disk);
 }
 
-/* --- pace ------------------------------------------------------------------------------------------------------- */
+/* Write throttling */
 
-static void test_pace(void)
+static void test_write_delay_grows_with_pressure_up_to_limit(void)
 {
     store_pressure p = {.memory = 0.4, .level0 = 7, .level0_soft = 8, .level0_hard = 20};
     p.debt_soft = 100;
     p.debt_hard = 1000;
     CHECK(store_pace(1000, &p) == 0);
     uint64_t before = 0;
-    for (p.memory = 0.55; p.memory < 1.3; p.memory += 0.05) { /* the fuller, the slower, but never without end */
+    for (p.memory = 0.55; p.memory < 1.3; p.memory += 0.05) { /* The delay is monotonic and bounded. */
         uint64_t ns = store_pace(1000, &p);
         CHECK(ns >= before && ns > 0 && ns <= 1000000);
         before = ns;
     }
-    CHECK(before == 1000000); /* 1 MB in a second */
+    CHECK(before == 1000000); /* The minimum rate is 1 MB/s. */
     p.memory = 0;
     p.level0 = 14;
     uint64_t level0 = store_pace(1000, &p);
@@ -339,13 +335,13 @@ static void test_pace(void)
 
 int main(void)
 {
-    test_manifests();
-    test_logs();
-    test_much_log(false);
-    test_much_log(true);
-    test_changes();
-    test_shadowed();
-    test_full_manifest();
-    test_pace();
+    test_open_rejects_inconsistent_manifest_edits();
+    test_open_rejects_malformed_wal_records();
+    test_replay_flushes_when_wal_exceeds_memtable_capacity(false);
+    test_replay_flushes_when_wal_exceeds_memtable_capacity(true);
+    test_table_moves_and_removals_persist_across_reopen();
+    test_flush_drops_versions_that_no_snapshot_needs();
+    test_manifest_is_rotated_after_edit_hits_full_disk();
+    test_write_delay_grows_with_pressure_up_to_limit();
     return check_done("store recover");
 }

@@ -1,5 +1,5 @@
-/* A store with a known history, damaged in every way a disk can: checking finds it, repair makes a store that opens,
- * and of every key that no loss covers the newest value is read. */
+/* Corrupts a store in various ways. The check must detect it, the repaired store must open, and keys outside the
+ * reported losses must have their latest values. */
 #include "store_repair_model.h"
 
 typedef struct names {
@@ -23,7 +23,7 @@ static names files(fc_disk *disk, const char *like)
     names l = {0};
     ending = like;
     CHECK(fc_disk_list(disk, "", collect, &l) == 0);
-    for (size_t i = 0; i < l.n; i++) /* in order */
+    for (size_t i = 0; i < l.n; i++) /* Sort the names. */
         for (size_t k = i + 1; k < l.n; k++)
             if (strcmp(l.list[k], l.list[i]) < 0) {
                 char t[64];
@@ -43,8 +43,8 @@ static uint64_t size_of(fc_disk *disk, const char *name)
     return (uint64_t)n;
 }
 
-/* Some rounds flushed to tables, the last one in the log alone. */
-static fc_disk *make(model *m, unsigned flushed, uint64_t seed)
+/* Create a store with `flushed` rounds in tables and one more only in the WAL. */
+static fc_disk *create_store(model *m, unsigned flushed, uint64_t seed)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     uint64_t chance = seed;
@@ -55,7 +55,7 @@ static fc_disk *make(model *m, unsigned flushed, uint64_t seed)
         if (i == flushed)
             break;
         CHECK(fc_store_flush(s, 0) == 0 && fc_store_flush(s, m->other) == 0);
-        if (i == 1 && seed % 2) /* one run on the last level, and others above it */
+        if (i == 1 && seed % 2) /* For odd seeds, also populate the last level. */
             CHECK(fc_store_compact(s, 0, (fc_slice){0}, (fc_slice){0}) == 0 &&
                   fc_store_compact(s, m->other, (fc_slice){0}, (fc_slice){0}) == 0);
         while (fc_store_step(s) == 1)
@@ -66,9 +66,8 @@ static fc_disk *make(model *m, unsigned flushed, uint64_t seed)
     return disk;
 }
 
-/* The store is damaged; afterwards it opens, at most so many keys are behind, and writing goes on above all there
- * was. */
-static fc_store_repair_report mend(fc_disk *disk, model *m, unsigned behind_max)
+/* Repair a corrupt store. Check that it opens, has at most `max_stale` stale keys and accepts new writes. */
+static fc_store_repair_report repair_and_verify(fc_disk *disk, model *m, unsigned max_stale)
 {
     fc_store_repair_report report, again;
     fc_store_check_report found = check_store(disk);
@@ -83,9 +82,9 @@ static fc_store_repair_report mend(fc_disk *disk, model *m, unsigned behind_max)
     if (s == NULL)
         return report;
     unsigned n = behind(s, m);
-    CHECK(n <= behind_max);
+    CHECK(n <= max_stale);
     CHECK(n == 0 || report.bytes_lost > 0 || report.log_replaced);
-    play_round(s, m, 4, &chance); /* all keys anew */
+    play_round(s, m, 4, &chance); /* Overwrite all keys. */
     CHECK(behind(s, m) == 0);
     CHECK(fc_store_close(s) == 0);
     found = check_store(disk);
@@ -96,10 +95,10 @@ static fc_store_repair_report mend(fc_disk *disk, model *m, unsigned behind_max)
     return report;
 }
 
-static void test_sound(void)
+static void test_repair_leaves_intact_store_unchanged(void)
 {
     model m;
-    fc_disk *disk = make(&m, 3, 1);
+    fc_disk *disk = create_store(&m, 3, 1);
     fc_store_check_report found = check_store(disk);
     fc_store_repair_report report;
     fc_store_check *c;
@@ -123,36 +122,34 @@ static void test_sound(void)
     fc_disk_close(disk);
 }
 
-/* A bit of each table in turn, anywhere in it. */
-static void test_tables(void)
+static void test_repair_salvages_table_with_bit_flip(void)
 {
     uint64_t rebuilt = 0;
     for (uint64_t seed = 1; seed <= 40; seed++) {
         model m;
         uint64_t chance = seed;
-        fc_disk *disk = make(&m, 4, 1 + seed % 3);
+        fc_disk *disk = create_store(&m, 4, 1 + seed % 3);
         names tables = files(disk, ".tbl");
         CHECK(tables.n > 2);
         const char *name = tables.list[seed % tables.n];
         CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&chance) % (8 * size_of(disk, name))) == 0);
-        fc_store_repair_report report = mend(disk, &m, 25);
+        fc_store_repair_report report = repair_and_verify(disk, &m, 25);
         CHECK(report.tables_salvaged + report.tables_lost == 1 && !report.manifest_lost && !report.log_replaced);
         rebuilt += report.keyspaces_rebuilt;
         names moved = files(disk, "lost");
         CHECK(moved.n == 1);
         fc_disk_close(disk);
     }
-    CHECK(rebuilt > 0 && rebuilt < 30); /* only where the log still has something of the table's */
+    CHECK(rebuilt > 0 && rebuilt < 30); /* A rebuild is needed only if the WAL overlaps the table. */
 }
 
-/* What a damaged table held is in the log still: nothing is lost. */
-static void test_table_and_log(void)
+static void test_repair_restores_corrupt_table_from_wal(void)
 {
     for (uint64_t seed = 1; seed <= 8; seed++) {
         model m;
         uint64_t chance = seed;
         segment_bytes = 1u << 20;
-        fc_disk *disk = make(&m, 3, seed);
+        fc_disk *disk = create_store(&m, 3, seed);
         segment_bytes = 8192;
         names tables = files(disk, ".tbl");
         fc_table *t;
@@ -164,15 +161,15 @@ static void test_table_and_log(void)
             CHECK(fc_disk_remove(disk, name) == 0);
         else
             CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&chance) % (8 * data)) == 0);
-        fc_store_repair_report report = mend(disk, &m, 0);
+        fc_store_repair_report report = repair_and_verify(disk, &m, 0);
         CHECK(report.keyspaces_rebuilt == 1 && report.log_records > 0 && !report.log_replaced);
         CHECK(report.bytes_lost == 0);
         fc_disk_close(disk);
     }
 }
 
-/* Damaged files are in lost/, under their name or one that begins with it. */
-static bool is_kept(fc_disk *disk, const char *name)
+/* Return whether lost/ has a file whose name starts with `name`. */
+static bool is_in_lost(fc_disk *disk, const char *name)
 {
     names l = {0};
     ending = name;
@@ -180,14 +177,14 @@ static bool is_kept(fc_disk *disk, const char *name)
     return l.n > 0;
 }
 
-/* A table, the log and sometimes the manifest are damaged, power goes at that step of the repair (0: never), and the
- * next repair does it. Returns how many steps the first one took. */
+/* Corrupt a store, cut the power at step `at` of its repair (0 for never), and repair it again. Returns the first
+ * repair's step count. */
 static uint64_t crash_at(uint64_t at, uint64_t seed, bool manifest)
 {
     model m;
     fc_store_repair_report report;
     fc_disk_sim_stats stats;
-    fc_disk *disk = make(&m, 2, 1 + seed % 3);
+    fc_disk *disk = create_store(&m, 2, 1 + seed % 3);
     names tables = files(disk, ".tbl"), segments = files(disk, ".wal"), manifests = files(disk, "MANIFEST");
     CHECK(fc_disk_sim_flip(disk, tables.list[seed % tables.n], 8 * 700 + 3) == 0);
     CHECK(fc_disk_sim_flip(disk, segments.list[0], 8 * 300 + 1) == 0);
@@ -205,13 +202,13 @@ static uint64_t crash_at(uint64_t at, uint64_t seed, bool manifest)
     fc_store *s = open_store(disk, &m);
     CHECK(behind(s, &m) < 40);
     CHECK(fc_store_close(s) == 0);
-    CHECK(is_kept(disk, tables.list[seed % tables.n]) && is_kept(disk, segments.list[0]));
+    CHECK(is_in_lost(disk, tables.list[seed % tables.n]) && is_in_lost(disk, segments.list[0]));
     fc_disk_close(disk);
     return stats.steps;
 }
 
-/* Some of the steps that read and write tables, and each of the last ones, where files change their names. */
-static void test_crash(void)
+/* Crash at a sample of the early steps and at every step of the commit. */
+static void test_repair_can_be_rerun_after_power_loss(void)
 {
     for (uint64_t seed = 1; seed <= 6; seed++) {
         uint64_t steps = crash_at(0, seed, seed % 3 == 0);
@@ -221,11 +218,11 @@ static void test_crash(void)
     }
 }
 
-/* A whole table, but not the one that the manifest knows: from a backup, say. It is taken as it is. */
-static void test_other_table(void)
+/* This can happen when a table is restored from a backup. */
+static void test_repair_accepts_valid_table_that_differs_from_manifest(void)
 {
     model m;
-    fc_disk *disk = make(&m, 2, 1);
+    fc_disk *disk = create_store(&m, 2, 1);
     names tables = files(disk, ".tbl");
     fc_table_options o = FC_TABLE_OPTIONS;
     fc_table_writer *w = NULL;
@@ -239,7 +236,7 @@ static void test_other_table(void)
     CHECK(fc_table_add(w, key_of(3, k), fc_tag(1, FC_KEY_DELETE), (fc_slice){0}) == 0);
     CHECK(fc_table_finish(w, NULL) == 0 && fc_table_writer_sync(w) == 0);
     fc_table_writer_close(w);
-    memset(m.covered, 1, sizeof m.covered); /* nothing of it can be told as lost */
+    memset(m.covered, 1, sizeof m.covered); /* Repair cannot know which keys were lost. */
     fc_store_check_report found = check_store(disk);
     fc_store_repair_report report;
     CHECK(found.damages == 1 && repair_store(disk, &m, &report) == 0 && report.changed);
@@ -251,21 +248,21 @@ static void test_other_table(void)
     fc_disk_close(disk);
 }
 
-static int put_as_it_is(void *ctx, const fc_edit_item *item)
+static int copy_item(void *ctx, const fc_edit_item *item)
 {
     fc_edit_add(ctx, item);
     return 0;
 }
 
-/* A manifest of an earlier state: tables that it names have been merged into ones it does not know. */
-static void test_manifest_behind(void)
+/* The manifest lists tables that have since been compacted away. */
+static void test_repair_rebuilds_stale_manifest(void)
 {
     model m;
-    fc_disk *disk = make(&m, 3, 2);
+    fc_disk *disk = create_store(&m, 3, 2);
     fc_edit e = {0};
     fc_manifest *manifest;
     fc_manifest_report r;
-    CHECK(fc_manifest_read(disk, put_as_it_is, &e, &r) == 0);
+    CHECK(fc_manifest_read(disk, copy_item, &e, &r) == 0);
     fc_store *s = open_store(disk, &m);
     CHECK(fc_store_compact(s, 0, (fc_slice){0}, (fc_slice){0}) == 0);
     CHECK(fc_store_close(s) == 0);
@@ -274,7 +271,7 @@ static void test_manifest_behind(void)
     CHECK(fc_manifest_create(disk, r.number + 1000, &e, &manifest) == 0);
     fc_manifest_close(manifest);
     fc_edit_free(&e);
-    CHECK(mend(disk, &m, 0).manifest_lost);
+    CHECK(repair_and_verify(disk, &m, 0).manifest_lost);
     fc_disk_close(disk);
 }
 
@@ -287,11 +284,10 @@ static int put_on_level_1(void *ctx, const fc_edit_item *item)
     return 0;
 }
 
-/* Tables that overlap on a level: which is newer cannot be told from there. */
-static void test_overlap(void)
+static void test_repair_rebuilds_level_with_overlapping_tables(void)
 {
     model m;
-    fc_disk *disk = make(&m, 3, 2);
+    fc_disk *disk = create_store(&m, 3, 2);
     fc_edit e = {0};
     fc_manifest *manifest;
     fc_manifest_report r;
@@ -299,62 +295,60 @@ static void test_overlap(void)
     CHECK(fc_manifest_create(disk, r.number + 1000, &e, &manifest) == 0);
     fc_manifest_close(manifest);
     fc_edit_free(&e);
-    fc_store_repair_report report = mend(disk, &m, 0);
+    fc_store_repair_report report = repair_and_verify(disk, &m, 0);
     CHECK(report.keyspaces_rebuilt == 2 && !report.manifest_lost && report.bytes_lost == 0);
     fc_disk_close(disk);
 }
 
-static void test_missing_table(void)
+static void test_repair_reports_missing_table_as_lost(void)
 {
     model m;
-    fc_disk *disk = make(&m, 3, 2);
+    fc_disk *disk = create_store(&m, 3, 2);
     names tables = files(disk, ".tbl");
     CHECK(fc_disk_remove(disk, tables.list[0]) == 0);
-    fc_store_repair_report report = mend(disk, &m, KEYS);
+    fc_store_repair_report report = repair_and_verify(disk, &m, KEYS);
     CHECK(report.tables_lost == 1);
     fc_disk_close(disk);
 }
 
-/* Without CURRENT the newest manifest counts; without any, tables say whose they are and are merged. */
-static void test_current(void)
+static void test_repair_uses_newest_manifest_when_current_file_is_lost(void)
 {
     model m;
-    fc_disk *disk = make(&m, 4, 3);
+    fc_disk *disk = create_store(&m, 4, 3);
     CHECK(fc_disk_remove(disk, "CURRENT") == 0);
-    fc_store_repair_report report = mend(disk, &m, 0);
+    fc_store_repair_report report = repair_and_verify(disk, &m, 0);
     CHECK(!report.manifest_lost && report.keyspaces_rebuilt == 0);
     fc_disk_close(disk);
-    disk = make(&m, 4, 3);
+    disk = create_store(&m, 4, 3);
     CHECK(fc_disk_sim_flip(disk, "CURRENT", 77) == 0);
-    report = mend(disk, &m, 0);
+    report = repair_and_verify(disk, &m, 0);
     CHECK(!report.manifest_lost);
     fc_disk_close(disk);
 }
 
-static void test_manifest(void)
+static void test_repair_recovers_all_data_from_corrupt_manifest(void)
 {
     for (uint64_t seed = 1; seed <= 30; seed++) {
         model m;
         uint64_t chance = seed;
-        fc_disk *disk = make(&m, 4, 1 + seed % 3);
+        fc_disk *disk = create_store(&m, 4, 1 + seed % 3);
         names manifests = files(disk, "MANIFEST");
         CHECK(manifests.n == 1);
         const char *name = manifests.list[0];
         CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&chance) % (8 * size_of(disk, name))) == 0);
         fc_store_check_report found = check_store(disk);
-        if (!is_sound(&found)) { /* else a bit of the last seal, or of an edit that nothing followed */
-            fc_store_repair_report report = mend(disk, &m, 0);
+        if (!is_sound(&found)) { /* Flips in the last record can be harmless. */
+            fc_store_repair_report report = repair_and_verify(disk, &m, 0);
             CHECK(report.manifest_lost && report.keyspaces_rebuilt >= 2);
         }
         fc_disk_close(disk);
     }
 }
 
-/* The names of keyspaces are gone with the manifest; what was in them is not. */
-static void test_no_manifest(void)
+static void test_repair_without_manifest_keeps_data_under_generated_names(void)
 {
     model m;
-    fc_disk *disk = make(&m, 4, 1);
+    fc_disk *disk = create_store(&m, 4, 1);
     names manifests = files(disk, "MANIFEST");
     fc_store_repair_report report;
     fc_store_options o = small_store();
@@ -370,20 +364,20 @@ static void test_no_manifest(void)
     fc_disk_close(disk);
 }
 
-/* A bit of each segment of the log; one of them missing; all of them. */
-static void test_log(void)
+static void test_repair_replaces_wal_with_corrupt_or_missing_segments(void)
 {
     unsigned damaged = 0;
     for (uint64_t seed = 1; seed <= 60; seed++) {
         model m;
         uint64_t chance = seed;
-        fc_disk *disk = make(&m, seed % 3, 1 + seed % 3);
+        fc_disk *disk = create_store(&m, seed % 3, 1 + seed % 3);
         names segments = files(disk, ".wal");
         const char *name = segments.list[seed % segments.n];
         CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&chance) % (8 * size_of(disk, name))) == 0);
         fc_store_check_report found = check_store(disk);
         if (!is_sound(&found)) {
-            fc_store_repair_report report = mend(disk, &m, 24); /* a segment whose head is damaged goes as a whole */
+            fc_store_repair_report report =
+                repair_and_verify(disk, &m, 24); /* A corrupt header can lose a whole segment. */
             CHECK(report.log_replaced && !report.manifest_lost);
             damaged++;
         }
@@ -392,7 +386,7 @@ static void test_log(void)
     CHECK(damaged > 20);
     for (uint64_t k = 0; k < 4; k++) {
         model m;
-        fc_disk *disk = make(&m, 1, 1);
+        fc_disk *disk = create_store(&m, 1, 1);
         names segments = files(disk, ".wal");
         for (size_t i = 0; i < segments.n; i++)
             if (k == 3 || i == k)
@@ -400,24 +394,24 @@ static void test_log(void)
         fc_store_check_report found = check_store(disk);
         CHECK(k < 3 || !is_sound(&found));
         if (!is_sound(&found))
-            CHECK(mend(disk, &m, SPACES * KEYS).log_replaced);
+            CHECK(repair_and_verify(disk, &m, SPACES * KEYS).log_replaced);
         fc_disk_close(disk);
     }
 }
 
 int main(void)
 {
-    test_sound();
-    test_tables();
-    test_missing_table();
-    test_overlap();
-    test_manifest_behind();
-    test_other_table();
-    test_table_and_log();
-    test_crash();
-    test_current();
-    test_manifest();
-    test_no_manifest();
-    test_log();
+    test_repair_leaves_intact_store_unchanged();
+    test_repair_salvages_table_with_bit_flip();
+    test_repair_reports_missing_table_as_lost();
+    test_repair_rebuilds_level_with_overlapping_tables();
+    test_repair_rebuilds_stale_manifest();
+    test_repair_accepts_valid_table_that_differs_from_manifest();
+    test_repair_restores_corrupt_table_from_wal();
+    test_repair_can_be_rerun_after_power_loss();
+    test_repair_uses_newest_manifest_when_current_file_is_lost();
+    test_repair_recovers_all_data_from_corrupt_manifest();
+    test_repair_without_manifest_keeps_data_under_generated_names();
+    test_repair_replaces_wal_with_corrupt_or_missing_segments();
     return check_done("store_repair");
 }

@@ -1,4 +1,5 @@
-/* Writers, readers, flushes, compactions, keyspaces coming and going at once: batches stay whole, numbers only grow. */
+/* Concurrency test with writers, readers, flushes, compactions and keyspace changes. Batches must stay atomic and reads
+ * monotonic. */
 #include <errno.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -12,22 +13,22 @@
 #define READERS 2
 #define ROUNDS 1500
 #define PADDING 400
-#define COPIES 4
+#define CHECKPOINTS 4
 
-static const char *const copy_names[COPIES] = {"copy0", "copy1", "copy2", "copy3"};
+static const char *const checkpoint_names[CHECKPOINTS] = {"copy0", "copy1", "copy2", "copy3"};
 
 typedef struct world {
     fc_store *store;
     uint32_t second;
-    uint32_t running; /* writers */
+    uint32_t running; /* Number of running writers. */
 } world;
 
 typedef struct actor {
     world *w;
     unsigned number;
     uint64_t wrong, done;
-    uint64_t acked; /* a value that is durable */
-    unsigned copies;
+    uint64_t acked; /* Last round acknowledged as durable. */
+    unsigned checkpoints;
 } actor;
 
 static fc_store_options options(void)
@@ -54,7 +55,7 @@ static fc_slice key_of(unsigned writer, uint64_t round, char out[16])
     return (fc_slice){out, 9};
 }
 
-static int write_whole(fc_store *s, const fc_batch *b, fc_write_result *result)
+static int write_with_retry(fc_store *s, const fc_batch *b, fc_write_result *result)
 {
     int error;
     while ((error = fc_store_write(s, b, 0, result)) == FC_STORE_EBUSY)
@@ -63,7 +64,7 @@ static int write_whole(fc_store *s, const fc_batch *b, fc_write_result *result)
     return error;
 }
 
-/* The newest round under "a", "b"... in both keyspaces, and every round under a key of its own in one. */
+/* Write batches that store the round number under this writer's key in both keyspaces, and add one key per round. */
 static void *write_rounds(void *ctx)
 {
     actor *a = ctx;
@@ -77,7 +78,7 @@ static void *write_rounds(void *ctx)
         fc_batch_put(&b, 0, (fc_slice){&name, 1}, (fc_slice){value, sizeof value}, 0);
         fc_batch_put(&b, w->second, (fc_slice){&name, 1}, (fc_slice){value, sizeof value}, 0);
         fc_batch_put(&b, w->second, key_of(a->number, i, text), (fc_slice){value, 8}, 0);
-        int error = write_whole(w->store, &b, &result);
+        int error = write_with_retry(w->store, &b, &result);
         a->wrong += error != 0;
         if (error == 0 && i % 64 == 0 && fc_wal_wait(fc_store_log(w->store), result.pos) == 0)
             a->acked = i;
@@ -105,7 +106,7 @@ static uint64_t read_round(fc_store *s, uint32_t keyspace, const fc_snapshot *sn
     return answer < 0 ? UINT64_MAX : round;
 }
 
-/* How many of a writer's rounds there are; UINT64_MAX when one is missing between two. */
+/* Count a writer's per-round keys. Returns UINT64_MAX on error. */
 static uint64_t count_rounds(const world *w, const fc_snapshot *snapshot, unsigned writer)
 {
     char low[16], high[16];
@@ -144,8 +145,8 @@ static void *read_rounds(void *ctx)
     return NULL;
 }
 
-/* Keyspaces come, are written to and go, everything is flushed and copied now and then. */
-static void *disturb(void *ctx)
+/* Create, fill and drop keyspaces, with occasional flushes, compactions and checkpoints. */
+static void *run_maintenance(void *ctx)
 {
     actor *a = ctx;
     fc_store *s = a->w->store;
@@ -159,13 +160,13 @@ static void *disturb(void *ctx)
             char text[16];
             fc_batch_put(&b, id, key_of(i, i, text), (fc_slice){text, 9}, 0);
         }
-        a->wrong += write_whole(s, &b, &result) != 0;
+        a->wrong += write_with_retry(s, &b, &result) != 0;
         a->wrong += fc_store_flush(s, a->done % 3 ? id : 0) != 0;
         if (a->done % 4 == 0)
             a->wrong += fc_store_compact(s, a->done % 8 ? id : 0, (fc_slice){"b", 1}, (fc_slice){"", 0}) != 0;
         a->wrong += fc_store_drop(s, id) != 0 || read_round(s, id, NULL, 'a') != UINT64_MAX;
-        if (a->done++ % 2 == 0 && a->copies < COPIES)
-            a->wrong += fc_store_checkpoint(s, copy_names[a->copies++]) != 0;
+        if (a->done++ % 2 == 0 && a->checkpoints < CHECKPOINTS)
+            a->wrong += fc_store_checkpoint(s, checkpoint_names[a->checkpoints++]) != 0;
     } while (__atomic_load_n(&a->w->running, __ATOMIC_ACQUIRE) > 0);
     fc_batch_free(&b);
     return NULL;
@@ -189,14 +190,14 @@ static void check_after(fc_disk *disk, const actor *writers, bool crashed)
     CHECK(fc_store_close(s) == 0);
 }
 
-/* Each is the store between two writes: no half batches, no round without the ones before. */
-static void check_copies(fc_disk *disk, unsigned n)
+/* Check that each checkpoint holds a prefix of complete batches. */
+static void check_checkpoints(fc_disk *disk, unsigned n)
 {
     fc_store_options o = options();
     for (unsigned i = 0; i < n; i++) {
         fc_disk *inner;
         world w = {0};
-        CHECK(fc_disk_folder(disk, copy_names[i], &inner) == 0 && fc_store_open(inner, &o, NULL, &w.store) == 0);
+        CHECK(fc_disk_folder(disk, checkpoint_names[i], &inner) == 0 && fc_store_open(inner, &o, NULL, &w.store) == 0);
         CHECK(fc_store_keyspace(w.store, (fc_slice){"second", 6}, NULL, false, &w.second) == 0);
         for (unsigned k = 0; k < WRITERS; k++) {
             uint64_t one = read_round(w.store, 0, NULL, (char)('a' + k));
@@ -207,7 +208,7 @@ static void check_copies(fc_disk *disk, unsigned n)
     }
 }
 
-static void test_all_at_once(uint64_t crash_at)
+static void test_batches_stay_atomic_under_concurrent_maintenance(uint64_t crash_at)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .crash_at = crash_at});
     fc_store_options o = options();
@@ -221,7 +222,7 @@ static void test_all_at_once(uint64_t crash_at)
         pthread_create(&threads[i], NULL,
                        i < WRITERS             ? write_rounds
                        : i < WRITERS + READERS ? read_rounds
-                                               : disturb,
+                                               : run_maintenance,
                        &actors[i]);
     }
     for (unsigned i = 0; i < FC_ARRAY_LEN(actors); i++) {
@@ -236,14 +237,14 @@ static void test_all_at_once(uint64_t crash_at)
         CHECK(fc_disk_sim_crash(disk) == 0);
     check_after(disk, actors, crash_at != 0);
     if (!crash_at)
-        check_copies(disk, actors[WRITERS + READERS].copies);
+        check_checkpoints(disk, actors[WRITERS + READERS].checkpoints);
     fc_disk_close(disk);
 }
 
 int main(void)
 {
-    test_all_at_once(0);
+    test_batches_stay_atomic_under_concurrent_maintenance(0);
     for (uint64_t at = 60; at < 600; at += 130)
-        test_all_at_once(at);
+        test_batches_stay_atomic_under_concurrent_maintenance(at);
     return check_done("store threads");
 }

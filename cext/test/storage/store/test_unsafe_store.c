@@ -1,35 +1,34 @@
-/* Safety steps left out one at a time (fc/base/unsafe.h): each must be caught by the crashes that find nothing
- * otherwise. */
+/* Mutation test: disables each safety step in fc/base/unsafe.h and requires the crash workload to detect it. */
 #include "fc/base/unsafe.h"
 
 #include "crash_workload.h"
 #include "test/support/check.h"
 
-#define SEEDS 2000 /* tried until it is caught */
+#define SEEDS 2000 /* Maximum seeds tried per step. */
 #define TURNS 160
 
 fc_unsafe_step fc_unsafe_now;
 
 static const char *const STEP_NAMES[FC_UNSAFE_STEPS] = {
     [FC_UNSAFE_NOTHING] = "nothing",
-    [FC_UNSAFE_LOG_NOT_SYNCED] = "the log's sync",
-    [FC_UNSAFE_LOG_FOLDER_NOT_SYNCED] = "the folder's sync after a new segment",
-    [FC_UNSAFE_LOG_TORN_RECORD] = "the checksum of a log record",
-    [FC_UNSAFE_LOG_GIVEN_UP_EARLY] = "the manifest before the log is given up",
-    [FC_UNSAFE_LOG_NOT_WAITED_FOR] = "the log before a table is installed",
-    [FC_UNSAFE_TABLE_NOT_SYNCED] = "a table's sync",
-    [FC_UNSAFE_TABLE_FOLDER_NOT_SYNCED] = "the folder's sync after a new table",
-    [FC_UNSAFE_TABLE_AFTER_MANIFEST] = "a table's sync before the manifest's",
-    [FC_UNSAFE_TABLES_REMOVED_EARLY] = "the manifest before tables are removed",
-    [FC_UNSAFE_MANIFEST_NOT_SYNCED] = "the manifest's sync",
-    [FC_UNSAFE_CURRENT_BEFORE_MANIFEST] = "the new manifest's sync before CURRENT names it",
-    [FC_UNSAFE_CURRENT_FOLDER_NOT_SYNCED] = "the folder's sync after CURRENT",
-    [FC_UNSAFE_DELETIONS_DROPPED] = "a deletion that covers something below",
-    [FC_UNSAFE_SNAPSHOTS_FORGOTTEN] = "a version that a snapshot needs",
-    [FC_UNSAFE_CHECKPOINT_NOT_SYNCED] = "a checkpoint's sync",
+    [FC_UNSAFE_LOG_NOT_SYNCED] = "WAL sync",
+    [FC_UNSAFE_LOG_DIR_NOT_SYNCED] = "directory sync for a new segment",
+    [FC_UNSAFE_LOG_TORN_RECORD] = "WAL record checksum",
+    [FC_UNSAFE_LOG_REMOVED_EARLY] = "manifest sync before WAL truncation",
+    [FC_UNSAFE_LOG_NOT_WAITED_FOR] = "WAL sync before table installation",
+    [FC_UNSAFE_TABLE_NOT_SYNCED] = "table sync",
+    [FC_UNSAFE_TABLE_DIR_NOT_SYNCED] = "directory sync for a new table",
+    [FC_UNSAFE_TABLE_AFTER_MANIFEST] = "table sync before manifest sync",
+    [FC_UNSAFE_TABLES_REMOVED_EARLY] = "manifest sync before table deletion",
+    [FC_UNSAFE_MANIFEST_NOT_SYNCED] = "manifest sync",
+    [FC_UNSAFE_CURRENT_BEFORE_MANIFEST] = "manifest sync before updating CURRENT",
+    [FC_UNSAFE_CURRENT_DIR_NOT_SYNCED] = "directory sync after updating CURRENT",
+    [FC_UNSAFE_DELETIONS_DROPPED] = "keeping tombstones above older data",
+    [FC_UNSAFE_SNAPSHOTS_IGNORED] = "keeping versions for snapshots",
+    [FC_UNSAFE_CHECKPOINT_NOT_SYNCED] = "checkpoint sync",
 };
 
-/* Three lives, as in test_store_crash.c. True when something was wrong. */
+/* Run several crash sessions and return whether the model detected a failure. */
 static bool caught(uint64_t seed, char what[256])
 {
     uint64_t chance = seed;
@@ -41,10 +40,10 @@ static bool caught(uint64_t seed, char what[256])
         work_crash(
             w, &(fc_disk_sim_options){.seed = seed + life, .crash_at = life < 2 ? 1 + fc_hash_next(&chance) % 400 : 0});
     }
-    bool was = w->m.wrong[0] != '\0';
+    bool failed = w->m.wrong[0] != '\0';
     memcpy(what, w->m.wrong, sizeof w->m.wrong);
     work_free(w);
-    return was;
+    return failed;
 }
 
 int main(void)

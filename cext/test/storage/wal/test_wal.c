@@ -1,4 +1,4 @@
-/* The log against a list of what was appended: on a disk that loses power at every step, fails, fills up and rots. */
+/* Model-based WAL tests with power loss, I/O errors, full disks and bit flips. */
 #include "fc/storage/wal.h"
 
 #include <errno.h>
@@ -14,13 +14,13 @@
 #include "test/support/check.h"
 
 #define RECORDS_MAX 400
-#define OVERSIZE_MAX 9000 /* more than two segments */
+#define OVERSIZE_MAX 9000 /* More than two segments. */
 
 typedef struct model {
     uint64_t pos[RECORDS_MAX];
     uint32_t length[RECORDS_MAX];
-    size_t n;     /* appended */
-    size_t first; /* asked to be truncated before */
+    size_t n;     /* Number of appended records. */
+    size_t first; /* Records before this index may be truncated. */
     uint64_t durable;
     bool oversize; /* Some records are larger than a segment. */
 } model;
@@ -52,7 +52,7 @@ static int append(fc_wal *w, model *m, uint32_t n)
     return error;
 }
 
-/* Some appends, steps and truncations, until the disk gives up or `turns` are done. */
+/* Run up to `rounds` random appends, steps and truncations, stopping at a disk error. */
 static void work(fc_wal *w, model *m, uint64_t *chance, int turns)
 {
     for (int i = 0; i < turns && m->n < RECORDS_MAX; i++) {
@@ -74,8 +74,8 @@ static void work(fc_wal *w, model *m, uint64_t *chance, int turns)
     m->durable = fc_wal_durable(w);
 }
 
-/* Every durable record from m->first on is there, in order and whole, and nothing that was not appended; those that
- * were not durable may be there, from the first on without a gap. Records appended later take up where the log ends. */
+/* Check that the log holds a contiguous run of the appended records, including all durable, untruncated ones. Then trim
+ * the model to the log's end. */
 static void compare(fc_wal *w, model *m)
 {
     fc_wal_reader *r;
@@ -106,7 +106,7 @@ static void compare(fc_wal *w, model *m)
     m->n = i;
 }
 
-static void test_crash_at_every_step(void)
+static void test_durable_records_survive_crash_at_every_step(void)
 {
     fc_wal_options options = small();
     for (uint64_t seed = 1; seed <= 40; seed++) {
@@ -120,12 +120,12 @@ static void test_crash_at_every_step(void)
                 fc_wal_close(w);
             }
             bool crashed = fc_disk_sim_off(disk);
-            for (int life = 0; life < 3; life++) { /* a second and third crash soon after the first */
+            for (int life = 0; life < 3; life++) { /* Crash again shortly after each recovery. */
                 CHECK(fc_disk_sim_crash(disk) == 0);
                 int error = fc_wal_open(disk, &options, &w);
                 CHECK(error == 0);
                 if (error < 0) {
-                    fprintf(stderr, "seed %lu step %lu life %d: %s\n", (unsigned long)seed, (unsigned long)at, life,
+                    fprintf(stderr, "seed %lu step %lu session %d: %s\n", (unsigned long)seed, (unsigned long)at, life,
                             fc_wal_strerror(error));
                     break;
                 }
@@ -139,13 +139,12 @@ static void test_crash_at_every_step(void)
             if (!crashed)
                 break;
             if (at > 30)
-                at += seed % 5; /* every step early on, a sample of the rest: another one for each seed */
+                at += seed % 5; /* After the first 30 steps, test a seed-dependent sample. */
         }
     }
 }
 
-/* A bit anywhere in what had been durable: never another record, never one left out in silence. */
-static void test_flipped_bits(void)
+static void test_bit_flip_in_durable_record_is_reported(void)
 {
     fc_wal_options options = small();
     unsigned reported = 0, tail = 0;
@@ -174,7 +173,7 @@ static void test_flipped_bits(void)
             reported++;
         } else {
             CHECK(error == 0);
-            compare(w, &m); /* padding between records: nothing was lost */
+            compare(w, &m); /* The flip hit padding, so nothing was lost. */
             tail++;
         }
         fc_wal_close(w);
@@ -184,7 +183,7 @@ static void test_flipped_bits(void)
     CHECK(tail < 100);
 }
 
-static void test_sticky_failure(void)
+static void test_sync_error_fails_all_later_appends(void)
 {
     fc_wal_options options = small();
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 3});
@@ -207,9 +206,8 @@ static void test_sticky_failure(void)
     fc_disk_close(disk);
 }
 
-/* The disk does not take a batch, and the kernel says that it has: a new process finds it, goes on behind it, and then
- * the power goes. */
-static void test_failed_sync_and_another_life(void)
+/* After a failed sync, recovery reads the batch from the page cache and must rewrite it to make it durable. */
+static void test_log_reopened_after_failed_sync_survives_power_loss(void)
 {
     fc_wal_options options = small();
     for (uint64_t seed = 1; seed <= 50; seed++) {
@@ -238,8 +236,7 @@ static void test_failed_sync_and_another_life(void)
     }
 }
 
-/* A full disk takes deletions, gives room back, and goes on. */
-static void test_full_disk(void)
+static void test_full_disk_accepts_urgent_appends_and_recovers_after_truncation(void)
 {
     fc_wal_options options = small();
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 3, .capacity = 6 * 4096});
@@ -266,7 +263,7 @@ static void test_full_disk(void)
     fc_disk_close(disk);
 }
 
-static void test_bounds(void)
+static void test_append_enforces_type_record_and_buffer_limits(void)
 {
     fc_wal_options options = small();
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 3});
@@ -290,8 +287,7 @@ static void test_bounds(void)
     fc_disk_close(disk);
 }
 
-/* --- with its threads, on a real disk
- * ----------------------------------------------------------------------------------- */
+/* Threads on a real disk */
 
 typedef struct appender {
     fc_wal *log;
@@ -313,7 +309,7 @@ static void *append_and_wait(void *ctx)
     return NULL;
 }
 
-static void test_threads(void)
+static void test_concurrent_appends_share_syncs(void)
 {
     char path[] = "/tmp/fc-wal-XXXXXX";
     fc_disk *disk;
@@ -322,7 +318,7 @@ static void test_threads(void)
     options.segment_bytes = 65536;
     options.threaded = true;
     if (mkdtemp(path) == NULL || fc_disk_open(path, false, &disk) != 0 || fc_wal_open(disk, &options, &w) != 0) {
-        CHECK(!"a log in /tmp");
+        CHECK(!"cannot create a log in a temporary directory");
         return;
     }
     enum { THREADS = 8, EACH = 200 };
@@ -352,12 +348,12 @@ static void test_threads(void)
 
 int main(void)
 {
-    test_bounds();
-    test_sticky_failure();
-    test_failed_sync_and_another_life();
-    test_full_disk();
-    test_flipped_bits();
-    test_threads();
-    test_crash_at_every_step();
+    test_append_enforces_type_record_and_buffer_limits();
+    test_sync_error_fails_all_later_appends();
+    test_log_reopened_after_failed_sync_survives_power_loss();
+    test_full_disk_accepts_urgent_appends_and_recovers_after_truncation();
+    test_bit_flip_in_durable_record_is_reported();
+    test_concurrent_appends_share_syncs();
+    test_durable_records_survive_crash_at_every_step();
     return check_done("test_wal");
 }

@@ -1,4 +1,5 @@
-/* Writers who come back when they are answered: without lingering they fall into two parties that take turns. */
+/* Tests the group commit delay (linger_ms). Without it, closed-loop writers split into two groups that alternate
+ * syncs. */
 #include <pthread.h>
 #include <sched.h>
 #include <stdlib.h>
@@ -14,7 +15,7 @@ static fc_wal_pos append(fc_wal *w)
 {
     fc_wal_pos pos = 0;
     if (fc_wal_append(w, 1, &(fc_slice){"a record", 8}, 1, 0, &pos))
-        abort(); /* CHECK counts, which is for one thread */
+        abort(); /* CHECK is not thread-safe. */
     return pos;
 }
 
@@ -40,7 +41,7 @@ int main(void)
 
     pthread_t other;
     CHECK(pthread_create(&other, NULL, write_rounds, w) == 0);
-    for (fc_disk_sim_stats seen = {0}; !seen.syncs; sched_yield()) /* we come too late for his first */
+    for (fc_disk_sim_stats seen = {0}; !seen.syncs; sched_yield()) /* Miss the other thread's first batch. */
         fc_disk_sim_get_stats(disk, &seen);
     write_rounds(w);
     pthread_join(other, NULL);
@@ -48,7 +49,7 @@ int main(void)
     fc_wal_get_report(w, &report);
     CHECK(report.batches <= ROUNDS * 3 / 2);
 
-    /* For who does not come back it waits no longer than a sync took, and not beyond its own end. */
+    /* If no writer returns, the delay ends after one sync duration, or when the log stops. */
     for (int stops = 0; stops < 2; stops++) {
         fc_wal_hold(w);
         append(w);
@@ -60,5 +61,5 @@ int main(void)
     }
     fc_wal_close(w);
     fc_disk_close(disk);
-    return check_done("wal_linger");
+    return check_done("wal_group_commit");
 }

@@ -1,4 +1,4 @@
-/* Records that are written at once and synced later: what waits for whom, and what a loss of power leaves of them. */
+/* Tests of FC_WAL_LAZY records, which are written immediately and synced later. */
 #include <semaphore.h>
 
 #include "fc/base/hash.h"
@@ -30,11 +30,11 @@ static fc_wal *open_log(fc_disk *disk, uint32_t lazy_ms, bool threaded)
     return w;
 }
 
-static fc_wal_pos append(fc_wal *w, uint32_t n, uint32_t how)
+static fc_wal_pos append(fc_wal *w, uint32_t n, uint32_t flags)
 {
     static const char text[1000];
     fc_wal_pos pos = 0;
-    CHECK(fc_wal_append(w, 1, &(fc_slice){text, n}, 1, how, &pos) == 0);
+    CHECK(fc_wal_append(w, 1, &(fc_slice){text, n}, 1, flags, &pos) == 0);
     return pos;
 }
 
@@ -45,7 +45,7 @@ static uint64_t syncs_of(fc_wal *w)
     return report.syncs;
 }
 
-static void one_sync_for_all(void)
+static void test_lazy_records_share_the_next_sync(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal *w = open_log(disk, 1000000, false);
@@ -60,13 +60,12 @@ static void one_sync_for_all(void)
     CHECK(fc_wal_durable(w) == last && syncs_of(w) == 1);
     last = append(w, 100, FC_WAL_LAZY);
     fc_wal_step(w);
-    CHECK(fc_wal_wait(w, last) == 0 && syncs_of(w) == 2); /* somebody waits */
+    CHECK(fc_wal_wait(w, last) == 0 && syncs_of(w) == 2); /* Waiting forces a sync. */
     fc_wal_close(w);
     fc_disk_close(disk);
 }
 
-/* Nobody waits for it in the log. */
-static void synced_in_the_end(void)
+static void test_lazy_record_is_synced_after_timeout_or_close(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal *w = open_log(disk, 20, true);
@@ -81,8 +80,8 @@ static void synced_in_the_end(void)
     fc_disk_close(disk);
 }
 
-/* Several writes may be lost in any order, and still no damage is seen, nor anything missing that was durable. */
-static void power_goes(uint64_t seed)
+/* Unsynced writes may be lost in any order. */
+static void test_power_loss_with_lazy_records_is_not_corruption(uint64_t seed)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     fc_wal *w = open_log(disk, 1000000, false);
@@ -117,9 +116,9 @@ static void power_goes(uint64_t seed)
 int main(void)
 {
     sem_init(&synced, 0, 0);
-    synced_in_the_end();
-    one_sync_for_all();
+    test_lazy_record_is_synced_after_timeout_or_close();
+    test_lazy_records_share_the_next_sync();
     for (uint64_t seed = 1; seed <= 300; seed++)
-        power_goes(seed);
+        test_power_loss_with_lazy_records_is_not_corruption(seed);
     return check_done("wal_lazy");
 }

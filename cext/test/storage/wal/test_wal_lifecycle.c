@@ -1,4 +1,4 @@
-/* The log beside others: who waits, who reads while it is cut short, who else opens it, a disk that is full. */
+/* Tests of WAL truncation, full disks, waiting, deferred commits and locking. */
 #include "fc/storage/wal.h"
 
 #include <dirent.h>
@@ -34,27 +34,26 @@ static int append(fc_wal *w, size_t n, bool urgent, fc_wal_pos *pos)
     return fc_wal_append(w, 1, &(fc_slice){zeros, n}, 1, urgent, pos);
 }
 
-static void rest(fc_wal *w)
+static void run_until_idle(fc_wal *w)
 {
     while (fc_wal_step(w) > 0)
         ;
 }
 
-/* A log of about `n` segments on a simulated disk. */
-static fc_wal *filled(fc_disk *disk, int n, fc_wal_pos *last)
+/* Create a log of about `n` segments. */
+static fc_wal *create_log(fc_disk *disk, int n, fc_wal_pos *last)
 {
     fc_wal_options options = small();
     fc_wal *w;
     CHECK(fc_wal_open(disk, &options, &w) == 0);
     for (int i = 0; i < 3 * n; i++) {
         CHECK(append(w, 1200, false, last) == 0);
-        rest(w);
+        run_until_idle(w);
     }
     return w;
 }
 
-/* Segments that are given back are used again at once: what a reader finds in its file then is not damage. */
-static void test_truncation_beside_a_reader(void)
+static void test_reader_of_recycled_segment_reports_truncation_not_corruption(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -65,13 +64,12 @@ static void test_truncation_beside_a_reader(void)
     CHECK(fc_wal_open(disk, &options, &w) == 0);
     CHECK(append(w, 1200, false, &last) == 0 && fc_wal_wait(w, last) == 0);
     CHECK(fc_wal_reader_open(w, 0, &r) == 0);
-    CHECK(fc_wal_reader_next(r, &record) ==
-          1); /* all there is: the next one is read from the file when it is another's */
+    CHECK(fc_wal_reader_next(r, &record) == 1); /* The next read will hit the file after it is recycled. */
     for (int i = 0; i < 30; i++) {
         fc_wal_pos pos;
         CHECK(append(w, 1200, false, &pos) == 0);
-        fc_wal_truncate_before(w, pos); /* before the spare that is used now has a successor */
-        rest(w);
+        fc_wal_truncate_before(w, pos); /* Truncate before a new spare is allocated, to force recycling. */
+        run_until_idle(w);
     }
     int answer;
     while ((answer = fc_wal_reader_next(r, &record)) == 1)
@@ -90,29 +88,29 @@ static void test_truncation_beside_a_reader(void)
     fc_disk_close(disk);
 }
 
-static const fc_disk_ops *right_ops;
+static const fc_disk_ops *real_ops;
 static unsigned refusals;
 
 static int refuse_remove(fc_disk *d, const char *name)
 {
-    return refusals > 0 && refusals-- ? -EPERM : right_ops->remove(d, name);
+    return refusals > 0 && refusals-- ? -EPERM : real_ops->remove(d, name);
 }
 
-/* A segment that cannot be removed keeps the younger ones, or the next opening would find a hole. */
-static void test_a_segment_that_cannot_be_removed(void)
+/* Newer segments must be kept until the oldest one can be removed. */
+static void test_failed_segment_removal_leaves_no_gap(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_pos last;
-    fc_wal *w = filled(disk, 5, &last);
-    fc_disk_ops refusing = *(right_ops = disk->ops);
+    fc_wal *w = create_log(disk, 5, &last);
+    fc_disk_ops refusing = *(real_ops = disk->ops);
     refusing.remove = refuse_remove;
     disk->ops = &refusing;
     refusals = 1;
     fc_wal_truncate_before(w, last - 4096);
-    fc_wal_step(w); /* refused */
+    fc_wal_step(w); /* This removal fails. */
     fc_wal_step(w);
     CHECK(refusals == 0 && fc_wal_error(w) == 0);
-    disk->ops = right_ops;
+    disk->ops = real_ops;
     CHECK(fc_wal_close(w) == 0);
     fc_wal_options options = small();
     CHECK(fc_wal_open(disk, &options, &w) == 0);
@@ -120,23 +118,22 @@ static void test_a_segment_that_cannot_be_removed(void)
     fc_disk_close(disk);
 }
 
-/* Once a folder's sync has failed nobody knows which names are durable. */
-static void test_a_folder_sync_that_fails(void)
+/* After a failed directory sync, it is unknown which entries are durable. */
+static void test_failed_directory_sync_fails_the_log(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_pos last;
-    fc_wal *w = filled(disk, 5, &last);
+    fc_wal *w = create_log(disk, 5, &last);
     fc_wal_truncate_before(w, last);
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .sync_fail_ppm = 1000000});
-    rest(w);
+    run_until_idle(w);
     CHECK(fc_wal_error(w) == -EIO);
     CHECK(append(w, 1, true, &last) == -EIO);
     CHECK(fc_wal_close(w) == -EIO);
     fc_disk_close(disk);
 }
 
-/* What a test forgets to close before it takes a crash does nothing to the log that is opened after it. */
-static void test_a_log_from_before_the_crash(void)
+static void test_stale_handle_cannot_modify_log_after_simulated_crash(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -159,10 +156,9 @@ static void test_a_log_from_before_the_crash(void)
     fc_disk_close(disk);
 }
 
-/* --- full disks
- * ---------------------------------------------------------------------------------------------------------- */
+/* Full disks */
 
-static fc_wal *full(fc_disk *disk)
+static fc_wal *fill_disk(fc_disk *disk)
 {
     fc_wal_options options = small();
     fc_wal *w;
@@ -171,24 +167,24 @@ static fc_wal *full(fc_disk *disk)
     CHECK(error == 0);
     for (int i = 0; i < 100 && error == 0; i++) {
         error = append(w, 1000, false, &pos);
-        rest(w);
+        run_until_idle(w);
     }
     CHECK(error == -ENOSPC);
     return w;
 }
 
-static void test_others_make_room(void)
+static void test_appends_resume_after_space_is_freed_externally(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 6 * 4096});
     fc_wal_pos pos;
-    fc_wal *w = full(disk);
+    fc_wal *w = fill_disk(disk);
     for (int i = 0; i < 10; i++)
         CHECK(append(w, 1000, false, &pos) == -ENOSPC);
     CHECK(append(w, 10, true, &pos) == 0);
-    rest(w);
+    run_until_idle(w);
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1});
     append(w, 1000, false, &pos);
-    rest(w);
+    run_until_idle(w);
     CHECK(append(w, 1000, false, &pos) == 0);
     CHECK(fc_wal_close(w) == 0);
     fc_disk_close(disk);
@@ -197,18 +193,17 @@ static void test_others_make_room(void)
 static bool has_ballast(fc_wal *w)
 {
     pthread_mutex_lock(&w->lock);
-    bool there = w->ballast;
+    bool present = w->ballast;
     pthread_mutex_unlock(&w->lock);
-    return there;
+    return present;
 }
 
-/* With a thread: it is the refusal that makes it look. */
-static void test_a_refusal_looks_for_room(void)
+static void test_rejected_append_triggers_free_space_check(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 3 * 4096});
     fc_wal_options options = small();
     options.threaded = true;
-    options.ballast = true; /* what an append is granted before anybody has found the disk full */
+    options.ballast = true; /* The ballast covers appends accepted before the disk is known to be full. */
     fc_wal *w;
     fc_wal_pos pos;
     int error = 0;
@@ -220,7 +215,7 @@ static void test_a_refusal_looks_for_room(void)
         fc_wal_wait(w, fc_wal_end(w));
     }
     CHECK(error == -ENOSPC && fc_wal_error(w) == 0);
-    usleep(50000); /* until the log has given up by itself, of which nothing tells */
+    usleep(50000); /* Let the maintenance thread go idle, which cannot be observed. */
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1});
     for (int i = 0; i < 5000 && (error = append(w, 1000, false, &pos)) == -ENOSPC; i++)
         usleep(1000);
@@ -229,12 +224,11 @@ static void test_a_refusal_looks_for_room(void)
     fc_disk_close(disk);
 }
 
-/* More deletions than the ballast has room for are refused, which does no harm. */
-static void test_urgent_appends_end(void)
+static void test_urgent_appends_fail_cleanly_when_ballast_is_exhausted(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 6 * 4096});
     fc_wal_pos pos, last = 0;
-    fc_wal *w = full(disk);
+    fc_wal *w = fill_disk(disk);
     int error = 0, taken = 0;
     for (int i = 0; i < 1000 && error == 0; i++) {
         error = append(w, 100, true, &pos);
@@ -243,12 +237,12 @@ static void test_urgent_appends_end(void)
             taken++;
         }
         if (i % 8 == 0)
-            rest(w);
+            run_until_idle(w);
     }
     CHECK(error == -ENOSPC && taken >= 2000 / 116);
     CHECK(fc_wal_wait(w, last) == 0 && fc_wal_error(w) == 0);
     fc_wal_truncate_before(w, last);
-    rest(w);
+    run_until_idle(w);
     CHECK(append(w, 100, true, &pos) == 0);
     CHECK(fc_wal_close(w) == 0);
     fc_wal_options options = small();
@@ -257,7 +251,7 @@ static void test_urgent_appends_end(void)
     fc_disk_close(disk);
 }
 
-static void test_no_room_at_all(void)
+static void test_open_returns_enospc_if_first_segment_does_not_fit(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 4000});
     fc_wal_options options = small();
@@ -269,10 +263,9 @@ static void test_no_room_at_all(void)
     fc_disk_close(disk);
 }
 
-/* --- waiting
- * ------------------------------------------------------------------------------------------------------------- */
+/* Waiting */
 
-static void test_watches(void)
+static void test_only_armed_watches_are_signaled(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -288,15 +281,15 @@ static void test_watches(void)
     CHECK(append(w, 10, false, &one) == 0);
     CHECK(fc_wal_state(w, one) == -EAGAIN && fc_wal_state(w, one + 1) == -EINVAL);
     CHECK(fc_wal_watch_for(w, &early, one));
-    CHECK(!fc_wal_watch_for(w, &late, one + 1)); /* never comes */
-    rest(w);
+    CHECK(!fc_wal_watch_for(w, &late, one + 1)); /* This position is past the end of the log. */
+    run_until_idle(w);
     CHECK(read(early.event_fd, &count, sizeof count) == sizeof count && count == 1);
     CHECK(read(late.event_fd, &count, sizeof count) < 0);
     CHECK(fc_wal_state(w, one) == 0 && !fc_wal_watch_for(w, &early, one));
     CHECK(append(w, 10, false, &two) == 0);
     CHECK(fc_wal_watch_for(w, &late, two));
-    rest(w);
-    CHECK(read(early.event_fd, &count, sizeof count) < 0); /* wants nothing */
+    run_until_idle(w);
+    CHECK(read(early.event_fd, &count, sizeof count) < 0); /* This watch is no longer armed. */
     CHECK(read(late.event_fd, &count, sizeof count) == sizeof count);
     CHECK(append(w, 10, false, &two) == 0);
     CHECK(fc_wal_watch_for(w, &early, two) && fc_wal_watch_for(w, &late, two));
@@ -330,9 +323,7 @@ static void *wait_for(void *ctx)
 
 static void *stop_too(void *ctx) { return fc_wal_stop(ctx) == 0 ? NULL : ctx; }
 
-/* Whoever waits when the log is stopped gets an answer: all of them that it is durable, for that is what stopping does.
- */
-static void test_stop_while_others_wait(void)
+static void test_stop_syncs_pending_records_and_wakes_waiters(void)
 {
     enum { WAITERS = 8 };
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 20});
@@ -349,7 +340,7 @@ static void test_stop_while_others_wait(void)
     }
     fc_wal_pos pos = 0;
     int error = 0;
-    for (int i = 0; i < 20 && error == 0; i++) { /* Until a sync is in progress; the earlier ones may have finished. */
+    for (int i = 0; i < 20 && error == 0; i++) { /* Retry until a sync is in progress. */
         CHECK(append(w, 10, false, &pos) == 0);
         error = fc_wal_wait_for(w, pos, 1);
     }
@@ -371,8 +362,7 @@ static void test_stop_while_others_wait(void)
     fc_disk_close(disk);
 }
 
-/* --- holding
- * ------------------------------------------------------------------------------------------------------------- */
+/* Deferred commits */
 
 static uint64_t batches(fc_wal *w)
 {
@@ -381,16 +371,16 @@ static uint64_t batches(fc_wal *w)
     return report.batches;
 }
 
-static void test_what_is_held_is_one_batch(void)
+static void test_appends_during_hold_are_committed_in_one_batch(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
     fc_wal *w;
     fc_wal_pos pos;
     CHECK(fc_wal_open(disk, &options, &w) == 0);
-    rest(w);
+    run_until_idle(w);
     fc_wal_hold(w);
-    fc_wal_release(w); /* with nothing gathered */
+    fc_wal_release(w); /* The buffer is empty. */
     fc_wal_release(w);
     CHECK(fc_wal_step(w) == 0);
     fc_wal_hold(w);
@@ -406,8 +396,7 @@ static void test_what_is_held_is_one_batch(void)
     fc_disk_close(disk);
 }
 
-/* With a thread: a hold keeps nobody from what they wait for, and release wakes it. */
-static void test_waiting_while_held(void)
+static void test_waiting_for_record_overrides_commit_hold(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -415,7 +404,7 @@ static void test_waiting_while_held(void)
     fc_wal *w;
     fc_wal_pos pos;
     uint64_t count;
-    fc_wal_watch watch = {.event_fd = eventfd(0, 0)}; /* reading it blocks until it is told */
+    fc_wal_watch watch = {.event_fd = eventfd(0, 0)}; /* Reads from this eventfd block. */
     CHECK(fc_wal_open(disk, &options, &w) == 0);
     fc_wal_watch_add(w, &watch);
     fc_wal_hold(w);
@@ -435,10 +424,9 @@ static void test_waiting_while_held(void)
     fc_disk_close(disk);
 }
 
-/* --- who else
- * ------------------------------------------------------------------------------------------------------------- */
+/* Locking, corruption and resources */
 
-static void test_one_at_a_time(void)
+static void test_second_open_fails_until_log_is_stopped(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options options = small();
@@ -452,13 +440,12 @@ static void test_one_at_a_time(void)
     fc_disk_close(disk);
 }
 
-/* A damaged log can be read up to the damage, and no further: not even to where a record checks again. */
-static void test_reading_what_is_damaged(void)
+static void test_corrupt_log_is_readable_only_up_to_corruption(void)
 {
     for (int header = 0; header < 2; header++) {
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
         fc_wal_pos last;
-        fc_wal *w = filled(disk, 3, &last);
+        fc_wal *w = create_log(disk, 3, &last);
         fc_wal_close(w);
         CHECK(fc_disk_sim_flip(disk, "0000000000001000.wal", header ? 80 : (32 + 1216 + 100) * 8) == 0);
         fc_wal_options options = small();
@@ -495,8 +482,7 @@ static volatile sig_atomic_t caught;
 
 static void catch(int number) { caught = number; }
 
-/* However many segments there are, only the last ones are open; and signals are not for the log's threads. */
-static void test_on_a_real_disk(void)
+static void test_log_closes_old_segments_and_its_threads_block_signals(void)
 {
     char path[] = "/tmp/fc-wal-XXXXXX", command[64];
     fc_disk *disk;
@@ -504,7 +490,7 @@ static void test_on_a_real_disk(void)
     options.threaded = true;
     fc_wal *w;
     if (mkdtemp(path) == NULL || fc_disk_open(path, false, &disk) != 0) {
-        CHECK(!"a folder in /tmp");
+        CHECK(!"cannot create a temporary directory");
         return;
     }
     unsigned before = open_descriptors();
@@ -540,20 +526,20 @@ static void test_on_a_real_disk(void)
 
 int main(void)
 {
-    test_truncation_beside_a_reader();
-    test_a_segment_that_cannot_be_removed();
-    test_a_folder_sync_that_fails();
-    test_a_log_from_before_the_crash();
-    test_others_make_room();
-    test_a_refusal_looks_for_room();
-    test_urgent_appends_end();
-    test_no_room_at_all();
-    test_watches();
-    test_stop_while_others_wait();
-    test_what_is_held_is_one_batch();
-    test_waiting_while_held();
-    test_one_at_a_time();
-    test_reading_what_is_damaged();
-    test_on_a_real_disk();
-    return check_done("test_wal_life");
+    test_reader_of_recycled_segment_reports_truncation_not_corruption();
+    test_failed_segment_removal_leaves_no_gap();
+    test_failed_directory_sync_fails_the_log();
+    test_stale_handle_cannot_modify_log_after_simulated_crash();
+    test_appends_resume_after_space_is_freed_externally();
+    test_rejected_append_triggers_free_space_check();
+    test_urgent_appends_fail_cleanly_when_ballast_is_exhausted();
+    test_open_returns_enospc_if_first_segment_does_not_fit();
+    test_only_armed_watches_are_signaled();
+    test_stop_syncs_pending_records_and_wakes_waiters();
+    test_appends_during_hold_are_committed_in_one_batch();
+    test_waiting_for_record_overrides_commit_hold();
+    test_second_open_fails_until_log_is_stopped();
+    test_corrupt_log_is_readable_only_up_to_corruption();
+    test_log_closes_old_segments_and_its_threads_block_signals();
+    return check_done("test_wal_lifecycle");
 }

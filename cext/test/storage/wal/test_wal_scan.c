@@ -1,5 +1,4 @@
-/* A log looked at from outside against the log that opens: the same judgement of every damaged byte, and behind the
- * damage all records but the one that was hit. */
+/* Tests that the offline scan agrees with recovery and salvages records after corruption. */
 #include "fc/storage/wal_scan.h"
 
 #include <errno.h>
@@ -27,8 +26,8 @@ static fc_wal_options small(void)
 
 static size_t length_of(unsigned i) { return 20 + i * 37 % 300; }
 
-/* Batches of three records; the last one is whole. */
-static fc_disk *make(fc_wal_pos *ends)
+/* Write a log in batches of three records and close it cleanly. */
+static fc_disk *write_log(fc_wal_pos *ends)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_wal_options o = small();
@@ -49,7 +48,6 @@ static fc_disk *make(fc_wal_pos *ends)
 typedef struct seen {
     bool have[RECORDS];
     unsigned n, last, damages;
-    bool first_ok;
     char name[24];
     uint64_t offset;
 } seen;
@@ -92,10 +90,10 @@ static fc_wal_scan_report scan(fc_disk *disk, fc_wal_pos after, seen *s)
     return report;
 }
 
-static void test_whole(void)
+static void test_scan_of_intact_log_yields_all_records(void)
 {
     fc_wal_pos ends[RECORDS];
-    fc_disk *disk = make(ends);
+    fc_disk *disk = write_log(ends);
     seen s;
     fc_wal_scan_report report = scan(disk, 0, &s);
     CHECK(s.damages == 0 && s.n == RECORDS && report.records == RECORDS && report.end == ends[RECORDS - 1]);
@@ -109,14 +107,13 @@ static void test_whole(void)
     fc_disk_close(disk);
 }
 
-/* As fc_wal_open judges: corruption at the same place, or a tail cut at the same place. */
-static void test_each_byte(void)
+static void test_scan_and_recovery_agree_on_corruption_location(void)
 {
     fc_wal_pos ends[RECORDS];
     fc_wal_options o = small();
     uint64_t chance = 3;
     for (uint64_t at = 0; at < 3 * SEGMENT; at += 5) {
-        fc_disk *disk = make(ends);
+        fc_disk *disk = write_log(ends);
         seen s;
         char name[24];
         snprintf(name, sizeof name, "%016llx.wal", (unsigned long long)(at / SEGMENT * SEGMENT));
@@ -140,10 +137,10 @@ static void test_each_byte(void)
     }
 }
 
-static void test_hole(void)
+static void test_scan_reports_missing_segment_and_continues(void)
 {
     fc_wal_pos ends[RECORDS];
-    fc_disk *disk = make(ends);
+    fc_disk *disk = write_log(ends);
     seen s;
     CHECK(fc_disk_remove(disk, "0000000000001000.wal") == 0);
     fc_wal_scan_report report = scan(disk, 0, &s);
@@ -153,18 +150,17 @@ static void test_hole(void)
     fc_disk_close(disk);
 }
 
-/* A log begun at a position goes on from there, and excludes what lies before. */
-static void test_begin_at(void)
+static void test_log_restarts_at_new_position_once_old_segments_are_removed(void)
 {
     fc_wal_pos ends[RECORDS], pos;
-    fc_disk *disk = make(ends);
+    fc_disk *disk = write_log(ends);
     fc_wal_options o = small();
     seen s;
     char name[24];
     fc_wal *w;
     fc_wal_pos from = (scan(disk, 0, &s).beyond + 8191) & ~(uint64_t)4095;
     CHECK(fc_wal_begin_at(disk, from + 1, 1) == -EINVAL && fc_wal_begin_at(disk, from, 1) == 0);
-    CHECK(fc_wal_open(disk, &o, &w) == FC_WAL_ECORRUPT); /* a hole, until the old ones are gone */
+    CHECK(fc_wal_open(disk, &o, &w) == FC_WAL_ECORRUPT); /* The old segments leave a gap until they are removed. */
     fc_wal_close(w);
     for (uint64_t base = 0; base < from; base += SEGMENT) {
         snprintf(name, sizeof name, "%016llx.wal", (unsigned long long)base);
@@ -184,9 +180,9 @@ static void test_begin_at(void)
 
 int main(void)
 {
-    test_whole();
-    test_each_byte();
-    test_hole();
-    test_begin_at();
+    test_scan_of_intact_log_yields_all_records();
+    test_scan_and_recovery_agree_on_corruption_location();
+    test_scan_reports_missing_segment_and_continues();
+    test_log_restarts_at_new_position_once_old_segments_are_removed();
     return check_done("wal_scan");
 }

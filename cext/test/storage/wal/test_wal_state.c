@@ -15,19 +15,19 @@
 static const fc_wal_options OPTIONS = {
     .segment_bytes = SEGMENT, .record_bytes_max = 1500, .buffer_bytes_max = 2048, .ballast = true, .salt_seed = 1};
 
-static void finish_chores(fc_wal *w)
+static void run_until_idle(fc_wal *w)
 {
     while (fc_wal_step(w) > 0)
         ;
 }
 
-static int append(fc_wal *w, uint32_t how)
+static int append(fc_wal *w, uint32_t flags)
 {
     char payload[PAYLOAD];
     fc_wal_pos pos;
     memset(payload, 'x', sizeof payload);
-    int error = fc_wal_append(w, 1, &(fc_slice){payload, sizeof payload}, 1, how, &pos);
-    finish_chores(w);
+    int error = fc_wal_append(w, 1, &(fc_slice){payload, sizeof payload}, 1, flags, &pos);
+    run_until_idle(w);
     return error;
 }
 
@@ -124,7 +124,7 @@ static void test_any_flip_in_last_record_is_reported(bool clean, uint64_t kept)
     }
 }
 
-static void test_stale_bytes_of_recycled_segment_are_no_torn_tail(void)
+static void test_stale_bytes_in_recycled_segment_are_not_a_torn_tail(void)
 {
     for (int records = 20; records < 30; records++) {
         fc_wal_report written, found;
@@ -186,7 +186,7 @@ int main(void)
             test_any_flip_in_last_record_is_reported(clean, kept);
         }
     test_missing_only_segment_is_reported();
-    test_stale_bytes_of_recycled_segment_are_no_torn_tail();
+    test_stale_bytes_in_recycled_segment_are_not_a_torn_tail();
     test_log_without_state_file_opens_and_gets_one();
     test_state_file_survives_one_damaged_slot();
     test_used_ballast_stays_reserved_after_restart();

@@ -106,7 +106,7 @@ static void *write_records(void *w)
     return ok ? w : NULL;
 }
 
-static void test_threads_mix_all_levels(void)
+static void test_concurrent_writes_with_mixed_durability_are_all_recovered(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 1});
     fc_wal_report report;
@@ -150,7 +150,7 @@ int main(void)
 {
     test_one_write_and_no_sync_per_record();
     test_power_loss_during_overlapping_writes_is_not_corruption();
-    test_threads_mix_all_levels();
+    test_concurrent_writes_with_mixed_durability_are_all_recovered();
     test_wait_covers_a_record_that_its_caller_never_wrote();
     return check_done("test_wal_write");
 }
