@@ -331,7 +331,7 @@ def test_their_lines_in_the_log(gateway: Gateway, ask: Ask) -> None:
     ("route", "said"),
     [
         ("path: /", "a route needs one of upstream, split, redirect, respond"),
-        ("path: /, upstream: u, respond: x", "upstream already answers"),
+        ("path: /, upstream: u, respond: x", "respond conflicts with upstream"),
         ("path: /, upstream: u, request_headers: {set: {Host: x}}", "header Host is managed by the gateway"),
         ("path: /, upstream: u, request_headers: {set: {X-Request-Id: x}}", "is managed by the gateway"),
         ("path: /, upstream: u, response_headers: {remove: content-length}", "is managed by the gateway"),
@@ -345,7 +345,7 @@ def test_their_lines_in_the_log(gateway: Gateway, ask: Ask) -> None:
         ('path: /, upstream: u, request_headers: {set: {A: "{param.x}"}}', "not a parameter of this route"),
         ('path: /, upstream: u, request_headers: {set: {A: "{status}"}}', "available in responses only"),
         ('template: "/{x}", upstream: u, response_headers: {set: {A: "{param.x}"}}', "in requests and redirects only"),
-        ("path: /, upstream: u, request_headers: {set: {A: x}, remove: [a]}", "stands under remove, too"),
+        ("path: /, upstream: u, request_headers: {set: {A: x}, remove: [a]}", "is already listed under remove"),
         ('path: /, upstream: u, cors: {origins: "*", credentials: true}', "list the origins"),
         ("path: /, upstream: u, cors: {origins: [example.com]}", "invalid origin"),
         ("path: /, respond: {body: x, json: 1}", "mutually exclusive"),

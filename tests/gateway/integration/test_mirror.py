@@ -62,7 +62,7 @@ def settings(serving: str, shadow: str, mirror: str = "shadow", more: str = "", 
 
 def counts(gateway: Gateway) -> tuple[int, int, int, int]:
     figures = gateway.metrics()
-    names = ("requests", "answered", "failed", "dropped")
+    names = ("requests", "responses", "failed", "dropped")
     return tuple(int(figures[f"mirrored_{name}_total"]) for name in names)  # type: ignore[return-value]
 
 

@@ -156,10 +156,10 @@ def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> 
         ("{path: /, split: [a, c]}", "routes[0].split.shares[1].upstream: unknown upstream 'c'"),
         ("{path: /, split: [{upstream: a, weight: 0}]}", "routes[0].split: at least one weight must be greater than 0"),
         ("{path: /, split: []}", "routes[0].split.shares: the number of items must be at least 1"),
-        ("{path: /, split: [a], upstream: a}", "routes[0].split: upstream already answers"),
+        ("{path: /, split: [a], upstream: a}", "routes[0].split: split conflicts with upstream"),
         ("{path: /, split: {by: user, shares: [a]}}", "routes[0].split.by: splitting by user requires `auth`"),
         ("{path: /, split: {by: path, shares: [a]}}", "routes[0].split.by: split.by must be random, client_ip"),
-        ("{path: /, split: {by: 'header', shares: [a]}}", "name the header"),
+        ("{path: /, split: {by: 'header', shares: [a]}}", "must include the header name"),
     ],
 )
 def test_settings(route: str, problem: str) -> None:

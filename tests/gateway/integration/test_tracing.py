@@ -371,7 +371,7 @@ def command(pid: int) -> str:
 def test_settings() -> None:
     for tracing, problem in (
         ("export: 'http://a'", "must be an OTLP/HTTP URL"),
-        ("sample: 2", "must be at most 1, not 2"),
+        ("sample: 2", "must be at most 1.0, not 2"),
         ("exprot: x", "did you mean export?"),
     ):
         (found,) = load_settings(text=f"tracing: {{{tracing}}}\n").problems

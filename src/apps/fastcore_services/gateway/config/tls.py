@@ -21,11 +21,11 @@ def upstream_context(tls: ClientTls, http2: bool = False) -> ClientContext:
     """Return the context for connections to an upstream. Raises ValueError and OSError."""
     client_certificate = tls.certificate
     return ClientContext(
-        authorities=read(tls.ca_file) if tls.ca_file else None,
+        ca_certs=read(tls.ca_file) if tls.ca_file else None,
         verify=tls.verify,
         name=tls.server_name,
         certificate=(read(client_certificate.file), read(client_certificate.key)) if client_certificate else None,
-        minimum=tls.minimum_version,
+        minimum_version=tls.minimum_version,
         ciphers=tls.ciphers,
         alpn=("h2",) if http2 else ("http/1.1",),
     )

@@ -4,7 +4,7 @@ from typing import Any
 
 from fastcore.metrics import Gauge, Metrics
 from fastcore.shm import Region
-from fastcore.tls import certificate_end
+from fastcore.tls import certificate_expiry
 from fastcore_services.common.config.tls import ClientTls, Tls
 from fastcore_services.common.runtime.tls import TlsWatcher
 
@@ -27,7 +27,7 @@ class ListenerTls(TlsWatcher):
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
         """Record when each certificate expires."""
         pairs = zip(settings.all_certificates(), arguments["certificates"], strict=True)
-        expiries = {item.file: certificate_end(chain) for item, (chain, _) in pairs}
+        expiries = {item.file: certificate_expiry(chain) for item, (chain, _) in pairs}
         for removed in self._expiries.keys() - expiries.keys():
             self._expiry_gauge(removed).set(0)
         self._expiries = expiries

@@ -302,7 +302,7 @@ class Reloader:
         return None
 
     def _await_workers(self, number: int) -> dict[int, int]:
-        """Wait up to PROPAGATION_SECONDS for all workers to apply `number`. Return each worker's configuration number."""
+        """Wait up to PROPAGATION_SECONDS for all workers to apply `number`. Return the number that each runs."""
         deadline = time.monotonic() + PROPAGATION_SECONDS
         while True:
             running = self._history.running()
