@@ -14,7 +14,7 @@ from pathlib import Path
 
 from perf.support.loadlib import ROOT, SOURCES, machine_name
 
-#: name -> (file, what it measures, options for a quick look)
+# The module, the title and the `--quick` options of each benchmark, by name.
 BENCHES = {
     "parser": ("micro.bench_http", "HTTP/1.1 parser", ["--rounds", "1"]),
     "router": ("micro.bench_router", "Router", []),
@@ -53,8 +53,16 @@ BENCHES = {
     "keyspace": ("micro.bench_keyspace", "Commands on keys in memory", ["--quick"]),
     "kv": ("load.kv.standalone", "Key-value server", ["--requests", "30000", "--pairs", "1"]),
     "kv-cluster": ("load.kv.cluster", "Key-value store, three nodes", ["--seconds", "1", "--pairs", "1"]),
-    "store": ("load.store.endurance", "LSM store, long runs", ["--gigabytes", "0.02", "--log-gigabytes", "0.02", "--no-results"]),
-    "transfers": ("load.gateway.transfers", "Small requests beside large transfers", ["--seconds", "1", "--pairs", "1"]),
+    "store": (
+        "load.store.endurance",
+        "LSM store, long runs",
+        ["--gigabytes", "0.02", "--log-gigabytes", "0.02", "--no-results"],
+    ),
+    "transfers": (
+        "load.gateway.transfers",
+        "Small requests beside large transfers",
+        ["--seconds", "1", "--pairs", "1"],
+    ),
 }
 RESULTS_PAGE = ROOT / "docs/benchmarks.md"
 MARKS = ("<!-- results: written by `python -m perf.run --docs` -->", "<!-- end of results -->")
@@ -65,13 +73,13 @@ def present() -> list[str]:
 
 
 def columns(line: str) -> list[str] | None:
-    """The four columns of a line of a table, or None."""
+    """Return the four columns of a result line, or None for any other line."""
     found = [column.strip() for column in line.split(" | ")]
     return found if len(found) == 4 else None
 
 
 def run(name: str, quick: bool) -> list[list[str]] | None:
-    """Run one benchmark, show what it prints as it comes. Its lines, its own heading first; None when it failed."""
+    """Run one benchmark and echo its output. Return its table rows, header first, or None if it failed."""
     file, title, quick_options = BENCHES[name]
     print(f"== {title}", flush=True)
     command = [sys.executable, "-m", f"perf.{file}", *(quick_options if quick else [])]
@@ -108,12 +116,16 @@ def replace_results(file: Path, text: str) -> None:
 
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description="run the benchmarks and print one table")
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"which: {' '.join(present())}; all without")
+    parser.add_argument(
+        "names", nargs="*", metavar="NAME", help=f"benchmarks to run (default: all): {' '.join(present())}"
+    )
     parser.add_argument("--docs", action="store_true", help="also replace all results in docs/benchmarks.md")
-    parser.add_argument("--quick", action="store_true", help="shortest runs: shows that it works, measures nothing")
+    parser.add_argument(
+        "--quick", action="store_true", help="smoke test with the shortest runs; the results are not meaningful"
+    )
     chosen = parser.parse_args(argv)
     if unknown := set(chosen.names) - set(present()):
-        parser.error(f"no benchmark called {', '.join(sorted(unknown))}; there are {' '.join(present())}")
+        parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {' '.join(present())}")
     if chosen.quick and chosen.docs:
         parser.error("--docs cannot be combined with --quick, whose results are not meaningful")
     found = {name: run(name, chosen.quick) for name in chosen.names or present()}

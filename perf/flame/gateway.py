@@ -1,4 +1,4 @@
-"""A flamegraph of our gateway's worker under 64 keep-alive connections: perf/results/gateway.svg.
+"""Draws a flame graph of a gateway worker under 64 keep-alive connections, by default in build/results/gateway.svg.
 
 usage: perf/flame/gateway.sh [SECONDS] [OUT.svg]
 """

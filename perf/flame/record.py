@@ -1,10 +1,9 @@
-"""Where a running process spends its time: a flamegraph of its user and kernel stacks.
+"""Draws a flame graph of a running process's user and kernel stacks.
 
 usage: python -m perf.flame.record PID SECONDS OUT.svg [--with py-spy]
 
-By `perf record -g` with frame pointers (our own code is compiled with them; kernel frames where
-/proc/sys/kernel/perf_event_paranoid lets us see them). Where perf is missing or forbidden, py-spy with native frames:
-Python functions by name, no kernel.
+It uses `perf record -g` with frame pointers. Kernel frames appear if /proc/sys/kernel/perf_event_paranoid allows them.
+If perf is unavailable, it uses py-spy, which shows Python and native frames but not the kernel.
 """
 
 import argparse
@@ -19,12 +18,12 @@ from pathlib import Path
 
 from perf.flame import svg
 
-HERTZ = 999  # not a divisor of what timers fire at, so that samples do not walk in step with them
+HERTZ = 999  # An odd frequency avoids sampling in lockstep with periodic timers.
 Folded = Counter[tuple[str, ...]]
 
 
 def fold_perf(text: str) -> Folded:
-    """The output of `perf script -F comm,ip,sym,dso`: a line with the command, then frames from the innermost."""
+    """Count the stacks in the output of `perf script -F comm,ip,sym,dso`, which lists the innermost frame first."""
     folded: Folded = Counter()
     stack: list[str] = []
     for line in [*text.splitlines(), ""]:
@@ -33,7 +32,7 @@ def fold_perf(text: str) -> Folded:
                 folded[tuple(reversed(stack))] += 1
             stack = []
         elif not line[0].isspace():
-            continue  # the command: one process is one picture
+            continue  # This line names the command, which is the same for all samples.
         elif found := re.fullmatch(r"\s+[0-9a-f]+\s+(.+?)\s+\((.*)\)", line):
             name, where = found.groups()
             kernel = where.startswith("[kernel") or where.endswith((".ko", ".ko.xz"))
@@ -43,7 +42,7 @@ def fold_perf(text: str) -> Folded:
 
 
 def fold_raw(text: str) -> Folded:
-    """The raw format of py-spy: frames from the outermost, separated by semicolons, then the count."""
+    """Count the stacks in py-spy's raw format: semicolon-separated frames, outermost first, and then a count."""
     folded: Folded = Counter()
     for line in text.splitlines():
         stack, _, samples = line.rpartition(" ")
@@ -53,7 +52,7 @@ def fold_raw(text: str) -> Folded:
 
 
 def by_perf(pid: int, seconds: float) -> Folded:
-    """Raises RuntimeError when perf cannot: not there, not allowed, no counter it could use."""
+    """Sample stacks with perf. Raises RuntimeError if perf is missing, not permitted or has no usable counter."""
     if not shutil.which("perf"):
         raise RuntimeError("perf is not installed")
     reasons = []
@@ -72,7 +71,7 @@ def by_perf(pid: int, seconds: float) -> Folded:
 
 
 def by_py_spy(pid: int, seconds: float) -> Folded:
-    """Raises RuntimeError when py-spy cannot."""
+    """Sample stacks with py-spy. Raises RuntimeError if that fails."""
     beside = Path(sys.executable).with_name("py-spy")
     program = str(beside) if beside.exists() else shutil.which("py-spy")
     if not program:
@@ -90,11 +89,11 @@ def run(command: list[str]) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
 
 
-TOOLS = {"perf": by_perf, "py-spy": by_py_spy}  # in the order they are tried
+TOOLS = {"perf": by_perf, "py-spy": by_py_spy}  # In order of preference.
 
 
 def record(pid: int, seconds: float, tools: list[str]) -> tuple[str, Folded]:
-    """(tool, stacks) of the first tool that works. Raises RuntimeError with what each of them said."""
+    """Return the name and the stacks of the first profiler that works. Raises RuntimeError with all their errors."""
     reasons = []
     for tool in tools:
         try:
@@ -105,7 +104,7 @@ def record(pid: int, seconds: float, tools: list[str]) -> tuple[str, Folded]:
 
 
 def draw(pid: int, seconds: float, out: Path, tools: list[str]) -> str:
-    """Record and write the picture; says so in one line. Raises RuntimeError or ValueError when nothing was seen."""
+    """Record a profile, write the SVG and return a summary line. Raises RuntimeError, or ValueError without samples."""
     command = Path(f"/proc/{pid}/comm").read_text().strip()
     tool, folded = record(pid, seconds, tools)
     text = svg.render(folded, f"{command}, {seconds:g} s on {os.uname().machine}, {tool}")
@@ -119,7 +118,7 @@ def main() -> None:
     parser.add_argument("pid", type=int)
     parser.add_argument("seconds", type=float)
     parser.add_argument("out", type=Path)
-    parser.add_argument("--with", dest="tool", choices=TOOLS, help="only this; perf, else py-spy, without")
+    parser.add_argument("--with", dest="tool", choices=TOOLS, help="the profiler (default: perf, then py-spy)")
     chosen = parser.parse_args()
     if not Path(f"/proc/{chosen.pid}").exists():
         raise SystemExit(f"there is no process {chosen.pid}")

@@ -1,4 +1,4 @@
-"""Folded stacks to a flamegraph: one self-contained SVG; hover shows names and shares, a click widens a frame."""
+"""Renders folded stacks as a self-contained SVG flame graph, with tooltips and click to zoom."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ text { font: 11px monospace; pointer-events: none; fill: #1a1a1a; }
 rect { stroke: #fff; stroke-width: .5; }
 rect:hover { stroke: #000; stroke-width: 1; }"""
 
-# A click makes its frame as wide as the picture: everything is stretched about it, frames beside it fall outside.
+# A click zooms in so that the frame fills the width. Frames outside it are hidden.
 SCRIPT = """\
 const frames = [...document.querySelectorAll('g.f')];
 function show(from, share) {
@@ -38,7 +38,7 @@ show(0, 1);"""
 
 @dataclass
 class Frame:
-    """A function at one place of the call tree: samples in it and below."""
+    """A node of the call tree. `samples` includes those of its children."""
 
     name: str
     samples: int = 0
@@ -49,7 +49,7 @@ class Frame:
 
 
 def call_tree(folded: Counter[tuple[str, ...]]) -> Frame:
-    """Stacks (outermost function first) and how often each was seen, as one tree."""
+    """Build the call tree from the count of each stack. A stack lists its outermost function first."""
     root = Frame("all")
     for stack, samples in folded.items():
         frame = root
@@ -60,18 +60,20 @@ def call_tree(folded: Counter[tuple[str, ...]]) -> Frame:
     return root
 
 
-def placed(frame: Frame, total: int, x: float = 0.0, depth: int = 0) -> Iterator[tuple[Frame, float, float, int]]:
-    """(frame, left edge and width as shares of the whole, depth), in the order of names as the pictures have it."""
+def lay_out(frame: Frame, total: int, x: float = 0.0, depth: int = 0) -> Iterator[tuple[Frame, float, float, int]]:
+    """Yield each frame, its left edge and width as fractions of the total, and its depth. Siblings are sorted by
+    name.
+    """
     width = frame.samples / total
     yield frame, x, width, depth
     for _, child in sorted(frame.children.items()):
         if child.samples / total * WIDTH >= NARROWEST:
-            yield from placed(child, total, x, depth + 1)
+            yield from lay_out(child, total, x, depth + 1)
         x += child.samples / total
 
 
 def colour(name: str) -> str:
-    """Kernel blue, Python green, everything else from yellow to red; the same function always the same."""
+    """Return a stable colour for a function: blue for the kernel, green for Python, and otherwise yellow to red."""
     shade = sum(name.encode()) % 30
     if name.endswith("_[k]"):
         return f"hsl({205 + shade // 2}, 65%, 72%)"
@@ -81,11 +83,11 @@ def colour(name: str) -> str:
 
 
 def render(folded: Counter[tuple[str, ...]], title: str) -> str:
-    """The SVG text. Raises ValueError when there are no samples."""
+    """Return the SVG text. Raises ValueError if there are no samples."""
     root = call_tree(folded)
     if not root.samples:
         raise ValueError("no samples: was the process busy?")
-    frames = list(placed(root, root.samples))
+    frames = list(lay_out(root, root.samples))
     height = TOP + ROW * (max(depth for *_, depth in frames) + 2)
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" height="{height}">',

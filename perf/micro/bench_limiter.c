@@ -18,7 +18,7 @@ static uint64_t admitted; /* so that nothing is optimised away */
 
 static void decision(void)
 {
-    fc_gcra_answer a;
+    fc_gcra_result a;
     uint64_t tat = 0, now = 1;
     for (int i = 0; i < KEYS * LOOPS; i++) {
         tat = fc_gcra_decide(&quota, tat, now += 40, 1, &a);
@@ -28,7 +28,7 @@ static void decision(void)
 
 static void check_given(void)
 {
-    fc_gcra_answer a;
+    fc_gcra_result a;
     uint64_t now = fc_monotonic_ns();
     for (int n = 0; n < LOOPS; n++)
         for (int i = 0; i < KEYS; i++) {
@@ -39,7 +39,7 @@ static void check_given(void)
 
 static void check_clock(void)
 {
-    fc_gcra_answer a;
+    fc_gcra_result a;
     for (int n = 0; n < LOOPS; n++)
         for (int i = 0; i < KEYS; i++) {
             fc_limiter_hit(&table, &quota, fc_hash(&table.key, names[i], lengths[i]), fc_monotonic_ns(), 1, &a);

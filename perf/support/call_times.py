@@ -1,4 +1,4 @@
-"""Times of very many calls: quantiles in little memory."""
+"""A latency histogram for very many calls."""
 
 from array import array
 from typing import Any
@@ -9,7 +9,7 @@ SLOWEST_KEPT = 20
 
 
 class Times:
-    """Of calls, in steps of 100 ns up to 10 ms and exactly beyond: 50 million calls have to fit into memory."""
+    """Call durations, in 100 ns buckets up to 10 ms and exact above that, so that 50 million calls fit in memory."""
 
     def __init__(self) -> None:
         self.counts = array("Q", bytes(STEPS * 8))
@@ -23,7 +23,7 @@ class Times:
             self.slow.append(ns)
 
     def figures(self) -> dict[str, Any]:
-        """In milliseconds."""
+        """Return the number of calls, and the percentiles and slowest durations in milliseconds."""
         total = sum(self.counts) + len(self.slow)
         slow = sorted(self.slow)
 

@@ -1,6 +1,6 @@
-"""The C programs of the benchmarks: perf/<name>.c and the files of cext it measures, compiled, run, and what it prints.
+"""Compiles and runs the benchmarks that are written in C.
 
-The flags are those setup.py compiles floor 1 with, so a C figure is of the code that Python calls.
+The compiler flags match setup.py, so the results describe the same code that Python calls.
 """
 
 import subprocess
@@ -19,10 +19,12 @@ Program = Callable[..., list[list[str]]]
 
 @contextmanager
 def built(name: str, *sources: str, flags: Sequence[str | Path] = ()) -> Iterator[Path]:
-    """The program, until the block is left.
+    """Compile perf/<name>.c and yield the path of the temporary executable.
 
-    sources: patterns of files in cext, such as "proto/resp/*.c"; one that finds nothing is a ValueError. flags come
-    after ours, so they win, and may name further files."""
+    Args:
+        sources: Glob patterns relative to cext/. A pattern without a match raises ValueError.
+        flags: Additional compiler flags or source files.
+    """
     files = [ROOT / f"perf/{name}.c"]
     for pattern in sources:
         found = sorted((ROOT / "cext").glob(pattern))
@@ -50,8 +52,7 @@ def built(name: str, *sources: str, flags: Sequence[str | Path] = ()) -> Iterato
 
 @contextmanager
 def compiled(name: str, *sources: str, flags: Sequence[str | Path] = ()) -> Iterator[Program]:
-    """As `built`. Calling it with the program's arguments runs it once; the answer is the words of each line that it
-    prints."""
+    """Like `built`, but yield a function that runs the program and returns the words of each output line."""
     with built(name, *sources, flags=flags) as program:
 
         def run(*arguments: object) -> list[list[str]]:

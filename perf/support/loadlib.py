@@ -1,7 +1,7 @@
-"""What every load comparison here shares: pinned processes, CPU time from /proc, runs in turns, one table, raw results.
+"""Process control, load generators and result tables for the load tests.
 
-Server under test on one core, backend and load generator on another. The figure that counts is requests per server
-CPU-second: what a request costs, which noise on the machine and a generator that is too slow change little.
+The server runs on one core, and the backend and the load generator on another. The main result is requests per server
+CPU-second, because machine noise and a slow generator affect it little.
 """
 
 import datetime
@@ -23,13 +23,13 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 ROOT = Path(__file__).resolve().parents[2]
-RESULTS = ROOT / "perf/results"
+RESULTS = ROOT / "build/results"  # Copy a file to perf/results when the documentation cites it.
 TICKS = os.sysconf("SC_CLK_TCK")
 CORES = sorted(os.sched_getaffinity(0))
 SERVER_CORE = CORES[0]
 LOAD_CORE = CORES[1 % len(CORES)]
 START_SECONDS = 20
-#: What is measured is this tree, whatever is installed.
+# Benchmarks measure this source tree, even if another version is installed.
 SOURCES = {"PYTHONPATH": f"{ROOT}/src:{ROOT}/src/apps"}
 _T = TypeVar("_T")
 
@@ -45,7 +45,7 @@ _Named = TypeVar("_Named", bound=Named)
 
 
 def tree(pid: int) -> list[int]:
-    """A process and everything that descends from it."""
+    """Return the PIDs of a process and all its descendants."""
     children: dict[int, list[int]] = {}
     for stat in Path("/proc").glob("[0-9]*/stat"):
         try:
@@ -60,7 +60,7 @@ def tree(pid: int) -> list[int]:
 
 
 def cpu_seconds(pid: int) -> float:
-    """User and system time of a process tree, children that have ended included. Steps of a clock tick (10 ms)."""
+    """Return the user and system time of a process tree, including exited children. The resolution is 10 ms."""
     ticks = 0
     for member in tree(pid):
         try:
@@ -72,7 +72,7 @@ def cpu_seconds(pid: int) -> float:
 
 
 def memory_bytes(pid: int) -> int:
-    """Proportional set size of a process tree: user-space memory, what processes share counted once."""
+    """Return the proportional set size of a process tree, which counts shared pages once."""
     total = 0
     for member in tree(pid):
         try:
@@ -91,7 +91,7 @@ def free_port() -> int:
 
 @dataclass
 class Service:
-    """Something to start: its files are written into a folder of its own, `command` runs there."""
+    """The command line and port of a server under test."""
 
     name: str
     command: list[str]
@@ -113,7 +113,7 @@ class Service:
 
 @contextmanager
 def running(service: Service, folder: Path) -> Iterator[Service]:
-    """The service, started on its core and answering on its port; ended when the block is left."""
+    """Start the service on its core, wait until it listens, and stop it when the block exits."""
     log = folder / f"{service.name.replace('/', '-')}.log"
     with log.open("wb") as out:
         service.process = subprocess.Popen(
@@ -135,7 +135,7 @@ def running(service: Service, folder: Path) -> Iterator[Service]:
 
 
 def kill(service: Service) -> None:
-    """All of it at once. The parent first: it would start another child."""
+    """Kill the service's whole process tree. The parent dies first, so that it cannot restart a child."""
     assert service.process is not None
     for pid in tree(service.process.pid):
         with suppress(ProcessLookupError):
@@ -156,24 +156,26 @@ def _wait_for(service: Service, log: Path) -> None:
 
 @contextmanager
 def workplace() -> Iterator[Path]:
-    """A folder for settings and logs, on memory where possible: a slow disk must not be what is measured."""
+    """Yield a temporary directory for settings and logs, in memory if possible so that the disk is not measured."""
     parent = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108
     with tempfile.TemporaryDirectory(prefix="fastcore-perf-", dir=parent) as folder:
         yield Path(folder)
 
 
 def fastcore_command() -> list[str]:
-    """The installed command beside this Python, or the sources."""
+    """Return the command line that runs `fastcore` with this interpreter."""
     installed = Path(sys.executable).with_name("fastcore")
     return [str(installed)] if installed.exists() else [sys.executable, "-m", "fastcore_services.cli.main"]
 
 
 def on_load_core(command: Sequence[str]) -> str:
-    """Standard output of a command on the generator's core. `fastcore bench` has status 1 when requests failed."""
+    """Run a command on the generator's core and return its output. Exit status 1 only means that some requests
+    failed.
+    """
     pinned, environ = ["taskset", "-c", str(LOAD_CORE), *command], {**os.environ, **SOURCES}
     done = subprocess.run(pinned, env=environ, capture_output=True, text=True, check=False)
     if done.returncode not in (0, 1) or not done.stdout:
-        raise RuntimeError(f"{' '.join(command)} ended with {done.returncode}: {done.stderr.strip()}")
+        raise RuntimeError(f"{' '.join(command)} exited with status {done.returncode}: {done.stderr.strip()}")
     return done.stdout
 
 
@@ -182,7 +184,7 @@ def on_load_core(command: Sequence[str]) -> str:
 
 @dataclass
 class Load:
-    """What one run of a generator saw."""
+    """The result of one run of a load generator."""
 
     requests: int
     seconds: float
@@ -190,7 +192,7 @@ class Load:
     p50_ms: float
     p99_ms: float
     unsent: int = 0
-    """Of those that failed: due, and never sent, because the generator was behind."""
+    """The failed requests that were never sent because the generator could not keep up."""
 
     @property
     def rate(self) -> float:
@@ -207,11 +209,11 @@ def _ms(text: str) -> float:
 
 
 def parse_wrk(text: str) -> Load:
-    """Figures of `wrk --latency`. Raises ValueError when it is not that."""
+    """Parse the output of `wrk --latency`. Raises ValueError if it has another format."""
     total = re.search(r"(\d+) requests in ([0-9.]+(?:us|ms|s|m|h)),", text)
     quantiles = {name: _ms(value) for name, value in re.findall(r"^\s+(50|99)%\s+(\S+)\s*$", text, re.MULTILINE)}
     if not total or quantiles.keys() != {"50", "99"}:
-        raise ValueError(f"this is not what wrk --latency prints:\n{text}")
+        raise ValueError(f"cannot parse the output of wrk --latency:\n{text}")
     errors = re.search(r"Socket errors: connect (\d+), read (\d+), write (\d+), timeout (\d+)", text)
     wrong = re.search(r"Non-2xx or 3xx responses: (\d+)", text)
     failed = sum(map(int, errors.groups())) if errors else 0
@@ -220,7 +222,7 @@ def parse_wrk(text: str) -> Load:
 
 
 def wrk(url: str, connections: int, seconds: float, *, keepalive: bool = True, headers: Sequence[str] = ()) -> Load:
-    """Closed loop by wrk, an outsider, one thread. headers: as in `Name: value`."""
+    """Run a closed-loop test with one wrk thread. Each header has the form `Name: value`."""
     command = ["wrk", "-t1", f"-c{connections}", f"-d{max(1, round(seconds))}s", "--latency", "--timeout", "5s", url]
     for header in headers if keepalive else (*headers, "Connection: close"):
         command += ["-H", header]
@@ -232,20 +234,22 @@ def parse_h2load(text: str) -> Load:
     counts = re.search(r"(\d+) succeeded, (\d+) failed, (\d+) errored, (\d+) timeout", text)
     mean = re.search(r"time for request: +\S+ +\S+ +(\S+)", text)
     if not seconds or not counts:
-        raise ValueError(f"h2load said:\n{text}")
+        raise ValueError(f"cannot parse the output of h2load:\n{text}")
     succeeded, *failed = (int(count) for count in counts.groups())
     return Load(succeeded, _ms(seconds[1]) / 1e3, sum(failed), _ms(mean[1]) if mean else 0.0, 0.0)
 
 
 def h2load(url: str, connections: int, streams: int, seconds: float) -> Load:
-    """Closed loop by h2load, one thread: so many streams at once on each connection. It tells no percentiles: the
-    middle is the mean."""
+    """Run a closed-loop test with one h2load thread and `streams` concurrent streams per connection.
+
+    h2load reports no percentiles, so `p50_ms` holds the mean.
+    """
     command = ["h2load", "-t1", f"-c{connections}", f"-m{streams}", f"-D{max(1, round(seconds))}", url]
     return parse_h2load(on_load_core(command))
 
 
 def bench(url: str, *options: str) -> Load:
-    """`fastcore bench` with these options: open loop with -R, exact failures."""
+    """Run `fastcore bench`. With the option -R, the test is open-loop."""
     report = json.loads(on_load_core([*fastcore_command(), "bench", url, "--json", *options]))
     refused = report["status_classes"]["4xx"] + report["status_classes"]["5xx"]
     latency = report["latency_us"] or {"p50": 0.0, "p99": 0.0}
@@ -256,7 +260,7 @@ def bench(url: str, *options: str) -> Load:
 
 @dataclass
 class Cost:
-    """One run and what it cost the server."""
+    """The result of one run, with the CPU seconds that the server used."""
 
     load: Load
     cpu: float
@@ -273,11 +277,13 @@ def cost(service: Service, load: Callable[[], Load]) -> Cost:
 
 
 def in_turns(services: Sequence[_Named], pairs: int, measure: Callable[[_Named], _T]) -> dict[str, list[_T]]:
-    """Every service, or whatever has a name, measured `pairs` times, one after the other, so that the machine's moods
-    hit all of them. Every second round goes backwards: who is first gets no advantage."""
+    """Measure each service `pairs` times, interleaved so that machine noise affects all alike.
+
+    Every second round runs in reverse order, so that no service benefits from running first.
+    """
     measured: dict[str, list[_T]] = {service.name: [] for service in services}
-    for turn in range(pairs):
-        for service in services if turn % 2 == 0 else reversed(services):
+    for round_number in range(pairs):
+        for service in services if round_number % 2 == 0 else reversed(services):
             measured[service.name].append(measure(service))
     return measured
 
@@ -287,7 +293,7 @@ def in_turns(services: Sequence[_Named], pairs: int, measure: Callable[[_Named],
 
 @dataclass
 class Row:
-    """One line: medians, and the median of the ratios of each pair. A ratio over 1: we are better."""
+    """One table row: both medians, and the median ratio over all pairs. Above 1, fastcore is better."""
 
     what: str
     unit: str
@@ -313,7 +319,7 @@ def _ratio(over: float, under: float) -> float:
 
 
 def shown(value: float) -> str:
-    """Three digits at least: 41234, 85.2, 1.27."""
+    """Format a number with at least three significant digits: 41234, 85.2, 1.27."""
     return f"{value:.0f}" if abs(value) >= 1000 else f"{value:.3g}"
 
 
@@ -323,13 +329,13 @@ def cpu_model() -> str:
 
 
 def machine_name() -> str:
-    """The kind of machine, as a file name: results say what they ran on, not where."""
+    """Return the CPU model and count for use in a file name. It does not identify the host."""
     words = re.findall(r"[a-z0-9.]+", cpu_model().lower().replace("(r)", "").replace("(tm)", ""))
     return "-".join([*words[:4], f"{len(CORES)}cpu"])
 
 
 def version(*command: str) -> str:
-    """First line a program says of itself, or that it is missing."""
+    """Return the first line of a version command's output, or "not installed"."""
     if not shutil.which(command[0]):
         return "not installed"
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -338,13 +344,13 @@ def version(*command: str) -> str:
 
 
 def write_results(name: str, rows: Sequence[Row], raw: Any, versions: Mapping[str, str]) -> Path:
-    """Put this benchmark's part into perf/results/<date>-<machine>.json; other parts of the day stay."""
+    """Add this benchmark's results to today's file in RESULTS, and return the file's path."""
     RESULTS.mkdir(parents=True, exist_ok=True)
     file = RESULTS / f"{datetime.date.today().isoformat()}-{machine_name()}.json"
     everything = json.loads(file.read_text()) if file.exists() else {}
     everything[name] = {
         "at": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
-        "command": ["python", "-m", f"perf.{Path(sys.argv[0]).stem}", *sys.argv[1:]],
+        "command": ["python", "-m", getattr(sys.modules["__main__"].__spec__, "name", sys.argv[0]), *sys.argv[1:]],
         "machine": {"cpu": cpu_model(), "cpus": len(CORES), "kernel": platform.release(), "load": os.getloadavg()},
         "versions": {"python": platform.python_version(), **versions},
         "rows": [vars(line) for line in rows],

@@ -1,8 +1,7 @@
-"""What the benchmarks of single modules share: contenders timed in turns in one thread, one table, raw results.
+"""Timing and reporting for the microbenchmarks.
 
-A contender is a function that does its work once and is timed as a whole, so loops over many operations belong inside
-it. In every round each contender runs once, and every second round goes backwards: the machine's moods hit all alike.
-Medians count, and the median of the ratios of each round.
+A contender is a function that is timed as a whole, so it must contain its own loop. Each contender runs once per round,
+and every second round runs in reverse order, so that machine noise affects all alike. The results are medians.
 """
 
 import argparse
@@ -23,20 +22,22 @@ Contender = Callable[[], object]
 def in_turns_ns(
     contenders: Mapping[str, Contender], rounds: int, before: Mapping[str, Contender] | None = None
 ) -> dict[str, list[int]]:
-    """CPU nanoseconds of each run of each contender, the cycle collector off. The first round only warms up.
+    """Return the CPU nanoseconds of each run of each contender, after one warm-up round and without garbage collection.
 
-    before: what is done before each run of a contender and not timed, such as putting back what the last run took."""
+    Args:
+        before: An untimed set-up function for each contender, which is called before each run.
+    """
     taken: dict[str, list[int]] = {name: [] for name in contenders}
     enabled = gc.isenabled()
     gc.disable()
     try:
-        for turn in range(-1, rounds):
-            for name in contenders if turn % 2 == 0 else reversed(list(contenders)):
+        for round_number in range(-1, rounds):
+            for name in contenders if round_number % 2 == 0 else reversed(list(contenders)):
                 if before is not None:
                     before[name]()
                 begin = time.thread_time_ns()
                 contenders[name]()
-                if turn >= 0:
+                if round_number >= 0:
                     taken[name].append(time.thread_time_ns() - begin)
             gc.collect()
     finally:
@@ -47,7 +48,7 @@ def in_turns_ns(
 
 @dataclass
 class Bench:
-    """One program's rows and raw figures. `rounds` and `quick` come from its command line."""
+    """The result rows and raw data of one benchmark. `rounds` and `quick` come from its command line."""
 
     name: str
     rounds: int
@@ -67,8 +68,9 @@ class Bench:
         contenders: Mapping[str, Contender],
         before: Mapping[str, Contender] | None = None,
     ) -> None:
-        """Millions of operations a second, the first contender (ours) against each other one, a row each. Without
-        another the row has no peer."""
+        """Measure millions of operations per second, and add a row that compares the first contender with each other
+        one.
+        """
         taken = in_turns_ns(contenders, self.rounds, before)
         self.raw[what] = {"operations": operations, "ns": taken}
         rates = {name: [operations * 1e3 / ns for ns in runs] for name, runs in taken.items()}
@@ -79,23 +81,27 @@ class Bench:
             self.alone(what, "M/s", statistics.median(ours))
 
     def alone(self, what: str, unit: str, value: float) -> None:
-        """A figure that has no peer, against a goal that the text names."""
+        """Report a result that has no peer to compare with."""
         print(f"{what}, {unit} | {loadlib.shown(value)} | - | -", flush=True)
         self.raw[what] = {"unit": unit, "value": value}
 
 
 def start(name: str, description: str, versions: Mapping[str, str], rounds: int = 7) -> Bench:
-    """Read the command line every module benchmark has, print the heading of the table."""
+    """Parse the common command-line options and print the table header."""
     parser = argparse.ArgumentParser(description=description)
-    parser.add_argument("--rounds", type=int, default=rounds, help=f"runs of each contender, in turns ({rounds})")
-    parser.add_argument("--quick", action="store_true", help="shortest: shows that it works, measures nothing")
+    parser.add_argument(
+        "--rounds", type=int, default=rounds, help=f"interleaved runs of each contender (default: {rounds})"
+    )
+    parser.add_argument(
+        "--quick", action="store_true", help="smoke test with the shortest runs; the results are not meaningful"
+    )
     chosen = parser.parse_args()
     print(loadlib.HEADER)
     return Bench(name, 1 if chosen.quick else chosen.rounds, chosen.quick, versions)
 
 
 def finish(bench: Bench) -> None:
-    """Keep the raw results, unless it was only a quick look."""
+    """Save the raw results, unless this was a `--quick` run."""
     if not bench.quick:
         file = loadlib.write_results(bench.name, bench.rows, bench.raw, bench.versions)
         print(f"raw results: {file.relative_to(loadlib.ROOT)}", file=sys.stderr)

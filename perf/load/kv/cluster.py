@@ -111,7 +111,7 @@ class Fastcore:
         assert set(told["errors"]) <= {"TRYAGAIN"}, told["errors"]  # a leader handed over; they are not in the rate
         part = told["writes" if writes else "reads"]
         latency = part["latency_us"]
-        return Run(part["answered"], told["rate"], latency["p50"] / 1e3, latency["p99"] / 1e3, told["cpu_seconds"])
+        return Run(part["completed"], told["rate"], latency["p50"] / 1e3, latency["p99"] / 1e3, told["cpu_seconds"])
 
     def syncs(self) -> int:
         return sum(

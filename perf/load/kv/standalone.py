@@ -27,7 +27,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from perf.load.tasks import servers as tasks_brokers
+from perf.load.tasks import servers
 from perf.support import cprogram, loadlib
 from perf.support.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, free_port, version
 
@@ -82,11 +82,11 @@ def ours(folder: Path, *, durable: bool) -> Service:
 
 
 @contextmanager
-def servers(bench: Bench, *, durable: bool, slower_ms: int = 0) -> Iterator[Sequence[Service]]:
+def start_servers(bench: Bench, *, durable: bool, slower_ms: int = 0) -> Iterator[Sequence[Service]]:
     """slower_ms: by so much each sync takes longer than the disk needs."""
     with tempfile.TemporaryDirectory(dir=bench.folder) as name, ExitStack() as stack:
         folder = Path(name)
-        made = [ours(folder, durable=durable), tasks_brokers.redis(folder, synced=durable)]
+        made = [ours(folder, durable=durable), servers.redis(folder, synced=durable)]
         if slower_ms:
             disk = stack.enter_context(cprogram.built("load/kv/slow_disk", flags=["-shared", "-fPIC"]))
             for service in made:
@@ -124,7 +124,7 @@ def once(service: Service, verb: str, requests: int, *, clients: int = 50, pipel
 
 
 def memory(bench: Bench) -> None:
-    with servers(bench, durable=False) as services:
+    with start_servers(bench, durable=False) as services:
         for service in services:
             once(service, "set", 2 * KEYS, pipeline=64)  # most keys are there
         for pipeline in (1, 16):
@@ -144,7 +144,7 @@ def slowed(what: str, ms: int) -> str:
 def durable(bench: Bench) -> None:
     for ms in SLOWER_MS:
         requests = bench.requests // 2 // (1 + ms)
-        with servers(bench, durable=True, slower_ms=ms) as services:
+        with start_servers(bench, durable=True, slower_ms=ms) as services:
             measured = loadlib.in_turns(services, bench.pairs, lambda s, n=requests: once(s, "set", n, clients=64))
         what = slowed("SET, on the disk", ms)
         bench.compare(what, "commands/s", measured, lambda run: run.rate)
@@ -161,7 +161,7 @@ def mixed(bench: Bench) -> None:
                 writing.terminate()
 
     for ms in SLOWER_MS:
-        with servers(bench, durable=True, slower_ms=ms) as services:
+        with start_servers(bench, durable=True, slower_ms=ms) as services:
             measured = loadlib.in_turns(services, bench.pairs, lambda s, n=bench.requests // (1 + ms): both(s, n))
         what = slowed("GET beside SETs that are synced", ms)
         bench.compare(what, "p99 in ms", measured, lambda run: run.p99_ms, less=True)

@@ -1,4 +1,4 @@
-"""What the benchmarks compute from what they see: wrong arithmetic there would be believed."""
+"""Tests the parsing and arithmetic behind the published benchmark results."""
 
 import os
 import subprocess
@@ -31,22 +31,22 @@ Transfer/sec:     12.62MB
 """
 
 
-def test_wrk() -> None:
+def test_wrk_output_is_parsed_including_errors() -> None:
     load = loadlib.parse_wrk(WRK.format(more=""))
     assert load == loadlib.Load(109876, 2.01, 0, 0.85, 1050.0)
     assert load.rate == pytest.approx(109876 / 2.01)
     more = "  Socket errors: connect 1, read 2, write 3, timeout 4\n  Non-2xx or 3xx responses: 50\n"
     assert loadlib.parse_wrk(WRK.format(more=more)).failed == 60
-    with pytest.raises(ValueError, match="not what wrk"):
+    with pytest.raises(ValueError, match="cannot parse the output of wrk"):
         loadlib.parse_wrk("unable to connect to 127.0.0.1:8080 Connection refused\n")
 
 
-def test_cpu_time_is_that_of_the_whole_tree() -> None:
+def test_cpu_time_includes_running_and_exited_children() -> None:
     burn = "import time\nend = time.process_time() + 0.3\nwhile time.process_time() < end: pass\n"
     script = f"import subprocess, sys\nsubprocess.run([sys.executable, '-c', {burn!r}])\nprint(flush=True)\ninput()\n"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", script], **pipes) as parent:
-        parent.stdout.readline()  # the child has ended: its time has gone over to the parent
+        parent.stdout.readline()  # The child has exited, so its CPU time is now accounted to the parent.
         ended = loadlib.cpu_seconds(parent.pid)
         parent.communicate(b"\n")
     with subprocess.Popen([sys.executable, "-c", script.replace("run([", "Popen([")], **pipes) as parent:
@@ -61,7 +61,7 @@ def test_cpu_time_is_that_of_the_whole_tree() -> None:
     assert loadlib.memory_bytes(os.getpid()) > 1 << 20
 
 
-def test_turns_alternate_who_is_first() -> None:
+def test_interleaved_rounds_alternate_their_order() -> None:
     services = [loadlib.Service(name, [], 0) for name in "ab"]
     seen: list[str] = []
     measured = loadlib.in_turns(services, 3, lambda service: seen.append(service.name) or len(seen))
@@ -69,7 +69,7 @@ def test_turns_alternate_who_is_first() -> None:
     assert measured == {"a": [1, 4, 5], "b": [2, 3, 6]}
 
 
-def test_a_row_is_of_medians_and_pairs() -> None:
+def test_row_reports_medians_and_the_median_ratio() -> None:
     faster = loadlib.row("x", "requests", [10.0, 40.0, 90.0], [10.0, 20.0, 30.0])
     assert (faster.ours, faster.peer, faster.ratio) == (40.0, 20.0, 2.0)
     assert str(faster) == "x, requests | 40 | 20 | 2.00"
@@ -77,7 +77,7 @@ def test_a_row_is_of_medians_and_pairs() -> None:
     assert loadlib.row("x", "bytes", [0.0], [0.0], less_is_better=True).ratio == float("inf")
 
 
-def test_results_of_one_day_stand_side_by_side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_of_the_same_day_share_one_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loadlib, "RESULTS", tmp_path)
     row = loadlib.row("x", "ms", [5.0], [10.0])
     one = loadlib.write_results("one", [row], {"runs": [loadlib.Load(1, 1.0, 0, 1.0, 1.0)]}, {"nginx": "1"})
@@ -120,7 +120,7 @@ python
 """
 
 
-def test_stacks_of_perf() -> None:
+def test_perf_script_output_is_folded_into_stacks() -> None:
     assert record.fold_perf(PERF) == {
         ("main", "fc_loop_run"): 1,
         ("main", "[libc.so.6]", "tcp_sendmsg_[k]"): 1,
@@ -128,11 +128,11 @@ def test_stacks_of_perf() -> None:
     }
 
 
-def test_stacks_of_py_spy() -> None:
+def test_py_spy_output_is_folded_into_stacks() -> None:
     assert record.fold_raw("a;b (x.py:1) 3\na;c d 4\n\n") == {("a", "b (x.py:1)"): 3, ("a", "c d"): 4}
 
 
-def test_the_picture() -> None:
+def test_flame_graph_frames_have_proportional_widths() -> None:
     text = svg.render(Counter({("main", "<a & b>"): 3, ("main",): 1, ("other",): 4}), "title <x>")
     picture = xml.dom.minidom.parseString(text)  # noqa: S318 (ours)
     frames = {
@@ -144,7 +144,9 @@ def test_the_picture() -> None:
         svg.render(Counter(), "t")
 
 
-def test_c_programs_are_compiled_and_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_c_benchmark_is_compiled_and_its_output_is_split_into_words(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "perf").mkdir()
     (tmp_path / "cext/base").mkdir(parents=True)
     (tmp_path / "perf/two.c").write_text(
@@ -160,8 +162,7 @@ def test_c_programs_are_compiled_and_read(tmp_path: Path, monkeypatch: pytest.Mo
         pass
 
 
-def test_times_of_calls() -> None:
-    """In steps of 100 ns, and exactly from 10 ms on."""
+def test_call_time_percentiles_are_bucketed_below_10_ms_and_exact_above() -> None:
     times = call_times.Times()
     for us in range(1, 1001):
         times.add(us * 1000)

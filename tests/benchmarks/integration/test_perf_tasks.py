@@ -1,4 +1,4 @@
-"""The task queue's load client against a broker that remembers: a client that miscounts would be believed."""
+"""Verifies the counts and latencies of the task queue's load client against a fake broker that records every job."""
 
 import contextlib
 import json
@@ -20,7 +20,7 @@ from perf.support.loadlib import Service
 
 
 class Broker(socketserver.ThreadingTCPServer):
-    """As much of Faktory's protocol as the client speaks."""
+    """Implements the part of Faktory's protocol that the load client uses."""
 
     daemon_threads = True
 
@@ -31,9 +31,9 @@ class Broker(socketserver.ThreadingTCPServer):
         self.pushed: list[str] = []
         self.done: list[str] = []
         self.early = False
-        """Gives jobs away before their time."""
+        """Whether to deliver jobs before they are due."""
         self.late = 0.0
-        """Seconds."""
+        """Extra delivery delay, in seconds."""
         self.refuses = False
 
     def push(self, jobs: list[dict[str, Any]]) -> None:
@@ -67,53 +67,53 @@ class Peer(socketserver.StreamRequestHandler):
 
     def handle(self) -> None:
         self.wfile.write(b'+HI {"v":2}\r\n')
-        with contextlib.suppress(ConnectionError):  # the client leaves when its time is over
+        with contextlib.suppress(ConnectionError):  # The client disconnects when its run ends.
             for line in self.rfile:
-                verb, _, rest = line.partition(b" ")
-                self.wfile.write(self.answer(verb.decode(), rest))
+                command, _, rest = line.partition(b" ")
+                self.wfile.write(self.reply(command.decode(), rest))
 
-    def answer(self, verb: str, rest: bytes) -> bytes:
+    def reply(self, command: str, rest: bytes) -> bytes:
         broker = self.server
-        if broker.refuses and verb != "HELLO":
+        if broker.refuses and command != "HELLO":
             return b"-ERR not today\r\n"
-        if verb == "FETCH":
+        if command == "FETCH":
             taken = broker.take(1)
             return _bulk(taken[0]) if taken else b"$-1\r\n"
-        asked = json.loads(rest)
-        if verb == "PUSH":
-            broker.push([asked])
-        elif verb == "ACK":
-            broker.done.append(asked["jid"])
-        elif verb == "PUSHB":
-            broker.push(asked)
+        request = json.loads(rest)
+        if command == "PUSH":
+            broker.push([request])
+        elif command == "ACK":
+            broker.done.append(request["jid"])
+        elif command == "PUSHB":
+            broker.push(request)
             return _bulk({})
-        elif verb == "FETCHB":
-            return _bulk([job | {"custom": {"fencing_token": len(job["jid"])}} for job in broker.take(asked["n"])])
-        elif verb == "REPORT":
-            assert {job["token"] for job in asked["done"]} == {24}
-            broker.done += [job["jid"] for job in asked["done"]]
+        elif command == "FETCHB":
+            return _bulk([job | {"custom": {"fencing_token": len(job["jid"])}} for job in broker.take(request["n"])])
+        elif command == "REPORT":
+            assert {job["token"] for job in request["done"]} == {24}
+            broker.done += [job["jid"] for job in request["done"]]
             return _bulk({})
         return b"+OK\r\n"
 
 
-def _bulk(told: object) -> bytes:
-    text = json.dumps(told, separators=(",", ":")).encode()
+def _bulk(value: object) -> bytes:
+    text = json.dumps(value, separators=(",", ":")).encode()
     return b"$%d\r\n%b\r\n" % (len(text), text)
 
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
-    with load_client.client(tmp_path_factory.mktemp("disk"), {"ours": "faktory"}) as made:
-        yield made
+    with load_client.client(tmp_path_factory.mktemp("disk"), {"ours": "faktory"}) as instance:
+        yield instance
 
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    with Broker() as made:
-        thread = threading.Thread(target=made.serve_forever, args=[0.01])
+    with Broker() as instance:
+        thread = threading.Thread(target=instance.serve_forever, args=[0.01])
         thread.start()
-        yield made
-        made.shutdown()
+        yield instance
+        instance.shutdown()
         thread.join()
 
 
@@ -131,7 +131,7 @@ def test_each_job_is_sent_and_reported_once(client: Client, broker: Broker, n: i
     assert sorted(broker.done) == sorted(broker.pushed)
 
 
-def test_time_ends_a_run(client: Client, broker: Broker) -> None:
+def test_run_stops_after_its_duration(client: Client, broker: Broker) -> None:
     put = client.load(at(broker), "push", c=2, s=0.8)
     assert 0.1 < put["seconds"] < 10
     assert 0 < put["jobs"] <= len(broker.pushed)
@@ -145,19 +145,19 @@ def test_deliveries_are_timed_from_when_they_are_due(client: Client, broker: Bro
     assert 100_000 <= found["latency_us"]["p50"] < 1_200_000
 
 
-def test_a_job_before_its_time_is_a_failure(client: Client, broker: Broker) -> None:
+def test_job_delivered_early_fails_the_run(client: Client, broker: Broker) -> None:
     broker.early = True
     with pytest.raises(RuntimeError, match="before its time"):
         client.load(at(broker), "deliver", r=100, s=0.1, d=10_000)
 
 
-def test_what_is_refused_is_no_figure(client: Client, broker: Broker) -> None:
+def test_broker_error_fails_the_run(client: Client, broker: Broker) -> None:
     broker.refuses = True
     with pytest.raises(RuntimeError, match="-ERR not today"):
         client.load(at(broker), "push", j=3, s=20)
 
 
-def test_a_run_knows_its_costs(client: Client, broker: Broker) -> None:
+def test_run_reports_cpu_time_and_fsync_latency(client: Client, broker: Broker) -> None:
     service = at(broker)
     with subprocess.Popen(["sleep", "60"]) as service.process:
         run = client(service, "push", j=5, s=20)
@@ -168,7 +168,7 @@ def test_a_run_knows_its_costs(client: Client, broker: Broker) -> None:
     assert run.others >= 0
 
 
-def test_pickups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pickup_latency_is_measured_and_a_lost_job_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "ran").write_bytes(bytes(16))
     monkeypatch.setenv("TASKS_RAN", str(tmp_path / "ran"))
     from perf.load.tasks import noop, producer
