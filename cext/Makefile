@@ -14,9 +14,9 @@ FUZZ_SECONDS ?= 60
 TEST_TIMEOUT ?= 600
 BUILD := ../build/cext
 OUT := $(BUILD)/$(VARIANT)
-FINDS := ../build/fuzz
+FUZZ_OUT := ../build/fuzz
 
-# Debian installs clang under its version number alone.
+# Debian installs clang only under a versioned name, such as clang-16.
 CLANG ?= $(shell compgen -c clang | grep -xE 'clang(-[0-9]+)?' | sort -u | head -1)
 
 CC_gcc := gcc
@@ -31,7 +31,7 @@ FLAGS_gcc := -O2
 FLAGS_release := -O1 -g1
 FLAGS_clang := -O2
 FLAGS_asan := -O1 -g1 -fsanitize=address,undefined -fno-sanitize-recover=all
-# -Wno-tsan: it does not see fences, of which only the ring that processes share has any (shm/channels/channels.c).
+# -Wno-tsan: ThreadSanitizer does not support fences, which only the shared ring buffer uses (shm/channels/channels.c).
 FLAGS_tsan := -O1 -fsanitize=thread -Wno-tsan
 FLAGS_cover := -O0 --coverage
 FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
@@ -54,7 +54,7 @@ endif
 TESTS := $(basename $(notdir $(TEST_SOURCES)))
 # These simulate clusters, crashes or concurrent processes, and take seconds each. check-unit leaves them out.
 SIMULATIONS := test_leaderless_sim test_crdt_replicas test_fanout_model test_kvserver_cluster test_raft_host% \
-    test_raft_sim test_sharedcache_many test_store_crash test_store_kill test_store_repair
+    test_raft_sim test_sharedcache_concurrent test_store_crash test_store_kill test_store_repair
 FUZZERS := $(patsubst fuzz/%.c,%,$(wildcard fuzz/fuzz_*.c))
 REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))
 # The simulations start first, so that no CPU is idle while the last of them finishes.
@@ -122,13 +122,13 @@ fuzz-binaries: $(FUZZERS:%=$(OUT)/%)
 fuzzers:
 	@$(MAKE) fuzz-binaries VARIANT=fuzz
 
-# The first folder takes new inputs, so the seeds that are in git stay as they are.
+# libFuzzer writes new inputs to the first directory, so the seed corpus in git is not modified.
 fuzz: fuzzers
 	@for fuzzer in $(FUZZERS); do \
-	    entry=$${fuzzer#fuzz_}; mkdir -p $(FINDS)/$$entry fuzz/corpus/$$entry; \
+	    entry=$${fuzzer#fuzz_}; mkdir -p $(FUZZ_OUT)/$$entry fuzz/corpus/$$entry; \
 	    echo "$$fuzzer: $(FUZZ_SECONDS) s"; \
 	    $(BUILD)/fuzz/$$fuzzer -max_total_time=$(FUZZ_SECONDS) -timeout=10 -rss_limit_mb=2048 -print_final_stats=1 -verbosity=0 \
-	        -artifact_prefix=$(FINDS)/$$entry- $(FINDS)/$$entry fuzz/corpus/$$entry \
+	        -artifact_prefix=$(FUZZ_OUT)/$$entry- $(FUZZ_OUT)/$$entry fuzz/corpus/$$entry \
 	        || { echo "FOUND by $$fuzzer: see the artifact named above" >&2; exit 1; }; \
 	done
 

@@ -2,8 +2,8 @@
 
 #include <math.h>
 
-#define LATENCY_MAX 3600000000000ull /* an hour: no answer is slower */
-#define SAMPLES_MAX (1u << 20)       /* so many of them are a sum below 2^63 */
+#define LATENCY_MAX 3600000000000ull /* Latencies are capped at one hour. */
+#define SAMPLES_MAX (1u << 20)       /* Keeps the sum of a window's latencies below 2^63. */
 
 bool fc_adaptive_init(fc_adaptive *a, const fc_adaptive_options *o)
 {
@@ -50,7 +50,8 @@ bool fc_adaptive_acquire(fc_adaptive *a, uint64_t now_ns)
     return true;
 }
 
-/* An exponential average over n windows; a plain one until there were so many, or the first would count for all. */
+/* Update the baseline's exponential moving average. It is a plain mean until baseline_windows windows have passed, so
+ * that the first window does not dominate. */
 static void add_to_baseline(fc_adaptive *a, double average)
 {
     if (a->windows < a->options.baseline_windows)
@@ -71,7 +72,7 @@ static void end_window(fc_adaptive *a, uint64_t now_ns)
         return;
     }
     if (a->probing)
-        return; /* nothing but drops: go on probing */
+        return; /* All requests were dropped, so keep probing. */
     if (a->samples > 0 && o->probe_ns == 0)
         add_to_baseline(a, average);
     if (a->drops == 0) {
@@ -84,7 +85,7 @@ static void end_window(fc_adaptive *a, uint64_t now_ns)
     a->limit = next < o->minimum ? o->minimum : next > o->maximum ? o->maximum : next;
 }
 
-void fc_adaptive_forget(fc_adaptive *a)
+void fc_adaptive_cancel(fc_adaptive *a)
 {
     if (a->inflight > 0)
         a->inflight--;
@@ -92,7 +93,7 @@ void fc_adaptive_forget(fc_adaptive *a)
 
 void fc_adaptive_release(fc_adaptive *a, uint64_t now_ns, uint64_t latency_ns, bool dropped)
 {
-    fc_adaptive_forget(a);
+    fc_adaptive_cancel(a);
     if (FC_UNLIKELY(!a->started))
         start(a, now_ns);
     if (dropped) {
@@ -102,9 +103,10 @@ void fc_adaptive_release(fc_adaptive *a, uint64_t now_ns, uint64_t latency_ns, b
         a->samples++;
     }
     if (now_ns < a->begin_ns)
-        a->begin_ns = now_ns; /* the clock stepped back */
-    uint32_t over = a->samples + a->drops;
-    if (over >= SAMPLES_MAX || (over >= a->options.window_samples && now_ns - a->begin_ns >= a->options.window_ns)) {
+        a->begin_ns = now_ns; /* The clock stepped back. */
+    uint32_t completed = a->samples + a->drops;
+    if (completed >= SAMPLES_MAX ||
+        (completed >= a->options.window_samples && now_ns - a->begin_ns >= a->options.window_ns)) {
         end_window(a, now_ns);
         begin_window(a, now_ns);
     }

@@ -7,10 +7,10 @@
 
 static const uint8_t mapped_prefix[12] = {0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff};
 
-static void set_v4(fc_addr *a, const void *four)
+static void set_v4(fc_addr *a, const void *octets)
 {
     memcpy(a->ip, mapped_prefix, 12);
-    memcpy(a->ip + 12, four, 4);
+    memcpy(a->ip + 12, octets, 4);
     a->is_v4 = 1;
     a->is_ip = 1;
 }
@@ -38,7 +38,7 @@ size_t fc_addr_text(const fc_addr *a, char out[FC_ADDR_TEXT_MAX])
         memcpy(out, "unix", 5);
         return 4;
     }
-    if (a->is_v4) { /* every proxied request prints one: ten times faster than inet_ntop */
+    if (a->is_v4) { /* Every proxied request formats an address, and this is ten times faster than inet_ntop. */
         char *p = out;
         for (int i = 12; i < 16; i++) {
             unsigned v = a->ip[i];
@@ -86,7 +86,7 @@ bool fc_addr_parse(const char *p, size_t n, fc_addr *out)
         n = (size_t)(close - p);
     } else {
         const char *colon = memchr(p, ':', n);
-        if (colon && !memchr(colon + 1, ':', (size_t)(end - colon - 1))) { /* one colon: IPv4 with a port */
+        if (colon && !memchr(colon + 1, ':', (size_t)(end - colon - 1))) { /* A single colon means IPv4 with a port. */
             if (!parse_port(colon + 1, (size_t)(end - colon - 1), &out->port))
                 return false;
             n = (size_t)(colon - p);
@@ -115,7 +115,8 @@ bool fc_net_parse(const char *p, size_t n, fc_net *out)
     fc_addr a;
     if (!fc_addr_parse(p, addr_len, &a) || a.port)
         return false;
-    unsigned width = memchr(p, ':', addr_len) ? 128 : 32, bits = width; /* how it is written decides how bits count */
+    /* The address notation determines whether the prefix length refers to 32 or 128 bits. */
+    unsigned width = memchr(p, ':', addr_len) ? 128 : 32, bits = width;
     if (slash) {
         uint16_t v;
         if (!parse_port(slash + 1, n - addr_len - 1, &v) || v > width)

@@ -4,12 +4,12 @@
 #include <string.h>
 
 #define ALIGN 16u
-/* Chunks of 16 KB keep the waste small for a small table and the mallocs few for a large one. */
+/* 16 KB chunks waste little memory in small arenas and need few mallocs in large ones. */
 #define CHUNK_BYTES (16u * 1024u)
 
 typedef struct fc_arena_chunk {
     struct fc_arena_chunk *next;
-    size_t size; /* of data */
+    size_t size; /* Capacity of `data` in bytes. */
     _Alignas(ALIGN) char data[];
 } fc_arena_chunk;
 

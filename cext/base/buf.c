@@ -3,8 +3,7 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 
-/* Under the address sanitizer a block that was given back is as unreadable as freed memory, though the pool keeps it.
- */
+/* Poison released buffers, so that AddressSanitizer detects use after release. */
 #ifdef __SANITIZE_ADDRESS__
 #include <sanitizer/asan_interface.h>
 #define POISON(buf) ASAN_POISON_MEMORY_REGION((buf)->data, (buf)->cap)
@@ -19,20 +18,20 @@
 
 static const uint32_t class_bytes[CLASSES] = {4096, 16384, 65536};
 
-/* A slab is aligned to its own size, so a block finds its slab by masking its address. The header takes the first
- * block's place; for the large class that wastes 64 KB of addresses, of which one page is ever touched. */
+/* A slab is aligned to its size, so masking a block's address yields its slab. This header occupies the first block.
+ * For the large class that wastes 64 KB of address space, but only one page of memory. */
 typedef struct slab {
-    struct slab *next, *prev; /* in one of its class's two lists, or in none when every block is out */
+    struct slab *next, *prev; /* Links in the partial or unused list. A fully allocated slab is in neither. */
     fc_buf *free;
     uint32_t size_class;
     uint32_t in_use;
-    uint32_t fresh; /* next block never handed out yet: untouched pages stay unmapped until needed */
+    uint32_t fresh; /* Index of the first never-allocated block. Lazy initialization avoids touching pages. */
 } slab;
 
-/* Partly used slabs come before unused ones, so that the unused ones stay unused and can go. */
+/* The slabs of one size class. Allocation prefers partial slabs, so that unused ones can be unmapped. */
 typedef struct slab_class {
     slab *partial, *unused;
-    uint32_t unused_len, unused_low; /* low: the fewest there were since the last trim */
+    uint32_t unused_len, unused_low; /* The current number of unused slabs, and its minimum since the last trim. */
 } slab_class;
 
 struct fc_bufpool {
@@ -121,7 +120,7 @@ static slab *slab_map(fc_bufpool *pool, uint32_t size_class)
 {
     if (pool->mapped + SLAB_BYTES > pool->bytes_max)
         return NULL;
-    /* Map twice the size and cut off what lies outside the aligned part. */
+    /* Map twice the size and unmap the excess to get an aligned slab. */
     char *raw = mmap(NULL, 2 * SLAB_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (raw == MAP_FAILED)
         return NULL;
@@ -139,7 +138,7 @@ static slab *slab_map(fc_bufpool *pool, uint32_t size_class)
     return s;
 }
 
-/* A slab with a free block, at the head of its class's partial list. */
+/* Return a slab with a free block, putting it at the head of the partial list. Returns NULL if none can be mapped. */
 static slab *slab_find(fc_bufpool *pool, uint32_t size_class)
 {
     slab_class *k = &pool->classes[size_class];

@@ -2,7 +2,8 @@
 
 #include <string.h>
 
-/* Polynomial 0x1021, the high bit first. Linear as every CRC: an entry is the sum of the entries of its bits. */
+/* Lookup table for polynomial 0x1021, MSB first. A CRC is linear, so each entry is the XOR of the entries for its
+ * bits. */
 #define BIT(n, b, value) ((n) & (b) ? (value) : 0)
 #define ENTRY(n)                                                                                          \
     (BIT(n, 1, 0x1021) ^ BIT(n, 2, 0x2042) ^ BIT(n, 4, 0x4084) ^ BIT(n, 8, 0x8108) ^ BIT(n, 16, 0x1231) ^ \

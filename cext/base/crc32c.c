@@ -9,8 +9,8 @@
 
 /* --- tables: slicing by eight (Kounavis and Berry 2005) ---------------------------------------------------------- */
 
-/* A CRC is linear: the entry of a byte is the sum (xor) of the entries of its bits, so 64 numbers make 2,048 at compile
- * time. AFTER_k(n): the CRC of byte n followed by k zero bytes; polynomial 0x1EDC6F41, reflected. */
+/* A CRC is linear, so a byte's table entry is the XOR of the entries for its bits, and 64 constants generate all 2,048
+ * entries. AFTER_k(n) is the CRC of byte n followed by k zero bytes (polynomial 0x1EDC6F41, reflected). */
 #define SUM(n, b0, b1, b2, b3, b4, b5, b6, b7)                                                                      \
     (((n) & 1 ? b0 : 0u) ^ ((n) & 2 ? b1 : 0u) ^ ((n) & 4 ? b2 : 0u) ^ ((n) & 8 ? b3 : 0u) ^ ((n) & 16 ? b4 : 0u) ^ \
      ((n) & 32 ? b5 : 0u) ^ ((n) & 64 ? b6 : 0u) ^ ((n) & 128 ? b7 : 0u))
@@ -58,10 +58,10 @@ uint32_t fc_crc32c_portable(uint32_t crc, const void *p, size_t n)
 
 #if FC_CRC32C_X86
 
-/* The instruction takes 3 cycles and one can start in each, so three streams run at the price of one. Joining them
- * needs a CRC as it would be n zero bytes later, which is a product with x^(8n) modulo the polynomial: PCLMULQDQ
- * multiplies and the CRC instruction reduces. Both shift by one bit or 32 on their own, hence x^(8n - 33), reflected.
- * (After Gopal et al., "Fast CRC computation for iSCSI polynomial using CRC32 instruction", 2011.) */
+/* The CRC32 instruction has a latency of 3 cycles and a throughput of 1 per cycle, so three streams run in parallel. To
+ * combine them, a CRC is advanced by n bytes by multiplying it by x^(8n) modulo the polynomial: PCLMULQDQ multiplies
+ * and CRC32 reduces. These add shifts of 1 and 32 bits, so the constants are x^(8n - 33), reflected. See Gopal et al.,
+ * "Fast CRC computation for iSCSI polynomial using CRC32 instruction", 2011. */
 #define LONG 1024u
 #define SHORT 128u
 #define AFTER_LONG 0x170076FAu
@@ -69,32 +69,32 @@ uint32_t fc_crc32c_portable(uint32_t crc, const void *p, size_t n)
 #define AFTER_SHORT 0x0D3B6092u
 #define AFTER_TWO_SHORT 0xB9E02B86u
 
-__attribute__((target("sse4.2,pclmul"))) static inline uint64_t times(uint64_t crc, uint32_t power)
+__attribute__((target("sse4.2,pclmul"))) static inline uint64_t carryless_multiply(uint64_t crc, uint32_t power)
 {
     __m128i product = _mm_clmulepi64_si128(_mm_cvtsi64_si128((int64_t)crc), _mm_cvtsi32_si128((int32_t)power), 0);
     return (uint64_t)_mm_cvtsi128_si64(product);
 }
 
-__attribute__((target("sse4.2,pclmul"))) static inline uint64_t three(uint64_t crc, const unsigned char *p, size_t each,
-                                                                      uint32_t after, uint32_t after_two)
+__attribute__((target("sse4.2,pclmul"))) static inline uint64_t
+crc_three_streams(uint64_t crc, const unsigned char *p, size_t stream_len, uint32_t after, uint32_t after_two)
 {
     uint64_t second = 0, third = 0;
-    for (const unsigned char *end = p + each; p < end; p += 8) {
+    for (const unsigned char *end = p + stream_len; p < end; p += 8) {
         crc = _mm_crc32_u64(crc, fc_load_le64(p));
-        second = _mm_crc32_u64(second, fc_load_le64(p + each));
-        third = _mm_crc32_u64(third, fc_load_le64(p + 2 * each));
+        second = _mm_crc32_u64(second, fc_load_le64(p + stream_len));
+        third = _mm_crc32_u64(third, fc_load_le64(p + 2 * stream_len));
     }
-    return third ^ _mm_crc32_u64(0, times(crc, after_two) ^ times(second, after));
+    return third ^ _mm_crc32_u64(0, carryless_multiply(crc, after_two) ^ carryless_multiply(second, after));
 }
 
-__attribute__((target("sse4.2,pclmul"))) static uint32_t hardware(uint32_t begin, const void *p, size_t n)
+__attribute__((target("sse4.2,pclmul"))) static uint32_t crc32c_sse42(uint32_t initial, const void *p, size_t n)
 {
     const unsigned char *at = p;
-    uint64_t crc = ~begin;
+    uint64_t crc = ~initial;
     for (; n >= 3 * LONG; n -= 3 * LONG, at += 3 * LONG)
-        crc = three(crc, at, LONG, AFTER_LONG, AFTER_TWO_LONG);
+        crc = crc_three_streams(crc, at, LONG, AFTER_LONG, AFTER_TWO_LONG);
     for (; n >= 3 * SHORT; n -= 3 * SHORT, at += 3 * SHORT)
-        crc = three(crc, at, SHORT, AFTER_SHORT, AFTER_TWO_SHORT);
+        crc = crc_three_streams(crc, at, SHORT, AFTER_SHORT, AFTER_TWO_SHORT);
     for (; n >= 8; n -= 8, at += 8)
         crc = _mm_crc32_u64(crc, fc_load_le64(at));
     uint32_t last = (uint32_t)crc;
@@ -109,7 +109,7 @@ uint32_t fc_crc32c(uint32_t crc, const void *p, size_t n)
 {
 #if FC_CRC32C_X86
     if (FC_LIKELY(__builtin_cpu_supports("sse4.2") && __builtin_cpu_supports("pclmul")))
-        return hardware(crc, p, n);
+        return crc32c_sse42(crc, p, n);
 #endif
     return fc_crc32c_portable(crc, p, n);
 }

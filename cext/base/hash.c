@@ -20,7 +20,7 @@ static inline void sip_round(uint64_t v[4])
 
 uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n)
 {
-    /* "somepseudorandomlygeneratedbytes": the paper's initial state */
+    /* The SipHash initialization constants, which spell "somepseudorandomlygeneratedbytes". */
     uint64_t v[4] = {
         key->k0 ^ 0x736F6D6570736575ull,
         key->k1 ^ 0x646F72616E646F6Dull,
@@ -66,7 +66,7 @@ void fc_hash128(const fc_hash_key *key, const void *p, size_t n, uint64_t out[2]
 {
     uint64_t v[4] = {
         key->k0 ^ 0x736F6D6570736575ull,
-        key->k1 ^ 0x646F72616E646F6Dull ^ 0xEE, /* 128 bits of output are another function than 64 */
+        key->k1 ^ 0x646F72616E646F6Dull ^ 0xEE, /* Domain separation for the 128-bit variant. */
         key->k0 ^ 0x6C7967656E657261ull,
         key->k1 ^ 0x7465646279746573ull,
     };

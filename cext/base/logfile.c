@@ -228,7 +228,7 @@ static void *run_writer(void *arg)
 
 static int start_thread(fc_logfile *log)
 {
-    sigset_t all, old; /* Signals belong to the interpreter's thread. */
+    sigset_t all, old; /* Block all signals in the new thread, so that the interpreter's thread receives them. */
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &old);
     int error = pthread_create(&log->thread, NULL, run_writer, log);

@@ -13,28 +13,28 @@ static const uint32_t SINES[64] = {
     0xF4292244, 0x432AFF97, 0xAB9423A7, 0xFC93A039, 0x655B59C3, 0x8F0CCC92, 0xFFEFF47D, 0x85845DD1,
     0x6FA87E4F, 0xFE2CE6E0, 0xA3014314, 0x4E0811A1, 0xF7537E82, 0xBD3AF235, 0x2AD7D2BB, 0xEB86D391,
 };
-static const uint8_t TURNS[4][4] = {{7, 12, 17, 22}, {5, 9, 14, 20}, {4, 11, 16, 23}, {6, 10, 15, 21}};
+static const uint8_t SHIFTS[4][4] = {{7, 12, 17, 22}, {5, 9, 14, 20}, {4, 11, 16, 23}, {6, 10, 15, 21}};
 
 static inline uint32_t load_le32(const unsigned char *p)
 {
     return (uint32_t)p[0] | (uint32_t)p[1] << 8 | (uint32_t)p[2] << 16 | (uint32_t)p[3] << 24;
 }
 
-static void block(uint32_t state[4], const unsigned char *p)
+static void process_block(uint32_t state[4], const unsigned char *p)
 {
     uint32_t a = state[0], b = state[1], c = state[2], d = state[3], words[16];
     for (unsigned i = 0; i < 16; i++)
         words[i] = load_le32(p + 4 * i);
-#pragma GCC unroll 64 /* the round, the word and the turn become constants: three times as fast */
+#pragma GCC unroll 64 /* Makes the indexes and shifts constant, which triples the speed. */
     for (unsigned i = 0; i < 64; i++) {
         uint32_t mixed = i < 16 ? d ^ (b & (c ^ d)) : i < 32 ? c ^ (d & (b ^ c)) : i < 48 ? b ^ c ^ d : c ^ (b | ~d);
         unsigned word = i < 16 ? i : i < 32 ? 5 * i + 1 : i < 48 ? 3 * i + 5 : 7 * i;
-        unsigned turn = TURNS[i / 16][i % 4];
+        unsigned shift = SHIFTS[i / 16][i % 4];
         uint32_t sum = a + mixed + words[word % 16] + SINES[i];
         a = d;
         d = c;
         c = b;
-        b += sum << turn | sum >> (32 - turn);
+        b += sum << shift | sum >> (32 - shift);
     }
     state[0] += a;
     state[1] += b;
@@ -51,15 +51,15 @@ void fc_md5(uint32_t out[4], const void *p, size_t n)
     out[2] = 0x98BADCFE;
     out[3] = 0x10325476;
     for (; left >= 64; left -= 64, at += 64)
-        block(out, at);
+        process_block(out, at);
     unsigned char last[128] = {0};
     size_t size = left < 56 ? 64 : 128;
     if (left > 0)
         memcpy(last, at, left);
     last[left] = 0x80;
-    for (unsigned i = 0; i < 8; i++) /* 3.2: the length in bits */
+    for (unsigned i = 0; i < 8; i++) /* Append the length in bits (RFC 1321, section 3.2). */
         last[size - 8 + i] = (unsigned char)((uint64_t)n << 3 >> (8 * i));
-    block(out, last);
+    process_block(out, last);
     if (size == 128)
-        block(out, last + 64);
+        process_block(out, last + 64);
 }

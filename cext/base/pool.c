@@ -6,12 +6,11 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-/* Jobs come from event loops, a few at a time, and each is a read from a disk or longer: one lock for everything costs
- * less than it takes to notice. */
+/* One mutex protects the whole pool. Its cost is negligible, because each job takes at least a disk read. */
 struct fc_pool {
     pthread_mutex_t lock;
-    pthread_cond_t work;     /* there are jobs, or it is closing */
-    pthread_cond_t finished; /* a job without a station is done */
+    pthread_cond_t work;     /* Signaled when a job is queued or the pool closes. */
+    pthread_cond_t finished; /* Signaled when a job without a completion queue finishes. */
     fc_pool_job *first, *last;
     unsigned queued, idle, threads_n, threads_max;
     bool closing;
@@ -32,29 +31,30 @@ fc_pool *fc_pool_new(unsigned threads_max)
     return p;
 }
 
-/* Under the lock: who takes the job may give up its station next, and fc_pool_leave waits for the lock. */
-static void hand_back(fc_pool *p, fc_pool_job *job)
+/* Deliver a finished job. The caller holds the pool lock, so that fc_pool_barrier can wait for the eventfd write before
+ * the completion queue is destroyed. */
+static void complete_job(fc_pool *p, fc_pool_job *job)
 {
-    fc_pool_station *s = job->station;
-    if (s == NULL) {
+    fc_pool_completion_queue *queue = job->completions;
+    if (queue == NULL) {
         job->done = 1;
         pthread_cond_broadcast(&p->finished);
         return;
     }
-    fc_pool_job *before = __atomic_load_n(&s->done, __ATOMIC_RELAXED);
+    fc_pool_job *head = __atomic_load_n(&queue->done, __ATOMIC_RELAXED);
     do {
         job->done = 1;
-        job->next = before;
-    } while (!__atomic_compare_exchange_n(&s->done, &before, job, true, __ATOMIC_RELEASE, __ATOMIC_RELAXED));
-    if (before == NULL) {
+        job->next = head;
+    } while (!__atomic_compare_exchange_n(&queue->done, &head, job, true, __ATOMIC_RELEASE, __ATOMIC_RELAXED));
+    if (head == NULL) {
         ssize_t n;
         do
-            n = write(s->event_fd, &(uint64_t){1}, sizeof(uint64_t));
+            n = write(queue->event_fd, &(uint64_t){1}, sizeof(uint64_t));
         while (n < 0 && errno == EINTR);
     }
 }
 
-static void *work(void *arg)
+static void *run_worker(void *arg)
 {
     fc_pool *p = arg;
     pthread_mutex_lock(&p->lock);
@@ -72,19 +72,19 @@ static void *work(void *arg)
         pthread_mutex_unlock(&p->lock);
         job->run(job);
         pthread_mutex_lock(&p->lock);
-        hand_back(p, job);
+        complete_job(p, job);
     }
     pthread_mutex_unlock(&p->lock);
     return NULL;
 }
 
-/* One thread more. The loop's signals are not for it. */
-static void grow(fc_pool *p)
+/* Start another worker thread with all signals blocked. */
+static void start_worker(fc_pool *p)
 {
     sigset_t all, old;
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &old);
-    if (pthread_create(&p->threads[p->threads_n], NULL, work, p) == 0)
+    if (pthread_create(&p->threads[p->threads_n], NULL, run_worker, p) == 0)
         p->threads_n++;
     pthread_sigmask(SIG_SETMASK, &old, NULL);
 }
@@ -95,7 +95,7 @@ int fc_pool_submit(fc_pool *p, fc_pool_job *job)
     job->done = 0;
     pthread_mutex_lock(&p->lock);
     if (p->queued >= p->idle && p->threads_n < p->threads_max)
-        grow(p);
+        start_worker(p);
     if (p->threads_n == 0) {
         pthread_mutex_unlock(&p->lock);
         return -EAGAIN;
@@ -111,9 +111,9 @@ int fc_pool_submit(fc_pool *p, fc_pool_job *job)
     return 0;
 }
 
-fc_pool_job *fc_pool_take(fc_pool_station *s)
+fc_pool_job *fc_pool_take(fc_pool_completion_queue *queue)
 {
-    fc_pool_job *job = __atomic_exchange_n(&s->done, NULL, __ATOMIC_ACQUIRE), *oldest = NULL;
+    fc_pool_job *job = __atomic_exchange_n(&queue->done, NULL, __ATOMIC_ACQUIRE), *oldest = NULL;
     while (job) {
         fc_pool_job *next = job->next;
         job->next = oldest;
@@ -131,7 +131,7 @@ void fc_pool_wait(fc_pool *p, fc_pool_job *job)
     pthread_mutex_unlock(&p->lock);
 }
 
-void fc_pool_leave(fc_pool *p)
+void fc_pool_barrier(fc_pool *p)
 {
     pthread_mutex_lock(&p->lock);
     pthread_mutex_unlock(&p->lock);

@@ -2,7 +2,7 @@
 
 #include <stdlib.h>
 
-/* A node's preferences: offset, offset + skip, ... modulo a prime passes every slot once. */
+/* A node's permutation of the slots: offset, offset + skip, ... modulo the prime table size. */
 typedef struct preference {
     uint32_t next;
     uint32_t skip;
@@ -19,33 +19,33 @@ bool fc_maglev_size_ok(uint32_t size)
     return true;
 }
 
-/* Nodes take turns claiming their next preferred free slot. A turn is worth `weight` credits and a slot costs the
- * largest weight, so a node of half the weight claims every second turn. */
+/* Nodes claim their next preferred free slot in round-robin order. Each round gives a node `weight` credits, and a slot
+ * costs the largest weight, so a node of half that weight claims a slot every second round. */
 int fc_maglev_fill(uint16_t *slots, uint32_t size, const fc_maglev_node *nodes, uint32_t n)
 {
-    preference *wishes = calloc(n, sizeof *wishes);
-    if (wishes == NULL)
+    preference *preferences = calloc(n, sizeof *preferences);
+    if (preferences == NULL)
         return -1;
-    uint32_t heaviest = 0;
+    uint32_t max_weight = 0;
     for (uint32_t i = 0; i < n; i++) {
-        wishes[i].next = (uint32_t)(fc_hash_mix(nodes[i].id) % size);
-        wishes[i].skip = (uint32_t)(fc_hash_mix(~nodes[i].id) % (size - 1)) + 1;
-        if (nodes[i].weight > heaviest)
-            heaviest = nodes[i].weight;
+        preferences[i].next = (uint32_t)(fc_hash_mix(nodes[i].id) % size);
+        preferences[i].skip = (uint32_t)(fc_hash_mix(~nodes[i].id) % (size - 1)) + 1;
+        if (nodes[i].weight > max_weight)
+            max_weight = nodes[i].weight;
     }
     for (uint32_t i = 0; i < size; i++)
         slots[i] = FC_MAGLEV_NONE;
-    for (uint32_t filled = 0, i = 0; heaviest > 0 && filled < size; i = (i + 1) % n) {
-        preference *w = &wishes[i];
-        w->credit += nodes[i].weight;
-        if (w->credit < heaviest)
+    for (uint32_t filled = 0, i = 0; max_weight > 0 && filled < size; i = (i + 1) % n) {
+        preference *pref = &preferences[i];
+        pref->credit += nodes[i].weight;
+        if (pref->credit < max_weight)
             continue;
-        w->credit -= heaviest;
-        while (slots[w->next] != FC_MAGLEV_NONE)
-            w->next = (w->next + w->skip) % size;
-        slots[w->next] = (uint16_t)i;
+        pref->credit -= max_weight;
+        while (slots[pref->next] != FC_MAGLEV_NONE)
+            pref->next = (pref->next + pref->skip) % size;
+        slots[pref->next] = (uint16_t)i;
         filled++;
     }
-    free(wishes);
+    free(preferences);
     return 0;
 }

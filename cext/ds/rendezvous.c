@@ -1,29 +1,29 @@
 #include "fc/ds/rendezvous.h"
 
-/* Scores of unequal weights cost a logarithm. But -ln(u) >= 1 - u, so weight / (1 - u) is at least the score: a node
- * that does not win by that does not win, and after a few nodes hardly any logarithm is left. */
-static inline bool hopeless(double u, double weight, double best) { return weight <= best * (1 - u); }
+/* Rule out a node without computing a logarithm. Since -ln(u) >= 1 - u, weight / (1 - u) is an upper bound on its
+ * score. */
+static inline bool cannot_win(double u, double weight, double best) { return weight <= best * (1 - u); }
 
 uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash, const fc_bounded *bounds)
 {
     uint32_t best = nodes->n;
     uint64_t highest = 0;
-    double most = -1;
+    double best_score = -1;
     for (uint32_t i = 0; i < nodes->n; i++) {
         uint64_t draw = fc_rendezvous_draw(key_hash, nodes->id[i]);
         if (nodes->equal) {
-            if ((draw > highest || best == nodes->n) && (bounds == NULL || fc_bounded_has_room(bounds, i))) {
+            if ((draw > highest || best == nodes->n) && (bounds == NULL || fc_bounded_has_capacity(bounds, i))) {
                 highest = draw;
                 best = i;
             }
             continue;
         }
-        if (hopeless(fc_rendezvous_uniform(draw), nodes->weight[i], most) ||
-            (bounds != NULL && !fc_bounded_has_room(bounds, i)))
+        if (cannot_win(fc_rendezvous_uniform(draw), nodes->weight[i], best_score) ||
+            (bounds != NULL && !fc_bounded_has_capacity(bounds, i)))
             continue;
         double score = fc_rendezvous_score(draw, nodes->weight[i]);
-        if (score > most) {
-            most = score;
+        if (score > best_score) {
+            best_score = score;
             best = i;
         }
     }
@@ -35,22 +35,23 @@ static bool beats(const fc_rendezvous_nodes *nodes, const fc_rendezvous_pick *a,
     return nodes->equal ? a->draw > b->draw : a->score > b->score;
 }
 
-uint32_t fc_rendezvous_find_n(const fc_rendezvous_nodes *nodes, uint64_t key_hash, uint32_t without,
-                              fc_rendezvous_pick *out, uint32_t most)
+uint32_t fc_rendezvous_find_n(const fc_rendezvous_nodes *nodes, uint64_t key_hash, uint32_t excluded,
+                              fc_rendezvous_pick *out, uint32_t max_count)
 {
     uint32_t count = 0;
-    for (uint32_t i = 0; i < nodes->n && most > 0; i++) {
-        if (i == without)
+    for (uint32_t i = 0; i < nodes->n && max_count > 0; i++) {
+        if (i == excluded)
             continue;
         fc_rendezvous_pick pick = {.draw = fc_rendezvous_draw(key_hash, nodes->id[i]), .node = i};
         if (!nodes->equal) {
-            if (count == most && hopeless(fc_rendezvous_uniform(pick.draw), nodes->weight[i], out[most - 1].score))
+            if (count == max_count &&
+                cannot_win(fc_rendezvous_uniform(pick.draw), nodes->weight[i], out[max_count - 1].score))
                 continue;
             pick.score = fc_rendezvous_score(pick.draw, nodes->weight[i]);
         }
-        if (count == most && !beats(nodes, &pick, &out[most - 1]))
+        if (count == max_count && !beats(nodes, &pick, &out[max_count - 1]))
             continue;
-        uint32_t at = count < most ? count++ : most - 1;
+        uint32_t at = count < max_count ? count++ : max_count - 1;
         for (; at > 0 && beats(nodes, &pick, &out[at - 1]); at--)
             out[at] = out[at - 1];
         out[at] = pick;

@@ -6,34 +6,34 @@
 
 #include "fc/base/md5.h"
 
-#define KETAMA_DIGESTS 40u /* of a node of average weight, four points each */
+#define KETAMA_DIGESTS 40u /* MD5 digests per node of average weight. Each yields four points. */
 
 struct fc_ring {
     fc_ring_options options;
     uint32_t nodes;
     uint32_t count;
-    unsigned shift; /* position >> shift is the entry of the index */
+    unsigned shift; /* position >> shift selects the entry of `index`. */
     size_t bytes;
-    uint32_t *owner;  /* of each point */
-    uint32_t *index;  /* first point at or after the beginning of each part of the circle; one more at the end */
-    uint64_t point[]; /* ascending */
+    uint32_t *owner;  /* Node index of each point. */
+    uint32_t *index;  /* First point at or after the start of each ring segment, plus an end sentinel. */
+    uint64_t point[]; /* Positions in ascending order. */
 };
 
-/* --- making one --------------------------------------------------------------------------------------------------- */
+/* --- construction --- */
 
-typedef struct placed {
+typedef struct ranked_point {
     uint64_t position;
-    uint32_t rank; /* of the node's name among the names: decides ties */
-} placed;
+    uint32_t rank; /* Sort rank of the node's name, used to break ties. */
+} ranked_point;
 
-typedef struct named {
+typedef struct named_node {
     fc_slice name;
     uint32_t node;
-} named;
+} named_node;
 
 static int by_name(const void *a, const void *b)
 {
-    const fc_slice *x = &((const named *)a)->name, *y = &((const named *)b)->name;
+    const fc_slice *x = &((const named_node *)a)->name, *y = &((const named_node *)b)->name;
     size_t common = x->n < y->n ? x->n : y->n;
     int order = common > 0 ? memcmp(x->p, y->p, common) : 0;
     return order != 0 ? order : (x->n > y->n) - (x->n < y->n);
@@ -41,13 +41,13 @@ static int by_name(const void *a, const void *b)
 
 static int by_position(const void *a, const void *b)
 {
-    const placed *x = a, *y = b;
+    const ranked_point *x = a, *y = b;
     if (x->position != y->position)
         return x->position < y->position ? -1 : 1;
     return (x->rank > y->rank) - (x->rank < y->rank);
 }
 
-static uint64_t weights_of(const fc_ring_node *nodes, uint32_t n)
+static uint64_t total_weight(const fc_ring_node *nodes, uint32_t n)
 {
     uint64_t sum = 0;
     for (uint32_t i = 0; i < n; i++)
@@ -64,28 +64,29 @@ static uint64_t points_of(const fc_ring_options *options, uint32_t weight, uint3
 
 uint64_t fc_ring_points_for(const fc_ring_options *options, const fc_ring_node *nodes, uint32_t n)
 {
-    uint64_t sum = 0, weights = weights_of(nodes, n);
+    uint64_t sum = 0, weights = total_weight(nodes, n);
     for (uint32_t i = 0; i < n; i++)
         sum += points_of(options, nodes[i].weight, n, weights);
     return sum;
 }
 
-static void place(const fc_ring_options *options, fc_slice name, uint32_t rank, uint32_t count, placed *out)
+static void generate_points(const fc_ring_options *options, fc_slice name, uint32_t rank, uint32_t count,
+                            ranked_point *out)
 {
     if (options->placement == FC_RING_SIPHASH) {
         uint64_t stream = fc_hash(&options->key, name.p, name.n);
         for (uint32_t i = 0; i < count; i++)
-            out[i] = (placed){fc_hash_next(&stream), rank};
+            out[i] = (ranked_point){fc_hash_next(&stream), rank};
         return;
     }
-    char text[FC_RING_NAME_MAX + 12]; /* '-' and ten digits */
+    char text[FC_RING_NAME_MAX + 12]; /* The name, '-', up to ten digits and a NUL. */
     memcpy(text, name.p, name.n);
     for (uint32_t i = 0; i < count; i += 4) {
         uint32_t digest[4];
         int tail = snprintf(text + name.n, sizeof text - name.n, "-%u", i / 4);
         fc_md5(digest, text, name.n + (size_t)tail);
         for (uint32_t part = 0; part < 4; part++)
-            out[i + part] = (placed){(uint64_t)digest[part] << 32, rank};
+            out[i + part] = (ranked_point){(uint64_t)digest[part] << 32, rank};
     }
 }
 
@@ -105,7 +106,7 @@ static fc_ring *allocate(const fc_ring_options *options, uint32_t nodes, uint32_
     return ring;
 }
 
-static void fill(fc_ring *ring, const placed *points, const named *names)
+static void fill(fc_ring *ring, const ranked_point *points, const named_node *names)
 {
     uint32_t at = 0;
     for (uint64_t part = 0; part <= UINT64_MAX >> ring->shift; part++) {
@@ -124,14 +125,14 @@ fc_ring *fc_ring_new(const fc_ring_options *options, const fc_ring_node *nodes, 
 {
     if (n > FC_RING_NODES_MAX || options->placement >= FC_RING_PLACEMENT_COUNT)
         return NULL;
-    uint64_t total = fc_ring_points_for(options, nodes, n), weights = weights_of(nodes, n);
+    uint64_t total = fc_ring_points_for(options, nodes, n), weights = total_weight(nodes, n);
     if (total > FC_RING_POINTS_MAX)
         return NULL;
-    named *names = calloc((size_t)n + 1, sizeof *names);
-    placed *points = calloc((size_t)total + 1, sizeof *points);
+    named_node *names = calloc((size_t)n + 1, sizeof *names);
+    ranked_point *points = calloc((size_t)total + 1, sizeof *points);
     bool ok = names != NULL && points != NULL;
     for (uint32_t i = 0; ok && i < n; i++) {
-        names[i] = (named){nodes[i].name, i};
+        names[i] = (named_node){nodes[i].name, i};
         ok = nodes[i].name.n <= FC_RING_NAME_MAX;
     }
     if (ok)
@@ -139,7 +140,7 @@ fc_ring *fc_ring_new(const fc_ring_options *options, const fc_ring_node *nodes, 
     for (uint32_t rank = 0, at = 0; ok && rank < n; rank++) {
         ok = rank == 0 || by_name(&names[rank - 1], &names[rank]) != 0;
         uint32_t count = (uint32_t)points_of(options, nodes[names[rank].node].weight, n, weights);
-        place(options, names[rank].name, rank, count, points + at);
+        generate_points(options, names[rank].name, rank, count, points + at);
         at += count;
     }
     fc_ring *ring = ok ? allocate(options, n, (uint32_t)total) : NULL;
@@ -154,7 +155,7 @@ fc_ring *fc_ring_new(const fc_ring_options *options, const fc_ring_node *nodes, 
 
 void fc_ring_free(fc_ring *ring) { free(ring); }
 
-/* --- asking it ---------------------------------------------------------------------------------------------------- */
+/* --- lookup --- */
 
 uint64_t fc_ring_position(const fc_ring *ring, const char *key, size_t n)
 {
@@ -165,7 +166,7 @@ uint64_t fc_ring_position(const fc_ring *ring, const char *key, size_t n)
     return (uint64_t)digest[0] << 32;
 }
 
-/* The first point at or after the position; the circle closes. */
+/* Return the index of the first point at or after `position`, wrapping around at the end. */
 static uint32_t next_point(const fc_ring *ring, uint64_t position)
 {
     uint64_t part = position >> ring->shift;
@@ -189,19 +190,19 @@ uint32_t fc_ring_find(const fc_ring *ring, uint64_t position, const fc_bounded *
         return ring->owner[at];
     for (uint32_t i = 0; i < ring->count; i++) {
         uint32_t node = ring->owner[at];
-        if (fc_bounded_has_room(bounds, node))
+        if (fc_bounded_has_capacity(bounds, node))
             return node;
         at = at + 1 < ring->count ? at + 1 : 0;
     }
     return FC_RING_NONE;
 }
 
-uint32_t fc_ring_find_n(const fc_ring *ring, uint64_t position, uint32_t *out, uint32_t most)
+uint32_t fc_ring_find_n(const fc_ring *ring, uint64_t position, uint32_t *out, uint32_t max_count)
 {
     uint64_t seen[(FC_RING_NODES_MAX + 63) / 64];
     memset(seen, 0, (ring->nodes + 63) / 64 * sizeof *seen);
     uint32_t found = 0, at = ring->count > 0 ? next_point(ring, position) : 0;
-    for (uint32_t i = 0; i < ring->count && found < most; i++) {
+    for (uint32_t i = 0; i < ring->count && found < max_count; i++) {
         uint32_t node = ring->owner[at];
         if (!(seen[node / 64] >> node % 64 & 1)) {
             seen[node / 64] |= 1ull << node % 64;
@@ -227,9 +228,8 @@ void fc_ring_shares(const fc_ring *ring, double *shares)
     for (uint32_t i = 0; i < ring->nodes; i++)
         shares[i] = 0;
     for (uint32_t i = 0; i < ring->count; i++) {
-        uint64_t before =
-            ring->point[i > 0 ? i - 1 : ring->count - 1]; /* unsigned: the arc over zero comes out right */
-        uint64_t arc = ring->point[i] - before;
+        uint64_t before = ring->point[i > 0 ? i - 1 : ring->count - 1];
+        uint64_t arc = ring->point[i] - before; /* Unsigned wraparound handles the arc across zero. */
         shares[ring->owner[i]] += ring->count == 1 ? 1 : (double)arc * 0x1p-64;
     }
 }

@@ -8,7 +8,7 @@ void fc_wheel_init(fc_wheel *w, uint64_t now)
     w->now = now;
 }
 
-/* --- rings ------------------------------------------------------------------------------------------------------ */
+/* --- circular lists --- */
 
 static void append(fc_timer **ring, fc_timer *t)
 {
@@ -24,7 +24,7 @@ static void append(fc_timer **ring, fc_timer *t)
     first->prev = t;
 }
 
-static void take(fc_timer **ring, fc_timer *t)
+static void unlink_timer(fc_timer **ring, fc_timer *t)
 {
     if (*ring == t)
         *ring = t->next != t ? t->next : NULL;
@@ -33,24 +33,24 @@ static void take(fc_timer **ring, fc_timer *t)
     t->next = t->prev = NULL;
 }
 
-/* --- places ----------------------------------------------------------------------------------------------------- */
+/* --- slot assignment --- */
 
-typedef struct place {
-    int level; /* -1: due */
+typedef struct location {
+    int level; /* -1 for the list of due timers. */
     unsigned slot;
-} place;
+} location;
 
-static place place_of(const fc_wheel *w, uint64_t at)
+static location locate(const fc_wheel *w, uint64_t at)
 {
     if (at <= w->now)
-        return (place){.level = -1};
+        return (location){.level = -1};
     int level = (63 - __builtin_clzll(at ^ w->now)) / 6;
-    return (place){level, (at >> (6 * level)) & (FC_WHEEL_SLOTS - 1)};
+    return (location){level, (at >> (6 * level)) & (FC_WHEEL_SLOTS - 1)};
 }
 
 static void put(fc_wheel *w, fc_timer *t)
 {
-    place p = place_of(w, t->at);
+    location p = locate(w, t->at);
     if (p.level < 0) {
         append(&w->due, t);
     } else {
@@ -63,9 +63,9 @@ void fc_wheel_cancel(fc_wheel *w, fc_timer *t)
 {
     if (!fc_timer_armed(t))
         return;
-    place p = place_of(w, t->at);
+    location p = locate(w, t->at);
     fc_timer **ring = p.level < 0 ? &w->due : &w->slot[p.level][p.slot];
-    take(ring, t);
+    unlink_timer(ring, t);
     if (*ring == NULL && p.level >= 0)
         w->occupied[p.level] &= ~(1ull << p.slot);
     w->count--;
@@ -81,18 +81,19 @@ void fc_wheel_add(fc_wheel *w, fc_timer *t, uint64_t at)
 
 void fc_wheel_set(fc_wheel *w, fc_timer *t, uint64_t at) { fc_wheel_add(w, t, at > w->now ? at : w->now + 1); }
 
-/* --- time ------------------------------------------------------------------------------------------------------- */
+/* --- advancing time --- */
 
-/* The first occupied slot: slots at a level all lie ahead of the wheel's own position there (see place_of). */
-static bool first_slot(const fc_wheel *w, place *p, uint64_t *start)
+/* Find the earliest occupied slot and its start time. On each level, occupied slots always follow the current position
+ * (see locate), so the lowest set bit is the earliest. */
+static bool first_slot(const fc_wheel *w, location *p, uint64_t *start)
 {
     for (int l = 0; l < FC_WHEEL_LEVELS; l++) {
         if (!w->occupied[l])
             continue;
         unsigned s = (unsigned)__builtin_ctzll(w->occupied[l]);
-        uint64_t turn = l < FC_WHEEL_LEVELS - 1 ? ~((1ull << (6 * (l + 1))) - 1) : 0;
-        *p = (place){l, s};
-        *start = (w->now & turn) | ((uint64_t)s << (6 * l));
+        uint64_t upper_mask = l < FC_WHEEL_LEVELS - 1 ? ~((1ull << (6 * (l + 1))) - 1) : 0;
+        *p = (location){l, s};
+        *start = (w->now & upper_mask) | ((uint64_t)s << (6 * l));
         return true;
     }
     return false;
@@ -100,7 +101,7 @@ static bool first_slot(const fc_wheel *w, place *p, uint64_t *start)
 
 fc_timer *fc_wheel_pop(fc_wheel *w, uint64_t now)
 {
-    place p;
+    location p;
     uint64_t start;
     while (w->due == NULL) {
         if (!first_slot(w, &p, &start) || start > now) {
@@ -116,12 +117,12 @@ fc_timer *fc_wheel_pop(fc_wheel *w, uint64_t now)
             continue;
         }
         for (fc_timer *t; (t = ring) != NULL;) {
-            take(&ring, t);
+            unlink_timer(&ring, t);
             put(w, t);
         }
     }
     fc_timer *t = w->due;
-    take(&w->due, t);
+    unlink_timer(&w->due, t);
     w->count--;
     return t;
 }
@@ -158,7 +159,7 @@ void fc_wheel_rewind(fc_wheel *w, uint64_t now)
     if (now >= old)
         return;
     w->now = now;
-    place top = place_of(w, old);
+    location top = locate(w, old);
     fc_timer **ring = &w->slot[top.level][top.slot];
     splice(ring, &w->due);
     for (int l = 0; l < top.level; l++)
@@ -170,7 +171,7 @@ void fc_wheel_rewind(fc_wheel *w, uint64_t now)
 
 uint64_t fc_wheel_next(const fc_wheel *w)
 {
-    place p;
+    location p;
     uint64_t start;
     if (w->due != NULL)
         return w->due->at;
@@ -179,48 +180,48 @@ uint64_t fc_wheel_next(const fc_wheel *w)
 
 uint64_t fc_wheel_deadline(const fc_wheel *w)
 {
-    place p;
+    location p;
     uint64_t start;
     if (w->due != NULL)
         return w->due->at;
     if (!first_slot(w, &p, &start))
         return UINT64_MAX;
     const fc_timer *first = w->slot[p.level][p.slot];
-    uint64_t least = first->at;
+    uint64_t earliest = first->at;
     for (const fc_timer *t = first->next; t != first; t = t->next)
-        least = t->at < least ? t->at : least;
-    return least;
+        earliest = t->at < earliest ? t->at : earliest;
+    return earliest;
 }
 
-/* --- all of them ------------------------------------------------------------------------------------------------ */
+/* --- iteration --- */
 
 fc_timer *fc_wheel_any(const fc_wheel *w)
 {
-    place p;
+    location p;
     uint64_t start;
     if (w->due != NULL)
         return w->due;
     return first_slot(w, &p, &start) ? w->slot[p.level][p.slot] : NULL;
 }
 
-static int each_of(fc_timer *first, int (*fn)(fc_timer *timer, void *ctx), void *ctx)
+static int visit_list(fc_timer *first, int (*fn)(fc_timer *timer, void *ctx), void *ctx)
 {
-    int answer = 0;
+    int result = 0;
     fc_timer *t = first;
     if (t == NULL)
         return 0;
     do {
-        answer = fn(t, ctx);
+        result = fn(t, ctx);
         t = t->next;
-    } while (answer == 0 && t != first);
-    return answer;
+    } while (result == 0 && t != first);
+    return result;
 }
 
 int fc_wheel_each(const fc_wheel *w, int (*fn)(fc_timer *timer, void *ctx), void *ctx)
 {
-    int answer = each_of(w->due, fn, ctx);
-    for (int l = 0; l < FC_WHEEL_LEVELS && answer == 0; l++)
-        for (uint64_t left = w->occupied[l]; left != 0 && answer == 0; left &= left - 1)
-            answer = each_of(w->slot[l][__builtin_ctzll(left)], fn, ctx);
-    return answer;
+    int result = visit_list(w->due, fn, ctx);
+    for (int l = 0; l < FC_WHEEL_LEVELS && result == 0; l++)
+        for (uint64_t left = w->occupied[l]; left != 0 && result == 0; left &= left - 1)
+            result = visit_list(w->slot[l][__builtin_ctzll(left)], fn, ctx);
+    return result;
 }

@@ -1,4 +1,4 @@
-/* Topics, subscriptions, and when the ring is looked at. */
+/* Fan-out lifecycle, topics, subscriptions and polling of the ring. */
 #include "internal.h"
 
 #include <errno.h>
@@ -9,24 +9,24 @@
 
 #define WATCH_MS 1000u
 
-/* --- looking ------------------------------------------------------------------------------------------------------ */
+/* --- polling --- */
 
-static void look(fc_fanout *f)
+static void poll_ring(fc_fanout *f)
 {
     uint64_t begin = fc_monotonic_ns(), until = begin + f->budget_ns;
-    bool is_more;
-    fc_channels_awake(f->channels);
-    /* Who was behind goes first, but for half of the time at most: neither they nor the others may starve. */
-    for (fc_client *c; (c = line_take(&f->lagging));) {
-        catch_up(c);
+    bool has_more;
+    fc_channels_rearm(f->channels);
+    /* Serve lagging clients first, but for at most half of the budget, so that no client starves. */
+    for (fc_client *c; (c = list_pop(&f->lagging));) {
+        fanout_catch_up(c);
         if (fc_monotonic_ns() > begin + f->budget_ns / 2)
             break;
     }
     do
-        is_more = !serve_turn(f, until) || begin_turn(f);
-    while (is_more && fc_monotonic_ns() < until);
-    if (is_more || !line_empty(&f->lagging))
-        go_on_soon(f);
+        has_more = !fanout_deliver_batch(f, until) || fanout_read_batch(f);
+    while (has_more && fc_monotonic_ns() < until);
+    if (has_more || !list_empty(&f->lagging))
+        fanout_schedule(f);
 }
 
 static void on_again(fc_loop *loop, fc_task *task)
@@ -36,43 +36,43 @@ static void on_again(fc_loop *loop, fc_task *task)
     if (f->freed)
         free(f);
     else
-        look(f);
+        poll_ring(f);
 }
 
-void go_on_soon(fc_fanout *f) { fc_loop_later(f->loop, &f->again); }
+void fanout_schedule(fc_fanout *f) { fc_loop_later(f->loop, &f->again); }
 
 static void on_woken(fc_loop *loop, fc_io *io, uint32_t events)
 {
     fc_fanout *f = FC_CONTAINER_OF(io, fc_fanout, io);
-    char scrap[8];
+    char discard[8];
     (void)events;
-    if (recv(io->fd, scrap, sizeof scrap, MSG_DONTWAIT) < 0 && errno != EAGAIN)
+    if (recv(io->fd, discard, sizeof discard, MSG_DONTWAIT) < 0 && errno != EAGAIN)
         return;
-    uint32_t patience = fc_channels_patience(f->channels);
-    uint64_t at = fc_loop_now_ms(loop) + patience;
-    if (patience) {
+    uint32_t delay_ms = fc_channels_allowed_delay(f->channels);
+    uint64_t at = fc_loop_now_ms(loop) + delay_ms;
+    if (delay_ms) {
         if (!fc_timer_armed(&f->timer) || f->timer.at > at)
             fc_loop_timer(loop, &f->timer, at);
         return;
     }
     fc_loop_timer_cancel(loop, &f->timer);
-    look(f);
+    poll_ring(f);
 }
 
 static void on_timer(fc_timer *timer, void *ctx)
 {
     (void)ctx;
-    look(FC_CONTAINER_OF(timer, fc_fanout, timer));
+    poll_ring(FC_CONTAINER_OF(timer, fc_fanout, timer));
 }
 
 static void on_watch(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + WATCH_MS);
-    look(FC_CONTAINER_OF(timer, fc_fanout, watch));
+    poll_ring(FC_CONTAINER_OF(timer, fc_fanout, watch));
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_ops *ops, void *owner,
                          uint64_t budget_ns)
@@ -91,13 +91,13 @@ fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_o
                      .timer = {.fn = on_timer},
                      .watch = {.fn = on_watch},
                      .again = {.fn = on_again}};
-    line_init(&f->turn.due);
-    line_init(&f->lagging);
-    line_init(&f->incomplete);
-    fc_grow_init(&f->turn.frames, SIZE_MAX);
-    fc_grow_init(&f->turn.packed, SIZE_MAX);
-    fc_grow_init(&f->turn.mixed, SIZE_MAX);
-    fc_grow_init(&f->packed, SIZE_MAX);
+    list_init(&f->batch.due);
+    list_init(&f->lagging);
+    list_init(&f->incomplete);
+    fc_grow_init(&f->batch.frames, SIZE_MAX);
+    fc_grow_init(&f->batch.compressed, SIZE_MAX);
+    fc_grow_init(&f->batch.assembled, SIZE_MAX);
+    fc_grow_init(&f->compressed, SIZE_MAX);
     fc_grow_init(&f->missed, SIZE_MAX);
     f->topics = calloc((size_t)channels->slots_mask + 1, sizeof *f->topics);
     if (!f->topics || fc_loop_watch(loop, &f->io, EPOLLIN) < 0) {
@@ -116,14 +116,14 @@ void fc_fanout_free(fc_fanout *f)
     fc_loop_timer_cancel(f->loop, &f->watch);
     fc_deflater_free(f->deflater);
     for (uint32_t slot = 0; slot <= f->channels->slots_mask; slot++)
-        if (f->topics[slot]) { /* the process itself listened to it */
+        if (f->topics[slot]) { /* Only topics from fc_fanout_listen can remain. */
             free(f->topics[slot]->members);
             free(f->topics[slot]);
         }
-    free(f->turn.frames.p);
-    free(f->turn.packed.p);
-    free(f->turn.mixed.p);
-    free(f->packed.p);
+    free(f->batch.frames.p);
+    free(f->batch.compressed.p);
+    free(f->batch.assembled.p);
+    free(f->compressed.p);
     free(f->missed.p);
     free(f->topics);
     if (f->again.queued)
@@ -138,7 +138,7 @@ void fc_fanout_compress(fc_fanout *f, uint32_t min_bytes) { f->compress_min = mi
 
 /* --- subscriptions ------------------------------------------------------------------------------------------------ */
 
-fc_subscription *subscription_of(const fc_client *c, uint32_t slot)
+fc_subscription *fanout_find_subscription(const fc_client *c, uint32_t slot)
 {
     for (fc_subscription *s = c->subscriptions; s; s = s->next)
         if (s->topic->slot == slot)
@@ -148,15 +148,15 @@ fc_subscription *subscription_of(const fc_client *c, uint32_t slot)
 
 void fc_fanout_each(fc_fanout *f, uint32_t slot, void (*fn)(fc_client *c, void *arg), void *arg)
 {
-    /* From the end: who leaves is replaced by one who has been called already. The last to leave takes the topic with
-     * him. */
+    /* Iterate backwards, so that a removed member is replaced by one already visited. Removing the last one frees the
+     * topic. */
     for (uint32_t i = fc_fanout_subscribers(f, slot); i-- > 0;)
         fn(f->topics[slot]->members[i].client, arg);
 }
 
 uint32_t fc_fanout_subscribers(const fc_fanout *f, uint32_t slot) { return f->topics[slot] ? f->topics[slot]->len : 0; }
 
-/* Of a channel that this process has entered. */
+/* Find or create the topic of a channel that this process has subscribed to. Returns NULL if out of memory. */
 static fc_topic *topic_of(fc_fanout *f, const fc_channels_position *from)
 {
     fc_topic *t = f->topics[from->slot];
@@ -164,7 +164,7 @@ static fc_topic *topic_of(fc_fanout *f, const fc_channels_position *from)
         return t;
     t = malloc(sizeof *t);
     if (!t) {
-        fc_channels_exit(f->channels, from->slot);
+        fc_channels_unsubscribe(f->channels, from->slot);
         return NULL;
     }
     *t = (fc_topic){.slot = from->slot, .ring = from->ring, .offset = from->offset, .epoch = from->epoch};
@@ -175,17 +175,17 @@ static fc_topic *topic_of(fc_fanout *f, const fc_channels_position *from)
 
 static void drop_if_empty(fc_fanout *f, fc_topic *t)
 {
-    if (t->len || t->heard)
+    if (t->len || t->has_listener)
         return;
-    fc_channels_exit(f->channels, t->slot);
+    fc_channels_unsubscribe(f->channels, t->slot);
     f->topics[t->slot] = NULL;
     f->stats.topics--;
     free(t->members);
     free(t);
 }
 
-/* One more member's room. Most topics have one member, so it begins with that. */
-static bool has_room(fc_topic *t)
+/* Ensure capacity for one more member. The array starts at one, because most topics have a single member. */
+static bool reserve_member(fc_topic *t)
 {
     if (t->len < t->cap)
         return true;
@@ -200,10 +200,10 @@ static bool has_room(fc_topic *t)
 
 int fc_fanout_listen(fc_fanout *f, fc_slice channel, fc_channels_position *where)
 {
-    int rc = fc_channels_enter(f->channels, channel, fc_monotonic_ns() / FC_NS_PER_MS, where);
+    int rc = fc_channels_subscribe(f->channels, channel, fc_monotonic_ns() / FC_NS_PER_MS, where);
     fc_topic *t = rc < 0 ? NULL : topic_of(f, where);
     if (t)
-        t->heard = true;
+        t->has_listener = true;
     else if (rc == 0)
         rc = FC_CHANNELS_ESYS;
     return rc;
@@ -214,20 +214,20 @@ void fc_fanout_unlisten(fc_fanout *f, uint32_t slot)
     fc_topic *t = f->topics[slot];
     if (!t)
         return;
-    t->heard = false;
+    t->has_listener = false;
     drop_if_empty(f, t);
 }
 
-int fc_client_enter(fc_client *c, fc_slice channel, fc_channels_position *from)
+int fc_client_subscribe(fc_client *c, fc_slice channel, fc_channels_position *from)
 {
     fc_fanout *f = c->fanout;
-    int rc = fc_channels_enter(f->channels, channel, fc_monotonic_ns() / FC_NS_PER_MS, from);
+    int rc = fc_channels_subscribe(f->channels, channel, fc_monotonic_ns() / FC_NS_PER_MS, from);
     if (rc < 0)
         return rc;
-    fc_subscription *s = subscription_of(c, from->slot);
+    fc_subscription *s = fanout_find_subscription(c, from->slot);
     if (!s) {
         fc_topic *t = topic_of(f, from);
-        if (t && has_room(t) && (s = malloc(sizeof *s))) {
+        if (t && reserve_member(t) && (s = malloc(sizeof *s))) {
             *s = (fc_subscription){.topic = t, .next = c->subscriptions, .at = t->len};
             t->members[t->len++].client = c;
             c->subscriptions = s;
@@ -245,24 +245,24 @@ int fc_client_enter(fc_client *c, fc_slice channel, fc_channels_position *from)
     return 0;
 }
 
-/* Records from `ring` on have passed, and he goes back for them; his other topics stay where they are. */
-static void go_back(fc_client *c, const fc_subscription *s, uint64_t ring)
+/* Rewind the client to position `ring` for subscription `s`, without repeating records of its other subscriptions. */
+static void rewind_client(fc_client *c, const fc_subscription *s, uint64_t ring)
 {
     fc_fanout *f = c->fanout;
-    uint64_t here = c->lagging ? c->cursor : f->cursor;
-    if (c->due) { /* of a turn that was interrupted */
-        here = f->turn.records[__builtin_ctzll(c->due)].position;
+    uint64_t current = c->lagging ? c->cursor : f->cursor;
+    if (c->due) { /* An interrupted batch still has records for this client. */
+        current = f->batch.records[__builtin_ctzll(c->due)].position;
         c->due = 0;
     }
     for (fc_subscription *other = c->subscriptions; other; other = other->next)
-        if (other != s && other->ring < here)
-            other->ring = here;
-    lag(c, ring < here ? ring : here);
+        if (other != s && other->ring < current)
+            other->ring = current;
+    fanout_start_lagging(c, ring < current ? ring : current);
 }
 
 void fc_client_follow(fc_client *c, uint32_t slot, uint64_t ring, uint64_t offset)
 {
-    fc_subscription *s = subscription_of(c, slot);
+    fc_subscription *s = fanout_find_subscription(c, slot);
     if (!s)
         return;
     if (ring < s->topic->ring)
@@ -271,10 +271,10 @@ void fc_client_follow(fc_client *c, uint32_t slot, uint64_t ring, uint64_t offse
     s->offset = offset;
     s->topic->members[s->at].fresh = s;
     if (ring < c->fanout->cursor)
-        go_back(c, s, ring);
+        rewind_client(c, s, ring);
 }
 
-bool fc_client_exit(fc_client *c, uint32_t slot)
+bool fc_client_unsubscribe(fc_client *c, uint32_t slot)
 {
     for (fc_subscription **link = &c->subscriptions; *link; link = &(*link)->next) {
         fc_subscription *s = *link;
@@ -284,9 +284,9 @@ bool fc_client_exit(fc_client *c, uint32_t slot)
         c->due &= ~t->due;
         *link = s->next;
         t->len--;
-        if (s->at < t->len) { /* the last one takes his place */
+        if (s->at < t->len) { /* Move the last member into the freed position. */
             t->members[s->at] = t->members[t->len];
-            subscription_of(t->members[s->at].client, slot)->at = s->at;
+            fanout_find_subscription(t->members[s->at].client, slot)->at = s->at;
         }
         free(s);
         c->fanout->stats.subscriptions--;

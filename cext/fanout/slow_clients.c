@@ -1,11 +1,11 @@
-/* Clients who could not take what they were due, and go on from a position of their own. */
+/* Slow clients: catching up from a per-client ring cursor, and overruns. The write timeout is in client.c. */
 #include <string.h>
 
 #include "internal.h"
 
-#define SCAN_RECORDS 4096u /* looked at before others get their turn */
+#define SCAN_RECORDS 4096u /* Records scanned for one client before yielding. */
 
-void lag(fc_client *c, uint64_t position)
+void fanout_start_lagging(fc_client *c, uint64_t position)
 {
     fc_fanout *f = c->fanout;
     if (c->conn.dead || c->closing)
@@ -14,53 +14,55 @@ void lag(fc_client *c, uint64_t position)
         f->stats.lagged++;
         f->stats.lagging++;
         if (!c->conn.out.len)
-            note_taken(c);
+            fanout_note_progress(c);
     }
     c->lagging = true;
     c->cursor = position;
     c->due = 0;
-    line_leave(c);
-    if (c->conn.writable && !c->conn.out.len) { /* else he is heard of once his queue is empty */
-        line_add(&f->lagging, c);
-        go_on_soon(f);
+    list_remove(c);
+    if (c->conn.writable && !c->conn.out.len) { /* Otherwise on_sent schedules the catch-up. */
+        list_append(&f->lagging, c);
+        fanout_schedule(f);
     }
-    arm(c);
+    fanout_arm_deadline(c);
 }
 
-void be_current(fc_client *c)
+void fanout_stop_lagging(fc_client *c)
 {
     if (c->lagging)
         c->fanout->stats.lagging--;
     c->lagging = c->missed = false;
-    line_leave(c); /* where a callback may have put him again */
+    list_remove(c); /* A callback may have added the client to the list again. */
 }
 
-/* His owner decides: he is closed, or told, and goes on from now. */
-static void overtake(fc_client *c)
+/* Skip to the current ring position and notify the owner, which may close the client. */
+static void handle_overrun(fc_client *c)
 {
     fc_fanout *f = c->fanout;
-    f->stats.overtaken++;
+    f->stats.overrun++;
     c->missed = false;
     c->cursor = f->cursor;
-    f->ops->overtaken(c);
+    f->ops->overrun(c);
 }
 
-/* Frames from his position on that are his, up to TURN_BYTES. False: the ring has come round. */
-static bool gather(fc_client *c, fc_grow *frames, uint64_t *ends, uint32_t *len, uint32_t *looked)
+/* Collect one batch of the client's frames from its cursor. `ends` receives a pair per frame: its end in `frames` and
+ * in the ring. Returns false on an overrun. */
+static bool gather(fc_client *c, fc_grow *frames, uint64_t *ends, uint32_t *len, uint32_t *scanned)
 {
     fc_fanout *f = c->fanout;
     frames->len = 0;
     *len = 0;
-    while (c->cursor < f->cursor && *len < TURN_RECORDS && frames->len < TURN_BYTES && *looked < SCAN_RECORDS) {
-        ++*looked;
+    while (c->cursor < f->cursor && *len < BATCH_RECORDS && frames->len < BATCH_BYTES && *scanned < SCAN_RECORDS) {
+        ++*scanned;
         const fc_channels_record *shared = fc_channels_at(f->channels, c->cursor);
         fc_channels_record r = *shared;
-        if (fc_channels_kept(f->channels) > c->cursor)
+        if (fc_channels_oldest_valid(f->channels) > c->cursor)
             return false;
-        bool is_ours = r.slot != FC_CHANNELS_PADDING && f->topics[r.slot];
-        const fc_subscription *s = is_ours ? subscription_of(c, r.slot) : NULL;
+        bool has_topic = r.slot != FC_CHANNELS_PADDING && f->topics[r.slot];
+        const fc_subscription *s = has_topic ? fanout_find_subscription(c, r.slot) : NULL;
         if (s && r.frame && is_due(s, c->cursor, r.epoch, r.offset)) {
-            if (!fc_grow_add(frames, (const char *)(shared + 1), r.frame) || fc_channels_kept(f->channels) > c->cursor)
+            if (!fc_grow_add(frames, (const char *)(shared + 1), r.frame) ||
+                fc_channels_oldest_valid(f->channels) > c->cursor)
                 return false;
             ends[2 * *len] = frames->len;
             ends[2 * (*len)++ + 1] = c->cursor + r.size;
@@ -70,55 +72,55 @@ static bool gather(fc_client *c, fc_grow *frames, uint64_t *ends, uint32_t *len,
     return true;
 }
 
-/* One piece. */
-static void send_some(fc_client *c, uint32_t *looked)
+/* Send one batch of missed records in a single write. */
+static void send_missed_batch(fc_client *c, uint32_t *scanned)
 {
     fc_fanout *f = c->fanout;
     fc_grow *frames = &f->missed;
-    uint64_t ends[2 * TURN_RECORDS];
+    uint64_t ends[2 * BATCH_RECORDS];
     uint64_t from = c->cursor;
     uint32_t len;
-    if (c->missed || !gather(c, frames, ends, &len, looked)) {
-        overtake(c);
+    if (c->missed || !gather(c, frames, ends, &len, scanned)) {
+        handle_overrun(c);
         return;
     }
     if (frames->len == 0) {
         if (c->cursor >= f->cursor)
-            be_current(c);
+            fanout_stop_lagging(c);
         return;
     }
-    ssize_t taken = fc_conn_send(&c->conn, frames->p, frames->len);
+    ssize_t sent = fc_conn_send(&c->conn, frames->p, frames->len);
     f->stats.sends++;
-    if (taken < 0) {
-        stop_writing(c);
+    if (sent < 0) {
+        fanout_stop_writing(c);
         return;
     }
-    if (taken)
-        note_taken(c);
-    f->stats.bytes += (uint64_t)taken;
-    uint32_t whole = 0;
-    while (whole < len && ends[2 * whole] <= (uint64_t)taken)
-        whole++;
-    if (whole < len && (uint64_t)taken > (whole ? ends[2 * whole - 2] : 0)) {
-        queue_rest(c, frames->p + taken, ends[2 * whole] - (uint64_t)taken);
-        whole++;
+    if (sent)
+        fanout_note_progress(c);
+    f->stats.bytes += (uint64_t)sent;
+    uint32_t delivered = 0;
+    while (delivered < len && ends[2 * delivered] <= (uint64_t)sent)
+        delivered++;
+    if (delivered < len && (uint64_t)sent > (delivered ? ends[2 * delivered - 2] : 0)) {
+        fanout_queue_remainder(c, frames->p + sent, ends[2 * delivered] - (uint64_t)sent);
+        delivered++;
     }
-    f->stats.deliveries += whole;
-    if (whole < len)
-        c->cursor = whole ? ends[2 * whole - 1] : from;
+    f->stats.deliveries += delivered;
+    if (delivered < len)
+        c->cursor = delivered ? ends[2 * delivered - 1] : from;
 }
 
-static bool can_go_on(const fc_client *c)
+static bool can_catch_up(const fc_client *c)
 {
     return c->lagging && !c->conn.dead && c->conn.writable && !c->conn.out.len;
 }
 
-void catch_up(fc_client *c)
+void fanout_catch_up(fc_client *c)
 {
-    uint32_t looked = 0;
-    while (can_go_on(c) && looked < SCAN_RECORDS)
-        send_some(c, &looked);
-    fc_grow_reset(&c->fanout->missed, 4 * TURN_BYTES);
-    if (can_go_on(c))
-        line_add(&c->fanout->lagging, c);
+    uint32_t scanned = 0;
+    while (can_catch_up(c) && scanned < SCAN_RECORDS)
+        send_missed_batch(c, &scanned);
+    fc_grow_reset(&c->fanout->missed, 4 * BATCH_BYTES);
+    if (can_catch_up(c))
+        list_append(&c->fanout->lagging, c);
 }

@@ -1,11 +1,11 @@
-/* Any sequence of calls does to the job index what it does to the model, an array searched from end to end. */
+/* Fuzzes the job index against its reference model. */
 #include <stdlib.h>
 
 #include "test/ds/jobindex_model.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* Two bytes of settings, then steps of six bytes. */
+/* The input is two bytes of options, followed by six bytes per operation. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size < 2 || size > 1500)
@@ -15,13 +15,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     o.oldest_every = m.oldest_every;
     o.max_jobs = m.max_jobs;
     fc_jobindex *ix = fc_jobindex_new(&o);
-    const char *wrong = NULL;
-    for (size_t i = 2; i + 6 <= size && wrong == NULL; i += 6)
-        wrong = model_step(&m, ix, data + i);
-    if (wrong == NULL)
-        wrong = fc_jobindex_check(ix);
-    if (wrong != NULL) {
-        fprintf(stderr, "%s\n", wrong);
+    const char *error = NULL;
+    for (size_t i = 2; i + 6 <= size && error == NULL; i += 6)
+        error = model_step(&m, ix, data + i);
+    if (error == NULL)
+        error = fc_jobindex_check(ix);
+    if (error != NULL) {
+        fprintf(stderr, "%s\n", error);
         abort();
     }
     fc_jobindex_free(ix);

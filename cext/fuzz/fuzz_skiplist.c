@@ -1,8 +1,8 @@
-/* Any sequence of operations gives what a sorted array gives, within a bound so small that the list is often full; now
- * and then the writer "dies" (nothing is released) and the list is recovered, which must change nothing.
+/* Fuzzes the skip list against a sorted array, with so little memory that the list is often full. Occasional crash
+ * recovery must not change the contents.
  *
- * An operation is a byte of what, a byte of which key, and a byte of how long the value is. Key n is n % 7 bytes of a
- * beginning repeated, then n: so that first words, first two words or all but the last byte are often equal. */
+ * Each operation is three bytes: opcode, key and value length. Keys have common prefixes of up to 30 bytes, to exercise
+ * every comparison path. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -12,11 +12,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { BYTES = 24 << 10, KEYS = 256 };
 
-typedef struct twin {
-    bool there;
+typedef struct model_entry {
+    bool present;
     uint8_t fill;
     size_t value_n;
-} twin;
+} model_entry;
 
 static fc_slice key_of(char *buf, unsigned n)
 {
@@ -38,16 +38,16 @@ static int compare_numbers(const void *a, const void *b)
     return compare(key_of(one, *(const unsigned *)a), key_of(two, *(const unsigned *)b));
 }
 
-static void expect(bool right)
+static void expect(bool condition)
 {
-    if (!right)
+    if (!condition)
         abort();
 }
 
-static bool is_item(const fc_skiplist_item *item, unsigned n, const twin *t)
+static bool is_item(const fc_skiplist_item *item, unsigned n, const model_entry *t)
 {
     char buf[48];
-    if (!t->there || compare(item->key, key_of(buf, n)) != 0 || item->value.n != t->value_n)
+    if (!t->present || compare(item->key, key_of(buf, n)) != 0 || item->value.n != t->value_n)
         return false;
     for (size_t i = 0; i < t->value_n; i++)
         if ((uint8_t)item->value.p[i] != t->fill)
@@ -55,7 +55,7 @@ static bool is_item(const fc_skiplist_item *item, unsigned n, const twin *t)
     return true;
 }
 
-static void check_all(const fc_skiplist *l, const twin *twins, const unsigned *sorted)
+static void check_all(const fc_skiplist *l, const model_entry *model, const unsigned *sorted)
 {
     char buf[1024];
     fc_skiplist_cursor c;
@@ -65,20 +65,20 @@ static void check_all(const fc_skiplist *l, const twin *twins, const unsigned *s
     for (unsigned i = 0; i < KEYS; i++) {
         char key[48];
         expect(fc_skiplist_rank(l, key_of(key, sorted[i])) == count);
-        if (!twins[sorted[i]].there)
+        if (!model[sorted[i]].present)
             continue;
-        expect(found == 1 && is_item(&c.item, sorted[i], &twins[sorted[i]]));
+        expect(found == 1 && is_item(&c.item, sorted[i], &model[sorted[i]]));
         found = fc_skiplist_read_next(l, &c, false, buf, sizeof buf);
         count++;
     }
     expect(found == 0 && fc_skiplist_count(l) == count);
 }
 
-static void operate(fc_skiplist *l, twin *twins, const unsigned *sorted, const uint8_t *op)
+static void apply_operation(fc_skiplist *l, model_entry *model, const unsigned *sorted, const uint8_t *op)
 {
     char buf[48], value[600];
     unsigned n = op[1];
-    twin *t = &twins[n];
+    model_entry *t = &model[n];
     fc_slice key = key_of(buf, n);
     fc_skiplist_item item;
     fc_skiplist_cursor c;
@@ -87,49 +87,49 @@ static void operate(fc_skiplist *l, twin *twins, const unsigned *sorted, const u
     case 1:
     case 2:
     case 3: {
-        twin next = {true, op[2], op[2] * (op[0] % 8 == 3 ? 2u : 0u)};
+        model_entry next = {true, op[2], op[2] * (op[0] % 8 == 3 ? 2u : 0u)};
         memset(value, next.fill, sizeof value);
-        int made = fc_skiplist_put(l, key, (fc_slice){value, next.value_n});
-        expect(made == FC_SKIPLIST_EFULL || made == !t->there);
-        if (made >= 0)
+        int result = fc_skiplist_put(l, key, (fc_slice){value, next.value_n});
+        expect(result == FC_SKIPLIST_EFULL || result == !t->present);
+        if (result >= 0)
             *t = next;
         break;
     }
     case 4:
     case 5:
-        expect(fc_skiplist_remove(l, key, &item) == t->there);
-        if (t->there)
+        expect(fc_skiplist_remove(l, key, &item) == t->present);
+        if (t->present)
             expect(is_item(&item, n, t));
-        t->there = false;
+        t->present = false;
         break;
     case 6: {
         unsigned i = 0;
         bool last = op[2] % 2;
-        while (i < KEYS && !twins[sorted[last ? KEYS - 1 - i : i]].there)
+        while (i < KEYS && !model[sorted[last ? KEYS - 1 - i : i]].present)
             i++;
         expect(fc_skiplist_pop(l, last, &item) == (i < KEYS));
         if (i < KEYS) {
             n = sorted[last ? KEYS - 1 - i : i];
-            expect(is_item(&item, n, &twins[n]));
-            twins[n].there = false;
+            expect(is_item(&item, n, &model[n]));
+            model[n].present = false;
         }
         break;
     }
     default:
-        expect(fc_skiplist_seek(l, key, FC_SKIPLIST_EQ, &c) == t->there && (!t->there || is_item(&c.item, n, t)));
+        expect(fc_skiplist_seek(l, key, FC_SKIPLIST_EQ, &c) == t->present && (!t->present || is_item(&c.item, n, t)));
         if (op[2] == 255)
-            expect(fc_skiplist_lock(l, 0) == 0); /* dirty since the first time, so this recovers */
+            expect(fc_skiplist_lock(l, 0) == 0); /* The list was never unlocked, so this runs recovery. */
         else if (op[2] == 254) {
             fc_skiplist_clear(l);
-            memset(twins, 0, KEYS * sizeof *twins);
+            memset(model, 0, KEYS * sizeof *model);
         } else if (op[2] % 8 == 0)
-            check_all(l, twins, sorted);
+            check_all(l, model, sorted);
     }
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    static twin twins[KEYS];
+    static model_entry model[KEYS];
     static unsigned sorted[KEYS];
     fc_skiplist l;
     if (size > 1 << 16)
@@ -139,12 +139,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
             sorted[i] = i;
         qsort(sorted, KEYS, sizeof *sorted, compare_numbers);
     }
-    memset(twins, 0, sizeof twins);
+    memset(model, 0, sizeof model);
     char *memory = calloc(1, BYTES);
     expect(fc_skiplist_share(&l, memory, BYTES, 0) == 0 && fc_skiplist_lock(&l, 0) == 0);
     for (; size >= 3; data += 3, size -= 3)
-        operate(&l, twins, sorted, data);
-    check_all(&l, twins, sorted);
+        apply_operation(&l, model, sorted, data);
+    check_all(&l, model, sorted);
     free(memory);
     return 0;
 }

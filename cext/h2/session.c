@@ -1,4 +1,4 @@
-/* A session: what nghttp2 reads and writes, what a peer may cost, and who comes and goes. */
+/* HTTP/2 sessions: nghttp2 callbacks, flow control, flood protection and lifecycle. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -6,9 +6,9 @@
 
 #include "internal.h"
 
-/* Blocks read per turn before other connections get theirs. */
-#define READS_PER_TURN 4
-/* Beyond a head's own bytes, those of frames and of fields that are not part of its text. */
+/* Buffers read before yielding to other connections. */
+#define READS_PER_EVENT 4
+/* Allowance for framing overhead in the size limit of a header block. */
 #define BLOCK_SLACK (16u * 1024u)
 
 fc_h2_settings fc_h2_settings_default(void)
@@ -29,12 +29,12 @@ fc_conn *fc_h2_conn(const fc_h2 *h2) { return h2->conn; }
 uint64_t fc_h2_queued(const fc_h2 *h2) { return h2->queued; }
 uint32_t fc_h2_streams(const fc_h2 *h2) { return h2->open; }
 bool fc_h2_in_header(const fc_h2 *h2) { return h2->block.open; }
-bool fc_h2_leaving(const fc_h2 *h2) { return h2->leaving; }
+bool fc_h2_is_draining(const fc_h2 *h2) { return h2->draining; }
 
-bool fc_h2_has_room(const fc_h2 *h2)
+bool fc_h2_can_open_stream(const fc_h2 *h2)
 {
     uint32_t allowed = nghttp2_session_get_remote_settings(h2->session, NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS);
-    return !h2->leaving && !h2->exclusive && h2->open < allowed && h2->open < h2->settings.streams_max &&
+    return !h2->draining && !h2->exclusive && h2->open < allowed && h2->open < h2->settings.streams_max &&
            nghttp2_session_check_request_allowed(h2->session);
 }
 
@@ -47,27 +47,27 @@ void fc_h2_reserve(fc_h2 *h2) { h2->exclusive = true; }
 
 void h2_schedule(fc_h2 *h2) { fc_loop_later(h2->conn->loop, &h2->task); }
 
-/* --- what a peer may cost ---------------------------------------------------------------------------------------- */
+/* --- flood protection and flow control --- */
 
-/* A frame that asks for work and brings nothing. */
-static void spend(fc_h2 *h2)
+/* Charge one control frame to the peer's budget, and terminate the session if it is exhausted. */
+static void charge_control_frame(fc_h2 *h2)
 {
-    uint64_t now = h2->conn->loop->now_ns, each = FC_NS_PER_S / h2->settings.control_rate;
+    uint64_t now = h2->conn->loop->now_ns, cost_ns = FC_NS_PER_S / h2->settings.control_rate;
     if (h2->budget_ns < now)
         h2->budget_ns = now;
-    h2->budget_ns += each;
-    if (h2->budget_ns - now <= each * h2->settings.control_burst || h2->trouble)
+    h2->budget_ns += cost_ns;
+    if (h2->budget_ns - now <= cost_ns * h2->settings.control_burst || h2->error_text)
         return;
-    h2->trouble = "the peer sends too many frames that carry nothing";
+    h2->error_text = "the peer exceeded the rate limit for HTTP/2 control frames";
     nghttp2_session_terminate_session(h2->session, NGHTTP2_ENHANCE_YOUR_CALM);
 }
 
 void h2_release(fc_h2 *h2, size_t n)
 {
     h2->held -= n;
-    if (h2->owed && h2->held <= h2->settings.connection_window / 2) {
-        nghttp2_session_consume_connection(h2->session, h2->owed);
-        h2->owed = 0;
+    if (h2->withheld_window && h2->held <= h2->settings.connection_window / 2) {
+        nghttp2_session_consume_connection(h2->session, h2->withheld_window);
+        h2->withheld_window = 0;
         h2_schedule(h2);
     }
 }
@@ -78,13 +78,12 @@ static void hold(fc_h2 *h2, size_t n)
     if (h2->held <= h2->settings.connection_window)
         nghttp2_session_consume_connection(h2->session, n);
     else
-        h2->owed += n;
+        h2->withheld_window += n;
 }
 
-/* --- frames that come ----------------------------------------------------------------------------------------------
- */
+/* --- incoming frames --- */
 
-static void tell_waiting(fc_h2 *h2, int connected)
+static void notify_waiting_streams(fc_h2 *h2, int connected)
 {
     h2->connected = connected;
     for (fc_h2_stream *s = h2->streams; s; s = s->next)
@@ -96,7 +95,7 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
     fc_h2 *h2 = ctx;
     fc_h2_stream *s = nghttp2_session_get_stream_user_data(session, frame->hd.stream_id);
     if (frame->headers.cat == NGHTTP2_HCAT_REQUEST) {
-        if (h2->trouble || !(s = h2_stream_new(h2, frame->hd.stream_id)))
+        if (h2->error_text || !(s = h2_stream_new(h2, frame->hd.stream_id)))
             return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
         nghttp2_session_set_stream_user_data(session, frame->hd.stream_id, s);
     }
@@ -112,7 +111,8 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, nghtt
     return h2_block_field(ctx, name, value) < 0 ? NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE : 0;
 }
 
-/* RFC 9113 8.1.1: malformed, and nghttp2 would only leave the field out. */
+/* Reset the stream, because an invalid header makes the message malformed (RFC 9113 8.1.1). nghttp2 would only skip
+ * it. */
 static int on_invalid_header(nghttp2_session *session, const nghttp2_frame *frame, nghttp2_rcbuf *name,
                              nghttp2_rcbuf *value, uint8_t flags, void *ctx)
 {
@@ -153,18 +153,18 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
                 h2_stream_event(s, EPOLLIN);
             }
         } else if (frame->hd.length == 0) {
-            spend(h2);
+            charge_control_frame(h2);
         }
         return 0;
     case NGHTTP2_SETTINGS:
         if (!ack)
-            spend(h2);
+            charge_control_frame(h2);
         if (!ack && h2->connected > 0)
-            tell_waiting(h2, 0);
+            notify_waiting_streams(h2, 0);
         h2->ops->changed(h2);
         return 0;
     case NGHTTP2_GOAWAY:
-        h2->leaving = true;
+        h2->draining = true;
         h2->limit_exceeded = frame->goaway.error_code == NGHTTP2_ENHANCE_YOUR_CALM;
         h2->ops->changed(h2);
         return 0;
@@ -172,17 +172,17 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
         /* One PING after DATA is free: gRPC peers estimate the bandwidth-delay product this way, once per round trip.
          */
         if (!ack && h2->ping_mark == h2->data_end)
-            spend(h2);
+            charge_control_frame(h2);
         h2->ping_mark = h2->data_end;
         return 0;
     case NGHTTP2_RST_STREAM:
         if (s)
             s->rejected = frame->rst_stream.error_code != NGHTTP2_REFUSED_STREAM;
         if (h2->server) /* One client's requests can make an upstream reset streams of a connection that all share. */
-            spend(h2);
+            charge_control_frame(h2);
         return 0;
     case NGHTTP2_PRIORITY:
-        spend(h2);
+        charge_control_frame(h2);
         return 0;
     default:
         return 0;
@@ -194,7 +194,7 @@ static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const ui
     (void)flags;
     fc_h2 *h2 = ctx;
     fc_h2_stream *s = nghttp2_session_get_stream_user_data(session, id);
-    if (!s || !s->conn) { /* nobody wants it any more */
+    if (!s || !s->conn) { /* The stream has no owner, so discard the data. */
         nghttp2_session_consume(session, id, n);
         return 0;
     }
@@ -216,19 +216,18 @@ static int on_stream_close(nghttp2_session *session, int32_t id, uint32_t code, 
     return 0;
 }
 
-/* --- frames that go ------------------------------------------------------------------------------------------------
- */
+/* --- outgoing frames --- */
 
 int h2_put(fc_h2 *h2, const char *p, size_t n)
 {
     while (n) {
-        if (!h2->framing || !fc_buf_room(h2->framing)) {
+        if (!h2->framing || !fc_buf_available(h2->framing)) {
             if (h2->framing)
                 fc_buf_unref(h2->framing);
             if (!(h2->framing = fc_buf_get(h2->conn->loop->bufs, FC_BUF_SMALL)))
                 return -ENOMEM;
         }
-        size_t part = fc_buf_room(h2->framing) < n ? fc_buf_room(h2->framing) : n;
+        size_t part = fc_buf_available(h2->framing) < n ? fc_buf_available(h2->framing) : n;
         char *at = h2->framing->data + h2->framing->used;
         memcpy(at, p, part);
         h2->framing->used += (uint32_t)part;
@@ -272,7 +271,7 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
         uint32_t code = frame->rst_stream.error_code;
         if (code == NGHTTP2_PROTOCOL_ERROR || code == NGHTTP2_FLOW_CONTROL_ERROR || code == NGHTTP2_STREAM_CLOSED ||
             code == NGHTTP2_FRAME_SIZE_ERROR)
-            spend(h2);
+            charge_control_frame(h2);
         return 0;
     }
     if (frame->hd.type == NGHTTP2_DATA || frame->hd.type == NGHTTP2_HEADERS) {
@@ -285,7 +284,7 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
     return 0;
 }
 
-/* GOAWAY in bytes of our own: nghttp2 sends nothing more after some of its errors. */
+/* Encode GOAWAY by hand, because nghttp2 sends nothing after some errors. */
 static void put_goaway(fc_h2 *h2, uint32_t code)
 {
     uint32_t last = h2->server ? (uint32_t)nghttp2_session_get_last_proc_stream_id(h2->session) : 0;
@@ -299,10 +298,10 @@ static void put_goaway(fc_h2 *h2, uint32_t code)
 
 static void fail(fc_h2 *h2, uint32_t code, const char *why)
 {
-    if (!h2->trouble)
-        h2->trouble = why;
+    if (!h2->error_text)
+        h2->error_text = why;
     put_goaway(h2, code);
-    h2->ops->failed(h2, h2->trouble);
+    h2->ops->failed(h2, h2->error_text);
 }
 
 void fc_h2_write(fc_h2 *h2)
@@ -318,14 +317,14 @@ void fc_h2_write(fc_h2 *h2)
         }
         if (h2->conn->out.len)
             h2->ops->flush(h2);
-        /* Of a queue that was full and that the kernel took at once nobody would tell us. */
+        /* If the flush emptied a full queue, no drain callback follows, so continue writing here. */
     } while (!h2->dead && h2->blocked && !fc_conn_full(h2->conn));
     if (!h2->dead && h2->framing && !h2->streams) {
         fc_buf_unref(h2->framing);
         h2->framing = NULL;
     }
     if (!h2->dead && !nghttp2_session_want_read(h2->session) && !nghttp2_session_want_write(h2->session))
-        h2->ops->failed(h2, h2->trouble ? h2->trouble : "one of the two has ended the session");
+        h2->ops->failed(h2, h2->error_text ? h2->error_text : "the HTTP/2 session was closed");
 }
 
 static void on_task(fc_loop *loop, fc_task *task)
@@ -338,11 +337,10 @@ static void on_task(fc_loop *loop, fc_task *task)
         fc_h2_write(h2);
 }
 
-/* --- reading ---------------------------------------------------------------------------------------------------------
- */
+/* --- reading --- */
 
-/* Give nghttp2 what was received into h2->in. False: the session has failed. */
-static bool take(fc_h2 *h2, size_t n)
+/* Pass `n` bytes of h2->in to nghttp2. Returns false if the session has failed. */
+static bool process_input(fc_h2 *h2, size_t n)
 {
     h2->received += n;
     ssize_t used = nghttp2_session_mem_recv(h2->session, (const uint8_t *)h2->in->data, n);
@@ -352,7 +350,7 @@ static bool take(fc_h2 *h2, size_t n)
         return false;
     }
     if (h2->block.open && h2->received - h2->block.received > 2ull * h2->settings.head_bytes_max + BLOCK_SLACK) {
-        fail(h2, NGHTTP2_ENHANCE_YOUR_CALM, "a header block comes without end");
+        fail(h2, NGHTTP2_ENHANCE_YOUR_CALM, "an HTTP/2 header block exceeds the size limit");
         return false;
     }
     return true;
@@ -368,7 +366,7 @@ void fc_h2_feed(fc_h2 *h2, const char *p, size_t n)
         }
         size_t part = n < h2->in->cap ? n : h2->in->cap;
         memcpy(h2->in->data, p, part);
-        bool ok = take(h2, part);
+        bool ok = process_input(h2, part);
         fc_buf_unref(h2->in);
         h2->in = NULL;
         if (!ok)
@@ -379,16 +377,15 @@ void fc_h2_feed(fc_h2 *h2, const char *p, size_t n)
     h2_schedule(h2);
 }
 
-/* Also while much waits to be sent: two that both stopped reading then would wait for each other. What a peer can make
- * us queue without reading any of it is bounded otherwise: DATA by its windows, answers to its SETTINGS and PING by
- * nghttp2, resets by the budget. */
+/* Reading continues while the output queue is full, or two peers could deadlock. Output is still bounded: DATA by flow
+ * control, SETTINGS and PING acknowledgements by nghttp2, and resets by the control frame budget. */
 int fc_h2_read(fc_h2 *h2)
 {
     fc_conn *c = h2->conn;
     int rc = 0;
     for (int i = 0; !h2->dead && c->readable; i++) {
-        if (i == READS_PER_TURN) {
-            fc_conn_again(c);
+        if (i == READS_PER_EVENT) {
+            fc_conn_schedule_read(c);
             break;
         }
         if (!h2->in || h2->in->refs > 1) {
@@ -404,7 +401,7 @@ int fc_h2_read(fc_h2 *h2)
             rc = n == -EAGAIN ? 0 : n == 0 ? -ECONNRESET : (int)n;
             break;
         }
-        if (!take(h2, (size_t)n))
+        if (!process_input(h2, (size_t)n))
             break;
         h2_schedule(h2);
     }
@@ -414,46 +411,46 @@ int fc_h2_read(fc_h2 *h2)
     return rc;
 }
 
-/* --- beginning and end -------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 static int new_session(fc_h2 *h2)
 {
-    nghttp2_session_callbacks *calls;
+    nghttp2_session_callbacks *callbacks;
     nghttp2_option *option;
-    if (nghttp2_session_callbacks_new(&calls))
+    if (nghttp2_session_callbacks_new(&callbacks))
         return -ENOMEM;
     if (nghttp2_option_new(&option)) {
-        nghttp2_session_callbacks_del(calls);
+        nghttp2_session_callbacks_del(callbacks);
         return -ENOMEM;
     }
-    nghttp2_session_callbacks_set_on_begin_headers_callback(calls, on_begin_headers);
-    nghttp2_session_callbacks_set_on_header_callback2(calls, on_header);
-    nghttp2_session_callbacks_set_on_invalid_header_callback2(calls, on_invalid_header);
-    nghttp2_session_callbacks_set_on_frame_recv_callback(calls, on_frame);
-    nghttp2_session_callbacks_set_on_data_chunk_recv_callback(calls, on_data);
-    nghttp2_session_callbacks_set_on_stream_close_callback(calls, on_stream_close);
-    nghttp2_session_callbacks_set_send_callback(calls, on_send);
-    nghttp2_session_callbacks_set_send_data_callback(calls, on_send_data);
-    nghttp2_session_callbacks_set_on_frame_send_callback(calls, on_frame_sent);
+    nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks, on_begin_headers);
+    nghttp2_session_callbacks_set_on_header_callback2(callbacks, on_header);
+    nghttp2_session_callbacks_set_on_invalid_header_callback2(callbacks, on_invalid_header);
+    nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, on_frame);
+    nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, on_data);
+    nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, on_stream_close);
+    nghttp2_session_callbacks_set_send_callback(callbacks, on_send);
+    nghttp2_session_callbacks_set_send_data_callback(callbacks, on_send_data);
+    nghttp2_session_callbacks_set_on_frame_send_callback(callbacks, on_frame_sent);
     nghttp2_option_set_no_auto_window_update(option, 1);
     nghttp2_option_set_no_closed_streams(option, 1);
-    int rc = h2->server ? nghttp2_session_server_new2(&h2->session, calls, h2, option)
-                        : nghttp2_session_client_new2(&h2->session, calls, h2, option);
+    int rc = h2->server ? nghttp2_session_server_new2(&h2->session, callbacks, h2, option)
+                        : nghttp2_session_client_new2(&h2->session, callbacks, h2, option);
     nghttp2_option_del(option);
-    nghttp2_session_callbacks_del(calls);
+    nghttp2_session_callbacks_del(callbacks);
     return rc ? -ENOMEM : 0;
 }
 
-static int greet(fc_h2 *h2)
+static int submit_preface(fc_h2 *h2)
 {
     const fc_h2_settings *s = &h2->settings;
-    nghttp2_settings_entry said[] = {
+    nghttp2_settings_entry entries[] = {
         {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, s->stream_window},
         {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, s->head_bytes_max},
         {h2->server ? NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS : NGHTTP2_SETTINGS_ENABLE_PUSH,
          h2->server ? s->streams_max : 0},
     };
-    return nghttp2_submit_settings(h2->session, NGHTTP2_FLAG_NONE, said, FC_ARRAY_LEN(said)) ||
+    return nghttp2_submit_settings(h2->session, NGHTTP2_FLAG_NONE, entries, FC_ARRAY_LEN(entries)) ||
                    nghttp2_session_set_local_window_size(h2->session, NGHTTP2_FLAG_NONE, 0,
                                                          (int32_t)s->connection_window)
                ? -ENOMEM
@@ -475,14 +472,14 @@ fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *
     h2->task.fn = on_task;
     h2->connected = server ? 0 : 1;
     h2->begun = server;
-    if (new_session(h2) < 0 || greet(h2) < 0) {
+    if (new_session(h2) < 0 || submit_preface(h2) < 0) {
         nghttp2_session_del(h2->session);
         free(h2);
         return NULL;
     }
     if (server) {
         nghttp2_session_send(
-            h2->session); /* queued: the greeting is the first to go, whatever follows (RFC 9113 3.4) */
+            h2->session); /* Queue the preface now, because it must be the first frame (RFC 9113 3.4). */
         h2_schedule(h2);
     }
     return h2;
@@ -495,7 +492,7 @@ void fc_h2_free(fc_h2 *h2)
     h2->dead = true;
     h2_block_drop(h2);
     while (h2->streams)
-        h2_stream_gone(h2->streams);
+        h2_stream_session_lost(h2->streams);
     nghttp2_session_del(h2->session);
     h2->session = NULL;
     if (h2->framing)
@@ -504,18 +501,18 @@ void fc_h2_free(fc_h2 *h2)
     fc_loop_later(h2->conn->loop, &h2->task);
 }
 
-void fc_h2_leave(fc_h2 *h2, bool last)
+void fc_h2_drain(fc_h2 *h2, bool last)
 {
     if (last)
         nghttp2_submit_goaway(h2->session, NGHTTP2_FLAG_NONE, nghttp2_session_get_last_proc_stream_id(h2->session),
                               NGHTTP2_NO_ERROR, NULL, 0);
     else
         nghttp2_submit_shutdown_notice(h2->session);
-    h2->leaving = true;
+    h2->draining = true;
     h2_schedule(h2);
 }
 
-void fc_h2_quit(fc_h2 *h2, uint32_t code)
+void fc_h2_terminate(fc_h2 *h2, uint32_t code)
 {
     put_goaway(h2, code);
     fc_conn_flush(h2->conn);
@@ -531,9 +528,9 @@ void fc_h2_begin(fc_h2 *h2)
     h2_schedule(h2);
 }
 
-void fc_h2_give_up(fc_h2 *h2, int error, const char *why)
+void fc_h2_fail_connect(fc_h2 *h2, int error, const char *why)
 {
-    if (!h2->trouble)
-        h2->trouble = why;
-    tell_waiting(h2, error);
+    if (!h2->error_text)
+        h2->error_text = why;
+    notify_waiting_streams(h2, error);
 }

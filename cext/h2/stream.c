@@ -1,4 +1,4 @@
-/* A stream as the transport of an fc_conn: HTTP/1.1 text on its owner's side, nghttp2's stream on the other. */
+/* An fc_conn transport that presents an HTTP/2 stream to its owner as HTTP/1.1 text. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,10 +8,9 @@
 
 static const fc_transport_ops transport_ops;
 
-static fc_h2_stream *of(const fc_conn *c) { return (fc_h2_stream *)c->transport; }
+static fc_h2_stream *stream_of(const fc_conn *c) { return (fc_h2_stream *)c->transport; }
 
-/* --- life ------------------------------------------------------------------------------------------------------------
- */
+/* --- lifecycle --- */
 
 static void drop_buf(fc_buf **buf)
 {
@@ -31,8 +30,8 @@ static void drop_input(fc_h2_stream *s)
         h2_release(s->h2, held);
 }
 
-/* Free it once neither nghttp2 nor an owner knows it, and no task will look at it. */
-static void let_go(fc_h2_stream *s, fc_loop *loop)
+/* Free the stream if nghttp2 has closed it, it has no owner, and its task is not queued. */
+static void free_if_unused(fc_h2_stream *s, fc_loop *loop)
 {
     if (!s->closed || s->conn || s->task.queued)
         return;
@@ -56,7 +55,7 @@ static void on_task(fc_loop *loop, fc_task *task)
     if (s->conn)
         fc_conn_event(s->conn, events);
     else
-        let_go(s, loop);
+        free_if_unused(s, loop);
 }
 
 /* Return when the peer last made progress on this stream. The connection's progress counts only while the stream waits
@@ -80,7 +79,7 @@ static uint64_t progress_ms(fc_h2_stream *s)
     return s->progress_ms;
 }
 
-/* Reset a stream whose owner has gone if the peer has stopped reading the rest. */
+/* Reset an ownerless stream if the peer has stopped reading the remaining output. */
 static void on_linger(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
@@ -125,14 +124,17 @@ fc_transport *fc_h2_transport(fc_h2_stream *s, fc_conn *conn)
 
 bool fc_h2_refused(const fc_conn *c)
 {
-    return c->transport && c->transport->ops == &transport_ops && of(c)->error == -ECONNREFUSED;
+    return c->transport && c->transport->ops == &transport_ops && stream_of(c)->error == -ECONNREFUSED;
 }
 
-bool fc_h2_rejected(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops && of(c)->rejected; }
+bool fc_h2_rejected(const fc_conn *c)
+{
+    return c->transport && c->transport->ops == &transport_ops && stream_of(c)->rejected;
+}
 
 bool fc_h2_collateral(const fc_conn *c)
 {
-    return c->transport && c->transport->ops == &transport_ops && of(c)->collateral;
+    return c->transport && c->transport->ops == &transport_ops && stream_of(c)->collateral;
 }
 
 void h2_stream_event(fc_h2_stream *s, uint32_t events)
@@ -151,18 +153,18 @@ static void closed(fc_h2_stream *s)
     h2->open--;
     if (h2->exclusive) { /* Without a complete response, the request may yet cause a connection error. */
         h2->exclusive = false;
-        h2->leaving |= s->head_sent && !s->in_end;
+        h2->draining |= s->head_sent && !s->in_end;
     }
     if (h2->block.stream == s)
         h2->block.stream = NULL,
-        h2->block.open = false; /* what follows of its block nghttp2 skips without telling us */
+        h2->block.open = false; /* nghttp2 skips the rest of the header block without callbacks. */
     if (!h2->dead)
         h2->ops->changed(h2);
 }
 
-static const char *stream_trouble(const fc_h2_stream *s)
+static const char *stream_error_text(const fc_h2_stream *s)
 {
-    return !s->h2 ? s->trouble : s->h2->trouble ? s->h2->trouble : fc_conn_trouble(s->h2->conn);
+    return !s->h2 ? s->error_text : s->h2->error_text ? s->h2->error_text : fc_conn_error_text(s->h2->conn);
 }
 
 static int error_of(uint32_t code) { return code == NGHTTP2_REFUSED_STREAM ? -ECONNREFUSED : -ECONNRESET; }
@@ -174,10 +176,10 @@ void h2_stream_closed(fc_h2_stream *s, uint32_t code)
         s->error = error_of(code);
     if (s->error)
         h2_stream_event(s, EPOLLIN | EPOLLOUT | EPOLLERR);
-    let_go(s, s->h2->conn->loop);
+    free_if_unused(s, s->h2->conn->loop);
 }
 
-void h2_stream_gone(fc_h2_stream *s)
+void h2_stream_session_lost(fc_h2_stream *s)
 {
     fc_loop *loop = s->h2->conn->loop;
     bool client = !s->h2->server;
@@ -185,7 +187,7 @@ void h2_stream_gone(fc_h2_stream *s)
         s->collateral = client && nghttp2_session_get_next_stream_id(s->h2->session) > 3;
         closed(s);
     }
-    s->trouble = stream_trouble(s);
+    s->error_text = stream_error_text(s);
     if (s->error != -ECONNREFUSED)
         s->error = client && !s->head_sent ? -ECONNREFUSED : -ECONNRESET;
     *s->link = s->next;
@@ -194,20 +196,20 @@ void h2_stream_gone(fc_h2_stream *s)
     s->link = NULL;
     s->h2 = NULL;
     h2_stream_event(s, EPOLLIN | EPOLLOUT | EPOLLERR);
-    let_go(s, loop);
+    free_if_unused(s, loop);
 }
 
-/* --- towards the owner
- * ------------------------------------------------------------------------------------------------ */
+/* --- input --- */
 
 int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
 {
     int rc = 0;
-    s->in_left -= s->in_chunked ? 0 : n; /* nghttp2 sees to it that no more comes than was declared */
-    if (n >= FC_BUF_SMALL) {             /* a held block of 64 KB is worth at least a sixteenth of itself */
+    s->in_left -= s->in_chunked ? 0 : n; /* nghttp2 enforces Content-Length. */
+    /* Pin the 64 KB input buffer only for payloads of at least 1/16 of its size. */
+    if (n >= FC_BUF_SMALL) {
         rc = fc_outq_push(&s->body, buf, p, n);
     } else {
-        if (!s->tail || fc_buf_room(s->tail) < n) {
+        if (!s->tail || fc_buf_available(s->tail) < n) {
             drop_buf(&s->tail);
             if (!(s->tail = fc_buf_get(s->conn->loop->bufs, FC_BUF_SMALL)))
                 return -ENOMEM;
@@ -222,7 +224,7 @@ int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
     return rc;
 }
 
-static size_t take_text(fc_h2_stream *s, char *p, size_t n)
+static size_t read_text(fc_h2_stream *s, char *p, size_t n)
 {
     size_t left = s->text->used - s->text_pos, part = left < n ? left : n;
     memcpy(p, s->text->data + s->text_pos, part);
@@ -234,7 +236,7 @@ static size_t take_text(fc_h2_stream *s, char *p, size_t n)
     return part;
 }
 
-static size_t take_data(fc_h2_stream *s, char *p, size_t n)
+static size_t read_data(fc_h2_stream *s, char *p, size_t n)
 {
     const char *at;
     size_t max = s->in_chunked && s->chunk_left < n ? s->chunk_left : n;
@@ -255,15 +257,15 @@ static size_t take_data(fc_h2_stream *s, char *p, size_t n)
     return (size_t)got;
 }
 
-static void say(fc_h2_stream *s, const char *p, size_t n)
+static void set_chunk_framing(fc_h2_stream *s, const char *p, size_t n)
 {
     memcpy(s->frame, p, n);
     s->frame_pos = 0;
     s->frame_len = (uint8_t)n;
 }
 
-/* The next piece of text, of whichever kind it is; 0: there is none yet. */
-static size_t take(fc_h2_stream *s, char *p, size_t n)
+/* Copy the next part of the HTTP/1.1 message to `p`. Returns its length, or 0 if nothing is available. */
+static size_t read_next(fc_h2_stream *s, char *p, size_t n)
 {
     if (s->frame_pos < s->frame_len) {
         size_t left = (size_t)(s->frame_len - s->frame_pos), part = left < n ? left : n;
@@ -272,42 +274,42 @@ static size_t take(fc_h2_stream *s, char *p, size_t n)
         return part;
     }
     if (s->text)
-        return take_text(s, p, n);
+        return read_text(s, p, n);
     if (!s->in_head)
         return 0;
     if (s->body.bytes && s->in_chunked && !s->chunk_left) {
         char head[FC_CHUNK_HEAD_MAX];
         s->chunk_left = s->body.bytes;
-        say(s, head, fc_chunk_head(head, s->chunk_left));
-        return take(s, p, n);
+        set_chunk_framing(s, head, fc_chunk_head(head, s->chunk_left));
+        return read_next(s, p, n);
     }
     if (s->body.bytes) {
-        size_t got = take_data(s, p, n);
+        size_t got = read_data(s, p, n);
         if (s->in_chunked && !(s->chunk_left -= got))
-            say(s, "\r\n", 2);
+            set_chunk_framing(s, "\r\n", 2);
         return got;
     }
-    if (!s->in_end || !s->in_chunked || s->in_told)
+    if (!s->in_end || !s->in_chunked || s->last_chunk_emitted)
         return 0;
-    s->in_told = true;
+    s->last_chunk_emitted = true;
     s->text = s->trailers;
     s->trailers = NULL;
-    say(s, "0\r\n\r\n", s->text ? 3 : 5);
-    return take(s, p, n);
+    set_chunk_framing(s, "0\r\n\r\n", s->text ? 3 : 5);
+    return read_next(s, p, n);
 }
 
 static bool stream_pull(fc_conn *c)
 {
-    const fc_h2_stream *s = of(c);
+    const fc_h2_stream *s = stream_of(c);
     return s->text || s->frame_pos < s->frame_len || s->body.bytes || s->error ||
-           (s->in_head && s->in_end && s->in_chunked && !s->in_told);
+           (s->in_head && s->in_end && s->in_chunked && !s->last_chunk_emitted);
 }
 
 static ssize_t stream_recv(fc_conn *c, void *p, size_t n)
 {
-    fc_h2_stream *s = of(c);
+    fc_h2_stream *s = stream_of(c);
     size_t got = 0, part;
-    while (got < n && (part = take(s, (char *)p + got, n - got)) > 0)
+    while (got < n && (part = read_next(s, (char *)p + got, n - got)) > 0)
         got += part;
     c->readable = stream_pull(c);
     if (got)
@@ -315,13 +317,12 @@ static ssize_t stream_recv(fc_conn *c, void *p, size_t n)
     return s->error ? s->error : s->in_end ? 0 : -EAGAIN;
 }
 
-/* --- towards the peer
- * -------------------------------------------------------------------------------------------------- */
+/* --- output --- */
 
-static ssize_t read_body(nghttp2_session *session, int32_t id, uint8_t *room, size_t n, uint32_t *flags,
+static ssize_t read_body(nghttp2_session *session, int32_t id, uint8_t *scratch, size_t n, uint32_t *flags,
                          nghttp2_data_source *source, void *ctx)
 {
-    (void)session, (void)id, (void)room, (void)ctx;
+    (void)session, (void)id, (void)scratch, (void)ctx;
     fc_h2_stream *s = source->ptr;
     if (s->ready.bytes < n)
         n = s->ready.bytes;
@@ -346,10 +347,10 @@ nghttp2_data_provider h2_stream_body(fc_h2_stream *s)
     return (nghttp2_data_provider){.source.ptr = s, .read_callback = read_body};
 }
 
-/* The owner's queue has room again: where it waits for that, tell it. */
-static void tell_room(fc_h2_stream *s)
+/* Wake a blocked owner once the staging queue is at most half full. */
+static void notify_writable(fc_h2_stream *s)
 {
-    if (s->conn && (s->conn->out.len || s->conn->over_high || s->conn->cut_short) &&
+    if (s->conn && (s->conn->out.len || s->conn->over_high || s->conn->write_blocked) &&
         s->ready.bytes <= H2_READY_BYTES / 2)
         h2_stream_event(s, EPOLLOUT);
 }
@@ -359,9 +360,9 @@ int h2_stream_send_data(fc_h2_stream *s, const uint8_t *frame_head, size_t n)
     fc_h2 *h2 = s->h2;
     int rc = h2_put(h2, (const char *)frame_head, 9);
     if (rc == 0 && n && n <= H2_COPY_BYTES) {
-        char room[H2_COPY_BYTES];
+        char scratch[H2_COPY_BYTES];
         const char *at;
-        ssize_t got = fc_outq_peek(&s->ready, room, n, &at);
+        ssize_t got = fc_outq_peek(&s->ready, scratch, n, &at);
         rc = got < (ssize_t)n ? -EIO : h2_put(h2, at, n);
         fc_outq_consume(&s->ready, n);
     } else if (rc == 0 && n) {
@@ -371,21 +372,21 @@ int h2_stream_send_data(fc_h2_stream *s, const uint8_t *frame_head, size_t n)
     s->data_bytes += n;
     s->data_end = h2->data_end = h2->queued;
     s->progress_ms = fc_loop_now_ms(h2->conn->loop);
-    tell_room(s);
+    notify_writable(s);
     return rc;
 }
 
 void h2_stream_out_sent(fc_h2_stream *s)
 {
     s->out_sent = true;
-    /* RFC 9113 8.1: the answer is complete, and what is left of the request is not wanted. */
+    /* The response is complete, so cancel the rest of the request (RFC 9113 8.1). */
     if (!s->conn && !s->in_end)
         nghttp2_submit_rst_stream(s->h2->session, NGHTTP2_FLAG_NONE, s->id, NGHTTP2_NO_ERROR);
 }
 
 static int stream_send(fc_conn *c)
 {
-    fc_h2_stream *s = of(c);
+    fc_h2_stream *s = stream_of(c);
     if (s->error || !s->h2)
         return s->error ? s->error : -EPIPE;
     while (s->out == H2_OUT_HEAD && c->out.len) {
@@ -401,27 +402,27 @@ static int stream_send(fc_conn *c)
         nghttp2_session_resume_data(s->h2->session, s->id);
     }
     h2_schedule(s->h2);
-    /* With nothing ready, what is left is the beginning of something: it is not room that it waits for. */
+    /* If nothing is staged, the queued bytes are incomplete and need more data rather than a writable event. */
     return c->out.len && s->ready.bytes ? -EAGAIN : 0;
 }
 
 static int stream_connect(fc_conn *c)
 {
-    const fc_h2_stream *s = of(c);
+    const fc_h2_stream *s = stream_of(c);
     return s->error ? s->error : !s->h2 ? -ECONNRESET : s->h2->connected > 0 ? -EAGAIN : s->h2->connected;
 }
 
-/* What ends our side is the end of the message, not of the connection over the stream. */
+/* Do nothing, because the end of the message already sends END_STREAM. */
 static int stream_finish(fc_conn *c)
 {
     (void)c;
     return 0;
 }
 
-/* The owner lets go: of a message that is whole the rest is still framed, anything else is reset. */
+/* Detach the owner. A complete message is still sent; otherwise the stream is reset. */
 static void stream_free(fc_conn *c)
 {
-    fc_h2_stream *s = of(c);
+    fc_h2_stream *s = stream_of(c);
     fc_loop *loop = c->loop;
     bool begun = s->out != H2_OUT_HEAD && !s->out_sent;
     if (begun && s->h2 && !s->closed && (s->out != H2_OUT_DONE || c->aborting))
@@ -430,28 +431,29 @@ static void stream_free(fc_conn *c)
     drop_input(s);
     s->conn = NULL;
     if (h2 && !s->closed) {
-        bool whole = s->out == H2_OUT_DONE && !c->aborting;
-        bool answered = s->out_sent && s->in_head && !s->in_chunked && !s->in_left;
+        bool complete = s->out == H2_OUT_DONE && !c->aborting;
+        bool response_received = s->out_sent && s->in_head && !s->in_chunked && !s->in_left;
         if (s->id == 0) {
-            closed(s); /* nothing has been said of it */
-        } else if (h2->server ? whole && !s->out_sent
-                              : answered && !s->in_end) { /* only the peer's END_STREAM is missing */
+            closed(s); /* The request was never submitted. */
+        } else if (h2->server ? complete && !s->out_sent
+                              : response_received && !s->in_end) { /* only the peer's END_STREAM is missing */
             fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + h2->settings.linger_ms);
         } else if (!s->in_end || !s->out_sent) {
-            uint32_t code = h2->server ? whole ? NGHTTP2_NO_ERROR : NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;
+            uint32_t code = h2->server ? complete ? NGHTTP2_NO_ERROR : NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;
             nghttp2_submit_rst_stream(h2->session, NGHTTP2_FLAG_NONE, s->id, code);
         }
         h2_schedule(h2);
     }
-    let_go(s, loop);
+    free_if_unused(s, loop);
 }
 
-static const char *transport_trouble(const fc_conn *c) { return stream_trouble(of(c)); }
+static const char *transport_error_text(const fc_conn *c) { return stream_error_text(stream_of(c)); }
 
 static fc_slice stream_certificate(fc_conn *c)
 {
-    fc_conn *ground = of(c)->h2 ? of(c)->h2->conn : NULL;
-    return ground && ground->transport ? ground->transport->ops->certificate(ground) : (fc_slice){NULL, 0};
+    fc_conn *session_conn = stream_of(c)->h2 ? stream_of(c)->h2->conn : NULL;
+    return session_conn && session_conn->transport ? session_conn->transport->ops->certificate(session_conn)
+                                                   : (fc_slice){NULL, 0};
 }
 
 static fc_slice stream_protocol(fc_conn *c)
@@ -460,7 +462,7 @@ static fc_slice stream_protocol(fc_conn *c)
     return (fc_slice){"h2", 2};
 }
 
-static uint64_t stream_progress(fc_conn *c) { return progress_ms(of(c)); }
+static uint64_t stream_progress(fc_conn *c) { return progress_ms(stream_of(c)); }
 
 static const fc_transport_ops transport_ops = {
     .connect = stream_connect,
@@ -469,7 +471,7 @@ static const fc_transport_ops transport_ops = {
     .send = stream_send,
     .finish = stream_finish,
     .free = stream_free,
-    .trouble = transport_trouble,
+    .error_text = transport_error_text,
     .certificate = stream_certificate,
     .protocol = stream_protocol,
     .progress = stream_progress,

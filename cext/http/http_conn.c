@@ -1,23 +1,21 @@
-/* One client connection: from bytes to requests, one at a time. The picture of the states is in fc/net/http_server.h.
- */
+/* The state machine of a client connection. fc/net/http_server.h describes the states. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "conn_internal.h"
 
-/* How long the rest of a refused client's input is swallowed, at most FC_HTTP_LINGER_BYTES of it. After an answer that
- * leaves unread input behind, closing at once would reset the connection and could destroy the answer on its way
- * (RFC 9112 9.6): so say FIN first. */
+/* Duration of a lingering close. Closing with unread input would send a reset, which can destroy the response in
+ * transit (RFC 9112 9.6). The server therefore sends a FIN and discards up to FC_HTTP_LINGER_BYTES first. */
 #define LINGER_MS 2000
 
 static const fc_conn_ops conn_ops;
 
-static fc_http_conn *of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_http_conn, conn); }
+static fc_http_conn *http_conn_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_http_conn, conn); }
 
 /* --- deadlines --------------------------------------------------------------------------------------------------- */
 
-static void arm(fc_http_conn *c)
+static void arm_deadline(fc_http_conn *c)
 {
     uint64_t at = c->read_deadline_ms;
     if (c->write_deadline_ms && (!at || c->write_deadline_ms < at))
@@ -29,7 +27,7 @@ static void arm(fc_http_conn *c)
 void fc_http_conn_read_deadline(fc_http_conn *c, uint32_t in_ms)
 {
     c->read_deadline_ms = in_ms ? now_ms(c) + in_ms : 0;
-    arm(c);
+    arm_deadline(c);
 }
 
 /* Return the body deadline for a client last seen at `seen_ms`: the idle limit, or the time that the bytes so far have
@@ -48,8 +46,8 @@ static uint64_t body_deadline(const fc_http_conn *c, uint64_t seen_ms)
 
 void fc_http_conn_body_deadline(fc_http_conn *c)
 {
-    c->read_deadline_ms = c->req->patient ? 0 : body_deadline(c, now_ms(c));
-    arm(c);
+    c->read_deadline_ms = c->req->no_body_timeout ? 0 : body_deadline(c, now_ms(c));
+    arm_deadline(c);
 }
 
 void fc_http_conn_stalled(fc_http_conn *c)
@@ -79,32 +77,31 @@ bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms)
     if (at <= now)
         return false;
     c->read_deadline_ms = at;
-    arm(c);
+    arm_deadline(c);
     return true;
 }
 
 static void write_deadline(fc_http_conn *c)
 {
-    uint64_t taken = c->queued - c->conn.out.bytes;
+    uint64_t written = c->queued - c->conn.out.bytes;
     if (!c->conn.out.len) {
         c->write_deadline_ms = 0;
-    } else if (!c->write_deadline_ms || taken != c->write_mark) {
-        c->write_mark = taken;
+    } else if (!c->write_deadline_ms || written != c->write_mark) {
+        c->write_mark = written;
         c->write_deadline_ms = now_ms(c) + c->server->settings.write_timeout_ms;
     }
-    arm(c);
+    arm_deadline(c);
 }
 
 /* --- input ------------------------------------------------------------------------------------------------------- */
 
-/* Room for more bytes behind those not yet used, moving them to a fresh block when this one is shared or full. */
-bool fc_http_conn_input_room(fc_http_conn *c, size_t want)
+bool fc_http_conn_input_reserve(fc_http_conn *c, size_t want)
 {
     size_t have = input_len(c);
     if (c->in && c->in->refs == 1) {
         if (have == 0)
             c->in->used = c->pos = 0;
-        if (fc_buf_room(c->in) >= want)
+        if (fc_buf_available(c->in) >= want)
             return true;
     }
     fc_buf *fresh = fc_buf_get(c->conn.loop->bufs, have + want);
@@ -118,10 +115,9 @@ bool fc_http_conn_input_room(fc_http_conn *c, size_t want)
     return true;
 }
 
-/* > 0 bytes added; 0 end of stream; -EAGAIN; another error. */
 ssize_t fc_http_conn_input_read(fc_http_conn *c)
 {
-    ssize_t n = fc_conn_recv(&c->conn, c->in->data + c->in->used, fc_buf_room(c->in));
+    ssize_t n = fc_conn_recv(&c->conn, c->in->data + c->in->used, fc_buf_available(c->in));
     if (n > 0)
         c->in->used += (uint32_t)n;
     if (n == 0)
@@ -129,15 +125,14 @@ ssize_t fc_http_conn_input_read(fc_http_conn *c)
     return n;
 }
 
-/* Come back to ops->read at the end of the batch, also for bytes that are already in our own buffer: a read that finds
- * the socket empty costs one EAGAIN. */
-void fc_http_conn_again(fc_http_conn *c)
+/* If the socket is empty, forcing `readable` only costs one recv that returns EAGAIN. */
+void fc_http_conn_schedule_read(fc_http_conn *c)
 {
     c->conn.readable = true;
-    fc_conn_again(&c->conn);
+    fc_conn_schedule_read(&c->conn);
 }
 
-/* --- the request's memory ---------------------------------------------------------------------------------------- */
+/* --- request allocation --- */
 
 static fc_http_req *req_new(fc_http_conn *c)
 {
@@ -166,7 +161,7 @@ void fc_http_conn_req_free(fc_http_conn *c)
     fc_buf_unref(req->mem);
 }
 
-/* --- ending ------------------------------------------------------------------------------------------------------ */
+/* --- closing --- */
 
 void fc_http_conn_idle(fc_http_conn *c, bool idle)
 {
@@ -187,7 +182,7 @@ void fc_http_conn_close(fc_http_conn *c)
 
 static void on_closed(fc_conn *conn)
 {
-    fc_http_conn *c = of(conn);
+    fc_http_conn *c = http_conn_of(conn);
     fc_http_server *server = c->server;
     *c->link = c->next;
     if (c->next)
@@ -198,7 +193,7 @@ static void on_closed(fc_conn *conn)
         server->stats.open--;
     bool stream = c->stream;
     free(c);
-    fc_http_server_left(server, stream);
+    fc_http_server_conn_closed(server, stream);
 }
 
 void fc_http_conn_kill(fc_http_conn *c, fc_http_failure why)
@@ -206,7 +201,7 @@ void fc_http_conn_kill(fc_http_conn *c, fc_http_failure why)
     if (c->conn.dead)
         return;
     if (c->req && !c->req->ended) {
-        c->req->ended = true; /* whatever the application tries to send now is dropped */
+        c->req->ended = true; /* Further output from the application is dropped. */
         c->server->ops->failed(c->req, why);
     }
     if (c->req)
@@ -214,16 +209,15 @@ void fc_http_conn_kill(fc_http_conn *c, fc_http_failure why)
     fc_http_conn_close(c);
 }
 
-/* The request failed while its answer may not have begun: the application gets the chance to say so to the client. */
 void fc_http_conn_fail(fc_http_conn *c, fc_http_failure why)
 {
     fc_http_req *req = c->req;
-    if (!req || req->ended || why == FC_HTTP_CLIENT_GONE || why == FC_HTTP_WRITE_TIMEOUT) {
+    if (!req || req->ended || why == FC_HTTP_CLIENT_CLOSED || why == FC_HTTP_WRITE_TIMEOUT) {
         fc_http_conn_kill(c, why);
         return;
     }
     c->close_after = true;
-    c->state = FC_HTTP_ANSWER;
+    c->state = FC_HTTP_RESPONSE;
     c->server->ops->failed(req, why);
     if (c->req == req && !req->ended) {
         req->ended = true;
@@ -234,7 +228,7 @@ void fc_http_conn_fail(fc_http_conn *c, fc_http_failure why)
 
 static void linger_or_close(fc_http_conn *c)
 {
-    if (c->stream) { /* what is left of it is told to the peer by closing it */
+    if (c->stream) { /* Closing an HTTP/2 stream cancels the rest of the request, so it need not linger. */
         fc_http_conn_close(c);
         return;
     }
@@ -253,11 +247,9 @@ static void linger_or_close(fc_http_conn *c)
     c->write_deadline_ms = 0;
     fc_http_conn_read_deadline(c, LINGER_MS);
     fc_conn_resume(&c->conn);
-    fc_http_conn_again(c);
+    fc_http_conn_schedule_read(c);
 }
 
-/* No further request will be read here; what was answered already still goes out (a client may half-close its side as
- * soon as it has asked, and goes on reading). */
 void fc_http_conn_finish(fc_http_conn *c)
 {
     if (c->req)
@@ -268,11 +260,11 @@ void fc_http_conn_finish(fc_http_conn *c)
     }
     fc_http_conn_idle(c, false);
     c->close_after = true;
-    c->state = FC_HTTP_ANSWER; /* on_read or on_sent settles */
+    c->state = FC_HTTP_RESPONSE; /* on_read or on_sent closes the connection. */
     fc_http_conn_read_deadline(c, 0);
 }
 
-static void go_idle(fc_http_conn *c)
+static void await_request(fc_http_conn *c)
 {
     const fc_http_settings *s = &c->server->settings;
     c->state = FC_HTTP_HEAD;
@@ -284,25 +276,24 @@ static void go_idle(fc_http_conn *c)
                                                       : s->header_timeout_ms);
 }
 
-/* After an answer: on to the next request, or away. */
-void fc_http_conn_settle(fc_http_conn *c)
+void fc_http_conn_after_response(fc_http_conn *c)
 {
     if (c->close_after) {
         if (c->conn.out.len == 0)
             linger_or_close(c);
         else
-            c->state = FC_HTTP_ANSWER; /* on_sent brings us here again */
+            c->state = FC_HTTP_RESPONSE; /* on_sent calls this function again. */
         return;
     }
     fc_conn_resume(&c->conn);
     if (input_len(c) == 0)
         drop_input(c);
-    go_idle(c);
+    await_request(c);
     if ((c->in || c->conn.readable) && !c->processing)
-        fc_http_conn_again(c);
+        fc_http_conn_schedule_read(c);
 }
 
-/* --- head -------------------------------------------------------------------------------------------------------- */
+/* --- request headers --- */
 
 static void begin_request(fc_http_conn *c, int head_len)
 {
@@ -325,7 +316,7 @@ static void begin_request(fc_http_conn *c, int head_len)
         req->body_done = true;
     }
     if (req->body_done) {
-        c->state = FC_HTTP_ANSWER;
+        c->state = FC_HTTP_RESPONSE;
         fc_http_conn_read_deadline(c, 0);
     } else {
         c->state = FC_HTTP_BODY;
@@ -349,7 +340,7 @@ static void refuse(fc_http_conn *c, fc_http1_error error)
     c->req->body_done = true;
     c->req->started_ns = c->conn.loop->now_ns;
     c->requests++;
-    c->state = FC_HTTP_ANSWER;
+    c->state = FC_HTTP_RESPONSE;
     c->close_after = true;
     c->linger_left = FC_HTTP_LINGER_BYTES;
     c->server->stats.refused++;
@@ -357,8 +348,8 @@ static void refuse(fc_http_conn *c, fc_http1_error error)
     c->server->ops->refuse(c->req, fc_http1_error_status(error), fc_http1_error_text(error));
 }
 
-/* Parse what is here. False when more bytes are needed. */
-static bool take_head(fc_http_conn *c)
+/* Parse the buffered request headers and dispatch the request. Returns false if more input is needed. */
+static bool parse_head(fc_http_conn *c)
 {
     if (!c->req) {
         fc_http_conn_idle(c, false);
@@ -385,27 +376,29 @@ static bool take_head(fc_http_conn *c)
     return true;
 }
 
-/* Requests, one after the other, as long as they are answered at once. */
+/* Read and dispatch pipelined requests for as long as they complete synchronously. */
 static void read_heads(fc_http_conn *c)
 {
     c->processing = true;
     while (c->state == FC_HTTP_HEAD && !c->conn.dead) {
         if (fc_conn_full(&c->conn))
-            break; /* a client that pipelines but does not read: on_drain comes back here */
+            break; /* The client pipelines without reading. on_drain resumes this loop. */
         bool unknown = c->server->settings.h2 && !c->requests && !c->req && !c->stream;
-        int look = unknown ? fc_http_session_look(c) : 0;
-        if (look > 0)
+        int detected = unknown ? fc_http_session_detect(c) : 0;
+        if (detected > 0)
             return;
-        if (look == 0 && input_len(c) > c->last_len && take_head(c))
+        if (detected == 0 && input_len(c) > c->last_len && parse_head(c))
             continue;
         if (c->conn.dead || !c->conn.readable)
             break;
-        /* A small block first; a head that outgrows it moves to a larger one. Behind a partial head, whatever room is
-         * left in its block is filled before it is moved. */
+        /* Start with a small buffer. Partial headers move to a larger one only after they have filled the current
+         * one. */
         size_t have = input_len(c);
-        size_t room = have == 0 ? FC_BUF_SMALL : have < FC_BUF_MEDIUM / 2 ? FC_BUF_MEDIUM - have : FC_BUF_LARGE - have;
-        bool fits = have && c->in->refs == 1 && fc_buf_room(c->in) > 0;
-        if (!fits && !fc_http_conn_input_room(c, room)) {
+        size_t capacity = have == 0                  ? FC_BUF_SMALL
+                          : have < FC_BUF_MEDIUM / 2 ? FC_BUF_MEDIUM - have
+                                                     : FC_BUF_LARGE - have;
+        bool fits = have && c->in->refs == 1 && fc_buf_available(c->in) > 0;
+        if (!fits && !fc_http_conn_input_reserve(c, capacity)) {
             fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
             break;
         }
@@ -413,11 +406,11 @@ static void read_heads(fc_http_conn *c)
         if (n > 0)
             continue;
         if (n == 0) {
-            fc_http_conn_finish(c); /* in the middle of a head, too: nobody is waiting for its answer */
+            fc_http_conn_finish(c); /* A partly received request gets no response. */
             break;
         }
         if (n != -EAGAIN)
-            fc_http_conn_kill(c, FC_HTTP_CLIENT_GONE);
+            fc_http_conn_kill(c, FC_HTTP_CLIENT_CLOSED);
         break;
     }
     if (!c->conn.dead && input_len(c) == 0)
@@ -431,10 +424,10 @@ void fc_http_conn_flush(fc_http_conn *c)
 {
     int rc = fc_conn_flush(&c->conn);
     if (rc < 0) {
-        /* Not from inside the application's own call: tell it at the end of the batch. */
+        /* Report the failure at the end of the event batch, to avoid re-entering the application. */
         c->conn.reset = c->conn.readable = true;
         fc_conn_resume(&c->conn);
-        fc_conn_again(&c->conn);
+        fc_conn_schedule_read(&c->conn);
         return;
     }
     write_deadline(c);
@@ -442,16 +435,16 @@ void fc_http_conn_flush(fc_http_conn *c)
 
 static void on_read(fc_conn *conn)
 {
-    fc_http_conn *c = of(conn);
-    if (c->conn.reset && (c->state >= FC_HTTP_ANSWER || c->conn.out.len)) {
-        fc_http_conn_kill(c, FC_HTTP_CLIENT_GONE);
+    fc_http_conn *c = http_conn_of(conn);
+    if (c->conn.reset && (c->state >= FC_HTTP_RESPONSE || c->conn.out.len)) {
+        fc_http_conn_kill(c, FC_HTTP_CLIENT_CLOSED);
         return;
     }
     switch ((enum fc_http_state)c->state) {
     case FC_HTTP_HEAD:
         read_heads(c);
         if (!c->conn.dead && !c->conn.paused && c->state == FC_HTTP_BODY)
-            fc_http_conn_read_body(c); /* its first bytes came with the head */
+            fc_http_conn_read_body(c); /* Part of the body may have arrived with the headers. */
         break;
     case FC_HTTP_BODY:
     case FC_HTTP_TRAILERS:
@@ -466,66 +459,67 @@ static void on_read(fc_conn *conn)
     case FC_HTTP_SESSION:
         fc_http_session_read(c);
         return;
-    case FC_HTTP_ANSWER: /* the next request waits in the kernel */
+    case FC_HTTP_RESPONSE: /* The next request stays in the socket buffer. */
         return;
     }
     if (!c->conn.dead && c->conn.out.len)
         fc_http_conn_flush(c);
     if (c->conn.dead || c->req)
         return;
-    /* Several pipelined requests may have been answered: the last word on closing comes after their bytes have left. */
-    if (c->close_after && c->state == FC_HTTP_ANSWER)
-        fc_http_conn_settle(c);
-    /* Reading heads stops when their answers fill the queue. Where the flush has emptied it no `drain` will follow. */
+    /* Close only after the responses to all pipelined requests have been flushed. */
+    if (c->close_after && c->state == FC_HTTP_RESPONSE)
+        fc_http_conn_after_response(c);
+    /* Parsing stops when responses fill the queue. If the flush emptied it, no drain callback follows, so resume
+     * here. */
     else if (c->state == FC_HTTP_HEAD && input_len(c) > c->last_len && !fc_conn_full(&c->conn))
-        fc_http_conn_again(c);
+        fc_http_conn_schedule_read(c);
 }
 
 static void on_sent(fc_conn *conn)
 {
-    fc_http_conn *c = of(conn);
+    fc_http_conn *c = http_conn_of(conn);
     write_deadline(c);
     if (c->h2)
         fc_h2_write(c->h2);
     else if (!c->req && c->close_after)
-        fc_http_conn_settle(c);
+        fc_http_conn_after_response(c);
 }
 
 static void on_drain(fc_conn *conn)
 {
-    fc_http_conn *c = of(conn);
+    fc_http_conn *c = http_conn_of(conn);
     write_deadline(c);
     if (c->h2)
         fc_h2_write(c->h2);
     else if (c->req && !c->req->ended)
         c->server->ops->drain(c->req);
     else if (c->state == FC_HTTP_HEAD)
-        fc_http_conn_again(c);
+        fc_http_conn_schedule_read(c);
 }
 
 static void head_timeout(fc_http_conn *c)
 {
     fc_http_req *req = c->req;
     fc_http1_head *head = &req->head;
-    /* What a partial parse has left behind is nobody's business. */
+    /* Hide the partial parse result from the application. */
     *head = (fc_http1_head){.fields = head->fields, .fields_max = head->fields_max};
     req->head_buf = fc_buf_ref(c->in);
     req->base = c->in->data + c->pos;
     req->body_done = true;
     req->started_ns = c->conn.loop->now_ns;
-    c->state = FC_HTTP_ANSWER;
+    c->state = FC_HTTP_RESPONSE;
     c->close_after = true;
     c->server->stats.refused++;
-    c->server->ops->refuse(req, 408, "the request head was not complete in time");
+    c->server->ops->refuse(req, 408, "timed out waiting for the request headers");
 }
 
 static void on_timeout(fc_conn *conn)
 {
-    fc_http_conn *c = of(conn);
+    fc_http_conn *c = http_conn_of(conn);
     const fc_http_settings *s = &c->server->settings;
     uint64_t now = now_ms(c);
     if (c->write_deadline_ms && c->write_deadline_ms <= now) {
-        write_deadline(c); /* moves on when the client has taken something since */
+        write_deadline(c); /* Extends the deadline if the client has read anything. */
         if (c->write_deadline_ms && c->write_deadline_ms <= now)
             c->write_deadline_ms = fc_conn_progress_ms(conn) + s->write_timeout_ms;
         if (c->write_deadline_ms && c->write_deadline_ms <= now) {
@@ -535,17 +529,17 @@ static void on_timeout(fc_conn *conn)
         }
     }
     if (!c->read_deadline_ms || c->read_deadline_ms > now) {
-        arm(c);
+        arm_deadline(c);
         return;
     }
     c->read_deadline_ms = 0;
-    arm(c); /* the write deadline, if any */
+    arm_deadline(c); /* Keep the write deadline armed. */
     switch ((enum fc_http_state)c->state) {
     case FC_HTTP_HEAD:
         if (c->req)
             head_timeout(c);
-        else if (c->conn.out.len) /* still taking the last answer: that has its own deadline */
-            go_idle(c);
+        else if (c->conn.out.len) /* The last response is still being sent, so the write deadline applies. */
+            await_request(c);
         else if (!fc_http_conn_extend_idle(c, c->server->draining ? s->drain_idle_ms : s->idle_timeout_ms))
             fc_http_conn_close(c);
         return;
@@ -565,7 +559,7 @@ static void on_timeout(fc_conn *conn)
     case FC_HTTP_SESSION:
         fc_http_session_timeout(c);
         return;
-    case FC_HTTP_ANSWER:
+    case FC_HTTP_RESPONSE:
     case FC_HTTP_TUNNEL:
         return;
     }
@@ -574,8 +568,8 @@ static void on_timeout(fc_conn *conn)
 static void on_broken(fc_conn *conn, int err)
 {
     (void)err;
-    fc_http_conn *c = of(conn);
-    fc_http_conn_kill(c, FC_HTTP_CLIENT_GONE);
+    fc_http_conn *c = http_conn_of(conn);
+    fc_http_conn_kill(c, FC_HTTP_CLIENT_CLOSED);
 }
 
 static const fc_conn_ops conn_ops = {
@@ -587,7 +581,7 @@ static const fc_conn_ops conn_ops = {
     .closed = on_closed,
 };
 
-static void begin(fc_http_conn *c, fc_http_server *server, const fc_addr *peer)
+static void register_conn(fc_http_conn *c, fc_http_server *server, const fc_addr *peer)
 {
     c->conn.out_high = server->settings.out_high;
     c->conn.out_low = server->settings.out_low;
@@ -610,22 +604,22 @@ int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, fc_s
         free(c);
         return rc;
     }
-    begin(c, server, peer);
+    register_conn(c, server, peer);
     server->stats.open++;
-    go_idle(c);
+    await_request(c);
     if (securer && securer->secure(securer, &c->conn, NULL, 0) < 0)
         fc_http_conn_close(c);
     c->secure = securer != NULL;
     return 0;
 }
 
-int fc_http_conn_start_over(fc_http_server *server, fc_http_conn *session, fc_h2_stream *stream)
+int fc_http_conn_start_stream(fc_http_server *server, fc_http_conn *session, fc_h2_stream *stream)
 {
     fc_http_conn *c = calloc(1, sizeof *c);
     if (!c)
         return -ENOMEM;
     fc_conn_open_over(&c->conn, server->loop, fc_h2_transport(stream, &c->conn), false, &conn_ops);
-    begin(c, server, &session->peer);
+    register_conn(c, server, &session->peer);
     c->secure = session->secure;
     c->stream = true;
     c->extra_stream = fc_h2_streams(session->h2) > 1;

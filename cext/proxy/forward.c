@@ -159,7 +159,7 @@ void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)
 /* Queue chunk framing bytes. They share one buffer to avoid an allocation per piece. */
 static int put_framing(fc_exchange *ex, fc_conn *to, const char *p, size_t n)
 {
-    if (!ex->framing || fc_buf_room(ex->framing) < n) {
+    if (!ex->framing || fc_buf_available(ex->framing) < n) {
         if (ex->framing)
             fc_buf_unref(ex->framing);
         if (!(ex->framing = fc_buf_get(to->loop->bufs, FC_BUF_SMALL)))

@@ -297,7 +297,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     bool unbounded = head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || coded;
     ex->reply_chunked = unbounded && req->head.minor > 0;
     /* Disable keep-alive if the request body is incomplete, because the client may keep sending it. */
-    ex->keep_client = fc_http_may_keep(req) && req->body_done && (!unbounded || ex->reply_chunked);
+    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done && (!unbounded || ex->reply_chunked);
     size_t have = ex->in->used - ex->pos;
     bool complete = head->framing == FC_BODY_NONE || (head->framing == FC_BODY_LENGTH && have >= ex->reply_left);
     size_t inline_len = complete && ex->reply_left <= INLINE_BODY_MAX && !coded && !hooked ? ex->reply_left : 0;
@@ -449,7 +449,7 @@ static bool reserve_input(fc_exchange *ex)
     if (ex->in && ex->in->refs == 1) {
         if (left == 0)
             ex->in->used = ex->pos = CHUNK_PADDING;
-        if (fc_buf_room(ex->in) > CHUNK_PADDING && (!large || ex->in->cap > FC_BUF_MEDIUM))
+        if (fc_buf_available(ex->in) > CHUNK_PADDING && (!large || ex->in->cap > FC_BUF_MEDIUM))
             return true;
     }
     size_t want = large || left > FC_BUF_MEDIUM / 2 ? FC_BUF_LARGE : FC_BUF_MEDIUM;
@@ -473,7 +473,7 @@ static void on_read(fc_lease *lease)
         if (!from->readable || from->paused)
             break;
         if (i == READS_PER_ITERATION) {
-            fc_conn_again(from);
+            fc_conn_schedule_read(from);
             break;
         }
         if (!reserve_input(ex)) {
@@ -483,7 +483,7 @@ static void on_read(fc_lease *lease)
                 exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
             return;
         }
-        ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_room(ex->in) - CHUNK_PADDING);
+        ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_available(ex->in) - CHUNK_PADDING);
         if (n == -EAGAIN && !ex->write_failed) {
             /* The previous read filled the buffer exactly, so the encoder was not flushed after it. */
             if (ex->encoder && ex->state == EX_RELAY && ex->reply_framing != FC_BODY_LENGTH && !relay(ex))
@@ -578,7 +578,7 @@ static void on_broken(fc_lease *lease, int err)
     ex->write_failed = true;
     fc_outq_clear(&c->out);
     c->readable = true;
-    fc_conn_again(c);
+    fc_conn_schedule_read(c);
 }
 
 const fc_lease_ops exchange_lease_ops = {

@@ -1,9 +1,7 @@
-/* A compare-and-swap of two words at once, for entries that change key and state together.
+/* 128-bit compare-and-swap.
  *
- * Instructions, not __atomic_compare_exchange on 16 bytes: gcc makes that a call into libatomic, which may use locks of
- * the process (useless between processes), and the thread sanitizer's own version is not atomic against 8-byte
- * accesses.
- */
+ * This uses inline assembly because GCC compiles a 16-byte __atomic_compare_exchange into a libatomic call, which may
+ * use process-local locks. ThreadSanitizer's version is also not atomic with respect to 8-byte accesses. */
 #ifndef FC_SHM_CAS128_H
 #define FC_SHM_CAS128_H
 
@@ -14,7 +12,7 @@ typedef struct fc_pair {
     uint64_t second;
 } fc_pair;
 
-/* Sequentially consistent when it succeeds. False: the pair is, or was a moment ago, another. */
+/* Replace *p with `new` if it equals `old`, and return whether it did. Sequentially consistent on success. */
 static inline bool fc_pair_cas(fc_pair *p, fc_pair old, fc_pair new)
 {
 #if defined(__x86_64__)
@@ -27,7 +25,7 @@ static inline bool fc_pair_cas(fc_pair *p, fc_pair old, fc_pair new)
 #elif defined(__aarch64__)
     uint64_t first, second;
     uint32_t done;
-    /* What is compared may be torn, what is written is not: then the answer is false, "look again". */
+    /* The load may be torn, which only causes a failure and a retry. The store is atomic. */
     __asm__ __volatile__(
         "1: ldaxp %[a], %[b], %[p]\n\t"
         "cmp %[a], %[old_a]\n\t"
@@ -41,7 +39,7 @@ static inline bool fc_pair_cas(fc_pair *p, fc_pair old, fc_pair new)
         : "memory", "cc");
     return done;
 #else
-#error "a compare-and-swap of 16 bytes is needed: x86-64 and aarch64 have one"
+#error "128-bit compare-and-swap is required; only x86-64 and aarch64 are supported"
 #endif
 }
 

@@ -3,7 +3,7 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x317468676c666366ull /* stored last: zero means not prepared */
+#define MAGIC 0x317468676c666366ull /* Stored last during initialization. */
 #define PID_BITS 24u
 #define PID_MASK ((1ull << PID_BITS) - 1)
 
@@ -14,7 +14,7 @@ typedef struct head {
     char pad[FC_CACHE_LINE - 16];
 } head;
 
-_Static_assert(sizeof(head) == FC_CACHE_LINE, "one line");
+_Static_assert(sizeof(head) == FC_CACHE_LINE, "the header must be one cache line");
 
 uint64_t fc_inflight_size(void) { return sizeof(head) + sizeof(uint64_t) * FC_INFLIGHT_WAYS * FC_INFLIGHT_BUCKETS; }
 
@@ -46,33 +46,35 @@ static uint32_t count(const uint64_t *bucket, uint64_t tag)
     return n;
 }
 
-int64_t fc_inflight_acquire(fc_inflight *f, uint64_t print, uint32_t limit, uint32_t *held)
+int64_t fc_inflight_acquire(fc_inflight *f, uint64_t fingerprint, uint32_t limit, uint32_t *held)
 {
-    uint64_t first = print % FC_INFLIGHT_BUCKETS * FC_INFLIGHT_WAYS, tag = print & ~PID_MASK;
+    uint64_t first = fingerprint % FC_INFLIGHT_BUCKETS * FC_INFLIGHT_WAYS, tag = fingerprint & ~PID_MASK;
     uint64_t *bucket = f->words + first;
     *held = count(bucket, tag);
     if (*held >= limit)
         return FC_INFLIGHT_REFUSED;
     for (uint32_t i = 0; i < FC_INFLIGHT_WAYS; i++) {
-        uint64_t nobody = 0;
+        uint64_t expected = 0;
         if (__atomic_load_n(&bucket[i], __ATOMIC_RELAXED) != 0 ||
-            !__atomic_compare_exchange_n(&bucket[i], &nobody, tag | f->pid, false, __ATOMIC_SEQ_CST, __ATOMIC_RELAXED))
+            !__atomic_compare_exchange_n(&bucket[i], &expected, tag | f->pid, false, __ATOMIC_SEQ_CST,
+                                         __ATOMIC_RELAXED))
             continue;
         *held = count(bucket, tag);
         if (*held <= limit)
             return (int64_t)(first + i);
         *held = limit;
-        __atomic_store_n(&bucket[i], 0, __ATOMIC_RELEASE); /* ours alone: nobody else changes a live holder's word */
+        /* A plain store is safe, because only a live holder changes its word. */
+        __atomic_store_n(&bucket[i], 0, __ATOMIC_RELEASE);
         return FC_INFLIGHT_REFUSED;
     }
     f->full++;
     return FC_INFLIGHT_FULL;
 }
 
-void fc_inflight_release(const fc_inflight *f, int64_t place, uint64_t print)
+void fc_inflight_release(const fc_inflight *f, int64_t permit, uint64_t fingerprint)
 {
-    uint64_t mine = (print & ~PID_MASK) | f->pid;
-    __atomic_compare_exchange_n(&f->words[place], &mine, 0, false, __ATOMIC_RELEASE, __ATOMIC_RELAXED);
+    uint64_t expected = (fingerprint & ~PID_MASK) | f->pid;
+    __atomic_compare_exchange_n(&f->words[permit], &expected, 0, false, __ATOMIC_RELEASE, __ATOMIC_RELAXED);
 }
 
 uint32_t fc_inflight_held(const fc_inflight *f)
@@ -85,16 +87,16 @@ uint32_t fc_inflight_held(const fc_inflight *f)
 
 uint32_t fc_inflight_reclaim(const fc_inflight *f)
 {
-    uint32_t n = 0, dead = 0, living = f->pid;
+    uint32_t n = 0, dead = 0, live = f->pid;
     for (uint32_t i = 0; i < FC_INFLIGHT_WAYS * FC_INFLIGHT_BUCKETS; i++) {
         uint64_t word = __atomic_load_n(&f->words[i], __ATOMIC_RELAXED);
         uint32_t pid = (uint32_t)(word & PID_MASK);
-        if (word == 0 || pid == living)
+        if (word == 0 || pid == live)
             continue;
-        /* Neighbours mostly belong to the same few processes: the last of each kind saves looks at /proc. */
+        /* Adjacent permits often have the same holder, so caching the last live and dead PIDs avoids reads of /proc. */
         if (pid != dead) {
             if (fc_pid_alive(pid)) {
-                living = pid;
+                live = pid;
                 continue;
             }
             dead = pid;

@@ -4,15 +4,15 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x3172696d696c6366ull /* "fclimir1": stored last, so zeros mean not prepared */
+#define MAGIC 0x3172696d696c6366ull /* Stored last during initialization. */
 #define WAYS 8u
-#define CLAIM (1ull << 63) /* in a state word: the rest is a serial number */
-/* In the first bucket of a key this many entries are left free before the second is considered: most keys are then
- * found in the first, and few pairs of buckets fill up. */
+#define CLAIM (1ull << 63) /* Marks a state word as a claim. The other bits hold its serial number. */
+/* An insertion considers the second bucket only if the first has at most this many free entries. Most lookups then end
+ * in the first bucket, and few bucket pairs fill up. */
 #define SPARE 2u
 
 struct fc_limiter_entry {
-    fc_pair pair; /* print (0: empty) and state */
+    fc_pair pair; /* The fingerprint (0 if empty) and the state. */
 };
 
 typedef struct head {
@@ -26,14 +26,15 @@ typedef struct head {
     char pad1[FC_CACHE_LINE - 8];
 } head;
 
-_Static_assert(sizeof(head) == 2 * FC_CACHE_LINE && sizeof(fc_limiter_entry) == 16, "documented layout");
+_Static_assert(sizeof(head) == 2 * FC_CACHE_LINE && sizeof(fc_limiter_entry) == 16,
+               "the table must match the documented layout");
 
-/* The 2 x WAYS places of a key, in the order in which claims win. */
-typedef struct window {
+/* The two candidate buckets of a key. Among competing claims, the one at the lowest index wins. */
+typedef struct bucket_pair {
     fc_limiter_entry *bucket[2];
-} window;
+} bucket_pair;
 
-typedef enum outcome { DONE, AGAIN, FULL } outcome;
+typedef enum outcome { DONE, RETRY, FULL } outcome;
 
 static uint64_t buckets_for(uint64_t keys)
 {
@@ -81,17 +82,20 @@ int fc_limiter_open(fc_limiter *l, void *base, uint64_t size, uint64_t keys, con
     return 0;
 }
 
-static inline window window_of(const fc_limiter *l, uint64_t print)
+static inline bucket_pair buckets_of(const fc_limiter *l, uint64_t fingerprint)
 {
-    uint64_t first = print & l->mask, second = print >> 32 & l->mask;
+    uint64_t first = fingerprint & l->mask, second = fingerprint >> 32 & l->mask;
     if (second == first)
         second ^= 1;
-    return (window){{l->entries + first * WAYS, l->entries + second * WAYS}};
+    return (bucket_pair){{l->entries + first * WAYS, l->entries + second * WAYS}};
 }
 
-static inline fc_limiter_entry *place(const window *w, uint32_t i) { return &w->bucket[i / WAYS][i % WAYS]; }
+static inline fc_limiter_entry *entry_at(const bucket_pair *w, uint32_t i) { return &w->bucket[i / WAYS][i % WAYS]; }
 
-static inline uint64_t print_of(const fc_limiter_entry *e) { return __atomic_load_n(&e->pair.first, __ATOMIC_SEQ_CST); }
+static inline uint64_t fingerprint_of(const fc_limiter_entry *e)
+{
+    return __atomic_load_n(&e->pair.first, __ATOMIC_SEQ_CST);
+}
 
 static inline uint64_t state_of(const fc_limiter_entry *e)
 {
@@ -103,75 +107,76 @@ static inline bool swap_state(fc_limiter_entry *e, uint64_t old, uint64_t new)
     return __atomic_compare_exchange_n(&e->pair.second, &old, new, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
 }
 
-static inline bool empty(fc_limiter_entry *e, uint64_t print, uint64_t state)
+static inline bool clear_entry(fc_limiter_entry *e, uint64_t fingerprint, uint64_t state)
 {
-    return fc_pair_cas(&e->pair, (fc_pair){print, state}, (fc_pair){0, 0});
+    return fc_pair_cas(&e->pair, (fc_pair){fingerprint, state}, (fc_pair){0, 0});
 }
 
-static inline fc_limiter_entry *find_in(fc_limiter_entry *bucket, uint64_t print, uint64_t *state, bool claims)
+static inline fc_limiter_entry *find_in(fc_limiter_entry *bucket, uint64_t fingerprint, uint64_t *state, bool claims)
 {
     for (uint32_t i = 0; i < WAYS; i++) {
-        if (__atomic_load_n(&bucket[i].pair.first, __ATOMIC_RELAXED) != print)
+        if (__atomic_load_n(&bucket[i].pair.first, __ATOMIC_RELAXED) != fingerprint)
             continue;
-        /* The state first, then is it still this key's: invariant 3. */
+        /* Read the state first, then confirm that the entry still belongs to this key (invariant 3 in limiter.h). */
         *state = __atomic_load_n(&bucket[i].pair.second, __ATOMIC_ACQUIRE);
-        if (__atomic_load_n(&bucket[i].pair.first, __ATOMIC_ACQUIRE) == print && (claims || !(*state & CLAIM)))
+        if (__atomic_load_n(&bucket[i].pair.first, __ATOMIC_ACQUIRE) == fingerprint && (claims || !(*state & CLAIM)))
             return &bucket[i];
     }
     return NULL;
 }
 
-/* The key's entry or, with `claims`, whichever of it and its claims comes first. */
-static inline fc_limiter_entry *find(const window *w, uint64_t print, uint64_t *state, bool claims)
+/* Return the key's entry or NULL. With `claims`, an unresolved claim also matches. */
+static inline fc_limiter_entry *find(const bucket_pair *w, uint64_t fingerprint, uint64_t *state, bool claims)
 {
-    fc_limiter_entry *e = find_in(w->bucket[0], print, state, claims);
-    return FC_LIKELY(e != NULL) ? e : find_in(w->bucket[1], print, state, claims);
+    fc_limiter_entry *e = find_in(w->bucket[0], fingerprint, state, claims);
+    return FC_LIKELY(e != NULL) ? e : find_in(w->bucket[1], fingerprint, state, claims);
 }
 
-/* Turns the claim at `mine` into an entry of that state, or gives way to another place of the key. False: look
- * again. */
-static bool settle(const window *w, uint64_t print, fc_limiter_entry *mine, uint64_t claim, uint64_t state)
+/* Convert the claim at `claimed` into an entry with `state`, unless another entry or an earlier claim has the same key.
+ * Returns false if the caller must retry. */
+static bool resolve_claim(const bucket_pair *w, uint64_t fingerprint, fc_limiter_entry *claimed, uint64_t claim,
+                          uint64_t state)
 {
-    bool before = true; /* the places up to here come before mine */
+    bool before = true; /* True while the scan has not reached `claimed`. */
     for (uint32_t i = 0; i < 2 * WAYS; i++) {
-        fc_limiter_entry *e = place(w, i);
-        if (e == mine) {
+        fc_limiter_entry *e = entry_at(w, i);
+        if (e == claimed) {
             before = false;
             continue;
         }
-        if (print_of(e) != print)
+        if (fingerprint_of(e) != fingerprint)
             continue;
         uint64_t other = state_of(e);
-        if (print_of(e) != print)
+        if (fingerprint_of(e) != fingerprint)
             continue;
         if (!(other & CLAIM) || before) {
-            empty(mine, print, claim);
+            clear_entry(claimed, fingerprint, claim);
             return false;
         }
-        if (!empty(e, print, other))
+        if (!clear_entry(e, fingerprint, other))
             return false;
     }
-    return swap_state(mine, claim, state);
+    return swap_state(claimed, claim, state);
 }
 
-/* Whether the entry may be taken over. `state` and `print` are what it holds. */
-static inline bool is_free(const fc_limiter *l, uint64_t print, uint64_t state, uint64_t now_ns)
+/* Return whether an entry with this fingerprint and state is empty, expired or an abandoned claim. */
+static inline bool is_free(const fc_limiter *l, uint64_t fingerprint, uint64_t state, uint64_t now_ns)
 {
-    if (print == 0)
+    if (fingerprint == 0)
         return true;
     if (state & CLAIM)
         return __atomic_load_n(l->serial, __ATOMIC_RELAXED) - (state & ~CLAIM) > FC_LIMITER_CLAIM_AGE;
     return state < now_ns;
 }
 
-/* The first free entry of a bucket, as it was read, and how many there are. */
-static uint32_t free_in(const fc_limiter *l, fc_limiter_entry *bucket, uint64_t now_ns, fc_limiter_entry **first,
-                        fc_pair *held)
+/* Count a bucket's free entries. Stores the first one in `*first` and its observed contents in `*held`. */
+static uint32_t count_free(const fc_limiter *l, fc_limiter_entry *bucket, uint64_t now_ns, fc_limiter_entry **first,
+                           fc_pair *held)
 {
     uint32_t n = 0;
     for (uint32_t i = 0; i < WAYS; i++) {
         fc_pair pair = {.second = state_of(&bucket[i])};
-        pair.first = print_of(&bucket[i]);
+        pair.first = fingerprint_of(&bucket[i]);
         if (is_free(l, pair.first, pair.second, now_ns) && n++ == 0) {
             *first = &bucket[i];
             *held = pair;
@@ -180,68 +185,68 @@ static uint32_t free_in(const fc_limiter *l, fc_limiter_entry *bucket, uint64_t 
     return n;
 }
 
-static outcome insert(fc_limiter *l, const window *w, uint64_t print, uint64_t now_ns, uint64_t state)
+static outcome insert(fc_limiter *l, const bucket_pair *w, uint64_t fingerprint, uint64_t now_ns, uint64_t state)
 {
     fc_limiter_entry *e[2];
     fc_pair held[2];
-    uint32_t chosen = 0, first = free_in(l, w->bucket[0], now_ns, &e[0], &held[0]);
+    uint32_t chosen = 0, first = count_free(l, w->bucket[0], now_ns, &e[0], &held[0]);
     if (first <= SPARE) {
-        uint32_t second = free_in(l, w->bucket[1], now_ns, &e[1], &held[1]);
+        uint32_t second = count_free(l, w->bucket[1], now_ns, &e[1], &held[1]);
         if (first == 0 && second == 0)
             return FULL;
         chosen = second > first;
     }
     uint64_t claim = CLAIM | (__atomic_fetch_add(l->serial, 1, __ATOMIC_RELAXED) & ~CLAIM);
-    if (!fc_pair_cas(&e[chosen]->pair, held[chosen], (fc_pair){print, claim}))
-        return AGAIN;
+    if (!fc_pair_cas(&e[chosen]->pair, held[chosen], (fc_pair){fingerprint, claim}))
+        return RETRY;
     if (held[chosen].first != 0)
         __atomic_fetch_add(&l->reclaimed, 1, __ATOMIC_RELAXED);
-    return settle(w, print, e[chosen], claim, state) ? DONE : AGAIN;
+    return resolve_claim(w, fingerprint, e[chosen], claim, state) ? DONE : RETRY;
 }
 
-/* The claim of a process that was killed or is slow. Its serial number as state is in the past and, unlike a constant,
- * was no other key's state in this place (invariant 3). */
-static void complete(const window *w, uint64_t print, fc_limiter_entry *e, uint64_t claim)
+/* Resolve the claim of a dead or slow process. The serial number becomes the state: it reads as expired and, unlike a
+ * constant, cannot equal an earlier key's state in this entry (invariant 3 in limiter.h). */
+static void help_resolve(const bucket_pair *w, uint64_t fingerprint, fc_limiter_entry *e, uint64_t claim)
 {
-    settle(w, print, e, claim, claim & ~CLAIM);
+    resolve_claim(w, fingerprint, e, claim, claim & ~CLAIM);
 }
 
-/* Until the first entry in the way is free. */
-static uint64_t until_room(const window *w, uint64_t now_ns)
+/* Return the nanoseconds until the first entry in the key's buckets expires. */
+static uint64_t time_until_free(const bucket_pair *w, uint64_t now_ns)
 {
     uint64_t first = UINT64_MAX;
     for (uint32_t i = 0; i < 2 * WAYS; i++) {
-        uint64_t state = state_of(place(w, i));
+        uint64_t state = state_of(entry_at(w, i));
         if (!(state & CLAIM) && state < first)
             first = state;
     }
     return first != UINT64_MAX && first >= now_ns ? first - now_ns + 1 : 1;
 }
 
-static void answer_full(fc_limiter *l, const window *w, uint64_t now_ns, fc_gcra_answer *a)
+static void apply_full_policy(fc_limiter *l, const bucket_pair *w, uint64_t now_ns, fc_gcra_result *result)
 {
     __atomic_fetch_add(&l->full, 1, __ATOMIC_RELAXED);
     if (l->when_full == FC_LIMITER_FULL_CLOSED) {
-        a->allowed = false;
-        a->remaining = 0;
-        a->retry_ns = a->reset_ns = until_room(w, now_ns);
+        result->allowed = false;
+        result->remaining = 0;
+        result->retry_ns = result->reset_ns = time_until_free(w, now_ns);
     }
 }
 
-bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t print, uint64_t now_ns, uint64_t cost,
-                    fc_gcra_answer *a)
+bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
+                    fc_gcra_result *result)
 {
-    window w = window_of(l, print);
+    bucket_pair w = buckets_of(l, fingerprint);
     for (;;) {
         uint64_t state;
-        fc_limiter_entry *e = find(&w, print, &state, true);
+        fc_limiter_entry *e = find(&w, fingerprint, &state, true);
         if (FC_UNLIKELY(e && state & CLAIM)) {
-            complete(&w, print, e, state);
+            help_resolve(&w, fingerprint, e, state);
             continue;
         }
         if (!e)
             state = 0;
-        uint64_t new = fc_gcra_decide(quota, state, now_ns, cost, a);
+        uint64_t new = fc_gcra_decide(quota, state, now_ns, cost, result);
         if (new == state)
             return true;
         if (FC_LIKELY(e != NULL)) {
@@ -249,32 +254,32 @@ bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t print, uint64_
                 return true;
             continue;
         }
-        outcome what = insert(l, &w, print, now_ns, new);
-        if (what == DONE)
+        outcome status = insert(l, &w, fingerprint, now_ns, new);
+        if (status == DONE)
             return true;
-        if (what == FULL) {
-            answer_full(l, &w, now_ns, a);
+        if (status == FULL) {
+            apply_full_policy(l, &w, now_ns, result);
             return false;
         }
     }
 }
 
-void fc_limiter_peek(const fc_limiter *l, const fc_gcra *quota, uint64_t print, uint64_t now_ns, uint64_t cost,
-                     fc_gcra_answer *a)
+void fc_limiter_peek(const fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
+                     fc_gcra_result *result)
 {
-    window w = window_of(l, print);
+    bucket_pair w = buckets_of(l, fingerprint);
     uint64_t state;
-    const fc_limiter_entry *e = find(&w, print, &state, false);
-    fc_gcra_peek(quota, e ? state : 0, now_ns, cost, a);
+    const fc_limiter_entry *e = find(&w, fingerprint, &state, false);
+    fc_gcra_peek(quota, e ? state : 0, now_ns, cost, result);
 }
 
-void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t print, uint64_t cost)
+void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t cost)
 {
-    window w = window_of(l, print);
+    bucket_pair w = buckets_of(l, fingerprint);
     uint64_t state, charge = fc_gcra_charge(quota, cost);
     fc_limiter_entry *e;
     do {
-        e = find(&w, print, &state, false);
+        e = find(&w, fingerprint, &state, false);
     } while (e && state > charge && !swap_state(e, state, state - charge));
 }
 
@@ -282,49 +287,51 @@ bool fc_limiter_hit_all(fc_limiter_limit *limits, uint32_t n, uint64_t now_ns)
 {
     bool allowed = true;
     for (uint32_t i = 0; i < n; i++) {
-        fc_limiter_limit *one = &limits[i];
-        fc_limiter_peek(one->limiter, one->quota, one->print, now_ns, one->cost, &one->answer);
-        one->full = false;
-        allowed = allowed && one->answer.allowed;
+        fc_limiter_limit *limit = &limits[i];
+        fc_limiter_peek(limit->limiter, limit->quota, limit->fingerprint, now_ns, limit->cost, &limit->result);
+        limit->full = false;
+        allowed = allowed && limit->result.allowed;
     }
     for (uint32_t i = 0; allowed && i < n; i++) {
-        fc_limiter_limit *one = &limits[i];
-        one->full = !fc_limiter_hit(one->limiter, one->quota, one->print, now_ns, one->cost, &one->answer);
-        if (one->answer.allowed)
+        fc_limiter_limit *limit = &limits[i];
+        limit->full =
+            !fc_limiter_hit(limit->limiter, limit->quota, limit->fingerprint, now_ns, limit->cost, &limit->result);
+        if (limit->result.allowed)
             continue;
         allowed = false;
         for (uint32_t k = 0; k < i; k++) {
-            fc_limiter_limit *back = &limits[k];
-            if (!back->full)
-                fc_limiter_refund(back->limiter, back->quota, back->print, back->cost);
-            fc_limiter_peek(back->limiter, back->quota, back->print, now_ns, back->cost, &back->answer);
+            fc_limiter_limit *charged = &limits[k];
+            if (!charged->full)
+                fc_limiter_refund(charged->limiter, charged->quota, charged->fingerprint, charged->cost);
+            fc_limiter_peek(charged->limiter, charged->quota, charged->fingerprint, now_ns, charged->cost,
+                            &charged->result);
         }
     }
     return allowed;
 }
 
-bool fc_limiter_reset(const fc_limiter *l, uint64_t print, uint64_t now_ns)
+bool fc_limiter_reset(const fc_limiter *l, uint64_t fingerprint, uint64_t now_ns)
 {
-    window w = window_of(l, print);
+    bucket_pair w = buckets_of(l, fingerprint);
     for (;;) {
         uint64_t state;
-        fc_limiter_entry *e = find(&w, print, &state, false);
+        fc_limiter_entry *e = find(&w, fingerprint, &state, false);
         if (!e)
             return false;
-        if (empty(e, print, state))
+        if (clear_entry(e, fingerprint, state))
             return state > now_ns;
     }
 }
 
-bool fc_limiter_update(fc_limiter *l, uint64_t print, uint64_t now_ns, uint64_t (*next)(uint64_t word, void *ctx),
+bool fc_limiter_update(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t (*next)(uint64_t word, void *ctx),
                        void *ctx)
 {
-    window w = window_of(l, print);
+    bucket_pair w = buckets_of(l, fingerprint);
     for (;;) {
         uint64_t word;
-        fc_limiter_entry *e = find(&w, print, &word, true);
+        fc_limiter_entry *e = find(&w, fingerprint, &word, true);
         if (e && word & CLAIM) {
-            complete(&w, print, e, word);
+            help_resolve(&w, fingerprint, e, word);
             continue;
         }
         uint64_t new = next(e ? word : 0, ctx);
@@ -332,10 +339,10 @@ bool fc_limiter_update(fc_limiter *l, uint64_t print, uint64_t now_ns, uint64_t 
             return true;
         if (e)
             continue;
-        outcome what = insert(l, &w, print, now_ns, new);
-        if (what == DONE)
+        outcome status = insert(l, &w, fingerprint, now_ns, new);
+        if (status == DONE)
             return true;
-        if (what == FULL) {
+        if (status == FULL) {
             __atomic_fetch_add(&l->full, 1, __ATOMIC_RELAXED);
             return false;
         }
@@ -346,10 +353,10 @@ void fc_limiter_count(const fc_limiter *l, uint64_t now_ns, fc_limiter_counts *c
 {
     *counts = (fc_limiter_counts){.entries = (l->mask + 1) * WAYS};
     for (uint64_t i = 0; i < counts->entries; i++) {
-        uint64_t state = state_of(&l->entries[i]), print = print_of(&l->entries[i]);
-        if (print != 0 && state & CLAIM)
+        uint64_t state = state_of(&l->entries[i]), fingerprint = fingerprint_of(&l->entries[i]);
+        if (fingerprint != 0 && state & CLAIM)
             counts->claims++;
-        else if (print != 0 && state > now_ns)
+        else if (fingerprint != 0 && state > now_ns)
             counts->live++;
     }
 }

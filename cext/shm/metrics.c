@@ -7,17 +7,17 @@
 #include "fc/shm/region.h"
 
 #define MAGIC 0x316972746d6366ffull
-#define CLEANING 0x80000000u /* in a slot's pid: that process is freeing it for a dead one */
+#define CLEANING 0x80000000u /* PID flag: this process is cleaning up the slot of a dead worker. */
 
 typedef struct head {
-    uint64_t magic; /* stored last: zero means not prepared */
+    uint64_t magic; /* Stored last during initialization. */
     uint32_t version;
     fc_pidlock lock;
     fc_metrics_limits limits;
     char pad0[FC_CACHE_LINE - 36];
-    uint32_t families, series; /* published entries */
-    uint32_t indexed;          /* series that are in their family's chain and in the index */
-    uint32_t rows;             /* rows ever claimed: a reader need not touch the others */
+    uint32_t families, series; /* Numbers of published entries. */
+    uint32_t indexed;          /* Number of series linked into their family's list and the hash index. */
+    uint32_t rows;             /* Number of rows ever claimed. Readers skip the rest. */
     char pad1[FC_CACHE_LINE - 16];
 } head;
 
@@ -27,28 +27,29 @@ typedef struct slot {
 } slot;
 
 typedef struct family {
-    uint32_t text; /* name, unit, help, one after the other */
+    uint32_t text; /* Offset of the concatenated name, unit and help text. */
     uint16_t name_len, help_len;
     uint8_t unit_len, type;
     fc_hist_layout layout;
     uint32_t scale;
-    uint32_t overflow;    /* cell */
-    uint32_t first, last; /* chain of series, counted from 1 */
+    uint32_t overflow;    /* Cell index of the overflow series. */
+    uint32_t first, last; /* Linked list of series, as 1-based indexes. */
 } family;
 
 typedef struct series {
     uint32_t hash, family, text, len, cell;
-    uint32_t next; /* counted from 1 */
+    uint32_t next; /* 1-based index of the family's next series, or 0. */
 } series;
 
-_Static_assert(sizeof(head) == 2 * FC_CACHE_LINE && sizeof(slot) == FC_CACHE_LINE, "documented layout");
+_Static_assert(sizeof(head) == 2 * FC_CACHE_LINE && sizeof(slot) == FC_CACHE_LINE,
+               "the header and slots must fill whole cache lines");
 
 static uint64_t align_to(uint64_t n, uint64_t to) { return (n + to - 1) & ~(to - 1); }
 
 static fc_metrics_layout layout_of(const fc_metrics_limits *l)
 {
     fc_metrics_layout o = {.index_mask = 7};
-    while (o.index_mask < 2 * l->series - 1) /* at most half full, so probes stay short and always end */
+    while (o.index_mask < 2 * l->series - 1) /* A load factor of at most 0.5 keeps probe sequences short. */
         o.index_mask = o.index_mask << 1 | 1;
     o.slots = sizeof(head);
     o.families = o.slots + sizeof(slot) * (uint64_t)l->slots;
@@ -123,8 +124,9 @@ uint32_t fc_metrics_series_count(const fc_metrics *m) { return __atomic_load_n(&
 
 static uint32_t cells_of(const family *f) { return f->type == FC_METRICS_HISTOGRAM ? fc_hist_cells(f->layout) : 1; }
 
-/* What is handed out, read off the last entries: with no counter of its own it cannot disagree with them. */
-static void used(const fc_metrics *m, uint32_t *cells, uint32_t *text)
+/* Compute the allocated cells and text bytes from the last entries. Separate counters could be inconsistent after a
+ * crash. */
+static void get_usage(const fc_metrics *m, uint32_t *cells, uint32_t *text)
 {
     const head *h = head_of(m);
     *cells = *text = 0;
@@ -141,9 +143,9 @@ static void used(const fc_metrics *m, uint32_t *cells, uint32_t *text)
     }
 }
 
-static bool word_ok(fc_slice s, size_t longest, bool colons)
+static bool is_identifier(fc_slice s, size_t max_len, bool colons)
 {
-    if (s.n == 0 || s.n > longest || (s.p[0] >= '0' && s.p[0] <= '9'))
+    if (s.n == 0 || s.n > max_len || (s.p[0] >= '0' && s.p[0] <= '9'))
         return false;
     for (size_t i = 0; i < s.n; i++) {
         char c = s.p[i];
@@ -163,14 +165,14 @@ static int check_def(const fc_metrics_family_def *d)
 {
     /* A family foo_count beside a histogram foo would expose the same sample name twice. */
     static const char *const reserved[] = {"_total", "_count", "_sum", "_bucket", "_created"};
-    if (!word_ok(d->name, FC_METRICS_NAME, true))
+    if (!is_identifier(d->name, FC_METRICS_NAME, true))
         return FC_METRICS_ENAME;
     for (size_t i = 0; i < FC_ARRAY_LEN(reserved); i++)
         if (ends_with(d->name, reserved[i], strlen(reserved[i])))
             return FC_METRICS_ENAME;
     if (d->help.n > FC_METRICS_HELP)
         return FC_METRICS_ETEXT;
-    if (d->unit.n > 0 && (!word_ok(d->unit, FC_METRICS_UNIT, false) || d->name.n < d->unit.n + 2 ||
+    if (d->unit.n > 0 && (!is_identifier(d->unit, FC_METRICS_UNIT, false) || d->name.n < d->unit.n + 2 ||
                           !ends_with(d->name, d->unit.p, d->unit.n) || d->name.p[d->name.n - d->unit.n - 1] != '_'))
         return FC_METRICS_EUNIT;
     if (d->type != FC_METRICS_HISTOGRAM)
@@ -211,7 +213,7 @@ static int append_family(fc_metrics *m, const fc_metrics_family_def *d)
 {
     head *h = head_of(m);
     uint32_t i = h->families, cell, text;
-    used(m, &cell, &text);
+    get_usage(m, &cell, &text);
     family new = {.text = text,
                   .name_len = (uint16_t)d->name.n,
                   .help_len = (uint16_t)d->help.n,
@@ -229,26 +231,27 @@ static int append_family(fc_metrics *m, const fc_metrics_family_def *d)
     return (int)i;
 }
 
-/* Invariant 4: brings chain and index up to the published series. Each step may be repeated. */
-static void catch_up(fc_metrics *m)
+/* Link newly published series into their family's list and the hash index. Idempotent, so it can resume after a
+ * crash. */
+static void index_new_series(fc_metrics *m)
 {
     head *h = head_of(m);
     family *families = AT(m, families, family);
     series *all = AT(m, series, series);
     uint32_t *index = AT(m, index, uint32_t), mask = m->at.index_mask;
     while (h->indexed < h->series) {
-        uint32_t no = h->indexed + 1;
-        series *s = &all[no - 1];
+        uint32_t number = h->indexed + 1;
+        series *s = &all[number - 1];
         family *f = &families[s->family];
-        if (f->last != no) {
-            __atomic_store_n(f->last ? &all[f->last - 1].next : &f->first, no, __ATOMIC_RELEASE);
-            __atomic_store_n(&f->last, no, __ATOMIC_RELEASE);
+        if (f->last != number) {
+            __atomic_store_n(f->last ? &all[f->last - 1].next : &f->first, number, __ATOMIC_RELEASE);
+            __atomic_store_n(&f->last, number, __ATOMIC_RELEASE);
         }
         uint32_t at = s->hash & mask;
-        while (index[at] != 0 && index[at] != no)
+        while (index[at] != 0 && index[at] != number)
             at = (at + 1) & mask;
-        __atomic_store_n(&index[at], no, __ATOMIC_RELEASE);
-        __atomic_store_n(&h->indexed, no, __ATOMIC_RELEASE);
+        __atomic_store_n(&index[at], number, __ATOMIC_RELEASE);
+        __atomic_store_n(&h->indexed, number, __ATOMIC_RELEASE);
     }
 }
 
@@ -287,10 +290,10 @@ static int64_t find_series(const fc_metrics *m, uint32_t family_no, fc_slice lab
     const series *all = AT(m, series, series);
     const char *text = AT(m, text, char);
     for (uint32_t at = hash & mask;; at = (at + 1) & mask) {
-        uint32_t no = __atomic_load_n(&index[at], __ATOMIC_ACQUIRE);
-        if (no == 0)
+        uint32_t number = __atomic_load_n(&index[at], __ATOMIC_ACQUIRE);
+        if (number == 0)
             return -1;
-        const series *s = &all[no - 1];
+        const series *s = &all[number - 1];
         if (s->hash == hash && s->family == family_no && s->len == labels.n &&
             (labels.n == 0 || memcmp(text + s->text, labels.p, labels.n) == 0))
             return s->cell;
@@ -302,14 +305,14 @@ static int64_t append_series(fc_metrics *m, uint32_t family_no, fc_slice labels,
     head *h = head_of(m);
     const family *f = &AT(m, families, family)[family_no];
     uint32_t cell, text;
-    used(m, &cell, &text);
+    get_usage(m, &cell, &text);
     if (h->series == m->limits.series || cells_of(f) > m->limits.cells - cell || labels.n > m->limits.text - text)
         return f->overflow;
     put(AT(m, text, char) + text, labels);
     AT(m, series, series)
     [h->series] = (series){.hash = hash, .family = family_no, .text = text, .len = (uint32_t)labels.n, .cell = cell};
     __atomic_store_n(&h->series, h->series + 1, __ATOMIC_RELEASE);
-    catch_up(m);
+    index_new_series(m);
     return cell;
 }
 
@@ -323,7 +326,7 @@ int64_t fc_metrics_series(fc_metrics *m, int family_no, fc_slice labels)
         return cell;
     if (fc_pidlock_acquire(&head_of(m)->lock, FC_PIDLOCK_WAIT_NS) != 0)
         return FC_METRICS_EBUSY;
-    catch_up(m);
+    index_new_series(m);
     cell = find_series(m, (uint32_t)family_no, labels, hash);
     if (cell < 0)
         cell = append_series(m, (uint32_t)family_no, labels, hash);
@@ -348,9 +351,9 @@ void fc_metrics_family_get(const fc_metrics *m, uint32_t i, fc_metrics_family_in
                                      .first = __atomic_load_n(&f->first, __ATOMIC_ACQUIRE)};
 }
 
-void fc_metrics_series_get(const fc_metrics *m, uint32_t no, fc_metrics_series_info *info)
+void fc_metrics_series_get(const fc_metrics *m, uint32_t number, fc_metrics_series_info *info)
 {
-    const series *s = &AT(m, series, series)[no - 1];
+    const series *s = &AT(m, series, series)[number - 1];
     *info = (fc_metrics_series_info){.labels = {AT(m, text, char) + s->text, s->len},
                                      .cell = s->cell,
                                      .next = __atomic_load_n(&s->next, __ATOMIC_ACQUIRE)};
@@ -372,23 +375,23 @@ static void zero_gauges(const fc_metrics *m, uint64_t *row)
     }
 }
 
-static bool take(slot *s, uint32_t from, uint32_t to)
+static bool swap_owner(slot *s, uint32_t from, uint32_t to)
 {
     return __atomic_compare_exchange_n(&s->pid, &from, to, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
 }
 
-/* Frees slot i for the dead process in it. The cleaner owns it meanwhile, and may itself die and be cleaned up after.
- */
-static void clean(fc_metrics *m, uint32_t i, uint32_t dead)
+/* Free the slot of a dead process. The caller owns the slot meanwhile, so another process can finish if the caller dies
+ * too. */
+static void free_slot(fc_metrics *m, uint32_t i, uint32_t dead)
 {
     slot *s = &AT(m, slots, slot)[i];
-    if (take(s, dead, (uint32_t)getpid() | CLEANING)) {
+    if (swap_owner(s, dead, (uint32_t)getpid() | CLEANING)) {
         zero_gauges(m, row_of(m, i));
         __atomic_store_n(&s->pid, 0, __ATOMIC_RELEASE);
     }
 }
 
-static int settle(fc_metrics *m, uint32_t i)
+static int attach_row(fc_metrics *m, uint32_t i)
 {
     head *h = head_of(m);
     uint32_t rows = __atomic_load_n(&h->rows, __ATOMIC_RELAXED);
@@ -403,18 +406,18 @@ static int settle(fc_metrics *m, uint32_t i)
 int fc_metrics_claim(fc_metrics *m)
 {
     slot *slots = AT(m, slots, slot);
-    uint32_t me = (uint32_t)getpid(), n = m->limits.slots;
+    uint32_t self = (uint32_t)getpid(), n = m->limits.slots;
     for (uint32_t i = 0; i < n; i++)
-        if (fc_metrics_slot_pid(m, i) == me)
-            return settle(m, i);
+        if (fc_metrics_slot_pid(m, i) == self)
+            return attach_row(m, i);
     for (uint32_t i = 0; i < n; i++) {
         uint32_t pid = __atomic_load_n(&slots[i].pid, __ATOMIC_RELAXED);
         if (pid != 0 && !fc_pid_alive(pid & ~CLEANING))
-            clean(m, i, pid);
+            free_slot(m, i, pid);
     }
     for (uint32_t i = 0; i < n; i++)
-        if (take(&slots[i], 0, me))
-            return settle(m, i);
+        if (swap_owner(&slots[i], 0, self))
+            return attach_row(m, i);
     return FC_METRICS_ESLOTS;
 }
 
@@ -422,7 +425,7 @@ void fc_metrics_release(fc_metrics *m, uint32_t pid)
 {
     for (uint32_t i = 0; pid != 0 && i < m->limits.slots; i++)
         if (fc_metrics_slot_pid(m, i) == pid)
-            clean(m, i, pid);
+            free_slot(m, i, pid);
     fc_pidlock_release_dead(&head_of(m)->lock, pid);
 }
 
@@ -432,7 +435,7 @@ uint32_t fc_metrics_slot_pid(const fc_metrics *m, uint32_t i)
     return pid & CLEANING ? 0 : pid;
 }
 
-bool fc_metrics_leads(const fc_metrics *m)
+bool fc_metrics_is_leader(const fc_metrics *m)
 {
     for (int i = 0; m->row != NULL && i < m->slot; i++)
         if (fc_pid_alive(fc_metrics_slot_pid(m, (uint32_t)i)))
@@ -462,26 +465,27 @@ const char *fc_metrics_strerror(int64_t error)
 {
     switch (error) {
     case FC_METRICS_ESIZE:
-        return "limits out of range, or the section is smaller than they need";
+        return "a metrics limit is out of range, or the shared memory section is too small for the limits";
     case FC_METRICS_EVERSION:
-        return "the metrics section was prepared by another version";
+        return "the metrics section was created by an incompatible version";
     case FC_METRICS_EBUSY:
-        return "another live process holds the metrics lock";
+        return "timed out waiting for another process to release the metrics lock";
     case FC_METRICS_ENAME:
-        return "a metric name is 1 to 128 of a-z A-Z 0-9 _ : without a digit first, and does not end with _total, "
-               "_count, _sum, _bucket or _created";
+        return "a metric name must have 1 to 128 characters from [a-zA-Z0-9_:], must not start with a digit, and must "
+               "not end with _total, _count, _sum, _bucket or _created";
     case FC_METRICS_EUNIT:
-        return "a unit is a word, and the metric's name must end with _ and that word";
+        return "invalid unit or scale: the unit must be an identifier, and the metric name must end with _<unit>";
     case FC_METRICS_ETEXT:
-        return "help text over 1024 bytes or labels over 4096 bytes";
+        return "help text must be at most 1024 bytes, and labels at most 4096 bytes";
     case FC_METRICS_EKIND:
-        return "the metric exists with another type, unit or layout";
+        return "the metric already exists with a different type, unit or layout";
     case FC_METRICS_EFULL:
-        return "no room for another metric family: raise series_max";
+        return "no space for another metric family; increase series_max";
     case FC_METRICS_ESLOTS:
-        return "every worker slot belongs to a live process: raise slots_max";
+        return "all worker slots are in use; increase slots_max";
     case FC_METRICS_ELAYOUT:
-        return "histogram layout: sub 0..6, max_log2 above min_log2 and sub and at most 63";
+        return "invalid histogram layout: sub must be 0 to 6, and max_log2 must be above min_log2 and sub and at most "
+               "63";
     default:
         return "unknown error";
     }

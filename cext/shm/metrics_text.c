@@ -1,10 +1,10 @@
-/* The exposition of metrics.h. OpenMetrics: github.com/prometheus/OpenMetrics, specification 1.0. */
+/* Renders metrics in the OpenMetrics 1.0 and Prometheus text formats. */
 #include <stdio.h>
 #include <string.h>
 
 #include "fc/shm/metrics.h"
 
-#define NUMBER_MAX 24 /* 20 digits, sign, point; le values are shorter */
+#define NUMBER_MAX 24 /* Enough for 20 digits, a sign and a decimal point. */
 #define MAX_BUCKETS (65 * 64)
 
 typedef struct writer {
@@ -42,7 +42,7 @@ static void put_i64(writer *w, int64_t value)
     put_u64(w, value < 0 ? 0 - (uint64_t)value : (uint64_t)value);
 }
 
-/* value / scale, exactly: the scale is a power of ten. */
+/* Write value / scale as an exact decimal. `scale` must be a power of ten. */
 static void put_scaled(writer *w, uint64_t value, uint32_t scale)
 {
     put_u64(w, value / scale);
@@ -72,7 +72,7 @@ static void put_help(writer *w, fc_slice help)
 static void put_meta(writer *w, const fc_metrics_family_info *f)
 {
     static const char *const types[] = {"", " counter\n", " gauge\n", " histogram\n"};
-    /* The classic format's family name is the sample's name, the new one's is without _total. */
+    /* A counter's family name includes _total in the Prometheus format, but not in OpenMetrics. */
     bool total = f->type == FC_METRICS_COUNTER && w->format == FC_METRICS_PROMETHEUS;
     PUT(w, "# TYPE ");
     put_slice(w, f->name);
@@ -109,13 +109,13 @@ static void put_name(writer *w, const fc_metrics_family_info *f, const char *suf
     PUT(w, " ");
 }
 
-/* What follows `le="` in a family's bucket lines, written once and copied for each series. Copied whole, since 32 bytes
- * are two moves and a length known at run time is a call; hence SLACK at the end of the output. */
+/* Bucket bounds (the text after `le="`) are formatted once per family. Each is copied as a fixed 32 bytes to avoid a
+ * memcpy call, so the output buffer needs SLACK spare bytes. */
 #define SLACK 32
 typedef struct edges {
     char text[66][SLACK];
     uint8_t len[66];
-    uint32_t n; /* with the infinite one */
+    uint32_t n; /* Number of bounds, including +Inf. */
 } edges;
 
 static void make_edges(edges *e, const fc_metrics_family_info *f)
@@ -123,7 +123,7 @@ static void make_edges(edges *e, const fc_metrics_family_info *f)
     uint32_t base = fc_hist_base(f->layout);
     e->n = f->layout.max_log2 - base + 2;
     for (uint32_t i = 0; i < e->n; i++) {
-        /* 15 significant digits print the shortest form of what we have, as the canonical form asks: 3e-06, 0.001023 */
+        /* 15 significant digits give the shortest, canonical form of these values, such as 3e-06 or 0.001023. */
         char number[NUMBER_MAX] = "+Inf";
         if (i + 1 < e->n)
             snprintf(number, sizeof number, "%.15g", (double)((1ull << (base + i)) - 1) / f->scale);
@@ -138,7 +138,7 @@ static void put_histogram(writer *w, const fc_metrics_family_info *f, const edge
     const uint64_t *bucket = cells + FC_HIST_FIRST;
     uint32_t per_octave = 1u << f->layout.sub;
     uint64_t count = 0;
-    /* The first line's beginning is copied for all the others. */
+    /* Format the prefix of the first bucket line, and copy it for the other lines. */
     const char *start = w->at;
     put_slice(w, f->name);
     PUT(w, "_bucket{");
@@ -180,7 +180,7 @@ static void put_series(writer *w, const fc_metrics_family_info *f, const edges *
     PUT(w, "\n");
 }
 
-/* Most that one series of the family can take, but for its labels, and in how many lines those are repeated. */
+/* Return the maximum output size of one series, excluding labels. `*lines` receives its number of lines. */
 static size_t series_bound(const fc_metrics_family_info *f, size_t *lines)
 {
     *lines = f->type == FC_METRICS_HISTOGRAM ? f->layout.max_log2 - fc_hist_base(f->layout) + 4u : 1u;

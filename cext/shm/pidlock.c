@@ -19,7 +19,7 @@ bool fc_pid_alive(uint32_t pid)
     char path[32], stat[128];
     snprintf(path, sizeof path, "/proc/%u/stat", pid);
     int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) /* gone since, unless there is no /proc to look at or no descriptor to look with */
+    if (fd < 0) /* The process has just exited, unless /proc is not mounted or open failed for another reason. */
         return errno != ENOENT || access("/proc/self", F_OK) != 0;
     ssize_t n = read(fd, stat, sizeof stat - 1);
     close(fd);
@@ -33,16 +33,16 @@ bool fc_pid_alive(uint32_t pid)
 
 uint32_t fc_pidlock_acquire(fc_pidlock *lock, uint64_t wait_ns)
 {
-    uint32_t me = (uint32_t)getpid();
+    uint32_t self = (uint32_t)getpid();
     uint64_t deadline = 0;
     for (unsigned spins = 0;; spins++) {
         uint32_t owner = 0;
-        if (__atomic_compare_exchange_n(&lock->owner, &owner, me, false, __ATOMIC_ACQUIRE, __ATOMIC_RELAXED) ||
-            owner == me)
+        if (__atomic_compare_exchange_n(&lock->owner, &owner, self, false, __ATOMIC_ACQUIRE, __ATOMIC_RELAXED) ||
+            owner == self)
             return 0;
         if (spins % 64 == 63) {
             if (!fc_pid_alive(owner) &&
-                __atomic_compare_exchange_n(&lock->owner, &owner, me, false, __ATOMIC_ACQUIRE, __ATOMIC_RELAXED))
+                __atomic_compare_exchange_n(&lock->owner, &owner, self, false, __ATOMIC_ACQUIRE, __ATOMIC_RELAXED))
                 return 0;
             uint64_t now = fc_monotonic_ns();
             if (deadline == 0)

@@ -1,4 +1,4 @@
-/* A queue of records between processes; the algorithm and what a kill can do to it are in fc/shm/records.h. */
+/* Shared-memory record queue. See fc/shm/records.h for the algorithm and its crash behavior. */
 #include "fc/shm/records.h"
 
 #include <string.h>
@@ -12,15 +12,15 @@ typedef struct head {
     uint32_t slots, bytes;
     fc_pidlock reader;
     char pad1[44];
-    uint64_t tail; /* next number to read */
+    uint64_t tail; /* Number of the next record to read. */
     char pad2[56];
-    uint64_t next; /* next number to write; on a line of its own, because writers fight for it */
+    uint64_t next; /* Number of the next record to write. It has its own cache line because writers contend for it. */
     char pad3[56];
 } head;
 
-/* A slot: whose turn it is, then the record. Number n may write slot n % slots when its turn is n, and read it when the
- * turn is n + 1; the reader leaves n + slots behind. */
-static uint64_t *turn_of(const fc_records *q, uint64_t number)
+/* Return the sequence word that precedes a record. Record n may be written when the word is n, and read when it is n +
+ * 1. The reader then sets it to n + slots. */
+static uint64_t *sequence_of(const fc_records *q, uint64_t number)
 {
     return (uint64_t *)((char *)q->base + sizeof(head) + (number & (q->slots - 1)) * q->stride);
 }
@@ -46,8 +46,8 @@ int fc_records_open(fc_records *q, void *base, uint32_t slots, uint32_t bytes)
             h->slots = slots;
             h->bytes = bytes;
             for (uint64_t i = 0; i < slots; i++)
-                *turn_of(q, i) = i;
-            __atomic_store_n(&h->magic, MAGIC, __ATOMIC_RELEASE); /* last: whoever sees it sees the rest */
+                *sequence_of(q, i) = i;
+            __atomic_store_n(&h->magic, MAGIC, __ATOMIC_RELEASE); /* Publishes the initialized queue. */
         }
         fc_pidlock_release(&h->reader);
     }
@@ -61,42 +61,43 @@ void *fc_records_put(const fc_records *q, uint64_t *ticket)
     head *h = q->base;
     uint64_t number = __atomic_load_n(&h->next, __ATOMIC_RELAXED);
     for (;;) {
-        uint64_t *turn = turn_of(q, number);
-        int64_t ahead = (int64_t)(__atomic_load_n(turn, __ATOMIC_ACQUIRE) - number);
+        uint64_t *sequence = sequence_of(q, number);
+        int64_t ahead = (int64_t)(__atomic_load_n(sequence, __ATOMIC_ACQUIRE) - number);
         if (ahead < 0)
-            return NULL; /* a lap behind: the reader has not been here yet */
+            return NULL; /* The queue is full: the slot's previous record is still unread. */
         if (ahead > 0) {
-            number = __atomic_load_n(&h->next, __ATOMIC_RELAXED); /* another writer was faster */
+            number = __atomic_load_n(&h->next, __ATOMIC_RELAXED); /* Another writer took this slot. */
             continue;
         }
         if (__atomic_compare_exchange_n(&h->next, &number, number + 1, true, __ATOMIC_RELAXED, __ATOMIC_RELAXED)) {
             *ticket = number;
-            return turn + 1;
+            return sequence + 1;
         }
     }
 }
 
 void fc_records_publish(const fc_records *q, uint64_t ticket)
 {
-    uint64_t mine = ticket;
-    /* By exchange: the reader may have passed over us while we were stopped. */
-    __atomic_compare_exchange_n(turn_of(q, ticket), &mine, ticket + 1, false, __ATOMIC_RELEASE, __ATOMIC_RELAXED);
+    uint64_t expected = ticket;
+    /* Use compare-and-swap, because the reader may have skipped this slot while the writer was stopped. */
+    __atomic_compare_exchange_n(sequence_of(q, ticket), &expected, ticket + 1, false, __ATOMIC_RELEASE,
+                                __ATOMIC_RELAXED);
 }
 
-/* Is the slot of number `tail` a hole that has been one for long enough? */
-static bool passes(fc_records *q, uint64_t tail, uint64_t now_ns)
+/* Skip record `tail` if it has been reserved but unpublished for FC_RECORDS_HOLE_NS. Returns whether it was skipped. */
+static bool skip_abandoned(fc_records *q, uint64_t tail, uint64_t now_ns)
 {
     head *h = q->base;
     if (__atomic_load_n(&h->next, __ATOMIC_ACQUIRE) == tail)
-        return false; /* nobody has taken it */
+        return false; /* The queue is empty. */
     if (q->hole != tail || !q->hole_since_ns) {
         q->hole = tail;
         q->hole_since_ns = now_ns;
         return false;
     }
-    uint64_t turn = tail;
+    uint64_t sequence = tail;
     return now_ns - q->hole_since_ns >= FC_RECORDS_HOLE_NS &&
-           __atomic_compare_exchange_n(turn_of(q, tail), &turn, tail + q->slots, false, __ATOMIC_RELEASE,
+           __atomic_compare_exchange_n(sequence_of(q, tail), &sequence, tail + q->slots, false, __ATOMIC_RELEASE,
                                        __ATOMIC_RELAXED);
 }
 
@@ -107,15 +108,15 @@ uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns
     if (fc_pidlock_acquire(&h->reader, 0))
         return 0;
     while (taken < max) {
-        uint64_t tail = h->tail, *turn = turn_of(q, tail);
-        int64_t ahead = (int64_t)(__atomic_load_n(turn, __ATOMIC_ACQUIRE) - tail);
+        uint64_t tail = h->tail, *sequence = sequence_of(q, tail);
+        int64_t ahead = (int64_t)(__atomic_load_n(sequence, __ATOMIC_ACQUIRE) - tail);
         if (ahead == 1) {
-            memcpy((char *)out + (size_t)taken * q->bytes, turn + 1, q->bytes);
+            memcpy((char *)out + (size_t)taken * q->bytes, sequence + 1, q->bytes);
             taken++;
-            __atomic_store_n(turn, tail + q->slots, __ATOMIC_RELEASE);
-        } else if (ahead == 0 && !passes(q, tail, now_ns)) {
+            __atomic_store_n(sequence, tail + q->slots, __ATOMIC_RELEASE);
+        } else if (ahead == 0 && !skip_abandoned(q, tail, now_ns)) {
             break;
-        } /* further ahead: a reader that died here had read it already */
+        } /* If ahead > 1, a reader consumed this record and died before advancing the tail. */
         __atomic_store_n(&h->tail, tail + 1, __ATOMIC_RELEASE);
         q->hole_since_ns = 0;
     }

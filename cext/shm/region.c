@@ -8,7 +8,7 @@
 
 #include "fc/shm/pidlock.h"
 
-#define MAGIC 0x316e676572636600ull /* "\0fcregn1": stored last, so a half-made region has none */
+#define MAGIC 0x316e676572636600ull /* Stored last during initialization. */
 #define MAX_ALIGN (2ull << 20)
 
 typedef struct entry {
@@ -26,8 +26,9 @@ typedef struct head {
     entry directory[FC_REGION_SECTIONS];
 } head;
 
-_Static_assert(offsetof(head, directory) == FC_CACHE_LINE, "the first line is one cache line");
-_Static_assert(sizeof(entry) == 64 && sizeof(head) <= FC_REGION_MIN_SIZE, "documented layout");
+_Static_assert(offsetof(head, directory) == FC_CACHE_LINE, "the header must be one cache line");
+_Static_assert(sizeof(entry) == 64 && sizeof(head) <= FC_REGION_MIN_SIZE,
+               "the directory must match the documented layout");
 
 static head *head_of(const fc_region *r) { return (head *)(void *)r->base; }
 
@@ -190,19 +191,19 @@ const char *fc_region_strerror(int64_t error)
     case FC_REGION_EMAGIC:
         return "not a fastcore region";
     case FC_REGION_EVERSION:
-        return "a region of another layout version";
+        return "the region has an incompatible layout version";
     case FC_REGION_ESIZE:
-        return "size out of range, or not the size the region was made with";
+        return "size is out of range or does not match the region's header";
     case FC_REGION_EFULL:
-        return "not enough room left in the region";
+        return "not enough free space in the region";
     case FC_REGION_EDIR:
         return "the region's directory of sections is full";
     case FC_REGION_ECONFLICT:
-        return "the section exists with another size or alignment";
+        return "the section already exists with a different size or alignment";
     case FC_REGION_EBUSY:
-        return "another live process holds the region's lock";
+        return "timed out waiting for another process to release the region lock";
     case FC_REGION_ENAME:
-        return "a section's name is 1 to 47 of a-z 0-9 . _ -";
+        return "a section name must have 1 to 47 characters from [a-z0-9._-]";
     case FC_REGION_EALIGN:
         return "alignment must be a power of two up to 2 MiB";
     case FC_REGION_ENONE:

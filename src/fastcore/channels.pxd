@@ -66,11 +66,11 @@ cdef extern from "fc/shm/channels.h" nogil:
     uint64_t fc_channels_written(const fc_channels *c)
     void fc_channels_leave(fc_channels *c)
     uint32_t fc_channels_readers(const fc_channels *c)
-    int fc_channels_look(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *where)
+    int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *where)
     int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, uint64_t now_ms,
                             fc_channels_position *where)
-    int fc_channels_forget(fc_channels *c, fc_slice name, uint64_t now_ms)
-    int fc_channels_move(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms)
+    int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms)
+    int fc_channels_set_position(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms)
     int fc_channels_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint64_t offset, uint64_t now_ms,
                           fc_grow *out)
 

@@ -182,7 +182,7 @@ cdef class Channels:
         cdef fc_slice name
         cdef fc_channels_position where
         cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_channels_look(&self.c, name, now_ms(), &where)
+        cdef int rc = fc_channels_lookup(&self.c, name, now_ms(), &where)
         if rc < 0:
             fail(rc, f"channel {channel!r}")
         return position_from(&where)
@@ -210,7 +210,7 @@ cdef class Channels:
         """The channel begins again: offset 0 in a new epoch, and no history."""
         cdef fc_slice name
         cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_channels_forget(&self.c, name, now_ms())
+        cdef int rc = fc_channels_reset_history(&self.c, name, now_ms())
         if rc < 0:
             fail(rc, f"channel {channel!r}")
 
@@ -219,6 +219,6 @@ cdef class Channels:
         have missed something."""
         cdef fc_slice name
         cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_channels_move(&self.c, name, offset, epoch, now_ms())
+        cdef int rc = fc_channels_set_position(&self.c, name, offset, epoch, now_ms())
         if rc < 0:
             fail(rc, f"channel {channel!r}")

@@ -38,10 +38,10 @@ cdef extern from "fc/ds/bounded.h" nogil:
         const double *weight
         uint64_t *load
         uint64_t total
-    bint fc_bounded_has_room(const fc_bounded *b, uint32_t i)
+    bint fc_bounded_has_capacity(const fc_bounded *b, uint32_t i)
     double fc_bounded_capacity(const fc_bounded *b, uint32_t i)
-    void fc_bounded_take(fc_bounded *b, uint32_t i)
-    void fc_bounded_give_back(fc_bounded *b, uint32_t i)
+    void fc_bounded_acquire(fc_bounded *b, uint32_t i)
+    void fc_bounded_release(fc_bounded *b, uint32_t i)
 
 
 cdef extern from "fc/ds/rendezvous.h" nogil:

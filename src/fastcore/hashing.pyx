@@ -540,7 +540,7 @@ cdef class Maglev(Placement):
         cdef uint32_t number = self.table[fc_maglev_slot(position, self.size)]
         if number == FC_MAGLEV_NONE:
             return self.count
-        if bounds == NULL or fc_bounded_has_room(bounds, number):
+        if bounds == NULL or fc_bounded_has_capacity(bounds, number):
             return number
         return fc_rendezvous_find(&self.others, position, bounds)
 
@@ -670,7 +670,7 @@ cdef class BoundedLoad:
     def acquire(self, key):
         """The node for the key, which from now holds one more. LookupError when there are no nodes."""
         cdef uint32_t number = self.choose(key)
-        fc_bounded_take(&self.bounds, number)
+        fc_bounded_acquire(&self.bounds, number)
         return self.placement.names[number]
 
     def release(self, node):
@@ -689,7 +689,7 @@ cdef class BoundedLoad:
         number = self.known[name]
         if self.bounds.load[number] == 0:
             raise ValueError(f"{node!r} holds nothing")
-        fc_bounded_give_back(&self.bounds, number)
+        fc_bounded_release(&self.bounds, number)
 
     def capacity(self, node):
         """What the node may hold once one more is held: ceil(factor * (total + 1) * its share by weight)."""

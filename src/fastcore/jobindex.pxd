@@ -70,7 +70,7 @@ cdef extern from "fc/ds/jobindex.h" nogil:
     bint fc_jobindex_first(const fc_jobindex *ix, uint32_t queue, fc_job *job)
     bint fc_jobindex_after(const fc_jobindex *ix, uint32_t queue, fc_slice key, fc_job *job)
     bint fc_jobindex_seek_due(const fc_jobindex *ix, bint due, uint64_t now, fc_job *job)
-    uint32_t fc_jobindex_place(const fc_jobindex *ix, const fc_job *job, char *key)
+    uint32_t fc_jobindex_cursor(const fc_jobindex *ix, const fc_job *job, char *key)
     bint fc_jobindex_next(
         const fc_jobindex *ix, const uint32_t *queues, size_t n, fc_job_order order, uint64_t now, fc_job *job
     )

@@ -474,7 +474,7 @@ cdef class JobIndex:
             more = fc_jobindex_after(self.index, <uint32_t>number, place, &job)
         more = more and (all_of_them or fc_jobindex_seek_due(self.index, wants_due, now, &job))
         while more and len(jobs) < most:
-            place.n = fc_jobindex_place(self.index, &job, key)
+            place.n = fc_jobindex_cursor(self.index, &job, key)
             jobs.append(self.to_python(&job))
             more = fc_jobindex_after(self.index, <uint32_t>number, place, &job)
             more = more and (all_of_them or fc_jobindex_seek_due(self.index, wants_due, now, &job))

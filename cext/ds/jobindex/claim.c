@@ -1,16 +1,17 @@
 #include "internal.h"
 
-/* --- which job of a queue --------------------------------------------------------------------------------------- */
+/* --- job selection --- */
 
-static bool takes_the_oldest(const fc_jobindex *ix, const job_queue *q)
+static bool should_claim_oldest(const fc_jobindex *ix, const job_queue *q)
 {
-    return q->turns + 1 == ix->options.oldest_every;
+    return q->claims_since_oldest + 1 == ix->options.oldest_every;
 }
 
-/* The first due job of the highest priority that has one, or of all of them the one due for longest. */
+/* Return the highest-priority band with a due job or, for an anti-starvation claim, the band with the oldest due
+ * job. */
 static const job_band *band_due(const fc_jobindex *ix, const job_queue *q, uint64_t now)
 {
-    bool oldest = takes_the_oldest(ix, q);
+    bool oldest = should_claim_oldest(ix, q);
     const job_band *best = NULL;
     for (uint16_t i = 0; i < q->bands; i++) {
         const job_band *b = &q->band[i];
@@ -24,7 +25,7 @@ static const job_band *band_due(const fc_jobindex *ix, const job_queue *q, uint6
     return best;
 }
 
-/* --- which queue ------------------------------------------------------------------------------------------------ */
+/* --- queue selection --- */
 
 static job_queue *queue_due(const fc_jobindex *ix, uint32_t number, uint64_t now)
 {
@@ -42,20 +43,20 @@ static const job_queue *first_listed(const fc_jobindex *ix, const uint32_t *queu
     return NULL;
 }
 
-/* Passes wrap around; those of one set are never half the range apart, because laggards are pulled along. */
+/* Compare stride scheduling passes, allowing for wraparound. Clamping keeps them less than half the range apart. */
 static bool ahead(uint64_t pass, uint64_t other) { return (int64_t)(pass - other) > 0; }
 
-/* Whose pass is lowest. Queues that always have work stay within one stride of weight 1 of each other, so who lags by
- * more was away: its pass counts as that much behind the foremost. */
+/* Return the queue with a due job and the lowest pass, and store its next pass in `*pass`. Busy queues stay within
+ * JOB_STRIDE of each other, so a queue that lags further was idle, and its lag is clamped to JOB_STRIDE. */
 static const job_queue *lowest_pass(const fc_jobindex *ix, const uint32_t *queues, size_t n, uint64_t now,
                                     uint64_t *pass)
 {
     const job_queue *best = NULL;
-    uint64_t foremost = 0, lowest = 0;
+    uint64_t highest = 0, lowest = 0;
     for (size_t i = 0; i < n; i++) {
         const job_queue *q = queue_due(ix, queues[i], now);
-        if (q != NULL && (best == NULL || ahead(q->pass, foremost))) {
-            foremost = q->pass;
+        if (q != NULL && (best == NULL || ahead(q->pass, highest))) {
+            highest = q->pass;
             best = q;
         }
     }
@@ -66,9 +67,9 @@ static const job_queue *lowest_pass(const fc_jobindex *ix, const uint32_t *queue
         const job_queue *q = queue_due(ix, queues[i], now);
         if (q == NULL)
             continue;
-        uint64_t counts = ahead(foremost - JOB_STRIDE, q->pass) ? foremost - JOB_STRIDE : q->pass;
-        if (best == NULL || ahead(lowest, counts)) {
-            lowest = counts;
+        uint64_t effective = ahead(highest - JOB_STRIDE, q->pass) ? highest - JOB_STRIDE : q->pass;
+        if (best == NULL || ahead(lowest, effective)) {
+            lowest = effective;
             best = q;
         }
     }
@@ -76,7 +77,7 @@ static const job_queue *lowest_pass(const fc_jobindex *ix, const uint32_t *queue
     return best;
 }
 
-/* --- both ------------------------------------------------------------------------------------------------------- */
+/* --- public functions --- */
 
 bool fc_jobindex_next(const fc_jobindex *ix, const uint32_t *queues, size_t n, fc_job_order order, uint64_t now,
                       fc_job *job)
@@ -94,7 +95,8 @@ bool fc_jobindex_next(const fc_jobindex *ix, const uint32_t *queues, size_t n, f
 void fc_jobindex_take(fc_jobindex *ix, const fc_job *job)
 {
     job_queue *q = ix->queues[job->queue];
-    q->turns = takes_the_oldest(ix, q) || ix->options.oldest_every == 0 ? 0 : q->turns + 1;
+    q->claims_since_oldest =
+        should_claim_oldest(ix, q) || ix->options.oldest_every == 0 ? 0 : q->claims_since_oldest + 1;
     q->pass = job->pass;
     fc_jobindex_remove(ix, job);
 }

@@ -3,9 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Up to 3/4: linear probing then looks at 2.5 slots for what is there and 8.5 for what is not, a line or two. */
+/* Maximum load factor of 3/4, at which linear probing averages 2.5 slots for a hit and 8.5 for a miss. */
 #define FULL_AT(size) ((size) - (size) / 4)
-#define SMALLEST 8u
+#define MIN_SLOTS 8u
 
 static inline idtable_part *part_of(const idtable *t, uint64_t hash)
 {
@@ -19,13 +19,13 @@ void idtable_clear(idtable *t)
     memset(t, 0, sizeof *t);
 }
 
-idtable_slot *idtable_find(const idtable *t, uint64_t hash, idtable_same same, const void *owner, const void *wanted)
+idtable_slot *idtable_find(const idtable *t, uint64_t hash, idtable_equal_fn equal, const void *owner, const void *key)
 {
     const idtable_part *part = part_of(t, hash);
     if (part->count == 0)
         return NULL;
     for (uint32_t i = (uint32_t)hash & (part->size - 1); part->slots[i].ref != 0; i = (i + 1) & (part->size - 1))
-        if (part->slots[i].hash == (uint32_t)hash && same(owner, part->slots[i].ref, wanted))
+        if (part->slots[i].hash == (uint32_t)hash && equal(owner, part->slots[i].ref, key))
             return &part->slots[i];
     return NULL;
 }
@@ -59,16 +59,16 @@ uint64_t idtable_growth(const idtable *t, uint64_t hash)
     const idtable_part *part = part_of(t, hash);
     if (part->count < FULL_AT(part->size))
         return 0;
-    return part->size != 0 ? part->size : SMALLEST;
+    return part->size != 0 ? part->size : MIN_SLOTS;
 }
 
 bool idtable_reserve(idtable *t, uint64_t hash)
 {
     idtable_part *part = part_of(t, hash), larger = *part;
-    uint64_t by = idtable_growth(t, hash);
-    if (by == 0)
+    uint64_t growth = idtable_growth(t, hash);
+    if (growth == 0)
         return true;
-    larger.size = part->size + (uint32_t)by;
+    larger.size = part->size + (uint32_t)growth;
     larger.slots = calloc(larger.size, sizeof *larger.slots);
     if (larger.slots == NULL)
         return false;
@@ -77,7 +77,7 @@ bool idtable_reserve(idtable *t, uint64_t hash)
             put(&larger, part->slots[i]);
     free(part->slots);
     *part = larger;
-    t->slots += by;
+    t->slots += growth;
     return true;
 }
 
@@ -92,7 +92,7 @@ void idtable_remove(idtable *t, uint64_t hash, idtable_slot *slot)
 {
     idtable_part *part = part_of(t, hash);
     uint32_t mask = part->size - 1, hole = (uint32_t)(slot - part->slots);
-    /* Whoever was pushed past the hole moves into it, or a search for it would stop there. */
+    /* Backward-shift deletion: move displaced entries into the hole, so that it does not end their probe sequence. */
     for (uint32_t i = (hole + 1) & mask; part->slots[i].ref != 0; i = (i + 1) & mask) {
         uint32_t home = part->slots[i].hash & mask;
         if (((i - home) & mask) >= ((i - hole) & mask)) {

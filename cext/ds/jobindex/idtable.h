@@ -1,12 +1,10 @@
-/* idtable.h - from a 64-bit hash to a 32-bit ref, in a thousand small tables of which one grows at a time.
+/* Partitioned hash table that maps 64-bit hashes to non-zero 32-bit references.
  *
- * Open addressing with linear probing and backward-shift deletion. A slot is a ref and 32 bits of the hash, so a search
- * looks at what the ref stands for once, when it has found it, and growing looks at none. One table of ten million
- * slots would be moved in one call of 100 ms; these are moved one by one, 10,000 slots each. The top 10 bits of the
- * hash choose the table, the low 32 are kept and choose the slot.
+ * It uses linear probing and backward-shift deletion. The top 10 bits of the hash select the partition. Each slot
+ * stores the low 32 bits, so lookups rarely compare keys and resizing never does. Partitions grow independently, which
+ * avoids the 100 ms pause of rehashing ten million slots at once.
  *
- * One owner. Refs are never 0.
- */
+ * Not thread-safe. */
 #ifndef FC_DS_JOBINDEX_IDTABLE_H
 #define FC_DS_JOBINDEX_IDTABLE_H
 
@@ -16,38 +14,38 @@
 #define IDTABLE_PARTS (1u << IDTABLE_PARTS_BITS)
 
 typedef struct idtable_slot {
-    uint32_t ref; /* 0: free */
+    uint32_t ref; /* 0 marks a free slot. */
     uint32_t hash;
 } idtable_slot;
 
 typedef struct idtable_part {
     idtable_slot *slots;
-    uint32_t size; /* a power of two, or 0 */
+    uint32_t size; /* Number of slots: a power of two, or 0. */
     uint32_t count;
 } idtable_part;
 
 typedef struct idtable {
-    uint64_t slots; /* of all parts */
+    uint64_t slots; /* Total slots in all partitions. */
     idtable_part parts[IDTABLE_PARTS];
 } idtable;
 
-/* Is what the ref stands for the wanted one? */
-typedef bool (*idtable_same)(const void *owner, uint32_t ref, const void *wanted);
+/* Callback that returns whether the object identified by `ref` has the given key. */
+typedef bool (*idtable_equal_fn)(const void *owner, uint32_t ref, const void *key);
 
-void idtable_clear(idtable *t); /* a zeroed table is empty */
-/* The slot, or NULL. It may be given another ref; good until the table is changed. */
-idtable_slot *idtable_find(const idtable *t, uint64_t hash, idtable_same same, const void *owner, const void *wanted);
-/* The slot with this ref. REQUIRES: there is one. */
+void idtable_clear(idtable *t); /* Free all slots, leaving a zeroed (empty) table. */
+/* Return the key's slot or NULL. The caller may update its ref. The pointer is valid until the table changes. */
+idtable_slot *idtable_find(const idtable *t, uint64_t hash, idtable_equal_fn equal, const void *owner, const void *key);
+/* Return the slot that holds `ref`, which must be in the table. */
 idtable_slot *idtable_find_ref(const idtable *t, uint64_t hash, uint32_t ref);
-/* Where a search will begin, for who has something to do meanwhile. */
+/* Prefetch the first slot that a lookup of `hash` will probe. */
 void idtable_prefetch(const idtable *t, uint64_t hash);
-/* Makes room for one more under this hash. False: no memory. */
+/* Ensure capacity for one more entry with this hash. Returns false if allocation fails. */
 bool idtable_reserve(idtable *t, uint64_t hash);
-/* What the reserve would add to `slots`. */
+/* Return the number of slots that idtable_reserve would add. */
 uint64_t idtable_growth(const idtable *t, uint64_t hash);
-/* REQUIRES: reserved, and not in there. */
+/* Insert an entry that is not yet in the table. Call idtable_reserve first. */
 void idtable_add(idtable *t, uint64_t hash, uint32_t ref);
-/* REQUIRES: found under this hash. */
+/* Remove a slot that a lookup with the same hash returned. */
 void idtable_remove(idtable *t, uint64_t hash, idtable_slot *slot);
 
 #endif

@@ -1,10 +1,9 @@
-/* jobindex_internal.h - what the files of the job index share: keys, queues, bands.
+/* Internal types and key encoding of the job index.
  *
- * A key is 11 to 19 bytes: queue (3), 255 - priority (1), run_at (6), all big-endian; then one byte that says whether a
- * number or an arrival follows and how many bytes it has, and those, without leading zeros. So keys are in order of
- * memcmp, and up to 2^40 they fit the 16 bytes that the skip list compares without looking at the entry. The value is
- * empty for a number, else the tag and the bytes of the id.
- */
+ * A key has 11 to 19 bytes, big-endian so that memcmp orders it: queue (3), 255 - priority (1), run_at (6), a kind and
+ * length byte, and the numeric ID or insertion sequence number without leading zeros. Below 2^40, the key fits the 16
+ * bytes that the skip list stores inline. The value is empty for a numeric ID, and otherwise holds the tag and the
+ * ID. */
 #ifndef FC_DS_JOBINDEX_INTERNAL_H
 #define FC_DS_JOBINDEX_INTERNAL_H
 
@@ -16,28 +15,28 @@
 #include "idtable.h"
 
 #define JOB_PREFIX 10u
-#define JOB_NAMED 0x10u    /* kind byte of an arrival: behind all numbers */
-#define JOB_STRIDE 720720u /* divisible by 1 to 16: such weights share exactly, others to a thousandth */
+#define JOB_NAMED 0x10u    /* Kind byte for string IDs, which sort after numeric IDs. */
+#define JOB_STRIDE 720720u /* Divisible by weights 1 to 16. Other weights have an error of about 0.1%. */
 #define PURGE_STEP 4u
 
-/* The jobs of a queue that have one priority. */
+/* A band: all jobs in a queue that have the same priority. */
 typedef struct job_band {
-    uint64_t run_at; /* of the first job */
-    uint32_t first;  /* its entry */
+    uint64_t run_at; /* Due time of the first job. */
+    uint32_t first;  /* Skip list reference of the first job. */
     uint32_t count;
     uint8_t priority;
 } job_band;
 
 typedef struct job_queue {
     uint64_t count;
-    uint64_t first_run_at; /* least of the bands', FC_JOB_NEVER without */
+    uint64_t first_run_at; /* Earliest run_at of any band; FC_JOB_NEVER if the queue is empty. */
     uint64_t pass;
-    uint32_t weight, turns; /* turns: claims since the last one of the oldest */
+    uint32_t weight, claims_since_oldest;
     uint32_t number, next_dropped;
-    uint16_t bands, room;
+    uint16_t bands, bands_capacity;
     bool paused, dropped;
     uint8_t name_len;
-    job_band *band; /* highest priority first */
+    job_band *band; /* Bands in descending priority order. */
     char name[];
 } job_queue;
 
@@ -46,10 +45,10 @@ struct fc_jobindex {
     fc_skiplist list;
     uint64_t count, dropped, arrivals;
     uint64_t queue_bytes;
-    job_queue **queues; /* by number; NULL: free */
+    job_queue **queues; /* Indexed by queue number; NULL for unused numbers. */
     uint32_t *free_numbers;
-    uint32_t numbers, numbers_room, free_count, queue_count;
-    uint32_t first_dropped; /* number + 1 of a queue with jobs to be purged; 0: none */
+    uint32_t numbers, numbers_capacity, free_count, queue_count;
+    uint32_t first_dropped; /* Head of the list of queues to purge, as number + 1; 0 if it is empty. */
     idtable names, ids;
 };
 
@@ -79,7 +78,7 @@ static inline job_key job_write_key(uint32_t queue, uint8_t priority, uint64_t r
 
 static inline fc_slice job_slice(const job_key *k) { return (fc_slice){k->bytes, k->n}; }
 
-/* The live queue of this number, or NULL. */
+/* Return the queue with this number, or NULL if it does not exist or was dropped. */
 static inline job_queue *job_queue_at(const fc_jobindex *ix, uint32_t number)
 {
     job_queue *q = number < ix->numbers ? ix->queues[number] : NULL;
@@ -88,20 +87,20 @@ static inline job_queue *job_queue_at(const fc_jobindex *ix, uint32_t number)
 
 void job_read_entry(const fc_jobindex *ix, uint32_t entry, fc_job *job);
 uint64_t job_hash(const fc_jobindex *ix, fc_job_id id);
-/* Takes the job out of map and table; the caller sees to its queue. */
-void job_forget(fc_jobindex *ix, const fc_job *job);
+/* Remove the job from the skip list and the ID table. The caller must update its queue. */
+void job_unindex(fc_jobindex *ix, const fc_job *job);
 
-/* jobindex_queue.c */
+/* --- queue.c --- */
 
-/* A job of a dropped queue: out of map and table. */
-void job_forget_dropped(fc_jobindex *ix, const fc_job *job);
+/* Remove a job of a dropped queue and update the counters. */
+void job_unindex_dropped(fc_jobindex *ix, const fc_job *job);
 
-/* Room for a band of this priority, if it needs any. False: no memory. */
+/* Ensure that the queue can hold a band for `priority`. Returns false if allocation fails. */
 bool job_reserve_band(fc_jobindex *ix, job_queue *q, uint8_t priority);
-/* The entry is in the map: count it in. REQUIRES: reserved. */
-void job_enter(fc_jobindex *ix, job_queue *q, const fc_job *job);
-/* The entry with this key has left the map. */
-void job_leave(fc_jobindex *ix, job_queue *q, uint8_t priority, uint32_t entry, fc_slice key);
+/* Update the queue's bands after a job was inserted into the skip list. Call job_reserve_band first. */
+void job_queue_add(fc_jobindex *ix, job_queue *q, const fc_job *job);
+/* Update the queue's bands after the job with this key was removed from the skip list. */
+void job_queue_remove(fc_jobindex *ix, job_queue *q, uint8_t priority, uint32_t entry, fc_slice key);
 void job_free_queues(fc_jobindex *ix);
 
 #endif

@@ -4,7 +4,7 @@
 
 #include "internal.h"
 
-/* What one insertion takes at most beside its entry: a block on each of a few levels. */
+/* Bytes reserved for the skip list blocks that one insertion may allocate. */
 #define BLOCKS_RESERVE 1024u
 
 /* --- entries ---------------------------------------------------------------------------------------------------- */
@@ -50,9 +50,9 @@ uint64_t job_hash(const fc_jobindex *ix, fc_job_id id)
     return fc_hash_mix(fc_hash(&ix->options.key, id.p, id.n) + id.tag);
 }
 
-static bool same_id(const void *owner, uint32_t entry, const void *wanted)
+static bool same_id(const void *owner, uint32_t entry, const void *key)
 {
-    const fc_job_id *id = wanted;
+    const fc_job_id *id = key;
     fc_job job;
     job_read_entry(owner, entry, &job);
     if (id->p == NULL || job.id.p == NULL)
@@ -74,9 +74,9 @@ bool fc_jobindex_get(const fc_jobindex *ix, fc_job_id id, fc_job *job)
     return job_queue_at(ix, job->queue) != NULL;
 }
 
-/* --- coming and going ------------------------------------------------------------------------------------------- */
+/* --- adding and removing jobs --- */
 
-void job_forget(fc_jobindex *ix, const fc_job *job)
+void job_unindex(fc_jobindex *ix, const fc_job *job)
 {
     uint64_t hash = job_hash(ix, job->id);
     idtable_prefetch(&ix->ids, hash);
@@ -88,14 +88,14 @@ void job_forget(fc_jobindex *ix, const fc_job *job)
 void fc_jobindex_remove(fc_jobindex *ix, const fc_job *job)
 {
     job_key key = copy_key(key_of(ix, job->entry));
-    job_forget(ix, job);
-    job_leave(ix, ix->queues[job->queue], job->priority, job->entry, job_slice(&key));
+    job_unindex(ix, job);
+    job_queue_remove(ix, ix->queues[job->queue], job->priority, job->entry, job_slice(&key));
     ix->count--;
     fc_jobindex_purge(ix, PURGE_STEP);
 }
 
-/* Is there room for so much? Memory of dropped jobs is taken back first. */
-static bool has_room(fc_jobindex *ix, uint64_t bytes)
+/* Return whether `bytes` more fit within max_bytes, purging dropped jobs if necessary. */
+static bool ensure_capacity(fc_jobindex *ix, uint64_t bytes)
 {
     while (fc_jobindex_bytes(ix) + bytes > ix->options.max_bytes) {
         if (ix->dropped == 0)
@@ -127,11 +127,11 @@ int fc_jobindex_add(fc_jobindex *ix, fc_job_id id, uint32_t queue, uint32_t prio
         job_read_entry(ix, slot->ref, &other);
         if (job_queue_at(ix, other.queue) != NULL)
             return FC_JOBINDEX_EEXIST;
-        job_forget_dropped(ix, &other);
+        job_unindex_dropped(ix, &other);
     }
     if (ix->count >= ix->options.max_jobs)
         return FC_JOBINDEX_EJOBS;
-    if (!has_room(ix, BLOCKS_RESERVE + id.n + idtable_growth(&ix->ids, hash) * sizeof(idtable_slot)))
+    if (!ensure_capacity(ix, BLOCKS_RESERVE + id.n + idtable_growth(&ix->ids, hash) * sizeof(idtable_slot)))
         return FC_JOBINDEX_EBYTES;
     if (!idtable_reserve(&ix->ids, hash) || !job_reserve_band(ix, q, job.priority))
         return FC_JOBINDEX_ENOMEM;
@@ -150,7 +150,7 @@ int fc_jobindex_add(fc_jobindex *ix, fc_job_id id, uint32_t queue, uint32_t prio
         return error_of(error);
     job.entry = fc_skiplist_ref(&ix->list, &item);
     idtable_add(&ix->ids, hash, job.entry);
-    job_enter(ix, q, &job);
+    job_queue_add(ix, q, &job);
     ix->arrivals += id.p != NULL;
     ix->count++;
     return 0;
@@ -167,30 +167,30 @@ int fc_jobindex_move(fc_jobindex *ix, const fc_job *job, uint32_t queue, uint32_
         return 0;
     fc_skiplist_item old, moved;
     fc_skiplist_entry(&ix->list, job->entry, &old);
-    char value[1 + FC_JOB_NAME_MAX]; /* the list's memory may move when it grows */
+    char value[1 + FC_JOB_NAME_MAX]; /* Copied because the list may move in memory when it grows. */
     memcpy(value, old.value.p, old.value.n);
     job_key from = copy_key(old.key), key = from;
-    fc_job there = {.queue = queue, .priority = (uint8_t)priority, .run_at = run_at};
-    job_write_prefix(key.bytes, queue, there.priority, run_at);
-    if (!has_room(ix, BLOCKS_RESERVE + old.value.n))
+    fc_job target = {.queue = queue, .priority = (uint8_t)priority, .run_at = run_at};
+    job_write_prefix(key.bytes, queue, target.priority, run_at);
+    if (!ensure_capacity(ix, BLOCKS_RESERVE + old.value.n))
         return FC_JOBINDEX_EBYTES;
-    if (!job_reserve_band(ix, to, there.priority))
+    if (!job_reserve_band(ix, to, target.priority))
         return FC_JOBINDEX_ENOMEM;
     uint64_t hash = job_hash(ix, job->id);
     idtable_slot *slot = idtable_find_ref(&ix->ids, hash, job->entry);
     int error = fc_skiplist_insert(&ix->list, job_slice(&key), (fc_slice){value, old.value.n}, &moved);
     if (error < 0)
         return error_of(error);
-    slot->ref = there.entry = fc_skiplist_ref(&ix->list, &moved);
+    slot->ref = target.entry = fc_skiplist_ref(&ix->list, &moved);
     fc_skiplist_remove(&ix->list, job_slice(&from), NULL);
-    job_leave(ix, ix->queues[job->queue], job->priority, job->entry, job_slice(&from));
-    job_enter(ix, to, &there);
+    job_queue_remove(ix, ix->queues[job->queue], job->priority, job->entry, job_slice(&from));
+    job_queue_add(ix, to, &target);
     return 0;
 }
 
-/* --- in order --------------------------------------------------------------------------------------------------- */
+/* --- iteration --- */
 
-uint32_t fc_jobindex_place(const fc_jobindex *ix, const fc_job *job, char key[FC_JOB_KEY_MAX])
+uint32_t fc_jobindex_cursor(const fc_jobindex *ix, const fc_job *job, char key[FC_JOB_KEY_MAX])
 {
     fc_slice k = key_of(ix, job->entry);
     memcpy(key, k.p, k.n);
@@ -236,10 +236,10 @@ bool fc_jobindex_seek_due(const fc_jobindex *ix, bool due, uint64_t now, fc_job 
     return true;
 }
 
-/* --- the whole -------------------------------------------------------------------------------------------------- */
+/* --- lifecycle and statistics --- */
 
-/* What an index begins with; it doubles as needed. */
-#define FIRST_BYTES 65536u
+/* Initial size of the skip list, which doubles as needed. */
+#define INITIAL_BYTES 65536u
 
 static uint64_t list_max(const fc_jobindex_options *o)
 {
@@ -256,7 +256,7 @@ fc_jobindex *fc_jobindex_new(const fc_jobindex_options *options)
     if (ix == NULL)
         return NULL;
     ix->options = *o;
-    if (fc_skiplist_open(&ix->list, FIRST_BYTES, list_max(o)) == 0)
+    if (fc_skiplist_open(&ix->list, INITIAL_BYTES, list_max(o)) == 0)
         return ix;
     free(ix);
     return NULL;
@@ -275,7 +275,7 @@ void fc_jobindex_free(fc_jobindex *ix)
 int fc_jobindex_clear(fc_jobindex *ix)
 {
     fc_skiplist fresh;
-    if (fc_skiplist_open(&fresh, FIRST_BYTES, list_max(&ix->options)) != 0)
+    if (fc_skiplist_open(&fresh, INITIAL_BYTES, list_max(&ix->options)) != 0)
         return FC_JOBINDEX_ENOMEM;
     job_free_queues(ix);
     idtable_clear(&ix->ids);
@@ -299,19 +299,19 @@ const char *fc_jobindex_strerror(int64_t error)
 {
     switch (error) {
     case FC_JOBINDEX_EEXIST:
-        return "the id is in the index already";
+        return "job ID already exists in the index";
     case FC_JOBINDEX_EABSENT:
         return "no such job or queue";
     case FC_JOBINDEX_ERANGE:
-        return "an id, name, priority, time or weight is out of its bounds";
+        return "job ID, queue name, priority, run_at or weight is out of range";
     case FC_JOBINDEX_EJOBS:
-        return "there are as many jobs as there may be";
+        return "job limit (max_jobs) reached";
     case FC_JOBINDEX_EQUEUES:
-        return "there are as many queues as there may be";
+        return "queue limit (max_queues) reached";
     case FC_JOBINDEX_EBYTES:
-        return "the index takes as much memory as it may";
+        return "job index memory limit (max_bytes) reached";
     case FC_JOBINDEX_ENOMEM:
-        return "the system gave no memory";
+        return "out of memory";
     default:
         return "no error";
     }
@@ -319,7 +319,7 @@ const char *fc_jobindex_strerror(int64_t error)
 
 /* --- for tests -------------------------------------------------------------------------------------------------- */
 
-/* One queue's bands, walked from its first job on. */
+/* Verify a queue's priority bands against its jobs, and add the job count to `*walked`. */
 static const char *check_queue(const fc_jobindex *ix, const job_queue *q, uint64_t *walked)
 {
     uint64_t jobs = 0, first = FC_JOB_NEVER;
@@ -328,35 +328,35 @@ static const char *check_queue(const fc_jobindex *ix, const job_queue *q, uint64
     for (uint16_t i = 0; i < q->bands; i++) {
         const job_band *b = &q->band[i];
         if (i > 0 && q->band[i - 1].priority <= b->priority)
-            return "bands out of order";
+            return "priority bands are not in descending order";
         if (!more || job.entry != b->first || job.run_at != b->run_at || job.priority != b->priority)
-            return "a band begins with another job";
+            return "a priority band does not point to its first job";
         first = b->run_at < first ? b->run_at : first;
         for (uint32_t k = 0; k < b->count; k++) {
             fc_job same;
             if (!more || job.priority != b->priority)
-                return "a band has fewer jobs than it says";
+                return "a priority band has fewer jobs than its count";
             if (!fc_jobindex_get(ix, job.id, &same) || same.entry != job.entry)
-                return "an id does not lead to its job";
+                return "lookup by ID does not return the job";
             fc_slice key = key_of(ix, job.entry);
             more = fc_jobindex_after(ix, q->number, key, &job);
         }
         jobs += b->count;
     }
     if (more)
-        return "a job outside of the bands";
+        return "a job belongs to no priority band";
     if (jobs != q->count || first != q->first_run_at)
-        return "a queue's figures are wrong";
+        return "a queue's count or first_run_at does not match its jobs";
     *walked += jobs;
     return NULL;
 }
 
 const char *fc_jobindex_check(const fc_jobindex *ix)
 {
-    const char *wrong = fc_skiplist_check(&ix->list);
+    const char *error = fc_skiplist_check(&ix->list);
     uint64_t jobs = 0, ids = 0, dropped = 0;
     uint32_t queues = 0;
-    for (uint32_t i = 0; i < ix->numbers && wrong == NULL; i++) {
+    for (uint32_t i = 0; i < ix->numbers && error == NULL; i++) {
         const job_queue *q = ix->queues[i];
         if (q == NULL)
             continue;
@@ -365,17 +365,17 @@ const char *fc_jobindex_check(const fc_jobindex *ix)
             continue;
         }
         queues++;
-        wrong = check_queue(ix, q, &jobs);
-        if (wrong == NULL && fc_jobindex_find_queue(ix, (fc_slice){q->name, q->name_len}) != i)
-            wrong = "a name does not lead to its queue";
+        error = check_queue(ix, q, &jobs);
+        if (error == NULL && fc_jobindex_find_queue(ix, (fc_slice){q->name, q->name_len}) != i)
+            error = "lookup by name does not return the queue";
     }
     for (uint32_t i = 0; i < IDTABLE_PARTS; i++)
         ids += ix->ids.parts[i].count;
-    if (wrong != NULL)
-        return wrong;
+    if (error != NULL)
+        return error;
     if (jobs != ix->count || queues != ix->queue_count || dropped != ix->dropped)
-        return "the index's figures are wrong";
+        return "index counters do not match the queues";
     if (ids != jobs + dropped || fc_skiplist_count(&ix->list) != ids)
-        return "map and table differ";
+        return "the skip list and the ID table have inconsistent sizes";
     return NULL;
 }

@@ -4,7 +4,7 @@
 
 /* --- bands ------------------------------------------------------------------------------------------------------ */
 
-/* The number of bands with a higher priority. */
+/* Return the number of bands with a higher priority. */
 static uint16_t rank_of(const job_queue *q, uint8_t priority)
 {
     uint16_t i = 0;
@@ -21,15 +21,15 @@ static job_band *band_of(const job_queue *q, uint8_t priority)
 
 bool job_reserve_band(fc_jobindex *ix, job_queue *q, uint8_t priority)
 {
-    if (q->bands < q->room || band_of(q, priority) != NULL)
+    if (q->bands < q->bands_capacity || band_of(q, priority) != NULL)
         return true;
-    uint16_t room = q->room != 0 ? q->room * 2 : 2;
-    job_band *band = realloc(q->band, room * sizeof *band);
+    uint16_t capacity = q->bands_capacity != 0 ? q->bands_capacity * 2 : 2;
+    job_band *band = realloc(q->band, capacity * sizeof *band);
     if (band == NULL)
         return false;
-    ix->queue_bytes += (room - q->room) * sizeof *band;
+    ix->queue_bytes += (capacity - q->bands_capacity) * sizeof *band;
     q->band = band;
-    q->room = room;
+    q->bands_capacity = capacity;
     return true;
 }
 
@@ -41,7 +41,7 @@ static void find_first_run_at(job_queue *q)
             q->first_run_at = q->band[i].run_at;
 }
 
-static bool before(const fc_jobindex *ix, uint32_t entry, uint32_t other)
+static bool sorts_before(const fc_jobindex *ix, uint32_t entry, uint32_t other)
 {
     fc_skiplist_item a, b;
     fc_skiplist_entry(&ix->list, entry, &a);
@@ -50,7 +50,7 @@ static bool before(const fc_jobindex *ix, uint32_t entry, uint32_t other)
     return order != 0 ? order < 0 : a.key.n < b.key.n;
 }
 
-void job_enter(fc_jobindex *ix, job_queue *q, const fc_job *job)
+void job_queue_add(fc_jobindex *ix, job_queue *q, const fc_job *job)
 {
     uint16_t i = rank_of(q, job->priority);
     job_band *b = &q->band[i];
@@ -58,7 +58,7 @@ void job_enter(fc_jobindex *ix, job_queue *q, const fc_job *job)
         memmove(b + 1, b, (q->bands - i) * sizeof *b);
         *b = (job_band){.run_at = job->run_at, .first = job->entry, .priority = job->priority};
         q->bands++;
-    } else if (job->run_at < b->run_at || (job->run_at == b->run_at && before(ix, job->entry, b->first))) {
+    } else if (job->run_at < b->run_at || (job->run_at == b->run_at && sorts_before(ix, job->entry, b->first))) {
         b->run_at = job->run_at;
         b->first = job->entry;
     }
@@ -68,7 +68,7 @@ void job_enter(fc_jobindex *ix, job_queue *q, const fc_job *job)
         q->first_run_at = job->run_at;
 }
 
-void job_leave(fc_jobindex *ix, job_queue *q, uint8_t priority, uint32_t entry, fc_slice key)
+void job_queue_remove(fc_jobindex *ix, job_queue *q, uint8_t priority, uint32_t entry, fc_slice key)
 {
     job_band *b = band_of(q, priority);
     q->count--;
@@ -80,21 +80,21 @@ void job_leave(fc_jobindex *ix, job_queue *q, uint8_t priority, uint32_t entry, 
     } else if (b->first == entry) {
         fc_skiplist_cursor next;
         fc_job job;
-        uint64_t gone = b->run_at;
+        uint64_t removed_run_at = b->run_at;
         fc_skiplist_seek(&ix->list, key, FC_SKIPLIST_GT, &next);
         b->first = fc_skiplist_ref(&ix->list, &next.item);
         job_read_entry(ix, b->first, &job);
         b->run_at = job.run_at;
-        if (gone == q->first_run_at && gone != b->run_at)
+        if (removed_run_at == q->first_run_at && removed_run_at != b->run_at)
             find_first_run_at(q);
     }
 }
 
 /* --- queues ----------------------------------------------------------------------------------------------------- */
 
-static bool same_name(const void *owner, uint32_t ref, const void *wanted)
+static bool same_name(const void *owner, uint32_t ref, const void *key)
 {
-    const fc_slice *name = wanted;
+    const fc_slice *name = key;
     const job_queue *q = ((const fc_jobindex *)owner)->queues[ref - 1];
     return q->name_len == name->n && memcmp(q->name, name->p, name->n) == 0;
 }
@@ -108,19 +108,19 @@ int64_t fc_jobindex_find_queue(const fc_jobindex *ix, fc_slice name)
 
 static bool reserve_number(fc_jobindex *ix)
 {
-    if (ix->free_count > 0 || ix->numbers < ix->numbers_room)
+    if (ix->free_count > 0 || ix->numbers < ix->numbers_capacity)
         return true;
-    uint32_t room = ix->numbers_room != 0 ? ix->numbers_room * 2 : 16;
-    job_queue **queues = realloc(ix->queues, room * sizeof *queues);
+    uint32_t capacity = ix->numbers_capacity != 0 ? ix->numbers_capacity * 2 : 16;
+    job_queue **queues = realloc(ix->queues, capacity * sizeof *queues);
     if (queues == NULL)
         return false;
     ix->queues = queues;
-    uint32_t *free_numbers = realloc(ix->free_numbers, room * sizeof *free_numbers);
+    uint32_t *free_numbers = realloc(ix->free_numbers, capacity * sizeof *free_numbers);
     if (free_numbers == NULL)
         return false;
     ix->free_numbers = free_numbers;
-    ix->queue_bytes += (room - ix->numbers_room) * (sizeof *queues + sizeof *free_numbers);
-    ix->numbers_room = room;
+    ix->queue_bytes += (capacity - ix->numbers_capacity) * (sizeof *queues + sizeof *free_numbers);
+    ix->numbers_capacity = capacity;
     return true;
 }
 
@@ -191,10 +191,10 @@ uint64_t fc_jobindex_drop_queue(fc_jobindex *ix, uint32_t queue)
     fc_slice name = {q->name, q->name_len};
     uint64_t hash = fc_hash(&ix->options.key, name.p, name.n), jobs = q->count;
     idtable_remove(&ix->names, hash, idtable_find(&ix->names, hash, same_name, ix, &name));
-    ix->queue_bytes -= q->room * sizeof *q->band;
+    ix->queue_bytes -= q->bands_capacity * sizeof *q->band;
     free(q->band);
     q->band = NULL;
-    q->bands = q->room = 0;
+    q->bands = q->bands_capacity = 0;
     q->dropped = true;
     ix->queue_count--;
     ix->count -= jobs;
@@ -208,9 +208,9 @@ uint64_t fc_jobindex_drop_queue(fc_jobindex *ix, uint32_t queue)
     return jobs;
 }
 
-void job_forget_dropped(fc_jobindex *ix, const fc_job *job)
+void job_unindex_dropped(fc_jobindex *ix, const fc_job *job)
 {
-    job_forget(ix, job);
+    job_unindex(ix, job);
     ix->queues[job->queue]->count--;
     ix->dropped--;
 }
@@ -226,7 +226,7 @@ uint64_t fc_jobindex_purge(fc_jobindex *ix, uint64_t n)
             fc_job job;
             fc_skiplist_seek(&ix->list, job_slice(&start), FC_SKIPLIST_GE, &c);
             job_read_entry(ix, fc_skiplist_ref(&ix->list, &c.item), &job);
-            job_forget_dropped(ix, &job);
+            job_unindex_dropped(ix, &job);
         }
         if (q->count > 0)
             break;
@@ -236,7 +236,7 @@ uint64_t fc_jobindex_purge(fc_jobindex *ix, uint64_t n)
     return ix->dropped;
 }
 
-/* --- settings and figures --------------------------------------------------------------------------------------- */
+/* --- settings and statistics --- */
 
 fc_slice fc_jobindex_name(const fc_jobindex *ix, uint32_t queue)
 {

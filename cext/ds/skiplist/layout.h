@@ -1,12 +1,11 @@
-/* skiplist_layout.h - what lies where in the memory of a skip list (see fc/ds/skiplist.h).
+/* Memory layout of the skip list (see fc/ds/skiplist.h).
  *
- *     0      head: 128 bytes of state, then free lists by size
- *     after  blocks and entries as they come, up to `top`; beyond, untouched memory
+ * The header holds 128 bytes of state and the free lists. Blocks and entries follow in allocation order, up to `top`. A
+ * ref is an offset in 8-byte units, and 0 is null.
  *
- * A ref is an offset in units of 8 bytes; 0 is none. Whatever a reader may look at while it changes is read with
- * acquire and written with release, word by word, entries included: on x86 these are plain moves, and they need no
- * fences (which the thread sanitizer does not know) to keep data between the two looks at a version.
- */
+ * All data that readers can see is accessed word by word with acquire loads and release stores. These are plain moves
+ * on x86, and they order the accesses between two version checks without fences, which ThreadSanitizer does not
+ * support. */
 #ifndef FC_DS_SKIPLIST_LAYOUT_H
 #define FC_DS_SKIPLIST_LAYOUT_H
 
@@ -16,71 +15,73 @@
 #include "fc/ds/skiplist.h"
 #include "fc/shm/pidlock.h"
 
-#define SKIP_MAGIC 0x31746c7069636600ull /* "\0fcplt1": stored last, so a half-made list has none */
+#define SKIP_MAGIC 0x31746c7069636600ull /* Stored last during initialization. */
 #define SKIP_VERSION 1u
-#define SKIP_SLOTS 14u  /* 4 bits each and 8 for the count fill the order word */
-#define SKIP_LEVELS 16u /* a level more takes seven times the insertions: 7^15 are not seen in a life */
-#define SKIP_LONG 17u   /* length class of keys that two words do not decide */
-#define SKIP_SMALL 64u  /* chunks up to so many units have a free list for each size */
-#define SKIP_CLASSES (SKIP_SMALL + 1 + 27) /* above: one for each power of two */
+#define SKIP_SLOTS 14u                     /* 14 slot indexes of 4 bits and an 8-bit count fill the order word. */
+#define SKIP_LEVELS 16u                    /* Each level needs seven times more insertions, so this is never reached. */
+#define SKIP_LONG 17u                      /* Length marker for keys longer than the 16-byte inline prefix. */
+#define SKIP_SMALL 64u                     /* Chunks of up to this many units have one free list per size. */
+#define SKIP_CLASSES (SKIP_SMALL + 1 + 27) /* Larger chunks have one free list per power of two. */
 
 typedef struct skip_head {
     uint64_t magic;
     uint32_t layout;
-    fc_pidlock maker; /* held while the list is prepared */
+    fc_pidlock init_lock; /* Held while the list is initialized. */
     uint64_t tag, size;
     fc_pidlock writer;
-    uint32_t dirty; /* a writer came and has not left */
+    uint32_t dirty; /* Set while a writer holds the lock, so it remains set after a crash. */
     uint64_t pad[3];
-    /* second line: what every search reads */
+    /* The second cache line holds the fields that every search reads. */
     uint32_t root, generation;
     uint64_t count;
-    uint64_t used; /* bytes in use, head included */
-    uint32_t top;  /* first ref never used */
+    uint64_t used; /* Bytes in use, including the header. */
+    uint32_t top;  /* Start of the unallocated memory. */
     uint32_t pad2[9];
     uint32_t free_entries[SKIP_CLASSES], free_leaves, free_inners;
 } skip_head;
 
-/* A leaf ends before `counts`. */
+/* An inner or leaf block. Leaves are allocated without `counts`. */
 typedef struct skip_block {
-    uint64_t order; /* bits 4i..4i+3: slot of rank i, beyond the count the free slots; bits 56..63: count */
+    uint64_t order; /* Bits 4i..4i+3 hold the slot of rank i, with the free slots last. Bits 56..63 hold the count. */
     uint32_t version;
-    uint32_t next, prev; /* prev may be too far left, never too far right */
+    uint32_t next, prev; /* `prev` may temporarily point too far left, but never too far right. */
     uint32_t level;
-    uint64_t first[SKIP_SLOTS];  /* bytes 0..7 of the key, big-endian, zeros behind its end */
-    uint32_t refs[SKIP_SLOTS];   /* entry, or block one level down */
-    uint64_t second[SKIP_SLOTS]; /* bytes 8..15 */
-    uint8_t length[SKIP_SLOTS];  /* up to 16, or SKIP_LONG */
-    uint8_t last;                /* slot of the latest insertion; the writer's alone */
+    uint64_t first[SKIP_SLOTS];  /* Key bytes 0..7, big-endian and zero-padded. */
+    uint32_t refs[SKIP_SLOTS];   /* The entry in a leaf, or the child in an inner block. */
+    uint64_t second[SKIP_SLOTS]; /* Key bytes 8..15. */
+    uint8_t length[SKIP_SLOTS];  /* Key length up to 16, or SKIP_LONG. */
+    uint8_t last;                /* Slot of the latest insertion. Only the writer uses it. */
     uint8_t pad;
-    uint32_t counts[SKIP_SLOTS]; /* keys below refs[i]; the writer's alone */
+    uint32_t counts[SKIP_SLOTS]; /* Number of keys in each child's subtree. Only the writer uses it. */
 } skip_block;
 
-_Static_assert(offsetof(skip_head, root) == 64 && offsetof(skip_head, free_entries) == 128, "documented layout");
-_Static_assert(offsetof(skip_block, refs) % 8 == 0 && offsetof(skip_block, pad) + 1 == 320, "documented layout");
+_Static_assert(offsetof(skip_head, root) == 64 && offsetof(skip_head, free_entries) == 128,
+               "skip_head must match the documented layout");
+_Static_assert(offsetof(skip_block, refs) % 8 == 0 && offsetof(skip_block, pad) + 1 == 320,
+               "skip_block must match the documented layout");
 
-/* Blocks lie on cache lines: one search reads three of them, or five when first words are equal. */
+/* Blocks are aligned to cache lines. A search reads three lines, or five if the first key words are equal. */
 #define SKIP_LINE_UNITS 8u
 #define SKIP_LEAF_UNITS 40u
 #define SKIP_INNER_UNITS 48u
-_Static_assert(offsetof(skip_block, counts) == SKIP_LEAF_UNITS * 8, "a leaf");
-_Static_assert(sizeof(skip_block) <= SKIP_INNER_UNITS * 8, "an inner block");
+_Static_assert(offsetof(skip_block, counts) == SKIP_LEAF_UNITS * 8, "SKIP_LEAF_UNITS must match the leaf size");
+_Static_assert(sizeof(skip_block) <= SKIP_INNER_UNITS * 8, "an inner block must fit in SKIP_INNER_UNITS");
 
-/* All five lines at once: one after the other they would be that many misses in a leaf. */
-static inline void skip_fetch(const skip_block *b)
+/* Prefetch the block's remaining cache lines, so that their misses overlap. */
+static inline void skip_prefetch(const skip_block *b)
 {
     for (unsigned line = 1; line < 5; line++)
         __builtin_prefetch((const char *)b + line * 64);
 }
 
-/* An entry: two lengths, key padded with zeros to whole words, value likewise. A free chunk: next, units. */
+/* An entry is one word with both lengths, then the key and the value, each zero-padded to whole words. */
 #define SKIP_WORDS(n) (((uint64_t)(n) + 7) / 8)
 #define SKIP_ENTRY_UNITS(key, value) (1 + SKIP_WORDS(key) + SKIP_WORDS(value))
 
 #define LOAD(p) __atomic_load_n(p, __ATOMIC_ACQUIRE)
 #define STORE(p, x) __atomic_store_n(p, x, __ATOMIC_RELEASE)
 
-/* A key as searches want it. */
+/* A search key with its 16-byte prefix precomputed. */
 typedef struct skip_probe {
     uint64_t first, second;
     const char *p;
@@ -124,12 +125,11 @@ static inline skip_probe skip_probe_of(fc_slice key)
                         .length = key.n <= 16 ? (uint32_t)key.n : SKIP_LONG};
 }
 
-/* Number of keys in the block below the probe; *exact: the next one equals it. Bounded and in bounds whatever the
- * memory holds. */
+/* Return the number of keys in the block that are less than `k`, and set `*exact` if the next key equals it. Terminates
+ * and stays in bounds even if the memory changes concurrently. */
 unsigned skip_search(const fc_skiplist *l, const skip_block *b, uint64_t order, const skip_probe *k, bool *exact);
-/* Rank of the child of an inner block that holds the probe or would: the last that begins at or below it, else the
- * first, whose own slot is not looked at. It may say more than where the child begins now: smaller keys came, or a
- * child before it went. */
+/* Return the rank of the child that covers `k`: the last whose separator is <= k, or else the first. The first child's
+ * separator is ignored, because insertions and removals can leave it too high. */
 static inline unsigned skip_child(const fc_skiplist *l, const skip_block *b, uint64_t order, const skip_probe *k)
 {
     bool exact;
@@ -138,27 +138,27 @@ static inline unsigned skip_child(const fc_skiplist *l, const skip_block *b, uin
     return rank + exact;
 }
 
-/* Whether the ref can be a block's or an entry's start. */
-static inline bool skip_inside(const fc_skiplist *l, uint32_t ref, uint64_t units)
+/* Return whether `units` words at `ref` lie within the list's data area. */
+static inline bool skip_in_bounds(const fc_skiplist *l, uint32_t ref, uint64_t units)
 {
     return ref >= sizeof(skip_head) / 8 && ref + units <= l->size / 8;
 }
 
-/* skiplist_memory.c */
+/* --- memory.c --- */
 
-/* Room for a chunk of so many units, 0 when there is none; may move l->base. */
-uint32_t skip_take(fc_skiplist *l, uint64_t units);
-void skip_give(fc_skiplist *l, uint32_t ref, uint64_t units);
-uint32_t skip_take_block(fc_skiplist *l, uint32_t level);
-void skip_give_block(fc_skiplist *l, uint32_t ref);
-/* Makes a chunk that no reader can be using free memory of any kind. */
+/* Allocate `units` words and return their ref, or 0 if the list is full. May move l->base. */
+uint32_t skip_alloc(fc_skiplist *l, uint64_t units);
+void skip_free(fc_skiplist *l, uint32_t ref, uint64_t units);
+uint32_t skip_alloc_block(fc_skiplist *l, uint32_t level);
+void skip_free_block(fc_skiplist *l, uint32_t ref);
+/* Add a chunk to the general free lists. No reader may still rely on its contents. */
 void skip_release(fc_skiplist *l, uint32_t ref, uint64_t units);
-void skip_forget_free(fc_skiplist *l);
-void skip_prepare(fc_skiplist *l, uint64_t tag);
+void skip_reset_free_lists(fc_skiplist *l);
+void skip_init(fc_skiplist *l, uint64_t tag);
 
-/* skiplist_slot.c */
+/* --- slot.c --- */
 
-/* What a slot says. */
+/* The contents of one slot. */
 typedef struct skip_slot_value {
     uint64_t first, second;
     uint32_t ref, count;
@@ -166,18 +166,18 @@ typedef struct skip_slot_value {
 } skip_slot_value;
 
 skip_slot_value skip_read_slot(const skip_block *b, unsigned rank);
-/* Into a block that is not full: a free slot is filled, then the order published. */
+/* Insert into a block that is not full, by filling a free slot and then publishing the new order. */
 void skip_insert_slot(skip_block *b, unsigned rank, const skip_slot_value *v);
 void skip_remove_slot(skip_block *b, unsigned rank);
 void skip_keep_first(skip_block *b, unsigned n);
-/* To be called after something was taken out of the block, before its slot or what it referred to is used again. */
-void skip_raise_version(skip_block *b);
-/* Number of keys at and below the block. */
+/* Increment the block's version. Call this after a removal, before the slot or the memory it referred to is reused. */
+void skip_bump_version(skip_block *b);
+/* Return the number of keys in the block's subtree. */
 uint32_t skip_keys_in(const skip_block *b);
-/* Takes a block that no parent refers to out of its level and frees it. */
+/* Unlink a block from its level and free it. It must already be detached from its parent. */
 void skip_unlink(fc_skiplist *l, uint32_t ref);
 
-/* skiplist_recover.c */
+/* --- recover.c --- */
 int skip_recover(fc_skiplist *l);
 
 #endif

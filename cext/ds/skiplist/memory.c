@@ -4,18 +4,18 @@
 
 #include "layout.h"
 
-#define HUGE (2ull << 20)
+#define HUGE_PAGE (2ull << 20)
 
-/* Address space aligned for huge pages where the size is worth one: a random search through 60 MB of 4 KiB pages spends
- * a third of its time on the page tables. */
+/* Map anonymous memory, with huge pages if it is large enough. With 4 KiB pages, random searches in 60 MB spend a third
+ * of their time on TLB misses. */
 static char *map(uint64_t size)
 {
-    uint64_t extra = size >= HUGE ? HUGE : 0;
+    uint64_t extra = size >= HUGE_PAGE ? HUGE_PAGE : 0;
     char *p = mmap(NULL, size + extra, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (p == MAP_FAILED)
         return NULL;
     if (extra) {
-        uint64_t skip = (HUGE - (uintptr_t)p % HUGE) % HUGE;
+        uint64_t skip = (HUGE_PAGE - (uintptr_t)p % HUGE_PAGE) % HUGE_PAGE;
         if (skip)
             munmap(p, skip);
         if (extra - skip)
@@ -40,7 +40,7 @@ static bool grow(fc_skiplist *l, uint64_t need)
         munmap(p, size);
         return false;
     }
-    if (size >= HUGE)
+    if (size >= HUGE_PAGE)
         madvise(p, size, MADV_HUGEPAGE);
     l->base = p;
     l->size = l->mapped = size;
@@ -48,7 +48,7 @@ static bool grow(fc_skiplist *l, uint64_t need)
     return true;
 }
 
-void skip_prepare(fc_skiplist *l, uint64_t tag)
+void skip_init(fc_skiplist *l, uint64_t tag)
 {
     skip_head *h = skip_head_of(l);
     h->layout = SKIP_VERSION;
@@ -57,7 +57,7 @@ void skip_prepare(fc_skiplist *l, uint64_t tag)
     h->count = 0;
     h->top = (uint32_t)((sizeof *h + 63) / 64 * 8);
     h->used = (uint64_t)h->top * 8;
-    h->root = skip_take_block(l, 0);
+    h->root = skip_alloc_block(l, 0);
 }
 
 int fc_skiplist_open(fc_skiplist *l, uint64_t bytes, uint64_t max)
@@ -73,7 +73,7 @@ int fc_skiplist_open(fc_skiplist *l, uint64_t bytes, uint64_t max)
     if (!base)
         return FC_SKIPLIST_ENOMEM;
     *l = (fc_skiplist){.base = base, .size = bytes, .max = max, .mapped = bytes};
-    skip_prepare(l, 0);
+    skip_init(l, 0);
     STORE(&skip_head_of(l)->magic, SKIP_MAGIC);
     return 0;
 }
@@ -83,21 +83,21 @@ int fc_skiplist_share(fc_skiplist *l, void *memory, uint64_t bytes, uint64_t tag
     bytes &= ~7ull;
     if (bytes < FC_SKIPLIST_MIN_BYTES || bytes > FC_SKIPLIST_MAX_BYTES || (uintptr_t)memory % 8 != 0)
         return FC_SKIPLIST_ESIZE;
-    fc_skiplist made = {.base = memory, .size = bytes, .max = bytes};
-    skip_head *h = skip_head_of(&made);
+    fc_skiplist list = {.base = memory, .size = bytes, .max = bytes};
+    skip_head *h = skip_head_of(&list);
     if (LOAD(&h->magic) == 0) {
-        if (fc_pidlock_acquire(&h->maker, FC_PIDLOCK_WAIT_NS) != 0)
+        if (fc_pidlock_acquire(&h->init_lock, FC_PIDLOCK_WAIT_NS) != 0)
             return FC_SKIPLIST_EBUSY;
         if (LOAD(&h->magic) == 0) {
-            skip_forget_free(&made);
-            skip_prepare(&made, tag);
+            skip_reset_free_lists(&list);
+            skip_init(&list, tag);
             STORE(&h->magic, SKIP_MAGIC);
         }
-        fc_pidlock_release(&h->maker);
+        fc_pidlock_release(&h->init_lock);
     }
     if (h->magic != SKIP_MAGIC || h->layout != SKIP_VERSION || h->tag != tag || h->size != bytes)
         return FC_SKIPLIST_EFORMAT;
-    *l = made;
+    *l = list;
     return 0;
 }
 
@@ -132,12 +132,11 @@ uint64_t fc_skiplist_count(const fc_skiplist *l) { return LOAD(&skip_head_of(l)-
 uint64_t fc_skiplist_bytes(const fc_skiplist *l) { return (uint64_t)LOAD(&skip_head_of(l)->top) * 8; }
 uint64_t fc_skiplist_bytes_used(const fc_skiplist *l) { return LOAD(&skip_head_of(l)->used); }
 
-/* A free chunk's first word: the next one's ref below, its own units above. */
+/* A free chunk's first word holds the next ref in its low half and the chunk size in its high half. */
 static uint32_t free_next(const fc_skiplist *l, uint32_t ref) { return (uint32_t)*skip_at(l, ref); }
 static uint64_t free_units(const fc_skiplist *l, uint32_t ref) { return *skip_at(l, ref) >> 32; }
 
-/* The class a chunk of so many units is kept in: all in class c > SKIP_SMALL have at
- * least 64 << (c - SKIP_SMALL - 1). */
+/* Return the size class of a chunk. Chunks in a class c > SKIP_SMALL have at least 64 << (c - SKIP_SMALL - 1) units. */
 static unsigned class_of(uint64_t units)
 {
     return units <= SKIP_SMALL ? (unsigned)units : SKIP_SMALL + 1 + (unsigned)(57 - __builtin_clzll(units));
@@ -150,15 +149,15 @@ void skip_release(fc_skiplist *l, uint32_t ref, uint64_t units)
     *list = ref;
 }
 
-void skip_forget_free(fc_skiplist *l)
+void skip_reset_free_lists(fc_skiplist *l)
 {
     skip_head *h = skip_head_of(l);
     memset(h->free_entries, 0, sizeof h->free_entries);
     h->free_leaves = h->free_inners = 0;
 }
 
-/* Takes the chunk behind *link, gives the rest back. */
-static uint32_t cut(fc_skiplist *l, uint64_t *word, uint32_t *list, uint64_t units)
+/* Unlink the free chunk that `word` links to (the list head if `word` is NULL), and free the part beyond `units`. */
+static uint32_t split_chunk(fc_skiplist *l, uint64_t *word, uint32_t *list, uint64_t units)
 {
     uint32_t ref = word ? (uint32_t)*word : *list;
     uint64_t rest = free_units(l, ref) - units;
@@ -172,34 +171,34 @@ static uint32_t cut(fc_skiplist *l, uint64_t *word, uint32_t *list, uint64_t uni
     return ref;
 }
 
-/* How many chunks of the right class are looked at before a larger class is broken. */
-#define LOOKED_AT 16
+/* Maximum number of chunks examined per free list. */
+#define SCAN_MAX 16
 
-static uint32_t take_free(fc_skiplist *l, uint64_t units)
+static uint32_t alloc_from_class(fc_skiplist *l, uint64_t units)
 {
     skip_head *h = skip_head_of(l);
     unsigned class = class_of(units);
     uint64_t *word = NULL;
     uint32_t ref = h->free_entries[class];
-    for (int i = 0; ref && i < LOOKED_AT; i++) {
+    for (int i = 0; ref && i < SCAN_MAX; i++) {
         if (free_units(l, ref) >= units)
-            return cut(l, word, &h->free_entries[class], units);
+            return split_chunk(l, word, &h->free_entries[class], units);
         word = skip_at(l, ref);
         ref = free_next(l, ref);
     }
     return 0;
 }
 
-static uint32_t take_larger(fc_skiplist *l, uint64_t units)
+static uint32_t alloc_from_larger_class(fc_skiplist *l, uint64_t units)
 {
     skip_head *h = skip_head_of(l);
     for (unsigned class = class_of(units) + 1; class < SKIP_CLASSES; class++)
         if (h->free_entries[class])
-            return cut(l, NULL, &h->free_entries[class], units);
+            return split_chunk(l, NULL, &h->free_entries[class], units);
     return 0;
 }
 
-static uint32_t take_top(fc_skiplist *l, uint64_t units)
+static uint32_t alloc_from_top(fc_skiplist *l, uint64_t units)
 {
     skip_head *h = skip_head_of(l);
     if ((h->top + units) * 8 > l->size) {
@@ -212,35 +211,36 @@ static uint32_t take_top(fc_skiplist *l, uint64_t units)
     return ref;
 }
 
-uint32_t skip_take(fc_skiplist *l, uint64_t units)
+uint32_t skip_alloc(fc_skiplist *l, uint64_t units)
 {
-    uint32_t ref = take_free(l, units);
+    uint32_t ref = alloc_from_class(l, units);
     if (!ref)
-        ref = take_top(l, units);
+        ref = alloc_from_top(l, units);
     if (!ref)
-        ref = take_larger(l, units);
+        ref = alloc_from_larger_class(l, units);
     if (ref)
         skip_head_of(l)->used += units * 8;
     return ref;
 }
 
-void skip_give(fc_skiplist *l, uint32_t ref, uint64_t units)
+void skip_free(fc_skiplist *l, uint32_t ref, uint64_t units)
 {
     skip_head_of(l)->used -= units * 8;
     skip_release(l, ref, units);
 }
 
-/* A chunk that has room for whole lines, though not wherever they might begin: where a block was, say. */
-static uint32_t take_fitting(fc_skiplist *l, uint64_t units, uint64_t more, uint64_t *found)
+/* Allocate a free chunk of `units` to `units + more` words that can hold a cache-aligned block, such as a former
+ * block. */
+static uint32_t alloc_alignable(fc_skiplist *l, uint64_t units, uint64_t more, uint64_t *found)
 {
     skip_head *h = skip_head_of(l);
     for (uint64_t size = units; size <= units + more; size++) {
         uint64_t *word = NULL;
         uint32_t ref = h->free_entries[size];
-        for (int i = 0; ref && i < LOOKED_AT; i++) {
+        for (int i = 0; ref && i < SCAN_MAX; i++) {
             if (units + -(uint64_t)ref % SKIP_LINE_UNITS <= size) {
                 *found = size;
-                return cut(l, word, &h->free_entries[size], size);
+                return split_chunk(l, word, &h->free_entries[size], size);
             }
             word = skip_at(l, ref);
             ref = free_next(l, ref);
@@ -249,16 +249,16 @@ static uint32_t take_fitting(fc_skiplist *l, uint64_t units, uint64_t more, uint
     return 0;
 }
 
-/* Whole lines for a block; what lies before and behind them is for small entries. */
-static uint32_t take_lines(fc_skiplist *l, uint64_t units)
+/* Allocate cache-aligned memory for a block. The padding on both sides goes to the free lists. */
+static uint32_t alloc_aligned(fc_skiplist *l, uint64_t units)
 {
     skip_head *h = skip_head_of(l);
     const uint64_t more = SKIP_LINE_UNITS - 1;
     uint64_t size = units + -(uint64_t)h->top % SKIP_LINE_UNITS;
-    uint32_t ref = take_top(l, size);
+    uint32_t ref = alloc_from_top(l, size);
     if (!ref)
-        ref = take_fitting(l, units, more, &size);
-    if (!ref && (ref = take_larger(l, units + more)))
+        ref = alloc_alignable(l, units, more, &size);
+    if (!ref && (ref = alloc_from_larger_class(l, units + more)))
         size = units + more;
     if (!ref)
         return 0;
@@ -271,7 +271,7 @@ static uint32_t take_lines(fc_skiplist *l, uint64_t units)
     return ref + (uint32_t)before;
 }
 
-uint32_t skip_take_block(fc_skiplist *l, uint32_t level)
+uint32_t skip_alloc_block(fc_skiplist *l, uint32_t level)
 {
     skip_head *h = skip_head_of(l);
     uint64_t units = level ? SKIP_INNER_UNITS : SKIP_LEAF_UNITS;
@@ -283,7 +283,7 @@ uint32_t skip_take_block(fc_skiplist *l, uint32_t level)
         *list = b->next;
         h->used += units * 8;
     } else {
-        ref = take_lines(l, units);
+        ref = alloc_aligned(l, units);
         if (!ref)
             return 0;
         b = skip_block_at(l, ref);
@@ -296,8 +296,8 @@ uint32_t skip_take_block(fc_skiplist *l, uint32_t level)
     return ref;
 }
 
-/* The version is raised before anything of the block is used again. */
-void skip_give_block(fc_skiplist *l, uint32_t ref)
+/* The version is incremented first, so that readers detect any reuse of the block. */
+void skip_free_block(fc_skiplist *l, uint32_t ref)
 {
     skip_head *h = skip_head_of(l);
     skip_block *b = skip_block_at(l, ref);
@@ -312,16 +312,16 @@ const char *fc_skiplist_strerror(int error)
 {
     switch (error) {
     case FC_SKIPLIST_EFULL:
-        return "the list is full";
+        return "the skip list is full";
     case FC_SKIPLIST_ESIZE:
-        return "key, value or memory outside its limits";
+        return "key, value or memory size is out of range";
     case FC_SKIPLIST_EFORMAT:
-        return "the memory holds something else, or a list of another size or kind of key";
+        return "the memory does not hold a skip list of the requested size and key type";
     case FC_SKIPLIST_EBUSY:
-        return "another live process is the writer";
+        return "another process holds the write lock";
     case FC_SKIPLIST_ENOMEM:
-        return "the system gave no memory";
+        return "out of memory";
     default:
-        return "the buffer is too small";
+        return "the read buffer is too small";
     }
 }

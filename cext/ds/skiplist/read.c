@@ -1,29 +1,29 @@
 #include "layout.h"
 
-/* Compares the probe's bytes from word `from` on with an entry's key. The lengths are believed only as far as they stay
- * inside the list: the entry may be somebody else's by now, which the caller finds out later. */
+/* Compare the search key with an entry's key, starting at word `from`. The entry may have been reused, so its length is
+ * bounds-checked. The caller validates the result afterwards. */
 static int compare_entry(const fc_skiplist *l, const skip_probe *k, uint32_t ref, uint64_t from)
 {
-    if (!skip_inside(l, ref, 1))
+    if (!skip_in_bounds(l, ref, 1))
         return 0;
     const uint64_t *e = skip_at(l, ref);
     uint32_t n = (uint32_t)LOAD(e);
     uint64_t words = SKIP_WORDS(n < k->n ? n : k->n);
-    if (!skip_inside(l, ref, 1 + words))
+    if (!skip_in_bounds(l, ref, 1 + words))
         return 0;
     for (uint64_t i = from; i < words; i++) {
-        uint64_t mine = skip_key_word(k->p, k->n, i), theirs = fc_be64(LOAD(&e[1 + i]));
-        if (mine != theirs)
-            return mine < theirs ? -1 : 1;
+        uint64_t probe_word = skip_key_word(k->p, k->n, i), entry_word = fc_be64(LOAD(&e[1 + i]));
+        if (probe_word != entry_word)
+            return probe_word < entry_word ? -1 : 1;
     }
     return k->n < n ? -1 : k->n > n;
 }
 
-/* The entry of the first key below a block, 0 when there is none just now. */
+/* Return the first entry in a block's subtree, or 0 if none is currently reachable. */
 static uint32_t first_entry(const fc_skiplist *l, uint32_t ref)
 {
     for (unsigned level = 0; level < SKIP_LEVELS; level++) {
-        if (!skip_inside(l, ref, SKIP_LEAF_UNITS))
+        if (!skip_in_bounds(l, ref, SKIP_LEAF_UNITS))
             return 0;
         const skip_block *b = skip_block_at(l, ref);
         uint64_t order = LOAD(&b->order);
@@ -36,7 +36,7 @@ static uint32_t first_entry(const fc_skiplist *l, uint32_t ref)
     return 0;
 }
 
-/* Probe against a slot whose first word is equal. */
+/* Compare the search key with a slot whose first 8 key bytes are known to be equal. */
 static int compare_rest(const fc_skiplist *l, const skip_block *b, unsigned slot, const skip_probe *k)
 {
     uint64_t second = LOAD(&b->second[slot]);
@@ -49,7 +49,8 @@ static int compare_rest(const fc_skiplist *l, const skip_block *b, unsigned slot
     if (LOAD(&b->level) == 0)
         return compare_entry(l, k, ref, 2);
     ref = first_entry(l, ref);
-    return ref ? compare_entry(l, k, ref, 0) : -1; /* not the key the slot was made from, if that was removed */
+    /* Compare from the start, because the key that the separator came from may have been removed. */
+    return ref ? compare_entry(l, k, ref, 0) : -1;
 }
 
 unsigned skip_search(const fc_skiplist *l, const skip_block *b, uint64_t order, const skip_probe *k, bool *exact)
@@ -57,7 +58,7 @@ unsigned skip_search(const fc_skiplist *l, const skip_block *b, uint64_t order, 
     unsigned n = skip_count(order), below = 0;
     uint64_t slots = order;
     *exact = false;
-    /* Counting beat a binary search's dependent loads, and counting all slots so as to have no varying end. */
+    /* A linear count measured faster than both a binary search and a fixed-length scan of all slots. */
     for (unsigned i = 0; i < n; i++, slots >>= 4)
         below += LOAD(&b->first[slots & 15]) < k->first;
     unsigned not_above = below;
@@ -76,32 +77,32 @@ unsigned skip_search(const fc_skiplist *l, const skip_block *b, uint64_t order, 
     return below;
 }
 
-/* A leaf as a reader saw it, and where in it a key lies. */
-typedef struct place {
+/* A reader's snapshot of a block, and a key's position in it. */
+typedef struct position {
     const skip_block *b;
     uint64_t order;
     uint32_t ref, version, generation;
-    unsigned rank; /* keys below */
+    unsigned rank; /* Number of smaller keys in the block. */
     bool exact;
-} place;
+} position;
 
-enum { NONE = 0, FOUND = 1, AGAIN = -1 };
+enum { NONE = 0, FOUND = 1, RETRY = -1 };
 
-/* Nothing that was read from the block since its version was noted has been used for something else. */
-static bool holds(const fc_skiplist *l, const place *p)
+/* Return whether the block's version and the list's generation are unchanged, so that data read from it is valid. */
+static bool is_valid(const fc_skiplist *l, const position *p)
 {
     return LOAD(&p->b->version) == p->version && LOAD(&skip_head_of(l)->generation) == p->generation;
 }
 
-/* From a block to another that it refers to. The new one's version is noted before the old one is looked at again, so
- * it is the version of the block that was meant, not of a later tenant of its memory. */
-static bool move_to(const fc_skiplist *l, place *p, uint32_t ref)
+/* Follow a link to another block. Its version is read before the current block is revalidated, which proves that the
+ * target had not been reused. */
+static bool move_to(const fc_skiplist *l, position *p, uint32_t ref)
 {
-    if (!skip_inside(l, ref, SKIP_LEAF_UNITS))
+    if (!skip_in_bounds(l, ref, SKIP_LEAF_UNITS))
         return false;
     const skip_block *b = skip_block_at(l, ref);
     uint32_t version = LOAD(&b->version);
-    if (!holds(l, p))
+    if (!is_valid(l, p))
         return false;
     p->b = b;
     p->ref = ref;
@@ -110,23 +111,23 @@ static bool move_to(const fc_skiplist *l, place *p, uint32_t ref)
     return true;
 }
 
-/* A missing probe is greater than any key. */
-static void find_rank(const fc_skiplist *l, place *p, const skip_probe *k)
+/* Find the key's rank in the current block. A NULL key is greater than all keys. */
+static void find_rank(const fc_skiplist *l, position *p, const skip_probe *k)
 {
     p->exact = false;
     p->rank = k ? skip_search(l, p->b, p->order, k, &p->exact) : skip_count(p->order);
 }
 
-static void find_child(const fc_skiplist *l, place *p, const skip_probe *k)
+static void find_child(const fc_skiplist *l, position *p, const skip_probe *k)
 {
     p->rank = k ? skip_child(l, p->b, p->order, k) : skip_count(p->order) - 1;
 }
 
-/* Whether a block to the right begins at or below the probe. An empty one does: what is behind it may. */
+/* Return whether the block starts at or before the key. An empty block counts, because its successor might. */
 static bool begins_below(const fc_skiplist *l, uint32_t ref, const skip_probe *k)
 {
     bool exact;
-    if (!k || !skip_inside(l, ref, SKIP_LEAF_UNITS))
+    if (!k || !skip_in_bounds(l, ref, SKIP_LEAF_UNITS))
         return true;
     const skip_block *b = skip_block_at(l, ref);
     uint64_t order = LOAD(&b->order);
@@ -135,28 +136,28 @@ static bool begins_below(const fc_skiplist *l, uint32_t ref, const skip_probe *k
     return skip_search(l, b, (order & 15) | 1ull << 56, k, &exact) == 1 || exact;
 }
 
-/* To the block on the left, past blocks that were split off since prev was written. */
-static int move_left(const fc_skiplist *l, place *p)
+/* Move to the left neighbor, skipping forward over blocks that were split off after `prev` was written. */
+static int move_left(const fc_skiplist *l, position *p)
 {
-    uint32_t here = p->ref, prev = LOAD(&p->b->prev);
+    uint32_t current = p->ref, prev = LOAD(&p->b->prev);
     if (!prev)
-        return holds(l, p) ? NONE : AGAIN;
+        return is_valid(l, p) ? NONE : RETRY;
     const skip_block *b = p->b;
     if (!move_to(l, p, prev) || LOAD(&b->prev) != prev)
-        return AGAIN;
-    for (uint32_t next; (next = LOAD(&p->b->next)) != here;)
+        return RETRY;
+    for (uint32_t next; (next = LOAD(&p->b->next)) != current;)
         if (next == 0 || !move_to(l, p, next))
-            return AGAIN;
-    return holds(l, p) ? FOUND : AGAIN;
+            return RETRY;
+    return is_valid(l, p) ? FOUND : RETRY;
 }
 
-/* The leaf that holds the probe or would. */
-static bool descend(const fc_skiplist *l, const skip_probe *k, place *p)
+/* Descend to the leaf that covers the key. Returns false if a concurrent change requires a retry. */
+static bool descend(const fc_skiplist *l, const skip_probe *k, position *p)
 {
     const skip_head *h = skip_head_of(l);
     p->generation = LOAD(&h->generation);
     p->ref = LOAD(&h->root);
-    if (!skip_inside(l, p->ref, SKIP_LEAF_UNITS))
+    if (!skip_in_bounds(l, p->ref, SKIP_LEAF_UNITS))
         return false;
     p->b = skip_block_at(l, p->ref);
     p->version = LOAD(&p->b->version);
@@ -164,7 +165,7 @@ static bool descend(const fc_skiplist *l, const skip_probe *k, place *p)
     if (LOAD(&h->root) != p->ref)
         return false;
     for (;;) {
-        skip_fetch(p->b);
+        skip_prefetch(p->b);
         bool leaf = LOAD(&p->b->level) == 0;
         if (leaf)
             find_rank(l, p, k);
@@ -181,17 +182,17 @@ static bool descend(const fc_skiplist *l, const skip_probe *k, place *p)
     }
 }
 
-static bool locate_once(const fc_skiplist *l, const skip_probe *k, place *p)
+static bool locate_once(const fc_skiplist *l, const skip_probe *k, position *p)
 {
     if (!descend(l, k, p))
         return false;
-    /* Long keys are compared with what the blocks below begin with at that moment, which may lead too far right. */
+    /* Long keys are compared with each subtree's current first key, so the descent may end too far right. */
     while (p->rank == 0 && !p->exact) {
-        place left = *p;
+        position left = *p;
         int moved = move_left(l, &left);
         if (moved == NONE)
             return true;
-        if (moved == AGAIN)
+        if (moved == RETRY)
             return false;
         find_rank(l, &left, k);
         if (left.rank == skip_count(left.order) && skip_count(left.order) != 0)
@@ -201,24 +202,24 @@ static bool locate_once(const fc_skiplist *l, const skip_probe *k, place *p)
     return true;
 }
 
-/* From a key's place to the first key at or (beyond: only) above it. */
-static int forward(const fc_skiplist *l, const skip_probe *k, bool beyond, place *p)
+/* Move to the first key >= k, or > k if `exclusive` is set. */
+static int forward(const fc_skiplist *l, const skip_probe *k, bool exclusive, position *p)
 {
-    while ((p->rank += beyond && p->exact) >= skip_count(p->order)) {
+    while ((p->rank += exclusive && p->exact) >= skip_count(p->order)) {
         uint32_t next = LOAD(&p->b->next);
         if (next == 0)
-            return holds(l, p) ? NONE : AGAIN;
+            return is_valid(l, p) ? NONE : RETRY;
         if (!move_to(l, p, next))
-            return AGAIN;
+            return RETRY;
         find_rank(l, p, k);
     }
     return FOUND;
 }
 
-/* From a key's place to the last key below or (or_at) at it. */
-static int backward(const fc_skiplist *l, const skip_probe *k, bool or_at, place *p)
+/* Move to the last key < k, or <= k if `inclusive` is set. */
+static int backward(const fc_skiplist *l, const skip_probe *k, bool inclusive, position *p)
 {
-    while ((p->rank += or_at && p->exact) == 0) {
+    while ((p->rank += inclusive && p->exact) == 0) {
         int moved = move_left(l, p);
         if (moved != FOUND)
             return moved;
@@ -228,12 +229,12 @@ static int backward(const fc_skiplist *l, const skip_probe *k, bool or_at, place
     return FOUND;
 }
 
-static int finish(const fc_skiplist *l, const place *p, fc_skiplist_cursor *c)
+static int fill_cursor(const fc_skiplist *l, const position *p, fc_skiplist_cursor *c)
 {
     unsigned slot = skip_slot(p->order, p->rank);
     uint32_t entry = LOAD(&p->b->refs[slot]);
-    if (!skip_inside(l, entry, 1) || !holds(l, p))
-        return AGAIN;
+    if (!skip_in_bounds(l, entry, 1) || !is_valid(l, p))
+        return RETRY;
     const uint64_t *e = skip_at(l, entry);
     uint64_t lengths = LOAD(e);
     const char *key = (const char *)(e + 1);
@@ -250,13 +251,13 @@ static int finish(const fc_skiplist *l, const place *p, fc_skiplist_cursor *c)
 
 static int seek_once(const fc_skiplist *l, const skip_probe *k, fc_skiplist_op op, fc_skiplist_cursor *c)
 {
-    place p;
+    position p;
     if (!locate_once(l, op == FC_SKIPLIST_LAST ? NULL : k, &p))
-        return AGAIN;
+        return RETRY;
     int found = FOUND;
     switch (op) {
     case FC_SKIPLIST_EQ:
-        found = p.exact ? FOUND : holds(l, &p) ? NONE : AGAIN;
+        found = p.exact ? FOUND : is_valid(l, &p) ? NONE : RETRY;
         break;
     case FC_SKIPLIST_GE:
     case FC_SKIPLIST_FIRST:
@@ -275,7 +276,7 @@ static int seek_once(const fc_skiplist *l, const skip_probe *k, fc_skiplist_op o
         found = backward(l, NULL, false, &p);
         break;
     }
-    return found == FOUND ? finish(l, &p, c) : found;
+    return found == FOUND ? fill_cursor(l, &p, c) : found;
 }
 
 static skip_probe probe_for(fc_slice key, fc_skiplist_op op)
@@ -287,32 +288,31 @@ bool fc_skiplist_seek(const fc_skiplist *l, fc_slice key, fc_skiplist_op op, fc_
 {
     skip_probe k = probe_for(key, op);
     int found;
-    while ((found = seek_once(l, &k, op, c)) == AGAIN)
+    while ((found = seek_once(l, &k, op, c)) == RETRY)
         ;
     return found;
 }
 
-/* A scan will want all entries of a leaf, and then its neighbour: asked for together they cost one miss, not
- * fourteen. */
-static void fetch_entries(const fc_skiplist *l, const place *p)
+/* Prefetch a leaf's entries and the next leaf for a scan, so that the cache misses overlap. */
+static void prefetch_entries(const fc_skiplist *l, const position *p)
 {
     for (unsigned i = 0; i < SKIP_SLOTS; i++)
         __builtin_prefetch(skip_at(l, LOAD(&p->b->refs[i])));
     const skip_block *next = skip_block_at(l, LOAD(&p->b->next));
     __builtin_prefetch(next);
-    skip_fetch(next);
+    skip_prefetch(next);
 }
 
-/* One step from where the cursor stands, or AGAIN when the block is not as it was. */
+/* Move the cursor by one key. Returns RETRY if its block has changed. */
 static int step_once(const fc_skiplist *l, fc_skiplist_cursor *c, bool backwards)
 {
-    place p = {.b = skip_block_at(l, c->block), .ref = c->block, .version = c->version, .generation = c->generation};
+    position p = {.b = skip_block_at(l, c->block), .ref = c->block, .version = c->version, .generation = c->generation};
     p.order = LOAD(&p.b->order);
     unsigned n = skip_count(p.order);
     while (p.rank < n && skip_slot(p.order, p.rank) != c->slot)
         p.rank++;
-    if (p.rank == n || !holds(l, &p))
-        return AGAIN;
+    if (p.rank == n || !is_valid(l, &p))
+        return RETRY;
     int found = FOUND;
     if (backwards ? p.rank > 0 : p.rank + 1 < n) {
         p.rank += backwards ? -1u : 1u;
@@ -321,21 +321,21 @@ static int step_once(const fc_skiplist *l, fc_skiplist_cursor *c, bool backwards
         p.exact = true;
         found = backwards ? backward(l, &k, false, &p) : forward(l, &k, true, &p);
         if (found == FOUND)
-            fetch_entries(l, &p);
+            prefetch_entries(l, &p);
     }
-    return found == FOUND ? finish(l, &p, c) : found;
+    return found == FOUND ? fill_cursor(l, &p, c) : found;
 }
 
 bool fc_skiplist_next(const fc_skiplist *l, fc_skiplist_cursor *c)
 {
     int found = step_once(l, c, false);
-    return found == AGAIN ? fc_skiplist_seek(l, c->item.key, FC_SKIPLIST_GT, c) : found;
+    return found == RETRY ? fc_skiplist_seek(l, c->item.key, FC_SKIPLIST_GT, c) : found;
 }
 
 bool fc_skiplist_prev(const fc_skiplist *l, fc_skiplist_cursor *c)
 {
     int found = step_once(l, c, true);
-    return found == AGAIN ? fc_skiplist_seek(l, c->item.key, FC_SKIPLIST_LT, c) : found;
+    return found == RETRY ? fc_skiplist_seek(l, c->item.key, FC_SKIPLIST_LT, c) : found;
 }
 
 static void copy_words(char *to, const uint64_t *from, size_t n)
@@ -346,23 +346,23 @@ static void copy_words(char *to, const uint64_t *from, size_t n)
     }
 }
 
-/* The found item to buf + keep; AGAIN when it may be gone. */
+/* Copy the cursor's item to buf + keep. Returns RETRY if it may have been removed meanwhile. */
 static int copy_item(const fc_skiplist *l, fc_skiplist_cursor *c, char *buf, size_t keep, size_t cap)
 {
-    place p = {.b = skip_block_at(l, c->block), .version = c->version, .generation = c->generation};
+    position p = {.b = skip_block_at(l, c->block), .version = c->version, .generation = c->generation};
     const uint64_t *e = skip_at(l, c->entry);
     uint64_t lengths = LOAD(e);
     size_t key = (uint32_t)lengths, value = lengths >> 32, need = keep + key + value;
-    if (!skip_inside(l, c->entry, SKIP_ENTRY_UNITS(key, value)))
-        return AGAIN;
+    if (!skip_in_bounds(l, c->entry, SKIP_ENTRY_UNITS(key, value)))
+        return RETRY;
     if (need > cap) {
         c->need = need;
-        return holds(l, &p) ? FC_SKIPLIST_ESPACE : AGAIN;
+        return is_valid(l, &p) ? FC_SKIPLIST_ESPACE : RETRY;
     }
     copy_words(buf + keep, e + 1, key);
     copy_words(buf + keep + key, e + 1 + SKIP_WORDS(key), value);
-    if (!holds(l, &p))
-        return AGAIN;
+    if (!is_valid(l, &p))
+        return RETRY;
     c->item = (fc_skiplist_item){{buf, key}, {buf + key, value}};
     return FOUND;
 }
@@ -376,7 +376,7 @@ int fc_skiplist_read(const fc_skiplist *l, fc_slice key, fc_skiplist_op op, fc_s
         found = seek_once(l, &k, op, c);
         if (found == FOUND)
             found = copy_item(l, c, buf, 0, cap);
-    } while (found == AGAIN);
+    } while (found == RETRY);
     return found;
 }
 
@@ -389,7 +389,7 @@ int fc_skiplist_read_next(const fc_skiplist *l, fc_skiplist_cursor *c, bool back
     int found = step_once(l, &to, backwards);
     if (found == FOUND)
         found = copy_item(l, &to, buf, keep, cap);
-    while (found == AGAIN) {
+    while (found == RETRY) {
         found = seek_once(l, &k, backwards ? FC_SKIPLIST_LT : FC_SKIPLIST_GT, &to);
         if (found == FOUND)
             found = copy_item(l, &to, buf, keep, cap);

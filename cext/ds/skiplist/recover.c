@@ -2,15 +2,15 @@
 
 #include "layout.h"
 
-/* One bit per unit of memory that something refers to. */
+/* Mark-and-sweep bitmap with one bit per 8-byte unit. */
 typedef struct marks {
     unsigned char *bits;
-    uint64_t units; /* marked */
+    uint64_t units; /* Number of marked units. */
 } marks;
 
 static bool marked(const marks *m, uint64_t unit) { return m->bits[unit / 8] >> unit % 8 & 1; }
 
-/* False when part of it is marked already. */
+/* Mark a range as reachable. Returns false if it overlaps a marked range. */
 static bool mark(marks *m, uint32_t ref, uint64_t units)
 {
     for (uint64_t u = ref; u < ref + units; u++) {
@@ -34,7 +34,7 @@ static skip_probe probe_of_entry(const fc_skiplist *l, uint32_t ref)
     return skip_probe_of((fc_slice){(const char *)(e + 1), (uint32_t)*e});
 }
 
-/* The leftmost block of a level. */
+/* Return the leftmost block of a level. */
 static uint32_t leftmost(const fc_skiplist *l, uint32_t level)
 {
     uint32_t ref = skip_head_of(l)->root;
@@ -43,7 +43,7 @@ static uint32_t leftmost(const fc_skiplist *l, uint32_t level)
     return ref;
 }
 
-static uint32_t next_filled(const fc_skiplist *l, const skip_block *b)
+static uint32_t next_nonempty(const fc_skiplist *l, const skip_block *b)
 {
     uint32_t ref = b->next;
     while (ref && skip_count(skip_block_at(l, ref)->order) == 0)
@@ -51,14 +51,14 @@ static uint32_t next_filled(const fc_skiplist *l, const skip_block *b)
     return ref;
 }
 
-/* Half of a split or a merge: what a leaf holds from the first key of the next one on is there as well. The versions
- * that the dead writer had not come to raise are raised. */
-static void mend_leaves(fc_skiplist *l)
+/* Remove the keys that an interrupted split or merge left in two adjacent leaves. Also repair the `prev` links and
+ * increment every version, in case the crashed writer had not done so. */
+static void repair_leaves(fc_skiplist *l)
 {
     uint32_t before = 0;
     for (uint32_t ref = leftmost(l, 0); ref; before = ref, ref = skip_block_at(l, ref)->next) {
         skip_block *b = skip_block_at(l, ref);
-        uint32_t next = next_filled(l, b);
+        uint32_t next = next_nonempty(l, b);
         if (next) {
             bool exact;
             skip_probe first = probe_of_entry(l, skip_read_slot(skip_block_at(l, next), 0).ref);
@@ -67,7 +67,7 @@ static void mend_leaves(fc_skiplist *l)
                 skip_keep_first(b, keep);
         }
         STORE(&b->prev, before);
-        skip_raise_version(b);
+        skip_bump_version(b);
     }
 }
 
@@ -95,12 +95,12 @@ static bool mark_inners(const fc_skiplist *l, marks *m)
     return true;
 }
 
-/* All that is not marked becomes free, in pieces as large as can be. No reader may be using any of it. */
+/* Free all unmarked memory, coalescing adjacent units. No reader may still rely on it. */
 static void sweep(fc_skiplist *l, const marks *m)
 {
     skip_head *h = skip_head_of(l);
     uint64_t unit = (sizeof *h + 63) / 64 * 8, end = h->top;
-    skip_forget_free(l);
+    skip_reset_free_lists(l);
     h->used = (unit + m->units) * 8;
     while (unit < end) {
         uint64_t begin = unit;
@@ -115,7 +115,8 @@ static void sweep(fc_skiplist *l, const marks *m)
     }
 }
 
-/* One level above the blocks that begin at `ref`; false when there is no memory. What was made begins at *first. */
+/* Build a parent level over the blocks that start at `ref`, and store its head in `*first`. Returns false if the list
+ * is full. */
 static bool build_level(fc_skiplist *l, uint32_t ref, uint32_t level, uint32_t *first)
 {
     uint32_t last = 0;
@@ -124,7 +125,7 @@ static bool build_level(fc_skiplist *l, uint32_t ref, uint32_t level, uint32_t *
         if (skip_count(b->order) == 0)
             continue;
         if (!last || skip_count(skip_block_at(l, last)->order) == SKIP_SLOTS) {
-            uint32_t fresh = skip_take_block(l, level);
+            uint32_t fresh = skip_alloc_block(l, level);
             if (!fresh)
                 return false;
             STORE(&skip_block_at(l, fresh)->prev, last);
@@ -142,24 +143,25 @@ static bool build_level(fc_skiplist *l, uint32_t ref, uint32_t level, uint32_t *
     return true;
 }
 
-static void give_levels(fc_skiplist *l, const uint32_t *heads, uint32_t height)
+static void free_levels(fc_skiplist *l, const uint32_t *heads, uint32_t height)
 {
     for (uint32_t level = 1; level <= height; level++)
         for (uint32_t next, ref = heads[level]; ref; ref = next) {
             next = skip_block_at(l, ref)->next;
-            skip_give_block(l, ref);
+            skip_free_block(l, ref);
         }
 }
 
-/* The top of levels built anew over the leaves, not yet in use; 0, and nothing made, when there is no memory. */
+/* Build new upper levels over the leaves and return the unpublished root. If the list is full, free them and return
+ * 0. */
 static uint32_t build(fc_skiplist *l, uint32_t leaves)
 {
     uint32_t heads[SKIP_LEVELS] = {leaves}, level = 0;
     while (skip_count(skip_block_at(l, heads[0])->order) == 0 && skip_block_at(l, heads[0])->next)
         heads[0] = skip_block_at(l, heads[0])->next;
-    for (; next_filled(l, skip_block_at(l, heads[level])); level++)
+    for (; next_nonempty(l, skip_block_at(l, heads[level])); level++)
         if (level + 1 == SKIP_LEVELS || !build_level(l, heads[level], level + 1, &heads[level + 1])) {
-            give_levels(l, heads, level + 1 < SKIP_LEVELS ? level + 1 : level);
+            free_levels(l, heads, level + 1 < SKIP_LEVELS ? level + 1 : level);
             return 0;
         }
     return heads[level];
@@ -175,27 +177,27 @@ int skip_recover(fc_skiplist *l)
         return FC_SKIPLIST_ENOMEM;
     for (uint32_t level = 0; level <= height; level++)
         heads[level] = leftmost(l, level);
-    mend_leaves(l);
-    bool sound = mark_leaves(l, &m, &keys) && mark_inners(l, &m);
-    if (sound) {
+    repair_leaves(l);
+    bool consistent = mark_leaves(l, &m, &keys) && mark_inners(l, &m);
+    if (consistent) {
         STORE(&h->generation, h->generation + 1);
         STORE(&h->count, keys);
         sweep(l, &m);
     }
     free(m.bits);
-    if (!sound)
+    if (!consistent)
         return FC_SKIPLIST_EFORMAT;
     uint32_t root = build(l, heads[0]);
-    if (!root) { /* no room beside the old levels: readers walk along the leaves meanwhile */
+    if (!root) { /* Free the old levels to make space. Meanwhile, readers search the leaves linearly. */
         STORE(&h->root, heads[0]);
-        give_levels(l, heads, height);
+        free_levels(l, heads, height);
         height = 0;
         root = build(l, heads[0]);
         if (!root)
             return FC_SKIPLIST_EFULL;
     }
     STORE(&h->root, root);
-    give_levels(l, heads, height);
+    free_levels(l, heads, height);
     for (uint32_t next, ref = heads[0]; ref; ref = next) {
         next = skip_block_at(l, ref)->next;
         if (skip_count(skip_block_at(l, ref)->order) == 0 && ref != root)
@@ -214,7 +216,7 @@ void fc_skiplist_clear(fc_skiplist *l)
     skip_keep_first(b, 0);
     STORE(&h->count, 0);
     STORE(&h->generation, h->generation + 1);
-    skip_forget_free(l);
+    skip_reset_free_lists(l);
     if (ref > begin)
         skip_release(l, begin, ref - begin);
     STORE(&h->top, ref + SKIP_LEAF_UNITS);
@@ -225,13 +227,13 @@ static const char *check_order(const fc_skiplist *l, const skip_block *b, uint32
 {
     unsigned n = skip_count(b->order), slots = 0;
     if (b->level != level)
-        return "a block is on another level than its own";
+        return "a block is linked into the wrong level";
     if (n > SKIP_SLOTS || (n == 0 && (level > 0 || skip_head_of(l)->count > 0)))
-        return "a block has too many keys or none";
+        return "a block is empty or has too many keys";
     for (unsigned i = 0; i < SKIP_SLOTS; i++)
         slots |= 1u << skip_slot(b->order, i);
     if (slots != (1u << SKIP_SLOTS) - 1)
-        return "a block's order is no permutation";
+        return "a block's order word is not a permutation";
     return NULL;
 }
 
@@ -240,16 +242,16 @@ static const char *check_leaves(const fc_skiplist *l)
     uint32_t before = 0, last = 0;
     for (uint32_t ref = leftmost(l, 0); ref; before = ref, ref = skip_block_at(l, ref)->next) {
         const skip_block *b = skip_block_at(l, ref);
-        const char *wrong = check_order(l, b, 0);
-        if (wrong)
-            return wrong;
+        const char *error = check_order(l, b, 0);
+        if (error)
+            return error;
         if (b->prev != before)
-            return "a leaf's left neighbour is another";
+            return "a leaf's prev link is wrong";
         for (unsigned i = 0; i < skip_count(b->order); i++) {
             skip_slot_value v = skip_read_slot(b, i);
             skip_probe k = probe_of_entry(l, v.ref);
             if (k.first != v.first || k.second != v.second || k.length != v.length)
-                return "a slot's words are not its entry's";
+                return "a slot's key prefix does not match its entry";
             if (last) {
                 const uint64_t *e = skip_at(l, last);
                 size_t n = (uint32_t)*e < k.n ? (uint32_t)*e : k.n;
@@ -263,18 +265,17 @@ static const char *check_leaves(const fc_skiplist *l)
     return NULL;
 }
 
-/* Children are the level below, in its order, each counted right, and begin at or above what their parent says of
- * them. */
+/* Verify that a level's children are exactly the blocks of the level below, with correct key counts and separators. */
 static const char *check_level(const fc_skiplist *l, uint32_t level)
 {
     uint32_t before = 0, child = leftmost(l, level - 1);
     for (uint32_t ref = leftmost(l, level); ref; before = ref, ref = skip_block_at(l, ref)->next) {
         const skip_block *b = skip_block_at(l, ref);
-        const char *wrong = check_order(l, b, level);
-        if (wrong)
-            return wrong;
+        const char *error = check_order(l, b, level);
+        if (error)
+            return error;
         if (b->prev != before)
-            return "a block's left neighbour is another";
+            return "an inner block's prev link is wrong";
         for (unsigned i = 0; i < skip_count(b->order); i++) {
             skip_slot_value v = skip_read_slot(b, i);
             if (v.ref != child)
@@ -282,9 +283,9 @@ static const char *check_level(const fc_skiplist *l, uint32_t level)
             const skip_block *below = skip_block_at(l, child);
             skip_slot_value first = skip_read_slot(below, 0);
             if (v.count != skip_keys_in(below))
-                return "keys are miscounted";
+                return "a subtree's key count is wrong";
             if (i > 0 && (v.first > first.first || (v.first == first.first && v.second > first.second)))
-                return "a child begins below its bound";
+                return "a child's first key is less than its separator";
             child = below->next;
         }
     }
@@ -294,21 +295,21 @@ static const char *check_level(const fc_skiplist *l, uint32_t level)
 const char *fc_skiplist_check(const fc_skiplist *l)
 {
     const skip_head *h = skip_head_of(l);
-    const char *wrong = check_leaves(l);
-    for (uint32_t level = 1; !wrong && level <= skip_block_at(l, h->root)->level; level++)
-        wrong = check_level(l, level);
-    if (wrong)
-        return wrong;
+    const char *error = check_leaves(l);
+    for (uint32_t level = 1; !error && level <= skip_block_at(l, h->root)->level; level++)
+        error = check_level(l, level);
+    if (error)
+        return error;
     marks m = {.bits = calloc(1, h->top / 8 + 1)};
     uint64_t keys = 0, begin = (sizeof *h + 63) / 64 * 8;
     if (!m.bits)
-        return "no memory to check with";
+        return "out of memory during the consistency check";
     if (!mark_leaves(l, &m, &keys) || !mark_inners(l, &m))
-        wrong = "something is referred to twice";
+        error = "two blocks or entries overlap";
     else if (keys != h->count)
-        wrong = "the count is wrong";
+        error = "the header's key count does not match the leaves";
     else if ((begin + m.units) * 8 != h->used)
-        wrong = "the bytes in use are wrong";
+        error = "the header's used byte count does not match the reachable memory";
     free(m.bits);
-    return wrong;
+    return error;
 }

@@ -1,14 +1,14 @@
 #include "layout.h"
 
-/* From the root down to a leaf: the block of each level and the rank of the child taken (leaf: of the key). */
+/* A root-to-leaf search path: each level's block and the rank of the chosen child or, in the leaf, of the key. */
 typedef struct path {
     uint32_t ref[SKIP_LEVELS];
     unsigned rank[SKIP_LEVELS];
-    unsigned height; /* level of the root */
+    unsigned height; /* Level of the root. */
     bool exact;
 } path;
 
-/* A block this empty looks for a neighbour it fits into together with a few insertions to come. */
+/* A block with at most SPARSE keys merges with a sibling if the result has at most MERGED_MAX keys. */
 #define SPARSE 3u
 #define MERGED_MAX 10u
 
@@ -17,7 +17,8 @@ static skip_block *block_of(const fc_skiplist *l, const path *at, unsigned level
     return skip_block_at(l, at->ref[level]);
 }
 
-/* The writer's way down; the levels above are complete for it. Without a probe: to the first or last key. */
+/* Find the path to the key, or to the first or last key if `k` is NULL. The writer sees complete upper levels, so it
+ * never needs to move right. */
 static void find_path(const fc_skiplist *l, const skip_probe *k, bool last, path *at)
 {
     uint32_t ref = skip_head_of(l)->root;
@@ -25,7 +26,7 @@ static void find_path(const fc_skiplist *l, const skip_probe *k, bool last, path
     for (;; level--) {
         const skip_block *b = skip_block_at(l, ref);
         unsigned n = skip_count(b->order), rank = last && n ? n - 1 : 0;
-        skip_fetch(b);
+        skip_prefetch(b);
         at->exact = k == NULL && n > 0;
         if (k)
             rank = level ? skip_child(l, b, b->order, k) : skip_search(l, b, b->order, k, &at->exact);
@@ -37,11 +38,11 @@ static void find_path(const fc_skiplist *l, const skip_probe *k, bool last, path
     }
 }
 
-void fc_skiplist_fetch(const fc_skiplist *l, const fc_slice *keys, size_t n)
+void fc_skiplist_prefetch(const fc_skiplist *l, const fc_slice *keys, size_t n)
 {
-    skip_probe k[FC_SKIPLIST_FETCH];
-    const skip_block *at[FC_SKIPLIST_FETCH], *root = skip_block_at(l, skip_head_of(l)->root);
-    n = n < FC_SKIPLIST_FETCH ? n : FC_SKIPLIST_FETCH;
+    skip_probe k[FC_SKIPLIST_PREFETCH_MAX];
+    const skip_block *at[FC_SKIPLIST_PREFETCH_MAX], *root = skip_block_at(l, skip_head_of(l)->root);
+    n = n < FC_SKIPLIST_PREFETCH_MAX ? n : FC_SKIPLIST_PREFETCH_MAX;
     for (size_t i = 0; i < n; i++) {
         k[i] = skip_probe_of(keys[i]);
         at[i] = root;
@@ -51,24 +52,24 @@ void fc_skiplist_fetch(const fc_skiplist *l, const fc_slice *keys, size_t n)
             const skip_block *b = at[i];
             at[i] = skip_block_at(l, b->refs[skip_slot(b->order, skip_child(l, b, b->order, &k[i]))]);
             __builtin_prefetch(at[i], 1);
-            skip_fetch(at[i]);
+            skip_prefetch(at[i]);
             if (level > 1)
                 __builtin_prefetch(at[i]->counts, 1);
         }
 }
 
-static void add_to_counts(const fc_skiplist *l, const path *at, unsigned from, uint32_t by)
+static void add_to_counts(const fc_skiplist *l, const path *at, unsigned from, uint32_t delta)
 {
     for (unsigned level = from; level <= at->height; level++) {
         skip_block *b = block_of(l, at, level);
-        b->counts[skip_slot(b->order, at->rank[level])] += by;
+        b->counts[skip_slot(b->order, at->rank[level])] += delta;
     }
 }
 
-/* Inserts into the block of this level, halving it with the help of `fresh` if it is full; what its parent must know of
- * the new block then comes back in v. If the key comes right behind the latest one here, the block is cut behind that
- * instead of in the middle: each run of ascending keys, wherever it lies, fills its blocks. */
-static bool place(fc_skiplist *l, path *at, unsigned level, skip_slot_value *v, uint32_t fresh)
+/* Insert `v` into the path's block on `level`. If the block is full, split it into `fresh`, set `v` to the slot to
+ * insert into the parent, and return true. If the key directly follows the previous insertion, split there instead of
+ * in the middle, so that ascending runs fill their blocks. */
+static bool insert_or_split(fc_skiplist *l, path *at, unsigned level, skip_slot_value *v, uint32_t fresh)
 {
     skip_block *b = block_of(l, at, level);
     unsigned rank = at->rank[level] + (level > 0);
@@ -89,7 +90,7 @@ static bool place(fc_skiplist *l, path *at, unsigned level, skip_slot_value *v, 
     STORE(&b->next, fresh);
     if (half->next)
         STORE(&skip_block_at(l, half->next)->prev, fresh);
-    if (keep < SKIP_SLOTS) { /* only when no key is in both is the new one shown, so that it comes by one store */
+    if (keep < SKIP_SLOTS) { /* Remove the duplicated keys first, so that a single store publishes the new key. */
         skip_keep_first(b, keep);
         skip_insert_slot(rank > keep ? half : b, rank > keep ? rank - keep : rank, v);
     }
@@ -110,16 +111,16 @@ static void add_root(fc_skiplist *l, path *at, uint32_t ref, const skip_slot_val
     STORE(&skip_head_of(l)->root, ref);
 }
 
-/* Every block that inserting at this path will need, taken before anything changes. */
-static bool take_blocks(fc_skiplist *l, const path *at, uint32_t *fresh, unsigned *n)
+/* Allocate all blocks that an insertion at this path needs, so that it cannot fail halfway. */
+static bool reserve_blocks(fc_skiplist *l, const path *at, uint32_t *fresh, unsigned *n)
 {
     *n = 0;
     for (unsigned level = 0; level <= at->height && skip_count(block_of(l, at, level)->order) == SKIP_SLOTS; level++) {
         if (level == at->height && level + 1 == SKIP_LEVELS)
             return false;
-        if (!(fresh[(*n)++] = skip_take_block(l, level)))
+        if (!(fresh[(*n)++] = skip_alloc_block(l, level)))
             return false;
-        if (level == at->height && !(fresh[(*n)++] = skip_take_block(l, level + 1)))
+        if (level == at->height && !(fresh[(*n)++] = skip_alloc_block(l, level + 1)))
             return false;
     }
     return true;
@@ -127,7 +128,7 @@ static bool take_blocks(fc_skiplist *l, const path *at, uint32_t *fresh, unsigne
 
 static uint32_t make_entry(fc_skiplist *l, fc_slice key, fc_slice value)
 {
-    uint32_t ref = skip_take(l, SKIP_ENTRY_UNITS(key.n, value.n));
+    uint32_t ref = skip_alloc(l, SKIP_ENTRY_UNITS(key.n, value.n));
     if (!ref)
         return 0;
     uint64_t *e = skip_at(l, ref);
@@ -139,13 +140,13 @@ static uint32_t make_entry(fc_skiplist *l, fc_slice key, fc_slice value)
     return ref;
 }
 
-static void give_entry(fc_skiplist *l, uint32_t ref)
+static void free_entry(fc_skiplist *l, uint32_t ref)
 {
     uint64_t lengths = *skip_at(l, ref);
-    skip_give(l, ref, SKIP_ENTRY_UNITS((uint32_t)lengths, lengths >> 32));
+    skip_free(l, ref, SKIP_ENTRY_UNITS((uint32_t)lengths, lengths >> 32));
 }
 
-static void show_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item)
+static void decode_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item)
 {
     const uint64_t *e = skip_at(l, ref);
     uint32_t n = (uint32_t)*e;
@@ -154,21 +155,21 @@ static void show_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *ite
 }
 
 static int insert_at(fc_skiplist *l, path *at, const skip_probe *k, fc_slice key, fc_slice value,
-                     fc_skiplist_item *made)
+                     fc_skiplist_item *inserted)
 {
     uint32_t fresh[SKIP_LEVELS + 1], entry = make_entry(l, key, value);
     unsigned blocks = 0, used = 0;
-    if (!entry || !take_blocks(l, at, fresh, &blocks)) {
+    if (!entry || !reserve_blocks(l, at, fresh, &blocks)) {
         while (blocks > 0)
             if (fresh[--blocks])
-                skip_give_block(l, fresh[blocks]);
+                skip_free_block(l, fresh[blocks]);
         if (entry)
-            give_entry(l, entry);
+            free_entry(l, entry);
         return FC_SKIPLIST_EFULL;
     }
     skip_slot_value v = {k->first, k->second, entry, 0, (uint8_t)k->length};
     unsigned level = 0;
-    while (place(l, at, level, &v, used < blocks ? fresh[used] : 0)) {
+    while (insert_or_split(l, at, level, &v, used < blocks ? fresh[used] : 0)) {
         used++;
         if (level == at->height) {
             add_root(l, at, fresh[used], &v);
@@ -180,12 +181,12 @@ static int insert_at(fc_skiplist *l, path *at, const skip_probe *k, fc_slice key
     }
     add_to_counts(l, at, level + 1, 1);
     STORE(&skip_head_of(l)->count, skip_head_of(l)->count + 1);
-    if (made)
-        show_entry(l, entry, made);
+    if (inserted)
+        decode_entry(l, entry, inserted);
     return 1;
 }
 
-/* A new entry under the old key, then the old one's memory back. */
+/* Replace a key's value: publish a new entry, then free the old one. */
 static int replace_at(fc_skiplist *l, const path *at, fc_slice key, fc_slice value)
 {
     uint32_t entry = make_entry(l, key, value);
@@ -194,12 +195,12 @@ static int replace_at(fc_skiplist *l, const path *at, fc_slice key, fc_slice val
     skip_block *b = block_of(l, at, 0);
     uint32_t *ref = &b->refs[skip_slot(b->order, at->rank[0])], old = *ref;
     STORE(ref, entry);
-    skip_raise_version(b);
-    give_entry(l, old);
+    skip_bump_version(b);
+    free_entry(l, old);
     return 0;
 }
 
-static bool sizes_right(fc_slice key, fc_slice value)
+static bool sizes_valid(fc_slice key, fc_slice value)
 {
     return key.n <= FC_SKIPLIST_KEY_MAX && value.n <= FC_SKIPLIST_VALUE_MAX;
 }
@@ -207,7 +208,7 @@ static bool sizes_right(fc_slice key, fc_slice value)
 int fc_skiplist_put(fc_skiplist *l, fc_slice key, fc_slice value)
 {
     path at;
-    if (!sizes_right(key, value))
+    if (!sizes_valid(key, value))
         return FC_SKIPLIST_ESIZE;
     skip_probe k = skip_probe_of(key);
     find_path(l, &k, false, &at);
@@ -217,20 +218,20 @@ int fc_skiplist_put(fc_skiplist *l, fc_slice key, fc_slice value)
 int fc_skiplist_insert(fc_skiplist *l, fc_slice key, fc_slice value, fc_skiplist_item *found)
 {
     path at;
-    if (!sizes_right(key, value))
+    if (!sizes_valid(key, value))
         return FC_SKIPLIST_ESIZE;
     skip_probe k = skip_probe_of(key);
     find_path(l, &k, false, &at);
     if (!at.exact)
         return insert_at(l, &at, &k, key, value, found);
     if (found)
-        show_entry(l, skip_read_slot(block_of(l, &at, 0), at.rank[0]).ref, found);
+        decode_entry(l, skip_read_slot(block_of(l, &at, 0), at.rank[0]).ref, found);
     return 0;
 }
 
-/* The child of that rank takes in its right neighbour. What was the neighbour's first child is no longer bounded by
- * being first, but by what the parent said of the neighbour. */
-static void absorb(fc_skiplist *l, skip_block *parent, unsigned rank)
+/* Merge the child at rank + 1 into the child at `rank`. The first separator of an inner block is not maintained, so it
+ * is replaced by the parent's separator for that block. */
+static void merge_right(fc_skiplist *l, skip_block *parent, unsigned rank)
 {
     skip_slot_value left = skip_read_slot(parent, rank), right = skip_read_slot(parent, rank + 1);
     skip_block *b = skip_block_at(l, left.ref), *from = skip_block_at(l, right.ref);
@@ -248,16 +249,15 @@ static void absorb(fc_skiplist *l, skip_block *parent, unsigned rank)
     skip_unlink(l, right.ref);
 }
 
-static bool fit(const fc_skiplist *l, const skip_block *parent, unsigned rank)
+static bool can_merge(const fc_skiplist *l, const skip_block *parent, unsigned rank)
 {
     return skip_count(skip_block_at(l, skip_read_slot(parent, rank).ref)->order) +
                skip_count(skip_block_at(l, skip_read_slot(parent, rank + 1).ref)->order) <=
            MERGED_MAX;
 }
 
-/* An empty leaf goes, and with it the blocks above that hold nothing else: first from the lowest that holds more, then
- * each from its level, from the top, so that no reader meets an inner block that is empty. Returns the
- * level that lost a child. */
+/* Remove an empty leaf and the ancestors that have no other child. They are detached from the top down, so that readers
+ * never reach an empty inner block. Returns the level that lost a child. */
 static unsigned drop_branch(fc_skiplist *l, const path *at)
 {
     unsigned top = 1;
@@ -269,9 +269,8 @@ static unsigned drop_branch(fc_skiplist *l, const path *at)
     return top;
 }
 
-/* After a removal on level 0: an empty block goes, sparse ones merge with a neighbour under the same parent, and so on
- * up. An inner root has two children at least. */
-static void tidy(fc_skiplist *l, const path *at)
+/* Rebalance after a removal: drop an empty leaf, merge sparse siblings upwards, and collapse a root with one child. */
+static void rebalance(fc_skiplist *l, const path *at)
 {
     unsigned level = 0;
     if (at->height > 0 && skip_count(block_of(l, at, 0)->order) == 0)
@@ -279,10 +278,10 @@ static void tidy(fc_skiplist *l, const path *at)
     for (; level < at->height && skip_count(block_of(l, at, level)->order) <= SPARSE; level++) {
         skip_block *parent = block_of(l, at, level + 1);
         unsigned rank = at->rank[level + 1];
-        if (rank + 1 < skip_count(parent->order) && fit(l, parent, rank))
-            absorb(l, parent, rank);
-        else if (rank > 0 && fit(l, parent, rank - 1))
-            absorb(l, parent, rank - 1);
+        if (rank + 1 < skip_count(parent->order) && can_merge(l, parent, rank))
+            merge_right(l, parent, rank);
+        else if (rank > 0 && can_merge(l, parent, rank - 1))
+            merge_right(l, parent, rank - 1);
         else
             break;
     }
@@ -290,7 +289,7 @@ static void tidy(fc_skiplist *l, const path *at)
     for (skip_block *root; (root = skip_block_at(l, h->root))->level > 0 && skip_count(root->order) == 1;) {
         uint32_t old = h->root;
         STORE(&h->root, skip_read_slot(root, 0).ref);
-        skip_give_block(l, old);
+        skip_free_block(l, old);
     }
 }
 
@@ -299,13 +298,13 @@ static void remove_at(fc_skiplist *l, path *at, fc_skiplist_item *removed)
     skip_block *b = block_of(l, at, 0);
     uint32_t entry = skip_read_slot(b, at->rank[0]).ref;
     if (removed)
-        show_entry(l, entry, removed);
+        decode_entry(l, entry, removed);
     STORE(&skip_head_of(l)->count, skip_head_of(l)->count - 1);
     skip_remove_slot(b, at->rank[0]);
     add_to_counts(l, at, 1, UINT32_MAX);
-    give_entry(l, entry);
+    free_entry(l, entry);
     if (skip_count(b->order) <= SPARSE)
-        tidy(l, at);
+        rebalance(l, at);
 }
 
 uint32_t fc_skiplist_ref(const fc_skiplist *l, const fc_skiplist_item *item)
@@ -313,7 +312,7 @@ uint32_t fc_skiplist_ref(const fc_skiplist *l, const fc_skiplist_item *item)
     return (uint32_t)((uint64_t)(item->key.p - l->base) / 8 - 1);
 }
 
-void fc_skiplist_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item) { show_entry(l, ref, item); }
+void fc_skiplist_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item) { decode_entry(l, ref, item); }
 
 int fc_skiplist_remove(fc_skiplist *l, fc_slice key, fc_skiplist_item *removed)
 {
@@ -364,6 +363,6 @@ bool fc_skiplist_at(const fc_skiplist *l, uint64_t index, fc_skiplist_cursor *c)
     c->generation = h->generation;
     c->slot = (uint8_t)skip_slot(b->order, (unsigned)index);
     c->entry = b->refs[c->slot];
-    show_entry(l, c->entry, &c->item);
+    decode_entry(l, c->entry, &c->item);
     return true;
 }

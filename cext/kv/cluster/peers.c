@@ -131,7 +131,7 @@ static void send_clock(server *s)
 
 static void send_leadership(server *s)
 {
-    if (!fc_grow_room(&s->peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
+    if (!fc_grow_reserve(&s->peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
         return;
     char *p = s->peer_message.p;
     *p++ = PEER_LEADERSHIP;
@@ -170,7 +170,7 @@ void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
 void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 {
     fc_grow *out = &s->peer_message;
-    if (!s->host || !fc_grow_room(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
+    if (!s->host || !fc_grow_reserve(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
         return;
     out->p[0] = shard ? PEER_SPUBLISH : PEER_PUBLISH;
     out->len = (size_t)(fc_put_varint(out->p + 1, channel.n) - out->p);
@@ -181,7 +181,7 @@ void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 
 void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text)
 {
-    if (!s->host || !fc_grow_room(&s->peer_message, 1 + text.n))
+    if (!s->host || !fc_grow_reserve(&s->peer_message, 1 + text.n))
         return;
     s->peer_message.p[0] = (char)type;
     s->peer_message.len = 1;

@@ -2,11 +2,11 @@
 
 #include "internal.h"
 
-#define ROOM_MIN 24u
-#define ROOM_MAX ((1u << 30) - 24) /* The largest item has FC_STRING_MAX bytes and a pack of its own. */
+#define CAPACITY_MIN 24u
+#define CAPACITY_MAX ((1u << 30) - 24) /* The largest item has FC_STRING_MAX bytes and a pack of its own. */
 
-/* malloc's pieces are multiples of 16 bytes less 8: all of that is room. */
-static pack *with_room(uint32_t room)
+/* Rounds the capacity up to malloc's size classes (16k - 8 bytes). */
+static pack *alloc_pack(uint32_t room)
 {
     room = (room + 7) / 16 * 16 + 8;
     pack *p = take_memory(sizeof *p + room);
@@ -14,12 +14,12 @@ static pack *with_room(uint32_t room)
     return p;
 }
 
-pack *pack_new(void) { return with_room(ROOM_MIN); }
+pack *pack_new(void) { return alloc_pack(CAPACITY_MIN); }
 
-/* The entries of p with room of another size, `before` bytes of it in front. */
-static pack *moved(const pack *p, uint32_t room, uint32_t before)
+/* Copies `p` into a new pack of the given capacity, leaving `before` free bytes at the front. */
+static pack *copy_resized(const pack *p, uint32_t room, uint32_t before)
 {
-    pack *q = with_room(room);
+    pack *q = alloc_pack(room);
     q->count = p->count;
     q->scratch = p->scratch;
     q->begin = before;
@@ -28,7 +28,7 @@ static pack *moved(const pack *p, uint32_t room, uint32_t before)
     return q;
 }
 
-pack *pack_clone(const pack *p) { return moved(p, p->room, p->begin); }
+pack *pack_clone(const pack *p) { return copy_resized(p, p->room, p->begin); }
 
 static uint32_t length_of(uint64_t v)
 {
@@ -40,21 +40,21 @@ static uint32_t length_of(uint64_t v)
 
 uint32_t pack_cost(size_t n)
 {
-    uint32_t whole = length_of(n) + (uint32_t)n;
-    return whole + pack_tail(whole);
+    uint32_t size = length_of(n) + (uint32_t)n;
+    return size + pack_tail(size);
 }
 
 uint32_t pack_before(const pack *p, uint32_t at)
 {
-    uint32_t whole = 0;
+    uint32_t size = 0;
     unsigned shift = 0;
     uint8_t byte;
     do {
         byte = (uint8_t)p->bytes[--at];
-        whole |= (uint32_t)(byte & 0x7F) << shift;
+        size |= (uint32_t)(byte & 0x7F) << shift;
         shift += 7;
     } while (byte & 0x80);
-    return at - whole;
+    return at - size;
 }
 
 uint32_t pack_place(const pack *p, uint32_t index)
@@ -69,18 +69,19 @@ uint32_t pack_place(const pack *p, uint32_t index)
     return at;
 }
 
-/* Room for n bytes at `at`, which may move. A side that has none left gets all there is: who pushes there goes on. */
+/* Opens a gap of n bytes at `at` and returns its new offset. An end that runs out of space gets all the free space,
+ * because more pushes there are likely. */
 static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
 {
     pack *p = *where;
-    uint32_t used = pack_used(p), place = at - p->begin;
-    bool front = place == 0 && p->count > 0;
+    uint32_t used = pack_used(p), offset = at - p->begin;
+    bool front = offset == 0 && p->count > 0;
     if (front ? p->begin < n : p->room - p->end < n) {
         uint32_t room = p->room;
         if (room - used < n) {
             uint64_t wanted = (uint64_t)used + n + (used + n) / 4;
-            room = wanted > ROOM_MAX ? ROOM_MAX : (uint32_t)wanted;
-            *where = moved(p, room, front ? room - used : 0);
+            room = wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted;
+            *where = copy_resized(p, room, front ? room - used : 0);
             free(p);
             p = *where;
         } else {
@@ -90,7 +91,7 @@ static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
             p->end = begin + used;
         }
     }
-    at = p->begin + place;
+    at = p->begin + offset;
     if (front) {
         p->begin -= n;
         return p->begin;
@@ -100,21 +101,21 @@ static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
     return at;
 }
 
-static void put_tail(char *to, uint32_t whole)
+static void put_tail(char *to, uint32_t size)
 {
-    for (uint32_t i = pack_tail(whole); i-- > 0; whole >>= 7)
-        to[i] = (char)(whole >= 0x80 ? whole | 0x80 : whole);
+    for (uint32_t i = pack_tail(size); i-- > 0; size >>= 7)
+        to[i] = (char)(size >= 0x80 ? size | 0x80 : size);
 }
 
 void pack_insert(pack **where, uint32_t at, fc_slice text)
 {
-    uint32_t whole = length_of(text.n) + (uint32_t)text.n;
-    at = open_gap(where, at, whole + pack_tail(whole));
+    uint32_t size = length_of(text.n) + (uint32_t)text.n;
+    at = open_gap(where, at, size + pack_tail(size));
     pack *p = *where;
     char *to = fc_put_varint(p->bytes + at, text.n);
     if (text.n)
         memcpy(to, text.p, text.n);
-    put_tail(to + text.n, whole);
+    put_tail(to + text.n, size);
     p->count++;
 }
 
@@ -128,8 +129,8 @@ void pack_remove(pack **where, uint32_t from, uint32_t to, uint32_t count)
         p->end -= to - from;
     }
     p->count -= count;
-    if (p->room > 4 * ROOM_MIN && pack_used(p) < p->room / 4) {
-        *where = moved(p, p->room / 2, 0);
+    if (p->room > 4 * CAPACITY_MIN && pack_used(p) < p->room / 4) {
+        *where = copy_resized(p, p->room / 2, 0);
         free(p);
     }
 }
@@ -138,7 +139,7 @@ pack *pack_split(pack **where, uint32_t at, uint32_t index)
 {
     pack *p = *where;
     uint32_t n = p->end - at;
-    pack *rest = with_room(n > ROOM_MIN ? n : ROOM_MIN);
+    pack *rest = alloc_pack(n > CAPACITY_MIN ? n : CAPACITY_MIN);
     memcpy(rest->bytes, p->bytes + at, n);
     rest->end = n;
     rest->count = p->count - index;
@@ -149,7 +150,7 @@ pack *pack_split(pack **where, uint32_t at, uint32_t index)
 bool pack_write(const pack *p, fc_grow *out)
 {
     uint32_t n = pack_used(p);
-    if (!fc_grow_room(out, 2 * FC_VARINT32_MAX + n))
+    if (!fc_grow_reserve(out, 2 * FC_VARINT32_MAX + n))
         return false;
     char *to = fc_put_varint(fc_put_varint(out->p + out->len, p->count), n);
     memcpy(to, p->bytes + p->begin, n);
@@ -157,7 +158,7 @@ bool pack_write(const pack *p, fc_grow *out)
     return true;
 }
 
-/* Is the whole of it entries, `count` of them? */
+/* Returns whether the pack consists of exactly `count` well-formed entries. */
 static bool is_sound(const pack *p)
 {
     uint32_t at = p->begin, count = 0;
@@ -166,10 +167,10 @@ static bool is_sound(const pack *p)
         const char *end = p->bytes + p->end, *text = fc_get_varint(p->bytes + at, end, &n);
         if (text == NULL || n >= (size_t)(end - text))
             return false;
-        uint32_t whole = (uint32_t)(text - p->bytes) - at + (uint32_t)n, next = at + whole + pack_tail(whole);
+        uint32_t size = (uint32_t)(text - p->bytes) - at + (uint32_t)n, next = at + size + pack_tail(size);
         char tail[FC_VARINT32_MAX];
-        put_tail(tail, whole);
-        if (next > p->end || memcmp(tail, p->bytes + at + whole, next - at - whole) != 0)
+        put_tail(tail, size);
+        if (next > p->end || memcmp(tail, p->bytes + at + size, next - at - size) != 0)
             return false;
         at = next;
     }
@@ -183,7 +184,7 @@ pack *pack_read(const char **from, const char *end)
     at = at ? fc_get_varint32(at, end, &n) : NULL;
     if (at == NULL || n > (size_t)(end - at))
         return NULL;
-    pack *p = with_room(n > ROOM_MIN ? n : ROOM_MIN);
+    pack *p = alloc_pack(n > CAPACITY_MIN ? n : CAPACITY_MIN);
     memcpy(p->bytes, at, n);
     p->count = count;
     p->end = n;

@@ -1,6 +1,6 @@
-/* Copies of a whole keyspace as it was at one moment, without stopping it: a walk over the table writes what has not
- * changed since, and what is about to change is written right before it does. A version tells the two apart, so entries
- * need no mark. Of a large collection a picture is taken instead (collection_ops), and written bit by bit. */
+/* Incremental point-in-time snapshots. A table scan writes unchanged keys, and other keys are written just before they
+ * change. Versions distinguish the two, so entries need no flag. Large collections are written in parts through a view
+ * (collection_ops). */
 #include "fc/base/event.h"
 #include "snapshot.h"
 
@@ -12,10 +12,10 @@
 
 /* --- records ------------------------------------------------------------------------------------------------------ */
 
-/* All but the value and its length. */
+/* Writes a key record up to, but excluding, the value's length. */
 static bool write_head(const entry *e, uint8_t more_flags, fc_grow *out)
 {
-    if (!fc_grow_room(out, NUMBERS_MAX + e->key_n + 8))
+    if (!fc_grow_reserve(out, NUMBERS_MAX + e->key_n + 8))
         return false;
     char *p = out->p + out->len;
     *p++ = (char)e->type;
@@ -43,7 +43,7 @@ static bool write_whole(const entry *e, fc_grow *out)
     return written;
 }
 
-/* --- pictures of large collections -------------------------------------------------------------------------------- */
+/* --- views of large collections */
 
 static picture *picture_of(const fc_keyspace *k, const void *value)
 {
@@ -104,20 +104,20 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
     return more >= 0;
 }
 
-/* --- the walk ----------------------------------------------------------------------------------------------------- */
+/* --- table scan */
 
 static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 {
-    /* A command can announce a collection again after it has edited it. Only the first state belongs in the snapshot.
-     */
+    /* A command can call the before-change hook again after an edit. Only the first state belongs in the snapshot. */
     if (e->type != KV_STRING && collection_count(e->type, e->value) == 0)
         return true;
     bool large = e->type != KV_STRING && (ops_of(e->type)->bytes(e->value) > PICTURE_MIN || picture_of(k, e->value));
     return large ? take_picture(k, e) : write_whole(e, out);
 }
 
-/* Everything of one bucket that the walk has not passed: after the table has shrunk, a bucket may begin before `at`. */
-static bool walk_on(fc_keyspace *k, fc_grow *out)
+/* Writes the pending entries of the next bucket. If the table has shrunk, part of the bucket may have been written
+ * already. */
+static bool write_next_bucket(fc_keyspace *k, fc_grow *out)
 {
     uint64_t next;
     for (const bucket *b = bucket_at_position(k->copy.from, k->copy.at, &next); b != NULL; b = b->next)
@@ -129,37 +129,37 @@ static bool walk_on(fc_keyspace *k, fc_grow *out)
     return true;
 }
 
-/* Each record waits behind its length, so that they can be given out one by one. */
+/* Buffered records are length-prefixed so that they can be emitted one at a time. */
 void copy_before_change(fc_keyspace *k, const entry *e)
 {
-    fc_grow *changed = &k->copy.changed;
-    size_t begin = changed->len;
+    fc_grow *buffered = &k->copy.buffered;
+    size_t begin = buffered->len;
     if (k->copy.walked || !is_due(k, e))
         return;
     if (k->copy.checksum.counted) {
         checksum_before_change(k, e);
         return;
     }
-    if (!fc_grow_add(changed, "\0\0\0\0\0\0\0", 8) || !write_entry(k, e, changed))
+    if (!fc_grow_add(buffered, "\0\0\0\0\0\0\0", 8) || !write_entry(k, e, buffered))
         fc_out_of_memory(0);
-    fc_put64(changed->p + begin, changed->len - begin - 8);
+    fc_put64(buffered->p + begin, buffered->len - begin - 8);
 }
 
-static bool give_changed(fc_keyspace *k, fc_grow *out)
+static bool emit_buffered(fc_keyspace *k, fc_grow *out)
 {
-    fc_grow *changed = &k->copy.changed;
-    size_t n = fc_get64(changed->p + k->copy.given);
-    if (!fc_grow_add(out, changed->p + k->copy.given + 8, n))
+    fc_grow *buffered = &k->copy.buffered;
+    size_t n = fc_get64(buffered->p + k->copy.given);
+    if (!fc_grow_add(out, buffered->p + k->copy.given + 8, n))
         return false;
     k->copy.given += 8 + n;
-    if (k->copy.given == changed->len) {
-        fc_grow_reset(changed, 1u << 16);
+    if (k->copy.given == buffered->len) {
+        fc_grow_reset(buffered, 1u << 16);
         k->copy.given = 0;
     }
     return true;
 }
 
-/* --- the calls ---------------------------------------------------------------------------------------------------- */
+/* --- public interface */
 
 int fc_keyspace_copy_begin(fc_keyspace *k)
 {
@@ -169,21 +169,21 @@ int fc_keyspace_copy_begin(fc_keyspace *k)
     k->copy.on = true;
     k->copy.from = &k->t;
     k->copy.since = k->index;
-    fc_grow_init(&k->copy.changed, SIZE_MAX);
+    fc_grow_init(&k->copy.buffered, SIZE_MAX);
     char head[8 + NUMBERS_MAX], *p = head + 8;
     *p++ = COPY_BEGINNING;
     *p++ = COPY_FORMAT;
     p = fc_put_varint(p, k->now_ms);
     p = fc_put_varint(p, k->index);
     fc_put64(head, (uint64_t)(p - head - 8));
-    if (!fc_grow_add(&k->copy.changed, head, (size_t)(p - head)))
+    if (!fc_grow_add(&k->copy.buffered, head, (size_t)(p - head)))
         fc_out_of_memory(0);
     return 0;
 }
 
 static bool has_more(const fc_keyspace *k)
 {
-    return k->copy.changed.len > 0 || k->copy.picture_n > 0 || !k->copy.walked;
+    return k->copy.buffered.len > 0 || k->copy.picture_n > 0 || !k->copy.walked;
 }
 
 int fc_keyspace_copy_next(fc_keyspace *k, size_t bytes, fc_grow *out)
@@ -191,12 +191,12 @@ int fc_keyspace_copy_next(fc_keyspace *k, size_t bytes, fc_grow *out)
     size_t end = out->len + bytes;
     bool good = true;
     while (good && has_more(k) && out->len < end) {
-        if (k->copy.changed.len > 0)
-            good = give_changed(k, out);
+        if (k->copy.buffered.len > 0)
+            good = emit_buffered(k, out);
         else if (k->copy.picture_n > 0)
             good = write_part(k, end - out->len, out);
         else
-            good = walk_on(k, out);
+            good = write_next_bucket(k, out);
     }
     return good ? has_more(k) : -1;
 }
@@ -208,7 +208,7 @@ void fc_keyspace_copy_end(fc_keyspace *k)
     if (k->copy.checksum.counted)
         checksum_end(k);
     free(k->copy.pictures);
-    fc_grow_reset(&k->copy.changed, 0);
+    fc_grow_reset(&k->copy.buffered, 0);
     k->copy.pictures = NULL;
     k->copy.on = false;
 }

@@ -28,7 +28,7 @@ bool kvs_args_pack(fc_grow *to, const fc_slice *args, uint32_t argc)
     size_t n = FC_VARINT32_MAX;
     for (uint32_t i = 0; i < argc; i++)
         n += args[i].n + FC_VARINT32_MAX;
-    if (!fc_grow_room(to, n))
+    if (!fc_grow_reserve(to, n))
         return false;
     char *p = fc_put_varint(to->p + to->len, argc);
     for (uint32_t i = 0; i < argc; i++) {
@@ -60,7 +60,7 @@ bool kvs_batch_begin_entry(server *s, batch *b)
 {
     if (b->entry.len)
         return true;
-    if (!fc_grow_room(&b->entry, ENTRY_HEADER_BYTES))
+    if (!fc_grow_reserve(&b->entry, ENTRY_HEADER_BYTES))
         return false;
     fc_put64(b->entry.p, kvs_clock_ms(s));
     fc_put64(b->entry.p + 8, fc_hash_next(&s->rng));
@@ -72,7 +72,7 @@ bool kvs_batch_add_limits(batch *b, const shard *sh)
 {
     if (b->memory.hard)
         return true;
-    if (!kvs_batch_begin_entry(sh->s, b) || !fc_grow_room(&b->entry, FC_VARINT32_MAX + ENTRY_LIMITS_BYTES))
+    if (!kvs_batch_begin_entry(sh->s, b) || !fc_grow_reserve(&b->entry, FC_VARINT32_MAX + ENTRY_LIMITS_BYTES))
         return false;
     b->memory = kvs_shard_memory_limits(sh);
     char *p = fc_put_varint(b->entry.p + b->entry.len, ENTRY_LIMITS);

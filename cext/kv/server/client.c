@@ -252,13 +252,13 @@ void kvs_client_close_after_reply(client *c)
 static int queue_output(client *c, const char *p, size_t n)
 {
     while (n) {
-        if (!c->tail || !fc_buf_room(c->tail)) {
+        if (!c->tail || !fc_buf_available(c->tail)) {
             drop_tail(c);
             c->tail = fc_buf_get(c->s->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
             if (!c->tail)
                 return -ENOMEM;
         }
-        size_t part = n < fc_buf_room(c->tail) ? n : fc_buf_room(c->tail);
+        size_t part = n < fc_buf_available(c->tail) ? n : fc_buf_available(c->tail);
         char *to = c->tail->data + c->tail->used;
         memcpy(to, p, part);
         int error = fc_conn_write(&c->conn, c->tail, to, part);
@@ -545,7 +545,7 @@ static char *reserve_input(client *c, size_t *capacity)
     /* The announced length is not trusted: the buffer at most doubles as data arrives. */
     if (want > buffered + IN_BYTES)
         want = buffered + IN_BYTES;
-    if (!fc_grow_room(&c->in, want > IN_BYTES / 4 ? want : IN_BYTES / 4))
+    if (!fc_grow_reserve(&c->in, want > IN_BYTES / 4 ? want : IN_BYTES / 4))
         return NULL;
     *capacity = c->in.cap - c->in.len;
     return c->in.p + c->in.len;
@@ -582,7 +582,7 @@ static void on_read(fc_conn *conn)
     c->last_input_ms = fc_loop_now_ms(s->loop);
     if (c->closing) {
         if (conn->readable)
-            fc_conn_again(conn);
+            fc_conn_schedule_read(conn);
         return;
     }
     if (buffered) {
@@ -599,7 +599,7 @@ static void on_read(fc_conn *conn)
         }
     }
     if (conn->readable)
-        fc_conn_again(conn);
+        fc_conn_schedule_read(conn);
 }
 
 /* Closing a socket with unread input resets the connection, and the client could lose its final error reply. So shut
@@ -634,6 +634,6 @@ static void on_resume(fc_loop *loop, fc_task *task)
     } else if (!c->held) {
         fc_conn_resume(&c->conn);
         if (c->conn.readable) /* A blocked client stops reading without pausing. */
-            fc_conn_again(&c->conn);
+            fc_conn_schedule_read(&c->conn);
     }
 }

@@ -67,7 +67,7 @@ int kvs_snapshot_reader_next(snapshot_reader *r)
         return error;
     uint32_t n = fc_get32(block_header);
     block->len = 0;
-    if (n > left || !fc_grow_room(block, n + 1))
+    if (n > left || !fc_grow_reserve(block, n + 1))
         return -EILSEQ;
     error = n ? fc_file_read(r->file, block->p, n, at) : 0;
     if (error)

@@ -58,7 +58,7 @@ static int write_bytes(snapshot_writer *w, const char *p, size_t n)
 {
     int error = fc_file_write(w->file, p, n, w->header.bytes);
     if (!error)
-        error = fc_file_write_out(w->file, w->header.bytes, n);
+        error = fc_file_writeback(w->file, w->header.bytes, n);
     w->header.bytes += n;
     return error;
 }
@@ -80,7 +80,7 @@ static int begin_file(snapshot_writer *w)
 static void serialize_block(snapshot_writer *w)
 {
     w->block.len = 0;
-    int more = fc_grow_room(&w->block, BLOCK_HEADER_BYTES) ? 0 : -ENOMEM;
+    int more = fc_grow_reserve(&w->block, BLOCK_HEADER_BYTES) ? 0 : -ENOMEM;
     if (!more) {
         w->block.len = BLOCK_HEADER_BYTES;
         more = fc_keyspace_copy_next(w->sh->keyspace, BLOCK_BYTES, &w->block);

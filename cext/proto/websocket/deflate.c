@@ -38,7 +38,7 @@ void fc_inflater_free(fc_inflater *z)
 /* Where output goes next: into free room, made if the bound allows, else into *extra, which must stay unwritten. */
 static bool output(z_stream *strm, fc_grow *out, Bytef *extra)
 {
-    if (out->len == out->cap && out->cap < out->max && !fc_grow_room(out, 1))
+    if (out->len == out->cap && out->cap < out->max && !fc_grow_reserve(out, 1))
         return false;
     size_t room = out->cap - out->len;
     strm->next_out = room ? (Bytef *)out->p + out->len : extra;
@@ -153,7 +153,7 @@ static fc_deflate_answer compress_piece(fc_deflater *z, const char *p, size_t n,
     /* More than six bytes, or zlib repeats the marker of a flush that just fits; the rest for what was pending. */
     size_t want = deflateBound(strm, n) + 32;
     do {
-        if (!fc_grow_room(out, want))
+        if (!fc_grow_reserve(out, want))
             return out->max - out->len < want ? FC_DEFLATE_BIG : FC_DEFLATE_NOMEM;
         size_t room = out->cap - out->len < PIECE_MAX ? out->cap - out->len : PIECE_MAX;
         strm->next_out = (Bytef *)out->p + out->len;

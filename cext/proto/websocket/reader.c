@@ -80,7 +80,7 @@ bool fc_ws_gather(fc_ws_reader *r, const fc_ws_event *ev)
     }
     if (ev->compressed)
         return gather_compressed(r, ev);
-    if (!fc_grow_room(&r->text, ev->n)) {
+    if (!fc_grow_reserve(&r->text, ev->n)) {
         fc_ws_fail(&r->parser, FC_WS_NO_MEMORY, ev->frame_at);
         return false;
     }

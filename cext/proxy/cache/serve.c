@@ -191,7 +191,7 @@ bool exchange_cache_serve(fc_exchange *ex)
     use->hit = true;
     ex->status = head.status;
     ex->reply_chunked = ex->encoder || (ex->response_decoder && req->head.minor > 0);
-    ex->keep_client = fc_http_may_keep(req) && req->body_done && (!ex->response_decoder || ex->reply_chunked);
+    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done && (!ex->response_decoder || ex->reply_chunked);
     fc_text out = fc_text_at(buf->data, buf->cap);
     exchange_build_reply(ex, base, &head, &out);
     /* The body is copied before the head is sent, because the entry may be replaced or evicted at any moment. */
@@ -231,7 +231,7 @@ bool cached_entry_exists(const fc_exchange *ex)
     const fc_cache *cache = proxy_of(ex->req)->cache;
     fc_cache_item item;
     return fc_cache_find(cache, key_slice(ex->cache->key), now_ns(ex), &item) != FC_CACHE_MISS &&
-           fc_cache_same(cache, &ex->cache->item);
+           fc_cache_unchanged(cache, &ex->cache->item);
 }
 
 bool exchange_cache_serve_stale(fc_exchange *ex, const char *why)

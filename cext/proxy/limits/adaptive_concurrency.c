@@ -28,5 +28,5 @@ void exchange_admit_end(fc_exchange *ex)
     else if (ex->upstream_failed)
         fc_adaptive_release(a, now, now - since, true);
     else
-        fc_adaptive_forget(a);
+        fc_adaptive_cancel(a);
 }

@@ -35,7 +35,7 @@ static uint64_t clamp_integer(uint64_t v) { return v < FC_LIMIT_INT_MAX ? v : FC
 
 static void put_state(fc_text *out, const fc_limit_use *use)
 {
-    const fc_gcra_answer *a = &use->result;
+    const fc_gcra_result *a = &use->result;
     uint64_t until = a->allowed ? a->reset_ns : a->retry_ns;
     FC_TEXT_LIT(out, "\"");
     fc_text_slice(out, use->limit->name);

@@ -54,7 +54,7 @@ bool fc_quota_put(fc_quota_wait *wait, const void *p, size_t n)
 {
     if (n == 0)
         return true;
-    if (!fc_grow_room(&wait->text, n))
+    if (!fc_grow_reserve(&wait->text, n))
         return false;
     memcpy(wait->text.p + wait->text.len, p, n);
     wait->text.len += n;

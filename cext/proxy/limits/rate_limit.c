@@ -90,7 +90,7 @@ static void acquire_permit(fc_limit_use *use)
     uint32_t held;
     use->permit = fc_inflight_acquire(limit->inflight, use->fingerprint, limit->max_concurrent, &held);
     bool allowed = use->permit >= 0 || (use->permit == FC_INFLIGHT_FULL && !limit->reject_when_full);
-    use->result = (fc_gcra_answer){
+    use->result = (fc_gcra_result){
         .limit = limit->max_concurrent,
         .remaining = allowed && held < limit->max_concurrent ? limit->max_concurrent - held : 0,
         .allowed = allowed,
@@ -103,7 +103,7 @@ static void acquire_permit(fc_limit_use *use)
 static void fill_distributed_result(fc_limit_use *use, uint64_t now_ns, bool allowed, uint64_t left, uint64_t until_ns)
 {
     const fc_limit *limit = use->limit;
-    fc_gcra_answer *a = &use->result;
+    fc_gcra_result *a = &use->result;
     fc_limiter_peek(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, a);
     a->remaining = a->remaining + left < a->limit ? a->remaining + left : a->limit;
     if (!allowed && a->retry_ns == 0)
@@ -122,7 +122,7 @@ static void refund(fc_limit_use *use, uint64_t now_ns)
     }
     if (use->charged) {
         if (use->allowance)
-            fc_allowance_give_back(limit->allowances, use->fingerprint, now_ns, limit->cost);
+            fc_allowance_refund(limit->allowances, use->fingerprint, now_ns, limit->cost);
         else
             fc_limiter_refund(limit->table, &limit->quota, use->fingerprint, limit->cost);
         fc_limiter_peek(limit->table, &limit->quota, use->fingerprint, now_ns, limit->cost, &use->result);
@@ -141,7 +141,7 @@ static bool take_units(const fc_quota_queue *queue, uint32_t rounds, fc_limit_us
         fill_distributed_result(use, now_ns, allowed, 0, now_ns + queue->retry_ns);
         return false;
     }
-    fc_allowance_answer result =
+    fc_allowance_result result =
         fc_allowance_take(limit->allowances, use->fingerprint, now_ns, limit->cost, &left, &until_ns);
     if (result == FC_ALLOWANCE_NONE && rounds < ROUNDS_MAX)
         return true;
@@ -173,7 +173,7 @@ static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state,
             continue;
         } else if (limit->table) {
             rates[len] = (fc_limiter_limit){
-                .limiter = limit->table, .quota = &limit->quota, .print = use->fingerprint, .cost = limit->cost};
+                .limiter = limit->table, .quota = &limit->quota, .fingerprint = use->fingerprint, .cost = limit->cost};
             by_rate[len++] = use;
         } else if (use->permit < 0) {
             acquire_permit(use);
@@ -184,11 +184,12 @@ static outcome charge(const fc_quota_queue *queue, struct fc_limit_state *state,
         allowed = fc_limiter_hit_all(rates, len, now_ns);
     else
         for (uint32_t i = 0; i < len; i++) {
-            fc_limiter_peek(rates[i].limiter, rates[i].quota, rates[i].print, now_ns, rates[i].cost, &rates[i].answer);
-            allowed = allowed && rates[i].answer.allowed;
+            fc_limiter_peek(rates[i].limiter, rates[i].quota, rates[i].fingerprint, now_ns, rates[i].cost,
+                            &rates[i].result);
+            allowed = allowed && rates[i].result.allowed;
         }
     for (uint32_t i = 0; i < len; i++) {
-        by_rate[i]->result = rates[i].answer;
+        by_rate[i]->result = rates[i].result;
         by_rate[i]->charged = allowed && !needs_fetch && !rates[i].full;
     }
     return !allowed ? REFUSED : needs_fetch ? NEEDS_FETCH : CHARGED;

@@ -12,7 +12,7 @@ static bool put(fc_grow *g, const char *p, size_t n)
 {
     if (n == 0)
         return true;
-    if (!fc_grow_room(g, n))
+    if (!fc_grow_reserve(g, n))
         return false;
     memcpy(g->p + g->len, p, n);
     g->len += n;

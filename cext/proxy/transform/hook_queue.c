@@ -95,7 +95,7 @@ static bool copy(fc_grow *to, fc_slice from)
 {
     if (from.n == 0)
         return true;
-    if (!fc_grow_room(to, from.n))
+    if (!fc_grow_reserve(to, from.n))
         return false;
     memcpy(to->p, from.p, from.n);
     to->len = from.n;

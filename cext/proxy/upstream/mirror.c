@@ -94,7 +94,7 @@ static fc_outq *queue(mirror *m) { return m->ready ? &m->lease.conn->conn.out : 
 
 static int put_copy(mirror *m, const char *p, size_t n)
 {
-    if (!m->framing || fc_buf_room(m->framing) < n) {
+    if (!m->framing || fc_buf_available(m->framing) < n) {
         if (m->framing)
             fc_buf_unref(m->framing);
         if (!(m->framing = fc_buf_get(m->proxy->server.loop->bufs, FC_BUF_SMALL)))
@@ -290,14 +290,14 @@ static void on_read(fc_lease *lease)
     fc_conn *c = &lease->conn->conn;
     for (int i = 0; c->readable; i++) {
         if (i == READS_PER_ITERATION) {
-            fc_conn_again(c);
+            fc_conn_schedule_read(c);
             return;
         }
         if (!m->in && !(m->in = fc_buf_get(c->loop->bufs, FC_BUF_LARGE))) {
             drop(m);
             return;
         }
-        ssize_t n = fc_conn_recv(c, m->in->data + m->in->used, fc_buf_room(m->in));
+        ssize_t n = fc_conn_recv(c, m->in->data + m->in->used, fc_buf_available(m->in));
         if (n == -EAGAIN)
             break;
         if (n == 0 && m->response_started && m->framing_in == FC_BODY_CLOSE) {
@@ -317,7 +317,7 @@ static void on_read(fc_lease *lease)
         m->in->used += (uint32_t)n;
         if (!parse_head(m))
             return;
-        if (!fc_buf_room(m->in)) {
+        if (!fc_buf_available(m->in)) {
             fail(m);
             return;
         }

@@ -9,7 +9,7 @@ enum { KIND_MASK = 31, FLAG_REJECTED = 32, FLAG_TRANSFER = 64, FLAG_UNSYNCED = 1
 
 int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *out)
 {
-    if (!fc_grow_room(out, HEAD_MAX))
+    if (!fc_grow_reserve(out, HEAD_MAX))
         return FC_RAFT_ENOMEM;
     char *begin = out->p + out->len, *p = begin;
     *p++ = (char)(m->kind | (m->rejected ? FLAG_REJECTED : 0) | (m->is_transfer ? FLAG_TRANSFER : 0) |
@@ -21,7 +21,7 @@ int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *o
     out->len += (size_t)(p - begin);
     for (uint32_t i = 1; i <= m->count; i++) {
         const fc_raft_entry *e = raft_log_at(&r->log, m->index + i);
-        if (!fc_grow_room(out, ENTRY_HEAD_MAX + e->n))
+        if (!fc_grow_reserve(out, ENTRY_HEAD_MAX + e->n))
             return FC_RAFT_ENOMEM;
         begin = p = out->p + out->len;
         *p++ = (char)e->kind;

@@ -51,7 +51,7 @@ bool raft_frame_read_varints(fc_slice *content, uint64_t *to, uint32_t count)
 bool raft_frame_write(fc_grow *out, uint8_t kind, const uint64_t *fields, uint32_t count, fc_slice rest)
 {
     size_t at, before = out->len;
-    if (!raft_frame_begin(out, kind, &at) || !fc_grow_room(out, count * FC_VARINT64_MAX + rest.n)) {
+    if (!raft_frame_begin(out, kind, &at) || !fc_grow_reserve(out, count * FC_VARINT64_MAX + rest.n)) {
         out->len = before;
         return false;
     }

@@ -48,7 +48,7 @@ static void write_record(host *h, uint8_t type, fc_slice text, bool lazy)
         return;
     char head[5] = {(char)type};
     fc_put32(head + 1, (uint32_t)text.n);
-    if (must_wait(error) && fc_grow_room(&j->backlog, sizeof head + text.n)) {
+    if (must_wait(error) && fc_grow_reserve(&j->backlog, sizeof head + text.n)) {
         fc_grow_add(&j->backlog, head, sizeof head);
         fc_grow_add(&j->backlog, text.p, text.n);
         return;

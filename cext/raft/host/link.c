@@ -156,7 +156,7 @@ static void process_input(link_t *l)
 /* Record why a connection ended during the handshake. `error` is 0 if the peer closed it. */
 static void record_close_reason(link_t *l, int error)
 {
-    const char *reason = fc_conn_trouble(&l->conn);
+    const char *reason = fc_conn_error_text(&l->conn);
     if (l->peer && l->stage != LINK_ESTABLISHED)
         l->peer->last_error = reason                   ? reason
                               : l->stage == LINK_PROOF ? "it rejected the handshake; the peer secrets may differ"
@@ -168,7 +168,7 @@ static void on_read(fc_conn *c)
 {
     link_t *l = FC_CONTAINER_OF(c, link_t, conn);
     for (int i = 0; i < READS_MAX; i++) {
-        if (!fc_grow_room(&l->in, READ_BYTES)) {
+        if (!fc_grow_reserve(&l->in, READ_BYTES)) {
             raft_link_close(l);
             return;
         }
@@ -189,7 +189,7 @@ static void on_read(fc_conn *c)
         if (c->dead || !c->readable)
             return;
     }
-    fc_conn_again(c);
+    fc_conn_schedule_read(c);
 }
 
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */

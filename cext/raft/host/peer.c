@@ -139,7 +139,7 @@ void raft_peer_send(peer *p, group *g, const fc_raft_message *m)
         end_messages(p);
     if (fits && !p->has_messages)
         fits = p->has_messages = raft_frame_begin(&p->out, FRAME_MESSAGES, &p->messages_at);
-    if (!fits || !fc_grow_room(&p->out, 2 * FC_VARINT64_MAX + h->scratch.len)) {
+    if (!fits || !fc_grow_reserve(&p->out, 2 * FC_VARINT64_MAX + h->scratch.len)) {
         h->stats.dropped++;
         return;
     }

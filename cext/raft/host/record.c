@@ -8,7 +8,7 @@
 
 bool raft_save_head_write(fc_grow *out, const save_head *s)
 {
-    if (!fc_grow_room(out, SAVE_HEAD))
+    if (!fc_grow_reserve(out, SAVE_HEAD))
         return false;
     char members[MEMBERS_MAX], *p = out->p + out->len;
     int n = fc_raft_members_write(&s->state.members, members, sizeof members);
@@ -60,7 +60,7 @@ const char *raft_save_head_read(save_head *s, const char *p, const char *end)
 
 bool raft_save_entry_write(fc_grow *out, const fc_raft_entry *e)
 {
-    if (!fc_grow_room(out, 1 + FC_VARINT64_MAX + FC_VARINT32_MAX + e->n))
+    if (!fc_grow_reserve(out, 1 + FC_VARINT64_MAX + FC_VARINT32_MAX + e->n))
         return false;
     char *p = out->p + out->len;
     *p++ = (char)e->kind;

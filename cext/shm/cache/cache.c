@@ -2,12 +2,12 @@
 
 #define MAGIC 0x3165686361636600ull /* "\0fcache1" */
 #define BLOCKS_MAX (1u << 30)
-#define BUCKET_BLOCKS 5 /* blocks to a bucket of 8 words: at most 5/8 full even when every entry is one block */
+#define BUCKET_BLOCKS 5 /* Blocks per 8-word index bucket, which limits the load factor to 5/8. */
 
 static uint64_t align_to(uint64_t n, uint64_t to) { return (n + to - 1) & ~(to - 1); }
 
-/* Fills in what follows from the options. Bytes of section, or 0 when an option is out of range. */
-static uint64_t lay_out(fc_cache *c, const fc_cache_options *o)
+/* Compute the memory layout. Returns the section size in bytes, or 0 if an option is out of range. */
+static uint64_t compute_layout(fc_cache *c, const fc_cache_options *o)
 {
     if (o->shards < 1 || o->shards > FC_CACHE_SHARDS_MAX || o->block < 256 || o->block > 65536 ||
         (o->block & (o->block - 1)) != 0 || o->tag_slots < 1 || o->tag_slots > 1u << 20 || o->capacity < 1 ||
@@ -19,7 +19,7 @@ static uint64_t lay_out(fc_cache *c, const fc_cache_options *o)
     *c = (fc_cache){.options = *o, .blocks = (uint32_t)blocks, .wait_ns = FC_CACHE_WAIT_NS};
     c->block_log2 = (uint32_t)__builtin_ctz(o->block);
     c->buckets = c->blocks / BUCKET_BLOCKS + 1;
-    /* Key and metadata are padded to 8, so two parts may take 14 bytes more than they have. */
+    /* Padding the key and metadata to 8 bytes adds up to 14 bytes. */
     uint64_t longest = sizeof(cache_entry) + 8 * CACHE_FREE_TAGS + 14 + o->item_max;
     if (cache_blocks_for(c, longest) > blocks / 2)
         return 0;
@@ -35,7 +35,7 @@ static uint64_t lay_out(fc_cache *c, const fc_cache_options *o)
 uint64_t fc_cache_size(const fc_cache_options *o)
 {
     fc_cache c;
-    return lay_out(&c, o);
+    return compute_layout(&c, o);
 }
 
 int fc_cache_open(fc_cache *c, void *base, uint64_t size, const fc_cache_options *o)
@@ -61,7 +61,7 @@ int fc_cache_open(fc_cache *c, void *base, uint64_t size, const fc_cache_options
     uint64_t needed = fc_cache_size(&h->options);
     if (needed == 0 || needed > size)
         return FC_CACHE_ESIZE;
-    lay_out(c, &h->options);
+    compute_layout(c, &h->options);
     c->base = base;
     return 0;
 }
@@ -75,7 +75,7 @@ void fc_cache_stamp_now(const fc_cache *c, fc_cache_stamp *stamp)
 
 static uint32_t slot_of(const fc_cache *c, fc_slice tag)
 {
-    /* Another domain than keys: a tag's slot says nothing about a key's place. */
+    /* Remix the hash, so that a tag's slot reveals nothing about the location of an equal key. */
     return cache_scale((uint32_t)(fc_hash_mix(fc_hash(&c->options.key, tag.p, tag.n)) >> 32), c->options.tag_slots);
 }
 
@@ -91,7 +91,7 @@ int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag)
     return 0;
 }
 
-static void raise_to(uint64_t *word, uint64_t value)
+static void atomic_max(uint64_t *word, uint64_t value)
 {
     uint64_t old = __atomic_load_n(word, __ATOMIC_RELAXED);
     while (old < value && !__atomic_compare_exchange_n(word, &old, value, true, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED)) {
@@ -103,22 +103,22 @@ void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft)
     cache_tag *t = &cache_tags_of(c)[slot_of(c, tag)];
     uint64_t *latest = &cache_head_of(c)->generation;
     /* A region inherited through USR2 from a version that counted per slot may have slots ahead of `latest`. */
-    raise_to(latest, __atomic_load_n(&t->now, __ATOMIC_ACQUIRE));
+    atomic_max(latest, __atomic_load_n(&t->now, __ATOMIC_ACQUIRE));
     uint64_t generation = __atomic_add_fetch(latest, 1, __ATOMIC_ACQ_REL);
-    raise_to(&t->now, generation);
+    atomic_max(&t->now, generation);
     if (!soft)
-        raise_to(&t->hard, generation);
+        atomic_max(&t->hard, generation);
 }
 
 void fc_cache_clear(fc_cache *c) { __atomic_fetch_add(&cache_head_of(c)->epoch, 1, __ATOMIC_ACQ_REL); }
 
-#define ROOM_LOOKS 64 /* at a lock that is free for a moment between two writers */
+#define SNAPSHOT_ATTEMPTS 64 /* Attempts to read a shard's counters while it is unlocked. */
 
-/* Blocks in entries and in insertions, as of one moment: between two looks at a free lock nothing moved. Who never
- * finds it free (its owner is dead or stopped, perhaps amid a move) counts what is in both once. */
+/* Read a consistent snapshot of the used and pending block counts, using the lock word as a seqlock. If the shard stays
+ * locked, blocks may be in both counts, so their sum is clamped to the shard size. */
 static void count_blocks(const fc_cache *c, const cache_shard *s, uint32_t *used, uint32_t *pending)
 {
-    for (int looks = 0; looks < ROOM_LOOKS; looks++) {
+    for (int attempt = 0; attempt < SNAPSHOT_ATTEMPTS; attempt++) {
         uint64_t word = __atomic_load_n(&s->lock, __ATOMIC_ACQUIRE);
         *used = __atomic_load_n(&s->used, __ATOMIC_ACQUIRE);
         *pending = __atomic_load_n(&s->pending, __ATOMIC_ACQUIRE);
@@ -160,20 +160,21 @@ const char *fc_cache_strerror(int64_t error)
 {
     switch (error) {
     case FC_CACHE_ESIZE:
-        return "options out of range (1 to 64 shards, blocks of 256 to 65536 bytes, 1 to 2^20 tag slots, item_max at "
-               "most half a shard), or the section is smaller than they need";
+        return "cache options are out of range or the section is too small: shards must be 1 to 64, the block size a "
+               "power of two from 256 to 65536, tag slots 1 to 2^20, and item_max at most half a shard";
     case FC_CACHE_EVERSION:
-        return "the section was prepared by another version of the cache, or by something else";
+        return "the section does not hold a cache of a compatible version";
     case FC_CACHE_EBUSY:
-        return "another live process holds the lock";
+        return "timed out waiting for another process to release the cache lock";
     case FC_CACHE_EBIG:
-        return "key, metadata and value together are over item_max, or the key is over 65535 bytes";
+        return "entry is too large: key, metadata and value must fit in item_max, and the key must be at most 65535 "
+               "bytes";
     case FC_CACHE_EFULL:
-        return "insertions in progress hold the room or all their records";
+        return "too many insertions are in progress, or they have reserved all available space";
     case FC_CACHE_ETAGS:
-        return "an entry has at most 255 tags";
+        return "an entry must have at most 255 tags";
     case FC_CACHE_ELOST:
-        return "the entry or the insertion is no more";
+        return "the cache entry or insertion is no longer valid";
     default:
         return "unknown error";
     }

@@ -1,7 +1,7 @@
-/* Bytes along a chain of blocks, in whole words, so that reader and writer may meet on one without tearing it. */
+/* Copies and compares bytes in block chains. Accesses use whole atomic words, so concurrent reads are never torn. */
 #include "internal.h"
 
-static uint32_t least(uint32_t a, uint32_t b) { return a < b ? a : b; }
+static uint32_t min_u32(uint32_t a, uint32_t b) { return a < b ? a : b; }
 
 bool cache_copy_out(const fc_cache *c, const cache_shard *s, cache_cursor *from, void *out, uint32_t n)
 {
@@ -10,10 +10,10 @@ bool cache_copy_out(const fc_cache *c, const cache_shard *s, cache_cursor *from,
         if (!cache_seek(c, s, from))
             return false;
         const cache_word *words = (const cache_word *)(void *)cache_block(c, s, from->block);
-        uint32_t here = least(n, c->options.block - from->at), at = from->at, end = at + here;
+        uint32_t length = min_u32(n, c->options.block - from->at), at = from->at, end = at + length;
         if (at % 8 != 0) {
             uint64_t word = cache_word_get(&words[at / 8]);
-            uint32_t part = least(8 - at % 8, here);
+            uint32_t part = min_u32(8 - at % 8, length);
             memcpy(to, (char *)&word + at % 8, part);
             to += part;
             at += part;
@@ -28,12 +28,12 @@ bool cache_copy_out(const fc_cache *c, const cache_shard *s, cache_cursor *from,
             to += end - at;
         }
         from->at = end;
-        n -= here;
+        n -= length;
     }
     return true;
 }
 
-/* Part of a word: the block is the writer's own, so nobody else changes the rest of it. */
+/* Write part of a word. The read-modify-write is safe because the writer owns the block. */
 static void put_part(cache_word *word, uint32_t at, const char *p, uint32_t n)
 {
     uint64_t value = *word;
@@ -48,9 +48,9 @@ bool cache_copy_in(const fc_cache *c, cache_shard *s, cache_cursor *to, const vo
         if (!cache_seek(c, s, to))
             return false;
         cache_word *words = (cache_word *)(void *)cache_block(c, s, to->block);
-        uint32_t here = least(n, c->options.block - to->at), at = to->at, end = at + here;
+        uint32_t length = min_u32(n, c->options.block - to->at), at = to->at, end = at + length;
         if (at % 8 != 0) {
-            uint32_t part = least(8 - at % 8, here);
+            uint32_t part = min_u32(8 - at % 8, length);
             put_part(&words[at / 8], at % 8, p, part);
             p += part;
             at += part;
@@ -65,7 +65,7 @@ bool cache_copy_in(const fc_cache *c, cache_shard *s, cache_cursor *to, const vo
             p += end - at;
         }
         to->at = end;
-        n -= here;
+        n -= length;
     }
     return true;
 }
@@ -76,20 +76,20 @@ bool cache_equal(const fc_cache *c, const cache_shard *s, cache_cursor from, con
         if (!cache_seek(c, s, &from))
             return false;
         const cache_word *words = (const cache_word *)(void *)cache_block(c, s, from.block) + from.at / 8;
-        uint32_t here = least(n, c->options.block - from.at);
-        n -= here;
-        from.at += here;
-        for (; here >= 8; here -= 8, p += 8, words++) {
+        uint32_t length = min_u32(n, c->options.block - from.at);
+        n -= length;
+        from.at += length;
+        for (; length >= 8; length -= 8, p += 8, words++) {
             uint64_t word;
             memcpy(&word, p, 8);
             if (word != cache_word_get(words))
                 return false;
         }
-        if (here > 0) {
+        if (length > 0) {
             uint64_t word = cache_word_get(words);
-            if (memcmp(&word, p, here) != 0)
+            if (memcmp(&word, p, length) != 0)
                 return false;
-            p += here;
+            p += length;
         }
     }
     return true;
@@ -97,14 +97,14 @@ bool cache_equal(const fc_cache *c, const cache_shard *s, cache_cursor from, con
 
 bool cache_equal_chains(const fc_cache *c, const cache_shard *s, cache_cursor a, cache_cursor b, uint32_t n)
 {
-    char piece[64];
+    char chunk[64];
     while (n > 0) {
-        uint32_t here = least(n, sizeof piece);
-        /* Pieces of b keep to a multiple of 8, which keys begin at. */
-        if (!cache_copy_out(c, s, &a, piece, here) || !cache_seek(c, s, &b) || !cache_equal(c, s, b, piece, here))
+        uint32_t length = min_u32(n, sizeof chunk);
+        /* Keys are 8-byte aligned and the chunk size is a multiple of 8, so `b` stays aligned for cache_equal. */
+        if (!cache_copy_out(c, s, &a, chunk, length) || !cache_seek(c, s, &b) || !cache_equal(c, s, b, chunk, length))
             return false;
-        b.at += here;
-        n -= here;
+        b.at += length;
+        n -= length;
     }
     return true;
 }

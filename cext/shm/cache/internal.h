@@ -1,4 +1,4 @@
-/* cache_internal.h - layout of the shared cache and the few steps its files share (fc/shm/cache.h is the manual). */
+/* Memory layout and internal functions of the shared cache. See fc/shm/cache.h for the design. */
 #ifndef FC_SHM_CACHE_INTERNAL_H
 #define FC_SHM_CACHE_INTERNAL_H
 
@@ -8,15 +8,15 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define CACHE_WAYS 8          /* index words on a cache line */
+#define CACHE_WAYS 8          /* Index words per bucket (one cache line). */
 #define CACHE_FREE_TAGS 16    /* Tags of an entry that do not count against item_max. */
-#define CACHE_STRIPES 64      /* of hit and miss counts, by CPU */
-#define CACHE_DEAD UINT32_MAX /* owner of a lock or record that waits for somebody to clean up */
+#define CACHE_STRIPES 64      /* Number of per-CPU hit and miss counters. */
+#define CACHE_DEAD UINT32_MAX /* Owner value of an abandoned lock or insertion that needs cleanup. */
 
 typedef struct cache_head {
-    uint64_t magic; /* stored last: zero means not prepared */
+    uint64_t magic; /* Stored last during initialization. */
     uint32_t version;
-    fc_pidlock lock; /* for preparing */
+    fc_pidlock lock; /* Held during initialization. */
     fc_cache_options options;
     uint64_t generation; /* The highest generation given to any tag slot. */
     char pad0[2 * FC_CACHE_LINE - 24 - sizeof(fc_cache_options)];
@@ -33,30 +33,31 @@ typedef struct cache_tag {
     uint64_t now, hard;
 } cache_tag;
 
-/* An entry's word for a tag: slot and `now` of that slot. 2^44 invalidations are five months at a million a second. */
+/* An entry stores each tag as its slot index and a 44-bit generation, which lasts over five months at a million
+ * invalidations per second. */
 #define CACHE_TAG_BITS 44
 #define CACHE_TAG_MASK ((1ull << CACHE_TAG_BITS) - 1)
 
-typedef struct cache_record { /* an insertion in progress */
-    uint32_t owner;           /* pid, 0 when free */
+typedef struct cache_record { /* An insertion in progress. */
+    uint32_t owner;           /* The inserting PID, or 0 if the record is free. */
     uint32_t first, last, blocks;
     uint64_t ticket;
 } cache_record;
 
 typedef struct cache_queue {       /* The entries of one tenant, in the order of insertion. */
-    uint32_t oldest, newest, hand; /* 0: none; hand 0: begin with the oldest */
+    uint32_t oldest, newest, hand; /* Block numbers, or 0. A SIEVE hand of 0 starts at the oldest entry. */
     uint32_t blocks;
 } cache_queue;
 
 typedef struct cache_shard {
-    uint64_t lock; /* turns << 32 | thread id of the owner, 0 when free */
+    uint64_t lock; /* Acquisition count << 32 | owner's thread ID. The ID is 0 when unlocked. */
     char pad0[FC_CACHE_LINE - 8];
-    uint64_t epoch; /* the cache's, when the shard was last cleared; another one: nothing in it counts */
+    uint64_t epoch; /* If this differs from the cache's epoch, all entries of the shard are invalid. */
     char pad1[FC_CACHE_LINE - 8];
-    /* under the lock; read racily by stats */
-    uint32_t free;          /* chain of blocks given back */
-    uint32_t top;           /* blocks above were never used */
-    uint32_t used, pending; /* blocks in entries, in records */
+    /* The lock protects the remaining fields. Statistics read them without it. */
+    uint32_t free;          /* Head of the free block list. */
+    uint32_t top;           /* Highest block number ever allocated. */
+    uint32_t used, pending; /* Blocks held by entries and by insertions in progress. */
     uint32_t entries;
     uint32_t last_tenant; /* The queues above this one are empty. */
     uint32_t unused[2];
@@ -69,38 +70,39 @@ typedef struct cache_shard {
 typedef enum cache_role { CACHE_NONE, CACHE_FIRST, CACHE_BODY } cache_role;
 
 typedef struct cache_meta {
-    uint64_t version; /* odd: first block of an entry that may be read */
+    uint64_t version; /* Odd if this is the first block of a readable entry. */
     uint32_t next;
     uint8_t visited;
-    uint8_t role;    /* CACHE_FIRST of every entry in the eviction list; BODY only while a shard is computed anew */
-    uint16_t tenant; /* Of the entry that starts in this block. */
+    uint8_t role;    /* CACHE_FIRST for an entry's first block. CACHE_BODY is used only during a rebuild. */
+    uint16_t tenant; /* Tenant of the entry that starts in this block. */
 } cache_meta;
 
-/* The head of an entry. Readers copy the first 64 bytes. Then come the tags' words, key and metadata (each padded to
- * 8), value. All block memory is written by release stores, as readers of an entry that was there before may still
- * look. */
+/* Entry header, of which readers copy the first 64 bytes. The tags, key, metadata (each padded to 8 bytes) and value
+ * follow. All writes use release stores, because readers of the block's previous entry may still be active. */
 typedef struct cache_entry {
     uint64_t hash;
     uint64_t fresh_until, keep_until;
     uint64_t stored;
-    uint64_t claimed; /* somebody has until then to bring a new value */
+    uint64_t claimed; /* Expiry time of the refresh claim (fc_cache_claim). */
     uint32_t value_len, flags;
     uint32_t meta_len;
     uint16_t key_len;
     uint8_t tags;
-    uint8_t pending; /* no value, only a claim */
+    uint8_t pending; /* Set for a claim placeholder, which has no value. */
     uint32_t last, blocks;
-    uint32_t older, newer; /* eviction list */
+    uint32_t older, newer; /* Eviction queue links. */
 } cache_entry;
 
 #define CACHE_ENTRY_READ 64
 
-_Static_assert(sizeof(cache_entry) == 72 && offsetof(cache_entry, older) == CACHE_ENTRY_READ, "documented layout");
-_Static_assert(FC_CACHE_TAGS_MAX <= UINT8_MAX, "cache_entry counts its tags in one byte");
-_Static_assert(sizeof(cache_meta) == 16 && sizeof(cache_shard) % FC_CACHE_LINE == 0, "documented layout");
-_Static_assert(offsetof(cache_head, epoch) == 2 * FC_CACHE_LINE, "the epoch has a cache line of its own");
+_Static_assert(sizeof(cache_entry) == 72 && offsetof(cache_entry, older) == CACHE_ENTRY_READ,
+               "cache_entry must match the documented layout");
+_Static_assert(FC_CACHE_TAGS_MAX <= UINT8_MAX, "the tag count must fit in one byte");
+_Static_assert(sizeof(cache_meta) == 16 && sizeof(cache_shard) % FC_CACHE_LINE == 0,
+               "cache_meta and cache_shard must match the documented layout");
+_Static_assert(offsetof(cache_head, epoch) == 2 * FC_CACHE_LINE, "the epoch must have its own cache line");
 
-/* Block memory as words, whatever struct it is written as. */
+/* A word of block memory that may alias any struct. */
 typedef uint64_t __attribute__((may_alias)) cache_word;
 
 static inline uint64_t cache_word_get(const cache_word *p) { return __atomic_load_n(p, __ATOMIC_ACQUIRE); }
@@ -124,7 +126,7 @@ static inline cache_word *cache_index_of(const fc_cache *c, const cache_shard *s
     return (cache_word *)((char *)(uintptr_t)s + c->index_at);
 }
 
-/* Element 0 stands for "no block" and is not used. */
+/* Return the shard's per-block metadata array. Block numbers start at 1, so element 0 is unused. */
 static inline cache_meta *cache_meta_of(const fc_cache *c, const cache_shard *s)
 {
     return (cache_meta *)(void *)((char *)(uintptr_t)s + c->meta_at);
@@ -142,7 +144,7 @@ static inline cache_entry *cache_entry_of(const fc_cache *c, const cache_shard *
 
 static inline uint32_t cache_pad8(uint32_t n) { return (n + 7) & ~7u; }
 
-/* Where things are in an entry, in bytes from its first. */
+/* Byte offsets of the key, metadata and value within an entry. */
 static inline uint32_t cache_key_at(uint32_t tags) { return (uint32_t)sizeof(cache_entry) + 8 * tags; }
 
 static inline uint32_t cache_meta_at(uint32_t tags, uint32_t key_len)
@@ -160,7 +162,7 @@ static inline uint64_t cache_blocks_for(const fc_cache *c, uint64_t bytes)
     return (bytes + c->options.block - 1) >> c->block_log2;
 }
 
-/* Shard, two buckets and tag come from different bits of the hash. */
+/* Map 32 hash bits to [0, n). The shard, the buckets and the index fingerprint use different bits of the hash. */
 static inline uint32_t cache_scale(uint32_t bits, uint32_t n) { return (uint32_t)((uint64_t)bits * n >> 32); }
 
 static inline uint32_t cache_shard_no(const fc_cache *c, uint64_t hash)
@@ -183,7 +185,8 @@ typedef struct cache_cursor {
     uint32_t block, at;
 } cache_cursor;
 
-/* The chain's position `at` bytes from `block`. False when it leads nowhere, as in a chain that is being changed. */
+/* Follow the chain until the cursor's offset lies within its block. Returns false on an invalid link, which a
+ * concurrent write can cause. */
 static inline bool cache_seek(const fc_cache *c, const cache_shard *s, cache_cursor *at)
 {
     const cache_meta *meta = cache_meta_of(c, s);
@@ -196,44 +199,45 @@ static inline bool cache_seek(const fc_cache *c, const cache_shard *s, cache_cur
     return true;
 }
 
-/* Counts that stats reads while the lock's owner changes them. */
+/* Add to a counter under the shard lock. The store is atomic because statistics read it without the lock. */
 static inline void cache_add32(uint32_t *p, uint32_t n) { __atomic_store_n(p, *p + n, __ATOMIC_RELAXED); }
 
 static inline void cache_add64(uint64_t *p, uint64_t n) { __atomic_store_n(p, *p + n, __ATOMIC_RELAXED); }
 
-/* cache_copy.c: bytes along a chain. False when the chain ends first. */
+/* Copy `n` bytes out of or into a block chain. Returns false if the chain ends early. */
 bool cache_copy_out(const fc_cache *c, const cache_shard *s, cache_cursor *from, void *out, uint32_t n);
 bool cache_copy_in(const fc_cache *c, cache_shard *s, cache_cursor *to, const void *p, uint32_t n);
-/* `from` is a multiple of 8. */
+/* Return whether the chain's next `n` bytes equal p[0..n). The cursor must be 8-byte aligned. */
 bool cache_equal(const fc_cache *c, const cache_shard *s, cache_cursor from, const char *p, uint32_t n);
-/* The same bytes at two places of the shard. */
+/* Return whether two chains in the shard have the same next `n` bytes. */
 bool cache_equal_chains(const fc_cache *c, const cache_shard *s, cache_cursor a, cache_cursor b, uint32_t n);
 
-/* cache_read.c: takes the key's entry, if any, out of readers' sight without the lock. */
-void cache_strike(fc_cache *c, fc_slice key);
-/* An entry's state by its times and tags; hash, lengths and links of `e` are not looked at. */
+/* Hide the key's entry from readers without taking the lock. */
+void cache_hide_key(fc_cache *c, fc_slice key);
+/* Return an entry's state, based on its version, expiry times and tags. */
 fc_cache_state cache_state(const fc_cache *c, const cache_shard *s, uint32_t block, const cache_entry *e, uint64_t now);
 
-/* cache_lock.c: 0 when taken, 1 when taken from a dead owner, or FC_CACHE_EBUSY. */
+/* Lock a shard. Returns 0, 1 if the previous owner died holding the lock, or FC_CACHE_EBUSY. */
 int cache_lock(fc_cache *c, uint32_t s);
 void cache_unlock(const fc_cache *c, uint32_t s);
-/* Whether the shard's lock is held for (or was left by) thread `tid`; then hands it on to whoever comes next. */
+/* Mark the lock as abandoned if the dead thread `tid` holds it. Returns whether it did. */
 bool cache_lock_release_dead(fc_cache *c, uint32_t s, uint32_t tid);
 
-/* cache_shard.c: steps under the shard's lock. */
-/* Takes the lock and makes the shard fit for work: computed anew after a death or a clear. NULL: busy. */
-cache_shard *cache_enter(fc_cache *c, uint32_t s);
-/* Chain of n blocks, evicting as needed; its first, *last set, or 0 when insertions in progress leave no room. */
-uint32_t cache_take(fc_cache *c, cache_shard *s, uint32_t n, uint64_t now, uint32_t *last);
-void cache_give(fc_cache *c, cache_shard *s, uint32_t first, uint32_t last);
-/* Makes the entry in chain `first`, written whole, visible in place of any of the same key. */
+/* --- shard.c: operations under the shard lock --- */
+/* Lock a shard, and rebuild it after a crash or clear. Returns NULL on timeout. */
+cache_shard *cache_acquire_shard(fc_cache *c, uint32_t s);
+/* Allocate a chain of `n` blocks, evicting as needed. Returns the first block and sets `*last`, or returns 0 if
+ * insertions in progress hold too many blocks. */
+uint32_t cache_alloc_chain(fc_cache *c, cache_shard *s, uint32_t n, uint64_t now, uint32_t *last);
+void cache_free_chain(fc_cache *c, cache_shard *s, uint32_t first, uint32_t last);
+/* Publish the fully written entry at block `first`, replacing any entry with the same key. */
 void cache_publish(fc_cache *c, cache_shard *s, uint32_t first);
-/* First block of the key's entry, or 0. */
+/* Return the first block of the key's entry, or 0. */
 uint32_t cache_lookup(const fc_cache *c, const cache_shard *s, uint64_t hash, fc_slice key);
 void cache_remove(fc_cache *c, cache_shard *s, uint32_t first);
-/* Frees the records of dead processes. True when there was one. */
+/* Free the unfinished insertions of dead processes. Returns whether there were any. */
 bool cache_sweep_records(fc_cache *c, cache_shard *s);
-/* Turns an odd version even, once, whoever else tries the same. */
+/* Hide an entry by making its odd version even. Concurrent calls increment the version only once. */
 void cache_hide(cache_meta *meta, uint64_t version);
 
 #endif

@@ -1,18 +1,19 @@
-/* Insertion in pieces: blocks are reserved under the lock, belong to a record, and are filled without it. */
+/* Streaming insertion. Blocks are reserved under the shard lock and filled without it. */
 #include <unistd.h>
 
 #include "put.h"
 
-/* The record of the insertion; NULL when it was given to somebody else, or a forked child means its parent's. */
+/* Return the insertion's record, or NULL if it was released or belongs to the parent of this process. */
 static cache_record *record_of(const fc_cache_put *put, cache_shard *s)
 {
     cache_record *r = &s->records[put->record];
-    bool mine = __atomic_load_n(&r->owner, __ATOMIC_ACQUIRE) == put->owner && r->ticket == put->ticket &&
-                put->owner == (uint32_t)getpid();
-    return mine ? r : NULL;
+    bool is_owner = __atomic_load_n(&r->owner, __ATOMIC_ACQUIRE) == put->owner && r->ticket == put->ticket &&
+                    put->owner == (uint32_t)getpid();
+    return is_owner ? r : NULL;
 }
 
-/* Room for n more blocks in insertions: all of them together get half of the shard, so that they cannot turn it out. */
+/* Return whether insertions may reserve `n` more blocks. They are limited to half of the shard, so that they cannot
+ * evict everything. */
 static bool may_reserve(fc_cache *c, cache_shard *s, uint32_t n)
 {
     if (s->pending + n <= c->blocks / 2)
@@ -20,7 +21,7 @@ static bool may_reserve(fc_cache *c, cache_shard *s, uint32_t n)
     return cache_sweep_records(c, s) && s->pending + n <= c->blocks / 2;
 }
 
-static cache_record *free_record(fc_cache *c, cache_shard *s)
+static cache_record *find_free_record(fc_cache *c, cache_shard *s)
 {
     do {
         for (int i = 0; i < FC_CACHE_INSERTIONS; i++)
@@ -32,10 +33,10 @@ static cache_record *free_record(fc_cache *c, cache_shard *s)
 
 static int reserve(fc_cache *c, cache_shard *s, fc_cache_put *put, uint32_t need, uint64_t now)
 {
-    cache_record *r = free_record(c, s);
+    cache_record *r = find_free_record(c, s);
     if (r == NULL || !may_reserve(c, s, need))
         return FC_CACHE_EFULL;
-    put->first = cache_take(c, s, need, now, &put->last);
+    put->first = cache_alloc_chain(c, s, need, now, &put->last);
     if (put->first == 0)
         return FC_CACHE_EFULL;
     put->blocks = need;
@@ -57,7 +58,7 @@ int cache_put_begin(fc_cache *c, fc_cache_put *put, const fc_cache_new *n, bool 
     cache_entry head = cache_head_for(n, hash, now);
     *put = (fc_cache_put){.shard = cache_shard_no(c, hash), .key = n->key};
     put->value_at = cache_value_at(head.tags, head.key_len, head.meta_len);
-    cache_shard *s = cache_enter(c, put->shard);
+    cache_shard *s = cache_acquire_shard(c, put->shard);
     if (s == NULL)
         return FC_CACHE_EBUSY;
     put->epoch = n->stamp != NULL ? n->stamp->epoch : s->epoch;
@@ -81,24 +82,24 @@ int fc_cache_put_begin(fc_cache *c, fc_cache_put *put, const fc_cache_new *n, ui
         return error;
     error = cache_put_begin(c, put, n, false, now);
     if (error < 0)
-        cache_strike(c, n->key);
+        cache_hide_key(c, n->key);
     return error > 0 ? FC_CACHE_ELOST : error;
 }
 
-/* At least `least` more blocks; half as many again as there are when the bounds allow it, so that a long stream takes
- * the lock a few times only. */
-static int grow(fc_cache *c, fc_cache_put *put, uint32_t least, uint64_t now)
+/* Extend the chain by at least `min_blocks`. It grows by 50% if possible, so that a long stream rarely takes the
+ * lock. */
+static int grow(fc_cache *c, fc_cache_put *put, uint32_t min_blocks, uint64_t now)
 {
-    cache_shard *s = cache_enter(c, put->shard);
+    cache_shard *s = cache_acquire_shard(c, put->shard);
     if (s == NULL)
         return FC_CACHE_EBUSY;
     cache_record *r = record_of(put, s);
     int error = r == NULL ? FC_CACHE_ELOST : 0;
-    uint32_t more = put->blocks / 2 > least ? put->blocks / 2 : least, last;
+    uint32_t more = put->blocks / 2 > min_blocks ? put->blocks / 2 : min_blocks, last;
     if (more > c->item_blocks - put->blocks || !may_reserve(c, s, more))
-        more = least;
+        more = min_blocks;
     if (error == 0) {
-        uint32_t first = may_reserve(c, s, more) ? cache_take(c, s, more, now, &last) : 0;
+        uint32_t first = may_reserve(c, s, more) ? cache_alloc_chain(c, s, more, now, &last) : 0;
         if (first == 0) {
             error = FC_CACHE_EFULL;
         } else {
@@ -133,7 +134,7 @@ int fc_cache_put_write(fc_cache *c, fc_cache_put *put, const void *p, size_t n, 
     return 0;
 }
 
-/* Gives back what was reserved beyond the `need` first blocks. */
+/* Free the reserved blocks after the first `need`. */
 static void trim(fc_cache *c, cache_shard *s, fc_cache_put *put, uint32_t need)
 {
     cache_meta *meta = cache_meta_of(c, s);
@@ -144,7 +145,7 @@ static void trim(fc_cache *c, cache_shard *s, fc_cache_put *put, uint32_t need)
         last = meta[last].next;
     uint32_t rest = meta[last].next;
     __atomic_store_n(&meta[last].next, 0, __ATOMIC_RELEASE);
-    cache_give(c, s, rest, put->last);
+    cache_free_chain(c, s, rest, put->last);
     cache_add32(&s->pending, need - put->blocks);
     put->last = last;
     put->blocks = need;
@@ -152,7 +153,7 @@ static void trim(fc_cache *c, cache_shard *s, fc_cache_put *put, uint32_t need)
 
 int cache_put_commit(fc_cache *c, fc_cache_put *put, bool absent_only, uint64_t now)
 {
-    cache_shard *s = cache_enter(c, put->shard);
+    cache_shard *s = cache_acquire_shard(c, put->shard);
     if (s == NULL) {
         fc_cache_put_abort(c, put);
         return FC_CACHE_EBUSY;
@@ -170,7 +171,7 @@ int cache_put_commit(fc_cache *c, fc_cache_put *put, bool absent_only, uint64_t 
             cache_publish(c, s, put->first);
             result = 1;
         } else {
-            cache_give(c, s, put->first, put->last);
+            cache_free_chain(c, s, put->first, put->last);
         }
         cache_add32(&s->pending, -put->blocks);
         __atomic_store_n(&r->owner, 0, __ATOMIC_RELEASE);
@@ -183,7 +184,7 @@ int fc_cache_put_commit(fc_cache *c, fc_cache_put *put, uint64_t now)
 {
     int result = cache_put_commit(c, put, false, now);
     if (result < 0)
-        cache_strike(c, put->key);
+        cache_hide_key(c, put->key);
     return result;
 }
 
@@ -192,9 +193,9 @@ void fc_cache_put_abort(fc_cache *c, fc_cache_put *put)
     cache_record *r = record_of(put, cache_shard_of(c, put->shard));
     if (r == NULL)
         return;
-    /* Without the lock: as if its process had died, so whoever needs the room frees it. */
+    /* Mark the record as abandoned first, so that a later writer frees it if the lock is unavailable now. */
     __atomic_store_n(&r->owner, CACHE_DEAD, __ATOMIC_RELEASE);
-    cache_shard *s = cache_enter(c, put->shard);
+    cache_shard *s = cache_acquire_shard(c, put->shard);
     if (s != NULL) {
         cache_sweep_records(c, s);
         cache_unlock(c, put->shard);

@@ -1,13 +1,12 @@
-/* Finding and reading without a lock: everything read is believed only when the version is the same afterwards. */
+/* Lock-free lookups and reads. Data is valid only if the entry's version is unchanged after reading it. */
 #include <sched.h>
 
 #include "internal.h"
 
-/* Each round is lost to a writer that finished something on this very key meanwhile; who loses that often may call it
- * a miss. */
-#define ROUNDS 64
+/* A lookup retries when the same key is written concurrently, and reports a miss after this many attempts. */
+#define ATTEMPTS_MAX 64
 
-typedef enum look { NO, YES, AGAIN } look;
+typedef enum match_result { NO_MATCH, MATCH, RETRY } match_result;
 
 static fc_cache_state tags_state(const fc_cache *c, const cache_shard *s, uint32_t block, uint32_t n)
 {
@@ -47,24 +46,23 @@ fc_cache_state cache_state(const fc_cache *c, const cache_shard *s, uint32_t blo
     return state_of(c, s, block, e, now);
 }
 
-/* Whether an index word that led to nothing still names what was looked at. Between loading the word and the version
- * the block may have come to be in another entry, while the word went on to name a new value: no reason to call it a
- * miss. */
+/* Return whether the index word and the block version are unchanged. If not, a mismatch may be due to a concurrent
+ * replacement, and the lookup must retry instead of reporting a miss. */
 static bool unchanged(const cache_word *from, uint64_t word, const cache_meta *meta, uint64_t version)
 {
     return cache_word_get(from) == word && __atomic_load_n(&meta->version, __ATOMIC_ACQUIRE) == version;
 }
 
-static look examine(const fc_cache *c, const cache_shard *s, const cache_word *from, uint64_t word, uint64_t hash,
-                    fc_slice key, uint64_t now, fc_cache_item *item)
+static match_result match_entry(const fc_cache *c, const cache_shard *s, const cache_word *from, uint64_t word,
+                                uint64_t hash, fc_slice key, uint64_t now, fc_cache_item *item)
 {
     uint32_t b = (uint32_t)(word >> 32);
     if (b > c->blocks)
-        return NO;
+        return NO_MATCH;
     cache_meta *meta = &cache_meta_of(c, s)[b];
     uint64_t version = __atomic_load_n(&meta->version, __ATOMIC_ACQUIRE);
-    if (!(version & 1)) /* on its way out, or hidden */
-        return unchanged(from, word, meta, version) ? NO : AGAIN;
+    if (!(version & 1)) /* The entry is hidden or being removed. */
+        return unchanged(from, word, meta, version) ? NO_MATCH : RETRY;
     const cache_word *words = (const cache_word *)(void *)cache_block(c, s, b);
     union {
         cache_entry e;
@@ -73,13 +71,13 @@ static look examine(const fc_cache *c, const cache_shard *s, const cache_word *f
     for (int i = 0; i < CACHE_ENTRY_READ / 8; i++)
         copy.words[i] = cache_word_get(&words[i]);
     const cache_entry *e = &copy.e;
-    bool mine = e->hash == hash && e->key_len == key.n &&
-                cache_equal(c, s, (cache_cursor){b, cache_key_at(e->tags)}, key.p, (uint32_t)key.n);
-    fc_cache_state state = mine ? state_of(c, s, b, e, now) : FC_CACHE_MISS;
-    if (!mine)
-        return unchanged(from, word, meta, version) ? NO : AGAIN;
+    bool matches = e->hash == hash && e->key_len == key.n &&
+                   cache_equal(c, s, (cache_cursor){b, cache_key_at(e->tags)}, key.p, (uint32_t)key.n);
+    fc_cache_state state = matches ? state_of(c, s, b, e, now) : FC_CACHE_MISS;
+    if (!matches)
+        return unchanged(from, word, meta, version) ? NO_MATCH : RETRY;
     if (__atomic_load_n(&meta->version, __ATOMIC_ACQUIRE) != version)
-        return AGAIN;
+        return RETRY;
     *item = (fc_cache_item){.state = state,
                             .flags = e->flags,
                             .meta_len = e->meta_len,
@@ -92,9 +90,9 @@ static look examine(const fc_cache *c, const cache_shard *s, const cache_word *f
                             .value_at = cache_value_at(e->tags, e->key_len, e->meta_len),
                             .cursor_block = b,
                             .version = version};
-    if (!__atomic_load_n(&meta->visited, __ATOMIC_RELAXED)) /* only a first hit dirties the cache line */
+    if (!__atomic_load_n(&meta->visited, __ATOMIC_RELAXED)) /* Only the first hit dirties the cache line. */
         __atomic_store_n(&meta->visited, 1, __ATOMIC_RELAXED);
-    return YES;
+    return MATCH;
 }
 
 fc_cache_state fc_cache_find(const fc_cache *c, fc_slice key, uint64_t now, fc_cache_item *item)
@@ -103,10 +101,10 @@ fc_cache_state fc_cache_find(const fc_cache *c, fc_slice key, uint64_t now, fc_c
     if (key.n > FC_CACHE_KEY_MAX)
         return FC_CACHE_MISS;
     uint64_t hash = fc_hash(&c->options.key, key.p, key.n);
-    uint32_t no = cache_shard_no(c, hash);
-    const cache_shard *s = cache_shard_of(c, no);
-    for (int round = 0; round < ROUNDS; round++) {
-        bool again = false;
+    uint32_t shard_index = cache_shard_no(c, hash);
+    const cache_shard *s = cache_shard_of(c, shard_index);
+    for (int attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
+        bool retry = false;
         if (__atomic_load_n(&s->epoch, __ATOMIC_ACQUIRE) != __atomic_load_n(&cache_head_of(c)->epoch, __ATOMIC_ACQUIRE))
             return FC_CACHE_MISS;
         for (int which = 0; which < 2; which++) {
@@ -115,28 +113,28 @@ fc_cache_state fc_cache_find(const fc_cache *c, fc_slice key, uint64_t now, fc_c
                 uint64_t word = cache_word_get(&bucket[i]);
                 if (word == 0 || word != cache_index_word((uint32_t)(word >> 32), hash))
                     continue;
-                look found = examine(c, s, &bucket[i], word, hash, key, now, item);
-                if (found == YES) {
-                    item->shard = no;
+                match_result found = match_entry(c, s, &bucket[i], word, hash, key, now, item);
+                if (found == MATCH) {
+                    item->shard = shard_index;
                     return item->state;
                 }
-                again |= found == AGAIN;
+                retry |= found == RETRY;
             }
         }
-        if (!again)
+        if (!retry)
             break;
     }
     return FC_CACHE_MISS;
 }
 
-void cache_strike(fc_cache *c, fc_slice key)
+void cache_hide_key(fc_cache *c, fc_slice key)
 {
     fc_cache_item item;
     if (fc_cache_find(c, key, 0, &item) != FC_CACHE_MISS)
         cache_hide(&cache_meta_of(c, cache_shard_of(c, item.shard))[item.block], item.version);
 }
 
-bool fc_cache_same(const fc_cache *c, const fc_cache_item *item)
+bool fc_cache_unchanged(const fc_cache *c, const fc_cache_item *item)
 {
     const cache_meta *meta = cache_meta_of(c, cache_shard_of(c, item->shard));
     return __atomic_load_n(&meta[item->block].version, __ATOMIC_ACQUIRE) == item->version;
@@ -145,12 +143,12 @@ bool fc_cache_same(const fc_cache *c, const fc_cache_item *item)
 static bool read_at(const fc_cache *c, fc_cache_item *item, uint32_t at, void *out, uint32_t n)
 {
     const cache_shard *s = cache_shard_of(c, item->shard);
-    if (at < item->cursor) { /* a chain leads forward only */
+    if (at < item->cursor) { /* Chains are singly linked, so restart from the first block. */
         item->cursor = 0;
         item->cursor_block = item->block;
     }
     cache_cursor from = {item->cursor_block, at - item->cursor};
-    if (!cache_copy_out(c, s, &from, out, n) || !fc_cache_same(c, item))
+    if (!cache_copy_out(c, s, &from, out, n) || !fc_cache_unchanged(c, item))
         return false;
     item->cursor = at + n - from.at;
     item->cursor_block = from.block;

@@ -1,4 +1,4 @@
-/* What happens under a shard's lock: blocks, eviction, the index, and computing it all anew after a death. */
+/* Operations under a shard's lock: block allocation, eviction, indexing and crash recovery. */
 #include "internal.h"
 
 static void set32(uint32_t *p, uint32_t v) { __atomic_store_n(p, v, __ATOMIC_RELEASE); }
@@ -11,7 +11,7 @@ void cache_hide(cache_meta *meta, uint64_t version)
 
 /* --- blocks ------------------------------------------------------------------------------------------------------- */
 
-void cache_give(fc_cache *c, cache_shard *s, uint32_t first, uint32_t last)
+void cache_free_chain(fc_cache *c, cache_shard *s, uint32_t first, uint32_t last)
 {
     set32(&cache_meta_of(c, s)[last].next, s->free);
     s->free = first;
@@ -25,7 +25,7 @@ bool cache_sweep_records(fc_cache *c, cache_shard *s)
         uint32_t owner = __atomic_load_n(&r->owner, __ATOMIC_ACQUIRE);
         if (owner == 0 || fc_pid_alive(owner))
             continue;
-        cache_give(c, s, r->first, r->last);
+        cache_free_chain(c, s, r->first, r->last);
         cache_add32(&s->pending, -r->blocks);
         __atomic_store_n(&r->owner, 0, __ATOMIC_RELEASE);
         found = true;
@@ -69,7 +69,7 @@ static void unlink_entry(const fc_cache *c, cache_shard *s, uint32_t b)
     cache_add32(&s->entries, -1u);
 }
 
-/* The entry that no index word names any more: out of readers' sight before its blocks can be used again. */
+/* Free an entry that is no longer in the index. It is hidden from readers before its blocks can be reused. */
 static void retire(fc_cache *c, cache_shard *s, uint32_t b)
 {
     cache_meta *meta = &cache_meta_of(c, s)[b];
@@ -78,16 +78,16 @@ static void retire(fc_cache *c, cache_shard *s, uint32_t b)
     unlink_entry(c, s, b);
     meta->role = CACHE_NONE;
     cache_add32(&s->used, -e->blocks);
-    cache_give(c, s, b, e->last);
+    cache_free_chain(c, s, b, e->last);
 }
 
 void cache_remove(fc_cache *c, cache_shard *s, uint32_t b)
 {
-    uint64_t hash = cache_entry_of(c, s, b)->hash, mine = cache_index_word(b, hash);
+    uint64_t hash = cache_entry_of(c, s, b)->hash, word = cache_index_word(b, hash);
     for (int which = 0; which < 2; which++) {
         cache_word *bucket = cache_index_of(c, s) + (uint64_t)CACHE_WAYS * cache_bucket(c, hash, which);
         for (int i = 0; i < CACHE_WAYS; i++)
-            if (bucket[i] == mine)
+            if (bucket[i] == word)
                 cache_word_put(&bucket[i], 0);
     }
     retire(c, s, b);
@@ -129,10 +129,10 @@ static bool evict(fc_cache *c, cache_shard *s, uint64_t now)
         if (b == 0)
             return false;
         const cache_entry *e = cache_entry_of(c, s, b);
-        bool over = cache_state(c, s, b, e, now) == FC_CACHE_MISS;
-        if (over || passed == FC_CACHE_SWEEP || !__atomic_load_n(&meta[b].visited, __ATOMIC_RELAXED)) {
+        bool expired = cache_state(c, s, b, e, now) == FC_CACHE_MISS;
+        if (expired || passed == FC_CACHE_SWEEP || !__atomic_load_n(&meta[b].visited, __ATOMIC_RELAXED)) {
             q->hand = e->newer;
-            cache_add64(over ? &s->removed : &s->evicted, 1);
+            cache_add64(expired ? &s->removed : &s->evicted, 1);
             cache_remove(c, s, b);
             return true;
         }
@@ -141,7 +141,7 @@ static bool evict(fc_cache *c, cache_shard *s, uint64_t now)
     }
 }
 
-uint32_t cache_take(fc_cache *c, cache_shard *s, uint32_t n, uint64_t now, uint32_t *last)
+uint32_t cache_alloc_chain(fc_cache *c, cache_shard *s, uint32_t n, uint64_t now, uint32_t *last)
 {
     cache_meta *meta = cache_meta_of(c, s);
     while (c->blocks - s->used - s->pending < n)
@@ -184,8 +184,9 @@ uint32_t cache_lookup(const fc_cache *c, const cache_shard *s, uint64_t hash, fc
     return 0;
 }
 
-/* The word that names an entry of the same key, hidden ones too; else NULL. */
-static cache_word *same_key(const fc_cache *c, const cache_shard *s, uint32_t first)
+/* Return the index word of an entry, hidden or not, that has the same key as the entry at `first`. Returns NULL if
+ * there is none. */
+static cache_word *find_same_key(const fc_cache *c, const cache_shard *s, uint32_t first)
 {
     const cache_entry *e = cache_entry_of(c, s, first);
     for (int which = 0; which < 2; which++) {
@@ -204,34 +205,34 @@ static cache_word *same_key(const fc_cache *c, const cache_shard *s, uint32_t fi
     return NULL;
 }
 
-/* A free word in the emptier bucket of the two. With at most 5 of 8 words in use on average both are practically never
- * full; should they be, an entry of theirs goes, if possible one that was not hit. */
-static cache_word *free_word(fc_cache *c, cache_shard *s, uint64_t hash)
+/* Return a free index word in the emptier of the key's two buckets. In the rare case that both are full, evict one of
+ * their entries, preferably an unvisited one. */
+static cache_word *find_free_word(fc_cache *c, cache_shard *s, uint64_t hash)
 {
     cache_word *best = NULL;
-    int most = 0;
+    int max_free = 0;
     uint32_t victim = 0;
     for (int which = 0; which < 2; which++) {
         cache_word *bucket = cache_index_of(c, s) + (uint64_t)CACHE_WAYS * cache_bucket(c, hash, which), *empty = NULL;
-        int room = 0;
+        int free_count = 0;
         for (int i = 0; i < CACHE_WAYS; i++) {
             uint32_t b = (uint32_t)(bucket[i] >> 32);
             if (b == 0) {
-                room++;
+                free_count++;
                 empty = &bucket[i];
             } else if (victim == 0 || !__atomic_load_n(&cache_meta_of(c, s)[b].visited, __ATOMIC_RELAXED)) {
                 victim = b;
             }
         }
-        if (room > most) {
-            most = room;
+        if (free_count > max_free) {
+            max_free = free_count;
             best = empty;
         }
     }
     if (best == NULL) {
         cache_add64(&s->evicted, 1);
         cache_remove(c, s, victim);
-        return free_word(c, s, hash);
+        return find_free_word(c, s, hash);
     }
     return best;
 }
@@ -240,12 +241,12 @@ void cache_publish(fc_cache *c, cache_shard *s, uint32_t first)
 {
     cache_meta *meta = cache_meta_of(c, s);
     const cache_entry *e = cache_entry_of(c, s, first);
-    cache_word *word = same_key(c, s, first);
+    cache_word *word = find_same_key(c, s, first);
     uint32_t old = word ? (uint32_t)(*word >> 32) : 0;
-    /* What is hot stays hot under its new value. */
+    /* The new value inherits the visited flag, so that a hot key is not evicted after an update. */
     uint8_t visited = old != 0 ? __atomic_load_n(&meta[old].visited, __ATOMIC_RELAXED) : 0;
     if (word == NULL)
-        word = free_word(c, s, e->hash);
+        word = find_free_word(c, s, e->hash);
     cache_add32(&s->used, e->blocks);
     link_newest(c, s, first);
     meta[first].role = CACHE_FIRST;
@@ -257,9 +258,10 @@ void cache_publish(fc_cache *c, cache_shard *s, uint32_t first)
     cache_add64(&s->stored, 1);
 }
 
-/* --- after a death or a clear ------------------------------------------------------------------------------------- */
+/* --- rebuilding after a crash or clear --- */
 
-/* Marks the blocks of a chain that nobody has yet. Its last, or 0 (then nothing stays marked). */
+/* Mark a chain of `n` blocks as in use and return its last block. If it is broken or overlaps another, mark nothing and
+ * return 0. */
 static uint32_t claim_chain(const fc_cache *c, cache_shard *s, uint32_t first, uint32_t n, cache_role role)
 {
     cache_meta *meta = cache_meta_of(c, s);
@@ -296,7 +298,8 @@ static bool claim_entry(const fc_cache *c, cache_shard *s, uint64_t word, uint32
     return true;
 }
 
-/* Index and records say what is in use; all else follows. May itself be cut short by a death and begun again. */
+/* Rebuild the free list, queues and counters from the index and insertion records. If `keep` is false, drop all
+ * entries. It can safely be restarted after another crash. */
 static void rebuild(fc_cache *c, cache_shard *s, bool keep)
 {
     cache_meta *meta = cache_meta_of(c, s);
@@ -327,8 +330,8 @@ static void rebuild(fc_cache *c, cache_shard *s, bool keep)
             __atomic_store_n(&r->owner, 0, __ATOMIC_RELEASE);
         }
     }
-    /* All that goes is out of sight before any of it is free: a reader amid a chain whose links change must see that
-     * the version did, and the first block of a chain may come last here. */
+    /* Hide all dropped entries before freeing any block. Freeing rewrites chain links, and a concurrent reader can
+     * detect that only through the version of the entry's first block. */
     for (uint32_t b = 1; b <= s->top; b++)
         if (meta[b].role == CACHE_NONE)
             cache_hide(&meta[b], __atomic_load_n(&meta[b].version, __ATOMIC_RELAXED));
@@ -338,17 +341,17 @@ static void rebuild(fc_cache *c, cache_shard *s, bool keep)
         } else if (meta[b].role == CACHE_BODY) {
             meta[b].role = CACHE_NONE;
         } else {
-            cache_give(c, s, b, b);
+            cache_free_chain(c, s, b, b);
         }
     }
 }
 
-cache_shard *cache_enter(fc_cache *c, uint32_t no)
+cache_shard *cache_acquire_shard(fc_cache *c, uint32_t shard_index)
 {
-    int taken = cache_lock(c, no);
+    int taken = cache_lock(c, shard_index);
     if (taken < 0)
         return NULL;
-    cache_shard *s = cache_shard_of(c, no);
+    cache_shard *s = cache_shard_of(c, shard_index);
     uint64_t epoch = __atomic_load_n(&cache_head_of(c)->epoch, __ATOMIC_ACQUIRE);
     bool keep = s->epoch == epoch;
     if (taken == 1 || !keep) {

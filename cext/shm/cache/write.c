@@ -1,19 +1,19 @@
-/* What changes entries: set, delete, touch, claim, expire. Streams are in cache_put.c. */
+/* Cache updates: set, delete, touch, claim and expire. Streaming insertion is in put.c. */
 #include "internal.h"
 #include "put.h"
 
-#define EXPIRE_BATCH 1024 /* blocks looked at under one holding of the lock */
+#define EXPIRE_BATCH 1024 /* Blocks scanned per lock acquisition. */
 
 int cache_check(const fc_cache *c, const fc_cache_new *n)
 {
-    uint64_t most = c->options.item_max;
-    if (n->key.n > FC_CACHE_KEY_MAX || n->key.n > most || n->meta.n > most - n->key.n ||
-        n->value.n > most - n->key.n - n->meta.n)
+    uint64_t limit = c->options.item_max;
+    if (n->key.n > FC_CACHE_KEY_MAX || n->key.n > limit || n->meta.n > limit - n->key.n ||
+        n->value.n > limit - n->key.n - n->meta.n)
         return FC_CACHE_EBIG;
     uint32_t tags = n->stamp != NULL ? n->stamp->len : 0;
     if (tags > FC_CACHE_TAGS_MAX)
         return FC_CACHE_ETAGS;
-    uint64_t left = most - n->key.n - n->meta.n - n->value.n;
+    uint64_t left = limit - n->key.n - n->meta.n - n->value.n;
     return tags > CACHE_FREE_TAGS && 8 * (tags - CACHE_FREE_TAGS) > left ? FC_CACHE_EBIG : 0;
 }
 
@@ -50,13 +50,13 @@ bool cache_fresh(const fc_cache *c, const cache_shard *s, uint64_t hash, fc_slic
     return b != 0 && cache_state(c, s, b, cache_entry_of(c, s, b), now) == FC_CACHE_FRESH;
 }
 
-/* Under the lock: all at once. False when there is no room. */
+/* Allocate, write and publish an entry while holding the lock. Returns false if there is no space. */
 static bool insert(fc_cache *c, cache_shard *s, cache_entry *head, const fc_cache_new *n, uint64_t now)
 {
     uint64_t bytes = (uint64_t)cache_value_at(head->tags, head->key_len, head->meta_len) + n->value.n;
     head->value_len = (uint32_t)n->value.n;
     head->blocks = (uint32_t)cache_blocks_for(c, bytes);
-    uint32_t first = cache_take(c, s, head->blocks, now, &head->last);
+    uint32_t first = cache_alloc_chain(c, s, head->blocks, now, &head->last);
     if (first == 0)
         return false;
     cache_cursor to = cache_write_head(c, s, first, head, n);
@@ -88,30 +88,30 @@ int fc_cache_set(fc_cache *c, const fc_cache_new *n, bool absent_only, uint64_t 
         result = set_large(c, n, absent_only, now);
     } else {
         uint64_t hash = fc_hash(&c->options.key, n->key.p, n->key.n);
-        uint32_t no = cache_shard_no(c, hash);
-        cache_shard *s = cache_enter(c, no);
+        uint32_t shard_index = cache_shard_no(c, hash);
+        cache_shard *s = cache_acquire_shard(c, shard_index);
         if (s == NULL) {
             result = FC_CACHE_EBUSY;
         } else {
-            bool late = n->stamp != NULL && n->stamp->epoch != s->epoch;
+            bool outdated = n->stamp != NULL && n->stamp->epoch != s->epoch;
             cache_entry head = cache_head_for(n, hash, now);
-            if (!late && !(absent_only && cache_fresh(c, s, hash, n->key, now)))
+            if (!outdated && !(absent_only && cache_fresh(c, s, hash, n->key, now)))
                 result = insert(c, s, &head, n, now) ? 1 : FC_CACHE_EFULL;
-            cache_unlock(c, no);
+            cache_unlock(c, shard_index);
         }
     }
     if (result < 0 && !absent_only)
-        cache_strike(c, n->key);
+        cache_hide_key(c, n->key);
     return result;
 }
 
 int fc_cache_delete(fc_cache *c, fc_slice key, uint64_t now)
 {
     uint64_t hash = fc_hash(&c->options.key, key.p, key.n);
-    uint32_t no = cache_shard_no(c, hash);
-    cache_shard *s = cache_enter(c, no);
+    uint32_t shard_index = cache_shard_no(c, hash);
+    cache_shard *s = cache_acquire_shard(c, shard_index);
     if (s == NULL) {
-        cache_strike(c, key);
+        cache_hide_key(c, key);
         return FC_CACHE_EBUSY;
     }
     uint32_t b = cache_lookup(c, s, hash, key);
@@ -121,7 +121,7 @@ int fc_cache_delete(fc_cache *c, fc_slice key, uint64_t now)
         found = state == FC_CACHE_FRESH || state == FC_CACHE_STALE;
         cache_remove(c, s, b);
     }
-    cache_unlock(c, no);
+    cache_unlock(c, shard_index);
     return found;
 }
 
@@ -131,8 +131,8 @@ int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t kee
                    uint64_t now)
 {
     uint64_t hash = fc_hash(&c->options.key, key.p, key.n);
-    uint32_t no = cache_shard_no(c, hash);
-    cache_shard *s = cache_enter(c, no);
+    uint32_t shard_index = cache_shard_no(c, hash);
+    cache_shard *s = cache_acquire_shard(c, shard_index);
     if (s == NULL)
         return FC_CACHE_EBUSY;
     uint32_t b = cache_lookup(c, s, hash, key);
@@ -140,7 +140,7 @@ int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t kee
     fc_cache_state state = e ? cache_state(c, s, b, e, now) : FC_CACHE_MISS;
     int found = state == FC_CACHE_FRESH || state == FC_CACHE_STALE;
     if (found) {
-        /* Each word by itself makes sense, so readers may see some of them. */
+        /* Each word is valid on its own, so readers may safely see a partial update. */
         if (stamp != NULL && stamp->len == e->tags) {
             cache_cursor to = {b, sizeof(cache_entry)};
             cache_copy_in(c, s, &to, stamp->tags, 8 * stamp->len);
@@ -149,7 +149,7 @@ int fc_cache_touch(fc_cache *c, fc_slice key, uint64_t fresh_until, uint64_t kee
         set64(&e->fresh_until, fresh_until);
         set64(&e->claimed, 0);
     }
-    cache_unlock(c, no);
+    cache_unlock(c, shard_index);
     return found;
 }
 
@@ -160,8 +160,8 @@ int fc_cache_claim(fc_cache *c, fc_slice key, uint64_t until, uint64_t now)
     if (result)
         return result;
     uint64_t hash = fc_hash(&c->options.key, key.p, key.n);
-    uint32_t no = cache_shard_no(c, hash);
-    cache_shard *s = cache_enter(c, no);
+    uint32_t shard_index = cache_shard_no(c, hash);
+    cache_shard *s = cache_acquire_shard(c, shard_index);
     if (s == NULL)
         return FC_CACHE_EBUSY;
     uint32_t b = cache_lookup(c, s, hash, key);
@@ -181,16 +181,16 @@ int fc_cache_claim(fc_cache *c, fc_slice key, uint64_t until, uint64_t now)
     default:
         break;
     }
-    cache_unlock(c, no);
+    cache_unlock(c, shard_index);
     return result;
 }
 
 uint64_t fc_cache_expire(fc_cache *c, uint64_t now)
 {
     uint64_t freed = 0;
-    for (uint32_t no = 0; no < c->options.shards; no++) {
+    for (uint32_t shard_index = 0; shard_index < c->options.shards; shard_index++) {
         for (uint32_t b = 1, end = 0; b == 1 || b <= end;) {
-            cache_shard *s = cache_enter(c, no);
+            cache_shard *s = cache_acquire_shard(c, shard_index);
             if (s == NULL)
                 break;
             if (b == 1)
@@ -204,7 +204,7 @@ uint64_t fc_cache_expire(fc_cache *c, uint64_t now)
                 cache_add64(&s->removed, 1);
                 freed++;
             }
-            cache_unlock(c, no);
+            cache_unlock(c, shard_index);
             if (end == 0)
                 break;
         }
@@ -214,17 +214,17 @@ uint64_t fc_cache_expire(fc_cache *c, uint64_t now)
 
 void fc_cache_release(fc_cache *c, uint32_t pid)
 {
-    for (uint32_t no = 0; pid != 0 && no < c->options.shards; no++) {
-        cache_shard *s = cache_shard_of(c, no);
-        bool left = cache_lock_release_dead(c, no, pid);
+    for (uint32_t shard_index = 0; pid != 0 && shard_index < c->options.shards; shard_index++) {
+        cache_shard *s = cache_shard_of(c, shard_index);
+        bool needs_cleanup = cache_lock_release_dead(c, shard_index, pid);
         for (int i = 0; i < FC_CACHE_INSERTIONS; i++) {
             uint32_t owner = pid;
-            left |= __atomic_compare_exchange_n(&s->records[i].owner, &owner, CACHE_DEAD, false, __ATOMIC_RELAXED,
-                                                __ATOMIC_RELAXED);
+            needs_cleanup |= __atomic_compare_exchange_n(&s->records[i].owner, &owner, CACHE_DEAD, false,
+                                                         __ATOMIC_RELAXED, __ATOMIC_RELAXED);
         }
-        if (left && (s = cache_enter(c, no)) != NULL) {
+        if (needs_cleanup && (s = cache_acquire_shard(c, shard_index)) != NULL) {
             cache_sweep_records(c, s);
-            cache_unlock(c, no);
+            cache_unlock(c, shard_index);
         }
     }
 }

@@ -4,25 +4,28 @@
 
 #include "internal.h"
 
-#define MAGIC 0x31736c6e68636366ull /* stored last: zero means not prepared */
-#define FRAME_MAX (1ull << 30)      /* a record's sizes have 32 bits */
+#define MAGIC 0x31736c6e68636366ull /* Stored last during initialization. */
+#define FRAME_MAX (1ull << 30)      /* Record sizes must fit in 32 bits. */
 
-static bool is_power(uint64_t n) { return n && (n & (n - 1)) == 0; }
-static uint64_t paged(uint64_t n) { return (n + CHANNELS_PAGE - 1) & ~(uint64_t)(CHANNELS_PAGE - 1); }
-/* One bit for each page of slots that was ever written to. */
+static bool is_power_of_two(uint64_t n) { return n && (n & (n - 1)) == 0; }
+static uint64_t page_align(uint64_t n) { return (n + CHANNELS_PAGE - 1) & ~(uint64_t)(CHANNELS_PAGE - 1); }
+/* Return the size of the bitmap that tracks which pages of slots have been written. */
 static uint64_t touched_bytes(uint32_t slots) { return (slots / CHANNELS_PAGE_SLOTS + 7) / 8; }
 
-static uint64_t head_bytes(uint32_t slots) { return paged(sizeof(struct fc_channels_head) + touched_bytes(slots)); }
+static uint64_t head_bytes(uint32_t slots)
+{
+    return page_align(sizeof(struct fc_channels_head) + touched_bytes(slots));
+}
 
 uint64_t fc_channels_size(const fc_channels_options *o)
 {
-    if (!is_power(o->ring) || o->ring < 65536 || o->ring > 1ull << 36 || !is_power(o->channels) ||
+    if (!is_power_of_two(o->ring) || o->ring < 65536 || o->ring > 1ull << 36 || !is_power_of_two(o->channels) ||
         o->channels < CHANNELS_PAGE_SLOTS || o->channels > 1u << 26)
         return 0;
     return head_bytes(o->channels) + (uint64_t)o->channels * sizeof(channels_slot) + o->ring;
 }
 
-static int prepare(struct fc_channels_head *h, const fc_channels_options *o)
+static int init_header(struct fc_channels_head *h, const fc_channels_options *o)
 {
     if (fc_pidlock_acquire(&h->lock, FC_PIDLOCK_WAIT_NS) != 0)
         return FC_CHANNELS_EBUSY;
@@ -47,7 +50,7 @@ int fc_channels_open(fc_channels *c, void *base, uint64_t size, const fc_channel
     if (need == 0 || need > size)
         return FC_CHANNELS_ESIZE;
     if (__atomic_load_n(&h->magic, __ATOMIC_ACQUIRE) == 0) {
-        int rc = prepare(h, o);
+        int rc = init_header(h, o);
         if (rc < 0)
             return rc;
     }
@@ -71,17 +74,17 @@ const char *fc_channels_strerror(int64_t error)
 {
     switch (error) {
     case FC_CHANNELS_ESIZE:
-        return "sizes are out of range, or not those the channels were made with";
+        return "ring size or channel count is out of range, or does not match the existing channel table";
     case FC_CHANNELS_EVERSION:
-        return "the channels were made by another version of this program";
+        return "the channel table was created by an incompatible version";
     case FC_CHANNELS_EBUSY:
-        return "another process holds the lock of the channels and does not run";
+        return "timed out waiting for another process to release the channel lock";
     case FC_CHANNELS_EFULL:
-        return "no room for another channel";
+        return "the channel table is full";
     case FC_CHANNELS_EBIG:
-        return "the message is too long for the ring";
+        return "the message is too long for the ring buffer";
     case FC_CHANNELS_EREADERS:
-        return "too many processes have clients already";
+        return "too many reader processes; the limit is 64";
     default:
         return strerror(errno);
     }
@@ -97,10 +100,10 @@ uint64_t fc_channels_frame_max(const fc_channels *c)
 
 uint64_t fc_channels_written(const fc_channels *c) { return __atomic_load_n(&c->head->written, __ATOMIC_SEQ_CST); }
 
-uint64_t fc_channels_kept(const fc_channels *c)
+uint64_t fc_channels_oldest_valid(const fc_channels *c)
 {
-    __atomic_thread_fence(__ATOMIC_ACQUIRE); /* after what was copied */
-    return __atomic_load_n(&c->head->kept, __ATOMIC_RELAXED);
+    __atomic_thread_fence(__ATOMIC_ACQUIRE); /* Order this load after the caller's reads of the record. */
+    return __atomic_load_n(&c->head->oldest_valid, __ATOMIC_RELAXED);
 }
 
 const fc_channels_record *fc_channels_at(const fc_channels *c, uint64_t position)

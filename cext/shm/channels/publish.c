@@ -1,4 +1,4 @@
-/* Records go into the ring, and publications into the history. */
+/* Publishing: appends records to the ring and stores publications in the history cache. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -23,9 +23,10 @@ static uint16_t tenant_of(const fc_channels *c, const fc_publication *p)
     return (uint16_t)(first + hash % (end - first));
 }
 
-/* Before the publication is committed: nobody asks for an offset that the channel has not reached. */
-static void keep(const fc_channels *c, const channels_slot *s, const fc_publication *p, uint64_t offset,
-                 fc_slice payload, uint64_t now_ms)
+/* Store a publication in the history and delete the entry that it displaces. This is safe before the commit, because
+ * readers never request an offset that the channel has not reached. */
+static void store_history(const fc_channels *c, const channels_slot *s, const fc_publication *p, uint64_t offset,
+                          fc_slice payload, uint64_t now_ms)
 {
     entry_key key = {.id = {s->id[0], s->id[1]}, .offset = offset, .epoch = s->epoch};
     uint64_t now = now_ms * FC_NS_PER_MS, until = now + p->history_ms * FC_NS_PER_MS;
@@ -34,14 +35,14 @@ static void keep(const fc_channels *c, const channels_slot *s, const fc_publicat
                           .fresh_until = until,
                           .keep_until = until,
                           .tenant = s->tenant};
-    fc_cache_set(c->history, &entry, false, now); /* what finds no room is missing, and seen to be */
+    fc_cache_set(c->history, &entry, false, now); /* A failure leaves a gap that history readers detect. */
     if (offset > p->history) {
         key.offset = offset - p->history;
         fc_cache_delete(c->history, entry.key, now);
     }
 }
 
-static size_t digits(uint64_t n, char out[DIGITS_MAX])
+static size_t format_decimal(uint64_t n, char out[DIGITS_MAX])
 {
     char reversed[DIGITS_MAX];
     size_t len = 0;
@@ -53,15 +54,15 @@ static size_t digits(uint64_t n, char out[DIGITS_MAX])
     return len;
 }
 
-/* Room for a record of so many bytes in one piece; returns its position. */
+/* Reserve `size` contiguous bytes in the ring and return their position. */
 static uint64_t reserve(const fc_channels *c, uint64_t size)
 {
     struct fc_channels_head *h = c->head;
     uint64_t at = h->written, left = c->mask + 1 - (at & c->mask), skipped = left < size ? left : 0;
-    uint64_t end = at + skipped + size, kept = end > c->mask + 1 ? end - (c->mask + 1) : 0;
-    if (kept > h->kept)
-        __atomic_store_n(&h->kept, kept, __ATOMIC_RELAXED);
-    __atomic_thread_fence(__ATOMIC_SEQ_CST); /* no byte of an old record changes before readers can know */
+    uint64_t end = at + skipped + size, oldest_valid = end > c->mask + 1 ? end - (c->mask + 1) : 0;
+    if (oldest_valid > h->oldest_valid)
+        __atomic_store_n(&h->oldest_valid, oldest_valid, __ATOMIC_RELAXED);
+    __atomic_thread_fence(__ATOMIC_SEQ_CST); /* Publish oldest_valid before overwriting old records. */
     if (skipped)
         *(fc_channels_record *)(void *)(c->ring + (at & c->mask)) =
             (fc_channels_record){.size = (uint32_t)skipped, .slot = FC_CHANNELS_PADDING};
@@ -79,7 +80,7 @@ static void write_payload(char *out, const fc_publication *p, fc_slice number)
     }
 }
 
-/* Write the record; returns where it ends. */
+/* Write a publication's record to the ring and return its end position. */
 static uint64_t append(const fc_channels *c, const channels_intent *next, const fc_publication *p, uint64_t offset,
                        fc_slice number, fc_slice *payload)
 {
@@ -100,54 +101,54 @@ static uint64_t append(const fc_channels *c, const channels_intent *next, const 
     return at + size;
 }
 
-/* A record without a frame: it says where the channel stands. */
-static uint64_t append_place(const fc_channels *c, const channels_intent *next)
+/* Write a record that has no frame and only announces the channel's position. */
+static uint64_t append_position(const fc_channels *c, const channels_intent *next)
 {
     uint64_t at = reserve(c, sizeof(fc_channels_record));
     *(fc_channels_record *)(void *)(c->ring + (at & c->mask)) = (fc_channels_record){.size = sizeof(fc_channels_record),
                                                                                      .slot = next->slot,
                                                                                      .epoch = next->epoch,
-                                                                                     .offset = next->top,
+                                                                                     .offset = next->last_offset,
                                                                                      .at_ns = fc_monotonic_ns()};
     return at + sizeof(fc_channels_record);
 }
 
-static int keep_alone(const fc_channels *c, const channels_slot *s, const fc_publication *p, uint64_t offset,
-                      fc_slice number, uint64_t now_ms)
+static int store_history_only(const fc_channels *c, const channels_slot *s, const fc_publication *p, uint64_t offset,
+                              fc_slice number, uint64_t now_ms)
 {
     size_t n = payload_size(p, number);
     char *payload = malloc(n + 1);
     if (!payload)
         return FC_CHANNELS_ESYS;
     write_payload(payload, p, number);
-    keep(c, s, p, offset, (fc_slice){payload, n}, now_ms);
+    store_history(c, s, p, offset, (fc_slice){payload, n}, now_ms);
     free(payload);
     return 0;
 }
 
 static int publish(const fc_channels *c, channels_slot *s, const fc_publication *p, uint64_t now_ms)
 {
-    bool counts = p->history && c->history && !p->offset;
-    uint64_t offset = counts ? s->top + 1 : p->offset;
+    bool has_history = p->history && c->history && !p->offset;
+    uint64_t offset = has_history ? s->last_offset + 1 : p->offset;
     char text[DIGITS_MAX];
-    fc_slice number = {text, p->after.n ? digits(offset, text) : 0}, payload;
+    fc_slice number = {text, p->after.n ? format_decimal(offset, text) : 0}, payload;
     channels_intent next = {.written = c->head->written,
-                            .top = offset ? offset : s->top,
+                            .last_offset = offset ? offset : s->last_offset,
                             .slot = (uint32_t)(s - c->slots),
                             .epoch = p->offset && p->epoch ? p->epoch : s->epoch,
                             .version = p->version ? p->version : s->version,
                             .version_epoch = p->version ? p->version_epoch : s->version_epoch};
     s->used_ms = now_ms;
-    if (counts) {
+    if (has_history) {
         s->history_until_ms = (now_ms + p->history_ms) & CHANNELS_MS_MAX;
         s->tenant = tenant_of(c, p);
     }
     if (__atomic_load_n(&s->readers, __ATOMIC_ACQUIRE)) {
         next.written = append(c, &next, p, offset, number, &payload);
-        if (counts)
-            keep(c, s, p, offset, payload, now_ms);
-    } else if (counts) {
-        int rc = keep_alone(c, s, p, offset, number, now_ms);
+        if (has_history)
+            store_history(c, s, p, offset, payload, now_ms);
+    } else if (has_history) {
+        int rc = store_history_only(c, s, p, offset, number, now_ms);
         if (rc < 0)
             return rc;
     }
@@ -156,7 +157,7 @@ static int publish(const fc_channels *c, channels_slot *s, const fc_publication 
 }
 
 int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, uint64_t now_ms,
-                        fc_channels_position *where)
+                        fc_channels_position *position)
 {
     uint64_t id[2], readers = 0;
     size_t n = p->before.n + (p->after.n ? DIGITS_MAX + p->after.n : 0);
@@ -167,18 +168,18 @@ int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, 
     if (rc < 0)
         return rc;
     channels_slot *s = channels_find(c, id);
-    if (!s && ((p->history && c->history) || p->version) && !(s = channels_make(c, id, now_ms, true)))
+    if (!s && ((p->history && c->history) || p->version) && !(s = channels_create(c, id, now_ms, true)))
         rc = FC_CHANNELS_EFULL;
     bool is_old = s && p->version && s->version >= p->version && s->version_epoch == p->version_epoch;
     if (s && !is_old && (rc = publish(c, s, p, now_ms)) == 0)
         readers = __atomic_load_n(&s->readers, __ATOMIC_ACQUIRE);
-    channels_position(c, s, where);
+    channels_position(c, s, position);
     channels_unlock(c);
     channels_wake(c, readers, p->delay_ms);
     return rc < 0 ? rc : !is_old;
 }
 
-int fc_channels_move(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms)
+int fc_channels_set_position(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms)
 {
     uint64_t id[2], readers = 0;
     fc_hash128(&c->head->key, name.p, name.n, id);
@@ -186,20 +187,20 @@ int fc_channels_move(fc_channels *c, fc_slice name, uint64_t offset, uint32_t ep
     if (rc < 0)
         return rc;
     channels_slot *s = channels_find(c, id);
-    if (!s && !(s = channels_make(c, id, now_ms, false)))
+    if (!s && !(s = channels_create(c, id, now_ms, false)))
         rc = FC_CHANNELS_EFULL;
     if (s)
         s->used_ms = now_ms;
-    if (s && (s->top != offset || s->epoch != epoch)) {
+    if (s && (s->last_offset != offset || s->epoch != epoch)) {
         channels_intent next = {.written = c->head->written,
-                                .top = offset,
+                                .last_offset = offset,
                                 .version = s->version,
                                 .epoch = epoch,
                                 .slot = (uint32_t)(s - c->slots),
                                 .version_epoch = s->version_epoch};
         readers = __atomic_load_n(&s->readers, __ATOMIC_ACQUIRE);
         if (readers)
-            next.written = append_place(c, &next);
+            next.written = append_position(c, &next);
         channels_commit(c, &next);
     }
     channels_unlock(c);
@@ -216,7 +217,7 @@ int fc_channels_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint6
     if (!c->history ||
         fc_cache_find(c->history, (fc_slice){(const char *)&key, sizeof key}, now_ms * FC_NS_PER_MS, &item) !=
             FC_CACHE_FRESH ||
-        !fc_grow_room(out, item.value_len + 1u) || /* an empty one lies somewhere, too */
+        !fc_grow_reserve(out, item.value_len + 1u) || /* The extra byte keeps out->p non-NULL for an empty entry. */
         !fc_cache_read(c->history, &item, 0, out->p + out->len, item.value_len))
         return 0;
     out->len += item.value_len;

@@ -1,4 +1,4 @@
-/* Who reads the ring, and how he is woken. */
+/* Registration and notification of reader processes. */
 #include <errno.h>
 #include <stdio.h>
 #include <sys/socket.h>
@@ -7,55 +7,55 @@
 
 #include "internal.h"
 
-static socklen_t address_of(const fc_channels *c, uint32_t place, struct sockaddr_un *address)
+static socklen_t address_of(const fc_channels *c, uint32_t index, struct sockaddr_un *address)
 {
     *address = (struct sockaddr_un){.sun_family = AF_UNIX};
     int n = snprintf(address->sun_path + 1, sizeof address->sun_path - 1, "fastcore-%016llx-%u",
-                     (unsigned long long)fc_hash(&c->head->key, "address", 7), place);
+                     (unsigned long long)fc_hash(&c->head->key, "address", 7), index);
     return (socklen_t)(offsetof(struct sockaddr_un, sun_path) + 1 + (size_t)n);
 }
 
-/* Bits that a dead predecessor left would have us woken for nothing, and keep channels from being forgotten. */
-static void clear_place(const fc_channels *c, uint32_t place)
+/* Clear a reader's bit in all slots. Stale bits would cause spurious notifications and prevent eviction. */
+static void clear_subscriptions(const fc_channels *c, uint32_t index)
 {
     const uint8_t *touched = channels_touched(c);
     for (uint32_t page = 0; page <= c->slots_mask / CHANNELS_PAGE_SLOTS; page++) {
         if (!(__atomic_load_n(&touched[page / 8], __ATOMIC_RELAXED) >> page % 8 & 1))
             continue;
         for (uint32_t i = 0; i < CHANNELS_PAGE_SLOTS; i++)
-            __atomic_and_fetch(&c->slots[page * CHANNELS_PAGE_SLOTS + i].readers, ~(1ull << place), __ATOMIC_RELAXED);
+            __atomic_and_fetch(&c->slots[page * CHANNELS_PAGE_SLOTS + i].readers, ~(1ull << index), __ATOMIC_RELAXED);
     }
 }
 
 static int new_socket(void) { return socket(AF_UNIX, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0); }
 
-/* A place is its address: who has bound it owns it, and the kernel takes it from the dead. */
-static bool take_place(const fc_channels *c, uint32_t place, int fd)
+/* Claim a reader index by binding its abstract socket address, which the kernel releases when the process dies. */
+static bool bind_reader(const fc_channels *c, uint32_t index, int fd)
 {
     struct sockaddr_un address;
-    socklen_t len = address_of(c, place, &address);
+    socklen_t len = address_of(c, index, &address);
     return bind(fd, (struct sockaddr *)&address, len) == 0;
 }
 
 int fc_channels_join(fc_channels *c)
 {
     int fd = new_socket(), rc = fd < 0 ? FC_CHANNELS_ESYS : FC_CHANNELS_EREADERS;
-    for (uint32_t place = 0; place < FC_CHANNELS_READERS && rc == FC_CHANNELS_EREADERS; place++) {
-        if (take_place(c, place, fd)) {
+    for (uint32_t index = 0; index < FC_CHANNELS_READERS && rc == FC_CHANNELS_EREADERS; index++) {
+        if (bind_reader(c, index, fd)) {
             c->fd = fd;
-            c->reader = (int32_t)place;
-            clear_place(c, place);
-            __atomic_store_n(&c->head->readers[place].pid, (uint32_t)getpid(), __ATOMIC_RELEASE);
-            fc_channels_awake(c);
+            c->reader = (int32_t)index;
+            clear_subscriptions(c, index);
+            __atomic_store_n(&c->head->readers[index].pid, (uint32_t)getpid(), __ATOMIC_RELEASE);
+            fc_channels_rearm(c);
             return 0;
         }
         if (errno != EADDRINUSE)
             rc = FC_CHANNELS_ESYS;
     }
-    int why = errno;
+    int saved_errno = errno;
     if (fd >= 0)
         close(fd);
-    errno = why;
+    errno = saved_errno;
     return rc;
 }
 
@@ -64,23 +64,24 @@ void fc_channels_leave(fc_channels *c)
     if (c->reader < 0)
         return;
     uint32_t *pid = &c->head->readers[c->reader].pid;
-    if (__atomic_load_n(pid, __ATOMIC_RELAXED) == (uint32_t)getpid()) { /* a child that forked off has only a copy */
-        clear_place(c, (uint32_t)c->reader);
+    /* A forked child must not unregister its parent. */
+    if (__atomic_load_n(pid, __ATOMIC_RELAXED) == (uint32_t)getpid()) {
+        clear_subscriptions(c, (uint32_t)c->reader);
         __atomic_store_n(pid, 0, __ATOMIC_RELEASE);
     }
     close(c->fd);
     c->reader = c->fd = -1;
 }
 
-void channels_bury(const fc_channels *c)
+void channels_reap_readers(const fc_channels *c)
 {
-    for (uint32_t place = 0; place < FC_CHANNELS_READERS; place++) {
-        uint32_t *pid = &c->head->readers[place].pid;
+    for (uint32_t index = 0; index < FC_CHANNELS_READERS; index++) {
+        uint32_t *pid = &c->head->readers[index].pid;
         int fd = __atomic_load_n(pid, __ATOMIC_ACQUIRE) ? new_socket() : -1;
         if (fd < 0)
             continue;
-        if (take_place(c, place, fd)) {
-            clear_place(c, place);
+        if (bind_reader(c, index, fd)) {
+            clear_subscriptions(c, index);
             __atomic_store_n(pid, 0, __ATOMIC_RELEASE);
         }
         close(fd);
@@ -97,36 +98,36 @@ uint32_t fc_channels_readers(const fc_channels *c)
     return n;
 }
 
-void fc_channels_awake(const fc_channels *c)
+void fc_channels_rearm(const fc_channels *c)
 {
-    /* Before `written` is read. */
-    __atomic_store_n(&c->head->readers[c->reader].patience_ms, CHANNELS_NOBODY, __ATOMIC_SEQ_CST);
+    /* This store must precede the reader's load of `written`, or a notification could be lost. */
+    __atomic_store_n(&c->head->readers[c->reader].max_delay_ms, CHANNELS_NOT_NOTIFIED, __ATOMIC_SEQ_CST);
 }
 
-uint32_t fc_channels_patience(const fc_channels *c)
+uint32_t fc_channels_allowed_delay(const fc_channels *c)
 {
-    uint32_t ms = __atomic_load_n(&c->head->readers[c->reader].patience_ms, __ATOMIC_ACQUIRE);
-    return ms == CHANNELS_NOBODY ? 0 : ms;
+    uint32_t ms = __atomic_load_n(&c->head->readers[c->reader].max_delay_ms, __ATOMIC_ACQUIRE);
+    return ms == CHANNELS_NOT_NOTIFIED ? 0 : ms;
 }
 
-static void send_word(const fc_channels *c, uint32_t place)
+static void notify_reader(const fc_channels *c, uint32_t index)
 {
     struct sockaddr_un address;
-    socklen_t len = address_of(c, place, &address);
-    int fd = c->fd < 0 ? new_socket() : c->fd; /* without a place we only publish */
+    socklen_t len = address_of(c, index, &address);
+    int fd = c->fd < 0 ? new_socket() : c->fd; /* A process that only publishes has no socket of its own. */
     sendto(fd, "", 1, MSG_DONTWAIT | MSG_NOSIGNAL, (struct sockaddr *)&address, len);
     if (fd != c->fd && fd >= 0)
         close(fd);
 }
 
-void channels_wake(const fc_channels *c, uint64_t readers, uint32_t patience_ms)
+void channels_wake(const fc_channels *c, uint64_t readers, uint32_t max_delay_ms)
 {
     for (; readers; readers &= readers - 1) {
-        uint32_t place = (uint32_t)__builtin_ctzll(readers), *word = &c->head->readers[place].patience_ms;
-        uint32_t old = __atomic_load_n(word, __ATOMIC_SEQ_CST); /* after `written` was stored */
-        while (patience_ms < old)
-            if (__atomic_compare_exchange_n(word, &old, patience_ms, false, __ATOMIC_SEQ_CST, __ATOMIC_SEQ_CST)) {
-                send_word(c, place);
+        uint32_t index = (uint32_t)__builtin_ctzll(readers), *word = &c->head->readers[index].max_delay_ms;
+        uint32_t old = __atomic_load_n(word, __ATOMIC_SEQ_CST); /* This load must follow the store to `written`. */
+        while (max_delay_ms < old)
+            if (__atomic_compare_exchange_n(word, &old, max_delay_ms, false, __ATOMIC_SEQ_CST, __ATOMIC_SEQ_CST)) {
+                notify_reader(c, index);
                 break;
             }
     }

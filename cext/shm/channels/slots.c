@@ -1,19 +1,19 @@
 /* The table of channels and its lock. */
 #include "internal.h"
 
-#define WAYS 8u /* slots of a bucket */
+#define WAYS 8u /* Slots per bucket. */
 /* A channel normally goes to the emptier of two buckets. With one bucket of 16, inserts fail at 40% load. With two of
  * 8, they can still fail at 63%, so two more buckets take the overflow and keep the table usable up to 75%. */
 #define CHOICES 2u
 #define BUCKETS (2u * CHOICES)
 #define HISTORY_RESERVE (BUCKETS * WAYS / 4u) /* Candidate slots in which subscriptions cannot evict history. */
 
-static void carry_out(const fc_channels *c)
+static void apply_intent(const fc_channels *c)
 {
     struct fc_channels_head *h = c->head;
     const channels_intent *i = &h->intent;
     channels_slot *s = &c->slots[i->slot];
-    s->top = i->top;
+    s->last_offset = i->last_offset;
     s->version = i->version;
     s->version_epoch = i->version_epoch;
     s->epoch = i->epoch;
@@ -25,30 +25,30 @@ void channels_commit(const fc_channels *c, const channels_intent *next)
 {
     c->head->intent = *next;
     __atomic_store_n(&c->head->intent.is_set, 1, __ATOMIC_RELEASE);
-    carry_out(c);
+    apply_intent(c);
 }
 
 int channels_lock(const fc_channels *c)
 {
     if (fc_pidlock_acquire(&c->head->lock, FC_CHANNELS_WAIT_NS) != 0)
         return FC_CHANNELS_EBUSY;
-    if (FC_UNLIKELY(c->head->intent.is_set)) /* its owner died */
-        carry_out(c);
+    if (FC_UNLIKELY(c->head->intent.is_set)) /* The previous lock owner died during an update. */
+        apply_intent(c);
     return 0;
 }
 
 void channels_unlock(const fc_channels *c) { fc_pidlock_release(&c->head->lock); }
 
-static channels_slot *bucket_of(const fc_channels *c, const uint64_t id[2], uint32_t no)
+static channels_slot *bucket_of(const fc_channels *c, const uint64_t id[2], uint32_t choice)
 {
-    uint32_t hash = (uint32_t)(id[no % CHOICES] >> (no / CHOICES * 32));
+    uint32_t hash = (uint32_t)(id[choice % CHOICES] >> (choice / CHOICES * 32));
     return &c->slots[hash & c->slots_mask & ~(WAYS - 1)];
 }
 
 channels_slot *channels_find(const fc_channels *c, const uint64_t id[2])
 {
-    for (uint32_t no = 0; no < BUCKETS; no++) {
-        channels_slot *bucket = bucket_of(c, id, no);
+    for (uint32_t choice = 0; choice < BUCKETS; choice++) {
+        channels_slot *bucket = bucket_of(c, id, choice);
         for (channels_slot *s = bucket; s < bucket + WAYS; s++)
             if (s->id[0] == id[0] && s->id[1] == id[1] && s->epoch)
                 return s;
@@ -62,9 +62,9 @@ static bool has_subscribers(const channels_slot *s) { return __atomic_load_n(&s-
 static channels_slot *find_free(const fc_channels *c, const uint64_t id[2], uint32_t first)
 {
     channels_slot *free = NULL;
-    uint32_t most = 0;
-    for (uint32_t no = first; no < first + CHOICES; no++) {
-        channels_slot *bucket = bucket_of(c, id, no), *last = NULL;
+    uint32_t max_free = 0;
+    for (uint32_t choice = first; choice < first + CHOICES; choice++) {
+        channels_slot *bucket = bucket_of(c, id, choice), *last = NULL;
         uint32_t n = 0;
         for (channels_slot *s = bucket; s < bucket + WAYS; s++) {
             if (!s->epoch && !has_subscribers(s)) {
@@ -72,8 +72,8 @@ static channels_slot *find_free(const fc_channels *c, const uint64_t id[2], uint
                 n++;
             }
         }
-        if (n > most) {
-            most = n;
+        if (n > max_free) {
+            max_free = n;
             free = last;
         }
     }
@@ -108,12 +108,12 @@ static channels_slot *find_victim(const fc_channels *c, const uint64_t id[2], ui
 {
     channels_slot *empty = NULL, *with_history[BUCKETS * WAYS];
     uint32_t histories = 0;
-    for (uint32_t no = 0; no < BUCKETS; no++) {
-        channels_slot *bucket = bucket_of(c, id, no);
+    for (uint32_t choice = 0; choice < BUCKETS; choice++) {
+        channels_slot *bucket = bucket_of(c, id, choice);
         for (channels_slot *s = bucket; s < bucket + WAYS; s++) {
             if (has_subscribers(s))
                 continue;
-            if (s->top && s->history_until_ms > now_ms)
+            if (s->last_offset && s->history_until_ms > now_ms)
                 with_history[histories++] = s;
             else if (!empty || s->used_ms < empty->used_ms)
                 empty = s;
@@ -133,7 +133,7 @@ static void begin_epoch(const fc_channels *c, const channels_slot *s)
     channels_commit(c, &next);
 }
 
-channels_slot *channels_make(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, bool is_publishing)
+channels_slot *channels_create(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, bool is_publishing)
 {
     uint32_t reserve = is_publishing ? 0 : HISTORY_RESERVE;
     channels_slot *s = find_free(c, id, 0);
@@ -142,14 +142,14 @@ channels_slot *channels_make(const fc_channels *c, const uint64_t id[2], uint64_
     if (!s)
         s = find_victim(c, id, now_ms, reserve);
     if (!s) {
-        channels_bury(c);
+        channels_reap_readers(c);
         s = find_victim(c, id, now_ms, reserve);
     }
     if (!s)
         return NULL;
     uint32_t page = (uint32_t)(s - c->slots) / CHANNELS_PAGE_SLOTS;
     __atomic_or_fetch(channels_touched(c) + page / 8, (uint8_t)(1u << page % 8), __ATOMIC_RELAXED);
-    __atomic_store_n(&s->epoch, 0, __ATOMIC_RELEASE); /* whoever dies here leaves a free channels_slot */
+    __atomic_store_n(&s->epoch, 0, __ATOMIC_RELEASE); /* A crash before begin_epoch leaves the slot free. */
     s->id[0] = id[0];
     s->id[1] = id[1];
     s->history_until_ms = 0;
@@ -157,17 +157,17 @@ channels_slot *channels_make(const fc_channels *c, const uint64_t id[2], uint64_
     return s;
 }
 
-void channels_position(const fc_channels *c, const channels_slot *s, fc_channels_position *where)
+void channels_position(const fc_channels *c, const channels_slot *s, fc_channels_position *position)
 {
-    *where = (fc_channels_position){.ring = c->head->written};
+    *position = (fc_channels_position){.ring = c->head->written};
     if (s) {
-        where->offset = s->top;
-        where->epoch = s->epoch;
-        where->slot = (uint32_t)(s - c->slots);
+        position->offset = s->last_offset;
+        position->epoch = s->epoch;
+        position->slot = (uint32_t)(s - c->slots);
     }
 }
 
-int fc_channels_look(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *where)
+int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position)
 {
     uint64_t id[2];
     fc_hash128(&c->head->key, name.p, name.n, id);
@@ -177,12 +177,12 @@ int fc_channels_look(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels
     channels_slot *s = channels_find(c, id);
     if (s)
         s->used_ms = now_ms;
-    channels_position(c, s, where);
+    channels_position(c, s, position);
     channels_unlock(c);
     return 0;
 }
 
-int fc_channels_enter(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *where)
+int fc_channels_subscribe(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position)
 {
     uint64_t id[2];
     fc_hash128(&c->head->key, name.p, name.n, id);
@@ -191,22 +191,22 @@ int fc_channels_enter(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channel
         return rc;
     channels_slot *s = channels_find(c, id);
     if (!s)
-        s = channels_make(c, id, now_ms, false);
+        s = channels_create(c, id, now_ms, false);
     if (s) {
         s->used_ms = now_ms;
         __atomic_or_fetch(&s->readers, 1ull << c->reader, __ATOMIC_RELEASE);
-        channels_position(c, s, where);
+        channels_position(c, s, position);
     }
     channels_unlock(c);
     return s ? 0 : FC_CHANNELS_EFULL;
 }
 
-void fc_channels_exit(fc_channels *c, uint32_t number)
+void fc_channels_unsubscribe(fc_channels *c, uint32_t number)
 {
     __atomic_and_fetch(&c->slots[number].readers, ~(1ull << c->reader), __ATOMIC_RELEASE);
 }
 
-int fc_channels_forget(fc_channels *c, fc_slice name, uint64_t now_ms)
+int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms)
 {
     uint64_t id[2];
     fc_hash128(&c->head->key, name.p, name.n, id);

@@ -134,7 +134,7 @@ static int report_corruption(fc_manifest_report *r, int error, uint64_t offset, 
 }
 
 /* Read a whole file into `out`, reserving one extra byte. */
-static int slurp(fc_disk *disk, const char *name, uint64_t most, bytes *out, fc_manifest_report *r)
+static int read_whole_file(fc_disk *disk, const char *name, uint64_t limit, bytes *out, fc_manifest_report *r)
 {
     fc_file *f;
     snprintf(r->damage.name, sizeof r->damage.name, "%s", name);
@@ -144,7 +144,7 @@ static int slurp(fc_disk *disk, const char *name, uint64_t most, bytes *out, fc_
     int64_t size = fc_file_size(f);
     if (size < 0)
         error = (int)size;
-    else if ((uint64_t)size > most)
+    else if ((uint64_t)size > limit)
         error = report_corruption(r, FC_MANIFEST_ECORRUPT, 0, "file exceeds the maximum size");
     else if (!bytes_reserve(out, (size_t)size + 1))
         error = -ENOMEM;
@@ -169,12 +169,12 @@ static int deliver_items(fc_slice edit, fc_manifest_item_fn fn, void *ctx)
 {
     fc_edit_item item;
     size_t at = 0;
-    int answer;
-    while ((answer = fc_edit_next(edit, &at, &item)) == 1)
+    int status;
+    while ((status = fc_edit_next(edit, &at, &item)) == 1)
         ; /* Validate the whole edit before delivering any item. */
-    for (at = 0; answer == 0 && fc_edit_next(edit, &at, &item) == 1;)
-        answer = fn(ctx, &item);
-    return answer;
+    for (at = 0; status == 0 && fc_edit_next(edit, &at, &item) == 1;)
+        status = fn(ctx, &item);
+    return status;
 }
 
 static int read_records(fc_slice file, uint64_t number, fc_manifest_item_fn fn, void *ctx, fc_manifest_report *r)
@@ -200,11 +200,11 @@ static int read_records(fc_slice file, uint64_t number, fc_manifest_item_fn fn, 
             continue;
         if (head.type != MANIFEST_EDIT)
             return report_corruption(r, FC_MANIFEST_EFORMAT, at, "unknown manifest record type");
-        int answer = deliver_items((fc_slice){p + MANIFEST_RECORD, head.length}, fn, ctx);
-        if (answer == FC_MANIFEST_EFORMAT)
-            return report_corruption(r, answer, at, "cannot decode version edit");
-        if (answer != 0)
-            return answer;
+        int status = deliver_items((fc_slice){p + MANIFEST_RECORD, head.length}, fn, ctx);
+        if (status == FC_MANIFEST_EFORMAT)
+            return report_corruption(r, status, at, "cannot decode version edit");
+        if (status != 0)
+            return status;
         r->records++;
         r->bytes = end;
     }
@@ -222,7 +222,7 @@ int fc_manifest_read_number(fc_disk *disk, uint64_t number, fc_manifest_item_fn 
     bytes file = {0};
     *report = (fc_manifest_report){.number = number};
     fc_manifest_name(name, number);
-    int error = slurp(disk, name, FC_MANIFEST_BYTES_MAX, &file, report);
+    int error = read_whole_file(disk, name, FC_MANIFEST_BYTES_MAX, &file, report);
     if (error == 0)
         error = read_records(bytes_slice(&file), number, fn, ctx, report);
     bytes_free(&file);
@@ -234,7 +234,7 @@ int fc_manifest_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx, fc_manife
     bytes current = {0};
     uint64_t number = 0;
     *report = (fc_manifest_report){0};
-    int error = slurp(disk, MANIFEST_CURRENT, MANIFEST_CURRENT_BYTES, &current, report);
+    int error = read_whole_file(disk, MANIFEST_CURRENT, MANIFEST_CURRENT_BYTES, &current, report);
     if (error == 0 && !manifest_get_current(bytes_slice(&current), &number))
         error = report_corruption(report, FC_MANIFEST_ECORRUPT, 0, "CURRENT does not contain a valid manifest name");
     bytes_free(&current);
@@ -252,7 +252,7 @@ int fc_manifest_salvage(fc_disk *disk, uint64_t number, void (*reset)(void *ctx)
     bytes file = {0};
     manifest_head head;
     fc_manifest_name(name, number);
-    int error = slurp(disk, name, FC_MANIFEST_BYTES_MAX, &file, &(fc_manifest_report){0});
+    int error = read_whole_file(disk, name, FC_MANIFEST_BYTES_MAX, &file, &(fc_manifest_report){0});
     for (uint64_t at = MANIFEST_HEADER; error == 0 && at < file.n;) {
         const char *p = file.p + at;
         if (!manifest_check(p, file.n - at, number, at, &head)) {

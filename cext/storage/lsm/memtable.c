@@ -66,7 +66,7 @@ static uint64_t range_bytes(uint64_t n, uint64_t more)
     return more ? copies * fc_range_set_bytes(1) + lists : 0;
 }
 
-bool fc_memtable_has_room(const fc_memtable *m, uint64_t operations, uint64_t ranges, uint64_t bytes)
+bool fc_memtable_has_space(const fc_memtable *m, uint64_t operations, uint64_t ranges, uint64_t bytes)
 {
     uint64_t used = fc_memtable_bytes(m) + SLACK;
     if (operations > m->bytes_max / FC_MEMTABLE_OPERATION_BYTES || ranges > operations || bytes > m->bytes_max)
@@ -186,12 +186,12 @@ int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key
     if (head == NULL) {
         fc_skiplist_item item;
         link_version(m, v, ref, 0);
-        int answer = fc_skiplist_insert(&m->list, key, (fc_slice){(const char *)&word, sizeof word}, &item);
-        if (answer < 0) {
+        int status = fc_skiplist_insert(&m->list, key, (fc_slice){(const char *)&word, sizeof word}, &item);
+        if (status < 0) {
             STORE(&m->arena_used, used);
             return FC_MEMTABLE_EFULL;
         }
-        if (answer == 0) /* The key is in the skip list but not in the hash index. */
+        if (status == 0) /* The key is in the skip list but not in the hash index. */
             head = mem_head(item.value);
         else
             index_head(m, hash, at, mem_head(item.value));
@@ -209,14 +209,14 @@ int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key
     return 0;
 }
 
-void fc_memtable_expect_much(fc_memtable *m)
+void fc_memtable_use_huge_pages(fc_memtable *m)
 {
     madvise(m->arena, m->arena_size, MADV_HUGEPAGE); /* Failure is harmless. */
     madvise(m->list.base, m->list.size, MADV_HUGEPAGE);
     madvise(m->slots, (m->slot_mask + 1) * sizeof *m->slots, MADV_HUGEPAGE);
 }
 
-void fc_memtable_fetch(const fc_memtable *m, const fc_slice *keys, size_t n)
+void fc_memtable_prefetch(const fc_memtable *m, const fc_slice *keys, size_t n)
 {
     for (size_t i = 0; i < n; i++)
         __builtin_prefetch(&m->slots[fc_hash(&m->hash_key, keys[i].p, keys[i].n) & m->slot_mask], 1);
@@ -294,7 +294,7 @@ void fc_memtable_cover(const fc_memtable *m, fc_slice key, uint64_t snapshot, fc
     for (size_t i = 0; r && i < r->n; i++) {
         fc_range_cover one;
         fc_range_set_cover(&r->set[i], key, snapshot, &one);
-        fc_range_cover_meet(out, &one);
+        fc_range_cover_combine(out, &one);
     }
 }
 
@@ -315,13 +315,13 @@ int fc_memtable_get(const fc_memtable *m, const fc_lookup *l, fc_found *out)
     uint64_t covered = covering_seq(m, l->key, l->snapshot);
     *out = (fc_found){0};
     if (ref == 0)
-        return covered ? FC_DELETED : FC_NOT_HERE;
+        return covered ? FC_DELETED : FC_ABSENT;
     const mem_version *v = mem_at(m, ref);
     if (fc_tag_seq(v->tag) < covered)
         return FC_DELETED;
     out->tag = v->tag;
     fc_value_split(v->tag, (fc_slice){v->value, v->value_n}, &out->value, &out->expires_ms);
-    return fc_value_lives(v->tag, out->expires_ms, l->now_ms) ? FC_FOUND : FC_DELETED;
+    return fc_value_is_live(v->tag, out->expires_ms, l->now_ms) ? FC_FOUND : FC_DELETED;
 }
 
 void fc_memtable_get_stats(const fc_memtable *m, fc_memtable_stats *out)

@@ -16,7 +16,7 @@ static store_keyspace *next_keyspace(const fc_store *s)
     for (size_t i = 0; i < s->keyspaces_n; i++) {
         const store_version *v = s->keyspaces[i]->version;
         const store_mem *m = v->mems_n ? v->mems[v->mems_n - 1] : NULL;
-        if (m && m->full && m->log_from < from && (s->hold == 0 || m->log_from < s->hold)) {
+        if (m && m->immutable && m->log_from < from && (s->flush_barrier == 0 || m->log_from < s->flush_barrier)) {
             best = s->keyspaces[i];
             from = m->log_from;
         }
@@ -54,7 +54,7 @@ static int begin(fc_store *s)
     *f = (store_flush){.stage = FLUSH_ENTRIES, .version = store_version_ref(ks->version)};
     f->mem = f->version->mems[f->version->mems_n - 1];
     f->snapshots = store_snapshots(s, &f->snapshots_n);
-    s->flush_waits = false;
+    s->flush_backoff = false;
     fc_store_keyspace_options options = ks->options;
     pthread_mutex_unlock(&s->lock);
     f->number = store_new_number(s);
@@ -86,11 +86,11 @@ static int add_entry(store_flush *f)
 {
     const fc_iter *it = f->it;
     uint64_t seq = fc_tag_seq(it->tag);
-    bool older = f->any && fc_key_equal(it->key, f->last);
-    if (older &&
-        (!store_needed(f->snapshots, f->snapshots_n, seq, f->last_seq) || FC_UNSAFE(FC_UNSAFE_SNAPSHOTS_IGNORED)))
+    bool older = f->has_last && fc_key_equal(it->key, f->last);
+    if (older && (!store_snapshot_needs(f->snapshots, f->snapshots_n, seq, f->last_seq) ||
+                  FC_UNSAFE(FC_UNSAFE_SNAPSHOTS_IGNORED)))
         return 0;
-    f->any = true;
+    f->has_last = true;
     f->last = it->key; /* Memtable keys are stable, so no copy is needed. */
     f->last_seq = seq;
     return fc_table_add(f->writer, it->key, it->tag, it->value);
@@ -109,7 +109,7 @@ static int add_entries(store_flush *f)
     error = add_ranges(f);
     if (error == 0)
         error = fc_table_finish(f->writer, &p);
-    f->nothing = error == 0 && p.entries + p.ranges == 0;
+    f->empty = error == 0 && p.entries + p.ranges == 0;
     f->stage = FLUSH_SYNC;
     return error;
 }
@@ -120,12 +120,12 @@ static int install(fc_store *s)
     store_keyspace *ks = f->version->keyspace;
     fc_damage damage;
     store_table *t = NULL;
-    store_placed add = {0, NULL};
-    if (!f->nothing) {
+    store_level_table add = {0, NULL};
+    if (!f->empty) {
         int error = store_table_open(s, f->number, &damage, &t);
         if (error < 0) {
             if (error == FC_STORE_ECORRUPT)
-                store_note_damage(s, &damage);
+                store_record_damage(s, &damage);
             return error;
         }
         add.table = t;
@@ -176,11 +176,11 @@ static int step(fc_store *s)
         error = add_entries(f);
         break;
     case FLUSH_SYNC:
-        error = f->nothing || FC_UNSAFE(FC_UNSAFE_TABLE_AFTER_MANIFEST) ? 0 : fc_table_writer_sync(f->writer);
-        f->stage = FLUSH_NAME;
+        error = f->empty || FC_UNSAFE(FC_UNSAFE_TABLE_AFTER_MANIFEST) ? 0 : fc_table_writer_sync(f->writer);
+        f->stage = FLUSH_SYNC_DIR;
         break;
-    case FLUSH_NAME:
-        error = f->nothing || FC_UNSAFE(FC_UNSAFE_TABLE_DIR_NOT_SYNCED) ? 0 : fc_disk_sync_dir(s->disk, "");
+    case FLUSH_SYNC_DIR:
+        error = f->empty || FC_UNSAFE(FC_UNSAFE_TABLE_DIR_NOT_SYNCED) ? 0 : fc_disk_sync_dir(s->disk, "");
         f->stage = FLUSH_LOG;
         break;
     case FLUSH_LOG:
@@ -189,10 +189,10 @@ static int step(fc_store *s)
         break;
     case FLUSH_INSTALL:
         error = install(s);
-        if (FC_UNSAFE(FC_UNSAFE_TABLE_AFTER_MANIFEST) && error == 0 && !f->nothing)
+        if (FC_UNSAFE(FC_UNSAFE_TABLE_AFTER_MANIFEST) && error == 0 && !f->empty)
             error = fc_table_writer_sync(f->writer);
         if (error == 0 || error == FC_STORE_ENOKEYSPACE) {
-            finish(s, f->nothing);
+            finish(s, f->empty);
             error = 0;
         }
         break;
@@ -201,25 +201,28 @@ static int step(fc_store *s)
 }
 
 /* Retrying is safe because the partial table is discarded and a new one is written from the source data. */
-bool store_passes(int error) { return error == -ENOSPC || error == -ENOMEM || error == -EMFILE || error == -ENFILE; }
+bool store_error_is_transient(int error)
+{
+    return error == -ENOSPC || error == -ENOMEM || error == -EMFILE || error == -ENFILE;
+}
 
 int store_flush_step(fc_store *s)
 {
-    int answer = store_alive(s) ? step(s) : -EIO;
-    if (answer >= 0)
-        return answer;
-    bool retryable = store_passes(answer) && LOAD(&s->error) == 0;
+    int status = store_alive(s) ? step(s) : -EIO;
+    if (status >= 0)
+        return status;
+    bool retryable = store_error_is_transient(status) && LOAD(&s->error) == 0;
     if (s->flush.stage != FLUSH_IDLE)
         finish(s, retryable || s->flush.stage != FLUSH_INSTALL); /* Keep the file if the manifest may refer to it. */
     if (!retryable)
-        return store_fail(s, answer);
+        return store_fail(s, status);
     pthread_mutex_lock(&s->lock);
-    s->flush_waits = true;
-    s->flush_error = answer;
+    s->flush_backoff = true;
+    s->flush_error = status;
     s->failed_flushes++;
     pthread_cond_broadcast(&s->progress);
     pthread_mutex_unlock(&s->lock);
-    return answer;
+    return status;
 }
 
 /* Manual flush */
@@ -249,12 +252,12 @@ int fc_store_flush(fc_store *s, uint32_t keyspace)
     if (error == 0) {
         store_keyspace_ref(ks);
         if (ks->active && ks->active->last_seq)
-            store_switch(s, ks);
+            store_switch_memtable(s, ks);
         pthread_mutex_lock(&s->lock);
         const store_version *v = ks->version;
         seq = 0; /* Find the last sequence number in any immutable memtable. */
         for (size_t i = v->mems_n; i-- > 0;)
-            if (v->mems[i]->full && v->mems[i]->last_seq > seq)
+            if (v->mems[i]->immutable && v->mems[i]->last_seq > seq)
                 seq = v->mems[i]->last_seq;
         pthread_mutex_unlock(&s->lock);
     }

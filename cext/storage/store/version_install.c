@@ -62,7 +62,7 @@ static void edit_flushed(fc_edit *e, uint32_t keyspace, uint64_t seq)
 static void edit_version(fc_edit *e, const store_version *v)
 {
     for (unsigned level = 0; level < FC_STORE_LEVELS; level++)
-        for (size_t i = v->at[level]; i < v->at[level + 1]; i++)
+        for (size_t i = v->level_start[level]; i < v->level_start[level + 1]; i++)
             edit_table(e, FC_EDIT_ADD_TABLE, v->keyspace->id, level, v->tables[i]);
 }
 
@@ -103,7 +103,7 @@ static int rotate_manifest(fc_store *s)
     fc_edit e = {0};
     store_state_edit(s, &e);
     int error = e.error;
-    if (error == 0 && fc_disk_free_bytes(s->disk) < (int64_t)e.n + STORE_MANIFEST_ROOM)
+    if (error == 0 && fc_disk_free_bytes(s->disk) < (int64_t)e.n + STORE_MANIFEST_HEADROOM)
         error = -ENOSPC;
     if (error == 0)
         error = fc_manifest_create(s->disk, store_new_number(s), &e, &fresh);
@@ -115,7 +115,7 @@ static int rotate_manifest(fc_store *s)
     store_remove_file(s, name);
     s->manifest = fresh;
     s->manifest_number = fc_manifest_number(fresh);
-    s->manifest_first = fc_manifest_bytes(fresh);
+    s->manifest_initial_bytes = fc_manifest_bytes(fresh);
     s->manifest_full = false;
     return 0;
 }
@@ -136,7 +136,7 @@ int store_append_edit(fc_store *s, const fc_edit *edit)
         return edit->error;
     if (!store_alive(s))
         return store_fail(s, -EIO);
-    if (s->manifest_full || fc_manifest_bytes(s->manifest) > STORE_MANIFEST_BYTES_MAX + 2 * s->manifest_first) {
+    if (s->manifest_full || fc_manifest_bytes(s->manifest) > STORE_MANIFEST_BYTES_MAX + 2 * s->manifest_initial_bytes) {
         int error = rotate_manifest(s);
         bool transient = error == -ENOSPC || error == -EMFILE || error == -ENFILE;
         if (transient && !s->manifest_full)
@@ -187,7 +187,7 @@ static int make_visible(fc_store *s, store_keyspace *ks, const store_change *c, 
         ks->stalled = false;
     }
     pthread_cond_broadcast(&s->progress);
-    store_ask_compaction(s);
+    store_schedule_compaction(s);
     pthread_mutex_unlock(&s->lock);
     return error < 0 ? store_fail(s, error) : 0; /* The in-memory state no longer matches the manifest. */
 }
@@ -222,7 +222,7 @@ int store_install(fc_store *s, store_keyspace *ks, const store_change *c)
         if (error == 0)
             error = make_visible(s, ks, c, log_begin);
         if (error == 0)
-            store_note_debt(s, ks);
+            store_update_debt(s, ks);
     }
     pthread_mutex_unlock(&s->manifest_lock);
     fc_edit_free(&e);

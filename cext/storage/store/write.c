@@ -11,31 +11,31 @@
 
 /* Memtable space */
 
-void store_switch(fc_store *s, store_keyspace *ks)
+void store_switch_memtable(fc_store *s, store_keyspace *ks)
 {
     if (ks->active == NULL)
         return;
     pthread_mutex_lock(&s->lock);
-    ks->active->full = true;
+    ks->active->immutable = true;
     pthread_cond_signal(&s->flush_work);
     pthread_mutex_unlock(&s->lock);
     ks->active = NULL;
 }
 
-static bool has_space(const store_mem *m, const store_share *share)
+static bool has_space(const store_mem *m, const store_batch_usage *usage)
 {
-    return fc_memtable_has_room(m->table, share->operations, share->ranges, share->bytes);
+    return fc_memtable_has_space(m->table, usage->operations, usage->ranges, usage->bytes);
 }
 
 /* Create a memtable that fits the batch. During replay it may exceed memtable_bytes, because the batch may have been
  * written with a larger limit. */
-static store_mem *new_memtable_for(fc_store *s, const store_share *share, int *error)
+static store_mem *new_memtable_for(fc_store *s, const store_batch_usage *usage, int *error)
 {
-    uint64_t bytes = share->keyspace->options.memtable_bytes;
+    uint64_t bytes = usage->keyspace->options.memtable_bytes;
     for (;; bytes *= 2) {
         store_mem *m = store_mem_new(s, bytes, s->log_end);
         *error = m ? 0 : -ENOMEM;
-        if (m == NULL || has_space(m, share))
+        if (m == NULL || has_space(m, usage))
             return m;
         store_mem_unref(m);
         *error = FC_STORE_ESIZE;
@@ -55,20 +55,20 @@ static int stall(fc_store *s, store_keyspace *ks)
     return FC_STORE_EBUSY;
 }
 
-static int reserve_space(fc_store *s, const store_share *share)
+static int reserve_space(fc_store *s, const store_batch_usage *usage)
 {
-    store_keyspace *ks = share->keyspace;
+    store_keyspace *ks = usage->keyspace;
     int error;
-    if (FC_LIKELY(ks->active && has_space(ks->active, share)))
+    if (FC_LIKELY(ks->active && has_space(ks->active, usage)))
         return 0;
     if (ks->active && ks->active->last_seq)
-        store_switch(s, ks);
+        store_switch_memtable(s, ks);
     if (LOAD(&ks->mems) >= ks->options.memtables_max && !s->replay_unflushed)
         return stall(s, ks);
-    store_mem *m = new_memtable_for(s, share, &error);
+    store_mem *m = new_memtable_for(s, usage, &error);
     if (m == NULL)
         return error;
-    store_switch(s, ks);
+    store_switch_memtable(s, ks);
     pthread_mutex_lock(&s->lock);
     error = store_publish(s, ks, &(store_change){.add_mem = m});
     pthread_mutex_unlock(&s->lock);
@@ -81,8 +81,8 @@ static int reserve_space(fc_store *s, const store_share *share)
 static int reserve_batch_space(fc_store *s)
 {
     int error = 0;
-    for (size_t i = 0; i < s->shares_n && error == 0; i++)
-        error = reserve_space(s, &s->shares[i]);
+    for (size_t i = 0; i < s->usages_n && error == 0; i++)
+        error = reserve_space(s, &s->usages[i]);
     return error;
 }
 
@@ -102,10 +102,10 @@ static void limit_wal_size(fc_store *s, bool full)
     }
     bool active = oldest && oldest->version->mems[oldest->version->mems_n - 1] == oldest->active;
     pthread_mutex_unlock(&s->lock);
-    s->log_look = s->log_end + s->options.log_bytes_max / 16;
+    s->next_log_check = s->log_end + s->options.log_bytes_max / 16;
     if (active && (full ? fc_disk_free_bytes(s->disk) > (int64_t)fc_memtable_bytes(oldest->active->table)
                         : s->log_end - from > s->options.log_bytes_max))
-        store_switch(s, oldest);
+        store_switch_memtable(s, oldest);
 }
 
 /* --- memtables -------------------------------------------------------------------------------------------------- */
@@ -114,8 +114,8 @@ static int apply_range(fc_store *s, store_mem *m, store_keyspace *ks, uint64_t s
 {
     fc_slice end = item->value;
     if (end.n == 0) {
-        const store_share *share = store_share_of(s, ks);
-        end = (fc_slice){share->end.p, share->end.n};
+        const store_batch_usage *usage = store_usage_of(s, ks);
+        end = (fc_slice){usage->end.p, usage->end.n};
     }
     if (fc_key_compare(item->key, end) >= 0)
         return 0;
@@ -124,7 +124,7 @@ static int apply_range(fc_store *s, store_mem *m, store_keyspace *ks, uint64_t s
 }
 
 /* Prefetch memtable nodes for the upcoming operations in the next operation's keyspace. */
-static void fetch(fc_store *s, fc_slice operations, size_t at)
+static void prefetch(fc_store *s, fc_slice operations, size_t at)
 {
     fc_slice keys[FC_SKIPLIST_PREFETCH_MAX];
     fc_batch_item item;
@@ -137,7 +137,7 @@ static void fetch(fc_store *s, fc_slice operations, size_t at)
     }
     const store_keyspace *ks = store_find(s, id);
     if (ks && ks->active && fc_memtable_bytes(ks->active->table) > PREFETCH_THRESHOLD)
-        fc_memtable_fetch(ks->active->table, keys, n);
+        fc_memtable_prefetch(ks->active->table, keys, n);
 }
 
 /* Insert operations into the memtables. REQUIRES: space has been reserved in every keyspace. */
@@ -149,12 +149,12 @@ static int apply(fc_store *s, fc_slice operations, uint32_t n, uint64_t seq, fc_
     store_keyspace *ks = NULL;
     for (uint32_t i = 0; error == 0; seq++, i++) {
         if (n > 1 && i % FC_SKIPLIST_PREFETCH_MAX == 0)
-            fetch(s, operations, at);
+            prefetch(s, operations, at);
         if ((more = store_batch_next(operations, &at, &item)) != 1)
             break;
         if (ks == NULL || ks->id != item.keyspace)
             ks = store_find(s, item.keyspace);
-        if (s->replaying && store_is_known(ks, seq))
+        if (s->replaying && store_replay_skips(ks, seq))
             continue;
         store_mem *m = ks->active;
         m->log_to = pos;
@@ -175,15 +175,15 @@ static int expectation_holds(fc_store *s, const fc_batch_item *e, bool memory_on
 {
     fc_read r;
     fc_value v;
-    int answer = fc_read_begin(s, e->keyspace, NULL, &r);
-    if (answer < 0)
-        return answer;
-    answer = fc_read_get(&r, e->key, memory_only, &v);
-    bool same = answer == 1 ? v.version == e->expires_ms : e->expires_ms == 0;
-    if (answer == 1)
+    int status = fc_read_begin(s, e->keyspace, NULL, &r);
+    if (status < 0)
+        return status;
+    status = fc_read_get(&r, e->key, memory_only, &v);
+    bool same = status == 1 ? v.version == e->expires_ms : e->expires_ms == 0;
+    if (status == 1)
         fc_value_release(&v);
     fc_read_end(&r);
-    return answer < 0 ? answer : same;
+    return status < 0 ? status : same;
 }
 
 /* Check the batch's preconditions with s->writers held. Returns -EAGAIN if the lock was released for a disk read. */
@@ -192,19 +192,19 @@ static int check_expectations(fc_store *s, const fc_batch *b, unsigned flags, un
     fc_batch_item e;
     size_t at = 0;
     for (uint32_t i = 0; store_expected_next((fc_slice){b->expected, b->expected_n}, &at, &e) == 1; i++) {
-        int answer = expectation_holds(s, &e, tries > 0);
-        if (answer == FC_EWOULDREAD && !(flags & FC_WRITE_MEMORY_ONLY)) {
+        int status = expectation_holds(s, &e, tries > 0);
+        if (status == FC_EWOULDREAD && !(flags & FC_WRITE_MEMORY_ONLY)) {
             pthread_mutex_unlock(&s->writers);
-            answer = expectation_holds(s, &e, false);
+            status = expectation_holds(s, &e, false);
             pthread_mutex_lock(&s->writers);
-            return answer < 0 ? answer : -EAGAIN;
+            return status < 0 ? status : -EAGAIN;
         }
-        if (answer == 0) {
+        if (status == 0) {
             result->conflict = i;
             return FC_STORE_ECONFLICT;
         }
-        if (answer < 0)
-            return answer;
+        if (status < 0)
+            return status;
     }
     return 0;
 }
@@ -247,7 +247,7 @@ static int write_locked(fc_store *s, const fc_batch *b, unsigned flags, fc_write
         return error;
     if (b->operations > FC_SEQ_MAX - 1 - s->last_seq)
         return FC_STORE_ESIZE;
-    error = store_divide(s, b, result->version);
+    error = store_prepare_batch(s, b, result->version);
     if (error == 0)
         error = reserve_batch_space(s);
     if (error == 0)
@@ -262,7 +262,7 @@ static int write_locked(fc_store *s, const fc_batch *b, unsigned flags, fc_write
         return store_fail(s, error);
     s->last_seq += b->operations;
     __atomic_store_n(&s->visible, s->last_seq, __ATOMIC_RELEASE);
-    if (s->log_end > s->log_look)
+    if (s->log_end > s->next_log_check)
         limit_wal_size(s, false);
     return 0;
 }
@@ -272,10 +272,10 @@ static uint64_t delay(const fc_store *s, uint64_t bytes)
 {
     uint64_t longest = 0, waiting = s->log_end - fc_wal_durable(s->log);
     double log = (double)waiting / (double)s->options.log.buffer_bytes_max;
-    for (size_t i = 0; i < s->shares_n; i++) {
-        const store_keyspace *ks = s->shares[i].keyspace;
+    for (size_t i = 0; i < s->usages_n; i++) {
+        const store_keyspace *ks = s->usages[i].keyspace;
         const fc_store_keyspace_options *o = &ks->options;
-        uint64_t round = store_pace_round(o);
+        uint64_t round = store_normal_debt(o);
         double used = ks->active ? (double)fc_memtable_bytes(ks->active->table) / (double)o->memtable_bytes - 1 : 0;
         store_pressure p = {.memory = ((double)LOAD(&ks->mems) + used) / o->memtables_max,
                             .log = log,
@@ -285,7 +285,7 @@ static uint64_t delay(const fc_store *s, uint64_t bytes)
                             .debt = LOAD(&ks->debt),
                             .debt_soft = 2 * round,
                             .debt_hard = 10 * round};
-        uint64_t one = store_pace(bytes, &p);
+        uint64_t one = store_write_delay(bytes, &p);
         longest = one > longest ? one : longest;
     }
     return longest;
@@ -313,11 +313,11 @@ int fc_store_write(fc_store *s, const fc_batch *b, unsigned flags, fc_write_resu
 
 int store_replay(fc_store *s, fc_slice operations, uint32_t n, uint64_t first_seq, fc_wal_pos pos)
 {
-    fc_batch b = {.p = (char *)(uintptr_t)operations.p, .n = operations.n, .operations = n, .several = true};
+    fc_batch b = {.p = (char *)(uintptr_t)operations.p, .n = operations.n, .operations = n, .multi_keyspace = true};
     pthread_mutex_lock(&s->writers);
     int error = LOAD(&s->error);
     if (error == 0)
-        error = store_divide(s, &b, first_seq);
+        error = store_prepare_batch(s, &b, first_seq);
     if (error == 0)
         error = reserve_batch_space(s);
     if (error == 0) {

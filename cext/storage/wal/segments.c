@@ -43,13 +43,13 @@ static int sync_directory(fc_wal *w)
 
 int wal_segment_add(fc_wal *w, wal_extent e)
 {
-    if (w->segments_len == w->segments_room) {
-        size_t room = w->segments_room ? 2 * w->segments_room : 16;
-        wal_segment *segments = realloc(w->segments, room * sizeof *segments);
+    if (w->segments_len == w->segments_cap) {
+        size_t capacity = w->segments_cap ? 2 * w->segments_cap : 16;
+        wal_segment *segments = realloc(w->segments, capacity * sizeof *segments);
         if (segments == NULL)
             return -ENOMEM;
         w->segments = segments;
-        w->segments_room = room;
+        w->segments_cap = capacity;
     }
     w->segments[w->segments_len++] = (wal_segment){e, NULL};
     return 0;
@@ -60,7 +60,8 @@ int wal_record_state(fc_wal *w, uint64_t first, fc_wal_pos synced)
     pthread_mutex_lock(&w->state_lock);
     wal_state old = w->state_file.state;
     pthread_mutex_lock(&w->lock);
-    wal_state state = {first > old.first ? first : old.first, synced > old.synced ? synced : old.synced, w->tight};
+    wal_state state = {first > old.first ? first : old.first, synced > old.synced ? synced : old.synced,
+                       w->urgent_only};
     pthread_mutex_unlock(&w->lock);
     int error = wal_state_write(w->disk, &w->state_file, state);
     if (!w->state_file.present && (error == -ENOSPC || error == -EMFILE || error == -ENFILE))
@@ -94,7 +95,7 @@ int wal_segment_claim(fc_wal *w, bool urgent)
     if (w->full && w->claims >= w->spare) {
         if (!urgent || w->claims >= (uint32_t)w->spare + w->ballast)
             return -ENOSPC;
-        w->tight = true;
+        w->urgent_only = true;
     }
     w->claims++;
     return 0;
@@ -105,7 +106,7 @@ int wal_segment_claim(fc_wal *w, bool urgent)
 static int find_spare(fc_wal *w, const char **name)
 {
     pthread_mutex_lock(&w->lock);
-    while (w->making == WAL_MAKING_SPARE)
+    while (w->allocating == WAL_ALLOCATING_SPARE)
         pthread_cond_wait(&w->progress, &w->lock);
     bool spare = w->spare;
     pthread_mutex_unlock(&w->lock);
@@ -117,7 +118,7 @@ static int find_spare(fc_wal *w, const char **name)
     if (error != -ENOSPC)
         return error;
     pthread_mutex_lock(&w->lock);
-    while (w->making != WAL_MAKING_NOTHING)
+    while (w->allocating != WAL_ALLOCATING_NOTHING)
         pthread_cond_wait(&w->progress, &w->lock);
     w->full = true; /* The maintenance thread may have cleared this flag. */
     *name = w->spare ? WAL_SPARE : w->ballast ? WAL_BALLAST : NULL;
@@ -133,7 +134,7 @@ static void consume_spare(fc_wal *w, const char *name)
         w->spare = false;
     if (strcmp(name, WAL_BALLAST) == 0) {
         w->ballast = false;
-        w->tight = true;
+        w->urgent_only = true;
     }
     w->claims--;
     pthread_mutex_unlock(&w->lock);
@@ -203,14 +204,14 @@ int wal_segment_get(fc_wal *w, wal_extent e, fc_file **out)
             i--;
         w->segments[i - 1].file = *out = file;
     }
-    pthread_cond_signal(&w->chores);
+    pthread_cond_signal(&w->maintenance);
     pthread_mutex_unlock(&w->lock);
     if (error < 0)
         fc_file_close(file);
     return error;
 }
 
-void wal_segments_passed(fc_wal *w)
+void wal_close_full_segments(fc_wal *w)
 {
     for (size_t i = w->segments_len; i > 0; i--) {
         wal_segment *s = &w->segments[i - 1];
@@ -238,18 +239,18 @@ static bool is_obsolete(const fc_wal *w, size_t i)
  * spare. This avoids zero-filling, which doubled the bytes written and delayed syncs. */
 static bool should_release_oldest(const fc_wal *w)
 {
-    return is_obsolete(w, 0) && (!w->spare || is_obsolete(w, 1) || w->full || w->tight);
+    return is_obsolete(w, 0) && (!w->spare || is_obsolete(w, 1) || w->full || w->urgent_only);
 }
 
 static bool wants_ballast(const fc_wal *w) { return w->options.ballast && !w->ballast; }
 
-bool wal_has_chore(const fc_wal *w) { return should_release_oldest(w) || !w->spare || wants_ballast(w); }
+bool wal_needs_maintenance(const fc_wal *w) { return should_release_oldest(w) || !w->spare || wants_ballast(w); }
 
 /* Accept normal appends again once both the spare and the ballast exist. */
 static void update_urgent_only(fc_wal *w)
 {
     if (w->spare && !wants_ballast(w))
-        w->tight = false;
+        w->urgent_only = false;
 }
 
 /* Recycle or delete the oldest segment. Each removal is synced before the next, and a failed one stays in the list, so
@@ -291,11 +292,11 @@ static int release_oldest(fc_wal *w)
 static int preallocate(fc_wal *w, bool ballast)
 {
     pthread_mutex_lock(&w->lock);
-    w->making = ballast ? WAL_MAKING_BALLAST : WAL_MAKING_SPARE;
+    w->allocating = ballast ? WAL_ALLOCATING_BALLAST : WAL_ALLOCATING_SPARE;
     pthread_mutex_unlock(&w->lock);
     int error = create_zeroed_file(w, ballast ? WAL_BALLAST : WAL_SPARE);
     pthread_mutex_lock(&w->lock);
-    w->making = WAL_MAKING_NOTHING;
+    w->allocating = WAL_ALLOCATING_NOTHING;
     if (error == 0 && ballast)
         w->ballast = true;
     else if (error == 0)
@@ -307,7 +308,7 @@ static int preallocate(fc_wal *w, bool ballast)
     return error < 0 ? error : 1;
 }
 
-int wal_chore(fc_wal *w)
+int wal_maintain(fc_wal *w)
 {
     pthread_mutex_lock(&w->lock);
     bool oldest = should_release_oldest(w), ballast = wants_ballast(w), spare = !w->spare;

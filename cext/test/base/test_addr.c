@@ -1,4 +1,4 @@
-/* Addresses and networks: texts both ways, against inet_pton, and what is refused. */
+/* Tests for parsing and formatting IP addresses and matching CIDR networks. */
 #include <arpa/inet.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,7 +10,7 @@
 
 static bool parse(const char *text, fc_addr *a) { return fc_addr_parse(text, strlen(text), a); }
 
-static bool prints(const char *in, const char *out, int port)
+static bool formats_as(const char *in, const char *out, int port)
 {
     fc_addr a;
     char text[FC_ADDR_TEXT_MAX];
@@ -29,14 +29,14 @@ static bool in_net(const char *net_text, const char *addr_text)
     return fc_net_has(&net, &a);
 }
 
-static void texts(void)
+static void test_parse_accepts_valid_and_rejects_invalid_addresses(void)
 {
-    CHECK(prints("10.0.0.1", "10.0.0.1", 0));
-    CHECK(prints("255.1.20.199:8080", "255.1.20.199", 8080));
-    CHECK(prints("::1", "::1", 0));
-    CHECK(prints("[2001:db8::1]", "2001:db8::1", 0));
-    CHECK(prints("[2001:db8::1]:443", "2001:db8::1", 443));
-    CHECK(prints("::ffff:10.1.2.3", "10.1.2.3", 0));
+    CHECK(formats_as("10.0.0.1", "10.0.0.1", 0));
+    CHECK(formats_as("255.1.20.199:8080", "255.1.20.199", 8080));
+    CHECK(formats_as("::1", "::1", 0));
+    CHECK(formats_as("[2001:db8::1]", "2001:db8::1", 0));
+    CHECK(formats_as("[2001:db8::1]:443", "2001:db8::1", 443));
+    CHECK(formats_as("::ffff:10.1.2.3", "10.1.2.3", 0));
     static const char *const bad[] = {"",
                                       "10.0.0",
                                       "10.0.0.256",
@@ -59,7 +59,7 @@ static void texts(void)
         CHECK(!parse(bad[i], &a));
 }
 
-static void from_sockets(void)
+static void test_converts_ipv4_ipv6_and_unix_sockaddr(void)
 {
     struct sockaddr_in in = {.sin_family = AF_INET, .sin_port = htons(99), .sin_addr.s_addr = htonl(0x7f000001)};
     fc_addr a = fc_addr_from((struct sockaddr *)(void *)&in), b;
@@ -74,7 +74,7 @@ static void from_sockets(void)
     CHECK(!a.is_ip && fc_addr_text(&a, text) == 4 && strcmp(text, "unix") == 0);
 }
 
-static void networks(void)
+static void test_network_matches_only_addresses_in_prefix(void)
 {
     CHECK(in_net("10.0.0.0/8", "10.255.0.1") && !in_net("10.0.0.0/8", "11.0.0.1"));
     CHECK(in_net("10.1.2.3", "10.1.2.3") && !in_net("10.1.2.3", "10.1.2.2"));
@@ -92,24 +92,24 @@ static void networks(void)
     CHECK(fc_net_parse("::/0", 4, &net) && !fc_net_has(&net, &unix_peer));
 }
 
-static void every_v4_text_is_inet_ntops(void)
+static void test_ipv4_formatting_matches_inet_ntop(void)
 {
     srand(5);
     for (int i = 0; i < 20000; i++) {
         struct sockaddr_in in = {.sin_family = AF_INET, .sin_addr.s_addr = (uint32_t)rand() ^ (uint32_t)rand() << 16};
         fc_addr a = fc_addr_from((struct sockaddr *)(void *)&in);
-        char ours[FC_ADDR_TEXT_MAX], theirs[FC_ADDR_TEXT_MAX];
-        fc_addr_text(&a, ours);
-        inet_ntop(AF_INET, &in.sin_addr, theirs, sizeof theirs);
-        CHECK(strcmp(ours, theirs) == 0);
+        char actual[FC_ADDR_TEXT_MAX], expected[FC_ADDR_TEXT_MAX];
+        fc_addr_text(&a, actual);
+        inet_ntop(AF_INET, &in.sin_addr, expected, sizeof expected);
+        CHECK(strcmp(actual, expected) == 0);
     }
 }
 
 int main(void)
 {
-    texts();
-    from_sockets();
-    networks();
-    every_v4_text_is_inet_ntops();
+    test_parse_accepts_valid_and_rejects_invalid_addresses();
+    test_converts_ipv4_ipv6_and_unix_sockaddr();
+    test_network_matches_only_addresses_in_prefix();
+    test_ipv4_formatting_matches_inet_ntop();
     return check_done("test_addr");
 }

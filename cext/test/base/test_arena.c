@@ -39,7 +39,7 @@ int main(void)
     fc_arena_free(&a);
     CHECK(a.bytes == 0);
 
-    fc_arena_init(&a, 64); /* less than one ordinary chunk */
+    fc_arena_init(&a, 64); /* A limit smaller than the default chunk size. */
     CHECK(fc_arena_alloc(&a, 16) != NULL);
     CHECK(fc_arena_alloc(&a, 64) == NULL);
     fc_arena_free(&a);

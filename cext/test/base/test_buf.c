@@ -1,4 +1,4 @@
-/* Buffers: sizes, bounds, reuse, slabs given back; contents of a random population against copies. */
+/* Tests for the buffer pool: size classes, limits, reuse and trimming. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -7,7 +7,7 @@
 
 #define SLAB (256u * 1024u)
 
-static void sizes_and_bounds(void)
+static void test_get_selects_size_class_and_respects_limit(void)
 {
     fc_bufpool *pool = fc_bufpool_new(2 * SLAB);
     fc_buf *a = fc_buf_get(pool, 1), *b = fc_buf_get(pool, FC_BUF_SMALL), *c = fc_buf_get(pool, FC_BUF_SMALL + 1);
@@ -15,7 +15,7 @@ static void sizes_and_bounds(void)
     CHECK(b && b->cap == FC_BUF_SMALL);
     CHECK(c && c->cap == FC_BUF_MEDIUM);
     CHECK(fc_bufpool_mapped(pool) == 2 * SLAB);
-    CHECK(!fc_buf_get(pool, FC_BUF_MEDIUM + 1)); /* a third slab would pass the bound */
+    CHECK(!fc_buf_get(pool, FC_BUF_MEDIUM + 1)); /* A third slab would exceed the limit. */
     CHECK(!fc_buf_get(pool, FC_BUF_LARGE + 1));
     CHECK(fc_bufpool_in_use(pool) == 2 * 4096 + 16384);
     fc_buf_ref(a);
@@ -32,16 +32,16 @@ static void sizes_and_bounds(void)
     fc_bufpool_free(pool);
 }
 
-static void unused_slabs_go_after_a_whole_period(void)
+static void test_trim_unmaps_slabs_idle_for_full_interval(void)
 {
     fc_bufpool *pool = fc_bufpool_new(64 * SLAB);
     CHECK(!fc_bufpool_has_spare(pool));
     fc_buf_unref(fc_buf_get(pool, 1));
     fc_buf_unref(fc_buf_get(pool, FC_BUF_LARGE));
     CHECK(fc_bufpool_mapped(pool) == 2 * SLAB);
-    CHECK(fc_bufpool_trim(pool)); /* both were needed since the last look */
+    CHECK(fc_bufpool_trim(pool)); /* Both slabs were used in this interval. */
     CHECK(fc_bufpool_mapped(pool) == 2 * SLAB);
-    fc_buf_unref(fc_buf_get(pool, 1)); /* only this class is needed in the next period */
+    fc_buf_unref(fc_buf_get(pool, 1)); /* Only the small class is used in the next interval. */
     CHECK(fc_bufpool_trim(pool));
     CHECK(fc_bufpool_mapped(pool) == SLAB);
     CHECK(!fc_bufpool_trim(pool));
@@ -49,7 +49,7 @@ static void unused_slabs_go_after_a_whole_period(void)
     fc_bufpool_free(pool);
 }
 
-static void a_slab_is_never_handed_out_twice(void)
+static void test_buffers_in_slab_do_not_overlap(void)
 {
     fc_bufpool *pool = fc_bufpool_new(64 * SLAB);
     fc_buf *all[63];
@@ -57,7 +57,7 @@ static void a_slab_is_never_handed_out_twice(void)
         all[i] = fc_buf_get(pool, 1);
         memset(all[i]->data, i, all[i]->cap);
     }
-    CHECK(fc_bufpool_mapped(pool) == SLAB); /* 64 blocks, one of them the header */
+    CHECK(fc_bufpool_mapped(pool) == SLAB); /* A slab has 64 blocks, one of which is its header. */
     fc_buf *more = fc_buf_get(pool, 1);
     CHECK(fc_bufpool_mapped(pool) == 2 * SLAB);
     for (int i = 0; i < 63; i++)
@@ -69,9 +69,8 @@ static void a_slab_is_never_handed_out_twice(void)
     fc_bufpool_free(pool);
 }
 
-/* What made 64 concurrent requests map memory for every eighth request: spare memory counted with the free blocks of
- * slabs in use, and slabs unmapped the moment they were empty. */
-static void steady_traffic_maps_nothing(void)
+/* Regression test: unmapping empty slabs immediately caused one mmap per eight requests at a concurrency of 64. */
+static void test_steady_load_maps_no_new_slabs(void)
 {
     fc_bufpool *pool = fc_bufpool_new(4096ull * SLAB);
     enum { N = 63 * 4 };
@@ -89,7 +88,7 @@ static void steady_traffic_maps_nothing(void)
     fc_bufpool_free(pool);
 }
 
-static void random_population(void)
+static void test_random_allocations_preserve_contents(void)
 {
     enum { N = 500 };
     fc_bufpool *pool = fc_bufpool_new(256 * SLAB);
@@ -123,10 +122,10 @@ static void random_population(void)
 
 int main(void)
 {
-    sizes_and_bounds();
-    a_slab_is_never_handed_out_twice();
-    unused_slabs_go_after_a_whole_period();
-    steady_traffic_maps_nothing();
-    random_population();
+    test_get_selects_size_class_and_respects_limit();
+    test_buffers_in_slab_do_not_overlap();
+    test_trim_unmaps_slabs_idle_for_full_interval();
+    test_steady_load_maps_no_new_slabs();
+    test_random_allocations_preserve_contents();
     return check_done("test_buf");
 }

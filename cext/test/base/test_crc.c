@@ -7,7 +7,7 @@
 #include "test/support/check.h"
 #include "test/support/guard_page.h"
 
-static uint32_t bit_by_bit(const unsigned char *p, size_t n)
+static uint32_t reference_crc32c(const unsigned char *p, size_t n)
 {
     uint32_t crc = ~0u;
     for (size_t i = 0; i < n; i++) {
@@ -18,8 +18,8 @@ static uint32_t bit_by_bit(const unsigned char *p, size_t n)
     return ~crc;
 }
 
-/* RFC 3720 B.4 */
-static void test_published(void)
+/* The test vectors are from RFC 3720, appendix B.4. */
+static void test_crc32c_matches_rfc3720_vectors(void)
 {
     static const unsigned char read_pdu[48] = {0x01,        0xC0,        [16] = 0x14, [22] = 0x04,
                                                [27] = 0x14, [31] = 0x18, [32] = 0x28, [40] = 0x02};
@@ -46,30 +46,30 @@ static void test_published(void)
     CHECK(fc_crc32c_unmask(fc_crc32c_mask(crc)) == crc && fc_crc32c_mask(0) == 0xA282EAD8u);
 }
 
-/* Every length around the sizes of the streams, at the end of readable memory, in one piece and in two. */
-static void test_both_paths_agree(void)
+/* Covers lengths around the parallel stream sizes, both whole and split in two. A guard page detects over-reads. */
+static void test_hardware_and_portable_crc32c_match_reference(void)
 {
-    enum { MOST = 3 * 1024 + 3 * 128 * 8 + 64 };
-    guard g = guard_make(MOST);
-    static unsigned char bytes[MOST];
-    for (size_t i = 0; i < MOST; i++)
+    enum { MAX_LEN = 3 * 1024 + 3 * 128 * 8 + 64 };
+    guard g = guard_make(MAX_LEN);
+    static unsigned char bytes[MAX_LEN];
+    for (size_t i = 0; i < MAX_LEN; i++)
         bytes[i] = (unsigned char)(i * i >> 3 ^ i * 31);
-    for (size_t n = 0; n < MOST; n += n < 1200 ? 1 : 97) {
+    for (size_t n = 0; n < MAX_LEN; n += n < 1200 ? 1 : 97) {
         const char *p = guard_put(&g, (const char *)bytes, n);
-        uint32_t crc = bit_by_bit(bytes, n);
+        uint32_t crc = reference_crc32c(bytes, n);
         CHECK(fc_crc32c(0, p, n) == crc);
         CHECK(fc_crc32c_portable(0, p, n) == crc);
-        size_t cut = n * 7 / 11;
-        CHECK(fc_crc32c(fc_crc32c(0, p, cut), p + cut, n - cut) == crc);
-        CHECK(fc_crc32c_portable(fc_crc32c(0, p, cut), p + cut, n - cut) == crc);
+        size_t split = n * 7 / 11;
+        CHECK(fc_crc32c(fc_crc32c(0, p, split), p + split, n - split) == crc);
+        CHECK(fc_crc32c_portable(fc_crc32c(0, p, split), p + split, n - split) == crc);
     }
     guard_free(&g);
 }
 
 static uint32_t slot(const char *key) { return fc_crc16_slot(key, strlen(key)); }
 
-/* The Redis Cluster specification: the check value, and its examples of hash tags. */
-static void test_slots(void)
+/* The check value and hash tag examples are from the Redis Cluster specification. */
+static void test_key_slots_match_redis_cluster_spec(void)
 {
     CHECK(fc_crc16(0, "123456789", 9) == 0x31C3);
     CHECK(fc_crc16(fc_crc16(0, "1234", 4), "56789", 5) == 0x31C3);
@@ -86,8 +86,8 @@ static void test_slots(void)
     guard_free(&g);
 }
 
-/* RFC 1321 A.5, and the lengths around a block, where the padding goes into the next. */
-static void test_md5(void)
+/* Uses the vectors of RFC 1321 A.5, and lengths at which the padding spills into another block. */
+static void test_md5_matches_reference_digests(void)
 {
     static const struct {
         const char *text;
@@ -108,7 +108,7 @@ static void test_md5(void)
     }
     guard g = guard_make(200);
     char bytes[200];
-    uint32_t sum = 0; /* over hashlib's digests of the same */
+    uint32_t sum = 0; /* The expected value was computed with Python's hashlib. */
     for (size_t i = 0; i < sizeof bytes; i++)
         bytes[i] = (char)(i * 7);
     for (size_t n = 0; n < sizeof bytes; n++) {
@@ -122,9 +122,9 @@ static void test_md5(void)
 
 int main(void)
 {
-    test_published();
-    test_both_paths_agree();
-    test_slots();
-    test_md5();
+    test_crc32c_matches_rfc3720_vectors();
+    test_hardware_and_portable_crc32c_match_reference();
+    test_key_slots_match_redis_cluster_spec();
+    test_md5_matches_reference_digests();
     return check_done("test_crc");
 }

@@ -1,4 +1,4 @@
-/* Patterns: what Redis' own matcher answers, and that no pattern takes exponential time. */
+/* Tests that glob matching agrees with Redis and does not take exponential time. */
 #include <string.h>
 
 #include "fc/base/glob.h"
@@ -28,6 +28,6 @@ int main(void)
     stars[200] = 0;
     memset(text, 'a', 20000);
     text[20000] = 0;
-    CHECK(!match(stars, text)); /* Redis before CVE-2022-36021 took for ever */
+    CHECK(!match(stars, text)); /* This pattern took exponential time in Redis (CVE-2022-36021). */
     return check_done("glob");
 }

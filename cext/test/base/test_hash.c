@@ -4,7 +4,7 @@
 
 #include "test/support/check.h"
 
-/* hash(bytes) % 2**64 of CPython 3.11 (sys.hash_info.algorithm siphash13) with PYTHONHASHSEED=0, which is a zero key */
+/* Expected values: hash(bytes) % 2**64 in CPython 3.11 (siphash13) with PYTHONHASHSEED=0, which selects a zero key. */
 static const struct {
     const char *text;
     uint64_t hash;
@@ -27,7 +27,7 @@ static const struct {
     {15, {0x11A8B03399E99354ull, 0xD9C3CF970FEC087Eull}}, {63, {0x4A83502F77D15051ull, 0x7CBD3F979A063E50ull}},
 };
 
-static void test_128(void)
+static void test_hash128_matches_openssl(void)
 {
     const fc_hash_key key = {0x0706050403020100ull, 0x0F0E0D0C0B0A0908ull};
     unsigned char bytes[64];
@@ -42,7 +42,7 @@ static void test_128(void)
 
 int main(void)
 {
-    test_128();
+    test_hash128_matches_openssl();
     const fc_hash_key zero = {0, 0}, other = {1, 0};
     for (size_t i = 0; i < FC_ARRAY_LEN(CPYTHON); i++) {
         const char *text = CPYTHON[i].text;
@@ -51,11 +51,11 @@ int main(void)
     }
     char buf[40];
     memset(buf, 'x', sizeof buf);
-    for (size_t shift = 1; shift < 8; shift++) { /* reads need no alignment */
+    for (size_t shift = 1; shift < 8; shift++) { /* Unaligned input gives the same hash. */
         memcpy(buf + shift, "0123456789abcdef", 16);
         CHECK(fc_hash(&zero, buf + shift, 16) == fc_hash(&zero, "0123456789abcdef", 16));
     }
-    /* every input bit changes about half of the output */
+    /* Flipping any input bit changes about half of the output bits. */
     for (unsigned bit = 0; bit < 128; bit++) {
         uint8_t a[16] = {0}, b[16] = {0};
         b[bit / 8] = (uint8_t)(1u << bit % 8);

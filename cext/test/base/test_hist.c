@@ -21,7 +21,7 @@ static uint64_t next_random(void)
     return seed ^= seed << 17;
 }
 
-/* Every bucket's first and last value come back to it, and buckets touch without a gap. */
+/* Check that the buckets are contiguous, and that each bucket's lowest and highest values map to it. */
 static void check_edges(fc_hist_layout l)
 {
     uint32_t n = fc_hist_buckets(l);
@@ -44,7 +44,7 @@ static int compare(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-/* Against the sorted values themselves: never below the true quantile, at most 2^-sub (and a linear step) above it. */
+/* Check that estimates are never below the exact quantile, and exceed it by at most 2^-sub plus one linear bucket. */
 static void check_quantiles(fc_hist_layout l)
 {
     enum { N = 2000 };
@@ -60,9 +60,9 @@ static void check_quantiles(fc_hist_layout l)
     CHECK(cells[FC_HIST_SUM] == sum);
     qsort(values, N, sizeof *values, compare);
     for (int k = 1; k <= N; k += 7) {
-        uint64_t truth = values[k - 1], told = fc_hist_quantile(l, cells, (double)k / N);
-        CHECK(told >= truth);
-        CHECK(told - truth <= (truth >> l.sub) + step);
+        uint64_t exact = values[k - 1], estimate = fc_hist_quantile(l, cells, (double)k / N);
+        CHECK(estimate >= exact);
+        CHECK(estimate - exact <= (exact >> l.sub) + step);
     }
     CHECK(fc_hist_quantile(l, cells, -1) >= values[0]);
     CHECK(fc_hist_quantile(l, cells, 2) >= values[N - 1]);
@@ -79,7 +79,7 @@ int main(void)
     fc_hist_layout l = FC_HIST_LATENCY_US;
     CHECK(fc_hist_buckets(l) == 101);
     for (uint32_t v = 0; v < 8; v++)
-        CHECK(fc_hist_index(l, v) == v); /* the first two runs of buckets are exact */
+        CHECK(fc_hist_index(l, v) == v); /* Each value below 8 has its own bucket. */
     CHECK(fc_hist_index(l, 8) == 8 && fc_hist_index(l, 9) == 8 && fc_hist_index(l, 10) == 9);
 
     uint64_t cells[103] = {0};

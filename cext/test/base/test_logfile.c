@@ -1,7 +1,7 @@
-/* The log thread: nothing lost while the disk keeps up, drops counted when it does not, rotation, a full disk. */
+/* Tests for buffered log output: ordering, dropped lines, rotation and write errors. */
 #include <errno.h>
 #include <fcntl.h>
-#include <pthread.h> /* the log has a thread: this marks the test for the thread sanitizer */
+#include <pthread.h> /* This include makes the Makefile run the test under ThreadSanitizer. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -29,7 +29,7 @@ static size_t count_lines(const char *name, const char *form, int first)
     return n;
 }
 
-static void every_accepted_line_is_written_in_order(void)
+static void test_accepted_lines_are_written_in_order(void)
 {
     fc_logfile *log = fc_logfile_open(path, 1 << 16);
     CHECK(log);
@@ -47,12 +47,13 @@ static void every_accepted_line_is_written_in_order(void)
     unlink(path);
 }
 
-static void too_long_lines_and_full_buffers_are_dropped(void)
+static void test_lines_that_do_not_fit_are_dropped(void)
 {
     int fifo_reader;
     CHECK(mkfifo(path, 0600) == 0);
     fifo_reader = open(path, O_RDONLY | O_NONBLOCK);
-    fc_logfile *log = fc_logfile_open(path, 1 << 17); /* larger than a pipe: the writer gets stuck in it */
+    /* The buffer exceeds the pipe's capacity, so the writer stalls. */
+    fc_logfile *log = fc_logfile_open(path, 1 << 17);
     CHECK(log);
     static char block[1 << 16];
     memset(block, 'x', sizeof block);
@@ -62,7 +63,7 @@ static void too_long_lines_and_full_buffers_are_dropped(void)
     while (fc_logfile_get_stats(log).dropped_full < 3)
         kept += fc_logfile_put(log, block, sizeof block);
     CHECK(kept >= 2);
-    /* The reader wakes up: what was accepted arrives. */
+    /* Once the reader resumes, it receives all accepted lines. */
     fcntl(fifo_reader, F_SETFL, 0);
     size_t got = 0;
     while (got < (size_t)kept * sizeof block) {
@@ -77,11 +78,11 @@ static void too_long_lines_and_full_buffers_are_dropped(void)
     unlink(path);
 }
 
-static void reopen_follows_rotation(void)
+static void test_reopen_writes_to_new_file_after_rotation(void)
 {
     fc_logfile *log = fc_logfile_open(path, 4096);
     CHECK(log && fc_logfile_put(log, "line 0\n", 7));
-    /* Wait until it is on disk, then rotate. */
+    /* Wait until the line is written, then rotate the file. */
     struct stat st = {0};
     while (stat(path, &st) == 0 && st.st_size == 0)
         usleep(1000);
@@ -95,7 +96,7 @@ static void reopen_follows_rotation(void)
     unlink(moved);
 }
 
-static void reopening_fails_softly(void)
+static void test_failed_reopen_keeps_old_file(void)
 {
     char sub[80], file[96];
     snprintf(sub, sizeof sub, "%s/sub", dir);
@@ -106,12 +107,12 @@ static void reopening_fails_softly(void)
     unlink(file);
     rmdir(sub);
     CHECK(fc_logfile_reopen(log) == -ENOENT);
-    CHECK(fc_logfile_put(log, "still here\n", 11)); /* the old file stays in use */
+    CHECK(fc_logfile_put(log, "still here\n", 11));
     fc_logfile_close(log);
     CHECK(!fc_logfile_open(file, 4096) && errno == ENOENT);
 }
 
-static void a_full_disk_is_remembered_and_got_over(void)
+static void test_full_disk_counts_drops_and_still_accepts_lines(void)
 {
     fc_logfile *log = fc_logfile_open("/dev/full", 4096);
     CHECK(log && fc_logfile_put(log, "lost\n", 5) && fc_logfile_put(log, "lost\n", 5));
@@ -123,8 +124,7 @@ static void a_full_disk_is_remembered_and_got_over(void)
     fc_logfile_close(log);
 }
 
-/* Several processes write into one pipe: no line has another's inside. */
-static void lines_stay_whole_in_a_pipe(void)
+static void test_logs_sharing_pipe_do_not_interleave_lines(void)
 {
     enum { WRITERS = 2, LINES = 4000, LENGTH = 100 };
     int fds[2];
@@ -157,12 +157,12 @@ int main(void)
     CHECK(mkdtemp(dir) != NULL);
     snprintf(path, sizeof path, "%s/log", dir);
     snprintf(moved, sizeof moved, "%s/log.1", dir);
-    every_accepted_line_is_written_in_order();
-    too_long_lines_and_full_buffers_are_dropped();
-    reopen_follows_rotation();
-    reopening_fails_softly();
-    a_full_disk_is_remembered_and_got_over();
+    test_accepted_lines_are_written_in_order();
+    test_lines_that_do_not_fit_are_dropped();
+    test_reopen_writes_to_new_file_after_rotation();
+    test_failed_reopen_keeps_old_file();
+    test_full_disk_counts_drops_and_still_accepts_lines();
     rmdir(dir);
-    lines_stay_whole_in_a_pipe();
+    test_logs_sharing_pipe_do_not_interleave_lines();
     return check_done("test_logfile");
 }

@@ -1,4 +1,4 @@
-/* The pool: every job is run once and comes back, to the loop that sent it, for few wake-ups. */
+/* Tests for the thread pool: execution, completion delivery and notification batching. */
 #include "fc/base/pool.h"
 
 #include <poll.h>
@@ -13,11 +13,11 @@
 typedef struct task {
     fc_pool_job job;
     unsigned runs, number;
-    pthread_t ran_in;
+    pthread_t thread;
     bool signals_blocked;
 } task;
 
-/* A gate that jobs wait at, so that what is queued meanwhile is known. */
+/* A gate that blocks worker threads, so that tests can control which jobs are queued. */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t changed = PTHREAD_COND_INITIALIZER;
 static bool open_gate;
@@ -29,7 +29,7 @@ static void run(fc_pool_job *job)
     sigset_t blocked;
     pthread_sigmask(SIG_SETMASK, NULL, &blocked);
     t->signals_blocked = sigismember(&blocked, SIGTERM) && sigismember(&blocked, SIGUSR1);
-    t->ran_in = pthread_self();
+    t->thread = pthread_self();
     t->runs++;
 }
 
@@ -67,7 +67,7 @@ static uint64_t wake_ups(int fd)
     return read(fd, &count, sizeof count) == sizeof count ? count : 0;
 }
 
-static void test_a_job_that_is_waited_for(void)
+static void test_wait_returns_after_job_ran_on_worker_thread(void)
 {
     fc_pool *p = fc_pool_new(3);
     for (int i = 0; i < 200; i++) {
@@ -75,133 +75,132 @@ static void test_a_job_that_is_waited_for(void)
         CHECK(fc_pool_submit(p, &t.job) == 0);
         fc_pool_wait(p, &t.job);
         CHECK(t.runs == 1 && t.job.done && t.signals_blocked);
-        CHECK(!pthread_equal(t.ran_in, pthread_self()));
+        CHECK(!pthread_equal(t.thread, pthread_self()));
     }
     fc_pool_close(p);
     fc_pool_close(NULL);
     CHECK(fc_pool_new(0) == NULL);
 }
 
-/* One thread: what it does comes back in order, all of it for one wake-up. */
-static void test_order_and_wake_ups(void)
+static void test_single_worker_completes_jobs_in_order_with_one_wakeup(void)
 {
     enum { N = 100 };
     static task tasks[N];
-    fc_pool_station station = {.event_fd = eventfd(0, EFD_NONBLOCK)};
+    fc_pool_completion_queue completions = {.event_fd = eventfd(0, EFD_NONBLOCK)};
     fc_pool *p = fc_pool_new(1);
-    CHECK(fc_pool_take(&station) == NULL);
+    CHECK(fc_pool_take(&completions) == NULL);
     set_gate(false);
     task gate = {.job.run = run_at_gate}, last = {.job.run = run};
     CHECK(fc_pool_submit(p, &gate.job) == 0);
     wait_at_gate(1);
     for (unsigned i = 0; i < N; i++) {
-        tasks[i] = (task){.job = {.run = run, .station = &station}, .number = i};
+        tasks[i] = (task){.job = {.run = run, .completions = &completions}, .number = i};
         CHECK(fc_pool_submit(p, &tasks[i].job) == 0);
     }
     CHECK(fc_pool_submit(p, &last.job) == 0);
-    CHECK(wake_ups(station.event_fd) == 0);
+    CHECK(wake_ups(completions.event_fd) == 0);
     set_gate(true);
     fc_pool_wait(p, &last.job);
-    CHECK(wake_ups(station.event_fd) == 1);
+    CHECK(wake_ups(completions.event_fd) == 1);
     unsigned n = 0;
-    for (fc_pool_job *job = fc_pool_take(&station); job; job = job->next, n++)
+    for (fc_pool_job *job = fc_pool_take(&completions); job; job = job->next, n++)
         CHECK(FC_CONTAINER_OF(job, task, job)->number == n && job->done);
-    CHECK(n == N && fc_pool_take(&station) == NULL);
-    fc_pool_leave(p);
-    close(station.event_fd);
+    CHECK(n == N && fc_pool_take(&completions) == NULL);
+    fc_pool_barrier(p);
+    close(completions.event_fd);
     fc_pool_close(p);
 }
 
-/* Jobs that block do not keep others from being run while there are threads left. */
+/* Blocked jobs must not delay other jobs while the pool can start more threads. */
 static void test_threads_are_started_as_needed(void)
 {
     enum { N = 4 };
     fc_pool *p = fc_pool_new(N);
-    task blocked[N - 1], free_one = {.job.run = run};
+    task blocked[N - 1], unblocked = {.job.run = run};
     set_gate(false);
     for (unsigned i = 0; i < N - 1; i++) {
         blocked[i] = (task){.job.run = run_at_gate};
         CHECK(fc_pool_submit(p, &blocked[i].job) == 0);
     }
     wait_at_gate(N - 1);
-    CHECK(fc_pool_submit(p, &free_one.job) == 0);
-    fc_pool_wait(p, &free_one.job);
+    CHECK(fc_pool_submit(p, &unblocked.job) == 0);
+    fc_pool_wait(p, &unblocked.job);
     set_gate(true);
     for (unsigned i = 0; i < N - 1; i++) {
         fc_pool_wait(p, &blocked[i].job);
         for (unsigned k = 0; k < i; k++)
-            CHECK(!pthread_equal(blocked[i].ran_in, blocked[k].ran_in));
+            CHECK(!pthread_equal(blocked[i].thread, blocked[k].thread));
     }
     fc_pool_close(p);
 }
 
-static void test_closing_runs_what_is_queued(void)
+static void test_close_runs_queued_jobs(void)
 {
     enum { N = 50 };
     static task tasks[N];
-    fc_pool_station station = {.event_fd = eventfd(0, EFD_NONBLOCK)};
+    fc_pool_completion_queue completions = {.event_fd = eventfd(0, EFD_NONBLOCK)};
     fc_pool *p = fc_pool_new(2);
     for (unsigned i = 0; i < N; i++) {
-        tasks[i] = (task){.job = {.run = run, .station = i % 2 ? &station : NULL}};
+        tasks[i] = (task){.job = {.run = run, .completions = i % 2 ? &completions : NULL}};
         CHECK(fc_pool_submit(p, &tasks[i].job) == 0);
     }
     fc_pool_close(p);
-    unsigned back = 0;
-    for (fc_pool_job *job = fc_pool_take(&station); job; job = job->next)
-        back++;
-    CHECK(back == N / 2);
+    unsigned completed = 0;
+    for (fc_pool_job *job = fc_pool_take(&completions); job; job = job->next)
+        completed++;
+    CHECK(completed == N / 2);
     for (unsigned i = 0; i < N; i++)
         CHECK(tasks[i].runs == 1);
-    close(station.event_fd);
+    close(completions.event_fd);
 }
 
-/* A loop: sends jobs, sleeps on its eventfd until they are back, and leaves while others go on. */
-enum { LOOPS = 3, ROUNDS = 300, AT_ONCE = 16 };
+/* Each simulated event loop submits jobs, waits for them on its eventfd, and exits while other loops still run. */
+enum { LOOPS = 3, ROUNDS = 300, BATCH_SIZE = 16 };
 
 static void *loop(void *arg)
 {
     fc_pool *p = arg;
-    fc_pool_station station = {.event_fd = eventfd(0, EFD_NONBLOCK)};
+    fc_pool_completion_queue completions = {.event_fd = eventfd(0, EFD_NONBLOCK)};
     uint64_t woken = 0;
-    uintptr_t wrong = 0; /* CHECK counts without a lock */
+    uintptr_t errors = 0; /* CHECK is not thread-safe. */
     for (int round = 0; round < ROUNDS; round++) {
-        task *tasks = calloc(AT_ONCE, sizeof *tasks);
-        for (int i = 0; i < AT_ONCE; i++) {
-            tasks[i].job = (fc_pool_job){.run = run, .station = &station};
-            wrong += fc_pool_submit(p, &tasks[i].job) != 0;
+        task *tasks = calloc(BATCH_SIZE, sizeof *tasks);
+        for (int i = 0; i < BATCH_SIZE; i++) {
+            tasks[i].job = (fc_pool_job){.run = run, .completions = &completions};
+            errors += fc_pool_submit(p, &tasks[i].job) != 0;
         }
-        for (int back = 0; back < AT_ONCE;) {
-            wrong += poll(&(struct pollfd){station.event_fd, POLLIN, 0}, 1, 10000) != 1;
-            woken += wake_ups(station.event_fd);
-            for (fc_pool_job *job = fc_pool_take(&station); job; job = job->next, back++)
-                wrong += FC_CONTAINER_OF(job, task, job)->runs != 1;
+        for (int completed = 0; completed < BATCH_SIZE;) {
+            errors += poll(&(struct pollfd){completions.event_fd, POLLIN, 0}, 1, 10000) != 1;
+            woken += wake_ups(completions.event_fd);
+            for (fc_pool_job *job = fc_pool_take(&completions); job; job = job->next, completed++)
+                errors += FC_CONTAINER_OF(job, task, job)->runs != 1;
         }
         free(tasks);
     }
-    wrong += woken < ROUNDS || woken > ROUNDS * AT_ONCE;
-    fc_pool_leave(p);
-    close(station.event_fd);
-    return (void *)wrong;
+    errors += woken < ROUNDS || woken > ROUNDS * BATCH_SIZE;
+    fc_pool_barrier(p);
+    close(completions.event_fd);
+    return (void *)errors;
 }
 
-static void test_many_loops(void)
+static void test_concurrent_loops_receive_their_own_completions(void)
 {
     fc_pool *p = fc_pool_new(4);
     pthread_t threads[LOOPS];
-    void *wrong;
+    void *errors;
     for (int i = 0; i < LOOPS; i++)
         CHECK(pthread_create(&threads[i], NULL, loop, p) == 0);
     for (int i = 0; i < LOOPS; i++)
-        CHECK(pthread_join(threads[i], &wrong) == 0 && wrong == NULL);
+        CHECK(pthread_join(threads[i], &errors) == 0 && errors == NULL);
     fc_pool_close(p);
 }
 
 int main(void)
 {
-    test_a_job_that_is_waited_for();
-    test_order_and_wake_ups();
+    test_wait_returns_after_job_ran_on_worker_thread();
+    test_single_worker_completes_jobs_in_order_with_one_wakeup();
     test_threads_are_started_as_needed();
-    test_closing_runs_what_is_queued();
-    test_many_loops();
+    test_close_runs_queued_jobs();
+    test_concurrent_loops_receive_their_own_completions();
     return check_done("test_pool");
 }

@@ -1,5 +1,5 @@
-/* jobindex_model.h - the job index as an array that is searched from end to end, and a driver that does the same to
- * both. For test_jobindex.c (random bytes) and fuzz_jobindex.c (chosen ones). */
+/* Reference model of the job index that uses linear search, and a driver that compares it with the real index. Used by
+ * test_jobindex.c and fuzz_jobindex.c. */
 #ifndef FC_TEST_DS_JOBINDEX_MODEL_H
 #define FC_TEST_DS_JOBINDEX_MODEL_H
 
@@ -10,18 +10,18 @@
 
 #define MODEL_IDS 64
 #define MODEL_QUEUES 6
-#define MODEL_STRIDE 720720u /* written again: the model does not share what it checks */
+#define MODEL_STRIDE 720720u /* Duplicates JOB_STRIDE to keep the model independent. */
 
 typedef struct model_job {
-    bool here;
+    bool exists;
     int queue;
     uint8_t priority;
     uint64_t run_at, order;
 } model_job;
 
 typedef struct model_queue {
-    bool here, paused;
-    uint32_t weight, turns;
+    bool exists, paused;
+    uint32_t weight, claims_since_oldest;
     uint64_t pass;
 } model_queue;
 
@@ -32,8 +32,8 @@ typedef struct model {
     uint64_t arrivals, max_jobs;
 } model;
 
-/* Numbers of all magnitudes (even), names of several lengths and tags (odd); the order of the numbers is not that of i.
- */
+/* Return test ID `i`: a number of varying magnitude if `i` is even, or a tagged string if it is odd. IDs do not sort by
+ * `i`. */
 static inline fc_job_id model_id(int i, char buf[32])
 {
     if (i % 2 == 0)
@@ -49,7 +49,7 @@ static inline fc_slice model_name(int q)
     return (fc_slice){NAMES[q], strlen(NAMES[q])};
 }
 
-static inline int model_which(const fc_job *job)
+static inline int model_index_of(const fc_job *job)
 {
     char buf[32];
     for (int i = 0; i < MODEL_IDS; i++) {
@@ -75,13 +75,13 @@ static inline bool model_before(const model *m, int a, int b)
     return x->order < y->order;
 }
 
-/* The first job of a queue behind `after` (-1: from the start), among those due at `now`. */
+/* Return the queue's first due job that sorts after job `after` (-1 to start at the beginning), or -1. */
 static inline int model_first(const model *m, int queue, int after, uint64_t now)
 {
     int best = -1;
     for (int i = 0; i < MODEL_IDS; i++) {
         const model_job *j = &m->jobs[i];
-        if (!j->here || j->queue != queue || j->run_at > now || (after >= 0 && !model_before(m, after, i)))
+        if (!j->exists || j->queue != queue || j->run_at > now || (after >= 0 && !model_before(m, after, i)))
             continue;
         if (best < 0 || model_before(m, i, best))
             best = i;
@@ -98,24 +98,24 @@ static inline int model_oldest(const model *m, int queue, uint64_t now)
     return best;
 }
 
-/* What is claimed from these queues; it is taken away and the turn counted. */
+/* Claim the next job from the queues and return its index, or -1. */
 static inline int model_claim(model *m, const int *queues, int n, bool strict, uint64_t now)
 {
     int chosen = -1;
-    uint64_t foremost = 0, lowest = 0;
+    uint64_t highest = 0, lowest = 0;
     bool any = false;
     for (int i = 0; i < n; i++) {
         model_queue *q = &m->queues[queues[i]];
-        if (!q->here || q->paused || model_first(m, queues[i], -1, now) < 0)
+        if (!q->exists || q->paused || model_first(m, queues[i], -1, now) < 0)
             continue;
-        foremost = !any || q->pass > foremost ? q->pass : foremost;
+        highest = !any || q->pass > highest ? q->pass : highest;
         any = true;
     }
     for (int i = 0; i < n; i++) {
         model_queue *q = &m->queues[queues[i]];
-        if (!q->here || q->paused || model_first(m, queues[i], -1, now) < 0)
+        if (!q->exists || q->paused || model_first(m, queues[i], -1, now) < 0)
             continue;
-        uint64_t pass = q->pass + MODEL_STRIDE < foremost ? foremost - MODEL_STRIDE : q->pass;
+        uint64_t pass = q->pass + MODEL_STRIDE < highest ? highest - MODEL_STRIDE : q->pass;
         if (chosen < 0 || (!strict && pass < lowest)) {
             lowest = pass;
             chosen = queues[i];
@@ -125,15 +125,15 @@ static inline int model_claim(model *m, const int *queues, int n, bool strict, u
         return -1;
     model_queue *q = &m->queues[chosen];
     int job;
-    if (m->oldest_every > 0 && ++q->turns == m->oldest_every) {
-        q->turns = 0;
+    if (m->oldest_every > 0 && ++q->claims_since_oldest == m->oldest_every) {
+        q->claims_since_oldest = 0;
         job = model_oldest(m, chosen, now);
     } else {
         job = model_first(m, chosen, -1, now);
     }
     if (!strict)
         q->pass = lowest + MODEL_STRIDE / q->weight;
-    m->jobs[job].here = false;
+    m->jobs[job].exists = false;
     return job;
 }
 
@@ -141,17 +141,17 @@ static inline uint64_t model_count(const model *m, int queue, uint64_t now)
 {
     uint64_t n = 0;
     for (int i = 0; i < MODEL_IDS; i++)
-        n += m->jobs[i].here && (queue < 0 || m->jobs[i].queue == queue) && m->jobs[i].run_at <= now;
+        n += m->jobs[i].exists && (queue < 0 || m->jobs[i].queue == queue) && m->jobs[i].run_at <= now;
     return n;
 }
 
-/* --- both ------------------------------------------------------------------------------------------------------- */
+/* --- comparison driver --- */
 
-#define AGREE(cond)               \
-    do {                          \
-        if (!(cond)) {            \
-            return "not: " #cond; \
-        }                         \
+#define EXPECT(cond)                 \
+    do {                             \
+        if (!(cond)) {               \
+            return "failed: " #cond; \
+        }                            \
     } while (0)
 
 static inline uint64_t model_time(uint8_t a, uint8_t b)
@@ -159,7 +159,8 @@ static inline uint64_t model_time(uint8_t a, uint8_t b)
     return (a & 3) == 0 ? 0 : ((uint64_t)(a & 15) << (b % 44)) + b;
 }
 
-/* One step of six bytes: what, id, queue, priority, two of a time. NULL, or in what they differ. */
+/* Apply one step to the model and the index. Its bytes are the operation, ID, queue, priority and time (2). Returns
+ * NULL or the failed condition. */
 static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[6])
 {
     char buf[32];
@@ -172,24 +173,24 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
     fc_job job;
     bool found = fc_jobindex_get(ix, id, &job);
     int64_t number = fc_jobindex_find_queue(ix, model_name(queue));
-    AGREE(found == j->here);
-    AGREE((number >= 0) == q->here);
-    AGREE(!found || (job.priority == j->priority && job.run_at == j->run_at && model_which(&job) == i));
+    EXPECT(found == j->exists);
+    EXPECT((number >= 0) == q->exists);
+    EXPECT(!found || (job.priority == j->priority && job.run_at == j->run_at && model_index_of(&job) == i));
     switch (s[0] % 12) {
     case 0:
     case 1:
     case 2: {
         number = fc_jobindex_queue(ix, model_name(queue));
-        AGREE(number >= 0);
-        if (!q->here)
-            *q = (model_queue){.here = true, .weight = 1};
-        int answer = fc_jobindex_add(ix, id, (uint32_t)number, priority, time);
-        if (j->here) {
-            AGREE(answer == FC_JOBINDEX_EEXIST);
+        EXPECT(number >= 0);
+        if (!q->exists)
+            *q = (model_queue){.exists = true, .weight = 1};
+        int result = fc_jobindex_add(ix, id, (uint32_t)number, priority, time);
+        if (j->exists) {
+            EXPECT(result == FC_JOBINDEX_EEXIST);
         } else if (model_count(m, -1, UINT64_MAX) >= m->max_jobs) {
-            AGREE(answer == FC_JOBINDEX_EJOBS);
+            EXPECT(result == FC_JOBINDEX_EJOBS);
         } else {
-            AGREE(answer == 0);
+            EXPECT(result == 0);
             *j = (model_job){true, queue, priority, time, i % 2 ? m->arrivals++ : id.number};
         }
         break;
@@ -197,11 +198,11 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
     case 3:
         if (found)
             fc_jobindex_remove(ix, &job);
-        j->here = false;
+        j->exists = false;
         break;
     case 4:
         if (found && number >= 0) {
-            AGREE(fc_jobindex_move(ix, &job, (uint32_t)number, priority, time) == 0);
+            EXPECT(fc_jobindex_move(ix, &job, (uint32_t)number, priority, time) == 0);
             j->queue = queue;
             j->priority = priority;
             j->run_at = time;
@@ -210,10 +211,10 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
     case 5:
         if (number >= 0 && s[3] % 4 == 0) {
             uint64_t jobs = model_count(m, queue, UINT64_MAX);
-            AGREE(fc_jobindex_drop_queue(ix, (uint32_t)number) == jobs);
-            q->here = false;
+            EXPECT(fc_jobindex_drop_queue(ix, (uint32_t)number) == jobs);
+            q->exists = false;
             for (int k = 0; k < MODEL_IDS; k++)
-                m->jobs[k].here = m->jobs[k].here && m->jobs[k].queue != queue;
+                m->jobs[k].exists = m->jobs[k].exists && m->jobs[k].queue != queue;
         } else if (s[3] % 4 == 1) {
             fc_jobindex_purge(ix, s[4]);
         }
@@ -223,7 +224,7 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
             q->paused = s[3] % 3 == 0;
             q->weight = 1 + s[4] % 7;
             fc_jobindex_pause(ix, (uint32_t)number, q->paused);
-            AGREE(fc_jobindex_set_weight(ix, (uint32_t)number, q->weight) == 0);
+            EXPECT(fc_jobindex_set_weight(ix, (uint32_t)number, q->weight) == 0);
         }
         break;
     case 7: {
@@ -231,15 +232,15 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
         bool more = number >= 0 && fc_jobindex_first(ix, (uint32_t)number, &job);
         while ((at = model_first(m, queue, at, UINT64_MAX)) >= 0) {
             char key[FC_JOB_KEY_MAX];
-            AGREE(more && model_which(&job) == at);
-            fc_slice place = {key, fc_jobindex_place(ix, &job, key)};
-            more = fc_jobindex_after(ix, (uint32_t)number, place, &job);
+            EXPECT(more && model_index_of(&job) == at);
+            fc_slice cursor = {key, fc_jobindex_cursor(ix, &job, key)};
+            more = fc_jobindex_after(ix, (uint32_t)number, cursor, &job);
         }
-        AGREE(!more);
+        EXPECT(!more);
         int first = model_first(m, queue, -1, time);
         more =
             number >= 0 && fc_jobindex_first(ix, (uint32_t)number, &job) && fc_jobindex_seek_due(ix, true, time, &job);
-        AGREE(more == (first >= 0) && (!more || model_which(&job) == first));
+        EXPECT(more == (first >= 0) && (!more || model_index_of(&job) == first));
         break;
     }
     default: {
@@ -253,11 +254,11 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
         }
         for (int left = s[3] % 8; left >= 0; left--) {
             bool any = fc_jobindex_next(ix, numbers, (size_t)n, strict ? FC_JOB_STRICT : FC_JOB_FAIR, time, &job);
-            int theirs = model_claim(m, queues, n, strict, time);
-            AGREE(any == (theirs >= 0));
+            int expected = model_claim(m, queues, n, strict, time);
+            EXPECT(any == (expected >= 0));
             if (!any)
                 break;
-            AGREE(model_which(&job) == theirs && job.run_at <= time);
+            EXPECT(model_index_of(&job) == expected && job.run_at <= time);
             fc_jobindex_take(ix, &job);
         }
     }
@@ -266,13 +267,13 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
     if (number >= 0) {
         uint64_t next = FC_JOB_NEVER;
         for (int k = 0; k < MODEL_IDS; k++)
-            if (m->jobs[k].here && m->jobs[k].queue == queue && !q->paused && m->jobs[k].run_at < next)
+            if (m->jobs[k].exists && m->jobs[k].queue == queue && !q->paused && m->jobs[k].run_at < next)
                 next = m->jobs[k].run_at;
-        AGREE(fc_jobindex_next_run_at(ix, (uint32_t)number) == next);
-        AGREE(fc_jobindex_depth(ix, (uint32_t)number) == model_count(m, queue, UINT64_MAX));
-        AGREE(fc_jobindex_ready(ix, (uint32_t)number, time) == model_count(m, queue, time));
+        EXPECT(fc_jobindex_next_run_at(ix, (uint32_t)number) == next);
+        EXPECT(fc_jobindex_depth(ix, (uint32_t)number) == model_count(m, queue, UINT64_MAX));
+        EXPECT(fc_jobindex_ready(ix, (uint32_t)number, time) == model_count(m, queue, time));
     }
-    AGREE(fc_jobindex_count(ix) == model_count(m, -1, UINT64_MAX));
+    EXPECT(fc_jobindex_count(ix) == model_count(m, -1, UINT64_MAX));
     return NULL;
 }
 

@@ -34,26 +34,26 @@ static uint64_t claim(fc_jobindex *ix, const uint32_t *queues, size_t n, fc_job_
     return job.id.number;
 }
 
-static void against_model(uint64_t max_jobs, uint32_t oldest_every)
+static void test_random_operations_match_model(uint64_t max_jobs, uint32_t oldest_every)
 {
     fc_jobindex *ix = new_index(max_jobs, oldest_every);
     model m = {.oldest_every = oldest_every, .max_jobs = max_jobs};
-    const char *wrong = NULL;
-    for (int step = 0; step < 20000 && wrong == NULL; step++) {
+    const char *error = NULL;
+    for (int step = 0; step < 20000 && error == NULL; step++) {
         uint64_t word = fc_hash_next(&seed);
         uint8_t s[6];
         memcpy(s, &word, sizeof s);
-        wrong = model_step(&m, ix, s);
-        if (wrong == NULL && step % 8 == 0)
-            wrong = fc_jobindex_check(ix);
-        if (wrong != NULL)
-            fprintf(stderr, "step %d (%d): %s\n", step, s[0] % 12, wrong);
+        error = model_step(&m, ix, s);
+        if (error == NULL && step % 8 == 0)
+            error = fc_jobindex_check(ix);
+        if (error != NULL)
+            fprintf(stderr, "step %d (%d): %s\n", step, s[0] % 12, error);
     }
-    CHECK(wrong == NULL);
+    CHECK(error == NULL);
     fc_jobindex_free(ix);
 }
 
-static void a_delayed_job_blocks_nobody(void)
+static void test_delayed_job_does_not_block_ready_job(void)
 {
     fc_jobindex *ix = new_index(100, 0);
     uint32_t q = queue(ix, "q");
@@ -69,8 +69,9 @@ static void a_delayed_job_blocks_nobody(void)
     fc_jobindex_free(ix);
 }
 
-/* High priorities keep coming; a low one with m older due jobs is taken within oldest_every * (m + 1) claims. */
-static void nobody_starves(void)
+/* Despite a steady supply of high-priority jobs, a job with m older due jobs is claimed within oldest_every * (m + 1)
+ * claims. */
+static void test_low_priority_jobs_do_not_starve(void)
 {
     for (uint32_t every = 1; every <= 20; every++) {
         fc_jobindex *ix = new_index(1000, every);
@@ -100,7 +101,7 @@ static void nobody_starves(void)
     fc_jobindex_free(strict);
 }
 
-static void shares_follow_weights(void)
+static void test_fair_claims_are_proportional_to_weights(void)
 {
     fc_jobindex *ix = new_index(100000, 16);
     uint32_t queues[4], weights[4] = {1, 2, 5, 1000}, taken[4] = {0};
@@ -122,8 +123,8 @@ static void shares_follow_weights(void)
     fc_jobindex_free(ix);
 }
 
-/* b had nothing to do while a was served 1,000 times: it gets its share from now on, not what it missed. */
-static void an_idle_queue_hoards_nothing(void)
+/* Queue b is empty for the first 1,000 claims. Afterwards it must get only its normal share. */
+static void test_idle_queue_accumulates_no_credit(void)
 {
     fc_jobindex *ix = new_index(100000, 0);
     uint32_t queues[2] = {queue(ix, "a"), queue(ix, "b")};
@@ -140,7 +141,7 @@ static void an_idle_queue_hoards_nothing(void)
     fc_jobindex_free(ix);
 }
 
-static void strict_order_takes_the_first_listed(void)
+static void test_strict_order_prefers_first_listed_queue(void)
 {
     fc_jobindex *ix = new_index(100, 16);
     uint32_t queues[3] = {queue(ix, "a"), queue(ix, "b"), 77};
@@ -155,7 +156,7 @@ static void strict_order_takes_the_first_listed(void)
     fc_jobindex_free(ix);
 }
 
-static void what_is_out_of_bounds_changes_nothing(void)
+static void test_invalid_arguments_leave_index_unchanged(void)
 {
     fc_jobindex_options o = FC_JOBINDEX_OPTIONS;
     o.max_jobs = 2;
@@ -191,7 +192,7 @@ static void what_is_out_of_bounds_changes_nothing(void)
     CHECK(fc_jobindex_new(&o) == NULL);
 }
 
-static void bytes_are_bounded_and_come_back(void)
+static void test_memory_is_limited_and_reclaimed(void)
 {
     fc_jobindex_options o = FC_JOBINDEX_OPTIONS;
     o.max_bytes = FC_JOBINDEX_BYTES_MIN;
@@ -201,10 +202,10 @@ static void bytes_are_bounded_and_come_back(void)
     for (int round = 0; round < 3; round++) {
         uint32_t q = queue(ix, "q");
         uint64_t id = 1;
-        int answer;
-        for (; (answer = add(ix, id, q, id % 3, 1000000 - id)) == 0; id++)
+        int result;
+        for (; (result = add(ix, id, q, id % 3, 1000000 - id)) == 0; id++)
             CHECK(fc_jobindex_bytes(ix) <= o.max_bytes);
-        CHECK(answer == FC_JOBINDEX_EBYTES);
+        CHECK(result == FC_JOBINDEX_EBYTES);
         filled[round] = id;
         CHECK(fc_jobindex_check(ix) == NULL);
         CHECK(fc_jobindex_drop_queue(ix, q) == id - 1);
@@ -220,7 +221,7 @@ static void bytes_are_bounded_and_come_back(void)
     fc_jobindex_free(NULL);
 }
 
-static void a_dropped_queue_goes_a_few_jobs_at_a_time(void)
+static void test_dropped_queue_is_purged_incrementally(void)
 {
     fc_jobindex *ix = new_index(100000, 16);
     uint32_t q = queue(ix, "old");
@@ -233,8 +234,8 @@ static void a_dropped_queue_goes_a_few_jobs_at_a_time(void)
     CHECK(claim(ix, &q, 1, FC_JOB_FAIR, 2000) == 0);
     CHECK(!fc_jobindex_first(ix, q, &job) && fc_jobindex_next_queue(ix, 0) == FC_JOBINDEX_EABSENT);
     uint32_t fresh = queue(ix, "old");
-    CHECK(fresh != q);                     /* the number is still taken */
-    CHECK(add(ix, 500, fresh, 3, 0) == 0); /* its id is free at once */
+    CHECK(fresh != q);                     /* The dropped queue's number is still in use. */
+    CHECK(add(ix, 500, fresh, 3, 0) == 0); /* Its job IDs can be reused immediately. */
     uint64_t left = fc_jobindex_dropped(ix);
     CHECK(left < 1000 && left > 900);
     CHECK(add(ix, 2000, fresh, 3, 0) == 0);
@@ -245,7 +246,7 @@ static void a_dropped_queue_goes_a_few_jobs_at_a_time(void)
     CHECK(fc_jobindex_depth(ix, fresh) == 2 && fc_jobindex_check(ix) == NULL);
     CHECK(queue(ix, "another") == q);
     uint64_t bytes = 0;
-    for (int round = 0; round < 20; round++) { /* nothing of a queue stays */
+    for (int round = 0; round < 20; round++) { /* Dropping a queue must not leak memory. */
         uint32_t again = queue(ix, "again");
         for (uint64_t id = 3000; id < 3010; id++)
             CHECK(add(ix, id, again, id % 5, 0) == 0);
@@ -257,7 +258,7 @@ static void a_dropped_queue_goes_a_few_jobs_at_a_time(void)
     fc_jobindex_free(ix);
 }
 
-static void half_a_million(void)
+static void test_index_stays_consistent_with_500k_jobs(void)
 {
     enum { N = 500000 };
     fc_jobindex *ix = new_index(N, 16);
@@ -279,17 +280,17 @@ static void half_a_million(void)
 
 int main(void)
 {
-    against_model(40, 16);
-    against_model(UINT32_MAX, 2);
-    against_model(UINT32_MAX, 0);
-    a_delayed_job_blocks_nobody();
-    nobody_starves();
-    shares_follow_weights();
-    an_idle_queue_hoards_nothing();
-    strict_order_takes_the_first_listed();
-    what_is_out_of_bounds_changes_nothing();
-    bytes_are_bounded_and_come_back();
-    a_dropped_queue_goes_a_few_jobs_at_a_time();
-    half_a_million();
+    test_random_operations_match_model(40, 16);
+    test_random_operations_match_model(UINT32_MAX, 2);
+    test_random_operations_match_model(UINT32_MAX, 0);
+    test_delayed_job_does_not_block_ready_job();
+    test_low_priority_jobs_do_not_starve();
+    test_fair_claims_are_proportional_to_weights();
+    test_idle_queue_accumulates_no_credit();
+    test_strict_order_prefers_first_listed_queue();
+    test_invalid_arguments_leave_index_unchanged();
+    test_memory_is_limited_and_reclaimed();
+    test_dropped_queue_is_purged_incrementally();
+    test_index_stays_consistent_with_500k_jobs();
     return check_done("test_jobindex");
 }

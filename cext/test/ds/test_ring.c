@@ -18,8 +18,8 @@ static uint32_t find(const fc_ring *ring, const char *key)
     return fc_ring_find(ring, fc_ring_position(ring, key, strlen(key)), NULL);
 }
 
-/* What libketama's own tests expect of these two servers (python_ketama/tests.py). */
-static void test_libketama(void)
+/* The expected values are from libketama's tests (python_ketama/tests.py). */
+static void test_ketama_placement_matches_libketama(void)
 {
     const fc_ring_node nodes[] = {NODE("127.0.0.1:11211", 600), NODE("127.0.0.1:11212", 400)};
     fc_ring *ring = fc_ring_new(&KETAMA, nodes, 2);
@@ -34,11 +34,11 @@ static void test_libketama(void)
     fc_ring_free(ring);
 }
 
-static void test_bounds(void)
+static void test_ring_rejects_invalid_nodes_and_allows_empty_set(void)
 {
     static char long_name[FC_RING_NAME_MAX + 1];
-    const fc_ring_node twins[] = {NODE("a", 1), NODE("b", 1), NODE("a", 2)};
-    CHECK(fc_ring_new(&PLAIN, twins, 3) == NULL);
+    const fc_ring_node duplicates[] = {NODE("a", 1), NODE("b", 1), NODE("a", 2)};
+    CHECK(fc_ring_new(&PLAIN, duplicates, 3) == NULL);
     fc_ring_node node = NODE("a", FC_RING_POINTS_MAX / 100 + 1);
     CHECK(fc_ring_new(&PLAIN, &node, 1) == NULL);
     CHECK(fc_ring_points_for(&PLAIN, &node, 1) > FC_RING_POINTS_MAX);
@@ -48,8 +48,8 @@ static void test_bounds(void)
     fc_ring *ring = fc_ring_new(&KETAMA, &node, 1);
     CHECK(ring != NULL && find(ring, "x") == 0);
     fc_ring_free(ring);
-    fc_ring_options wrong = {.placement = FC_RING_PLACEMENT_COUNT};
-    CHECK(fc_ring_new(&wrong, &node, 1) == NULL);
+    fc_ring_options invalid = {.placement = FC_RING_PLACEMENT_COUNT};
+    CHECK(fc_ring_new(&invalid, &node, 1) == NULL);
     ring = fc_ring_new(&PLAIN, NULL, 0);
     uint32_t out[1];
     CHECK(ring != NULL && find(ring, "x") == FC_RING_NONE && fc_ring_find_n(ring, 1, out, 1) == 0);
@@ -58,8 +58,7 @@ static void test_bounds(void)
     fc_ring_free(NULL);
 }
 
-/* The index and the circle's closing, against a look at every point. */
-static void test_next_point(void)
+static void test_ring_lookup_matches_linear_scan(void)
 {
     char names[40][4];
     fc_ring_node nodes[40];
@@ -74,7 +73,7 @@ static void test_next_point(void)
             CHECK(count == fc_ring_points_for(&options, nodes, n));
             for (uint32_t round = 0; round < 300; round++) {
                 uint64_t position = round == 0 ? 0 : round == 1 ? UINT64_MAX : fc_hash_next(&random);
-                if (round > 1 && round < 100) /* exactly at a point, right before, right after */
+                if (round > 1 && round < 100) /* Probe just before, at and just after a point. */
                     position = fc_ring_point(ring, round % count, &expected) + round % 3 - 1;
                 uint32_t i = 0;
                 while (i < count && fc_ring_point(ring, i, &expected) < position)
@@ -99,37 +98,36 @@ static void test_next_point(void)
     }
 }
 
-static void test_bounded(void)
+static void test_bounded_load_never_exceeds_capacity(void)
 {
     const fc_ring_node nodes[] = {NODE("a", 1), NODE("b", 2), NODE("c", 5)};
     const double weights[] = {1, 2, 5};
     const uint64_t ids[] = {11, 22, 33};
-    const fc_rendezvous_nodes drawing = {ids, weights, 3, false};
+    const fc_rendezvous_nodes rendezvous = {ids, weights, 3, false};
     fc_ring *ring = fc_ring_new(&PLAIN, nodes, 3);
     for (int kind = 0; kind < 2; kind++) {
         uint64_t loads[3] = {0};
         fc_bounded bounds = {.factor = 1.1, .weights = 8, .weight = weights, .load = loads};
-        for (uint64_t n = 1; n < 2000; n++) { /* one hot key */
-            uint32_t i = kind ? fc_rendezvous_find(&drawing, 7, &bounds) : fc_ring_find(ring, 7, &bounds);
+        for (uint64_t n = 1; n < 2000; n++) { /* Every item has the same hot key. */
+            uint32_t i = kind ? fc_rendezvous_find(&rendezvous, 7, &bounds) : fc_ring_find(ring, 7, &bounds);
             CHECK(i < 3);
-            fc_bounded_take(&bounds, i);
+            fc_bounded_acquire(&bounds, i);
             CHECK((double)loads[i] <= ceil(1.1 * (double)n * weights[i] / 8) && bounds.total == n);
             if (n % 7 == 0) {
-                fc_bounded_give_back(&bounds, i);
-                fc_bounded_take(&bounds, i);
+                fc_bounded_release(&bounds, i);
+                fc_bounded_acquire(&bounds, i);
             }
         }
         CHECK(loads[0] + loads[1] + loads[2] == 1999);
         bounds.load[0] = 0;
-        fc_bounded_give_back(&bounds, 0);
+        fc_bounded_release(&bounds, 0);
         CHECK(loads[0] == 0);
     }
     fc_ring_free(ring);
 }
 
-/* The order of rendezvous against sorting all scores; and weights that differ by nothing give the order of equal ones.
- */
-static void test_rendezvous(void)
+/* Also checks that the equal-weight fast path gives the same order as the weighted path. */
+static void test_rendezvous_ranks_nodes_by_score(void)
 {
     uint64_t ids[50], random = 5;
     double weights[50], same[50];
@@ -140,31 +138,31 @@ static void test_rendezvous(void)
     }
     for (uint32_t round = 0; round < 300; round++) {
         uint64_t key = fc_hash_next(&random);
-        uint32_t n = round % 51, most = round % 7 * 9, without = round % 2 ? n : round % 50;
+        uint32_t n = round % 51, max_count = round % 7 * 9, excluded = round % 2 ? n : round % 50;
         fc_rendezvous_nodes nodes = {ids, weights, n, false}, equal = {ids, same, n, true},
                             slow = {ids, same, n, false};
         fc_rendezvous_pick got[54], fast[54];
-        uint32_t count = fc_rendezvous_find_n(&nodes, key, without, got, most), present = n - (without < n);
-        CHECK(count == (most < present ? most : present));
+        uint32_t count = fc_rendezvous_find_n(&nodes, key, excluded, got, max_count), present = n - (excluded < n);
+        CHECK(count == (max_count < present ? max_count : present));
         for (uint32_t i = 0; i < count; i++) {
             double score = fc_rendezvous_score(fc_rendezvous_draw(key, ids[got[i].node]), weights[got[i].node]);
             uint32_t above = 0;
             for (uint32_t j = 0; j < n; j++)
-                above += j != without && fc_rendezvous_score(fc_rendezvous_draw(key, ids[j]), weights[j]) > score;
-            CHECK(above == i && got[i].node != without);
+                above += j != excluded && fc_rendezvous_score(fc_rendezvous_draw(key, ids[j]), weights[j]) > score;
+            CHECK(above == i && got[i].node != excluded);
         }
-        if (without == n && count > 0)
+        if (excluded == n && count > 0)
             CHECK(got[0].node == fc_rendezvous_find(&nodes, key, NULL));
-        CHECK(fc_rendezvous_find_n(&equal, key, without, fast, most) ==
-              fc_rendezvous_find_n(&slow, key, without, got, most));
+        CHECK(fc_rendezvous_find_n(&equal, key, excluded, fast, max_count) ==
+              fc_rendezvous_find_n(&slow, key, excluded, got, max_count));
         for (uint32_t i = 0; i < count; i++)
             CHECK(fast[i].node == got[i].node);
         CHECK(fc_rendezvous_find(&equal, key, NULL) == fc_rendezvous_find(&slow, key, NULL));
     }
 }
 
-/* Vectors of the Rust crates jumphash and jump-consistent-hash, made with the code printed in the paper. */
-static void test_jump(void)
+/* The vectors are from the Rust crates jumphash and jump-consistent-hash, generated with the paper's code. */
+static void test_jump_hash_matches_reference_vectors(void)
 {
     static const struct {
         uint64_t key;
@@ -189,7 +187,7 @@ static void test_jump(void)
     }
 }
 
-static void test_maglev(void)
+static void test_maglev_assigns_slots_by_weight(void)
 {
     static uint16_t slots[65537];
     CHECK(fc_maglev_size_ok(3) && fc_maglev_size_ok(251) && fc_maglev_size_ok(65537) && fc_maglev_size_ok(655373));
@@ -212,12 +210,12 @@ static void test_maglev(void)
 
 int main(void)
 {
-    test_libketama();
-    test_bounds();
-    test_next_point();
-    test_bounded();
-    test_rendezvous();
-    test_jump();
-    test_maglev();
+    test_ketama_placement_matches_libketama();
+    test_ring_rejects_invalid_nodes_and_allows_empty_set();
+    test_ring_lookup_matches_linear_scan();
+    test_bounded_load_never_exceeds_capacity();
+    test_rendezvous_ranks_nodes_by_score();
+    test_jump_hash_matches_reference_vectors();
+    test_maglev_assigns_slots_by_weight();
     return check_done("test_ring");
 }

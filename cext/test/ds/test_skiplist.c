@@ -1,5 +1,4 @@
-/* The skip list alone: against a sorted array, at its limits, and its memory. Readers beside it:
- * test_skiplist_shared. */
+/* Single-threaded skip list tests. See test_skiplist_shared.c for concurrency and crash recovery. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -23,7 +22,7 @@ static int compare(fc_slice a, fc_slice b)
     return c ? c : (a.n > b.n) - (a.n < b.n);
 }
 
-/* The model: a sorted array. */
+/* The reference model is a sorted array. */
 enum { MODEL_MAX = 4096 };
 typedef struct pair {
     char key[48];
@@ -64,7 +63,7 @@ static bool is_pair(const fc_skiplist_item *item, size_t i)
            (uintptr_t)item->value.p % 8 == 0 && memcmp(item->value.p, &model[i].value, 8) == 0;
 }
 
-/* Keys that are short, long, alike in their first 8, 16 or 24 bytes, or with zeros at the end. */
+/* Generate a random key with a common prefix of 0, 8, 16 or 24 bytes, sometimes ending in zero bytes. */
 static fc_slice make_key(char *buf, uint64_t range)
 {
     uint64_t word = random_word() % range, kind = random_word() % 4;
@@ -85,7 +84,7 @@ static fc_slice make_key(char *buf, uint64_t range)
     return (fc_slice){buf, n};
 }
 
-static void check_place(const fc_skiplist *l, fc_slice key)
+static void check_seeks(const fc_skiplist *l, fc_slice key)
 {
     fc_skiplist_cursor c, d;
     size_t i = model_rank(key);
@@ -111,21 +110,22 @@ static void check_place(const fc_skiplist *l, fc_slice key)
 static void check_all(const fc_skiplist *l)
 {
     fc_skiplist_cursor c;
-    const char *wrong = fc_skiplist_check(l);
-    if (wrong)
-        fprintf(stderr, "%s\n", wrong);
-    CHECK(wrong == NULL);
+    const char *error = fc_skiplist_check(l);
+    if (error)
+        fprintf(stderr, "%s\n", error);
+    CHECK(error == NULL);
     CHECK(fc_skiplist_count(l) == model_n);
     size_t i = 0;
-    for (bool on = fc_skiplist_seek(l, (fc_slice){0}, FC_SKIPLIST_FIRST, &c); on; on = fc_skiplist_next(l, &c), i++)
+    for (bool valid = fc_skiplist_seek(l, (fc_slice){0}, FC_SKIPLIST_FIRST, &c); valid;
+         valid = fc_skiplist_next(l, &c), i++)
         CHECK(is_pair(&c.item, i));
     CHECK(i == model_n);
-    for (bool on = fc_skiplist_seek(l, (fc_slice){0}, FC_SKIPLIST_LAST, &c); on; on = fc_skiplist_prev(l, &c))
+    for (bool valid = fc_skiplist_seek(l, (fc_slice){0}, FC_SKIPLIST_LAST, &c); valid; valid = fc_skiplist_prev(l, &c))
         CHECK(is_pair(&c.item, --i));
     CHECK(i == 0);
 }
 
-static void operate(fc_skiplist *l, uint64_t range)
+static void apply_random_operation(fc_skiplist *l, uint64_t range)
 {
     char buf[48];
     fc_slice key = make_key(buf, range);
@@ -160,11 +160,11 @@ static void operate(fc_skiplist *l, uint64_t range)
         break;
     }
     default:
-        check_place(l, key);
+        check_seeks(l, key);
     }
 }
 
-static void test_against_model(void)
+static void test_random_operations_match_model(void)
 {
     static const uint64_t ranges[] = {10, 300, 1 << 20};
     for (size_t r = 0; r < FC_ARRAY_LEN(ranges); r++) {
@@ -172,7 +172,7 @@ static void test_against_model(void)
         CHECK(fc_skiplist_open(&l, 0, 1 << 30) == 0);
         model_n = 0;
         for (int n = 0; n < 20000 && model_n < MODEL_MAX; n++) {
-            operate(&l, ranges[r]);
+            apply_random_operation(&l, ranges[r]);
             if (n % 1000 == 0)
                 check_all(&l);
         }
@@ -186,8 +186,8 @@ static void test_against_model(void)
     }
 }
 
-/* Half a million keys, down to few and up again: every level splits and merges. */
-static void test_many(void)
+/* Grow and shrink the list enough that blocks split and merge on every level. */
+static void test_bulk_insert_and_remove_keep_structure_valid(void)
 {
     enum { N = 300000 };
     fc_skiplist l;
@@ -213,8 +213,8 @@ static void test_many(void)
     fc_skiplist_close(&l);
 }
 
-/* A hint changes nothing, whatever is asked for: an empty list, keys that are there, more than it looks at. */
-static void test_fetch(void)
+/* Covers an empty list, existing keys, and more keys than the prefetch limit. */
+static void test_prefetch_does_not_modify_list(void)
 {
     enum { N = 100000 };
     static uint64_t words[N];
@@ -226,11 +226,11 @@ static void test_fetch(void)
         keys[i] = (fc_slice){(char *)&words[i], 8};
     }
     for (size_t i = 0; i < N; i++) {
-        fc_skiplist_fetch(&l, keys + i, N - i);
+        fc_skiplist_prefetch(&l, keys + i, N - i);
         CHECK(fc_skiplist_put(&l, keys[i], keys[i]) == 1);
     }
-    fc_skiplist_fetch(&l, keys, 0);
-    fc_skiplist_fetch(&l, keys, 7);
+    fc_skiplist_prefetch(&l, keys, 0);
+    fc_skiplist_prefetch(&l, keys, 7);
     CHECK(fc_skiplist_count(&l) == N && fc_skiplist_check(&l) == NULL);
     fc_skiplist_close(&l);
 }
@@ -241,36 +241,35 @@ static fc_slice word_key(uint64_t *word, uint64_t n)
     return (fc_slice){(char *)word, 8};
 }
 
-/* Stretches go and single keys come back into the gaps, so that blocks lose their first child, get smaller keys than
- * they began with, and merge. */
-static void test_waves(void)
+/* Removing ranges and refilling the gaps makes blocks lose their first child, receive smaller keys and merge. */
+static void test_range_removal_and_reinsertion_keep_structure_valid(void)
 {
     enum { N = 1 << 16 };
-    static bool there[N];
+    static bool present[N];
     fc_skiplist l;
-    uint64_t word, count = 0, wrong = 0;
+    uint64_t word, count = 0, errors = 0;
     CHECK(fc_skiplist_open(&l, 0, FC_SKIPLIST_MAX_BYTES) == 0);
     for (int wave = 0; wave < 400; wave++) {
         uint64_t begin = random_word() % N, end = begin + random_word() % 4000;
         for (uint64_t n = begin; n < end && n < N; n++) {
-            int gone = fc_skiplist_remove(&l, word_key(&word, n), NULL);
-            wrong += gone != there[n];
-            there[n] = false;
-            count -= (uint64_t)gone;
+            int removed = fc_skiplist_remove(&l, word_key(&word, n), NULL);
+            errors += removed != present[n];
+            present[n] = false;
+            count -= (uint64_t)removed;
         }
         for (int i = 0; i < (wave % 50 == 0 ? 20000 : 1000); i++) {
             uint64_t n = random_word() % N;
-            int made = fc_skiplist_put(&l, word_key(&word, n), text("value"));
-            wrong += made != !there[n];
-            there[n] = true;
-            count += (uint64_t)made;
+            int result = fc_skiplist_put(&l, word_key(&word, n), text("value"));
+            errors += result != !present[n];
+            present[n] = true;
+            count += (uint64_t)result;
         }
-        CHECK(wrong == 0 && fc_skiplist_count(&l) == count && fc_skiplist_check(&l) == NULL);
+        CHECK(errors == 0 && fc_skiplist_count(&l) == count && fc_skiplist_check(&l) == NULL);
     }
     fc_skiplist_close(&l);
 }
 
-static void test_full(void)
+static void test_full_list_rejects_put_and_reuses_freed_memory(void)
 {
     fc_skiplist l;
     char value[3000];
@@ -280,26 +279,26 @@ static void test_full(void)
     for (;; n++) {
         uint64_t word = random_word();
         fc_slice key = {(char *)&word, 8};
-        int made = fc_skiplist_put(&l, key, (fc_slice){value, random_word() % sizeof value});
-        if (made != 1) {
-            CHECK(made == FC_SKIPLIST_EFULL && fc_skiplist_check(&l) == NULL && fc_skiplist_count(&l) == n);
+        int result = fc_skiplist_put(&l, key, (fc_slice){value, random_word() % sizeof value});
+        if (result != 1) {
+            CHECK(result == FC_SKIPLIST_EFULL && fc_skiplist_check(&l) == NULL && fc_skiplist_count(&l) == n);
             break;
         }
     }
     CHECK(n > 400 && fc_skiplist_bytes(&l) <= 1 << 20);
-    /* What is freed is used again: a queue in a full list goes on for ever. */
+    /* Freed memory is reused, so a full list keeps working as a queue. */
     for (int i = 0; i < 100000; i++) {
         uint64_t word = random_word();
         fc_slice key = {(char *)&word, 8}, v = {value, random_word() % 500};
-        int made = fc_skiplist_put(&l, key, v);
-        if (made == FC_SKIPLIST_EFULL)
+        int result = fc_skiplist_put(&l, key, v);
+        if (result == FC_SKIPLIST_EFULL)
             CHECK(fc_skiplist_pop(&l, false, NULL) == 1);
     }
     CHECK(fc_skiplist_check(&l) == NULL && fc_skiplist_count(&l) > 400);
     fc_skiplist_close(&l);
 }
 
-static void test_limits(void)
+static void test_size_limits_are_enforced(void)
 {
     fc_skiplist l;
     CHECK(fc_skiplist_open(&l, 0, 4096) == FC_SKIPLIST_ESIZE);
@@ -323,11 +322,11 @@ static void test_limits(void)
 
 int main(void)
 {
-    test_against_model();
-    test_many();
-    test_fetch();
-    test_waves();
-    test_full();
-    test_limits();
+    test_random_operations_match_model();
+    test_bulk_insert_and_remove_keep_structure_valid();
+    test_prefetch_does_not_modify_list();
+    test_range_removal_and_reinsertion_keep_structure_valid();
+    test_full_list_rejects_put_and_reuses_freed_memory();
+    test_size_limits_are_enforced();
     return check_done("test_skiplist");
 }

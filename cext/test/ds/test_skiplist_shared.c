@@ -1,4 +1,4 @@
-/* Readers beside a writer, in threads and processes; writers killed at every instruction. */
+/* Skip list tests with concurrent readers and crashing writers. */
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,39 +10,40 @@
 
 enum { SIZE = 4 << 20, KEYS = 600 };
 
-/* Single steps through the thread sanitizer's bookkeeping take a minute, and have one thread only. */
+/* Single-stepping is skipped under ThreadSanitizer, where it takes a minute and involves only one thread. */
 #ifdef __SANITIZE_THREAD__
-#define THREADS_WATCHED true
+#define UNDER_TSAN true
 #else
-#define THREADS_WATCHED false
+#define UNDER_TSAN false
 #endif
 
-/* Even numbers are always there; odd ones come and go. A value repeats its key, and says how often it was replaced. */
+/* Even keys are always present, and odd keys are inserted and removed. A value repeats its key and round, which reveals
+ * torn reads. */
 typedef struct value {
-    uint64_t number, round, again[6];
+    uint64_t number, round, repeats[6];
 } value;
 
-static size_t make_key(char *buf, uint64_t number, bool in_long)
+static size_t make_key(char *buf, uint64_t number, bool long_keys)
 {
-    return (size_t)sprintf(buf, in_long ? "a common beginning:%06lu" : "%06lu", number);
+    return (size_t)sprintf(buf, long_keys ? "a common beginning:%06lu" : "%06lu", number);
 }
 
-static int put(fc_skiplist *l, uint64_t number, uint64_t round, bool in_long)
+static int put(fc_skiplist *l, uint64_t number, uint64_t round, bool long_keys)
 {
     char buf[48];
     value v = {number, round, {number, round, number, round, number, round}};
-    fc_slice key = {buf, make_key(buf, number, in_long)};
+    fc_slice key = {buf, make_key(buf, number, long_keys)};
     return fc_skiplist_put(l, key, (fc_slice){(char *)&v, 16 + round % 4 * 16});
 }
 
-static int drop(fc_skiplist *l, uint64_t number, bool in_long)
+static int drop(fc_skiplist *l, uint64_t number, bool long_keys)
 {
     char buf[48];
-    return fc_skiplist_remove(l, (fc_slice){buf, make_key(buf, number, in_long)}, NULL);
+    return fc_skiplist_remove(l, (fc_slice){buf, make_key(buf, number, long_keys)}, NULL);
 }
 
-/* The number if key and value belong together. */
-static uint64_t number_of(const fc_skiplist_item *item, bool in_long)
+/* Return the item's key number, or UINT64_MAX if the value does not match the key. */
+static uint64_t number_of(const fc_skiplist_item *item, bool long_keys)
 {
     char buf[48];
     value v = {0};
@@ -50,85 +51,84 @@ static uint64_t number_of(const fc_skiplist_item *item, bool in_long)
         return UINT64_MAX;
     memcpy(&v, item->value.p, item->value.n);
     for (size_t i = 0; i < (item->value.n - 16) / 16; i++)
-        if (v.again[2 * i] != v.number || v.again[2 * i + 1] != v.round)
+        if (v.repeats[2 * i] != v.number || v.repeats[2 * i + 1] != v.round)
             return UINT64_MAX;
-    size_t n = make_key(buf, v.number % 1000000, in_long);
+    size_t n = make_key(buf, v.number % 1000000, long_keys);
     return n == item->key.n && memcmp(buf, item->key.p, n) == 0 ? v.number : UINT64_MAX;
 }
 
 typedef struct shared {
     fc_skiplist l;
-    bool in_long, stop;
-    unsigned long reads, wrong;
+    bool long_keys, stop;
+    unsigned long reads, errors;
 } shared;
 
 static bool stopped(shared *s) { return __atomic_load_n(&s->stop, __ATOMIC_ACQUIRE); }
 
-/* A scan sees every even number once, in order, and odd ones at most once. */
-static unsigned long scan(const fc_skiplist *l, bool in_long, bool backwards)
+/* Scan the list and return the number of errors. Every even key must appear exactly once, in order. */
+static unsigned long scan(const fc_skiplist *l, bool long_keys, bool backwards)
 {
     char buf[512];
     fc_skiplist_cursor c;
-    unsigned long wrong = 0;
+    unsigned long errors = 0;
     uint64_t expected = backwards ? KEYS - 2 : 0;
     fc_skiplist_op op = backwards ? FC_SKIPLIST_LAST : FC_SKIPLIST_FIRST;
     int found = fc_skiplist_read(l, (fc_slice){0}, op, &c, buf, sizeof buf);
     for (; found == 1; found = fc_skiplist_read_next(l, &c, backwards, buf, sizeof buf)) {
-        uint64_t number = number_of(&c.item, in_long);
-        wrong += number >= KEYS;
-        wrong += number % 2 == 0 ? number != expected : number + 1 - expected != (backwards ? 2 : 0);
+        uint64_t number = number_of(&c.item, long_keys);
+        errors += number >= KEYS;
+        errors += number % 2 == 0 ? number != expected : number + 1 - expected != (backwards ? 2 : 0);
         if (number % 2 == 0)
             expected = backwards ? number - 2 : number + 2;
     }
-    return wrong + (found != 0) + (expected != (backwards ? -2ull : KEYS));
+    return errors + (found != 0) + (expected != (backwards ? -2ull : KEYS));
 }
 
-static unsigned long look_up(const fc_skiplist *l, bool in_long, uint64_t number)
+static unsigned long check_lookups(const fc_skiplist *l, bool long_keys, uint64_t number)
 {
     char key[48], buf[256];
     fc_skiplist_cursor c;
-    fc_slice k = {key, make_key(key, number, in_long)};
+    fc_slice k = {key, make_key(key, number, long_keys)};
     int found = fc_skiplist_read(l, k, FC_SKIPLIST_EQ, &c, buf, sizeof buf);
-    unsigned long wrong = number % 2 == 0 ? found != 1 : found < 0;
-    wrong += found == 1 && number_of(&c.item, in_long) != number;
+    unsigned long errors = number % 2 == 0 ? found != 1 : found < 0;
+    errors += found == 1 && number_of(&c.item, long_keys) != number;
     found = fc_skiplist_read(l, k, FC_SKIPLIST_LE, &c, buf, sizeof buf);
-    wrong += found != 1 || number - number_of(&c.item, in_long) > number % 2;
+    errors += found != 1 || number - number_of(&c.item, long_keys) > number % 2;
     found = fc_skiplist_read(l, k, FC_SKIPLIST_GE, &c, buf, sizeof buf);
-    wrong += number < KEYS - 1 && (found != 1 || number_of(&c.item, in_long) - number > number % 2);
-    return wrong;
+    errors += number < KEYS - 1 && (found != 1 || number_of(&c.item, long_keys) - number > number % 2);
+    return errors;
 }
 
-static void *read_it(void *arg)
+static void *run_reader(void *arg)
 {
     shared *s = arg;
-    unsigned long wrong = 0, reads = 0;
+    unsigned long errors = 0, reads = 0;
     uint64_t number = 7;
     while (!stopped(s) || reads < 500) {
         number = (number * 31 + 17) % KEYS;
-        wrong += look_up(&s->l, s->in_long, number);
+        errors += check_lookups(&s->l, s->long_keys, number);
         if (reads % 100 == 0)
-            wrong += scan(&s->l, s->in_long, reads / 100 % 2);
+            errors += scan(&s->l, s->long_keys, reads / 100 % 2);
         reads++;
     }
-    __atomic_fetch_add(&s->wrong, wrong, __ATOMIC_RELAXED);
+    __atomic_fetch_add(&s->errors, errors, __ATOMIC_RELAXED);
     __atomic_fetch_add(&s->reads, reads, __ATOMIC_RELAXED);
     return NULL;
 }
 
-/* Odd numbers in and out, all of one end, then the other, so that blocks empty, merge and split; in every second round
- * even ones are replaced. */
-static void churn(fc_skiplist *l, bool in_long, uint64_t rounds)
+/* Insert and remove ranges of odd keys to force splits and merges. Every second round also replaces the even keys. */
+static void churn(fc_skiplist *l, bool long_keys, uint64_t rounds)
 {
     for (uint64_t round = 0; round < rounds; round++)
         for (uint64_t i = 0; i < KEYS; i++) {
             uint64_t number = (i * 7 + round) % KEYS;
             if (number % 2 == 0) {
                 if (round % 2 == 0)
-                    put(l, number, round + i, in_long);
+                    put(l, number, round + i, long_keys);
             } else if (i / 200 % 2 == round / 2 % 2)
-                put(l, number, round, in_long);
+                put(l, number, round, long_keys);
             else
-                drop(l, number, in_long);
+                drop(l, number, long_keys);
         }
 }
 
@@ -138,57 +138,57 @@ static void *make_memory(void)
     return p == MAP_FAILED ? NULL : p;
 }
 
-static void fill(fc_skiplist *l, bool in_long)
+static void fill(fc_skiplist *l, bool long_keys)
 {
     for (uint64_t number = 0; number < KEYS; number += 2)
-        CHECK(put(l, number, 0, in_long) == 1);
+        CHECK(put(l, number, 0, long_keys) == 1);
 }
 
-static void test_threads(bool in_long)
+static void test_reader_threads_see_consistent_data_during_writes(bool long_keys)
 {
-    shared s = {.in_long = in_long};
+    shared s = {.long_keys = long_keys};
     void *memory = make_memory();
     CHECK(fc_skiplist_share(&s.l, memory, SIZE, 1) == 0);
-    fill(&s.l, in_long);
+    fill(&s.l, long_keys);
     pthread_t threads[2];
     for (int i = 0; i < 2; i++)
-        CHECK(pthread_create(&threads[i], NULL, read_it, &s) == 0);
-    churn(&s.l, in_long, 60);
-    for (uint64_t number = 1; number < KEYS; number += 2) /* and now few and far between, and full again */
-        drop(&s.l, number, in_long);
-    churn(&s.l, in_long, 10);
+        CHECK(pthread_create(&threads[i], NULL, run_reader, &s) == 0);
+    churn(&s.l, long_keys, 60);
+    for (uint64_t number = 1; number < KEYS; number += 2) /* Make the list sparse before refilling it. */
+        drop(&s.l, number, long_keys);
+    churn(&s.l, long_keys, 10);
     __atomic_store_n(&s.stop, true, __ATOMIC_RELEASE);
     for (int i = 0; i < 2; i++)
         pthread_join(threads[i], NULL);
-    CHECK(s.wrong == 0 && s.reads >= 1000);
+    CHECK(s.errors == 0 && s.reads >= 1000);
     CHECK(fc_skiplist_check(&s.l) == NULL);
     munmap(memory, SIZE);
 }
 
-/* A memtable: keys are only added, readers use pointers into the list. */
+/* Scan an insert-only list without copying, as memtable readers do. */
 static void *read_in_place(void *arg)
 {
     shared *s = arg;
-    unsigned long wrong = 0, reads = 0;
+    unsigned long errors = 0, reads = 0;
     while (!stopped(s) || reads < 20) {
         fc_skiplist_cursor c;
         uint64_t last = 0, seen = 0, at_least = fc_skiplist_count(&s->l);
-        bool on = fc_skiplist_seek(&s->l, (fc_slice){0}, FC_SKIPLIST_FIRST, &c);
-        for (; on; on = fc_skiplist_next(&s->l, &c)) {
+        bool valid = fc_skiplist_seek(&s->l, (fc_slice){0}, FC_SKIPLIST_FIRST, &c);
+        for (; valid; valid = fc_skiplist_next(&s->l, &c)) {
             uint64_t word;
             memcpy(&word, c.item.key.p, 8);
             word = __builtin_bswap64(word);
-            wrong += (seen++ && word <= last) || memcmp(c.item.key.p, c.item.value.p, 8) != 0;
+            errors += (seen++ && word <= last) || memcmp(c.item.key.p, c.item.value.p, 8) != 0;
             last = word;
         }
-        wrong += seen < at_least;
+        errors += seen < at_least;
         reads++;
     }
-    __atomic_fetch_add(&s->wrong, wrong, __ATOMIC_RELAXED);
+    __atomic_fetch_add(&s->errors, errors, __ATOMIC_RELAXED);
     return NULL;
 }
 
-static void test_memtable(void)
+static void test_zero_copy_scans_are_consistent_during_inserts(void)
 {
     shared s = {0};
     CHECK(fc_skiplist_open(&s.l, SIZE, SIZE) == 0);
@@ -202,11 +202,11 @@ static void test_memtable(void)
     __atomic_store_n(&s.stop, true, __ATOMIC_RELEASE);
     for (int i = 0; i < 2; i++)
         pthread_join(threads[i], NULL);
-    CHECK(s.wrong == 0);
+    CHECK(s.errors == 0);
     fc_skiplist_close(&s.l);
 }
 
-static void test_roles(void)
+static void test_shared_list_checks_format_lock_and_buffer_size(void)
 {
     void *memory = make_memory();
     fc_skiplist a, b;
@@ -240,18 +240,18 @@ static void test_roles(void)
     munmap(memory, SIZE);
 }
 
-/* What the victims do, each with blocks that are full, sparse or about to go. */
+/* The operation that the single-stepped child performs. */
 typedef struct victim {
     fc_skiplist *l;
-    int what;
+    int operation;
 } victim;
 
-enum { PUT_SPLIT, PUT_REPLACE, REMOVE_MERGE, REMOVE_LAST_OF_BLOCK, CLEAR, WHATS };
+enum { PUT_SPLIT, PUT_REPLACE, REMOVE_MERGE, REMOVE_LAST_OF_BLOCK, CLEAR, OPERATION_COUNT };
 
-static void act(void *arg)
+static void run_operation(void *arg)
 {
     const victim *v = arg;
-    switch (v->what) {
+    switch (v->operation) {
     case PUT_SPLIT:
         put(v->l, 101, 9, true);
         break;
@@ -267,21 +267,24 @@ static void act(void *arg)
     }
 }
 
-static bool touches(int what, uint64_t number)
+static bool touches(int operation, uint64_t number)
 {
-    return what == PUT_SPLIT ? number == 101 : what == PUT_REPLACE ? number == 100 : what == CLEAR || number == 1;
+    return operation == PUT_SPLIT     ? number == 101
+           : operation == PUT_REPLACE ? number == 100
+                                      : operation == CLEAR || number == 1;
 }
 
-/* A list in which the victim's act meets what it is named after: 14 levels of keys would be too slow to step
- * through. */
-static void prepare(fc_skiplist *l, int what)
+/* Build a small list in which the operation triggers its intended split or merge. A large list would be too slow to
+ * single-step. */
+static void prepare(fc_skiplist *l, int operation)
 {
     fc_skiplist_clear(l);
-    if (what == REMOVE_MERGE || what == REMOVE_LAST_OF_BLOCK) {
+    if (operation == REMOVE_MERGE || operation == REMOVE_LAST_OF_BLOCK) {
         for (uint64_t n = 0; n < 14 * 16; n++)
             CHECK(put(l, n + 1, 0, true) == 1);
-        for (uint64_t n = 2; n <= 28; n++) /* one key is left of the first two blocks */
-            if (what == REMOVE_LAST_OF_BLOCK ? n <= 14 : n > 4 && n != 15 && n != 20)
+        /* Thin out the first blocks, so that removing key 1 merges or empties one. */
+        for (uint64_t n = 2; n <= 28; n++)
+            if (operation == REMOVE_LAST_OF_BLOCK ? n <= 14 : n > 4 && n != 15 && n != 20)
                 CHECK(drop(l, n, true) == 1);
     } else {
         for (uint64_t n = 0; n < 14 * 15; n++)
@@ -289,15 +292,15 @@ static void prepare(fc_skiplist *l, int what)
     }
 }
 
-/* Every number that the victim did not mean is there, readable and writable; the structure is whole after recovery. */
-static void check_readers(const fc_skiplist *l, const bool *present, int what)
+/* Check that readers still find the keys that the interrupted operation does not affect. */
+static void check_readers(const fc_skiplist *l, const bool *present, int operation)
 {
     char key[48], buf[256];
     fc_skiplist_cursor c;
     for (uint64_t n = 0; n < 500; n += n < 30 || (n > 95 && n < 110) ? 1 : 13) {
         fc_slice k = {key, make_key(key, n, true)};
         int found = fc_skiplist_read(l, k, FC_SKIPLIST_EQ, &c, buf, sizeof buf);
-        CHECK(found == present[n] || (touches(what, n) && found >= 0));
+        CHECK(found == present[n] || (touches(operation, n) && found >= 0));
         CHECK(found != 1 || number_of(&c.item, true) == n);
     }
 }
@@ -314,15 +317,15 @@ static unsigned long scan_count(const fc_skiplist *l, bool backwards)
     return n;
 }
 
-static void test_killed_at_every_instruction(void)
+static void test_list_recovers_from_crash_at_any_instruction(void)
 {
     void *memory = make_memory(), *copy = make_memory();
     char *before = malloc(SIZE);
-    fc_skiplist l, seen;
+    fc_skiplist l, snapshot;
     CHECK(fc_skiplist_share(&l, memory, SIZE, 1) == 0);
-    for (int what = 0; what < WHATS; what++) {
+    for (int operation = 0; operation < OPERATION_COUNT; operation++) {
         bool present[512] = {false};
-        prepare(&l, what);
+        prepare(&l, operation);
         CHECK(fc_skiplist_check(&l) == NULL);
         for (uint64_t n = 0; n < 500; n++) {
             char key[48];
@@ -332,10 +335,10 @@ static void test_killed_at_every_instruction(void)
         unsigned long count = fc_skiplist_count(&l), steps = 0, different = 0;
         uint64_t bytes = fc_skiplist_bytes(&l);
         CHECK(fc_skiplist_lock(&l, 0) == 0);
-        victim v = {&l, what};
-        pid_t child = step_start(act, &v);
+        victim v = {&l, operation};
+        pid_t child = step_start(run_operation, &v);
         if (child < 0) {
-            puts("test_skiplist_shared: tracing is forbidden here; single steps left out");
+            puts("test_skiplist_shared: ptrace is not permitted; skipping single-step tests");
             break;
         }
         memcpy(before, memory, bytes + 4096);
@@ -345,19 +348,20 @@ static void test_killed_at_every_instruction(void)
             different++;
             memcpy(before, memory, bytes + 4096);
             memcpy(copy, memory, bytes + 4096);
-            CHECK(fc_skiplist_share(&seen, copy, SIZE, 1) == 0);
-            check_readers(&seen, present, what);
-            unsigned long forward = scan_count(&seen, false);
-            CHECK(what == CLEAR || (forward + 1 >= count && forward <= count + 1));
-            CHECK(forward == scan_count(&seen, true));
-            CHECK(fc_skiplist_lock(&seen, 0) == 0);
-            const char *wrong = fc_skiplist_check(&seen);
-            if (wrong)
-                fprintf(stderr, "victim %d, step %lu: %s\n", what, steps, wrong);
-            CHECK(wrong == NULL);
-            check_readers(&seen, present, what);
-            CHECK(fc_skiplist_count(&seen) == scan_count(&seen, false));
-            CHECK(put(&seen, 701, 1, true) == 1 && put(&seen, 2, 1, true) >= 0 && drop(&seen, 701, true) == 1);
+            CHECK(fc_skiplist_share(&snapshot, copy, SIZE, 1) == 0);
+            check_readers(&snapshot, present, operation);
+            unsigned long forward = scan_count(&snapshot, false);
+            CHECK(operation == CLEAR || (forward + 1 >= count && forward <= count + 1));
+            CHECK(forward == scan_count(&snapshot, true));
+            CHECK(fc_skiplist_lock(&snapshot, 0) == 0);
+            const char *error = fc_skiplist_check(&snapshot);
+            if (error)
+                fprintf(stderr, "victim %d, step %lu: %s\n", operation, steps, error);
+            CHECK(error == NULL);
+            check_readers(&snapshot, present, operation);
+            CHECK(fc_skiplist_count(&snapshot) == scan_count(&snapshot, false));
+            CHECK(put(&snapshot, 701, 1, true) == 1 && put(&snapshot, 2, 1, true) >= 0 &&
+                  drop(&snapshot, 701, true) == 1);
         }
         CHECK(different > 3);
         fc_skiplist_unlock(&l);
@@ -367,18 +371,17 @@ static void test_killed_at_every_instruction(void)
     munmap(copy, SIZE);
 }
 
-/* A writer is killed and replaced, again and again, while another process reads. */
-static void test_writers_killed(void)
+static void test_reader_sees_consistent_data_while_writers_are_killed(void)
 {
     shared *s = make_memory();
     void *memory = make_memory();
-    *s = (shared){.in_long = true};
+    *s = (shared){.long_keys = true};
     CHECK(fc_skiplist_share(&s->l, memory, SIZE, 1) == 0);
     fill(&s->l, true);
     pid_t reader = fork();
     if (reader == 0) {
-        read_it(s);
-        _exit(s->wrong != 0);
+        run_reader(s);
+        _exit(s->errors != 0);
     }
     for (int n = 0; n < 30; n++) {
         int ready[2];
@@ -392,7 +395,7 @@ static void test_writers_killed(void)
             _exit(1);
         }
         CHECK(read(ready[0], &c, 1) == 1);
-        usleep((useconds_t)(n * 137)); /* the moment of death must not depend on any event */
+        usleep((useconds_t)(n * 137)); /* A sleep makes the kill independent of the writer's progress. */
         kill(writer, SIGKILL);
         waitpid(writer, NULL, 0);
         close(ready[0]);
@@ -411,12 +414,12 @@ static void test_writers_killed(void)
 
 int main(void)
 {
-    test_roles();
-    test_threads(false);
-    test_threads(true);
-    test_memtable();
-    if (!THREADS_WATCHED)
-        test_killed_at_every_instruction();
-    test_writers_killed();
+    test_shared_list_checks_format_lock_and_buffer_size();
+    test_reader_threads_see_consistent_data_during_writes(false);
+    test_reader_threads_see_consistent_data_during_writes(true);
+    test_zero_copy_scans_are_consistent_during_inserts();
+    if (!UNDER_TSAN)
+        test_list_recovers_from_crash_at_any_instruction();
+    test_reader_sees_consistent_data_while_writers_are_killed();
     return check_done("test_skiplist_shared");
 }

@@ -1,4 +1,4 @@
-/* The wheel against a list: random sets, cancels and jumps in time; what fires, and when, must be the same. */
+/* Timer wheel tests, including random operations compared with a reference model. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -7,16 +7,16 @@
 
 #define TIMERS 200
 
-typedef struct twin {
+typedef struct model_timer {
     fc_timer timer;
-    uint64_t due; /* model: 0 idle */
-    uint64_t set; /* model: when, counted in settings */
+    uint64_t due; /* Expected deadline; 0 if idle. */
+    uint64_t set; /* Sequence number of the call that armed the timer. */
     unsigned fired;
-} twin;
+} model_timer;
 
-static twin twins[TIMERS];
+static model_timer timers[TIMERS];
 static uint64_t seed = 1;
-static uint64_t advancing_to, last_fired_at, last_fired_set, settings;
+static uint64_t advancing_to, last_fired_at, last_fired_set, set_count;
 static fc_wheel *const no_wheel = NULL;
 
 static uint64_t rnd(uint64_t n)
@@ -29,7 +29,7 @@ static uint64_t rnd(uint64_t n)
 
 static void on_fire(fc_timer *timer, void *ctx)
 {
-    twin *t = FC_CONTAINER_OF(timer, twin, timer);
+    model_timer *t = FC_CONTAINER_OF(timer, model_timer, timer);
     fc_wheel *w = ctx;
     CHECK(t->due != 0);
     CHECK(t->due <= advancing_to);
@@ -39,33 +39,33 @@ static void on_fire(fc_timer *timer, void *ctx)
     last_fired_set = t->set;
     t->due = 0;
     t->fired++;
-    if (rnd(4) == 0) { /* a callback may arm itself or cancel another */
+    if (rnd(4) == 0) { /* A callback may rearm its timer or cancel another. */
         t->due = w->now + 1 + rnd(500);
-        t->set = ++settings;
+        t->set = ++set_count;
         fc_wheel_set(w, timer, t->due);
     }
     if (rnd(4) == 0) {
-        twin *other = &twins[rnd(TIMERS)];
+        model_timer *other = &timers[rnd(TIMERS)];
         fc_wheel_cancel(w, &other->timer);
         other->due = 0;
     }
 }
 
-static void against_model(uint64_t start, uint64_t reach)
+static void test_random_operations_match_model(uint64_t start, uint64_t max_delay)
 {
     fc_wheel w;
     fc_wheel_init(&w, start);
-    memset(twins, 0, sizeof twins);
+    memset(timers, 0, sizeof timers);
     for (int i = 0; i < TIMERS; i++)
-        twins[i].timer.fn = on_fire;
+        timers[i].timer.fn = on_fire;
     uint64_t now = start;
     for (int step = 0; step < 20000; step++) {
-        twin *t = &twins[rnd(TIMERS)];
+        model_timer *t = &timers[rnd(TIMERS)];
         switch (rnd(4)) {
         case 0:
         case 1:
-            t->due = now + 1 + rnd(rnd(2) ? 100 : reach);
-            t->set = ++settings;
+            t->due = now + 1 + rnd(rnd(2) ? 100 : max_delay);
+            t->set = ++set_count;
             fc_wheel_set(&w, &t->timer, t->due);
             break;
         case 2:
@@ -74,26 +74,26 @@ static void against_model(uint64_t start, uint64_t reach)
             break;
         default:
             if (rnd(16) == 0) {
-                uint64_t back = rnd(rnd(2) ? 100 : reach);
+                uint64_t back = rnd(rnd(2) ? 100 : max_delay);
                 now -= back < now ? back : now;
                 fc_wheel_rewind(&w, now);
                 CHECK(w.now == now);
                 break;
             }
-            now += rnd(8) ? rnd(50) : rnd(reach);
+            now += rnd(8) ? rnd(50) : rnd(max_delay);
             advancing_to = now;
             last_fired_at = last_fired_set = 0;
             fc_wheel_advance(&w, now, &w);
             for (int i = 0; i < TIMERS; i++)
-                CHECK(twins[i].due == 0 || twins[i].due > now);
+                CHECK(timers[i].due == 0 || timers[i].due > now);
         }
         size_t armed = 0;
         uint64_t next = UINT64_MAX;
         for (int i = 0; i < TIMERS; i++) {
-            CHECK(fc_timer_armed(&twins[i].timer) == (twins[i].due != 0));
-            armed += twins[i].due != 0;
-            if (twins[i].due && twins[i].due < next)
-                next = twins[i].due;
+            CHECK(fc_timer_armed(&timers[i].timer) == (timers[i].due != 0));
+            armed += timers[i].due != 0;
+            if (timers[i].due && timers[i].due < next)
+                next = timers[i].due;
         }
         CHECK(w.count == armed);
         CHECK(fc_wheel_deadline(&w) == next);
@@ -104,29 +104,29 @@ static void against_model(uint64_t start, uint64_t reach)
     }
 }
 
-static void past_and_far_deadlines(void)
+static void test_past_and_maximum_deadlines_fire(void)
 {
     fc_wheel w;
     fc_wheel_init(&w, 1000);
-    memset(twins, 0, sizeof twins);
-    twins[0].timer.fn = twins[1].timer.fn = on_fire;
-    fc_wheel_set(&w, &twins[0].timer, 5); /* already past: the next tick */
+    memset(timers, 0, sizeof timers);
+    timers[0].timer.fn = timers[1].timer.fn = on_fire;
+    fc_wheel_set(&w, &timers[0].timer, 5); /* A past deadline becomes the next tick. */
     CHECK(fc_wheel_next(&w) == 1001);
-    fc_wheel_set(&w, &twins[1].timer, UINT64_MAX); /* the last tick there is */
-    CHECK(fc_timer_armed(&twins[1].timer));
+    fc_wheel_set(&w, &timers[1].timer, UINT64_MAX); /* The largest possible deadline. */
+    CHECK(fc_timer_armed(&timers[1].timer));
     CHECK(w.count == 2);
-    CHECK(fc_wheel_pop(&w, UINT64_MAX - 1) == &twins[0].timer);
+    CHECK(fc_wheel_pop(&w, UINT64_MAX - 1) == &timers[0].timer);
     CHECK(fc_wheel_pop(&w, UINT64_MAX - 1) == NULL);
     CHECK(fc_wheel_deadline(&w) == UINT64_MAX && w.count == 1);
-    CHECK(fc_wheel_pop(&w, UINT64_MAX) == &twins[1].timer);
-    fc_wheel_cancel(&w, &twins[1].timer);
+    CHECK(fc_wheel_pop(&w, UINT64_MAX) == &timers[1].timer);
+    fc_wheel_cancel(&w, &timers[1].timer);
     CHECK(w.count == 0 && fc_wheel_next(&w) == UINT64_MAX && fc_wheel_deadline(&w) == UINT64_MAX);
     CHECK(fc_wheel_advance(&w, 1u << 30, no_wheel) == 0);
-    CHECK(w.now == UINT64_MAX); /* time does not go backwards */
+    CHECK(w.now == UINT64_MAX); /* The wheel's time does not go backwards. */
 }
 
-/* Each deadline is one bit away from now: every level and every slot boundary is met, and none is a tick early. */
-static void every_level_is_exact(void)
+/* Power-of-two deadlines exercise every level of the wheel. */
+static void test_timers_fire_at_exact_tick_on_every_level(void)
 {
     for (uint64_t start = 0; start < 3; start++) {
         for (int bit = 2; bit < 64; bit++) {
@@ -141,7 +141,7 @@ static void every_level_is_exact(void)
     }
 }
 
-static void added_for_now_is_due_at_once(void)
+static void test_add_with_past_deadline_is_due_immediately(void)
 {
     fc_wheel w;
     fc_timer t[4] = {{0}};
@@ -153,18 +153,17 @@ static void added_for_now_is_due_at_once(void)
     CHECK(fc_wheel_next(&w) == 100 && fc_wheel_deadline(&w) == 100);
     CHECK(fc_wheel_pop(&w, 0) == &t[0]);
     fc_wheel_cancel(&w, &t[1]);
-    CHECK(fc_wheel_deadline(&w) == 100); /* 99 counts as now */
+    CHECK(fc_wheel_deadline(&w) == 100); /* Deadline 99 was clamped to the current time. */
     CHECK(fc_wheel_pop(&w, 0) == &t[3]);
     CHECK(fc_wheel_pop(&w, 0) == NULL);
     CHECK(w.now == 100);
-    fc_wheel_add(&w, &t[2], 50); /* rearmed, from ahead to due */
+    fc_wheel_add(&w, &t[2], 50); /* Rearm a future timer with a past deadline. */
     CHECK(w.count == 1 && w.occupied[0] == 0);
     CHECK(fc_wheel_pop(&w, 100) == &t[2]);
     CHECK(w.count == 0);
 }
 
-/* pop stops between two that are due: what is set meanwhile takes its place in the order. */
-static void set_between_two_pops(void)
+static void test_timer_added_between_pops_fires_in_order(void)
 {
     fc_wheel w;
     fc_timer t[4] = {{0}};
@@ -188,14 +187,14 @@ typedef struct visit {
     uint64_t sum;
 } visit;
 
-static int see(fc_timer *timer, void *ctx)
+static int visit_timer(fc_timer *timer, void *ctx)
 {
     visit *v = ctx;
     v->sum += timer->at;
     return ++v->seen == v->stop_after ? 7 : 0;
 }
 
-static void all_are_visited_once(void)
+static void test_each_visits_every_timer_once(void)
 {
     fc_wheel w;
     fc_timer t[300] = {{0}};
@@ -208,8 +207,8 @@ static void all_are_visited_once(void)
         sum += at;
     }
     visit all = {.stop_after = 0}, some = {.stop_after = 5};
-    CHECK(fc_wheel_each(&w, see, &all) == 0 && all.seen == FC_ARRAY_LEN(t) && all.sum == sum);
-    CHECK(fc_wheel_each(&w, see, &some) == 7 && some.seen == 5);
+    CHECK(fc_wheel_each(&w, visit_timer, &all) == 0 && all.seen == FC_ARRAY_LEN(t) && all.sum == sum);
+    CHECK(fc_wheel_each(&w, visit_timer, &some) == 7 && some.seen == 5);
     for (fc_timer *any; (any = fc_wheel_any(&w)) != NULL;)
         fc_wheel_cancel(&w, any);
     CHECK(w.count == 0 && w.now == 10);
@@ -219,14 +218,14 @@ static void all_are_visited_once(void)
 
 int main(void)
 {
-    against_model(0, 5000);
-    against_model(123456789, 1 << 20);
-    against_model((1ull << 36) - 3000, 1 << 26);    /* crosses a turn of the sixth level */
-    against_model((1ull << 60) - 3000, 1ull << 50); /* and of the last */
-    past_and_far_deadlines();
-    every_level_is_exact();
-    added_for_now_is_due_at_once();
-    set_between_two_pops();
-    all_are_visited_once();
+    test_random_operations_match_model(0, 5000);
+    test_random_operations_match_model(123456789, 1 << 20);
+    test_random_operations_match_model((1ull << 36) - 3000, 1 << 26);    /* The sixth level wraps around. */
+    test_random_operations_match_model((1ull << 60) - 3000, 1ull << 50); /* The time carries into the top level. */
+    test_past_and_maximum_deadlines_fire();
+    test_timers_fire_at_exact_tick_on_every_level();
+    test_add_with_past_deadline_is_due_immediately();
+    test_timer_added_between_pops_fires_in_order();
+    test_each_visits_every_timer_once();
     return check_done("test_wheel");
 }

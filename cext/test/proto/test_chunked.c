@@ -124,7 +124,7 @@ static void test_head(const guard *g)
     static const uint64_t sizes[] = {0,         1, 9, 10, 15, 16, 255, 256, 4096, 65535, 1u << 31, (uint64_t)INT64_MAX,
                                      UINT64_MAX};
     for (unsigned i = 0; i < FC_ARRAY_LEN(sizes); i++) {
-        char want[32], *out = g->base + g->room - FC_CHUNK_HEAD_MAX;
+        char want[32], *out = g->base + g->capacity - FC_CHUNK_HEAD_MAX;
         int len = snprintf(want, sizeof want, "%llx\r\n", (unsigned long long)sizes[i]);
         CHECK(fc_chunk_head(out, sizes[i]) == (size_t)len);
         CHECK(memcmp(out, want, (size_t)len) == 0);

@@ -23,7 +23,7 @@ static void test_levels(void)
         source[i] = (char)(i * 37 + i / 7);
     for (fc_mask_level level = FC_MASK_PLAIN; level <= fc_mask_best(); level++)
         for (size_t n = 0; n <= MOST; n++) {
-            char *src = guard_put(&from, source, n), *dst = to.base + to.room - n;
+            char *src = guard_put(&from, source, n), *dst = to.base + to.capacity - n;
             char before = dst[-1];
             memset(dst, 0, n);
             model(want, src, n, key, 0);

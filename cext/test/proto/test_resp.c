@@ -426,7 +426,7 @@ static void test_writing(void)
 
 static void test_bounds_of_writing(const guard *g)
 {
-    char *end = g->base + g->room;
+    char *end = g->base + g->capacity;
     for (size_t room = 0; room < 400; room++) { /* whatever fits is whole, nothing is written beyond */
         fc_resp_out out = fc_resp_out_fixed(end - room, room, 3);
         write_everything(&out);

@@ -23,7 +23,7 @@ static inline void ws_log_add(ws_log *log, const fc_ws_event *ev, const char *p,
     if (ev->opcode & 8) {
         int len = snprintf(head, sizeof head, "\n%x %u %zu:", ev->opcode, ev->code, n);
         /* A control frame between pieces is logged before its message, whose pieces may come on either side. */
-        fc_grow_room(&log->text, (size_t)len + n);
+        fc_grow_reserve(&log->text, (size_t)len + n);
         char *at = log->text.p + log->text.len - log->message;
         memmove(at + len + n, at, log->message);
         memcpy(at, head, (size_t)len);

@@ -1,5 +1,5 @@
-/* cache_audit.h - what must hold in a shared cache whenever nobody holds a lock: every block is in exactly one entry,
- * insertion in progress or the free chain, and counts and lists say the same as the index. */
+/* Consistency check for an unlocked shared cache. Each block must belong to exactly one entry, insertion or free list,
+ * and the counters and eviction queues must match the index. */
 #ifndef FC_TEST_SHM_CACHE_AUDIT_H
 #define FC_TEST_SHM_CACHE_AUDIT_H
 

@@ -1,5 +1,4 @@
-/* cache_test.h - what the tests of the shared cache share: small caches, one-line operations, values that tell whose
- * they are. */
+/* Helpers for shared cache tests: setup, simple operations and self-verifying values. */
 #ifndef FC_TEST_SHM_CACHE_TEST_H
 #define FC_TEST_SHM_CACHE_TEST_H
 
@@ -26,7 +25,7 @@ static inline fc_cache open_new(const fc_cache_options *o)
     return c;
 }
 
-static inline void close_all(fc_cache *c) { munmap(c->base, fc_cache_size(&c->options)); }
+static inline void close_cache(fc_cache *c) { munmap(c->base, fc_cache_size(&c->options)); }
 
 static inline void audit(const fc_cache *c) { CHECK(cache_faults(c) == 0); }
 
@@ -36,7 +35,8 @@ static inline int put(fc_cache *c, fc_slice key, fc_slice value, uint64_t until,
     return fc_cache_set(c, &n, false, now);
 }
 
-/* Length of the value, -1 when there is no fresh one. */
+/* Copy the key's fresh value to `out` and return its length. Returns -1 if there is none, or -2 after too many
+ * retries. */
 static inline int64_t get(const fc_cache *c, fc_slice key, uint64_t now, char *out)
 {
     fc_cache_item item;
@@ -49,7 +49,7 @@ static inline int64_t get(const fc_cache *c, fc_slice key, uint64_t now, char *o
     return -2;
 }
 
-static inline bool holds(const fc_cache *c, fc_slice key, fc_slice value, uint64_t now)
+static inline bool has_value(const fc_cache *c, fc_slice key, fc_slice value, uint64_t now)
 {
     char *out = malloc(VALUE_MAX);
     bool same = get(c, key, now, out) == (int64_t)value.n && (value.n == 0 || memcmp(out, value.p, value.n) == 0);
@@ -57,19 +57,19 @@ static inline bool holds(const fc_cache *c, fc_slice key, fc_slice value, uint64
     return same;
 }
 
-/* A value that tells whose it is: length and bytes follow from key number and round. */
-static inline fc_slice make_value(char *room, uint32_t key, uint32_t round, uint32_t n)
+/* Generate `n` bytes from the key number and round, which is_intact can verify. */
+static inline fc_slice make_value(char *buffer, uint32_t key, uint32_t round, uint32_t n)
 {
     uint64_t state = (uint64_t)key << 32 | round;
-    memcpy(room, &state, 8);
+    memcpy(buffer, &state, 8);
     for (uint32_t i = 8; i < n; i += 8) {
         uint64_t word = fc_hash_next(&state);
-        memcpy(room + i, &word, n - i < 8 ? n - i : 8);
+        memcpy(buffer + i, &word, n - i < 8 ? n - i : 8);
     }
-    return (fc_slice){room, n};
+    return (fc_slice){buffer, n};
 }
 
-static inline bool whole(const char *value, int64_t n, uint32_t key)
+static inline bool is_intact(const char *value, int64_t n, uint32_t key)
 {
     static __thread char expected[VALUE_MAX + 8];
     uint32_t words[2];

@@ -1,5 +1,4 @@
-/* Channels between processes: offsets, epochs, versions, history; a ring that comes round under its readers; publishers
- * that die at any instruction. */
+/* Tests for shared-memory channels: history, versions, ring wraparound, notifications and publisher crashes. */
 #include <poll.h>
 #include <sys/socket.h>
 
@@ -13,29 +12,29 @@
 #define NOW 1000u
 #define HISTORY 3u
 
-static const fc_channels_options narrow = {.ring = 65536, .channels = 64};
-static const fc_cache_options shelf = {
+static const fc_channels_options small_table = {.ring = 65536, .channels = 64};
+static const fc_cache_options history_options = {
     .capacity = 64 * 256, .item_max = 4000, .shards = 1, .block = 256, .tag_slots = 8, .key = {3, 4}};
 
-typedef struct world {
+typedef struct fixture {
     fc_channels c;
     fc_cache history;
     uint64_t size;
-} world;
+} fixture;
 
-static void open_over(world *w, const fc_channels_options *o)
+static void open_fixture(fixture *fx, const fc_channels_options *o)
 {
-    w->size = fc_channels_size(o);
-    void *base = mmap(NULL, w->size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
-    w->history = open_new(&shelf);
-    CHECK(base != MAP_FAILED && fc_channels_open(&w->c, base, w->size, o, &w->history) == 0);
+    fx->size = fc_channels_size(o);
+    void *base = mmap(NULL, fx->size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    fx->history = open_new(&history_options);
+    CHECK(base != MAP_FAILED && fc_channels_open(&fx->c, base, fx->size, o, &fx->history) == 0);
 }
 
-static void close_world(world *w)
+static void close_fixture(fixture *fx)
 {
-    fc_channels_leave(&w->c);
-    munmap(w->c.head, w->size);
-    close_all(&w->history);
+    fc_channels_leave(&fx->c);
+    munmap(fx->c.head, fx->size);
+    close_cache(&fx->history);
 }
 
 static fc_publication text(fc_slice payload, uint32_t history)
@@ -44,25 +43,25 @@ static fc_publication text(fc_slice payload, uint32_t history)
         .before = payload, .byte0 = FC_WS_FIN | FC_WS_TEXT, .history = history, .history_ms = 1000000};
 }
 
-static fc_channels_position say(fc_channels *c, fc_slice name, fc_slice payload, uint32_t history)
+static fc_channels_position publish(fc_channels *c, fc_slice name, fc_slice payload, uint32_t history)
 {
-    fc_channels_position where = {0};
+    fc_channels_position position = {0};
     fc_publication p = text(payload, history);
-    CHECK(fc_channels_publish(c, name, &p, NOW, &where) == 1);
-    return where;
+    CHECK(fc_channels_publish(c, name, &p, NOW, &position) == 1);
+    return position;
 }
 
 static bool has_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint64_t offset, fc_slice expected)
 {
     fc_grow out;
     fc_grow_init(&out, SIZE_MAX);
-    bool is_there = fc_channels_entry(c, name, epoch, offset, NOW, &out);
-    CHECK(!is_there || (out.len == expected.n && memcmp(out.p, expected.p, out.len) == 0));
+    bool found = fc_channels_entry(c, name, epoch, offset, NOW, &out);
+    CHECK(!found || (out.len == expected.n && memcmp(out.p, expected.p, out.len) == 0));
     fc_grow_reset(&out, 0);
-    return is_there;
+    return found;
 }
 
-/* The next record that is one, or NULL at the end. */
+/* Return the next record that is not padding, or NULL at the end. */
 static const fc_channels_record *next_record(const fc_channels *c, uint64_t *at)
 {
     while (*at < fc_channels_written(c)) {
@@ -74,41 +73,42 @@ static const fc_channels_record *next_record(const fc_channels *c, uint64_t *at)
     return NULL;
 }
 
-static void test_history(void)
+static void test_history_retains_latest_publications_until_reset(void)
 {
-    world w;
-    open_over(&w, &narrow);
-    fc_channels_position where;
-    CHECK(fc_channels_look(&w.c, S("news"), NOW, &where) == 0 && where.epoch == 0 && where.offset == 0);
-    CHECK(say(&w.c, S("silent"), S("nobody"), 0).epoch == 0); /* neither history nor subscribers: nothing is kept */
-    static const fc_slice said[] = {S("one"), S("two"), S("three"), S("four"), S("five")};
+    fixture fx;
+    open_fixture(&fx, &small_table);
+    fc_channels_position position;
+    CHECK(fc_channels_lookup(&fx.c, S("news"), NOW, &position) == 0 && position.epoch == 0 && position.offset == 0);
+    /* Without history or subscribers, no channel is created. */
+    CHECK(publish(&fx.c, S("silent"), S("nobody"), 0).epoch == 0);
+    static const fc_slice payloads[] = {S("one"), S("two"), S("three"), S("four"), S("five")};
     for (uint32_t i = 0; i < 5; i++) {
-        where = say(&w.c, S("news"), said[i], HISTORY);
-        CHECK(where.offset == i + 1 && where.epoch != 0);
+        position = publish(&fx.c, S("news"), payloads[i], HISTORY);
+        CHECK(position.offset == i + 1 && position.epoch != 0);
     }
-    uint32_t epoch = where.epoch;
+    uint32_t epoch = position.epoch;
     for (uint32_t i = 0; i < 5; i++)
-        CHECK(has_entry(&w.c, S("news"), epoch, i + 1, said[i]) == (i >= 5 - HISTORY));
-    CHECK(!has_entry(&w.c, S("news"), epoch, 6, S("")) && !has_entry(&w.c, S("other"), epoch, 5, S("")));
-    CHECK(fc_channels_forget(&w.c, S("news"), NOW) == 0);
-    CHECK(fc_channels_look(&w.c, S("news"), NOW, &where) == 0 && where.offset == 0 && where.epoch != epoch);
-    CHECK(!has_entry(&w.c, S("news"), where.epoch, 5, S("")));
-    CHECK(say(&w.c, S("news"), S("anew"), HISTORY).offset == 1);
+        CHECK(has_entry(&fx.c, S("news"), epoch, i + 1, payloads[i]) == (i >= 5 - HISTORY));
+    CHECK(!has_entry(&fx.c, S("news"), epoch, 6, S("")) && !has_entry(&fx.c, S("other"), epoch, 5, S("")));
+    CHECK(fc_channels_reset_history(&fx.c, S("news"), NOW) == 0);
+    CHECK(fc_channels_lookup(&fx.c, S("news"), NOW, &position) == 0 && position.offset == 0 && position.epoch != epoch);
+    CHECK(!has_entry(&fx.c, S("news"), position.epoch, 5, S("")));
+    CHECK(publish(&fx.c, S("news"), S("anew"), HISTORY).offset == 1);
 
-    fc_publication p = text(S("{\"data\":7,\"offset\":"), HISTORY); /* with the offset in the middle */
+    fc_publication p = text(S("{\"data\":7,\"offset\":"), HISTORY); /* The offset is inserted into this payload. */
     p.after = S("}}");
     p.entry_tail = 1;
-    CHECK(fc_channels_publish(&w.c, S("news"), &p, NOW, &where) == 1);
-    CHECK(has_entry(&w.c, S("news"), where.epoch, 2, S("{\"data\":7,\"offset\":2}")));
-    CHECK(!has_entry(&w.c, S("news"), where.epoch + 1, 2, S("")));
-    close_world(&w);
+    CHECK(fc_channels_publish(&fx.c, S("news"), &p, NOW, &position) == 1);
+    CHECK(has_entry(&fx.c, S("news"), position.epoch, 2, S("{\"data\":7,\"offset\":2}")));
+    CHECK(!has_entry(&fx.c, S("news"), position.epoch + 1, 2, S("")));
+    close_fixture(&fx);
 }
 
-static void test_versions(void)
+static void test_publish_skips_outdated_versions(void)
 {
-    world w;
-    open_over(&w, &narrow);
-    fc_channels_position where;
+    fixture fx;
+    open_fixture(&fx, &small_table);
+    fc_channels_position position;
     fc_publication p = text(S("x"), HISTORY);
     static const struct {
         uint64_t version;
@@ -119,190 +119,190 @@ static void test_versions(void)
     for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
         p.version = steps[i].version;
         p.version_epoch = steps[i].epoch;
-        CHECK(fc_channels_publish(&w.c, S("state"), &p, NOW, &where) == steps[i].sent);
+        CHECK(fc_channels_publish(&fx.c, S("state"), &p, NOW, &position) == steps[i].sent);
         sent += (uint64_t)steps[i].sent;
-        CHECK(where.offset == sent);
+        CHECK(position.offset == sent);
     }
-    close_world(&w);
+    close_fixture(&fx);
 }
 
-/* Who counts elsewhere says offset and epoch; subscribers see his numbers. */
-static void test_foreign_offsets(void)
+static void test_external_offset_and_epoch_reach_subscribers(void)
 {
-    world w;
-    open_over(&w, &narrow);
-    fc_channels_position where;
-    CHECK(fc_channels_join(&w.c) == 0 && fc_channels_enter(&w.c, S("far"), NOW, &where) == 0);
-    uint64_t at = where.ring;
+    fixture fx;
+    open_fixture(&fx, &small_table);
+    fc_channels_position position;
+    CHECK(fc_channels_join(&fx.c) == 0 && fc_channels_subscribe(&fx.c, S("far"), NOW, &position) == 0);
+    uint64_t at = position.ring;
     fc_publication p = text(S("x"), HISTORY);
     p.offset = 70;
     p.epoch = 9;
-    CHECK(fc_channels_publish(&w.c, S("far"), &p, NOW, &where) == 1 && where.offset == 70 && where.epoch == 9);
-    const fc_channels_record *r = next_record(&w.c, &at);
-    CHECK(r && r->offset == 70 && r->epoch == 9 && !has_entry(&w.c, S("far"), 9, 70, S("x")));
-    close_world(&w);
+    CHECK(fc_channels_publish(&fx.c, S("far"), &p, NOW, &position) == 1 && position.offset == 70 &&
+          position.epoch == 9);
+    const fc_channels_record *r = next_record(&fx.c, &at);
+    CHECK(r && r->offset == 70 && r->epoch == 9 && !has_entry(&fx.c, S("far"), 9, 70, S("x")));
+    close_fixture(&fx);
 }
 
-/* Everything that is published arrives whole and in order, however it lies in the ring. */
-/* Somebody else who counts says where a channel stands: readers see it in the ring, in its order. */
-static void test_moves(void)
+static void test_position_updates_reach_readers_in_order(void)
 {
-    world w;
-    open_over(&w, &narrow);
-    fc_channels_position where;
-    CHECK(fc_channels_move(&w.c, S("news"), 57, 9, NOW) == 0); /* before anybody subscribes */
-    CHECK(fc_channels_written(&w.c) == 0);
-    CHECK(fc_channels_join(&w.c) == 0 && fc_channels_enter(&w.c, S("news"), NOW, &where) == 0);
-    CHECK(where.offset == 57 && where.epoch == 9);
-    CHECK(fc_channels_move(&w.c, S("news"), 57, 9, NOW) == 0 && fc_channels_written(&w.c) == 0); /* it is there */
-    CHECK(fc_channels_move(&w.c, S("news"), 60, 9, NOW) == 0 && fc_channels_move(&w.c, S("news"), 0, 10, NOW) == 0);
+    fixture fx;
+    open_fixture(&fx, &small_table);
+    fc_channels_position position;
+    CHECK(fc_channels_set_position(&fx.c, S("news"), 57, 9, NOW) == 0); /* There are no subscribers yet. */
+    CHECK(fc_channels_written(&fx.c) == 0);
+    CHECK(fc_channels_join(&fx.c) == 0 && fc_channels_subscribe(&fx.c, S("news"), NOW, &position) == 0);
+    CHECK(position.offset == 57 && position.epoch == 9);
+    CHECK(fc_channels_set_position(&fx.c, S("news"), 57, 9, NOW) == 0 &&
+          fc_channels_written(&fx.c) == 0); /* An unchanged position writes no record. */
+    CHECK(fc_channels_set_position(&fx.c, S("news"), 60, 9, NOW) == 0 &&
+          fc_channels_set_position(&fx.c, S("news"), 0, 10, NOW) == 0);
     uint64_t at = 0;
-    const fc_channels_record *r = next_record(&w.c, &at);
-    CHECK(r && r->frame == 0 && r->slot == where.slot && r->offset == 60 && r->epoch == 9);
-    r = next_record(&w.c, &at);
-    CHECK(r && r->frame == 0 && r->offset == 0 && r->epoch == 10 && !next_record(&w.c, &at));
-    CHECK(fc_channels_look(&w.c, S("news"), NOW, &where) == 0 && where.offset == 0 && where.epoch == 10);
-    close_world(&w);
+    const fc_channels_record *r = next_record(&fx.c, &at);
+    CHECK(r && r->frame == 0 && r->slot == position.slot && r->offset == 60 && r->epoch == 9);
+    r = next_record(&fx.c, &at);
+    CHECK(r && r->frame == 0 && r->offset == 0 && r->epoch == 10 && !next_record(&fx.c, &at));
+    CHECK(fc_channels_lookup(&fx.c, S("news"), NOW, &position) == 0 && position.offset == 0 && position.epoch == 10);
+    close_fixture(&fx);
 }
 
-static void test_wrap_around(void)
+static void test_records_stay_intact_when_ring_wraps(void)
 {
-    world w;
-    open_over(&w, &narrow);
-    fc_channels_position where;
-    uint64_t frame_max = fc_channels_frame_max(&w.c), seed = 1, first = 0;
+    fixture fx;
+    open_fixture(&fx, &small_table);
+    fc_channels_position position;
+    uint64_t frame_max = fc_channels_frame_max(&fx.c), seed = 1, first = 0;
     char *payload = malloc(frame_max);
-    CHECK(fc_channels_join(&w.c) == 0 && fc_channels_enter(&w.c, S("all"), NOW, &where) == 0);
-    uint64_t at = where.ring;
+    CHECK(fc_channels_join(&fx.c) == 0 && fc_channels_subscribe(&fx.c, S("all"), NOW, &position) == 0);
+    uint64_t at = position.ring;
     for (uint32_t i = 0; i < 20000; i++) {
         uint32_t n = 8 + (uint32_t)(fc_hash_next(&seed) % (i % 16 ? 300 : frame_max - 16));
         make_value(payload, 1, i, n);
-        where = say(&w.c, S("all"), (fc_slice){payload, n}, 0);
-        const fc_channels_record *r = next_record(&w.c, &at);
+        position = publish(&fx.c, S("all"), (fc_slice){payload, n}, 0);
+        const fc_channels_record *r = next_record(&fx.c, &at);
         size_t head = fc_ws_head_size(n, false);
-        CHECK(r && r->frame == head + n && at == where.ring && memcmp((char *)(r + 1) + head, payload, n) == 0);
+        CHECK(r && r->frame == head + n && at == position.ring && memcmp((char *)(r + 1) + head, payload, n) == 0);
         first = first ? first : at;
     }
-    CHECK(fc_channels_kept(&w.c) > first && fc_channels_kept(&w.c) + narrow.ring >= fc_channels_written(&w.c));
+    CHECK(fc_channels_oldest_valid(&fx.c) > first &&
+          fc_channels_oldest_valid(&fx.c) + small_table.ring >= fc_channels_written(&fx.c));
     fc_publication p = text((fc_slice){payload, frame_max - 4}, 0);
-    CHECK(fc_channels_publish(&w.c, S("all"), &p, NOW, &where) == 1);
+    CHECK(fc_channels_publish(&fx.c, S("all"), &p, NOW, &position) == 1);
     p.before.n++;
-    CHECK(fc_channels_publish(&w.c, S("all"), &p, NOW, &where) == FC_CHANNELS_EBIG);
+    CHECK(fc_channels_publish(&fx.c, S("all"), &p, NOW, &position) == FC_CHANNELS_EBIG);
     free(payload);
-    close_world(&w);
+    close_fixture(&fx);
 }
 
-static int enter_number(fc_channels *c, uint32_t i, fc_channels_position *where)
+static int subscribe_nth(fc_channels *c, uint32_t i, fc_channels_position *position)
 {
     char name[16];
-    return fc_channels_enter(c, (fc_slice){name, (size_t)snprintf(name, sizeof name, "n%u", i)}, NOW + i, where);
+    return fc_channels_subscribe(c, (fc_slice){name, (size_t)snprintf(name, sizeof name, "n%u", i)}, NOW + i, position);
 }
 
 /* The documented capacity, three quarters of the slots, must not depend on the table's random hash key. */
-static void test_capacity_with_many_hash_keys(void)
+static void test_capacity_is_independent_of_hash_key(void)
 {
-    static const fc_channels_options wide = {.ring = 65536, .channels = 4096};
+    static const fc_channels_options large_table = {.ring = 65536, .channels = 4096};
     for (int key = 0; key < 100; key++) {
-        world w;
-        fc_channels_position where;
-        open_over(&w, &wide);
-        memset(&w.c.head->key, key, sizeof w.c.head->key);
-        CHECK(fc_channels_join(&w.c) == 0);
+        fixture fx;
+        fc_channels_position position;
+        open_fixture(&fx, &large_table);
+        memset(&fx.c.head->key, key, sizeof fx.c.head->key);
+        CHECK(fc_channels_join(&fx.c) == 0);
         uint32_t count = 0;
-        while (enter_number(&w.c, count, &where) == 0)
+        while (subscribe_nth(&fx.c, count, &position) == 0)
             count++;
-        CHECK(count > wide.channels / 4 * 3);
+        CHECK(count > large_table.channels / 4 * 3);
         for (uint32_t i = 0; i < count;
              i++) /* The table is full, so this succeeds only if the lookup finds the channel. */
-            CHECK(enter_number(&w.c, i, &where) == 0);
-        close_world(&w);
+            CHECK(subscribe_nth(&fx.c, i, &position) == 0);
+        close_fixture(&fx);
     }
 }
 
 /* Subscriptions to new channels do not evict history, whether they are released or held until the table is full. */
 static void test_subscriptions_keep_history(void)
 {
-    static const fc_channels_options wide = {.ring = 65536, .channels = 1024};
-    world w;
-    open_over(&w, &wide);
-    fc_channels_position kept = say(&w.c, S("real"), S("x"), HISTORY), where;
-    CHECK(fc_channels_join(&w.c) == 0);
-    for (uint32_t i = 0; i < 20 * wide.channels; i++) {
-        CHECK(enter_number(&w.c, i, &where) == 0);
-        fc_channels_exit(&w.c, where.slot);
+    static const fc_channels_options large_table = {.ring = 65536, .channels = 1024};
+    fixture fx;
+    open_fixture(&fx, &large_table);
+    fc_channels_position kept = publish(&fx.c, S("real"), S("x"), HISTORY), position;
+    CHECK(fc_channels_join(&fx.c) == 0);
+    for (uint32_t i = 0; i < 20 * large_table.channels; i++) {
+        CHECK(subscribe_nth(&fx.c, i, &position) == 0);
+        fc_channels_unsubscribe(&fx.c, position.slot);
     }
-    for (uint32_t i = 0; i < 2 * wide.channels; i++)
-        enter_number(&w.c, i, &where);
-    CHECK(fc_channels_look(&w.c, S("real"), NOW, &where) == 0 && where.epoch == kept.epoch && where.offset == 1);
-    close_world(&w);
+    for (uint32_t i = 0; i < 2 * large_table.channels; i++)
+        subscribe_nth(&fx.c, i, &position);
+    CHECK(fc_channels_lookup(&fx.c, S("real"), NOW, &position) == 0 && position.epoch == kept.epoch &&
+          position.offset == 1);
+    close_fixture(&fx);
 }
 
 /* A table that is full of history still accepts subscribers and publications. */
 static void test_history_does_not_block_new_channels(void)
 {
-    static const fc_channels_options wide = {.ring = 65536, .channels = 1024};
-    world w;
-    open_over(&w, &wide);
-    memset(&w.c.head->key, 0, sizeof w.c.head->key); /* A fixed key makes the test repeatable. */
-    fc_channels_position where;
-    for (uint32_t i = 0; i < 4 * wide.channels; i++)
-        say(&w.c, (fc_slice){(const char *)&i, sizeof i}, S("x"), HISTORY);
-    CHECK(fc_channels_join(&w.c) == 0);
-    for (uint32_t i = 0; i < wide.channels / 2; i++)
-        CHECK(enter_number(&w.c, i, &where) == 0);
-    close_world(&w);
+    static const fc_channels_options large_table = {.ring = 65536, .channels = 1024};
+    fixture fx;
+    open_fixture(&fx, &large_table);
+    memset(&fx.c.head->key, 0, sizeof fx.c.head->key); /* A fixed key makes the test repeatable. */
+    fc_channels_position position;
+    for (uint32_t i = 0; i < 4 * large_table.channels; i++)
+        publish(&fx.c, (fc_slice){(const char *)&i, sizeof i}, S("x"), HISTORY);
+    CHECK(fc_channels_join(&fx.c) == 0);
+    for (uint32_t i = 0; i < large_table.channels / 2; i++)
+        CHECK(subscribe_nth(&fx.c, i, &position) == 0);
+    close_fixture(&fx);
 }
 
-/* Three quarters of the slots find room; those with subscribers stay; what only dead processes held is free. */
-static void test_full_table(void)
+static void test_full_table_keeps_subscribed_channels_and_reclaims_dead_readers(void)
 {
-    static const fc_channels_options wide = {.ring = 65536, .channels = 4096};
-    world w;
-    open_over(&w, &wide);
-    memset(&w.c.head->key, 0, sizeof w.c.head->key); /* A fixed key makes the test repeatable. */
-    fc_channels_position where, first;
-    CHECK(fc_channels_join(&w.c) == 0);
+    static const fc_channels_options large_table = {.ring = 65536, .channels = 4096};
+    fixture fx;
+    open_fixture(&fx, &large_table);
+    memset(&fx.c.head->key, 0, sizeof fx.c.head->key); /* A fixed key makes the test repeatable. */
+    fc_channels_position position, first;
+    CHECK(fc_channels_join(&fx.c) == 0);
     uint32_t i = 0;
     int rc = 0;
-    CHECK(enter_number(&w.c, 0, &first) == 0);
-    while ((rc = enter_number(&w.c, ++i, &where)) == 0)
+    CHECK(subscribe_nth(&fx.c, 0, &first) == 0);
+    while ((rc = subscribe_nth(&fx.c, ++i, &position)) == 0)
         ;
-    CHECK(rc == FC_CHANNELS_EFULL && i > wide.channels / 4 * 3);
-    CHECK(enter_number(&w.c, 0, &where) == 0 && where.epoch == first.epoch && where.slot == first.slot);
-    fc_channels_leave(&w.c);
+    CHECK(rc == FC_CHANNELS_EFULL && i > large_table.channels / 4 * 3);
+    CHECK(subscribe_nth(&fx.c, 0, &position) == 0 && position.epoch == first.epoch && position.slot == first.slot);
+    fc_channels_leave(&fx.c);
 
-    pid_t child = fork(); /* its subscribers die with it */
+    pid_t child = fork(); /* The child fills the table with subscriptions and dies. */
     if (child == 0) {
-        fc_channels_join(&w.c);
-        for (uint32_t j = 0; enter_number(&w.c, j, &where) == 0; j++)
+        fc_channels_join(&fx.c);
+        for (uint32_t j = 0; subscribe_nth(&fx.c, j, &position) == 0; j++)
             ;
         kill(getpid(), SIGKILL);
     }
-    fc_channels other = w.c;
+    fc_channels other = fx.c;
     CHECK(fc_channels_join(&other) == 0);
     waitpid(child, NULL, 0);
-    CHECK(enter_number(&other, i, &where) == 0 && fc_channels_readers(&other) == 1);
+    CHECK(subscribe_nth(&other, i, &position) == 0 && fc_channels_readers(&other) == 1);
     fc_channels_leave(&other);
-    close_world(&w);
+    close_fixture(&fx);
 }
 
 static bool is_readable(const fc_channels *c)
 {
     struct pollfd p = {.fd = c->fd, .events = POLLIN};
-    char scrap[2];
-    return poll(&p, 1, 0) == 1 && recv(c->fd, scrap, sizeof scrap, MSG_DONTWAIT) == 1;
+    char scratch[2];
+    return poll(&p, 1, 0) == 1 && recv(c->fd, scratch, sizeof scratch, MSG_DONTWAIT) == 1;
 }
 
-/* A reader is woken once until it has looked, and again only by who is in a greater hurry. */
-static void test_waking(void)
+static void test_reader_is_notified_again_only_after_rearm_or_for_shorter_delay(void)
 {
-    world w;
-    open_over(&w, &narrow);
-    fc_channels reader = w.c, idle = w.c;
-    fc_channels_position where;
+    fixture fx;
+    open_fixture(&fx, &small_table);
+    fc_channels reader = fx.c, idle = fx.c;
+    fc_channels_position position;
     CHECK(fc_channels_join(&reader) == 0 && fc_channels_join(&idle) == 0 && reader.reader != idle.reader);
-    CHECK(fc_channels_readers(&w.c) == 2);
-    CHECK(fc_channels_enter(&reader, S("a"), NOW, &where) == 0);
+    CHECK(fc_channels_readers(&fx.c) == 2);
+    CHECK(fc_channels_subscribe(&reader, S("a"), NOW, &position) == 0);
     static const struct {
         uint32_t delay_ms;
         bool wakes;
@@ -311,109 +311,112 @@ static void test_waking(void)
         for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
             fc_publication p = text(S("x"), 0);
             p.delay_ms = steps[i].delay_ms;
-            CHECK(fc_channels_publish(&w.c, S("a"), &p, NOW, &where) == 1);
+            CHECK(fc_channels_publish(&fx.c, S("a"), &p, NOW, &position) == 1);
             CHECK(is_readable(&reader) == steps[i].wakes && !is_readable(&idle));
-            CHECK(!steps[i].wakes || fc_channels_patience(&reader) == steps[i].delay_ms);
+            CHECK(!steps[i].wakes || fc_channels_allowed_delay(&reader) == steps[i].delay_ms);
         }
-        fc_channels_awake(&reader);
+        fc_channels_rearm(&reader);
     }
-    fc_channels_exit(&reader, where.slot);
-    uint64_t written = fc_channels_written(&w.c);
-    say(&w.c, S("a"), S("to nobody"), 0);
-    CHECK(!is_readable(&reader) && fc_channels_written(&w.c) == written);
+    fc_channels_unsubscribe(&reader, position.slot);
+    uint64_t written = fc_channels_written(&fx.c);
+    publish(&fx.c, S("a"), S("no subscribers"), 0);
+    CHECK(!is_readable(&reader) && fc_channels_written(&fx.c) == written);
 
-    pid_t child = fork(); /* what a child does with its copy is nothing to us */
+    pid_t child = fork(); /* Leaving in a forked child must not unregister the parent. */
     if (child == 0) {
         fc_channels_leave(&reader);
         _exit(0);
     }
     waitpid(child, NULL, 0);
-    CHECK(fc_channels_readers(&w.c) == 2 && fc_channels_enter(&reader, S("a"), NOW, &where) == 0);
-    say(&w.c, S("a"), S("x"), 0);
+    CHECK(fc_channels_readers(&fx.c) == 2 && fc_channels_subscribe(&reader, S("a"), NOW, &position) == 0);
+    publish(&fx.c, S("a"), S("x"), 0);
     CHECK(is_readable(&reader));
     fc_channels_leave(&reader);
     fc_channels_leave(&idle);
-    CHECK(fc_channels_readers(&w.c) == 0);
-    close_world(&w);
+    CHECK(fc_channels_readers(&fx.c) == 0);
+    close_fixture(&fx);
 }
 
-/* A reader that was woken looks while the next message comes, at whatever moment: he sees it, or is woken again. Nobody
- * says more until both are heard. */
-static void test_no_wake_is_lost(void)
+/* A publication races with the reader's rearm. The reader must either see it or be notified again. The publisher waits
+ * for the reader after every two messages, so a lost notification causes a timeout. */
+static void test_no_notification_is_lost_when_publish_races_with_rearm(void)
 {
-    world w;
-    open_over(&w, &narrow);
-    fc_channels reader = w.c;
-    fc_channels_position where;
-    CHECK(fc_channels_join(&reader) == 0 && fc_channels_enter(&reader, S("a"), NOW, &where) == 0);
+    fixture fx;
+    open_fixture(&fx, &small_table);
+    fc_channels reader = fx.c;
+    fc_channels_position position;
+    CHECK(fc_channels_join(&reader) == 0 && fc_channels_subscribe(&reader, S("a"), NOW, &position) == 0);
     uint64_t *seen = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     pid_t child = fork();
     if (child == 0)
         for (uint64_t seed = 1;;) {
-            while (__atomic_load_n(seen, __ATOMIC_ACQUIRE) != fc_channels_written(&w.c))
+            while (__atomic_load_n(seen, __ATOMIC_ACQUIRE) != fc_channels_written(&fx.c))
                 ;
             fc_publication p = text(S("x"), 0);
-            fc_channels_publish(&w.c, S("a"), &p, NOW, &where);
+            fc_channels_publish(&fx.c, S("a"), &p, NOW, &position);
             for (uint64_t pause = fc_hash_next(&seed) % 65536; pause; pause--)
                 __atomic_signal_fence(__ATOMIC_SEQ_CST);
-            fc_channels_publish(&w.c, S("a"), &p, NOW, &where);
+            fc_channels_publish(&fx.c, S("a"), &p, NOW, &position);
         }
     const char *soak = getenv("FASTCORE_SOAK_SECONDS");
     uint64_t until = fc_monotonic_ns() + (uint64_t)((soak ? atof(soak) : 0.3) * 1e9), sleeps = 0;
-    char scrap[2];
+    char scratch[2];
     bool is_woken = true;
     for (; is_woken && (fc_monotonic_ns() < until || sleeps <= 100); sleeps++) {
         struct pollfd p = {.fd = reader.fd, .events = POLLIN};
-        fc_channels_awake(&reader);
+        fc_channels_rearm(&reader);
         __atomic_store_n(seen, fc_channels_written(&reader), __ATOMIC_RELEASE);
-        is_woken = poll(&p, 1, 5000) == 1 && recv(reader.fd, scrap, sizeof scrap, MSG_DONTWAIT) == 1;
+        is_woken = poll(&p, 1, 5000) == 1 && recv(reader.fd, scratch, sizeof scratch, MSG_DONTWAIT) == 1;
     }
     CHECK(is_woken);
     step_kill(child);
     munmap(seen, 4096);
     fc_channels_leave(&reader);
-    close_world(&w);
+    close_fixture(&fx);
 }
 
-/* --- death at any instruction ------------------------------------------------------------------------------------- */
+/* --- crashes at every instruction --- */
 
-/* A world in which "news" has a subscriber and "files" has none, both with history and version 5. */
-static void fill(world *w)
+/* Create "news" with a subscriber and "files" without one, both with history and at version 5. */
+static void fill(fixture *fx)
 {
-    fc_channels_position where;
-    CHECK(fc_channels_join(&w->c) == 0 && fc_channels_enter(&w->c, S("news"), NOW, &where) == 0);
+    fc_channels_position position;
+    CHECK(fc_channels_join(&fx->c) == 0 && fc_channels_subscribe(&fx->c, S("news"), NOW, &position) == 0);
     fc_publication p = text(S("before"), HISTORY);
     for (p.version = 1; p.version <= 5; p.version++) {
-        CHECK(fc_channels_publish(&w->c, S("news"), &p, NOW, &where) == 1);
-        CHECK(fc_channels_publish(&w->c, S("files"), &p, NOW, &where) == 1);
+        CHECK(fc_channels_publish(&fx->c, S("news"), &p, NOW, &position) == 1);
+        CHECK(fc_channels_publish(&fx->c, S("files"), &p, NOW, &position) == 1);
     }
 }
 
-static const char *stepped; /* the channel that the child is busy with */
+static const char *stepped; /* The channel that the single-stepped child modifies. */
 
 static void act_publish(void *arg)
 {
-    fc_channels_position where;
+    fc_channels_position position;
     fc_publication p = text(S("victim"), HISTORY);
     p.version = 6;
-    fc_channels_publish(arg, (fc_slice){stepped, strlen(stepped)}, &p, NOW, &where);
+    fc_channels_publish(arg, (fc_slice){stepped, strlen(stepped)}, &p, NOW, &position);
 }
 
-static void act_forget(void *arg) { fc_channels_forget(arg, (fc_slice){stepped, strlen(stepped)}, NOW); }
+static void act_reset_history(void *arg) { fc_channels_reset_history(arg, (fc_slice){stepped, strlen(stepped)}, NOW); }
 
-static void act_enter(void *arg)
+static void act_subscribe(void *arg)
 {
-    fc_channels_position where;
-    fc_channels_enter(arg, S("new"), NOW, &where);
+    fc_channels_position position;
+    fc_channels_subscribe(arg, S("new"), NOW, &position);
 }
 
-/* Somebody else, who counts, says that the channel has got to 70. */
-static void act_move(void *arg) { fc_channels_move(arg, (fc_slice){stepped, strlen(stepped)}, 70, 9, NOW); }
+/* Set the channel to the externally assigned offset 70 in epoch 9. */
+static void act_set_position(void *arg)
+{
+    fc_channels_set_position(arg, (fc_slice){stepped, strlen(stepped)}, 70, 9, NOW);
+}
 
-/* Where an epoch begins that is not the first one. */
-static uint64_t beginning(uint32_t epoch) { return epoch == 9 ? 70 : 0; }
+/* Return the offset at which an epoch starts. */
+static uint64_t first_offset(uint32_t epoch) { return epoch == 9 ? 70 : 0; }
 
-/* Offsets of "news" are in the ring once each, from 1 on, and again from the beginning of a new epoch. */
+/* Check that the channel's offsets in the ring are consecutive within each epoch. */
 static void check_ring(const fc_channels *c, uint32_t slot, uint32_t epoch, uint64_t top)
 {
     uint64_t at = 0, last = 0;
@@ -421,36 +424,36 @@ static void check_ring(const fc_channels *c, uint32_t slot, uint32_t epoch, uint
     for (const fc_channels_record *r; (r = next_record(c, &at));) {
         if (r->slot != slot)
             continue;
-        CHECK(r->offset == (r->epoch == before ? last + 1 : beginning(r->epoch) + (r->frame > 0)));
+        CHECK(r->offset == (r->epoch == before ? last + 1 : first_offset(r->epoch) + (r->frame > 0)));
         last = r->offset;
         before = r->epoch;
     }
-    CHECK(before == epoch ? last == top : top == beginning(epoch));
+    CHECK(before == epoch ? last == top : top == first_offset(epoch));
 }
 
-/* Whoever comes next finds the publication whole or not at all. */
-static void check_survivor(fc_channels *c, uint32_t epoch)
+/* Check that the interrupted operation took effect completely or not at all. */
+static void check_after_crash(fc_channels *c, uint32_t epoch)
 {
     fc_slice name = {stepped, strlen(stepped)};
-    fc_channels_position where, after;
-    CHECK(fc_channels_look(c, name, NOW, &where) == 0 && where.epoch != 0);
-    bool is_new = where.epoch != epoch, is_published = where.offset == 6;
-    CHECK(where.offset == (is_new ? beginning(where.epoch) : is_published ? 6 : 5));
+    fc_channels_position position, after;
+    CHECK(fc_channels_lookup(c, name, NOW, &position) == 0 && position.epoch != 0);
+    bool is_new = position.epoch != epoch, is_published = position.offset == 6;
+    CHECK(position.offset == (is_new ? first_offset(position.epoch) : is_published ? 6 : 5));
     if (!is_new)
-        CHECK(has_entry(c, name, epoch, where.offset, is_published ? S("victim") : S("before")));
+        CHECK(has_entry(c, name, epoch, position.offset, is_published ? S("victim") : S("before")));
     fc_publication p = text(S("after"), HISTORY);
     p.version = 6;
     CHECK(fc_channels_publish(c, name, &p, NOW, &after) == !is_published);
-    CHECK(after.offset == (is_new ? where.offset + 1 : 6) && after.epoch == where.epoch);
+    CHECK(after.offset == (is_new ? position.offset + 1 : 6) && after.epoch == position.epoch);
     CHECK(has_entry(c, name, after.epoch, after.offset, is_published ? S("victim") : S("after")));
     if (strcmp(stepped, "news") == 0)
         check_ring(c, after.slot, after.epoch, after.offset);
-    CHECK(fc_channels_look(c, S("new"), NOW, &where) == 0);
-    CHECK(fc_channels_enter(c, S("new"), NOW, &after) == 0 && after.epoch != 0 && after.offset == 0);
-    CHECK(where.epoch == 0 || where.epoch == after.epoch);
+    CHECK(fc_channels_lookup(c, S("new"), NOW, &position) == 0);
+    CHECK(fc_channels_subscribe(c, S("new"), NOW, &after) == 0 && after.epoch != 0 && after.offset == 0);
+    CHECK(position.epoch == 0 || position.epoch == after.epoch);
 }
 
-/* Frees the lock as if its owner were dead and had been found so. */
+/* Release the lock as if `owner` had died. Returns whether `owner` held it. */
 static bool free_lock(void *base, pid_t owner)
 {
     uint32_t *words = base;
@@ -464,78 +467,81 @@ static bool free_lock(void *base, pid_t owner)
 
 static void step_through(void (*act)(void *), const char *channel, const char *name)
 {
-    world w, copy;
-    open_over(&w, &narrow);
-    open_over(&copy, &narrow);
-    fc_channels_position where;
-    fill(&w);
+    fixture fx, copy;
+    open_fixture(&fx, &small_table);
+    open_fixture(&copy, &small_table);
+    fc_channels_position position;
+    fill(&fx);
     stepped = channel;
-    CHECK(fc_channels_look(&w.c, (fc_slice){channel, strlen(channel)}, NOW, &where) == 0);
-    pid_t child = step_start(act, &w.c);
+    CHECK(fc_channels_lookup(&fx.c, (fc_slice){channel, strlen(channel)}, NOW, &position) == 0);
+    pid_t child = step_start(act, &fx.c);
     if (child < 0) {
-        puts("test_channels: tracing is forbidden here; single steps left out");
+        puts("test_channels: ptrace is not permitted; skipping single-step tests");
     } else {
         long steps = 0, held = 0;
         while (step_once(child)) {
             steps++;
-            memcpy(copy.c.head, w.c.head, FC_CACHE_LINE);
+            memcpy(copy.c.head, fx.c.head, FC_CACHE_LINE);
             if (!free_lock(copy.c.head, child))
-                continue; /* nothing is changed outside */
+                continue; /* Channel state changes only while the lock is held. */
             held++;
-            memcpy(copy.c.head, w.c.head, w.size);
-            memcpy(copy.history.base, w.history.base, fc_cache_size(&shelf));
+            memcpy(copy.c.head, fx.c.head, fx.size);
+            memcpy(copy.history.base, fx.history.base, fc_cache_size(&history_options));
             free_lock(copy.c.head, child);
             fc_cache_release(&copy.history, (uint32_t)child);
-            copy.c.reader = w.c.reader;
-            check_survivor(&copy.c, where.epoch);
+            copy.c.reader = fx.c.reader;
+            check_after_crash(&copy.c, position.epoch);
             copy.c.reader = -1;
         }
         CHECK(held > 50);
         printf("test_channels: %s: %ld steps, %ld with the lock\n", name, steps, held);
     }
-    close_world(&copy);
-    close_world(&w);
+    close_fixture(&copy);
+    close_fixture(&fx);
 }
 
 /* --- many processes, killed at random ----------------------------------------------------------------------------- */
 
 enum { WORKERS = 3, CHANNELS = 5, PAYLOAD_MAX = 3000 };
 
-static fc_slice name_of(uint32_t i, char room[8]) { return (fc_slice){room, (size_t)snprintf(room, 8, "c%u", i)}; }
+static fc_slice name_of(uint32_t i, char buffer[8])
+{
+    return (fc_slice){buffer, (size_t)snprintf(buffer, 8, "c%u", i)};
+}
 
-/* Channel 0 has no history; the others have. */
-static void publish_for_ever(fc_channels *c, uint64_t seed)
+/* Publish random messages until killed. All channels except channel 0 have history. */
+static void publish_forever(fc_channels *c, uint64_t seed)
 {
     char name[8], payload[PAYLOAD_MAX + 8];
-    fc_channels_position where;
+    fc_channels_position position;
     for (uint32_t round = 0;; round++) {
         uint32_t i = (uint32_t)(fc_hash_next(&seed) % CHANNELS), n = 8 + (uint32_t)(fc_hash_next(&seed) % PAYLOAD_MAX);
         fc_publication p = text(make_value(payload, i, round, n), i ? HISTORY : 0);
-        fc_channels_publish(c, name_of(i, name), &p, NOW, &where);
+        fc_channels_publish(c, name_of(i, name), &p, NOW, &position);
     }
 }
 
 typedef struct follower {
-    uint64_t at, seen, overtaken;
+    uint64_t at, seen, overruns;
     uint32_t slots[CHANNELS];
-    uint64_t last[CHANNELS]; /* 0: whatever comes next */
+    uint64_t last[CHANNELS]; /* Last offset seen per channel; 0 accepts any next offset. */
 } follower;
 
-/* Follow the ring as a process of subscribers does, and copy before believing. */
+/* Read the ring as a subscriber process does: copy each record, then check that it was not overwritten. */
 static void follow(const fc_channels *c, follower *f, int records)
 {
     char copy[PAYLOAD_MAX + 64];
     while (records-- > 0 && f->at < fc_channels_written(c)) {
         const fc_channels_record *shared = fc_channels_at(c, f->at);
         fc_channels_record r = *shared;
-        bool is_whole = fc_channels_kept(c) <= f->at;
-        if (is_whole && r.slot != FC_CHANNELS_PADDING) {
+        bool is_valid = fc_channels_oldest_valid(c) <= f->at;
+        if (is_valid && r.slot != FC_CHANNELS_PADDING) {
             CHECK(r.frame <= sizeof copy);
             memcpy(copy, shared + 1, r.frame <= sizeof copy ? r.frame : 0);
-            is_whole = fc_channels_kept(c) <= f->at;
+            is_valid = fc_channels_oldest_valid(c) <= f->at;
         }
-        if (!is_whole) {
-            f->overtaken++;
+        if (!is_valid) {
+            f->overruns++;
             f->at = fc_channels_written(c);
             memset(f->last, 0, sizeof f->last);
             continue;
@@ -544,7 +550,7 @@ static void follow(const fc_channels *c, follower *f, int records)
         for (uint32_t i = 0; i < CHANNELS; i++)
             if (r.slot == f->slots[i]) {
                 size_t head = (copy[1] & 127) < 126 ? 2 : 4;
-                CHECK(whole(copy + head, r.frame - (int64_t)head, i));
+                CHECK(is_intact(copy + head, r.frame - (int64_t)head, i));
                 CHECK(i == 0 ? r.offset == 0 : f->last[i] == 0 || r.offset == f->last[i] + 1);
                 f->last[i] = r.offset;
                 f->seen++;
@@ -552,21 +558,21 @@ static void follow(const fc_channels *c, follower *f, int records)
     }
 }
 
-static void test_killed_at_random(uint64_t ring)
+static void test_records_stay_intact_while_publishers_are_killed(uint64_t ring)
 {
     const fc_channels_options o = {.ring = ring, .channels = 64};
     const char *soak = getenv("FASTCORE_SOAK_SECONDS");
     uint64_t until = fc_monotonic_ns() + (uint64_t)((soak ? atof(soak) : 0.7) * 1e9), kills = 0, seed = 5;
-    world w;
-    open_over(&w, &o);
-    fc_channels reader = w.c;
+    fixture fx;
+    open_fixture(&fx, &o);
+    fc_channels reader = fx.c;
     follower f = {0};
     char name[8];
     CHECK(fc_channels_join(&reader) == 0);
     for (uint32_t i = 0; i < CHANNELS; i++) {
-        fc_channels_position where;
-        CHECK(fc_channels_enter(&reader, name_of(i, name), NOW, &where) == 0);
-        f.slots[i] = where.slot;
+        fc_channels_position position;
+        CHECK(fc_channels_subscribe(&reader, name_of(i, name), NOW, &position) == 0);
+        f.slots[i] = position.slot;
     }
     pid_t workers[WORKERS] = {0};
     /* A busy machine needs longer to reach the minimum numbers that are checked below. */
@@ -578,7 +584,7 @@ static void test_killed_at_random(uint64_t ring)
         }
         *worker = fork();
         if (*worker == 0)
-            publish_for_ever(&w.c, k);
+            publish_forever(&fx.c, k);
         for (uint64_t pause = fc_monotonic_ns() + 1000000; fc_monotonic_ns() < pause;)
             follow(&reader, &f, (int)(fc_hash_next(&seed) % 50));
     }
@@ -587,45 +593,45 @@ static void test_killed_at_random(uint64_t ring)
             step_kill(workers[i]);
     follow(&reader, &f, INT32_MAX);
     for (uint32_t i = 1; i < CHANNELS; i++) {
-        fc_channels_position where;
+        fc_channels_position position;
         fc_slice channel = name_of(i, name);
-        CHECK(fc_channels_look(&w.c, channel, NOW, &where) == 0);
-        CHECK(f.last[i] == 0 || where.offset == f.last[i]);
+        CHECK(fc_channels_lookup(&fx.c, channel, NOW, &position) == 0);
+        CHECK(f.last[i] == 0 || position.offset == f.last[i]);
         fc_grow out;
         fc_grow_init(&out, SIZE_MAX);
-        for (uint64_t at = where.offset > HISTORY ? where.offset - HISTORY + 1 : 1; at <= where.offset; at++) {
+        for (uint64_t at = position.offset > HISTORY ? position.offset - HISTORY + 1 : 1; at <= position.offset; at++) {
             out.len = 0;
-            if (fc_channels_entry(&w.c, channel, where.epoch, at, NOW, &out)) /* the cache is small */
-                CHECK(whole(out.p, (int64_t)out.len, i));
+            if (fc_channels_entry(&fx.c, channel, position.epoch, at, NOW, &out)) /* The entry may have been evicted. */
+                CHECK(is_intact(out.p, (int64_t)out.len, i));
         }
         fc_grow_reset(&out, 0);
     }
     CHECK(kills > 10 && f.seen > 100);
-    printf("test_channels: ring of %lu KB: %lu kills, %lu records, overtaken %lu times\n", (unsigned long)(ring >> 10),
-           (unsigned long)kills, (unsigned long)f.seen, (unsigned long)f.overtaken);
+    printf("test_channels: ring of %lu KB: %lu kills, %lu records, %lu overruns\n", (unsigned long)(ring >> 10),
+           (unsigned long)kills, (unsigned long)f.seen, (unsigned long)f.overruns);
     fc_channels_leave(&reader);
-    close_world(&w);
+    close_fixture(&fx);
 }
 
 int main(void)
 {
-    test_history();
-    test_versions();
-    test_foreign_offsets();
-    test_moves();
-    test_wrap_around();
-    test_capacity_with_many_hash_keys();
-    test_full_table();
+    test_history_retains_latest_publications_until_reset();
+    test_publish_skips_outdated_versions();
+    test_external_offset_and_epoch_reach_subscribers();
+    test_position_updates_reach_readers_in_order();
+    test_records_stay_intact_when_ring_wraps();
+    test_capacity_is_independent_of_hash_key();
+    test_full_table_keeps_subscribed_channels_and_reclaims_dead_readers();
     test_subscriptions_keep_history();
     test_history_does_not_block_new_channels();
-    test_waking();
-    test_no_wake_is_lost();
+    test_reader_is_notified_again_only_after_rearm_or_for_shorter_delay();
+    test_no_notification_is_lost_when_publish_races_with_rearm();
     step_through(act_publish, "news", "publish to subscribers");
-    step_through(act_publish, "files", "publish to the history alone");
-    step_through(act_forget, "news", "forget");
-    step_through(act_move, "news", "move");
-    step_through(act_enter, "news", "enter a new channel");
-    test_killed_at_random(64 << 10);
-    test_killed_at_random(16 << 20);
+    step_through(act_publish, "files", "publish to history only");
+    step_through(act_reset_history, "news", "reset history");
+    step_through(act_set_position, "news", "set position");
+    step_through(act_subscribe, "news", "subscribe to a new channel");
+    test_records_stay_intact_while_publishers_are_killed(64 << 10);
+    test_records_stay_intact_while_publishers_are_killed(16 << 20);
     return check_done("test_channels");
 }

@@ -22,7 +22,7 @@ static fc_metrics open_new(const fc_metrics_limits *limits)
     return m;
 }
 
-static void close_all(fc_metrics *m) { munmap(m->base, fc_metrics_size(&m->limits)); }
+static void close_metrics(fc_metrics *m) { munmap(m->base, fc_metrics_size(&m->limits)); }
 
 static int counter(fc_metrics *m, const char *name)
 {
@@ -46,7 +46,7 @@ static fc_metrics_family_def latency(void)
                                    .layout = {.sub = 1, .min_log2 = 0, .max_log2 = 4}};
 }
 
-static void test_open(void)
+static void test_open_rejects_wrong_size_or_version(void)
 {
     static _Alignas(4096) char memory[1 << 16];
     fc_metrics m;
@@ -71,7 +71,7 @@ static void test_open(void)
     CHECK(fc_metrics_size(&huge) > 50000 * 8);
 }
 
-static void test_define(void)
+static void test_definitions_are_validated_and_excess_series_overflow(void)
 {
     fc_metrics m = open_new(&small);
     int a = counter(&m, "a"), g = gauge(&m, "g_info");
@@ -107,7 +107,7 @@ static void test_define(void)
     CHECK(fc_metrics_series(&m, w, S("k=\"1\"")) == hist);
     CHECK(fc_metrics_series(&m, a, (fc_slice){"", FC_METRICS_LABELS + 1}) == FC_METRICS_ETEXT);
 
-    /* Full: the family's overflow, again and again, while known series stay known. */
+    /* At the series limit, new series use the overflow cell and existing ones are still found. */
     char text[32];
     uint32_t overflow = fc_metrics_overflow(&m, a);
     for (int i = 0; i < 20; i++) {
@@ -118,7 +118,7 @@ static void test_define(void)
     CHECK(fc_metrics_series_count(&m) == small.series);
     CHECK(fc_metrics_series(&m, a, S("n=\"3\"")) != overflow && fc_metrics_series(&m, a, S("")) == plain);
 
-    /* Cells run out before entries do. */
+    /* Histograms exhaust the cells before the family limit is reached. */
     h.name = S("x_seconds");
     h.layout = FC_HIST_LATENCY_US;
     CHECK(fc_metrics_family(&m, &h) == 3);
@@ -127,9 +127,9 @@ static void test_define(void)
     h.name = S("z_seconds");
     CHECK(fc_metrics_family(&m, &h) == FC_METRICS_EFULL);
     CHECK(counter(&m, "last") == 5 && counter(&m, "one_more") == FC_METRICS_EFULL);
-    close_all(&m);
+    close_metrics(&m);
 
-    /* Text runs out: overflow for series, an error for families. */
+    /* When the text area is full, new series overflow and new families fail. */
     m = open_new(&small);
     a = counter(&m, "a");
     char labels[600];
@@ -138,7 +138,7 @@ static void test_define(void)
     CHECK(fc_metrics_series(&m, a, (fc_slice){labels, 11}) == fc_metrics_overflow(&m, a));
     CHECK(counter(&m, "long_name_for_11_bytes") == FC_METRICS_EFULL);
     CHECK(fc_metrics_series(&m, a, (fc_slice){labels, 10}) != fc_metrics_overflow(&m, a));
-    close_all(&m);
+    close_metrics(&m);
     for (int e = FC_METRICS_ELAYOUT; e <= FC_METRICS_ESIZE; e++)
         CHECK(strcmp(fc_metrics_strerror(e), "unknown error") != 0);
 }
@@ -157,7 +157,7 @@ static void count_and_die(fc_metrics *m, uint32_t c, uint32_t g)
     }
     siginfo_t info;
     waitid(P_PID, (id_t)child, &info, WEXITED | WNOWAIT);
-    CHECK(info.si_status == 1); /* always the second slot: the first is ours, and the second dead or free again */
+    CHECK(info.si_status == 1); /* The parent has slot 0, and each child reuses slot 1. */
     CHECK(fc_metrics_slot_pid(m, 1) == (uint32_t)child);
     CHECK((int64_t)fc_metrics_sum(m, g) == 7 - 3);
     if (fc_metrics_sum(m, c) % 20 == 1) {
@@ -168,7 +168,7 @@ static void count_and_die(fc_metrics *m, uint32_t c, uint32_t g)
     waitpid(child, NULL, 0);
 }
 
-static void test_slots(void)
+static void test_reused_worker_slot_keeps_counters_and_resets_gauges(void)
 {
     fc_metrics m = open_new(&small);
     uint32_t c = (uint32_t)fc_metrics_series(&m, counter(&m, "c"), S(""));
@@ -182,14 +182,14 @@ static void test_slots(void)
         count_and_die(&m, c, g);
         CHECK(fc_metrics_sum(&m, c) == 1 + 10 * i);
     }
-    /* Another view of the same process shares its row and leaves its gauges alone. */
+    /* A second handle in the same process shares the row and does not reset its gauges. */
     fc_metrics view;
     CHECK(fc_metrics_open(&view, m.base, fc_metrics_size(&m.limits), NULL) == 0);
     CHECK(fc_metrics_claim(&view) == 0 && view.row == m.row && (int64_t)fc_metrics_sum(&m, g) == 7 - 3);
     fc_metrics_release(&m, (uint32_t)getpid());
     CHECK(fc_metrics_sum(&m, fc_metrics_overflow(&m, 1)) == 0 && fc_metrics_slot_pid(&m, 0) == 0);
 
-    /* All slots alive: an error, and one free again helps. */
+    /* Claiming fails while all slots have live owners, and succeeds after one dies. */
     pid_t sleeping[3];
     int ready[2];
     CHECK(pipe(ready) == 0);
@@ -207,7 +207,7 @@ static void test_slots(void)
     step_kill(sleeping[2]);
     close(ready[0]);
     close(ready[1]);
-    close_all(&m);
+    close_metrics(&m);
 }
 
 static char *scrape(const fc_metrics *m, fc_metrics_format format)
@@ -221,7 +221,7 @@ static char *scrape(const fc_metrics *m, fc_metrics_format format)
     return text;
 }
 
-static void test_text(void)
+static void test_scrape_renders_openmetrics_and_prometheus_formats(void)
 {
     fc_metrics m = open_new(&small);
     fc_metrics_family_def h = latency();
@@ -255,7 +255,7 @@ static void test_text(void)
     CHECK(strstr(text, "# HELP wait_seconds a \"quoted\" \\\\ line\\nend\n") != NULL);
     CHECK(strstr(text, "EOF") == NULL && strstr(text, "UNIT") == NULL);
     free(text);
-    close_all(&m);
+    close_metrics(&m);
 }
 
 static void define_victim(void *arg)
@@ -264,7 +264,7 @@ static void define_victim(void *arg)
     fc_metrics_series(m, counter(m, "victim"), S("v=\"1\""));
 }
 
-/* Every series is in its family's chain, once, and found under its labels; cells do not overlap. */
+/* Check that each series is listed once and can be found by its labels, and that cells do not overlap. */
 static void check_directory(fc_metrics *m)
 {
     uint32_t seen = 0, end = 0;
@@ -282,16 +282,16 @@ static void check_directory(fc_metrics *m)
         end = f.overflow + f.cells > end ? f.overflow + f.cells : end;
     }
     CHECK(seen == fc_metrics_series_count(m));
-    CHECK(end == fc_metrics_family_count(m) + fc_metrics_series_count(m)); /* counters only */
+    CHECK(end == fc_metrics_family_count(m) + fc_metrics_series_count(m)); /* Each counter uses one cell. */
 }
 
-static void test_killed_at_every_instruction(void)
+static void test_definition_recovers_from_crash_at_any_instruction(void)
 {
     fc_metrics m = open_new(&small), copy = open_new(&small);
     fc_metrics_series(&m, counter(&m, "first"), S("v=\"0\""));
     pid_t child = step_start(define_victim, &m);
     if (child < 0) {
-        puts("test_metrics: tracing is forbidden here; single steps left out");
+        puts("test_metrics: ptrace is not permitted; skipping single-step tests");
     } else {
         long steps = 0, half = 0;
         while (step_once(child)) {
@@ -307,12 +307,12 @@ static void test_killed_at_every_instruction(void)
         }
         CHECK(steps > 300 && half > 10);
     }
-    close_all(&m);
-    close_all(&copy);
+    close_metrics(&m);
+    close_metrics(&copy);
 }
 
-/* Workers count and are killed at random; what each had counted is known from its own confirmed tally. */
-static void test_killed_while_counting(void)
+/* Each worker also counts its increments separately, which gives the expected total after it is killed. */
+static void test_counter_loses_no_increments_when_workers_are_killed(void)
 {
     enum { WORKERS = 3, KILLS = 60 };
     fc_metrics m = open_new(&small);
@@ -349,16 +349,16 @@ static void test_killed_while_counting(void)
         fc_metrics_release(&m, fc_metrics_slot_pid(&m, (uint32_t)i));
     CHECK(fc_metrics_sum(&m, g) == 0 && fc_metrics_sum(&m, c) == total);
     munmap(confirmed, 4096);
-    close_all(&m);
+    close_metrics(&m);
 }
 
 int main(void)
 {
-    test_open();
-    test_define();
-    test_slots();
-    test_text();
-    test_killed_at_every_instruction();
-    test_killed_while_counting();
+    test_open_rejects_wrong_size_or_version();
+    test_definitions_are_validated_and_excess_series_overflow();
+    test_reused_worker_slot_keeps_counters_and_resets_gauges();
+    test_scrape_renders_openmetrics_and_prometheus_formats();
+    test_definition_recovers_from_crash_at_any_instruction();
+    test_counter_loses_no_increments_when_workers_are_killed();
     return check_done("test_metrics");
 }

@@ -13,7 +13,7 @@ enum { SLOTS = 8, LONG = 3000000000u };
 
 typedef struct record {
     uint32_t writer, number;
-    uint32_t fill[10]; /* all the same as number: a torn record shows */
+    uint32_t fill[10]; /* Copies of `number`, to detect torn records. */
 } record;
 
 static void *memory;
@@ -41,7 +41,7 @@ static bool put(const fc_records *q, uint32_t writer, uint32_t number)
     return true;
 }
 
-static void test_open(void)
+static void test_open_rejects_wrong_size_or_version(void)
 {
     fc_records q = queue(SLOTS), other;
     CHECK(fc_records_size(0, 8) == 0 && fc_records_size(3, 8) == 0 && fc_records_size(4, 0) == 0);
@@ -54,7 +54,7 @@ static void test_open(void)
     CHECK(fc_records_open(&other, memory, SLOTS, sizeof(record)) == FC_RECORDS_EVERSION);
 }
 
-static void test_order_and_bound(void)
+static void test_queue_is_fifo_and_rejects_put_when_full(void)
 {
     fc_records q = queue(SLOTS);
     record out[SLOTS];
@@ -68,7 +68,7 @@ static void test_order_and_bound(void)
     }
 }
 
-static void test_a_hole_is_passed(void)
+static void test_unpublished_record_is_skipped_after_timeout(void)
 {
     fc_records q = queue(SLOTS);
     record out[SLOTS];
@@ -78,14 +78,14 @@ static void test_a_hole_is_passed(void)
     CHECK(fc_records_take(&q, out, SLOTS, now) == 1 && out[0].number == 1);
     CHECK(fc_records_take(&q, out, SLOTS, now + FC_RECORDS_HOLE_NS - 1) == 0);
     CHECK(fc_records_take(&q, out, SLOTS, now + FC_RECORDS_HOLE_NS) == 1 && out[0].number == 3);
-    fc_records_publish(&q, ticket); /* too late */
+    fc_records_publish(&q, ticket); /* Publishing a skipped record has no effect. */
     for (uint32_t i = 0; i < SLOTS; i++)
         CHECK(put(&q, 0, 10 + i));
     CHECK(fc_records_take(&q, out, SLOTS, now) == SLOTS && out[0].number == 10 &&
           out[SLOTS - 1].number == 10 + SLOTS - 1);
 }
 
-static void test_a_slow_writer_is_awaited(void)
+static void test_reader_waits_for_slow_writer(void)
 {
     fc_records q = queue(SLOTS);
     record out[SLOTS];
@@ -97,7 +97,7 @@ static void test_a_slow_writer_is_awaited(void)
     CHECK(fc_records_take(&q, out, SLOTS, LONG) == 1 && out[0].number == 7);
 }
 
-static void test_a_dead_reader_is_no_obstacle(void)
+static void test_lock_of_dead_reader_is_taken_over(void)
 {
     fc_records q = queue(SLOTS);
     record out[SLOTS];
@@ -105,24 +105,24 @@ static void test_a_dead_reader_is_no_obstacle(void)
         CHECK(put(&q, 0, i));
     pid_t child = fork();
     if (child == 0) {
-        ((uint32_t *)memory)[4] = (uint32_t)getpid(); /* it dies with the lock */
+        ((uint32_t *)memory)[4] = (uint32_t)getpid(); /* Exit while holding the reader lock. */
         _exit(0);
     }
     CHECK(waitpid(child, NULL, 0) == child);
     CHECK(fc_records_take(&q, out, SLOTS, 0) == 4);
-    ((uint32_t *)memory)[4] = (uint32_t)getppid(); /* somebody else reads */
+    ((uint32_t *)memory)[4] = (uint32_t)getppid(); /* Simulate a live process holding the reader lock. */
     CHECK(put(&q, 0, 9) && fc_records_take(&q, out, SLOTS, 0) == 0);
     ((uint32_t *)memory)[4] = 0;
     CHECK(fc_records_take(&q, out, SLOTS, 0) == 1);
 }
 
-static void test_a_reader_that_died_between_record_and_tail(void)
+static void test_queue_recovers_if_reader_dies_before_advancing_tail(void)
 {
     fc_records q = queue(SLOTS);
     record out[SLOTS];
     for (uint32_t lap = 0; lap < 2; lap++) {
         CHECK(put(&q, 0, 1) && fc_records_take(&q, out, 1, 0) == 1);
-        ((uint64_t *)memory)[8]--; /* tail */
+        ((uint64_t *)memory)[8]--; /* Undo the update of `tail`. */
         for (uint32_t i = 0; i < (lap ? SLOTS : 1); i++)
             CHECK(put(&q, 0, 2 + i));
         CHECK(fc_records_take(&q, out, SLOTS, 0) == (lap ? SLOTS : 1) && out[0].number == 2);
@@ -143,7 +143,7 @@ static void *write_all(void *arg)
     return NULL;
 }
 
-static void test_many_writers(void)
+static void test_concurrent_writers_deliver_intact_records_in_order(void)
 {
     enum { WRITERS = 4, EACH = 50000 };
     fc_records q = queue(64);
@@ -170,12 +170,12 @@ static void test_many_writers(void)
 
 int main(void)
 {
-    test_open();
-    test_order_and_bound();
-    test_a_hole_is_passed();
-    test_a_slow_writer_is_awaited();
-    test_a_dead_reader_is_no_obstacle();
-    test_a_reader_that_died_between_record_and_tail();
-    test_many_writers();
+    test_open_rejects_wrong_size_or_version();
+    test_queue_is_fifo_and_rejects_put_when_full();
+    test_unpublished_record_is_skipped_after_timeout();
+    test_reader_waits_for_slow_writer();
+    test_lock_of_dead_reader_is_taken_over();
+    test_queue_recovers_if_reader_dies_before_advancing_tail();
+    test_concurrent_writers_deliver_intact_records_in_order();
     return check_done("test_records");
 }

@@ -12,7 +12,7 @@
 
 #define SIZE 16384
 
-/* Sections lie inside the region, on cache lines, one after another, with a name each. */
+/* Check that the sections are named, cache-line aligned, in bounds and do not overlap. */
 static void check_directory(const fc_region *r)
 {
     uint64_t end = FC_CACHE_LINE + FC_REGION_SECTIONS * 64;
@@ -27,7 +27,7 @@ static void check_directory(const fc_region *r)
     CHECK(fc_region_used(r) == end);
 }
 
-static void test_sections(void)
+static void test_section_creation_validates_name_size_and_alignment(void)
 {
     fc_region r;
     uint64_t size;
@@ -80,7 +80,7 @@ static void test_sections(void)
     fc_region_close(&r);
 }
 
-static void test_attach(void)
+static void test_attach_shares_memory_and_rejects_invalid_files(void)
 {
     fc_region r, other;
     CHECK(fc_region_create(&r, SIZE) == 0);
@@ -120,12 +120,12 @@ static void test_attach(void)
     close(pipes[1]);
 }
 
-static void test_pidlock(void)
+static void test_pidlock_is_taken_over_only_from_dead_owner(void)
 {
     fc_pidlock *lock = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     CHECK(fc_pidlock_acquire(lock, 0) == 0);
     CHECK(lock->owner == (uint32_t)getpid());
-    CHECK(fc_pidlock_acquire(lock, 0) == 0); /* a dead process that had our pid */
+    CHECK(fc_pidlock_acquire(lock, 0) == 0); /* The caller's own PID counts as a dead previous owner. */
     CHECK(!fc_pidlock_release_dead(lock, 1) && lock->owner != 0);
     fc_pidlock_release(lock);
     CHECK(lock->owner == 0 && !fc_pidlock_release_dead(lock, 0));
@@ -145,7 +145,7 @@ static void test_pidlock(void)
     lock->owner = (uint32_t)child;
     kill(child, SIGKILL);
     siginfo_t info;
-    waitid(P_PID, (id_t)child, &info, WEXITED | WNOWAIT); /* a zombie now: its parent is busy with this very lock */
+    waitid(P_PID, (id_t)child, &info, WEXITED | WNOWAIT); /* Leave the child as a zombie. */
     CHECK(kill(child, 0) == 0 && !fc_pid_alive((uint32_t)child));
     CHECK(fc_pidlock_acquire(lock, 0) == 0);
     CHECK(lock->owner == (uint32_t)getpid());
@@ -160,8 +160,8 @@ static void test_pidlock(void)
 
 static void make_victim(void *arg) { fc_region_section(arg, "victim", 100, 0); }
 
-/* A maker died somewhere: the section is there whole or not at all, and both its and other names can be made. */
-static void check_survivor(fc_region *r, int64_t expected)
+/* Check that the interrupted creation was atomic, and that sections can still be created. */
+static void check_after_crash(fc_region *r, int64_t expected)
 {
     uint64_t size = 0;
     int64_t at = fc_region_find(r, "victim", &size);
@@ -178,7 +178,7 @@ static void check_survivor(fc_region *r, int64_t expected)
     check_directory(r);
 }
 
-static void test_killed_at_every_instruction(void)
+static void test_section_creation_recovers_from_crash_at_any_instruction(void)
 {
     fc_region r, copy;
     CHECK(fc_region_create(&r, SIZE) == 0 && fc_region_create(&copy, SIZE) == 0);
@@ -189,7 +189,7 @@ static void test_killed_at_every_instruction(void)
 
     pid_t child = step_start(make_victim, &r);
     if (child < 0) {
-        puts("test_region: tracing is forbidden here; single steps left out");
+        puts("test_region: ptrace is not permitted; skipping single-step tests");
     } else {
         long steps = 0, held = 0;
         while (step_once(child)) {
@@ -197,19 +197,19 @@ static void test_killed_at_every_instruction(void)
             memcpy(copy.base, r.base, SIZE);
             held += *(uint32_t *)(void *)(copy.base + 12) == (uint32_t)child;
             fc_region_release_dead(&copy, (uint32_t)child);
-            check_survivor(&copy, expected);
+            check_after_crash(&copy, expected);
         }
         CHECK(steps > 100 && held > 10);
 
-        /* And with real deaths, every so often, the lock being found in the dead process's hands. A step costs up to
-         * 100 us on a virtual machine, hence a budget of 20,000 for all of them. */
+        /* Repeat with real kills at sampled instructions, to test lock takeover. A step costs up to 100 us on a virtual
+         * machine, so the total is limited to 20,000 steps. */
         for (long n = 1; n < steps; n += steps * steps / 40000 + 1) {
             memcpy(r.base, before, SIZE);
             child = step_start(make_victim, &r);
             for (long i = 0; i < n; i++)
                 step_once(child);
             step_kill(child);
-            check_survivor(&r, expected);
+            check_after_crash(&r, expected);
         }
     }
     free(before);
@@ -217,8 +217,7 @@ static void test_killed_at_every_instruction(void)
     fc_region_close(&copy);
 }
 
-/* Everybody makes the same sections at once: one of each comes out. */
-static void test_race(void)
+static void test_concurrent_creation_yields_one_section_per_name(void)
 {
     enum { CHILDREN = 6, NAMES = 40 };
     fc_region r;
@@ -250,10 +249,10 @@ static void test_race(void)
 
 int main(void)
 {
-    test_sections();
-    test_attach();
-    test_pidlock();
-    test_killed_at_every_instruction();
-    test_race();
+    test_section_creation_validates_name_size_and_alignment();
+    test_attach_shares_memory_and_rejects_invalid_files();
+    test_pidlock_is_taken_over_only_from_dead_owner();
+    test_section_creation_recovers_from_crash_at_any_instruction();
+    test_concurrent_creation_yields_one_section_per_name();
     return check_done("test_region");
 }

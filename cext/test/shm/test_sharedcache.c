@@ -3,7 +3,7 @@
 static const fc_cache_options large = {
     .capacity = 4 << 20, .item_max = VALUE_MAX, .shards = 4, .block = 512, .tag_slots = 64, .key = {3, 4}};
 
-static void test_open(void)
+static void test_open_rejects_invalid_options_and_version(void)
 {
     static _Alignas(4096) char memory[1 << 16];
     fc_cache c;
@@ -36,7 +36,7 @@ static void test_open(void)
         CHECK(strcmp(fc_cache_strerror(e), "unknown error") != 0);
 }
 
-static void test_values(void)
+static void test_values_round_trip_up_to_item_max(void)
 {
     fc_cache c = open_new(&large);
     static char value[VALUE_MAX], out[VALUE_MAX], key[1000];
@@ -50,19 +50,19 @@ static void test_values(void)
             if (n + k > VALUE_MAX)
                 continue;
             CHECK(put(&c, name, v, FC_CACHE_NEVER, 1) == 1);
-            CHECK(holds(&c, name, v, 1));
+            CHECK(has_value(&c, name, v, 1));
             CHECK(put(&c, name, S("other"), FC_CACHE_NEVER, 1) == 1);
-            CHECK(holds(&c, name, S("other"), 1));
+            CHECK(has_value(&c, name, S("other"), 1));
         }
     audit(&c);
     fc_slice big = {value, VALUE_MAX};
     CHECK(put(&c, S("k"), big, FC_CACHE_NEVER, 1) == FC_CACHE_EBIG);
     big.n--;
-    CHECK(put(&c, S("k"), big, FC_CACHE_NEVER, 1) == 1 && holds(&c, S("k"), big, 1));
+    CHECK(put(&c, S("k"), big, FC_CACHE_NEVER, 1) == 1 && has_value(&c, S("k"), big, 1));
     CHECK(put(&c, (fc_slice){value, FC_CACHE_KEY_MAX + 1}, S(""), 1, 1) == FC_CACHE_EBIG);
     CHECK(get(&c, (fc_slice){value, FC_CACHE_KEY_MAX + 1}, 1, out) == -1);
 
-    /* Metadata, flags, and reading in pieces in any order. */
+    /* Check metadata, flags and partial reads at arbitrary offsets. */
     fc_cache_item item;
     fc_cache_new n = {.key = S("meta"),
                       .meta = {value, 700},
@@ -80,13 +80,14 @@ static void test_values(void)
         CHECK(fc_cache_read(&c, &item, at, out, piece) && memcmp(out, value + at, piece) == 0);
     }
     CHECK(fc_cache_read(&c, &item, 511, out, 3) && memcmp(out, value + 511, 3) == 0);
-    CHECK(fc_cache_read_meta(&c, &item, out) && memcmp(out, value, 700) == 0 && fc_cache_same(&c, &item));
-    CHECK(put(&c, n.key, S("x"), 100, 6) == 1 && !fc_cache_same(&c, &item) && !fc_cache_read(&c, &item, 0, out, 1));
+    CHECK(fc_cache_read_meta(&c, &item, out) && memcmp(out, value, 700) == 0 && fc_cache_unchanged(&c, &item));
+    CHECK(put(&c, n.key, S("x"), 100, 6) == 1 && !fc_cache_unchanged(&c, &item) &&
+          !fc_cache_read(&c, &item, 0, out, 1));
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-static void test_times(void)
+static void test_entries_become_stale_then_expire(void)
 {
     fc_cache c = open_new(&small);
     fc_cache_item item;
@@ -102,32 +103,32 @@ static void test_times(void)
     CHECK(fc_cache_set(&c, &n, true, 1) == 1 && fc_cache_delete(&c, n.key, 15) == 1);
     CHECK(fc_cache_find(&c, n.key, 1, &item) == FC_CACHE_MISS);
 
-    /* Claims: of nothing, and of a stale value. */
+    /* Claim the refresh of a missing key, and then of a stale one. */
     CHECK(fc_cache_claim(&c, n.key, 100, 50) == 1 && fc_cache_claim(&c, n.key, 100, 99) == 0);
     CHECK(fc_cache_find(&c, n.key, 99, &item) == FC_CACHE_PENDING && item.keep_until == 100);
     CHECK(fc_cache_delete(&c, S("x"), 1) == 0 && fc_cache_claim(&c, n.key, 200, 100) == 1);
     n.fresh_until = 210, n.keep_until = 300;
     CHECK(fc_cache_set(&c, &n, true, 150) == 1 && fc_cache_claim(&c, n.key, 220, 200) == 0);
     CHECK(fc_cache_claim(&c, n.key, 220, 210) == 1 && fc_cache_claim(&c, n.key, 230, 219) == 0);
-    CHECK(fc_cache_claim(&c, n.key, 1000, 220) == 1); /* which touch settles */
+    CHECK(fc_cache_claim(&c, n.key, 1000, 220) == 1); /* The following touch clears this claim. */
     CHECK(fc_cache_touch(&c, n.key, 240, 300, NULL, 225) == 1 && fc_cache_claim(&c, n.key, 250, 239) == 0);
     CHECK(fc_cache_claim(&c, n.key, 260, 240) == 1);
 
     CHECK(put(&c, S("a"), S("1"), 10, 1) == 1 && put(&c, S("b"), S("2"), 20, 1) == 1);
     CHECK(fc_cache_expire(&c, 10) == 1 && fc_cache_expire(&c, 10) == 0);
-    CHECK(!holds(&c, S("a"), S("1"), 1) && holds(&c, S("b"), S("2"), 19));
+    CHECK(!has_value(&c, S("a"), S("1"), 1) && has_value(&c, S("b"), S("2"), 19));
     CHECK(fc_cache_expire(&c, 1000) == 2);
     fc_cache_stats stats;
     fc_cache_stats_get(&c, &stats);
     CHECK(stats.entries == 0 && stats.bytes == 0 && stats.removed == 3 && stats.capacity == 24 * 256);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-static void test_tags(void)
+static void test_invalidation_affects_only_tagged_entries(void)
 {
     fc_cache_options o = small;
-    o.tag_slots = 1 << 16; /* these few do not collide */
+    o.tag_slots = 1 << 16; /* Enough slots that the test's tags do not collide. */
     fc_cache c = open_new(&o);
     fc_cache_item item;
     CHECK(put_tagged(&c, S("a"), S("red"), S("round")) == 1 && put_tagged(&c, S("b"), S("blue"), S("round")) == 1);
@@ -142,7 +143,7 @@ static void test_tags(void)
     CHECK(fc_cache_find(&c, S("b"), 2, &item) == FC_CACHE_STALE);
     CHECK(fc_cache_find(&c, S("a"), 2, &item) == FC_CACHE_MISS);
 
-    /* Revalidated with a stamp from before and one from after. */
+    /* A touch revalidates a soft-invalidated entry only if it passes a new stamp. */
     fc_cache_stamp stamp;
     fc_cache_stamp_now(&c, &stamp);
     CHECK(fc_cache_stamp_tag(&c, &stamp, S("blue")) == 0 && fc_cache_stamp_tag(&c, &stamp, S("round")) == 0);
@@ -169,38 +170,38 @@ static void test_tags(void)
     stamp.len = FC_CACHE_TAGS_MAX;
     CHECK(fc_cache_stamp_tag(&c, &stamp, S("x")) == FC_CACHE_ETAGS);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-/* SIEVE as the paper has it, one block an entry, against the shard. */
-static void test_sieve(void)
+/* Each entry takes one block, so the shard must evict exactly as the algorithm in the SIEVE paper does. */
+static void test_eviction_matches_reference_sieve(void)
 {
-    enum { ROOM = 24, KEYS = 60, STEPS = 4000 };
+    enum { CAPACITY = 24, KEYS = 60, STEPS = 4000 };
     fc_cache c = open_new(&small);
-    int queue[ROOM], visited[KEYS] = {0}, length = 0, hand = 0; /* queue[0] is the oldest */
+    int queue[CAPACITY], visited[KEYS] = {0}, length = 0, hand = 0; /* queue[0] is the oldest entry. */
     uint64_t state = 11, evictions = 0;
     char name[16];
     for (int step = 0; step < STEPS; step++) {
-        uint64_t dice = fc_hash_next(&state);
-        int k = (int)((dice % KEYS) * (dice >> 32 & 0xFFFF) >> 16), at = -1; /* skewed to small numbers */
+        uint64_t random = fc_hash_next(&state);
+        int k = (int)((random % KEYS) * (random >> 32 & 0xFFFF) >> 16), at = -1; /* Skewed towards small keys. */
         key_name(name, (uint32_t)k);
         fc_slice key = {name, 11};
         for (int i = 0; i < length; i++)
             if (queue[i] == k)
                 at = i;
-        CHECK(holds(&c, key, (fc_slice){name, 11}, 1) == (at >= 0));
+        CHECK(has_value(&c, key, (fc_slice){name, 11}, 1) == (at >= 0));
         if (at >= 0) {
             visited[k] = 1;
             continue;
         }
-        if (length == ROOM) {
+        if (length == CAPACITY) {
             while (visited[queue[hand]]) {
                 visited[queue[hand]] = 0;
                 hand = (hand + 1) % length;
             }
             memmove(&queue[hand], &queue[hand + 1], (size_t)(length - hand - 1) * sizeof *queue);
             length--;
-            if (hand == length) /* was the newest: on from the oldest, not from the one that is about to come */
+            if (hand == length) /* After evicting the newest entry, the hand wraps to the oldest. */
                 hand = 0;
             evictions++;
         }
@@ -210,13 +211,13 @@ static void test_sieve(void)
     }
     fc_cache_stats stats;
     fc_cache_stats_get(&c, &stats);
-    CHECK(stats.evicted == evictions && evictions > 500 && stats.entries == ROOM);
+    CHECK(stats.evicted == evictions && evictions > 500 && stats.entries == CAPACITY);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-/* Everything was hit: an eviction still comes after a bounded walk. Expired entries go before hit ones. */
-static void test_full_of_hits(void)
+/* Also checks that expired entries are evicted before visited ones. */
+static void test_eviction_scan_is_bounded_when_all_entries_are_visited(void)
 {
     fc_cache_options o = small;
     o.capacity = 4 * FC_CACHE_SWEEP * 256;
@@ -235,23 +236,22 @@ static void test_full_of_hits(void)
     key_name(name, 101 + FC_CACHE_SWEEP);
     CHECK(get(&c, (fc_slice){name, 11}, 6, out) == -1);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-/* Random sizes keep fitting, whatever came before. */
-static void test_mixture(void)
+static void test_mixed_value_sizes_always_fit(void)
 {
     fc_cache c = open_new(&large);
     static char value[VALUE_MAX];
     uint64_t state = 3;
     char name[16];
     for (int i = 0; i < 3000; i++) {
-        uint64_t dice = fc_hash_next(&state);
-        uint32_t n = (uint32_t)(dice >> 32) % (dice % 7 == 0 ? VALUE_MAX - 11 : 900);
-        key_name(name, dice % 500);
+        uint64_t random = fc_hash_next(&state);
+        uint32_t n = (uint32_t)(random >> 32) % (random % 7 == 0 ? VALUE_MAX - 11 : 900);
+        key_name(name, random % 500);
         fc_slice v = make_value(value, 1, 2, n < 8 ? 8 : n);
         CHECK(put(&c, (fc_slice){name, 11}, v, FC_CACHE_NEVER, 1) == 1);
-        CHECK(holds(&c, (fc_slice){name, 11}, v, 1));
+        CHECK(has_value(&c, (fc_slice){name, 11}, v, 1));
     }
     audit(&c);
     fc_cache_clear(&c);
@@ -260,10 +260,10 @@ static void test_mixture(void)
         CHECK(put(&c, (fc_slice){name, 11}, S("v"), FC_CACHE_NEVER, 1) == 1);
     }
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-static void test_pieces(void)
+static void test_streamed_value_is_visible_only_after_commit(void)
 {
     fc_cache c = open_new(&large);
     static char value[VALUE_MAX];
@@ -278,16 +278,17 @@ static void test_pieces(void)
             CHECK(fc_cache_put_begin(&c, &p, &n, 1) == 0);
             for (uint32_t at = 0; at < length; at += step)
                 CHECK(fc_cache_put_write(&c, &p, value + at, length - at < step ? length - at : step, 1) == 0);
-            CHECK(!holds(&c, n.key, (fc_slice){value, length}, 1));
+            CHECK(!has_value(&c, n.key, (fc_slice){value, length}, 1));
             CHECK(fc_cache_put_commit(&c, &p, 1) == 1);
-            CHECK(holds(&c, n.key, (fc_slice){value, length}, 1));
-            CHECK(fc_cache_put_commit(&c, &p, 1) == FC_CACHE_ELOST); /* over; and what it does not own it hides only */
+            CHECK(has_value(&c, n.key, (fc_slice){value, length}, 1));
+            /* A second commit fails and must not free the entry's blocks. */
+            CHECK(fc_cache_put_commit(&c, &p, 1) == FC_CACHE_ELOST);
             audit(&c);
             CHECK(put(&c, n.key, S("before"), 10, 1) == 1);
         }
     fc_cache_stats stats;
     fc_cache_clear(&c);
-    n.value.n = 5000; /* guessed too much: the rest is given back */
+    n.value.n = 5000; /* The size hint is too large, so the commit frees the excess. */
     CHECK(fc_cache_put_begin(&c, &p, &n, 1) == 0 && fc_cache_put_write(&c, &p, value, 1000, 1) == 0);
     fc_cache_stats_get(&c, &stats);
     CHECK(stats.pending == 5120 && fc_cache_put_commit(&c, &p, 1) == 1);
@@ -299,13 +300,13 @@ static void test_pieces(void)
     CHECK(fc_cache_put_write(&c, &p, value, 1, 1) == FC_CACHE_EBIG);
     fc_cache_put_abort(&c, &p);
     fc_cache_put_abort(&c, &p);
-    CHECK(fc_cache_put_write(&c, &p, value, 1, 1) == FC_CACHE_ELOST && holds(&c, n.key, S("before"), 1));
+    CHECK(fc_cache_put_write(&c, &p, value, 1, 1) == FC_CACHE_ELOST && has_value(&c, n.key, S("before"), 1));
     CHECK(fc_cache_put_begin(&c, &p, &n, 1) == 0);
     fc_cache_clear(&c);
     CHECK(fc_cache_put_write(&c, &p, value, 5000, 1) == 0 && fc_cache_put_commit(&c, &p, 1) == 0);
     audit(&c);
 
-    /* Records run out; a half of the shard at most is reserved. */
+    /* Concurrent insertions are limited in number, and to half of the shard. */
     fc_cache_put many[FC_CACHE_INSERTIONS + 1];
     n.value.n = 0;
     for (int i = 0; i < FC_CACHE_INSERTIONS; i++)
@@ -315,24 +316,24 @@ static void test_pieces(void)
     for (int i = 0; i < FC_CACHE_INSERTIONS; i++)
         full += fc_cache_put_write(&c, &many[i], value, VALUE_MAX - 10, 1) == FC_CACHE_EFULL;
     CHECK(full >= FC_CACHE_INSERTIONS - 4 && full < FC_CACHE_INSERTIONS);
-    CHECK(put(&c, n.key, S("small ones still fit"), 10, 1) == 1 && holds(&c, n.key, S("small ones still fit"), 1));
+    CHECK(put(&c, n.key, S("small ones still fit"), 10, 1) == 1 && has_value(&c, n.key, S("small ones still fit"), 1));
     for (int i = 0; i < FC_CACHE_INSERTIONS; i++)
         fc_cache_put_abort(&c, &many[i]);
     fc_cache_stats_get(&c, &stats);
     CHECK(stats.pending == 0);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
 int main(void)
 {
-    test_open();
-    test_values();
-    test_times();
-    test_tags();
-    test_sieve();
-    test_full_of_hits();
-    test_mixture();
-    test_pieces();
+    test_open_rejects_invalid_options_and_version();
+    test_values_round_trip_up_to_item_max();
+    test_entries_become_stale_then_expire();
+    test_invalidation_affects_only_tagged_entries();
+    test_eviction_matches_reference_sieve();
+    test_eviction_scan_is_bounded_when_all_entries_are_visited();
+    test_mixed_value_sizes_always_fit();
+    test_streamed_value_is_visible_only_after_commit();
     return check_done("test_sharedcache");
 }

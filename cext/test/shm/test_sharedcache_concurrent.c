@@ -1,18 +1,18 @@
-/* The shared cache with many at once, and with some of them stopped or dead. */
+/* Shared cache tests with concurrent, stopped and crashing writers. */
 #include <pthread.h>
 
 #include "cache_test.h"
 #include "fc/base/clock.h"
 #include "test/support/single_step.h"
 
-/* The thread sanitizer follows threads, not children that are stepped through or killed. */
+/* ThreadSanitizer cannot follow child processes that are single-stepped or killed. */
 #ifdef __SANITIZE_THREAD__
 #define UNDER_TSAN true
 #else
 #define UNDER_TSAN false
 #endif
 
-/* Its checks make four instructions of one; in between nothing is stored. */
+/* AddressSanitizer expands each memory access to about four instructions, so checking every fourth step suffices. */
 #ifdef __SANITIZE_ADDRESS__
 #define STRIDE 4
 #else
@@ -53,7 +53,7 @@ static void act_clear(void *arg)
     put(arg, S("victim"), S("after"), 100, 1);
 }
 
-/* Finds the lock in a dead process's hands and is killed while it computes the shard anew. */
+/* Write to a shard whose lock owner is dead, which triggers a rebuild. */
 static void act_repair(void *arg)
 {
     fc_cache *c = arg;
@@ -61,8 +61,7 @@ static void act_repair(void *arg)
     put(c, S("victim"), S("after"), 100, 1);
 }
 
-/* Somebody died anywhere in `act`: readers see a whole value, or none if it was taking that away, before and after the
- * next writer has put all in order. */
+/* Check that the key has a complete old or new value. It may be missing only if `always` is false. */
 static void check_victim(const fc_cache *c, bool always)
 {
     char out[2000];
@@ -72,22 +71,22 @@ static void check_victim(const fc_cache *c, bool always)
           ((n == 1500 || n == 1100) && memcmp(out, victim_value, (size_t)n) == 0));
 }
 
-static void check_survivor(fc_cache *c, bool always)
+static void check_after_crash(fc_cache *c, bool always)
 {
     char out[2000];
     check_victim(c, always);
-    CHECK(fc_cache_delete(c, S("absent"), 1) == 0); /* whoever takes the lock repairs */
+    CHECK(fc_cache_delete(c, S("absent"), 1) == 0); /* Taking the lock repairs the shard. */
     check_victim(c, always);
     CHECK(put(c, S("other"), (fc_slice){victim_value, 1800}, 100, 1) == 1);
-    CHECK(holds(c, S("other"), (fc_slice){victim_value, 1800}, 1));
-    CHECK(put(c, S("victim"), S("mine"), 100, 1) == 1 && holds(c, S("victim"), S("mine"), 1));
+    CHECK(has_value(c, S("other"), (fc_slice){victim_value, 1800}, 1));
+    CHECK(put(c, S("victim"), S("mine"), 100, 1) == 1 && has_value(c, S("victim"), S("mine"), 1));
     CHECK(fc_cache_delete(c, S("victim"), 1) == 1 && get(c, S("victim"), 1, out) == -1);
-    fc_cache_expire(c, 1); /* sweeps records */
+    fc_cache_expire(c, 1); /* Free abandoned insertions. */
     CHECK(cache_shard_of(c, 0)->pending == 0);
     audit(c);
 }
 
-/* `always`: the key has a value at every moment, an old or a new one. */
+/* Simulate a crash at each instruction of `act`. If `always` is set, the key must have a value at every step. */
 static void step_through(void (*act)(void *), const char *name, bool always)
 {
     fc_cache c = open_new(&small), copy = open_new(&small);
@@ -97,69 +96,68 @@ static void step_through(void (*act)(void *), const char *name, bool always)
     memcpy(before, c.base, size);
     pid_t child = step_start(act, &c);
     if (child < 0) {
-        puts("test_sharedcache_many: tracing is forbidden here; single steps left out");
+        puts("test_sharedcache_concurrent: ptrace is not permitted; skipping single-step tests");
     } else {
         long steps = 0, held = 0;
         while (step_once(child)) {
             steps++;
-            bool inside = (uint32_t)cache_shard_of(&c, 0)->lock != 0;
-            if (steps % (inside ? STRIDE : 7) != 0) /* nothing is changed outside */
+            bool locked = (uint32_t)cache_shard_of(&c, 0)->lock != 0;
+            if (steps % (locked ? STRIDE : 7) != 0) /* Check less often while the lock is not held. */
                 continue;
-            held += inside;
+            held += locked;
             memcpy(copy.base, c.base, size);
             check_victim(&copy, always);
             fc_cache_release(&copy, (uint32_t)child);
-            check_survivor(&copy, always);
+            check_after_crash(&copy, always);
         }
         CHECK(steps > 300 && held > 100);
-        /* With real deaths every so often: nobody told anybody, the owner is found dead by his number. */
+        /* Repeat with real kills at sampled instructions. Without fc_cache_release, the next writer must detect the
+         * dead owner. */
         for (long n = 1; n < steps; n += steps * (steps / 60000 + 1) / 25 + 1) {
             memcpy(c.base, before, size);
             child = step_start(act, &c);
             for (long i = 0; i < n; i++)
                 step_once(child);
             step_kill(child);
-            check_survivor(&c, always);
+            check_after_crash(&c, always);
         }
-        printf("test_sharedcache_many: %s: %ld steps, %ld with the lock\n", name, steps, held);
+        printf("test_sharedcache_concurrent: %s: %ld steps, %ld with the lock\n", name, steps, held);
     }
     free(before);
-    close_all(&c);
-    close_all(&copy);
+    close_cache(&c);
+    close_cache(&copy);
 }
 
-/* Somebody found a long value and reads it at any moment of another's clearing and computing anew: what he is told to
- * believe is that value. Its head is the lowest of its blocks and the others lie out of order, so that their links
- * change before a walk from either end meets the head. */
-static void test_read_through_a_clear(void)
+/* Read a multi-block value at every instruction of a clear and rebuild. Its header is in its lowest block and the other
+ * blocks are out of order, so the rebuild changes their links before it reaches the header. */
+static void test_read_during_clear_never_returns_corrupt_data(void)
 {
     fc_cache c = open_new(&small);
     fc_cache_item item;
     char name[16], value[1500], out[1500];
     make_value(value, 1, 2, sizeof value);
     fill(&c);
-    for (uint32_t i = 1; i <= 10; i++) { /* the last given back is the first taken: 0, 9, 8... */
+    for (uint32_t i = 1; i <= 10; i++) { /* The free list is LIFO, so blocks are reused in key order 0, 9, 8... */
         key_name(name, i % 10);
         fc_cache_delete(&c, (fc_slice){name, 11}, 1);
     }
     CHECK(put(&c, S("long"), (fc_slice){value, sizeof value}, 100, 1) == 1);
     CHECK(fc_cache_find(&c, S("long"), 1, &item) == FC_CACHE_FRESH);
     pid_t child = step_start(act_clear, &c);
-    unsigned long believed = 0, wrong = 0;
+    unsigned long valid_reads = 0, errors = 0;
     while (child > 0 && step_once(child)) {
         fc_cache_item again = item;
         if (!fc_cache_read(&c, &again, 0, out, sizeof value))
             continue;
-        believed++;
-        wrong += memcmp(out, value, sizeof value) != 0;
+        valid_reads++;
+        errors += memcmp(out, value, sizeof value) != 0;
     }
-    CHECK(child < 0 || believed > 100);
-    CHECK(wrong == 0);
-    close_all(&c);
+    CHECK(child < 0 || valid_reads > 100);
+    CHECK(errors == 0);
+    close_cache(&c);
 }
 
-/* Nothing of ours scribbles over a shard; should anything else, repairing it ends in good order all the same. */
-static void test_repair_of_nonsense(void)
+static void test_rebuild_repairs_randomly_corrupted_shard(void)
 {
     enum { ROUNDS = 300 };
     fc_cache c = open_new(&small);
@@ -168,9 +166,9 @@ static void test_repair_of_nonsense(void)
     for (int round = 0; round < ROUNDS; round++) {
         fill(&c);
         for (int n = 0; n < 6; n++) {
-            uint64_t dice = fc_hash_next(&state), word = dice >> 40;
-            uint32_t b = 1 + (uint32_t)(dice % c.blocks);
-            switch (dice >> 20 & 3) {
+            uint64_t random = fc_hash_next(&state), word = random >> 40;
+            uint32_t b = 1 + (uint32_t)(random % c.blocks);
+            switch (random >> 20 & 3) {
             case 0:
                 cache_meta_of(&c, s)[b].next = word & 64 ? (uint32_t)word % c.blocks : (uint32_t)word;
                 break;
@@ -189,10 +187,10 @@ static void test_repair_of_nonsense(void)
         CHECK(put(&c, S("x"), S("v"), 100, 1) == 1);
         audit(&c);
     }
-    close_all(&c);
+    close_cache(&c);
 }
 
-static void test_killed_at_every_instruction(void)
+static void test_cache_recovers_from_crash_at_any_instruction(void)
 {
     step_through(act_set, "set", true);
     step_through(act_delete, "delete", false);
@@ -202,8 +200,7 @@ static void test_killed_at_every_instruction(void)
     step_through(act_repair, "repair", true);
 }
 
-/* A writer that is stopped with the lock in its hands. */
-static void test_stopped_writer(void)
+static void test_stopped_lock_holder_fails_writes_but_not_reads(void)
 {
     fc_cache c = open_new(&small);
     char out[2000];
@@ -220,21 +217,21 @@ static void test_stopped_writer(void)
     }
     waitpid(child, &status, WUNTRACED);
     uint64_t begin, quickest = UINT64_MAX;
-    for (int i = 0; i < 20; i++) { /* one that no other process interrupts is enough */
+    for (int i = 0; i < 20; i++) { /* Use the fastest of several reads, because some may be preempted. */
         begin = fc_monotonic_ns();
         CHECK(get(&c, S("a"), 1, out) == 1 && out[0] == '1');
-        uint64_t taken = fc_monotonic_ns() - begin;
-        quickest = taken < quickest ? taken : quickest;
+        uint64_t elapsed = fc_monotonic_ns() - begin;
+        quickest = elapsed < quickest ? elapsed : quickest;
     }
     CHECK(quickest < c.wait_ns / 2);
     begin = fc_monotonic_ns();
     CHECK(put(&c, S("a"), S("new"), 100, 1) == FC_CACHE_EBUSY);
     CHECK(fc_monotonic_ns() - begin >= c.wait_ns && fc_monotonic_ns() - begin < 50 * c.wait_ns);
-    CHECK(get(&c, S("a"), 1, out) == -1); /* the old value must not be taken for the new one */
+    CHECK(get(&c, S("a"), 1, out) == -1); /* The failed write must hide the old value. */
     begin = fc_monotonic_ns();
     for (int i = 0; i < 100; i++)
         CHECK(put(&c, S("a"), S("new"), 100, 1) == FC_CACHE_EBUSY);
-    CHECK(fc_monotonic_ns() - begin < 50 * c.wait_ns); /* waited for once, not a hundred times */
+    CHECK(fc_monotonic_ns() - begin < 50 * c.wait_ns); /* Only the first write waits for the timeout. */
     CHECK(fc_cache_delete(&c, S("b"), 1) == FC_CACHE_EBUSY && get(&c, S("b"), 1, out) == -1);
     CHECK(fc_cache_touch(&c, S("c"), 200, 0, NULL, 1) == FC_CACHE_EBUSY && get(&c, S("c"), 1, out) == 1);
     CHECK(fc_cache_claim(&c, S("d"), 200, 1) == FC_CACHE_EBUSY && fc_cache_expire(&c, 1000) == 0);
@@ -244,11 +241,11 @@ static void test_stopped_writer(void)
     kill(child, SIGCONT);
     waitpid(child, &status, 0);
     CHECK(WIFEXITED(status));
-    CHECK(put(&c, S("a"), S("newer"), 100, 1) == 1 && holds(&c, S("a"), S("newer"), 1));
-    CHECK(fc_cache_expire(&c, 1) == 1); /* b, hidden all the while */
+    CHECK(put(&c, S("a"), S("newer"), 100, 1) == 1 && has_value(&c, S("a"), S("newer"), 1));
+    CHECK(fc_cache_expire(&c, 1) == 1); /* This frees the hidden entry "b". */
     audit(&c);
 
-    /* Now one that dies in its sleep: found dead when it is a zombie already, and after. */
+    /* Kill a stopped lock holder. Its death must be detected both before and after it is reaped. */
     for (int reaped = 0; reaped < 2; reaped++) {
         child = fork();
         if (child == 0) {
@@ -262,16 +259,16 @@ static void test_stopped_writer(void)
         waitid(P_PID, (id_t)child, &info, WEXITED | WNOWAIT);
         if (reaped)
             waitpid(child, NULL, 0);
-        CHECK(put(&c, S("a"), S("new"), 100, 1) == 1 && holds(&c, S("a"), S("new"), 1));
+        CHECK(put(&c, S("a"), S("new"), 100, 1) == 1 && has_value(&c, S("a"), S("new"), 1));
         waitpid(child, NULL, 0);
     }
     CHECK(cache_shard_of(&c, 0)->repairs == 2);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-/* Insertions of dead processes do not keep their room; a child has none of its parent's. */
-static void test_dead_insertions(void)
+/* Also checks that a forked child cannot use its parent's insertion. */
+static void test_insertions_of_dead_processes_are_freed(void)
 {
     fc_cache c = open_new(&small);
     fc_cache_put p;
@@ -291,15 +288,15 @@ static void test_dead_insertions(void)
     CHECK(fc_cache_put_begin(&c, &p, &n, 1) == 0);
     pid_t child = fork();
     if (child == 0) {
-        int wrong = fc_cache_put_write(&c, &p, "x", 1, 1) != FC_CACHE_ELOST;
+        int errors = fc_cache_put_write(&c, &p, "x", 1, 1) != FC_CACHE_ELOST;
         fc_cache_put_abort(&c, &p);
-        _exit(wrong || fc_cache_put_commit(&c, &p, 1) != FC_CACHE_ELOST);
+        _exit(errors || fc_cache_put_commit(&c, &p, 1) != FC_CACHE_ELOST);
     }
     int status;
     waitpid(child, &status, 0);
     CHECK(status == 0);
     CHECK(fc_cache_put_write(&c, &p, "x", 1, 1) == 0 && fc_cache_put_commit(&c, &p, 1) == 1);
-    CHECK(holds(&c, n.key, S("x"), 1));
+    CHECK(has_value(&c, n.key, S("x"), 1));
     child = fork();
     if (child == 0)
         _exit(fc_cache_put_begin(&c, &p, &n, 1) != 0);
@@ -307,46 +304,46 @@ static void test_dead_insertions(void)
     fc_cache_release(&c, (uint32_t)child);
     CHECK(status == 0 && cache_shard_of(&c, 0)->pending == 0);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-/* --- many at once ------------------------------------------------------------------------------------------------- */
+/* --- concurrent workloads --- */
 
 enum { KEYS = 150 };
 
 typedef struct worker {
     fc_cache *c;
     uint64_t seed;
-    uint64_t steps; /* to make; 0: for ever */
-    uint64_t *wrong;
+    uint64_t steps; /* Number of operations to run. replace_until_stopped uses it as a stop flag. */
+    uint64_t *errors;
     char *value, *out;
 } worker;
 
-/* One step of mixed work; whatever is read must be whole and under its own key. */
+/* Perform one random operation, and verify that any value read is intact and belongs to its key. */
 static void work(worker *w, uint64_t now)
 {
-    uint64_t dice = fc_hash_next(&w->seed);
-    uint32_t k = (uint32_t)(dice % KEYS), kind = dice >> 20 & 63;
+    uint64_t random = fc_hash_next(&w->seed);
+    uint32_t k = (uint32_t)(random % KEYS), kind = random >> 20 & 63;
     char name[16];
     key_name(name, k);
     fc_slice key = {name, 11};
     if (kind < 40) {
         int64_t n = get(w->c, key, now, w->out);
-        if (n == -2 || (n >= 0 && !whole(w->out, n, k)))
-            __atomic_fetch_add(w->wrong, 1, __ATOMIC_RELAXED);
+        if (n == -2 || (n >= 0 && !is_intact(w->out, n, k)))
+            __atomic_fetch_add(w->errors, 1, __ATOMIC_RELAXED);
     } else if (kind < 56) {
-        uint32_t n = 8 + (uint32_t)(dice >> 32) % (kind == 40 ? 60000 : 1200);
-        put(w->c, key, make_value(w->value, k, (uint32_t)(dice >> 13), n), now + 1000000000, now);
+        uint32_t n = 8 + (uint32_t)(random >> 32) % (kind == 40 ? 60000 : 1200);
+        put(w->c, key, make_value(w->value, k, (uint32_t)(random >> 13), n), now + 1000000000, now);
     } else if (kind < 58) {
         fc_cache_delete(w->c, key, now);
     } else if (kind == 58) {
         fc_cache_put p;
         fc_cache_new n = {.key = key, .fresh_until = now + 1000000000};
-        fc_slice v = make_value(w->value, k, (uint32_t)(dice >> 13), 3000);
+        fc_slice v = make_value(w->value, k, (uint32_t)(random >> 13), 3000);
         if (fc_cache_put_begin(w->c, &p, &n, now) != 0)
             return;
         if (fc_cache_put_write(w->c, &p, v.p, 1000, now) != 0 ||
-            fc_cache_put_write(w->c, &p, v.p + 1000, 2000, now) != 0 || (dice >> 40) % 4 == 0)
+            fc_cache_put_write(w->c, &p, v.p + 1000, 2000, now) != 0 || (random >> 40) % 4 == 0)
             fc_cache_put_abort(w->c, &p);
         else
             fc_cache_put_commit(w->c, &p, now);
@@ -354,10 +351,10 @@ static void work(worker *w, uint64_t now)
         fc_cache_touch(w->c, key, now + 500000000, 0, NULL, now);
     } else if (kind == 60) {
         put_tagged(w->c, S("tagged"), S("red"), S("blue"));
-        fc_cache_invalidate(w->c, S("red"), dice >> 32 & 1);
-    } else if (kind == 61 && (dice >> 32) % 512 == 0) {
+        fc_cache_invalidate(w->c, S("red"), random >> 32 & 1);
+    } else if (kind == 61 && (random >> 32) % 512 == 0) {
         fc_cache_clear(w->c);
-    } else if (kind == 62 && (dice >> 32) % 64 == 0) {
+    } else if (kind == 62 && (random >> 32) % 64 == 0) {
         fc_cache_expire(w->c, now);
     }
 }
@@ -377,39 +374,38 @@ static void *work_thread(void *arg)
 static const fc_cache_options busy = {
     .capacity = 512 << 10, .item_max = 65536, .shards = 2, .block = 256, .tag_slots = 64, .key = {5, 6}};
 
-static void test_threads(void)
+static void test_concurrent_threads_read_only_intact_values(void)
 {
     enum { THREADS = 4 };
     fc_cache c = open_new(&busy);
     pthread_t threads[THREADS];
     worker workers[THREADS];
-    uint64_t wrong = 0;
+    uint64_t errors = 0;
     for (int i = 0; i < THREADS; i++) {
-        workers[i] = (worker){.c = &c, .seed = (uint64_t)i * 977 + 5, .steps = 20000, .wrong = &wrong};
+        workers[i] = (worker){.c = &c, .seed = (uint64_t)i * 977 + 5, .steps = 20000, .errors = &errors};
         pthread_create(&threads[i], NULL, work_thread, &workers[i]);
     }
     for (int i = 0; i < THREADS; i++)
         pthread_join(threads[i], NULL);
-    CHECK(wrong == 0);
+    CHECK(errors == 0);
     fc_cache_stats stats;
     fc_cache_stats_get(&c, &stats);
     CHECK(stats.stored > 1000 && stats.evicted > 0 && stats.repairs == 0 && stats.pending == 0);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-static void *replace_for_ever(void *arg)
+static void *replace_until_stopped(void *arg)
 {
     worker *w = arg;
     for (uint64_t i = 0; !__atomic_load_n(&w->steps, __ATOMIC_RELAXED); i++) {
         put(w->c, S("replaced"), (fc_slice){victim_value, 1 + i % 500}, FC_CACHE_NEVER, 1);
-        put(w->c, S("takes what is given back"), (fc_slice){victim_value, 1 + i % 300}, FC_CACHE_NEVER, 1);
+        put(w->c, S("key reusing freed blocks"), (fc_slice){victim_value, 1 + i % 300}, FC_CACHE_NEVER, 1);
     }
     return NULL;
 }
 
-/* A key whose value is replaced all the time always has one. */
-static void test_no_gap(void)
+static void test_lookup_never_misses_during_replacement(void)
 {
     fc_cache c = open_new(&small);
     fc_cache_item item;
@@ -417,7 +413,7 @@ static void test_no_gap(void)
     pthread_t thread;
     uint64_t misses = 0;
     CHECK(put(&c, S("replaced"), S("v"), FC_CACHE_NEVER, 1) == 1);
-    pthread_create(&thread, NULL, replace_for_ever, &w);
+    pthread_create(&thread, NULL, replace_until_stopped, &w);
     uint64_t until = fc_monotonic_ns() + 400000000;
     for (uint64_t i = 0; i % 64 != 0 || fc_monotonic_ns() < until; i++)
         misses += fc_cache_find(&c, S("replaced"), 1, &item) != FC_CACHE_FRESH;
@@ -425,19 +421,19 @@ static void test_no_gap(void)
     pthread_join(thread, NULL);
     CHECK(misses == 0);
     audit(&c);
-    close_all(&c);
+    close_cache(&c);
 }
 
-/* Processes that work and are killed at random, while one goes on; FASTCORE_SOAK_SECONDS makes it longer. */
-static void test_killed_at_random(void)
+/* Set FASTCORE_SOAK_SECONDS to run this test for longer. */
+static void test_cache_stays_consistent_while_workers_are_killed(void)
 {
     enum { WORKERS = 3 };
     const char *soak = getenv("FASTCORE_SOAK_SECONDS");
     uint64_t until = fc_monotonic_ns() + (uint64_t)((soak ? atof(soak) : 1.5) * 1e9), kills = 0, slowest = 0;
     fc_cache c = open_new(&busy);
-    uint64_t *wrong = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    uint64_t *errors = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     pid_t workers[WORKERS] = {0};
-    worker me = {.c = &c, .seed = 99, .wrong = wrong, .value = malloc(VALUE_MAX), .out = malloc(VALUE_MAX)};
+    worker parent = {.c = &c, .seed = 99, .errors = errors, .value = malloc(VALUE_MAX), .out = malloc(VALUE_MAX)};
     for (uint64_t k = 0; fc_monotonic_ns() < until || kills <= 10; k++) {
         int i = (int)(k % WORKERS);
         if (workers[i] != 0) {
@@ -446,52 +442,53 @@ static void test_killed_at_random(void)
         }
         workers[i] = fork();
         if (workers[i] == 0) {
-            worker w = me;
+            worker w = parent;
             w.seed = k * 31 + 7;
             for (;;)
                 work(&w, fc_monotonic_ns());
         }
         for (int n = 0; n < 50; n++) {
             uint64_t begin = fc_monotonic_ns();
-            work(&me, begin);
-            uint64_t taken = fc_monotonic_ns() - begin;
-            slowest = taken > slowest ? taken : slowest;
+            work(&parent, begin);
+            uint64_t elapsed = fc_monotonic_ns() - begin;
+            slowest = elapsed > slowest ? elapsed : slowest;
         }
     }
     for (int i = 0; i < WORKERS; i++)
         if (workers[i] != 0)
             step_kill(workers[i]);
-    CHECK(*wrong == 0);
-    for (uint32_t no = 0; no < busy.shards; no++) { /* the last dead are found */
-        CHECK(cache_enter(&c, no) != NULL);
-        cache_unlock(&c, no);
+    CHECK(*errors == 0);
+    for (uint32_t shard_index = 0; shard_index < busy.shards;
+         shard_index++) { /* Repair the shards that the last killed workers left locked. */
+        CHECK(cache_acquire_shard(&c, shard_index) != NULL);
+        cache_unlock(&c, shard_index);
     }
     fc_cache_expire(&c, fc_monotonic_ns());
     fc_cache_stats stats;
     fc_cache_stats_get(&c, &stats);
     CHECK(stats.pending == 0 && stats.bytes <= stats.capacity);
     audit(&c);
-    printf("test_sharedcache_many: %lu kills, %lu repairs, %lu stored, slowest operation %lu us\n",
+    printf("test_sharedcache_concurrent: %lu kills, %lu repairs, %lu stored, slowest operation %lu us\n",
            (unsigned long)kills, (unsigned long)stats.repairs, (unsigned long)stats.stored,
            (unsigned long)(slowest / 1000));
-    free(me.value);
-    free(me.out);
-    munmap(wrong, 4096);
-    close_all(&c);
+    free(parent.value);
+    free(parent.out);
+    munmap(errors, 4096);
+    close_cache(&c);
 }
 
 int main(void)
 {
     make_value(victim_value, 1, 1, sizeof victim_value);
-    test_threads();
-    test_no_gap();
+    test_concurrent_threads_read_only_intact_values();
+    test_lookup_never_misses_during_replacement();
     if (!UNDER_TSAN) {
-        test_read_through_a_clear();
-        test_repair_of_nonsense();
-        test_killed_at_every_instruction();
-        test_stopped_writer();
-        test_dead_insertions();
-        test_killed_at_random();
+        test_read_during_clear_never_returns_corrupt_data();
+        test_rebuild_repairs_randomly_corrupted_shard();
+        test_cache_recovers_from_crash_at_any_instruction();
+        test_stopped_lock_holder_fails_writes_but_not_reads();
+        test_insertions_of_dead_processes_are_freed();
+        test_cache_stays_consistent_while_workers_are_killed();
     }
-    return check_done("test_sharedcache_many");
+    return check_done("test_sharedcache_concurrent");
 }

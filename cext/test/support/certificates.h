@@ -1,4 +1,4 @@
-/* certificates.h - a certificate authority for tests: keys and certificates made on the spot, as PEM. */
+/* Generates keys and PEM certificates for TLS tests. */
 #ifndef FC_TEST_SUPPORT_CERTIFICATES_H
 #define FC_TEST_SUPPORT_CERTIFICATES_H
 
@@ -23,7 +23,8 @@ static inline void to_pem(identity *id)
     BIO_free(out);
 }
 
-/* names: as OpenSSL's subjectAltName has them, "DNS:a,IP:127.0.0.1"; NULL: an authority. signer NULL: by itself. */
+/* Create a key and certificate. `names` is an OpenSSL subjectAltName such as "DNS:a,IP:127.0.0.1", or NULL for a CA. If
+ * `signer` is NULL, the certificate is self-signed. */
 static inline void make_identity(identity *id, const char *common_name, const char *names, const identity *signer,
                                  long valid_seconds)
 {

@@ -1,4 +1,4 @@
-/* check.h - all the test runner a C test needs: count, print the place of a failure, go on. */
+/* Minimal test framework. CHECK reports a failure with its source location and continues. */
 #ifndef FC_TEST_SUPPORT_CHECK_H
 #define FC_TEST_SUPPORT_CHECK_H
 

@@ -25,16 +25,16 @@ typedef enum watch_op {
     WATCH_OPS,
 } watch_op;
 
-typedef enum watch_what {
+typedef enum watch_kind {
     WATCH_LOG,
     WATCH_TABLE,
     WATCH_MANIFEST,
     WATCH_CURRENT,
-    WATCH_FOLDER,
+    WATCH_DIRECTORY,
     WATCH_CHECKPOINT,
     WATCH_OTHER,
-    WATCH_WHATS,
-} watch_what;
+    WATCH_KINDS,
+} watch_kind;
 
 #define WATCH_PHASES_MAX 16
 #define WATCH_FILES_MAX 512
@@ -42,7 +42,7 @@ typedef enum watch_what {
 static const char *const WATCH_OP_NAMES[] = {"open",   "write",          "allocate", "truncate", "sync",
                                              "rename", "link",           "remove",   "mkdir",    "rmdir",
                                              "list",   "sync directory", "lock"};
-static const char *const WATCH_WHAT_NAMES[] = {"log",       "table",      "manifest", "CURRENT",
+static const char *const WATCH_KIND_NAMES[] = {"log",       "table",      "manifest", "CURRENT",
                                                "directory", "checkpoint", "other"};
 
 static struct {
@@ -50,21 +50,21 @@ static struct {
     const char *phase;
     struct {
         fc_file *file;
-        watch_what kind;
+        watch_kind kind;
     } files[WATCH_FILES_MAX];
     size_t files_n;
     const char *phases[WATCH_PHASES_MAX];
     size_t phases_n;
-    unsigned long hits[WATCH_PHASES_MAX][WATCH_WHATS][WATCH_OPS];
+    unsigned long hits[WATCH_PHASES_MAX][WATCH_KINDS][WATCH_OPS];
 } watched;
 
-static inline watch_what watch_name(const char *name)
+static inline watch_kind watch_name(const char *name)
 {
     size_t n = strlen(name);
     if (strchr(name, '/') || strncmp(name, "cp", 2) == 0)
         return WATCH_CHECKPOINT;
     if (n == 0)
-        return WATCH_FOLDER;
+        return WATCH_DIRECTORY;
     if (strncmp(name, "MANIFEST", 8) == 0 || strcmp(name, "KEYSPACES") == 0)
         return WATCH_MANIFEST;
     if (strncmp(name, "CURRENT", 7) == 0)
@@ -77,7 +77,7 @@ static inline watch_what watch_name(const char *name)
                                                                 : WATCH_OTHER;
 }
 
-static inline watch_what watch_file(fc_file *f)
+static inline watch_kind watch_file(fc_file *f)
 {
     for (size_t i = watched.files_n; i > 0; i--)
         if (watched.files[i - 1].file == f)
@@ -86,10 +86,10 @@ static inline watch_what watch_file(fc_file *f)
 }
 
 /* Count the operation if the power failed during it, and return `result`. */
-static inline int watch_step(fc_disk *d, bool was_off, watch_op op, watch_what kind, int answer)
+static inline int watch_step(fc_disk *d, bool was_off, watch_op op, watch_kind kind, int result)
 {
     if (was_off || !fc_disk_sim_off(d))
-        return answer;
+        return result;
     size_t i = 0;
     while (i < watched.phases_n && strcmp(watched.phases[i], watched.phase) != 0)
         i++;
@@ -97,16 +97,16 @@ static inline int watch_step(fc_disk *d, bool was_off, watch_op op, watch_what k
         watched.phases[watched.phases_n++] = watched.phase;
     if (i < WATCH_PHASES_MAX)
         watched.hits[i][kind][op]++;
-    return answer;
+    return result;
 }
 
-static inline int watch_opened(fc_disk *d, bool off, watch_op op, const char *name, int answer, fc_file **out)
+static inline int watch_opened(fc_disk *d, bool off, watch_op op, const char *name, int result, fc_file **out)
 {
-    if (answer == 0 && watched.files_n < WATCH_FILES_MAX) {
+    if (result == 0 && watched.files_n < WATCH_FILES_MAX) {
         watched.files[watched.files_n].file = *out;
         watched.files[watched.files_n++].kind = watch_name(name);
     }
-    return watch_step(d, off, op, watch_name(name), answer);
+    return watch_step(d, off, op, watch_name(name), result);
 }
 
 static inline int watch_open(fc_disk *d, const char *name, int mode, fc_file **out)
@@ -164,13 +164,15 @@ static inline int watch_remove_dir(fc_disk *d, const char *name)
 static inline int watch_list(fc_disk *d, const char *name, fc_disk_name_fn fn, void *ctx)
 {
     bool off = fc_disk_sim_off(d);
-    return watch_step(d, off, WATCH_LIST, *name ? WATCH_CHECKPOINT : WATCH_FOLDER, watched.ops->list(d, name, fn, ctx));
+    return watch_step(d, off, WATCH_LIST, *name ? WATCH_CHECKPOINT : WATCH_DIRECTORY,
+                      watched.ops->list(d, name, fn, ctx));
 }
 
 static inline int watch_sync_dir(fc_disk *d, const char *name)
 {
     bool off = fc_disk_sim_off(d);
-    return watch_step(d, off, WATCH_SYNC_DIR, *name ? WATCH_CHECKPOINT : WATCH_FOLDER, watched.ops->sync_dir(d, name));
+    return watch_step(d, off, WATCH_SYNC_DIR, *name ? WATCH_CHECKPOINT : WATCH_DIRECTORY,
+                      watched.ops->sync_dir(d, name));
 }
 
 static inline int watch_write(fc_file *f, const void *p, size_t n, uint64_t offset)
@@ -221,13 +223,13 @@ static inline void watch_disk(fc_disk *d)
 }
 
 /* Count the power losses in `phase` (NULL for any) during `op` on files of `kind` (WATCH_KINDS for any). */
-static inline unsigned long watch_count(const char *phase, watch_what kind, watch_op op)
+static inline unsigned long watch_count(const char *phase, watch_kind kind, watch_op op)
 {
     unsigned long sum = 0;
     for (size_t i = 0; i < watched.phases_n; i++)
-        for (int w = 0; w < WATCH_WHATS; w++)
+        for (int w = 0; w < WATCH_KINDS; w++)
             if ((phase == NULL || strcmp(phase, watched.phases[i]) == 0) &&
-                (kind == WATCH_WHATS || kind == (watch_what)w))
+                (kind == WATCH_KINDS || kind == (watch_kind)w))
                 sum += watched.hits[i][w][op];
     return sum;
 }
@@ -236,10 +238,10 @@ static inline void watch_print(void)
 {
     for (size_t i = 0; i < watched.phases_n; i++) {
         printf("  %-12s", watched.phases[i]);
-        for (int w = 0; w < WATCH_WHATS; w++)
+        for (int w = 0; w < WATCH_KINDS; w++)
             for (int op = 0; op < WATCH_OPS; op++)
                 if (watched.hits[i][w][op])
-                    printf(" %s/%s %lu", WATCH_WHAT_NAMES[w], WATCH_OP_NAMES[op], watched.hits[i][w][op]);
+                    printf(" %s/%s %lu", WATCH_KIND_NAMES[w], WATCH_OP_NAMES[op], watched.hits[i][w][op]);
         printf("\n");
     }
 }

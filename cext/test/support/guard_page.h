@@ -1,4 +1,4 @@
-/* guard.h - bytes that end where the address space ends: one byte too far is a fault, not a lucky read. */
+/* Buffers followed by an inaccessible guard page, so that any overrun causes a fault. */
 #ifndef FC_TEST_SUPPORT_GUARD_PAGE_H
 #define FC_TEST_SUPPORT_GUARD_PAGE_H
 
@@ -9,28 +9,28 @@
 
 typedef struct guard {
     char *base;
-    size_t room; /* bytes before the page that may not be touched */
+    size_t capacity; /* Usable bytes before the guard page. */
 } guard;
 
-static inline guard guard_make(size_t room)
+static inline guard guard_make(size_t capacity)
 {
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
-    guard g = {.room = (room + page - 1) / page * page};
-    void *base = mmap(NULL, g.room + page, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    if (base == MAP_FAILED || mprotect((char *)base + g.room, page, PROT_NONE) != 0)
+    guard g = {.capacity = (capacity + page - 1) / page * page};
+    void *base = mmap(NULL, g.capacity + page, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (base == MAP_FAILED || mprotect((char *)base + g.capacity, page, PROT_NONE) != 0)
         abort();
     g.base = base;
     return g;
 }
 
-/* A copy of p[0..n) right before the forbidden page. */
+/* Copy p[0..n) so that it ends at the guard page, and return the copy. */
 static inline char *guard_put(const guard *g, const char *p, size_t n)
 {
-    if (n > g->room)
+    if (n > g->capacity)
         abort();
-    return memcpy(g->base + g->room - n, p, n);
+    return memcpy(g->base + g->capacity - n, p, n);
 }
 
-static inline void guard_free(guard *g) { munmap(g->base, g->room + (size_t)sysconf(_SC_PAGESIZE)); }
+static inline void guard_free(guard *g) { munmap(g->base, g->capacity + (size_t)sysconf(_SC_PAGESIZE)); }
 
 #endif

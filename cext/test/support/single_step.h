@@ -1,7 +1,6 @@
-/* step.h - stops a child after each single instruction, so that a test can ask "what if it had been killed here?".
+/* Single-steps a child process with ptrace, so that tests can simulate a crash at every instruction.
  *
- * PTRACE_SINGLESTEP; where a sandbox forbids it the callers say so and fall back to kills at random moments.
- */
+ * Callers skip these checks if a sandbox forbids ptrace. */
 #ifndef FC_TEST_SUPPORT_SINGLE_STEP_H
 #define FC_TEST_SUPPORT_SINGLE_STEP_H
 
@@ -12,7 +11,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* A child stopped just before act(arg), or -1 where tracing is forbidden. */
+/* Fork a child that stops just before calling act(arg). Returns its PID, or -1 if ptrace is not permitted. */
 static inline pid_t step_start(void (*act)(void *), void *arg)
 {
     int status;
@@ -28,7 +27,7 @@ static inline pid_t step_start(void (*act)(void *), void *arg)
     return WIFSTOPPED(status) ? child : -1;
 }
 
-/* One instruction further; false when the child has ended. */
+/* Execute one instruction in the child. Returns false once the child has exited. */
 static inline bool step_once(pid_t child)
 {
     int status;

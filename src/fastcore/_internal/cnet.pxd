@@ -1,4 +1,4 @@
-# Floor 1's network headers (cext/include/fc/) as Cython sees them; the headers themselves are the manual.
+# Cython declarations of the C networking API. The headers in cext/include/fc/ document it.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 
@@ -22,7 +22,7 @@ cdef extern from "fc/base/buf.h" nogil:
     size_t FC_BUF_SMALL, FC_BUF_MEDIUM, FC_BUF_LARGE
     fc_buf *fc_buf_get(fc_bufpool *pool, size_t n)
     void fc_buf_unref(fc_buf *buf)
-    size_t fc_buf_room(const fc_buf *buf)
+    size_t fc_buf_available(const fc_buf *buf)
     size_t fc_bufpool_mapped(const fc_bufpool *pool)
     size_t fc_bufpool_in_use(const fc_bufpool *pool)
 
@@ -98,7 +98,7 @@ cdef extern from "fc/net/conn.h" nogil:
     ctypedef struct fc_transport
     void fc_transport_free(fc_transport *transport)
     ctypedef struct fc_securer:
-        int (*secure)(fc_securer *self, fc_conn *c, const char *name, uint64_t place) noexcept
+        int (*secure)(fc_securer *self, fc_conn *c, const char *name, uint64_t peer_key) noexcept
 
     int fc_conn_open(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
     void fc_conn_close(fc_conn *c)
@@ -106,7 +106,7 @@ cdef extern from "fc/net/conn.h" nogil:
     ssize_t fc_conn_recv(fc_conn *c, void *p, size_t n)
     void fc_conn_pause(fc_conn *c)
     void fc_conn_resume(fc_conn *c)
-    void fc_conn_again(fc_conn *c)
+    void fc_conn_schedule_read(fc_conn *c)
     int fc_conn_write_copy(fc_conn *c, const char *p, size_t n)
     int fc_conn_flush(fc_conn *c)
     bint fc_conn_full(const fc_conn *c)
@@ -159,7 +159,7 @@ cdef extern from "fc/proto/http1.h" nogil:
 
 cdef extern from "fc/net/http_server.h" nogil:
     ctypedef enum fc_http_failure:
-        FC_HTTP_CLIENT_GONE, FC_HTTP_BODY_MALFORMED, FC_HTTP_BODY_TOO_LARGE, FC_HTTP_BODY_TIMEOUT
+        FC_HTTP_CLIENT_CLOSED, FC_HTTP_BODY_MALFORMED, FC_HTTP_BODY_TOO_LARGE, FC_HTTP_BODY_TIMEOUT
         FC_HTTP_WRITE_TIMEOUT, FC_HTTP_SHUTDOWN, FC_HTTP_NO_MEMORY
 
     ctypedef struct fc_http_ops:
@@ -211,7 +211,7 @@ cdef extern from "fc/net/http_server.h" nogil:
     void fc_http_server_drain(fc_http_server *server)
     void fc_http_server_stop(fc_http_server *server)
     void *fc_http_app(fc_http_req *req)
-    bint fc_http_may_keep(const fc_http_req *req)
+    bint fc_http_can_keep_alive(const fc_http_req *req)
     void fc_http_pause(fc_http_req *req)
     void fc_http_resume(fc_http_req *req)
     void fc_http_send_continue(fc_http_req *req)

@@ -22,7 +22,7 @@ cdef extern from "fc/shm/gcra.h" nogil:
         uint64_t burst
         uint64_t back_ns
         uint32_t shift
-    ctypedef struct fc_gcra_answer:
+    ctypedef struct fc_gcra_result:
         uint64_t limit
         uint64_t remaining
         uint64_t retry_ns
@@ -30,8 +30,8 @@ cdef extern from "fc/shm/gcra.h" nogil:
         bint allowed
         bint stepped
     bint fc_gcra_init(fc_gcra *q, uint64_t rate, uint64_t period_ns, uint64_t burst)
-    uint64_t fc_gcra_decide(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_answer *a)
-    void fc_gcra_peek(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_answer *a)
+    uint64_t fc_gcra_decide(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_result *a)
+    void fc_gcra_peek(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_result *a)
 
 
 cdef extern from "fc/shm/limiter.h" nogil:
@@ -56,19 +56,19 @@ cdef extern from "fc/shm/limiter.h" nogil:
     ctypedef struct fc_limiter_limit:
         fc_limiter *limiter
         const fc_gcra *quota
-        uint64_t fingerprint "print"
+        uint64_t fingerprint
         uint64_t cost
-        fc_gcra_answer answer
+        fc_gcra_result result
         bint full
     uint64_t fc_limiter_size(uint64_t keys)
     int fc_limiter_open(
         fc_limiter *l, void *base, uint64_t size, uint64_t keys, const fc_hash_key *key, fc_limiter_full full
     )
     bint fc_limiter_hit(
-        fc_limiter *l, const fc_gcra *quota, uint64_t key, uint64_t now_ns, uint64_t cost, fc_gcra_answer *a
+        fc_limiter *l, const fc_gcra *quota, uint64_t key, uint64_t now_ns, uint64_t cost, fc_gcra_result *a
     )
     void fc_limiter_peek(
-        const fc_limiter *l, const fc_gcra *quota, uint64_t key, uint64_t now_ns, uint64_t cost, fc_gcra_answer *a
+        const fc_limiter *l, const fc_gcra *quota, uint64_t key, uint64_t now_ns, uint64_t cost, fc_gcra_result *a
     )
     bint fc_limiter_hit_all(fc_limiter_limit *limits, uint32_t n, uint64_t now_ns)
     bint fc_limiter_update(
@@ -80,7 +80,7 @@ cdef extern from "fc/shm/limiter.h" nogil:
 
 @cython.final
 cdef class Answer:
-    cdef fc_gcra_answer a
+    cdef fc_gcra_result a
     cdef readonly bint enforced
 
 
@@ -99,4 +99,4 @@ cdef class RateLimiter:
     # The key's print, never 0. TypeError for what is no key.
     cdef uint64_t print_of(self, object key) except 0
     # Charges `cost`; now_ns 2**64 - 1: read the clock. False: there was no room in the table, and the answer is `when_full`'s.
-    cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_answer *answer) noexcept nogil
+    cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *answer) noexcept nogil

@@ -134,7 +134,7 @@ cdef inline object seconds(uint64_t ns):
     return INFINITE if ns == FC_GCRA_NEVER else <object>ns / 1_000_000_000  # a double would be rounded twice
 
 
-cdef inline Answer answer_of(const fc_gcra_answer *a, bint enforced):
+cdef inline Answer answer_of(const fc_gcra_result *a, bint enforced):
     cdef Answer answer = Answer.__new__(Answer)
     answer.a = a[0]
     answer.enforced = enforced
@@ -206,21 +206,21 @@ cdef class Gcra:
         The state is the time at which nothing is used any more; it is unchanged when there is nothing to store.
         now_ns is below 2**62, tat_ns below 2**63.
         """
-        cdef fc_gcra_answer a
+        cdef fc_gcra_result a
         check_times(tat_ns, now_ns)
         cdef uint64_t tat = fc_gcra_decide(&self.gcra, tat_ns, now_ns, cost_of(cost), &a)
         return tat, answer_of(&a, True)
 
     def peek(self, uint64_t tat_ns, uint64_t now_ns, cost=1):
         """The Answer with `allowed` and `retry_after` as `decide` has them, and the rest without charging."""
-        cdef fc_gcra_answer a
+        cdef fc_gcra_result a
         check_times(tat_ns, now_ns)
         fc_gcra_peek(&self.gcra, tat_ns, now_ns, cost_of(cost), &a)
         return answer_of(&a, True)
 
     def by_policy(self, bint allowed, double retry_after=0.0):
         """An Answer that no state made: all of the limit is there, or nothing until `retry_after` seconds from now."""
-        cdef fc_gcra_answer a
+        cdef fc_gcra_result a
         if not 0 <= retry_after < 1e9:
             raise ValueError(f"retry_after is 0 to a billion seconds, not {retry_after}")
         a.allowed = allowed
@@ -354,7 +354,7 @@ cdef class RateLimiter:
         owner = look(key, &part)
         return fc_hash(&self.keys[part.kind], part.p, part.n) or 1
 
-    cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_answer *answer) noexcept nogil:
+    cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *answer) noexcept nogil:
         if now_ns == OWN_CLOCK:
             return fc_limiter_hit(&self.table, &self.own, key, fc_monotonic_ns(), cost, answer)
         return fc_limiter_hit(&self.table, &self.given, key, now_ns, cost, answer)
@@ -366,13 +366,13 @@ cdef class RateLimiter:
         the caller's, from 0; None: the machine's monotonic clock. Use one clock for a table; if it steps back by more
         than a minute, a key that is still charged for later counts as used up at the new time.
         """
-        cdef fc_gcra_answer a
+        cdef fc_gcra_result a
         cdef bint enforced = self.check(self.print_of(key), cost_of(cost), OWN_CLOCK if now is None else time_of(now), &a)
         return answer_of(&a, enforced)
 
     def peek(self, key, cost=1, now=None):
         """What `hit` would say about `allowed` and `retry_after`, charging nothing; the rest is as it is now."""
-        cdef fc_gcra_answer a
+        cdef fc_gcra_result a
         cdef uint64_t fingerprint = self.print_of(key), units = cost_of(cost)
         if now is None:
             fc_limiter_peek(&self.table, &self.own, fingerprint, fc_monotonic_ns(), units, &a)
@@ -554,4 +554,4 @@ cdef class RateLimits:
 
 
 cdef Answers answers_of(const fc_limiter_limit *limits, uint32_t n):
-    return Answers([answer_of(&limits[i].answer, not limits[i].full) for i in range(n)])
+    return Answers([answer_of(&limits[i].result, not limits[i].full) for i in range(n)])

@@ -13,9 +13,9 @@ cdef extern from "fc/shm/concurrency.h" nogil:
         FC_CONCURRENCY_MAX
     ctypedef struct fc_concurrency:
         uint32_t *holders
-        uint32_t places
-    uint64_t fc_concurrency_size(uint32_t places)
-    int fc_concurrency_open(fc_concurrency *c, void *base, uint64_t size, uint32_t places)
+        uint32_t permits
+    uint64_t fc_concurrency_size(uint32_t permits)
+    int fc_concurrency_open(fc_concurrency *c, void *base, uint64_t size, uint32_t permits)
     int64_t fc_concurrency_acquire(const fc_concurrency *c, uint32_t limit, uint32_t pid, uint32_t hint)
     bint fc_concurrency_release(const fc_concurrency *c, uint32_t place, uint32_t pid)
     uint32_t fc_concurrency_held(const fc_concurrency *c)
@@ -42,7 +42,7 @@ cdef extern from "fc/base/adaptive.h" nogil:
     uint32_t fc_adaptive_limit(const fc_adaptive *a)
     bint fc_adaptive_acquire(fc_adaptive *a, uint64_t now_ns)
     void fc_adaptive_release(fc_adaptive *a, uint64_t now_ns, uint64_t latency_ns, bint dropped)
-    void fc_adaptive_forget(fc_adaptive *a)
+    void fc_adaptive_cancel(fc_adaptive *a)
 
 
 @cython.final

@@ -74,7 +74,7 @@ cdef class ConcurrencyLimiter:
             places = max(limit, PLACES)
         if not 1 <= places <= FC_CONCURRENCY_MAX:
             raise ValueError(f"places are 1 to {FC_CONCURRENCY_MAX}, not {places}")
-        self.shared.places = places
+        self.shared.permits = places
         self.limit = limit
         self.look_every_ns = ns_of(look_every, "look_every")
         self.pid = PID
@@ -108,8 +108,8 @@ cdef class ConcurrencyLimiter:
     def limit(self, value):
         if not isinstance(value, int):
             raise TypeError(f"the limit is an int, not {type(value).__name__}")
-        if not 1 <= value <= self.shared.places:
-            raise ValueError(f"the limit is 1 to {self.shared.places}, not {value}")
+        if not 1 <= value <= self.shared.permits:
+            raise ValueError(f"the limit is 1 to {self.shared.permits}, not {value}")
         self.maximum = value
 
     @property
@@ -137,7 +137,7 @@ cdef class ConcurrencyLimiter:
                 return False
             self.count += 1
             return True
-        if self.count == self.shared.places:
+        if self.count == self.shared.permits:
             return False
         place = fc_concurrency_acquire(&self.shared, self.maximum, PID, self.hint)
         if place < 0:
@@ -272,7 +272,7 @@ cdef class AdaptiveLimiter:
         """A request is over and says nothing about the server, as when the client went away."""
         if self.a.inflight == 0:
             raise RuntimeError("released more often than acquired")
-        fc_adaptive_forget(&self.a)
+        fc_adaptive_cancel(&self.a)
 
     def __repr__(self):
         return f"<AdaptiveLimiter {self.a.inflight} of {self.limit}>"

@@ -11,17 +11,17 @@ from fastcore.wal cimport Log, fc_slice, fc_wal, fc_wal_options, fc_wal_pos, fc_
 cdef extern from "fc/base/pool.h" nogil:
     ctypedef struct fc_pool:
         pass
-    ctypedef struct fc_pool_station:
+    ctypedef struct fc_pool_completion_queue:
         int event_fd
     ctypedef struct fc_pool_job:
         fc_pool_job *next
         void (*run)(fc_pool_job *job) noexcept nogil
-        fc_pool_station *station
+        fc_pool_completion_queue *completions
     fc_pool *fc_pool_new(unsigned int threads_max)
     void fc_pool_close(fc_pool *p)
     int fc_pool_submit(fc_pool *p, fc_pool_job *job)
-    fc_pool_job *fc_pool_take(fc_pool_station *s)
-    void fc_pool_leave(fc_pool *p)
+    fc_pool_job *fc_pool_take(fc_pool_completion_queue *s)
+    void fc_pool_barrier(fc_pool *p)
 
 
 cdef extern from "fc/storage/codec.h" nogil:
@@ -112,7 +112,7 @@ cdef extern from "fc/storage/store.h" nogil:
         uint64_t delay_ns
         uint32_t conflict
     int fc_store_write(fc_store *s, const fc_batch *b, unsigned int flags, fc_write_result *result)
-    int fc_store_wait_room(fc_store *s, uint64_t timeout_ns)
+    int fc_store_wait_writable(fc_store *s, uint64_t timeout_ns)
     fc_wal *fc_store_log(fc_store *s)
     ctypedef struct fc_snapshot:
         pass
@@ -243,7 +243,7 @@ cdef class Job:
 # Where the jobs of one hub come back.
 cdef class Station:
     cdef Core core
-    cdef fc_pool_station c
+    cdef fc_pool_completion_queue c
     cdef object hub              # a weak reference
     cdef object io
     cdef set jobs                # under way

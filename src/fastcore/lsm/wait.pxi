@@ -165,7 +165,7 @@ cdef void run_work(fc_pool_job *job) noexcept nogil:
     elif w.what == WRITE:
         w.error = fc_store_write(w.store, w.batch, w.flags, &w.result)
     else:
-        w.error = fc_store_wait_room(w.store, SIGNALS_EVERY_NS)
+        w.error = fc_store_wait_writable(w.store, SIGNALS_EVERY_NS)
 
 
 cdef class Single:
@@ -230,7 +230,7 @@ cdef class Station:
         if self.c.event_fd < 0:
             return
         if self.core.pool != NULL and self.core.generation == generation:
-            fc_pool_leave(self.core.pool)
+            fc_pool_barrier(self.core.pool)
         close_fd(self.c.event_fd)
 
     def ready(self):
@@ -268,7 +268,7 @@ cdef class Station:
                 raise MemoryError
         job.station = self
         job.waiters = []
-        job.work.job.station = &self.c
+        job.work.job.completions = &self.c
         if fc_pool_submit(self.core.pool, &job.work.job) < 0:
             raise OSError(errno.EAGAIN, "no thread could be started")
         if not self.jobs:
@@ -369,7 +369,7 @@ cdef class Waits:
             error = job.work.error
         else:
             with nogil:
-                error = fc_store_wait_room(s, SIGNALS_EVERY_NS)
+                error = fc_store_wait_writable(s, SIGNALS_EVERY_NS)
             PyErr_CheckSignals()
         if error < 0 and error != -timed_out:
             self.core.fail(error)

@@ -98,7 +98,7 @@ cdef extern from "fc/shm/metrics.h" nogil:
     uint32_t fc_metrics_overflow(const fc_metrics *m, int family)
     int fc_metrics_claim(fc_metrics *m)
     void fc_metrics_release(fc_metrics *m, uint32_t pid)
-    int fc_metrics_leads(const fc_metrics *m)
+    int fc_metrics_is_leader(const fc_metrics *m)
     void fc_metrics_add(uint64_t *row, uint32_t cell, uint64_t n)
     void fc_metrics_set(uint64_t *row, uint32_t cell, int64_t value)
     uint64_t fc_metrics_sum(const fc_metrics *m, uint32_t cell)

@@ -275,7 +275,7 @@ cdef class Metrics:
 
     def leads(self) -> bool:
         """Whether this process has the lowest slot of all live ones: one of them does what needs doing once."""
-        return fc_metrics_leads(&self.m) != 0
+        return fc_metrics_is_leader(&self.m) != 0
 
     def collect(self) -> list[Family]:
         """Everything, summed over workers, as plain data in order of definition. Overflow series only where used."""

@@ -24,7 +24,7 @@ from fastcore.limiter cimport (
     FC_LIMITER_EBUSY,
     FC_LIMITER_FULL_CLOSED,
     FC_LIMITER_FULL_OPEN,
-    fc_gcra_answer,
+    fc_gcra_result,
     fc_gcra_init,
     fc_hash,
     fc_limiter_count,
@@ -285,7 +285,7 @@ cdef class QuotaLine:
 
     cdef Question _question(self, fc_quota_wait *wait, fc_quota_request *ask):
         cdef Question question = Question.__new__(Question)
-        cdef fc_gcra_answer known
+        cdef fc_gcra_result known
         fc_limiter_peek(&self.held.rates[0], &ask.quota, ask.fingerprint, fc_monotonic_ns(), 1, &known)
         question.line, question.fingerprint, question.reject_when_full = self, ask.fingerprint, ask.reject_when_full
         question.name = wait.text.p[ask.name_at:ask.name_at + ask.name_len]

@@ -29,7 +29,7 @@ cdef extern from "fc/base/grow.h" nogil:
         size_t cap
         size_t max
     void fc_grow_init(fc_grow *g, size_t max)
-    bint fc_grow_room(fc_grow *g, size_t n)
+    bint fc_grow_reserve(fc_grow *g, size_t n)
     bint fc_grow_add(fc_grow *g, const char *p, size_t n)
     void fc_grow_reset(fc_grow *g, size_t keep)
 

@@ -252,7 +252,7 @@ cdef class Encoder:
     cdef int add_frame(self, fc_grow *out, int opcode, object data, bint first, bint last, bint compress) except -1:
         cdef Outgoing o
         held = self.prepare(&o, opcode, data, first, last, compress)
-        if not fc_grow_room(out, fc_ws_head_size(o.n, self.client) + o.n):
+        if not fc_grow_reserve(out, fc_ws_head_size(o.n, self.client) + o.n):
             self.closed = True
             raise MemoryError
         out.len += fc_ws_frame_write(out.p + out.len, o.byte0, o.p, o.n, &o.key if self.client else NULL, LEVEL)

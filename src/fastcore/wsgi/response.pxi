@@ -400,7 +400,7 @@ cdef class Request:
         if self.req is NULL:
             raise ClientDisconnected(self.failure or "the request is over")
         self.sync_clock()
-        if self.stage is not NULL and fc_buf_room(self.stage) < n:
+        if self.stage is not NULL and fc_buf_available(self.stage) < n:
             fc_buf_unref(self.stage)
             self.stage = NULL
         if self.stage is NULL:
@@ -421,8 +421,8 @@ cdef class Request:
         """Queue bytes, waiting while the client has too much to read already."""
         cdef size_t part
         while n:
-            if self.stage is not NULL and 0 < fc_buf_room(self.stage) < n:
-                part = fc_buf_room(self.stage)
+            if self.stage is not NULL and 0 < fc_buf_available(self.stage) < n:
+                part = fc_buf_available(self.stage)
             else:
                 part = n if n < FC_BUF_LARGE else FC_BUF_LARGE
             memcpy(self.reserve(part), p, part)
@@ -451,7 +451,7 @@ cdef class Request:
             raise AssertionError("the application did not call start_response")
         size = HEAD_FIXED + len(server.server_field) + PyUnicode_GET_LENGTH(self.status) + self.headers_bytes
         start = at = self.reserve(size + room if size + room <= FC_BUF_LARGE else size)
-        self.keep = (server.keepalive and fc_http_may_keep(self.req) and self.req.head.method_id != FC_METHOD_CONNECT
+        self.keep = (server.keepalive and fc_http_can_keep_alive(self.req) and self.req.head.method_id != FC_METHOD_CONNECT
                      and (self.length >= 0 or self.chunked or self.no_body))
         at = put(at, PROTOCOL[self.minor], 9)
         at = put_str(at, self.status)

@@ -5,7 +5,7 @@ from libc.stdint cimport uint64_t
 
 from fastcore.cache cimport LRUCache
 from fastcore.jobindex cimport FC_JOB_FAIR, JobIndex, fc_job
-from fastcore.limiter cimport RateLimiter, fc_gcra_answer
+from fastcore.limiter cimport RateLimiter, fc_gcra_result
 from fastcore.resp cimport RequestReader
 from fastcore.sharedcache cimport SharedCache, fc_slice
 from fastcore.skiplist cimport SkipList
@@ -27,7 +27,7 @@ cdef class Door:
 
     def admit(self, str caller, uint64_t now_ns):
         """The name under which the caller is known, or None: too often."""
-        cdef fc_gcra_answer answer
+        cdef fc_gcra_result answer
         cdef PyObject *known
         if not self.limiter.check(self.limiter.print_of(caller), 1, now_ns, &answer) or not answer.allowed:
             return None

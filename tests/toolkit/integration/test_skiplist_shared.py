@@ -118,7 +118,7 @@ def test_writers_are_killed_and_replaced(region: Region) -> None:
         with SharedSkipList(region, "list", SIZE, key=(str, int)) as shared:
             assert shared.writer_pid == writer
             if kills == 0:
-                with pytest.raises(TimeoutError, match="another live process"):
+                with pytest.raises(TimeoutError, match="another process holds the write lock"):
                     shared.become_writer(timeout=0.01)
         time.sleep(kills % 17 / 500)  # the moment of death must not depend on any event
         reap(writer, kill=True)

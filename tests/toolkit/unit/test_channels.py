@@ -112,7 +112,7 @@ def test_processes_share_them() -> None:
     assert set(said) <= {b"x", b"y"}
     again = Channels(region, ring=1 << 16, channels=64, history=history)
     assert again.position("a") == where
-    with pytest.raises(RegionError, match="another size"):
+    with pytest.raises(RegionError, match="different size"):
         Channels(region, ring=1 << 17, channels=64)
 
 
@@ -147,7 +147,7 @@ def test_a_full_table_says_so() -> None:
     channels = new()
     fanout = Fanout(Reactor(), channels)
     assert (channels.place, channels.followers) == (0, 1)
-    with pytest.raises(ChannelsError, match="no room for another channel"):
+    with pytest.raises(ChannelsError, match="channel table is full"):
         for number in range(65):
             fanout.listen(f"c{number}", print)
     fanout.close()

@@ -251,12 +251,12 @@ def test_sections() -> None:
         "k", now=5
     )
     assert RateLimiter(1, 60, region=region, capacity=100, section="other").hit("k", now=5)
-    with pytest.raises(RegionError, match="another size"):
+    with pytest.raises(RegionError, match="different size"):
         RateLimiter(1, region=region, capacity=1000, section="small")
     region.section("junk", len(region.section("small")))[:8] = b"whatever"
     with pytest.raises(RegionError, match="another layout or capacity"):
         RateLimiter(1, region=region, capacity=100, section="junk")
-    with pytest.raises(RegionError, match="not enough room"):
+    with pytest.raises(RegionError, match="not enough free space"):
         RateLimiter(1, region=region, capacity=1 << 20, section="large")
     with pytest.raises(ValueError, match="the region is closed"):
         closed = Region(1 << 20)

@@ -78,27 +78,27 @@ def test_counter_gauge_histogram() -> None:
 @pytest.mark.parametrize(
     ("call", "error", "message"),
     [
-        (lambda m: m.counter("9"), ValueError, "metric '9': a metric name is"),
-        (lambda m: m.counter("a b"), ValueError, "a metric name is"),
-        (lambda m: m.counter("_total"), ValueError, "a metric name is"),
-        (lambda m: m.gauge("a_count"), ValueError, "a metric name is"),
-        (lambda m: m.gauge("ä"), ValueError, "a metric name is"),
-        (lambda m: m.gauge("x" * 129), ValueError, "a metric name is"),
-        (lambda m: m.gauge("nul\0"), ValueError, "a metric name is"),
-        (lambda m: m.counter("a", "x" * 1025), ValueError, "help text over 1024"),
-        (lambda m: m.histogram("wait"), ValueError, "metric 'wait': a unit is a word"),
-        (lambda m: m.histogram("wait_s", unit="s "), ValueError, "a unit is a word"),
+        (lambda m: m.counter("9"), ValueError, "metric '9': a metric name must"),
+        (lambda m: m.counter("a b"), ValueError, "a metric name must"),
+        (lambda m: m.counter("_total"), ValueError, "a metric name must"),
+        (lambda m: m.gauge("a_count"), ValueError, "a metric name must"),
+        (lambda m: m.gauge("ä"), ValueError, "a metric name must"),
+        (lambda m: m.gauge("x" * 129), ValueError, "a metric name must"),
+        (lambda m: m.gauge("nul\0"), ValueError, "a metric name must"),
+        (lambda m: m.counter("a", "x" * 1025), ValueError, "help text must be at most 1024"),
+        (lambda m: m.histogram("wait"), ValueError, "metric 'wait': invalid unit or scale"),
+        (lambda m: m.histogram("wait_s", unit="s "), ValueError, "invalid unit or scale"),
         (lambda m: m.histogram("a_seconds", layout=Layout(7, 0, 26)), ValueError, "layout"),
         (lambda m: m.histogram("a_seconds", layout=Layout(2, 0, 300)), ValueError, "layout"),
         (lambda m: m.histogram("a_seconds", layout=Layout(2, 9, 9)), ValueError, "layout"),
-        (lambda m: m.gauge("taken"), ValueError, "exists with another type"),
-        (lambda m: m.histogram("dist_seconds", layout=Layout(0, 0, 9)), ValueError, "exists with another type"),
+        (lambda m: m.gauge("taken"), ValueError, "exists with a different type"),
+        (lambda m: m.histogram("dist_seconds", layout=Layout(0, 0, 9)), ValueError, "exists with a different type"),
         (lambda m: m.counter("a", **{"b-c": "x"}), ValueError, "label 'b-c'"),
         (lambda m: m.counter("a", __b="x"), ValueError, "label '__b'"),
         (lambda m: m.histogram("a_seconds", le="x"), ValueError, "label 'le'"),
         (lambda m: m.counter("a", overflow="x"), ValueError, "label 'overflow'"),
         (lambda m: m.counter("a", b=1), TypeError, "label 'b': the value must be a str, not int"),
-        (lambda m: m.counter("a", b="x" * 5000), ValueError, "labels over 4096"),
+        (lambda m: m.counter("a", b="x" * 5000), ValueError, "labels at most 4096"),
         (lambda m: m.counter("a", b="\ud800"), UnicodeEncodeError, "surrogates"),
         (lambda m: m.counter("taken").inc(-1), ValueError, "only goes up"),
         (lambda m: m.counter("taken").inc(1.5), TypeError, "must be an int, not float"),
@@ -143,12 +143,12 @@ def test_bad_input(call: Callable[[Metrics], object], error: type[Exception], me
 def test_a_section_of_other_content_is_refused() -> None:
     with Region(1 << 20) as region:
         region.section("small", 4096, align=4096).release()
-        with pytest.raises(ValueError, match="section 'small': limits out of range, or the section is smaller"):
+        with pytest.raises(ValueError, match="section 'small': a metrics limit is out of range, or .* too small"):
             Metrics(region, section="small")
         size = section_size(series_max=10, slots_max=2)
         with region.section("odd", size, align=4096) as view:
             view[:8] = b"whatever"
-        with pytest.raises(RuntimeError, match="another version"):
+        with pytest.raises(RuntimeError, match="incompatible version"):
             Metrics(region, section="odd", series_max=10, slots_max=2)
 
 
@@ -221,7 +221,7 @@ def test_overflow_loses_nothing() -> None:
     assert metrics.collect()[0].samples[-1] == ({"overflow": "true"}, 20)
     for i in range(254):
         metrics.gauge(f"g{i}")
-    with pytest.raises(RuntimeError, match="no room for another metric family"):
+    with pytest.raises(RuntimeError, match="no space for another metric family"):
         metrics.gauge("one_more")
 
 
@@ -265,7 +265,7 @@ def test_slots_run_out_and_come_back() -> None:
         try:
             counter.inc()
         except RuntimeError as error:
-            os._exit("every worker slot belongs to a live process" not in str(error))
+            os._exit("all worker slots are in use" not in str(error))
         os._exit(1)
     wait_for(second)
     os.write(go[1], b"x")

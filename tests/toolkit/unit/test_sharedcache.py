@@ -362,7 +362,7 @@ def test_in_a_region() -> None:
         with pytest.raises(BufferError):
             region.close()
         region.section("other", 16384, align=4096)[:8] = b"whatever"
-        with pytest.raises(RuntimeError, match="another version"):
+        with pytest.raises(RuntimeError, match="does not hold a cache of a compatible version"):
             SharedCache(region, section="other")
         del one, two
         gc.collect()
@@ -408,7 +408,7 @@ def test_a_stopped_writer_stops_nobody() -> None:
             assert cache.touch(b"k", 5) is False
             assert cache.claim(b"k", 5) is True
             assert cache.get(b"x") is None
-            with pytest.raises(TimeoutError, match="holds the lock"):
+            with pytest.raises(TimeoutError, match="release the cache lock"):
                 cache.delete(b"k")
             assert not cache.writer(b"k").commit()
             cache.expire()

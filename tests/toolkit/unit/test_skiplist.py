@@ -383,10 +383,10 @@ def test_shared_bad_input(region: Region) -> None:
     for size in (0, -1, 8191, MAX_BYTES + 1):
         with pytest.raises(ValueError, match="size is"):
             SharedSkipList(region, "list", size, key=int)
-    with pytest.raises(ValueError, match="a section's name"):
+    with pytest.raises(ValueError, match="a section name must"):
         SharedSkipList(region, "LIST", 1 << 16, key=int)
     w = SharedSkipList(region, "list", 1 << 16, key=int, writer=True)
-    with pytest.raises(ValueError, match="another size or kind of key"):
+    with pytest.raises(ValueError, match="requested size and key type"):
         SharedSkipList(region, "list", 1 << 16, key=float)
     w[1] = b"one"
     for key, value, error in (

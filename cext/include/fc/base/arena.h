@@ -1,13 +1,10 @@
-/* fc/base/arena.h - a bump arena: many small allocations that die together.
+/* Bump allocator for many small objects that are freed together, such as a route table.
  *
- * For things built once and then only read (a route table). There is no free of one allocation and no move: a pointer
- * stays good until fc_arena_free. Thread safety: one owner.
+ * Pointers stay valid until fc_arena_free. Not thread-safe.
  *
  * Invariants
- *   1. Every allocation is aligned to 16 bytes and zeroed.
- *   2. The bytes asked of malloc never exceed `max`; past it, and when malloc fails, the answer is NULL and the arena
- * is as before.
- */
+ *   1. Every allocation is zeroed and aligned to 16 bytes.
+ *   2. The arena requests at most `max` bytes from malloc. A failed allocation returns NULL and changes nothing. */
 #ifndef FC_BASE_ARENA_H
 #define FC_BASE_ARENA_H
 
@@ -15,16 +12,16 @@
 
 typedef struct fc_arena {
     struct fc_arena_chunk *chunks;
-    size_t used;  /* bytes used of the newest chunk */
-    size_t bytes; /* taken from malloc so far */
+    size_t used;  /* Bytes used in the newest chunk. */
+    size_t bytes; /* Total bytes obtained from malloc. */
     size_t max;
 } fc_arena;
 
 void fc_arena_init(fc_arena *a, size_t max);
 void *fc_arena_alloc(fc_arena *a, size_t n);
-/* n items of `size` bytes; NULL too when the product does not fit. */
+/* Allocate `n` items of `size` bytes. Returns NULL on failure, including integer overflow. */
 void *fc_arena_array(fc_arena *a, size_t n, size_t size);
-/* A copy of p[0..n) followed by a NUL that is not counted. */
+/* Return a NUL-terminated copy of p[0..n), or NULL if allocation fails. */
 char *fc_arena_copy(fc_arena *a, const char *p, size_t n);
 void fc_arena_free(fc_arena *a);
 

@@ -1,8 +1,7 @@
-/* fc/base/base.h - the handful of words every other header uses.
+/* Basic types and macros that all other headers use.
  *
- * Floor 1 is plain C11 and never includes Python.h. It keeps no global mutable state, so a copy of it may be linked
- * into each extension module. Errors come back as negative values; nothing here prints, exits or sets signal handlers.
- */
+ * The C layer is plain C11 and never includes Python.h. Errors are returned as negative values. Apart from logging
+ * (event.h, logline.h, logstream.h), it has no global mutable state, so each extension module can link its own copy. */
 #ifndef FC_BASE_BASE_H
 #define FC_BASE_BASE_H
 
@@ -15,13 +14,14 @@
 #define FC_CONTAINER_OF(ptr, type, member) ((type *)(void *)((char *)(ptr) - offsetof(type, member)))
 #define FC_ARRAY_LEN(a) (sizeof(a) / sizeof((a)[0]))
 
-/* Bytes somebody else owns. */
+/* A non-owning view of a byte string. */
 typedef struct fc_slice {
     const char *p;
     size_t n;
 } fc_slice;
 
-/* Bytes by position in a buffer named by the context: survives the buffer's moving, and half the size of a slice. */
+/* A byte range given as an offset into a buffer. It stays valid if the buffer moves, and is half the size of a
+ * slice. */
 typedef struct fc_span {
     uint32_t off;
     uint32_t len;

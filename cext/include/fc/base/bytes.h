@@ -1,8 +1,7 @@
-/* fc/base/bytes.h - words of 8 bytes as they lie in memory, in an order that does not depend on the machine.
+/* Byte order conversion, and unaligned loads and stores of 64-bit words.
  *
- * Big-endian words compare as the bytes do (memcmp), which is why sorted structures keep them; little-endian ones are
- * what checksums and hashes are defined over. Unaligned addresses are fine. One instruction each, or none.
- */
+ * Sorted structures use big-endian words because they compare like memcmp. Checksums and hashes use little-endian
+ * words. */
 #ifndef FC_BASE_BYTES_H
 #define FC_BASE_BYTES_H
 
@@ -10,7 +9,7 @@
 
 #include "fc/base/base.h"
 
-/* Between a word as read from memory and the number it means; each is its own inverse. */
+/* Convert between host and big-endian byte order, in either direction. */
 static inline uint64_t fc_be64(uint64_t word)
 {
 #if __BYTE_ORDER__ == __ORDER_BIG_ENDIAN__

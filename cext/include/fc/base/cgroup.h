@@ -1,4 +1,4 @@
-/* fc/base/cgroup.h - the CPUs and the memory that this process may use.
+/* Detects the CPUs and the memory that this process may use.
  *
  * Each limit is the smallest one of the process's cgroup and its visible ancestors, in cgroup v1 or v2. Files that are
  * missing or malformed set no limit. Nothing is cached, because limits can change while a process runs.

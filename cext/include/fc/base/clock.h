@@ -1,9 +1,7 @@
-/* fc/base/clock.h - time, read once and passed on.
+/* Monotonic and wall clocks.
  *
- * Decisions take `now` as an argument; only the event loop and the outermost callers read a clock.
- * Monotonic readings are comparable between processes of one machine since its last boot (CLOCK_MONOTONIC), which the
- * shared-memory structures rely on.
- */
+ * Only the event loop and the outermost callers read a clock; other code takes `now` as an argument. The shared-memory
+ * structures rely on CLOCK_MONOTONIC being comparable between the processes of one host. */
 #ifndef FC_BASE_CLOCK_H
 #define FC_BASE_CLOCK_H
 
@@ -21,7 +19,7 @@ static inline uint64_t fc_monotonic_ns(void)
     return (uint64_t)ts.tv_sec * FC_NS_PER_S + (uint64_t)ts.tv_nsec;
 }
 
-/* Wall clock, for logs and headers only: it may jump. */
+/* Return nanoseconds since the Unix epoch. This clock can jump, so do not use it to measure intervals. */
 static inline uint64_t fc_wall_ns(void)
 {
     struct timespec ts;

@@ -1,10 +1,8 @@
-/* fc/base/crc16.h - the key slots of Redis Cluster.
+/* CRC-16 and Redis Cluster key slots.
  *
- * A key belongs to slot CRC16(key) mod 16384 (Redis Cluster specification, "Key distribution model"): CRC-16/XMODEM,
- * polynomial 0x1021, start 0, not reflected; "123456789" gives 0x31C3. Keys that must share a slot carry a hash tag.
- *
- * Thread and process safety: pure functions.
- */
+ * A key's slot is CRC16(key) mod 16384 (Redis Cluster specification, "Key distribution model"). The variant is
+ * CRC-16/XMODEM: polynomial 0x1021, initial value 0, not reflected; "123456789" gives 0x31C3. All functions are
+ * pure. */
 #ifndef FC_BASE_CRC16_H
 #define FC_BASE_CRC16_H
 
@@ -12,11 +10,11 @@
 
 #define FC_CRC16_SLOTS 16384u
 
-/* crc: 0, or the checksum of what came before. */
+/* Compute the CRC-16 of p[0..n). Pass 0 as `crc`, or a previous result to continue it. */
 uint16_t fc_crc16(uint16_t crc, const void *p, size_t n);
 
-/* What of the key is hashed: the bytes between its first '{' and the next '}' if there is at least one, otherwise all.
- */
+/* Return the key's hash tag: the bytes between the first '{' and the next '}'. Returns the whole key if the tag is
+ * missing or empty. */
 fc_slice fc_crc16_tag(const char *key, size_t n);
 
 static inline uint32_t fc_crc16_slot(const char *key, size_t n)

@@ -1,28 +1,25 @@
-/* fc/base/crc32c.h - the checksum of log records and table blocks.
+/* CRC-32C (Castagnoli; RFC 3720, section 12.1 and appendix B.4), the checksum of log records and table blocks.
  *
- * CRC-32C (Castagnoli; RFC 3720 12.1 and appendix B.4): finds every burst of up to 32 flipped bits, and x86 computes it
- * in hardware. With SSE4.2 and PCLMULQDQ, looked for at run time, three streams at once (some 20 GB/s); elsewhere eight
- * table lookups for each eight bytes (some 2 GB/s). It is no defence against somebody who means to deceive.
+ * It detects every burst error of up to 32 bits, but not deliberate tampering. Throughput is about 20 GB/s with SSE4.2
+ * and PCLMULQDQ, which are detected at run time, and about 2 GB/s with the slicing-by-8 fallback. All functions are
+ * pure.
  *
  * Invariants
- *   1. fc_crc32c(fc_crc32c(0, a, m), b, n) is the checksum of a followed by b; that of nothing is 0.
- *   2. Equal bytes have equal checksums on every machine and by either path.
- *
- * Thread and process safety: pure functions.
- */
+ *   1. fc_crc32c(fc_crc32c(0, a, m), b, n) is the checksum of a followed by b. Empty input has checksum 0.
+ *   2. Both implementations give the same result on every machine. */
 #ifndef FC_BASE_CRC32C_H
 #define FC_BASE_CRC32C_H
 
 #include "fc/base/base.h"
 
-/* crc: 0, or the checksum of what came before. */
+/* Compute the CRC-32C of p[0..n). Pass 0 as `crc`, or a previous result to continue it. */
 uint32_t fc_crc32c(uint32_t crc, const void *p, size_t n);
 
-/* The path for machines without the instructions; here so that tests can compare. */
+/* Compute the CRC-32C without hardware acceleration. Exported so that tests can compare the implementations. */
 uint32_t fc_crc32c_portable(uint32_t crc, const void *p, size_t n);
 
-/* A checksum to be stored beside its bytes. The CRC of bytes that contain their own CRC tells little (a record in a
- * record: a log that is copied through a log), so what is stored is rotated and offset, as in LevelDB's log format. */
+/* Mask a checksum for storage, as LevelDB does. A CRC over data that embeds its own unmasked CRC detects errors
+ * poorly. */
 static inline uint32_t fc_crc32c_mask(uint32_t crc) { return ((crc >> 15) | (crc << 17)) + 0xA282EAD8u; }
 
 static inline uint32_t fc_crc32c_unmask(uint32_t masked)

@@ -1,7 +1,6 @@
-/* fc/base/date.h - the Date field's value (IMF-fixdate, RFC 9110 5.6.7), formatted once a second.
+/* Cached value of the HTTP Date header (IMF-fixdate, RFC 9110 section 5.6.7), formatted once per second.
  *
- * An fc_date belongs to one thread; zeroed means empty.
- */
+ * Zero-initialize an fc_date before use. Not thread-safe. */
 #ifndef FC_BASE_DATE_H
 #define FC_BASE_DATE_H
 
@@ -14,7 +13,7 @@ typedef struct fc_date {
     char text[FC_DATE_LEN];
 } fc_date;
 
-/* FC_DATE_LEN bytes, not NUL-terminated, good until the next call. Reads the wall clock. */
+/* Return the current date as FC_DATE_LEN bytes without a NUL terminator, valid until the next call. */
 const char *fc_date_now(fc_date *cache);
 
 #endif

@@ -1,4 +1,4 @@
-/* fc/base/event.h - log events from C code.
+/* Log events from C code.
  *
  * Events wait in a bounded queue until the host program takes them and logs them
  * (fastcore._internal.kvserver.take_events), so reporting one never performs I/O and never needs the GIL. Report state

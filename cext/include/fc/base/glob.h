@@ -1,17 +1,15 @@
-/* fc/base/glob.h - patterns as Redis has them (KEYS, SCAN MATCH, PSUBSCRIBE, CONFIG GET).
+/* Redis-style glob matching (KEYS, SCAN MATCH, PSUBSCRIBE, CONFIG GET).
  *
- * '*' any bytes, '?' one, "[a-c]" one of these, "[^a-c]" none of these, '\' takes the next byte as it is. A '[' without
- * its
- * ']' ends with the pattern.
+ * '*' matches any bytes, '?' one byte, "[a-c]" a byte in the class and "[^a-c]" a byte outside it. '\' escapes the next
+ * byte. An unclosed class extends to the end of the pattern.
  *
- * Time is at most pattern times text, whatever the pattern: only the last '*' is ever tried again.
- * Thread and process safety: pure.
- */
+ * Matching takes O(pattern length * text length), because it backtracks only to the last '*'. */
 #ifndef FC_BASE_GLOB_H
 #define FC_BASE_GLOB_H
 
 #include "fc/base/base.h"
 
-bool fc_glob(fc_slice pattern, fc_slice text, bool any_case);
+/* Return whether all of `text` matches `pattern`. Case folding applies only to ASCII. */
+bool fc_glob(fc_slice pattern, fc_slice text, bool ignore_case);
 
 #endif

@@ -1,14 +1,9 @@
-/* fc/base/grow.h - a byte string that grows by doubling, up to a bound.
+/* Growable byte buffer with a size limit.
  *
- * For what must be gathered before it can be used: a message that came in pieces, the output of a compressor. It grows
- * with what has arrived and never with what a peer announced, so an announcement costs nothing.
+ * It accumulates data such as a fragmented message or compressor output. The capacity doubles as data arrives, so a
+ * peer cannot force an allocation by merely declaring a large length.
  *
- * Invariants
- *   1. len <= cap <= max.
- *   2. After a failure everything is as before.
- *
- * Thread safety: one owner.
- */
+ * len <= cap <= max always holds, and a failed call changes nothing. Not thread-safe. */
 #ifndef FC_BASE_GROW_H
 #define FC_BASE_GROW_H
 
@@ -22,12 +17,12 @@ typedef struct fc_grow {
     size_t len, cap, max;
 } fc_grow;
 
-#define FC_GROW_FIRST 256u /* bytes of the first allocation */
+#define FC_GROW_FIRST 256u /* Initial capacity in bytes. */
 
 static inline void fc_grow_init(fc_grow *g, size_t max) { *g = (fc_grow){.max = max}; }
 
-/* Room for n more bytes behind p + len. False: over the bound, or no memory. */
-static inline bool fc_grow_room(fc_grow *g, size_t n)
+/* Ensure capacity for `n` more bytes. Returns false if that exceeds the limit or allocation fails. */
+static inline bool fc_grow_reserve(fc_grow *g, size_t n)
 {
     if (FC_LIKELY(n <= g->cap - g->len))
         return true;
@@ -45,9 +40,10 @@ static inline bool fc_grow_room(fc_grow *g, size_t n)
     return true;
 }
 
+/* Append `n` bytes. Returns false if that exceeds the limit or allocation fails. */
 static inline bool fc_grow_add(fc_grow *g, const char *p, size_t n)
 {
-    if (!fc_grow_room(g, n))
+    if (!fc_grow_reserve(g, n))
         return false;
     if (n)
         memcpy(g->p + g->len, p, n);
@@ -55,7 +51,7 @@ static inline bool fc_grow_add(fc_grow *g, const char *p, size_t n)
     return true;
 }
 
-/* Empty it; more than `keep` bytes of memory go back. */
+/* Empty the buffer, and free its memory if the capacity exceeds `keep` bytes. */
 static inline void fc_grow_reset(fc_grow *g, size_t keep)
 {
     g->len = 0;

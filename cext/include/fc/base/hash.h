@@ -1,13 +1,10 @@
-/* fc/base/hash.h - a keyed 64-bit hash for bytes that strangers choose.
+/* Keyed hash functions for untrusted input.
  *
- * SipHash-1-3 (Aumasson and Bernstein, "SipHash: a fast short-input PRF", with the reduced rounds that CPython, Rust
- * and Ruby use for their tables): whoever does not know the key cannot make keys collide on purpose. wyhash and its kin
- * are about twice as fast on short keys and were broken for chosen input more than once; one request hashes some 50
- * bytes, so the difference is 20 ns.
+ * fc_hash is SipHash-1-3 (Aumasson and Bernstein, "SipHash: a fast short-input PRF"), as in CPython, Rust and Ruby. An
+ * attacker cannot construct collisions without the key. Hashes such as wyhash are about twice as fast on short input,
+ * but have been broken by chosen input, and would save only 20 ns on the 50 bytes that a request hashes.
  *
- * Thread and process safety: pure functions. Equal key and bytes give equal hashes on every machine (the bytes are read
- * as little-endian), so processes that share a key agree.
- */
+ * All functions are thread-safe, and results do not depend on the host's byte order. */
 #ifndef FC_BASE_HASH_H
 #define FC_BASE_HASH_H
 
@@ -19,10 +16,10 @@ typedef struct fc_hash_key {
 
 uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n);
 
-/* SipHash-2-4 with 128 bits of output, as its authors define it: where one chosen collision would be a break-in. */
+/* Compute 128-bit SipHash-2-4. Use it where a single forged collision would be a security breach. */
 void fc_hash128(const fc_hash_key *key, const void *p, size_t n, uint64_t out[2]);
 
-/* Bijective mixing of one word (the finaliser of splitmix64, Steele et al. 2014): for words that are hashes already. */
+/* Mix the bits of an existing hash with the bijective splitmix64 finalizer (Steele et al. 2014). */
 static inline uint64_t fc_hash_mix(uint64_t x)
 {
     x ^= x >> 30;
@@ -32,7 +29,7 @@ static inline uint64_t fc_hash_mix(uint64_t x)
     return x ^ (x >> 31);
 }
 
-/* Next word of a splitmix64 stream: random enough for choosing targets, not for secrets. */
+/* Return the next value of a splitmix64 generator. Not cryptographically secure. */
 static inline uint64_t fc_hash_next(uint64_t *state) { return fc_hash_mix(*state += 0x9E3779B97F4A7C15ull); }
 
 #endif

@@ -1,37 +1,32 @@
-/* fc/base/hist.h - a log-linear histogram over uint64 cells that somebody else owns.
+/* Log-linear histogram in a caller-owned array of uint64 cells, in the style of HdrHistogram.
  *
- * The range is cut into octaves and each octave into 2^sub equal buckets, so that a quantile read back is at most
- * 2^-sub too high (the idea of HdrHistogram, Gil Tene). Cells are plain 64-bit words laid out
+ * Each octave (power-of-two range) has 2^sub equal buckets, so quantiles are overestimated by a fraction of at most
+ * 2^-sub. The cells may be in shared memory. Their layout is:
  *     [0] count, [1] sum, [2 .. 2 + buckets) bucket counts
- * so one histogram can live in a shared-memory row written by one process and read by others.
  *
- * Buckets, with base = max(min_log2, sub):
- *     [0, 2^sub)   values below 2^base, in steps of 2^(base - sub): the "linear" start, absolute instead of relative
- * error then         2^sub buckets for each octave [2^e, 2^(e+1)), base <= e < max_log2 last         2^max_log2 and
- * more; a bucket of its own, so that no finite edge claims values it did not see
+ * With base = max(min_log2, sub), the buckets are:
+ *   - 2^sub linear buckets of width 2^(base - sub) for values below 2^base;
+ *   - 2^sub buckets for each octave [2^e, 2^(e+1)), base <= e < max_log2;
+ *   - one overflow bucket for values of 2^max_log2 and above.
  *
  * Invariants
- *  1. One writer per row of cells. Writes and reads are relaxed atomics: no torn word, no lock prefix, and the same
- *     instructions as plain C on 64-bit machines.
- *  2. A reader may meet a record half done (bucket counted, sum not yet). Whoever needs count and buckets to agree adds
- *     the buckets up; each word on its own never goes backwards.
- *  3. Index and record are inline: with a constant layout the compiler folds everything but a clz, two shifts, an add
- *     and a min, then three adds to memory.
- */
+ *   1. Each array has one writer. Accesses are relaxed atomics, which prevent tearing and need no lock prefix.
+ *   2. Cells never decrease, but a reader may see a partial update. Sum the buckets for a consistent count.
+ *   3. Recording is inline. With a constant layout it takes a clz, two shifts, an add, a min and three increments. */
 #ifndef FC_BASE_HIST_H
 #define FC_BASE_HIST_H
 
 #include "fc/base/base.h"
 
 typedef struct fc_hist_layout {
-    uint8_t sub;      /* log2 of buckets per octave: 0..6 */
-    uint8_t min_log2; /* values below 2^min_log2 share the linear buckets at the start */
-    uint8_t max_log2; /* values of 2^max_log2 and more are counted in the last bucket; above both others, at most 63 */
+    uint8_t sub;      /* log2 of the number of buckets per octave, 0..6. */
+    uint8_t min_log2; /* Values below 2^min_log2 use the linear buckets. */
+    uint8_t max_log2; /* The overflow bucket starts at 2^max_log2. Above sub and min_log2, and at most 63. */
 } fc_hist_layout;
 
-/* Latency in microseconds: 1 us .. 67 s, 4 buckets an octave (error <= 25 %, exported per octave). */
+/* Layout for latencies in microseconds: 1 us to 67 s, 4 buckets per octave (error <= 25%). */
 #define FC_HIST_LATENCY_US ((fc_hist_layout){.sub = 2, .min_log2 = 0, .max_log2 = 26})
-/* Sizes in bytes: 64 B .. 4 GB, 2 buckets an octave. */
+/* Layout for sizes in bytes: 64 B to 4 GB, 2 buckets per octave. */
 #define FC_HIST_SIZE_BYTES ((fc_hist_layout){.sub = 1, .min_log2 = 6, .max_log2 = 32})
 
 #define FC_HIST_COUNT 0
@@ -49,7 +44,7 @@ static inline uint32_t fc_hist_buckets(fc_hist_layout l) { return ((l.max_log2 -
 
 static inline uint32_t fc_hist_cells(fc_hist_layout l) { return fc_hist_buckets(l) + FC_HIST_FIRST; }
 
-/* Or-ing in 2^base gives small values the octave `base`; shifted by it they land in [0, 2^sub) without a branch. */
+/* Return the bucket index of `value`. Setting bit `base` maps small values to the linear buckets without a branch. */
 static inline uint32_t fc_hist_index(fc_hist_layout l, uint64_t value)
 {
     uint32_t base = fc_hist_base(l), last = fc_hist_buckets(l) - 1;
@@ -75,13 +70,12 @@ static inline void fc_hist_record(fc_hist_layout l, uint64_t *cells, uint64_t va
     fc_hist_record_many(l, cells, value, 1);
 }
 
-/* Smallest value that falls into bucket i; fc_hist_floor(l, i + 1) - 1 is the largest. For i = buckets (one past the
- * last) the answer is 0, which is 2^64 in 64 bits, so that the rule holds for the last bucket too. */
+/* Return the smallest value of bucket `i`. One past the last bucket it returns 0 (2^64 wrapped), so that
+ * fc_hist_floor(l, i + 1) - 1 is the largest value of every bucket. */
 uint64_t fc_hist_floor(fc_hist_layout l, uint32_t i);
 
-/* Value at quantile q (clamped to 0..1): upper edge (inclusive) of the bucket holding the value of rank ceil(q *
- * count), 0 when empty. In the last bucket, which has no upper edge, the answer is 2^max_log2, to be read as "or more".
- * The count is taken from the buckets, so a half-recorded value cannot push the rank past the end. */
+/* Return quantile `q` (clamped to 0..1): the inclusive upper bound of the bucket that holds rank ceil(q * count).
+ * Returns 0 if the histogram is empty, and 2^max_log2 for the overflow bucket. Safe during concurrent recording. */
 uint64_t fc_hist_quantile(fc_hist_layout l, const uint64_t *cells, double q);
 
 #endif

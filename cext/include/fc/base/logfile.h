@@ -1,4 +1,4 @@
-/* fc/base/logfile.h - log output that never blocks an event loop, whatever the disk or the reader does.
+/* Log output that never blocks an event loop, whatever the disk or the reader does.
  *
  * The caller copies lines into one of two buffers, and a thread writes the other. A line that does not fit is dropped
  * and counted. A failed write (ENOSPC, EPIPE) drops the rest of its buffer, and the next buffer is tried again.
@@ -11,7 +11,7 @@
  *  1. A line is written whole or not at all, unless a write fails in the middle of it. The next successful write then
  *     begins with a newline, so at most one line is damaged.
  *  2. Lines of one log keep their order. Several processes may share the output. Their lines do not mix in a file
- * opened with O_APPEND, nor in a pipe or socket if they have at most PIPE_BUF bytes.
+ *     opened with O_APPEND, nor in a pipe or socket if they have at most PIPE_BUF bytes.
  *  3. The flags of an inherited open file description never change, because other processes share them.
  * Thread safety: any thread may write. A log does not survive fork; see fc_logfile_discard.
  */
@@ -23,10 +23,10 @@
 typedef struct fc_logfile fc_logfile;
 
 typedef struct fc_logfile_stats {
-    uint64_t lines;         /* Accepted into the buffer. */
-    uint64_t dropped_full;  /* Dropped because the buffer was full. */
-    uint64_t dropped_error; /* Lost with a failed write. */
-    int last_errno;         /* Of the last write; 0 if it succeeded. */
+    uint64_t lines;         /* Lines accepted into the buffer. */
+    uint64_t dropped_full;  /* Lines dropped because the buffer was full. */
+    uint64_t dropped_error; /* Lines lost in failed writes. */
+    int last_errno;         /* The errno of the last write; 0 if it succeeded. */
 } fc_logfile_stats;
 
 /* Open a batched log; "-" is standard output. buffer_bytes is the size of each buffer. Returns NULL with errno set. */

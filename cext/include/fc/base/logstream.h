@@ -1,4 +1,4 @@
-/* fc/base/logstream.h - a replacement for write(2) on a process's log descriptors that never blocks.
+/* A replacement for write(2) on a process's log descriptors that never blocks.
  *
  * Each output gets one immediate log (fc/base/logfile.h), identified by its inode. Standard output and standard error
  * on one pipe therefore keep their order, and a descriptor may be redirected or reopened at any time. A regular file

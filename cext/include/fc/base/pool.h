@@ -1,17 +1,15 @@
-/* fc/base/pool.h - a few threads that do what would block an event loop, and tell the loop by one eventfd.
+/* Thread pool that runs blocking work for event loops.
  *
- * Jobs are the caller's memory, in queues without allocation. A station belongs to one loop: its jobs, when done, come
- * back through it, many for one wake-up. A job without a station is waited for by fc_pool_wait or not at all.
+ * The caller allocates the jobs. Each event loop has a completion queue that collects finished jobs and signals an
+ * eventfd. A job without a completion queue can be awaited with fc_pool_wait.
  *
  * Invariants
- *   1. Every job that was submitted is run once and then is in its station's done list or waited for; none is lost when
- *      the pool is closed: fc_pool_close runs what is queued.
- *   2. A station is written to (1 added to its eventfd) only when its done list was empty.
- *   3. A job's memory is the pool's from fc_pool_submit until it has been taken, or waited for, or the pool is closed.
+ *   1. Every submitted job runs exactly once. fc_pool_close runs the jobs that are still queued.
+ *   2. The eventfd is signaled only when its completion queue becomes non-empty.
+ *   3. The pool owns a job from fc_pool_submit until it is taken or awaited, or the pool is closed.
  *
- * Thread safety: any thread may submit; fc_pool_take is its loop's. Threads have all signals blocked.
- * Fork: a child has no threads and must call nothing.
- */
+ * Any thread may submit; only the owning loop may call fc_pool_take. Pool threads block all signals. A forked child
+ * must not use the pool. */
 #ifndef FC_BASE_POOL_H
 #define FC_BASE_POOL_H
 
@@ -19,31 +17,32 @@
 
 typedef struct fc_pool fc_pool;
 typedef struct fc_pool_job fc_pool_job;
-typedef struct fc_pool_station fc_pool_station;
+typedef struct fc_pool_completion_queue fc_pool_completion_queue;
 
 struct fc_pool_job {
     fc_pool_job *next;
     void (*run)(fc_pool_job *job);
-    fc_pool_station *station; /* NULL: fc_pool_wait */
+    fc_pool_completion_queue *completions; /* NULL for a job that is awaited with fc_pool_wait. */
     uint32_t done;
 };
 
-struct fc_pool_station {
-    fc_pool_job *done; /* newest first */
-    int event_fd;      /* non-blocking, the caller's */
+struct fc_pool_completion_queue {
+    fc_pool_job *done; /* Finished jobs, newest first. */
+    int event_fd;      /* A non-blocking eventfd, owned by the caller. */
 };
 
-/* Threads are started as jobs find none idle, up to threads_max. NULL without memory. */
+/* Create a pool that starts up to `threads_max` threads on demand. Returns NULL if that is 0 or allocation fails. */
 fc_pool *fc_pool_new(unsigned threads_max);
+/* Run all queued jobs, join the threads and free the pool. */
 void fc_pool_close(fc_pool *p);
-/* 0, or -EAGAIN when not a single thread could be started: then nothing was queued. */
+/* Queue a job. Returns 0, or -EAGAIN without queueing it if the pool has no thread and cannot start one. */
 int fc_pool_submit(fc_pool *p, fc_pool_job *job);
-/* All that is done, oldest first; NULL: none. */
-fc_pool_job *fc_pool_take(fc_pool_station *s);
-/* Blocks until the job, which has no station, is done. */
+/* Remove and return the list of finished jobs, oldest first. Returns NULL if there are none. */
+fc_pool_job *fc_pool_take(fc_pool_completion_queue *queue);
+/* Block until the job has finished. The job must not have a completion queue. */
 void fc_pool_wait(fc_pool *p, fc_pool_job *job);
-/* When this returns, nobody touches a station any more whose jobs have all been taken: the thread that handed back the
- * last one may have had its eventfd still to write to. */
-void fc_pool_leave(fc_pool *p);
+/* Wait for eventfd notifications in progress. Call this after taking a completion queue's last job and before
+ * destroying the queue. */
+void fc_pool_barrier(fc_pool *p);
 
 #endif

@@ -1,7 +1,6 @@
-/* fc/base/text.h - building text in a fixed space: appends stop at the end and remember that they had to.
+/* String builder over a fixed-size buffer.
  *
- * The caller checks `overflow` once after a whole head or line was built instead of after every append.
- */
+ * An append that does not fit is skipped and sets `overflow`, so the caller needs to check only once at the end. */
 #ifndef FC_BASE_TEXT_H
 #define FC_BASE_TEXT_H
 
@@ -14,9 +13,9 @@ typedef struct fc_text {
     bool overflow;
 } fc_text;
 
-static inline fc_text fc_text_at(char *start, size_t room)
+static inline fc_text fc_text_at(char *start, size_t capacity)
 {
-    return (fc_text){.start = start, .p = start, .end = start + room};
+    return (fc_text){.start = start, .p = start, .end = start + capacity};
 }
 
 static inline size_t fc_text_len(const fc_text *t) { return (size_t)(t->p - t->start); }
@@ -27,7 +26,7 @@ static inline void fc_text_put(fc_text *t, const char *s, size_t n)
         t->overflow = true;
         return;
     }
-    if (n) /* of nothing there may be no address */
+    if (n) /* An empty string may have a NULL pointer. */
         memcpy(t->p, s, n);
     t->p += n;
 }
@@ -44,7 +43,7 @@ static inline void fc_text_lower(fc_text *t, fc_slice s)
             *p |= 0x20;
 }
 
-/* A string literal. */
+/* Append a string literal. */
 #define FC_TEXT_LIT(t, literal) fc_text_put((t), (literal), sizeof(literal) - 1)
 
 static inline void fc_text_u64(fc_text *t, uint64_t v)

@@ -1,7 +1,4 @@
-/* fc/base/varint.h - numbers as bytes: fixed little-endian, and seven bits a byte with the lowest first (LEB128).
- *
- * Readers take a window [p, end) and never look outside it. Thread and process safety: pure functions.
- */
+/* Integer encodings: fixed-width little-endian, and LEB128 varints. Varint decoders never read outside [p, end). */
 #ifndef FC_BASE_VARINT_H
 #define FC_BASE_VARINT_H
 
@@ -12,7 +9,7 @@
 #define FC_VARINT32_MAX 5u
 #define FC_VARINT64_MAX 10u
 
-_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "fixed numbers are copied as they lie in memory");
+_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "fixed-width encoding requires a little-endian host");
 
 static inline void fc_put32(char *p, uint32_t v) { memcpy(p, &v, sizeof v); }
 static inline void fc_put64(char *p, uint64_t v) { memcpy(p, &v, sizeof v); }
@@ -31,7 +28,7 @@ static inline uint64_t fc_get64(const char *p)
     return v;
 }
 
-/* Writes at most FC_VARINT64_MAX bytes; returns where the next one goes. */
+/* Encode `v` in at most FC_VARINT64_MAX bytes, and return a pointer past the last one. */
 static inline char *fc_put_varint(char *p, uint64_t v)
 {
     for (; v >= 0x80; v >>= 7)
@@ -40,7 +37,7 @@ static inline char *fc_put_varint(char *p, uint64_t v)
     return p;
 }
 
-/* The byte after the number, or NULL: it does not end before `end`, or does not fit in 64 bits. */
+/* Decode a varint and return a pointer past it. Returns NULL if it is truncated or exceeds 64 bits. */
 static inline const char *fc_get_varint(const char *p, const char *end, uint64_t *v)
 {
     uint64_t value = 0;

@@ -1,66 +1,58 @@
-/* fc/ds/jobindex.h - the jobs of a broker that wait: by id, and in the order in which they are to be run.
+/* Index of a broker's waiting jobs, by ID and in execution order.
  *
- * One ordered map (fc/ds/skiplist.h) holds every job under the key (queue, priority descending, run_at, order), and one
- * hash table leads from an id to the job's place in it. A job lies in the same place whether it is due or not: of each
- * queue and priority (a "band") the first job is known, and if that one is not due, none of its band is. So a delayed
- * job never stands before one that is ready, and nothing has to be moved when its time comes. The alternative, a heap
- * or list of delayed jobs beside one of ready ones, touches every job twice and makes the answers depend on when it was
- * last swept.
+ * A skip list stores jobs under (queue, descending priority, run_at, order), and a hash table maps IDs to its entries.
+ * The jobs of one queue and priority form a "band". If a band's first job is not due, neither are the others, so
+ * delayed jobs never block ready ones and need not be moved when they become due. A separate heap of delayed jobs would
+ * touch each job twice and make results depend on when it was last swept.
  *
- * Order
- *   Within a queue: priority, 255 first; then run_at; then jobs whose id is a number, by number; then the others in the
- *   order they were added. Job systems have random ids, whose own order would shuffle what became due in one
- * millisecond.
+ * Order within a queue: by priority (255 first), then run_at, then numeric IDs in ascending order, then string IDs in
+ * insertion order. String IDs are usually random, so sorting them would shuffle the jobs of one millisecond.
  *
- * What is claimed
- *   From one queue the first due job in that order, so the highest priority with anything due. But every
- * `oldest_every`-th job taken from a queue is the one that has been due for longest, whatever its priority: a job with
- * m due jobs of the queue before it in age is taken within oldest_every * (m + 1) claims, however many of higher
- * priority keep coming. Among several queues STRICT takes from the first one listed that has a due job. FAIR gives them
- * shares by weight (stride scheduling, Waldspurger 1995): each queue has a pass that grows by 1 / weight when it is
- * served, and the lowest is next. A queue that had nothing due, or that nobody listed, may lag by one round but hoards
- * no more. Choosing (fc_jobindex_next) and taking are two calls: whoever has more to ask, say a rate limit, asks in
- * between.
+ * Claiming
+ *   - A queue normally yields its first due job. To prevent starvation, every `oldest_every`-th claim takes the job
+ *     that has been due longest. A job with m older due jobs is claimed within oldest_every * (m + 1) claims.
+ *   - FC_JOB_STRICT selects the first listed queue that has a due job.
+ *   - FC_JOB_FAIR uses stride scheduling (Waldspurger 1995): the queue with the lowest pass value is served, and its
+ *     pass grows by 1 / weight. An idle or unlisted queue accumulates at most one round of credit.
+ *   - fc_jobindex_next and fc_jobindex_take are separate, so the caller can check a rate limit in between.
  *
  * Invariants
- *   1. A call that fails has changed nothing.
- *   2. No clock and no randomness but the hash key: the same calls give the same answers.
- *   3. Every job is in the map and in the table, or in neither; a queue's count is the sum of its bands'.
- *   4. No call does more than a bounded amount of work for what it was asked: dropping a queue marks it, and its jobs
- * go PURGE_STEP at a time with later calls (they count no longer, and their ids are free); the hash table is 1,024
- *      tables, of which one grows at a time.
+ *   1. A failed call changes nothing.
+ *   2. Results are deterministic. The index reads no clock, and only the hash key is random.
+ *   3. A job is in both the list and the table, or in neither. A queue's count is the sum of its bands' counts.
+ *   4. Work per call is bounded. Dropping a queue releases its IDs at once, but later calls free its jobs, PURGE_STEP
+ *      at a time. The hash table has 1,024 partitions that grow independently.
  *
- * Costs: a job takes 60 (number) to 100 (24-character id) bytes. Adding, removing and claiming are O(log n); finding by
- * id is O(1); claiming looks at each queue listed, at 5 ns or so, and at each priority in use of the one chosen.
+ * A job takes 60 bytes (numeric ID) to 100 bytes (24-character ID). Add, remove and claim are O(log n); lookup by ID is
+ * O(1). A claim also scans the listed queues (about 5 ns each) and the selected queue's bands.
  *
- * Thread and process safety: one owner.
- */
+ * Not thread-safe. */
 #ifndef FC_DS_JOBINDEX_H
 #define FC_DS_JOBINDEX_H
 
 #include "fc/base/base.h"
 #include "fc/base/hash.h"
 
-#define FC_JOB_NAME_MAX 255u                 /* bytes of an id or of a queue's name */
-#define FC_JOB_RUN_AT_MAX ((1ull << 48) - 1) /* milliseconds: 8,900 years */
+#define FC_JOB_NAME_MAX 255u                 /* Maximum length of a job ID or queue name in bytes. */
+#define FC_JOB_RUN_AT_MAX ((1ull << 48) - 1) /* In milliseconds; about 8,900 years. */
 #define FC_JOB_PRIORITY_MAX 255u
 #define FC_JOB_QUEUES_MAX ((1u << 24) - 1)
 #define FC_JOB_WEIGHT_MAX 1000u
 #define FC_JOB_NEVER UINT64_MAX
 #define FC_JOB_KEY_MAX 19u
-#define FC_JOBINDEX_BYTES_MIN (1u << 20) /* an empty index takes 60 KB */
+#define FC_JOBINDEX_BYTES_MIN (1u << 20) /* Smallest allowed max_bytes. An empty index takes 60 KB. */
 
 enum {
-    FC_JOBINDEX_EEXIST = -1,  /* the id is in the index already */
-    FC_JOBINDEX_EABSENT = -2, /* no such job or queue */
-    FC_JOBINDEX_ERANGE = -3,  /* an id, name, priority, time or weight out of its bounds */
-    FC_JOBINDEX_EJOBS = -4,   /* as many jobs as there may be */
-    FC_JOBINDEX_EQUEUES = -5, /* as many queues */
-    FC_JOBINDEX_EBYTES = -6,  /* as many bytes */
-    FC_JOBINDEX_ENOMEM = -7,  /* the system gave no memory */
+    FC_JOBINDEX_EEXIST = -1,  /* The job ID already exists. */
+    FC_JOBINDEX_EABSENT = -2, /* The job or queue does not exist. */
+    FC_JOBINDEX_ERANGE = -3,  /* An ID, name, priority, time or weight is out of range. */
+    FC_JOBINDEX_EJOBS = -4,   /* max_jobs has been reached. */
+    FC_JOBINDEX_EQUEUES = -5, /* max_queues has been reached. */
+    FC_JOBINDEX_EBYTES = -6,  /* max_bytes has been reached. */
+    FC_JOBINDEX_ENOMEM = -7,  /* Allocation failed. */
 };
 
-/* A number (p is NULL), or bytes and a tag, which is part of the id and the caller's to choose. */
+/* A job ID: either `number` (if `p` is NULL), or a byte string together with a caller-defined tag. */
 typedef struct fc_job_id {
     const char *p;
     uint32_t n;
@@ -69,94 +61,101 @@ typedef struct fc_job_id {
 } fc_job_id;
 
 typedef struct fc_job {
-    fc_job_id id; /* bytes lie in the index: readable until it is changed */
+    fc_job_id id; /* A string ID points into the index and is valid until the next modification. */
     uint32_t queue;
     uint8_t priority;
     uint64_t run_at;
-    uint32_t entry; /* these two are the index's own */
+    uint32_t entry; /* `entry` and `pass` are internal. */
     uint64_t pass;
 } fc_job;
 
 typedef struct fc_jobindex_options {
-    uint64_t max_jobs;     /* at most UINT32_MAX */
-    uint64_t max_bytes;    /* of memory in use, everything counted; FC_JOBINDEX_BYTES_MIN to 32 GiB */
-    uint32_t max_queues;   /* at most FC_JOB_QUEUES_MAX */
-    uint32_t oldest_every; /* 0: never, priorities are strict; 1: always, priorities count for nothing */
-    fc_hash_key key;       /* ids and names come from strangers: random */
+    uint64_t max_jobs;     /* At most UINT32_MAX. */
+    uint64_t max_bytes;    /* Total memory limit, from FC_JOBINDEX_BYTES_MIN to 32 GiB. */
+    uint32_t max_queues;   /* At most FC_JOB_QUEUES_MAX. */
+    uint32_t oldest_every; /* Every nth claim takes the oldest due job regardless of priority; 0 disables this. */
+    fc_hash_key key;       /* Must be random, because IDs and names are untrusted. */
 } fc_jobindex_options;
 
-/* One claim in 16 against starvation costs high priorities 6 % of the capacity at worst. */
+/* Default options. Giving one claim in 16 to the oldest job costs high priorities at most 6% of the throughput. */
 #define FC_JOBINDEX_OPTIONS \
     ((fc_jobindex_options){.max_jobs = UINT32_MAX, .max_bytes = 32ull << 30, .max_queues = 65536, .oldest_every = 16})
 
 typedef struct fc_jobindex fc_jobindex;
 
-fc_jobindex *fc_jobindex_new(const fc_jobindex_options *options); /* NULL: out of bounds, or no memory */
+/* Create an index. Returns NULL if an option is out of range or allocation fails. */
+fc_jobindex *fc_jobindex_new(const fc_jobindex_options *options);
 void fc_jobindex_free(fc_jobindex *ix);
-/* Removes all jobs and queues and gives their memory back. */
+/* Remove all jobs and queues and free their memory. Returns 0 or FC_JOBINDEX_ENOMEM. */
 int fc_jobindex_clear(fc_jobindex *ix);
 
-/* --- queues: named by number from here on; a number is used again after its queue has been dropped and purged --------
- */
+/* --- Queues. A queue's number is reused after the queue has been dropped and purged. --- */
 
-/* Its number, made if need be with weight 1; or EQUEUES, EBYTES, ERANGE (name), ENOMEM. */
+/* Return the queue's number, creating it with weight 1 if needed. Fails with EQUEUES, EBYTES, ERANGE or ENOMEM. */
 int64_t fc_jobindex_queue(fc_jobindex *ix, fc_slice name);
-int64_t fc_jobindex_find_queue(const fc_jobindex *ix, fc_slice name); /* its number or EABSENT */
-/* The first queue whose number is at least `queue`, or EABSENT. */
+/* Return the queue's number, or FC_JOBINDEX_EABSENT. */
+int64_t fc_jobindex_find_queue(const fc_jobindex *ix, fc_slice name);
+/* Return the lowest existing queue number that is at least `queue`, or FC_JOBINDEX_EABSENT. */
 int64_t fc_jobindex_next_queue(const fc_jobindex *ix, uint32_t queue);
-/* Forget a queue and its jobs, in O(1); returns how many there were. Their memory comes back with later calls. */
+/* Drop a queue and its jobs in O(1), and return the number of jobs. Later calls free their memory. */
 uint64_t fc_jobindex_drop_queue(fc_jobindex *ix, uint32_t queue);
-/* Free up to n jobs of dropped queues; returns how many are left: for idle moments. */
+/* Free up to `n` jobs of dropped queues, and return how many remain. Intended for idle periods. */
 uint64_t fc_jobindex_purge(fc_jobindex *ix, uint64_t n);
 
 fc_slice fc_jobindex_name(const fc_jobindex *ix, uint32_t queue);
-void fc_jobindex_pause(fc_jobindex *ix, uint32_t queue, bool paused); /* a paused queue is claimed from as if empty */
+/* Pause or resume a queue. Claims skip paused queues. */
+void fc_jobindex_pause(fc_jobindex *ix, uint32_t queue, bool paused);
 bool fc_jobindex_paused(const fc_jobindex *ix, uint32_t queue);
-int fc_jobindex_set_weight(fc_jobindex *ix, uint32_t queue, uint32_t weight); /* 1..FC_JOB_WEIGHT_MAX, else ERANGE */
+/* Set the queue's weight, 1..FC_JOB_WEIGHT_MAX. Returns 0, EABSENT or ERANGE. */
+int fc_jobindex_set_weight(fc_jobindex *ix, uint32_t queue, uint32_t weight);
 uint32_t fc_jobindex_weight(const fc_jobindex *ix, uint32_t queue);
-uint64_t fc_jobindex_depth(const fc_jobindex *ix, uint32_t queue); /* jobs of the queue; O(1) */
-uint64_t fc_jobindex_ready(const fc_jobindex *ix, uint32_t queue,
-                           uint64_t now); /* those with run_at <= now; O(log n) */
-/* run_at of the job that is due first, FC_JOB_NEVER if there is none or the queue is paused; O(1). */
+/* Return the number of jobs in the queue, in O(1). */
+uint64_t fc_jobindex_depth(const fc_jobindex *ix, uint32_t queue);
+/* Return the number of the queue's jobs with run_at <= now, in O(log n) per priority. */
+uint64_t fc_jobindex_ready(const fc_jobindex *ix, uint32_t queue, uint64_t now);
+/* Return the queue's earliest run_at in O(1), or FC_JOB_NEVER if the queue is empty or paused. */
 uint64_t fc_jobindex_next_run_at(const fc_jobindex *ix, uint32_t queue);
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */
 
-int fc_jobindex_add(fc_jobindex *ix, fc_job_id id, uint32_t queue, uint32_t priority,
-                    uint64_t run_at); /* 0 or an error */
+/* Add a job that is due at `run_at` milliseconds. Returns 0 or a negative FC_JOBINDEX_E* code. */
+int fc_jobindex_add(fc_jobindex *ix, fc_job_id id, uint32_t queue, uint32_t priority, uint64_t run_at);
+/* Look up a job by ID. Returns false if it does not exist. */
 bool fc_jobindex_get(const fc_jobindex *ix, fc_job_id id, fc_job *job);
-/* A job found by get, next, first or after, before any other change. */
+/* Remove a job. The index must not have changed since `job` was looked up. */
 void fc_jobindex_remove(fc_jobindex *ix, const fc_job *job);
-/* Puts the job elsewhere; among equals it keeps its place. 0, ERANGE, EBYTES, ENOMEM. */
+/* Change a job's queue, priority and due time, keeping its tie-breaking order. Returns 0 or a negative error code. */
 int fc_jobindex_move(fc_jobindex *ix, const fc_job *job, uint32_t queue, uint32_t priority, uint64_t run_at);
 
-/* In order: a queue's first job; the job after the place `key` of `n` bytes, which fc_jobindex_place wrote for a job
- * that may have left meanwhile. False: no more, or not a place in this queue. */
+/* Get the first job of a queue. Returns false if there is none. */
 bool fc_jobindex_first(const fc_jobindex *ix, uint32_t queue, fc_job *job);
+/* Get the job after `key`, a cursor from fc_jobindex_cursor. Returns false at the end, or if the cursor does not belong
+ * to this queue. */
 bool fc_jobindex_after(const fc_jobindex *ix, uint32_t queue, fc_slice key, fc_job *job);
-/* From a job found by these two on to the first that is due at `now`, or with `due` false to the first that is not,
- * itself included. One step for each priority, however many lie between. */
+/* Advance `job` to the first job at or after it that is due at `now` (or not due, if `due` is false). Takes one seek
+ * per priority. Returns false if there is none. */
 bool fc_jobindex_seek_due(const fc_jobindex *ix, bool due, uint64_t now, fc_job *job);
-uint32_t fc_jobindex_place(const fc_jobindex *ix, const fc_job *job, char key[FC_JOB_KEY_MAX]);
+/* Write the job's pagination cursor to `key` and return its length. It stays valid after the job is removed. */
+uint32_t fc_jobindex_cursor(const fc_jobindex *ix, const fc_job *job, char key[FC_JOB_KEY_MAX]);
 
 /* --- claiming --------------------------------------------------------------------------------------------------- */
 
 typedef enum fc_job_order { FC_JOB_FAIR = 0, FC_JOB_STRICT } fc_job_order;
 
-/* The job to be claimed next from these queues (numbers that no queue has are skipped); nothing changes. */
+/* Peek at the next job to claim from `queues`, skipping unknown queue numbers. Returns false if no job is due. */
 bool fc_jobindex_next(const fc_jobindex *ix, const uint32_t *queues, size_t n, fc_job_order order, uint64_t now,
                       fc_job *job);
-/* Removes the job that next gave, before any other change, and counts the turn. */
+/* Claim the job that fc_jobindex_next just returned: remove it and update the scheduling state. */
 void fc_jobindex_take(fc_jobindex *ix, const fc_job *job);
 
-/* --- figures ---------------------------------------------------------------------------------------------------- */
+/* --- statistics --- */
 
 uint64_t fc_jobindex_count(const fc_jobindex *ix);
 uint32_t fc_jobindex_queues(const fc_jobindex *ix);
-uint64_t fc_jobindex_dropped(const fc_jobindex *ix); /* jobs of dropped queues that are still to be purged */
-uint64_t fc_jobindex_bytes(const fc_jobindex *ix);   /* in use, what max_bytes bounds */
+uint64_t fc_jobindex_dropped(const fc_jobindex *ix); /* Return the number of jobs that await purging. */
+uint64_t fc_jobindex_bytes(const fc_jobindex *ix);   /* Return the memory usage that max_bytes limits. */
 const char *fc_jobindex_strerror(int64_t error);
-/* For tests: NULL, or which invariant does not hold. O(n). */
+/* Verify the invariants in O(n), for tests. Returns NULL or a description of the violation. */
 const char *fc_jobindex_check(const fc_jobindex *ix);
 
 #endif

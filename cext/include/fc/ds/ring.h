@@ -1,27 +1,21 @@
-/* fc/ds/ring.h - the ring of consistent hashing (Karger et al. 1997): nodes put points on a circle, a key belongs to
- * the node of the next point clockwise.
+/* Consistent hash ring (Karger et al. 1997). A key belongs to the node that owns the next point clockwise.
  *
- * Two ways to place the points:
- *   FC_RING_SIPHASH  64-bit positions, keyed hash of keys and names, `points` x weight points for a node. A node that
- *                    comes or goes moves nothing but its own keys.
- *   FC_RING_KETAMA   libketama's (and uhashring's): MD5, 32-bit positions, names "<node>-<i>", four points of each
- * digest, 40 x n x weight / sum of weights digests for one of n nodes. For agreeing with memcached clients. With
- * unequal weights a node that comes or goes changes the number of everybody's points a little.
+ * Placement modes
+ *   - FC_RING_SIPHASH uses keyed 64-bit hashes and `points` * weight points per node. Adding or removing a node moves
+ *     only its own keys.
+ *   - FC_RING_KETAMA is compatible with libketama and uhashring. Each of n nodes gets 40 * n * weight / total weight
+ *     MD5 digests of "<node>-<i>", with four 32-bit points per digest. With unequal weights, a membership change
+ *     slightly alters every node's point count.
  *
- * A ring is made once and only read; another set of nodes is another ring. An index by the top bits of the position
- * leaves one or two points to look at, so finding takes the same time with 10 nodes and 10,000 (a binary search over
- * 160,000 points lost: 17 steps, most of them mispredicted). 20 bytes a point.
- *
- * How even: with k points a node of average weight, a node's share is off by some 1 / sqrt(k) of itself (standard
- * deviation): 8 % at 160 points, 3 % at 1,000.
+ * An index on the top bits of the position narrows a lookup to one or two points, regardless of ring size. A binary
+ * search over 160,000 points was slower, with 17 mostly mispredicted branches. Each point takes 20 bytes. With k points
+ * per node, a node's share has a relative standard deviation of about 1 / sqrt(k): 8% for 160 points and 3% for 1,000.
  *
  * Invariants
- *   1. The ring follows from the set of (name, weight), the placement, `points` and the key: not from the order of
- * nodes. Two nodes with a point at the same position: the name that sorts first (as bytes) has it.
- *   2. fc_ring_find answers a node of the ring; fc_ring_find_n as many different ones as asked for and present.
+ *   1. The ring does not depend on node order. If points collide, the name that sorts first bytewise wins.
+ *   2. Lookups return only nodes of the ring, and fc_ring_find_n returns no duplicates.
  *
- * Thread and process safety: a ring is immutable; read it from anywhere.
- */
+ * A ring is immutable and therefore thread-safe. Create a new one to change the nodes. */
 #ifndef FC_DS_RING_H
 #define FC_DS_RING_H
 
@@ -30,7 +24,7 @@
 #include "fc/ds/bounded.h"
 
 #define FC_RING_NODES_MAX 65534u
-/* 80 MB; 10,000 nodes with 400 points each */
+/* Maximum number of points (80 MB), enough for 10,000 nodes with 400 points each. */
 #define FC_RING_POINTS_MAX (1u << 22)
 #define FC_RING_NAME_MAX 1024u
 #define FC_RING_NONE UINT32_MAX
@@ -39,38 +33,41 @@ typedef enum fc_ring_placement { FC_RING_SIPHASH = 0, FC_RING_KETAMA, FC_RING_PL
 
 typedef struct fc_ring_options {
     fc_ring_placement placement;
-    uint32_t points; /* SIPHASH: of a node of weight 1 */
-    fc_hash_key key; /* SIPHASH: shared by all who must agree; fixed, or random if keys come from strangers */
+    uint32_t points; /* Points per unit of weight (FC_RING_SIPHASH only). */
+    fc_hash_key key; /* For FC_RING_SIPHASH. Must be equal for all users, and random if keys are untrusted. */
 } fc_ring_options;
 
 typedef struct fc_ring_node {
-    fc_slice name; /* up to FC_RING_NAME_MAX bytes; no two alike */
+    fc_slice name; /* Unique, and at most FC_RING_NAME_MAX bytes. */
     uint32_t weight;
 } fc_ring_node;
 
 typedef struct fc_ring fc_ring;
 
-/* How many points these nodes would have. */
+/* Return the total number of points that a ring of these nodes would have. */
 uint64_t fc_ring_points_for(const fc_ring_options *options, const fc_ring_node *nodes, uint32_t n);
 
-/* NULL: no memory, or something out of its bounds (n, points, a name too long, two names alike). Names are not kept. */
+/* Build a ring; the names are not retained. Returns NULL if a limit is exceeded, a name is duplicated or allocation
+ * fails. */
 fc_ring *fc_ring_new(const fc_ring_options *options, const fc_ring_node *nodes, uint32_t n);
 void fc_ring_free(fc_ring *ring);
 
-/* Where on the circle a key lies. */
+/* Hash a key to its position on the ring. */
 uint64_t fc_ring_position(const fc_ring *ring, const char *key, size_t n);
 
-/* The number of the node, FC_RING_NONE when nobody has points (or, with bounds, room: bounds NULL means no bounds). */
+/* Return the index of the first node at or after `position` with spare capacity, or FC_RING_NONE. `bounds` may be
+ * NULL. */
 uint32_t fc_ring_find(const fc_ring *ring, uint64_t position, const fc_bounded *bounds);
 
-/* Up to `most` different nodes in the order of the circle; returns how many. */
-uint32_t fc_ring_find_n(const fc_ring *ring, uint64_t position, uint32_t *out, uint32_t most);
+/* Write up to `max_count` distinct nodes to `out`, clockwise from `position`, and return their number. */
+uint32_t fc_ring_find_n(const fc_ring *ring, uint64_t position, uint32_t *out, uint32_t max_count);
 
 uint32_t fc_ring_points(const fc_ring *ring);
-/* Position (KETAMA: in the upper 32 bits) and node of point i, in ascending order. */
+/* Return the position of the i-th lowest point and store its owner in `*node`. Ketama positions use the upper 32
+ * bits. */
 uint64_t fc_ring_point(const fc_ring *ring, uint32_t i, uint32_t *node);
 size_t fc_ring_bytes(const fc_ring *ring);
-/* What part of the circle each of the n nodes has; they sum up to 1 unless there are no points. */
+/* Write each node's fraction of the ring to `shares`. The fractions sum to 1 unless the ring is empty. */
 void fc_ring_shares(const fc_ring *ring, double *shares);
 
 #endif

@@ -1,19 +1,17 @@
-/* fc/ds/wheel.h - a hierarchical timer wheel: O(1) set and cancel, pure (now comes in as an argument).
+/* Hierarchical timer wheel with O(1) set and cancel (Varghese and Lauck 1987, scheme 7).
  *
- * Time is counted in ticks of whatever length the owner likes (a millisecond in fc/net/loop.h). Eleven levels of 64
- * slots cover all of 64 bits, so no deadline is too far. A timer sits on the level of the highest 6-bit group in which
- * its deadline differs from the wheel's time, so it is moved at most once per level on its way down (Varghese & Lauck
- * 1987, scheme 7). One bitmap word per level finds the next occupied slot without scanning.
+ * The caller supplies the time, in ticks of any length. Eleven levels of 64 slots cover the full 64-bit range. A
+ * timer's level is the highest 6-bit group in which its deadline differs from the wheel's time, so it cascades at most
+ * once per level. A bitmap per level locates the next occupied slot.
  *
  * Invariants
- *  1. A timer never fires before its deadline; it fires in the first fc_wheel_advance (or fc_wheel_pop) with now >=
- * deadline.
- *  2. Timers fire in order of their deadlines, those of one tick in the order they were set.
- *  3. Which list holds a timer is a function of its deadline and the wheel's time alone.
- *  4. fc_timer is embedded in its owner; a zeroed timer is idle; an owner cancels it before it dies.
- *  5. A callback may set or cancel any timer, its own included.
- * Not thread safe: a wheel belongs to its loop.
- */
+ *   1. A timer fires in the first fc_wheel_advance or fc_wheel_pop with now >= deadline, and never earlier.
+ *   2. Timers fire in deadline order. Equal deadlines fire in the order they were set.
+ *   3. A timer's slot depends only on its deadline and the wheel's time.
+ *   4. Callers embed fc_timer in their objects and must cancel it before freeing them. A zeroed timer is idle.
+ *   5. A callback may set or cancel any timer, including its own.
+ *
+ * Not thread-safe. */
 #ifndef FC_DS_WHEEL_H
 #define FC_DS_WHEEL_H
 
@@ -26,46 +24,45 @@ typedef struct fc_timer fc_timer;
 typedef void (*fc_timer_fn)(fc_timer *timer, void *ctx);
 
 struct fc_timer {
-    fc_timer *next, *prev; /* a ring; NULL when idle */
+    fc_timer *next, *prev; /* Circular list links; NULL while the timer is idle. */
     uint64_t at;
-    fc_timer_fn fn; /* for fc_wheel_advance */
+    fc_timer_fn fn; /* Callback that fc_wheel_advance invokes. */
 };
 
 typedef struct fc_wheel {
     uint64_t now;
     size_t count;
-    fc_timer *due; /* at <= now */
+    fc_timer *due; /* Timers whose deadline has been reached. */
     uint64_t occupied[FC_WHEEL_LEVELS];
-    fc_timer *slot[FC_WHEEL_LEVELS][FC_WHEEL_SLOTS]; /* the first of each ring: its prev is the last */
+    fc_timer *slot[FC_WHEEL_LEVELS][FC_WHEEL_SLOTS]; /* Head of each slot's circular list. */
 } fc_wheel;
 
 void fc_wheel_init(fc_wheel *w, uint64_t now);
-/* (Re)arm at `at`; a deadline that is not in the future fires at the next tick: a callback that arms itself for now
- * does not keep fc_wheel_advance for ever. */
+/* Arm or rearm a timer. A deadline that is not in the future becomes the next tick, so a callback that rearms itself
+ * cannot make fc_wheel_advance loop forever. */
 void fc_wheel_set(fc_wheel *w, fc_timer *t, uint64_t at);
-/* (Re)arm at `at`; a deadline that is not in the future counts as now and is due at once. For owners that call
- * fc_wheel_pop and so decide themselves when they have had enough. */
+/* Arm or rearm a timer. A deadline that is not in the future is due immediately. Intended for use with fc_wheel_pop. */
 void fc_wheel_add(fc_wheel *w, fc_timer *t, uint64_t at);
 void fc_wheel_cancel(fc_wheel *w, fc_timer *t);
 
-/* Fire everything due; returns how many fired. `ctx` is handed to the callbacks. */
+/* Fire all due timers, passing `ctx` to their callbacks. Returns the number fired. */
 size_t fc_wheel_advance(fc_wheel *w, uint64_t now, void *ctx);
-/* The next timer that is due, disarmed, or NULL. While there are any, the wheel's time is the deadline of the one given
- * out; with NULL it becomes now, if that is later. */
+/* Disarm and return the next due timer, advancing the wheel's time to its deadline. If none is due, advance the time to
+ * `now` and return NULL. */
 fc_timer *fc_wheel_pop(fc_wheel *w, uint64_t now);
 
 /* Move the wheel's time back to `now`, in constant time. Does nothing unless `now` is earlier than the wheel's time. */
 void fc_wheel_rewind(fc_wheel *w, uint64_t now);
 
-/* A time not later than the next deadline (exact within the lowest level), UINT64_MAX when empty. O(1). */
+/* Return a lower bound of the next deadline in O(1), or UINT64_MAX if the wheel is empty. It is exact on the lowest
+ * level. */
 uint64_t fc_wheel_next(const fc_wheel *w);
-/* The next deadline itself, UINT64_MAX when empty. Looks at each timer of one slot: those whose deadlines are closer to
- * each other than to now. */
+/* Return the exact next deadline, or UINT64_MAX if the wheel is empty. Scans all timers of one slot. */
 uint64_t fc_wheel_deadline(const fc_wheel *w);
 
-/* Any armed timer, or NULL: for owners who cancel all. */
+/* Return an arbitrary armed timer, or NULL. Useful for canceling all timers. */
 fc_timer *fc_wheel_any(const fc_wheel *w);
-/* Calls fn for every armed timer until one call does not return 0; returns what that one did. fn changes no timer. */
+/* Call `fn` for each armed timer until it returns non-zero, and return that value or 0. `fn` must not modify timers. */
 int fc_wheel_each(const fc_wheel *w, int (*fn)(fc_timer *timer, void *ctx), void *ctx);
 
 static inline bool fc_timer_armed(const fc_timer *t) { return t->next != NULL; }

@@ -91,7 +91,7 @@ typedef struct fc_route_limits {
 typedef struct fc_limit_use {
     const fc_limit *limit;
     uint64_t fingerprint;
-    fc_gcra_answer result;
+    fc_gcra_result result;
     int64_t permit; /* The concurrency permit held, or -1. */
     bool charged;
     bool allowance; /* The charge came from units leased from Redis. */

@@ -1,20 +1,16 @@
-/* fc/shm/concurrency.h - at most so many at once, counted over all processes.
+/* Cross-process concurrency limiter: a non-blocking semaphore that survives crashes.
  *
- * One word for each place: 0 when free, else the pid of the process that holds it. Taking and giving back are one
- * compare-and-swap, so a process killed anywhere leaves places that say whose they were; fc_concurrency_reclaim frees
- * those of the dead. A counter would be quicker to read and could not tell what a dead process had taken.
- *
- * A search begins at the place the caller used last, which is free more often than not; when all are taken it reads all
- * the words (16 in a cache line, so 1,000 places are about 100 ns).
+ * Each permit is a word that holds its owner's PID, or 0 if it is free. Unlike a counter, this lets
+ * fc_concurrency_reclaim free the permits of dead processes. A search starts at the caller's previous permit, which is
+ * usually free. A full scan of 1,000 permits takes about 100 ns.
  *
  * Invariants
- *   1. Of the first `limit` places each has at most one holder. A lower limit is reached as holders beyond it let go.
- *   2. Every single store leaves the table right. Nothing waits; no lock after fc_concurrency_open.
- *   3. All processes see the same pid namespace. A place whose dead holder's pid was given to another process is freed
- *      when that one is dead too.
+ *   1. Each permit has at most one holder. A lowered limit takes effect as the permits above it are released.
+ *   2. The table is consistent after every store. Only fc_concurrency_open takes a lock.
+ *   3. All processes share a PID namespace. If a dead holder's PID is reused, its permit stays held until that process
+ *      exits too.
  *
- * Thread and process safety: every function may be called by any number of threads and processes.
- */
+ * All functions are thread-safe and process-safe. */
 #ifndef FC_SHM_CONCURRENCY_H
 #define FC_SHM_CONCURRENCY_H
 
@@ -24,29 +20,30 @@
 #define FC_CONCURRENCY_MAX (1u << 20)
 
 enum {
-    FC_CONCURRENCY_ESIZE = -1,    /* places is 0 or above the maximum, or the memory is too small */
-    FC_CONCURRENCY_EVERSION = -2, /* not such a table, or of another layout version */
-    FC_CONCURRENCY_EBUSY = -3,    /* a live process kept the lock for FC_PIDLOCK_WAIT_NS */
+    FC_CONCURRENCY_ESIZE = -1,    /* The number of permits is invalid, or the memory is too small. */
+    FC_CONCURRENCY_EVERSION = -2, /* The memory has an incompatible layout. */
+    FC_CONCURRENCY_EBUSY = -3,    /* The lock was not released within FC_PIDLOCK_WAIT_NS. */
 };
 
-/* A process's own view. */
+/* Process-local handle to the permit table. */
 typedef struct fc_concurrency {
     uint32_t *holders;
-    uint32_t places;
+    uint32_t permits;
 } fc_concurrency;
 
-/* Bytes for so many places; 0 when out of range. The memory starts on a cache line, zeroed. */
-uint64_t fc_concurrency_size(uint32_t places);
-/* Prepares the table if it is new. 0 or an error. */
-int fc_concurrency_open(fc_concurrency *c, void *base, uint64_t size, uint32_t places);
+/* Return the table size in bytes, or 0 if `permits` is out of range. */
+uint64_t fc_concurrency_size(uint32_t permits);
+/* Initialize zeroed, cache-line aligned memory, or attach to an existing table. Returns 0 or a negative error code. */
+int fc_concurrency_open(fc_concurrency *c, void *base, uint64_t size, uint32_t permits);
 
-/* A place below `limit` (at most c->places) for process `pid`, or -1. The search begins at `hint`. */
+/* Acquire a permit for `pid`, searching from index `hint`. Returns its index, or -1 if the first `limit` permits are
+ * all held. `limit` must not exceed c->permits. */
 int64_t fc_concurrency_acquire(const fc_concurrency *c, uint32_t limit, uint32_t pid, uint32_t hint);
-/* False: the place is not that process's. */
-bool fc_concurrency_release(const fc_concurrency *c, uint32_t place, uint32_t pid);
-/* Places taken. */
+/* Release a permit. Returns false if `pid` does not hold it. */
+bool fc_concurrency_release(const fc_concurrency *c, uint32_t permit, uint32_t pid);
+/* Return the number of permits held. */
 uint32_t fc_concurrency_held(const fc_concurrency *c);
-/* Frees the places of the dead process `pid`, or, if pid is 0, of every holder that is dead. Returns how many. */
+/* Free the permits of the dead process `pid`, or of all dead processes if `pid` is 0. Returns the number freed. */
 uint32_t fc_concurrency_reclaim(const fc_concurrency *c, uint32_t pid);
 
 #endif

@@ -1,56 +1,49 @@
-/* fc/shm/gcra.h - the generic cell rate algorithm: is one more request within the limit, decided from one 64-bit word.
+/* Generic cell rate algorithm (GCRA): rate limiting with one 64-bit word of state per key.
  *
- * The word is the theoretical arrival time (TAT) in ns: when the bucket will be full again. A request of cost n needs n
- * intervals; it conforms if TAT, moved on by them, is at most `span` (the time of `burst` units) ahead of now. It is
- * the virtual scheduling form of ITU-T I.371 annex A, which is a token bucket without a refill step: a word in the past
- * says that nothing was used, so it need not be kept.
+ * This is the virtual scheduling form of ITU-T I.371 annex A, equivalent to a token bucket. The state is the
+ * theoretical arrival time (TAT) in nanoseconds, at which the bucket is full again. A request of cost n adds n
+ * intervals, and is allowed if the result is at most `span` ahead of now. A TAT in the past can be discarded.
  *
- * Exactness. All is integer. One unit takes `interval`, rounded up to whole ns, so the rate is never above the one
- * asked for, and below it by at most 1 ns in an interval of 1 us or more (0.1 %, or nothing where period / rate is
- * whole). Shorter intervals (over a million units a second) that are not whole are kept in 2^-32 ns, and the charge of
- * a request, not of a unit, is rounded up: what is counted in bytes stays exact. In any stretch of t ns the units
- * admitted are at most burst + t / interval.
+ * All arithmetic uses integers. The interval is rounded up to whole nanoseconds, so the rate is never too high, and at
+ * most 0.1% too low. Fractional intervals below 1 us use units of 2^-32 ns and are rounded per request, which keeps
+ * byte rates accurate. Any period of t ns admits at most burst + t / interval units.
  *
  * Invariants
- *   1. Pure: no clock, no memory but the arguments. Equal arguments give equal answers in every process.
- *   2. Only an admitted request of cost 1 or more moves the word, and always forward, to more than now; but see 4.
- *   3. Nothing overflows: now is below FC_GCRA_TIME_MAX, span at most that, so a word is below 2^63.
- *   4. A word further ahead of now than span + back_ns was made by a later clock: it is answered as a bucket used up
- *      just now, and the new word says so. Without this a step backwards of the clock would refuse the key for as long
- *      as the step. Up to back_ns the word is believed: processes read the clock and act a little later, in any order.
- *
- * Thread and process safety: pure functions.
- */
+ *   1. All functions are pure.
+ *   2. Except as in 4, only an allowed request of non-zero cost changes the TAT, always forward and past now.
+ *   3. Nothing overflows: now < FC_GCRA_TIME_MAX and span <= FC_GCRA_TIME_MAX, so TAT < 2^63.
+ *   4. A TAT more than span + back_ns ahead means that the clock stepped back. It is reset to a just-emptied bucket, so
+ *      that the key is not blocked for the length of the step. back_ns tolerates slightly outdated clock readings. */
 #ifndef FC_SHM_GCRA_H
 #define FC_SHM_GCRA_H
 
 #include "fc/base/base.h"
 
-#define FC_GCRA_TIME_MAX (1ull << 62) /* ns: 146 years; wall clocks reach it in 2116 */
+#define FC_GCRA_TIME_MAX (1ull << 62) /* 146 years in nanoseconds. Unix time reaches it in 2116. */
 #define FC_GCRA_NEVER UINT64_MAX
-#define FC_GCRA_FINE_NS 1000u /* intervals shorter than this may have a fraction */
+#define FC_GCRA_FINE_NS 1000u /* Shorter intervals may use fixed-point fractions. */
 #define FC_GCRA_FINE_BITS 32u
-#define FC_GCRA_BACK_NS 60000000000ull /* nginx's limit_req believes the same minute */
+#define FC_GCRA_BACK_NS 60000000000ull /* Tolerated backward clock step: one minute, as in nginx's limit_req. */
 
 typedef struct fc_gcra {
-    uint64_t interval; /* of one unit: ns, times 2^shift */
-    uint64_t span;     /* of `burst` units, ns */
-    uint64_t burst;    /* most units at once */
-    uint64_t back_ns;  /* invariant 4; UINT64_MAX: the clock never steps */
-    uint32_t shift;    /* 0 or FC_GCRA_FINE_BITS */
+    uint64_t interval; /* Nanoseconds per unit, multiplied by 2^shift. */
+    uint64_t span;     /* Nanoseconds to refill `burst` units. */
+    uint64_t burst;    /* Bucket capacity in units. */
+    uint64_t back_ns;  /* Tolerated backward clock step; UINT64_MAX disables step detection. */
+    uint32_t shift;    /* Fractional bits of `interval`: 0 or FC_GCRA_FINE_BITS. */
 } fc_gcra;
 
-typedef struct fc_gcra_answer {
-    uint64_t limit;     /* burst */
-    uint64_t remaining; /* units that would be admitted now, after this request */
-    uint64_t retry_ns;  /* 0 when admitted; FC_GCRA_NEVER when the cost is above the limit */
-    uint64_t reset_ns;  /* until all of the limit is there again */
+typedef struct fc_gcra_result {
+    uint64_t limit;     /* The burst size. */
+    uint64_t remaining; /* Units still available after this request. */
+    uint64_t retry_ns;  /* Time until a retry can succeed; 0 if allowed, FC_GCRA_NEVER if cost > burst. */
+    uint64_t reset_ns;  /* Time until the bucket is full again. */
     bool allowed;
-    bool stepped; /* invariant 4 applied */
-} fc_gcra_answer;
+    bool stepped; /* A backward clock step was detected. */
+} fc_gcra_result;
 
-/* `rate` units each `period_ns`, at most `burst` at once. False: one of them is 0, or the time of `burst` units or the
- * period is above FC_GCRA_TIME_MAX. */
+/* Initialize a quota of `rate` units per `period_ns`. Returns false if an argument is 0, or if the period or the time
+ * to refill `burst` units exceeds FC_GCRA_TIME_MAX. */
 static inline bool fc_gcra_init(fc_gcra *q, uint64_t rate, uint64_t period_ns, uint64_t burst)
 {
     if (rate == 0 || burst == 0 || period_ns == 0 || period_ns > FC_GCRA_TIME_MAX)
@@ -65,7 +58,7 @@ static inline bool fc_gcra_init(fc_gcra *q, uint64_t rate, uint64_t period_ns, u
     return true;
 }
 
-/* What `cost` <= burst units take, in ns. */
+/* Convert `cost` units, at most q->burst, to nanoseconds. */
 static inline uint64_t fc_gcra_charge(const fc_gcra *q, uint64_t cost)
 {
     if (FC_LIKELY(q->shift == 0))
@@ -73,7 +66,7 @@ static inline uint64_t fc_gcra_charge(const fc_gcra *q, uint64_t cost)
     return (uint64_t)(((unsigned __int128)cost * q->interval + (1ull << FC_GCRA_FINE_BITS) - 1) >> FC_GCRA_FINE_BITS);
 }
 
-/* The units that fit into `ns` <= span. */
+/* Convert `ns` nanoseconds, at most q->span, to whole units. */
 static inline uint64_t fc_gcra_units(const fc_gcra *q, uint64_t ns)
 {
     if (FC_LIKELY(q->shift == 0))
@@ -82,42 +75,44 @@ static inline uint64_t fc_gcra_units(const fc_gcra *q, uint64_t ns)
     return units < q->burst ? (uint64_t)units : q->burst;
 }
 
-/* Decides about a request of `cost` at `now_ns` < FC_GCRA_TIME_MAX in the state `tat` (0: none yet). Returns the new
- * state, which is `tat` when there is nothing to store. Cost 0 is always allowed and charges nothing. */
-static inline uint64_t fc_gcra_decide(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_answer *a)
+/* Evaluate a request against the state `tat` (0 for a new key), fill in the result and return the new state. `now_ns`
+ * must be below FC_GCRA_TIME_MAX. A cost of 0 is always allowed. */
+static inline uint64_t fc_gcra_decide(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost,
+                                      fc_gcra_result *result)
 {
     uint64_t debt = tat > now_ns ? tat - now_ns : 0;
-    a->stepped = debt > q->span && debt - q->span > q->back_ns;
-    if (FC_UNLIKELY(a->stepped)) {
+    result->stepped = debt > q->span && debt - q->span > q->back_ns;
+    if (FC_UNLIKELY(result->stepped)) {
         debt = q->span;
         tat = now_ns + debt;
     }
     if (FC_UNLIKELY(cost > q->burst)) {
-        a->allowed = false;
-        a->retry_ns = FC_GCRA_NEVER;
+        result->allowed = false;
+        result->retry_ns = FC_GCRA_NEVER;
     } else {
         uint64_t after = debt + fc_gcra_charge(q, cost);
-        a->allowed = after <= q->span || cost == 0;
-        a->retry_ns = a->allowed ? 0 : after - q->span;
-        if (a->allowed && cost > 0) {
+        result->allowed = after <= q->span || cost == 0;
+        result->retry_ns = result->allowed ? 0 : after - q->span;
+        if (result->allowed && cost > 0) {
             debt = after;
             tat = now_ns + debt;
         }
     }
-    a->limit = q->burst;
-    a->remaining = debt < q->span ? fc_gcra_units(q, q->span - debt) : 0;
-    a->reset_ns = debt;
+    result->limit = q->burst;
+    result->remaining = debt < q->span ? fc_gcra_units(q, q->span - debt) : 0;
+    result->reset_ns = debt;
     return tat;
 }
 
-/* allowed and retry_ns as fc_gcra_decide has them, the rest as it is without charging. */
-static inline void fc_gcra_peek(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_answer *a)
+/* Report whether a request would be allowed, without charging it. `remaining` and `reset_ns` describe the current
+ * state. */
+static inline void fc_gcra_peek(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_result *result)
 {
-    fc_gcra_answer charged;
+    fc_gcra_result charged;
     fc_gcra_decide(q, tat, now_ns, cost, &charged);
-    fc_gcra_decide(q, tat, now_ns, 0, a);
-    a->allowed = charged.allowed;
-    a->retry_ns = charged.retry_ns;
+    fc_gcra_decide(q, tat, now_ns, 0, result);
+    result->allowed = charged.allowed;
+    result->retry_ns = charged.retry_ns;
 }
 
 #endif

@@ -1,45 +1,36 @@
-/* fc/shm/limiter.h - a bounded table of rate limiter states, in private or in shared memory, lock-free for all.
+/* Lock-free, fixed-size hash table of rate limiter states, in private or shared memory.
  *
- * A key is known by its print, 64 bits of a keyed hash (fc/base/hash.h) that the caller computes under the table's
- * random key: strangers cannot make two keys meet on purpose, and by chance two of a million live keys do with
- * probability 3e-8. An entry is two words of 8 bytes: print and state (fc/shm/gcra.h). 128-bit prints lost: three words
- * are no longer swapped by one instruction, see below.
+ * The caller identifies a key by its fingerprint, a 64-bit hash under the table's random key (fc/base/hash.h).
+ * Attackers cannot force collisions, and a million live keys contain one with probability 3e-8. An entry is a
+ * fingerprint and a state (fc/shm/gcra.h). With a longer fingerprint, one instruction could not swap both.
  *
- *     offset 0    head: magic (stored last), version, lock, keys, hash key
- *            64   serial number of claims
- *            128  buckets of 8 entries (128 bytes); a key lives in one of two buckets that its print names
+ *     offset 0    header: magic (stored last), version, lock, key count, hash key
+ *            64   serial number of the next claim
+ *            128  buckets of 8 entries (128 bytes); a fingerprint selects two candidate buckets
  *
- * A request changes the state of an entry by one compare-and-swap of that word. A state in the past says "nothing
- * used", so such an entry is free: whoever needs room takes it over in place, by one compare-and-swap of both words
- * (cmpxchg16b; ldaxp/stlxp on aarch64), which fails if its old key came back meanwhile. Nothing sweeps, nothing
- * expires.
+ * A request updates the state with one compare-and-swap (CAS). An entry whose state is in the past is free, and an
+ * insertion reuses it with a 128-bit CAS that fails if the old key became active again. No sweeping is needed.
  *
- * Two processes that meet a new key at once may claim two entries for it. So the state word of a claim has the top bit
- * and a serial number, and a claim becomes an entry only after its maker (or anyone who meets it) has looked through
- * both buckets: an entry of the key wins over claims, of two claims the one at the earlier place wins, and the loser is
- * emptied. (The idea is Purcell and Harris's, "Non-blocking hashtables with open addressing", 2005.)
+ * Two processes may insert the same key concurrently, so a new entry starts as a claim, whose state is the top bit plus
+ * a serial number. Any process can resolve a claim by scanning both buckets: an entry beats a claim, the claim at the
+ * lower index beats another, and the loser is cleared (Purcell and Harris, "Non-blocking hashtables with open
+ * addressing", 2005).
  *
  * Invariants
- *   1. At most one entry of a print that is no claim exists at any moment. [Of two claims the maker of the later one
- *      looks after both were made, and so sees the other.]
- *   2. Every single store leaves a table that is right: a process may be killed anywhere. What it may leave behind is
- *      one claim, which the next request for that key completes, and which others may take after FC_LIMITER_CLAIM_AGE
- *      claims.
- *   3. An entry changes its key only while its state is in the past (or by fc_limiter_reset), to a later state. So a
- *      compare-and-swap of a state that was read before its print was checked does not hit another key's entry. [After
- *      a reset or a refund it could, if within that moment the next key came to the very same nanosecond.]
- *   4. No waiting and no lock after fc_limiter_open. Some process always gets on.
- *   5. No entry of a live state is ever dropped: a full pair of buckets is an answer of fc_limiter_hit, counted.
+ *   1. A fingerprint has at most one resolved entry, because the later of two claimants sees the earlier claim.
+ *   2. The table is consistent after every store. A killed process leaves at most one claim. The next request for that
+ *      key resolves it, or another key reuses it after FC_LIMITER_CLAIM_AGE further claims.
+ *   3. An entry changes its key only when it has expired or is reset, and then gets a later state. A CAS on a state
+ *   that
+ *      was read before the fingerprint was checked thus cannot hit another key. The exception is a reset or refund,
+ *      followed at once by another key reaching the same nanosecond.
+ *   4. Only fc_limiter_open takes a lock. Some process always makes progress.
+ *   5. Live entries are never evicted. fc_limiter_hit reports and counts requests whose buckets are both full.
  *
- * Time is the caller's reading: a request counts as made when its caller read the clock, even if it was stopped before
- * it got here. Words are ns of one clock (CLOCK_MONOTONIC in what fastcore calls); do not mix clocks in a table.
+ * A request counts at the time that its caller passes. All users of a table must use the same clock. The table is sized
+ * for a load factor of at most 0.5, at which fewer than one key in a million finds both buckets full.
  *
- * Room: half the entries at most are meant to be live. With keys <= the number asked for, less than one in a million
- * finds its two buckets full (held by test_limiter).
- *
- * Thread and process safety: every function may be called by any number of threads and processes at once, except that
- * a handle (fc_limiter) is opened before it is shared.
- */
+ * Once a handle is open, all functions are thread-safe and process-safe. */
 #ifndef FC_SHM_LIMITER_H
 #define FC_SHM_LIMITER_H
 
@@ -51,71 +42,73 @@
 #define FC_LIMITER_CLAIM_AGE 4096u
 
 enum {
-    FC_LIMITER_ESIZE = -1,    /* keys out of range, memory too small, or a table of another size */
-    FC_LIMITER_EVERSION = -2, /* not a limiter table, or of another layout version */
-    FC_LIMITER_EBUSY = -3,    /* a live process kept the lock for FC_PIDLOCK_WAIT_NS */
+    FC_LIMITER_ESIZE = -1,    /* `keys` is out of range or mismatched, or the memory is too small. */
+    FC_LIMITER_EVERSION = -2, /* The memory has an incompatible layout. */
+    FC_LIMITER_EBUSY = -3,    /* The lock was not released within FC_PIDLOCK_WAIT_NS. */
 };
 
-/* What becomes of a request whose key has no entry and finds no free one. */
+/* Policy for a new key when the table has no free entry for it. */
 typedef enum fc_limiter_full {
-    FC_LIMITER_FULL_OPEN = 0, /* admitted, as a key's first request */
-    FC_LIMITER_FULL_CLOSED    /* refused until the first of the entries in the way is free */
+    FC_LIMITER_FULL_OPEN = 0, /* Fail open: treat it as the key's first request. */
+    FC_LIMITER_FULL_CLOSED    /* Fail closed: reject it until an entry in its buckets expires. */
 } fc_limiter_full;
 
 typedef struct fc_limiter_entry fc_limiter_entry;
 
-/* A process's own view; nothing of it is shared. */
+/* Process-local handle to a limiter table. */
 typedef struct fc_limiter {
     fc_limiter_entry *entries;
     uint64_t *serial;
-    uint64_t mask; /* buckets - 1 */
+    uint64_t mask; /* Number of buckets minus 1. */
     uint64_t keys;
     fc_hash_key key;
     fc_limiter_full when_full;
-    uint64_t full;      /* requests of this process that found no room */
-    uint64_t reclaimed; /* entries of other keys it took over */
+    uint64_t full;      /* Number of this process's requests that found no free entry. */
+    uint64_t reclaimed; /* Number of expired entries that this process reused. */
 } fc_limiter;
 
 typedef struct fc_limiter_counts {
     uint64_t entries, live, claims;
 } fc_limiter_counts;
 
-/* One of several limits on a request. `answer` is written by fc_limiter_hit_all. */
+/* One of the limits passed to fc_limiter_hit_all, which fills in `result` and `full`. */
 typedef struct fc_limiter_limit {
     fc_limiter *limiter;
     const fc_gcra *quota;
-    uint64_t print, cost;
-    fc_gcra_answer answer;
+    uint64_t fingerprint, cost;
+    fc_gcra_result result;
     bool full;
 } fc_limiter_limit;
 
-/* Bytes of a table for so many live keys; 0 when keys is out of range. The memory starts on a cache line, zeroed. */
+/* Return the table size in bytes for `keys` live keys, or 0 if `keys` is out of range. */
 uint64_t fc_limiter_size(uint64_t keys);
-/* Prepares the table if it is new, with `key` as its hash key; l->key is the table's, whoever made it. 0 or an
- * error. */
+/* Initialize zeroed, cache-line aligned memory with the hash key `key`, or attach to an existing table. l->key receives
+ * the table's actual hash key. Returns 0 or a negative error code. */
 int fc_limiter_open(fc_limiter *l, void *base, uint64_t size, uint64_t keys, const fc_hash_key *key,
                     fc_limiter_full full);
 
-/* Charges `cost` if it is admitted. True: the state decided. False: there was no room, and l->when_full did. */
-bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t print, uint64_t now_ns, uint64_t cost,
-                    fc_gcra_answer *a);
-/* The same answer, but nothing is charged: remaining and reset are as they are. */
-void fc_limiter_peek(const fc_limiter *l, const fc_gcra *quota, uint64_t print, uint64_t now_ns, uint64_t cost,
-                     fc_gcra_answer *a);
-/* All limits or none: looks at all, then charges one after the other, and gives back if one of them is refused after
- * all because others were quicker. No limit is ever exceeded. In between, others may see charges that are given back,
- * and be refused for them; a process killed there leaves them charged. The answers of a refusal are those of the last
- * look. */
+/* Evaluate a request, and charge `cost` if it is allowed. Returns false if the table was full and l->when_full
+ * determined the result. */
+bool fc_limiter_hit(fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
+                    fc_gcra_result *result);
+/* Evaluate a request without charging it. */
+void fc_limiter_peek(const fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t now_ns, uint64_t cost,
+                     fc_gcra_result *result);
+/* Charge all limits or none, and return whether the request is allowed.
+ *
+ * The limits are checked first and then charged in order. If one fails because of a race, the earlier charges are
+ * refunded. No limit is ever exceeded, but those temporary charges can cause other requests to be rejected, and remain
+ * if the process dies. */
 bool fc_limiter_hit_all(fc_limiter_limit *limits, uint32_t n, uint64_t now_ns);
-/* Gives back what an admitted request was charged. */
-void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t print, uint64_t cost);
-/* Forgets the key's state and frees its entry. True if the state was not in the past. */
-bool fc_limiter_reset(const fc_limiter *l, uint64_t print, uint64_t now_ns);
-/* For words that mean something else (fc/shm/allowance.h), in a table of their own: the key's becomes what `next` makes
- * of it (0: there is none), and `next` may be called again when another was quicker. False: no room for it. */
-bool fc_limiter_update(fc_limiter *l, uint64_t print, uint64_t now_ns, uint64_t (*next)(uint64_t word, void *ctx),
+/* Refund the cost of an allowed request. */
+void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t fingerprint, uint64_t cost);
+/* Delete the key's entry. Returns true if it existed and had not expired. */
+bool fc_limiter_reset(const fc_limiter *l, uint64_t fingerprint, uint64_t now_ns);
+/* Atomically replace the key's state with next(state, ctx), where state is 0 for a missing key. `next` is called again
+ * after a lost race. For tables with a custom state format (fc/shm/allowance.h). Returns false if the table is full. */
+bool fc_limiter_update(fc_limiter *l, uint64_t fingerprint, uint64_t now_ns, uint64_t (*next)(uint64_t word, void *ctx),
                        void *ctx);
-/* Looks at the whole table. */
+/* Count the total, live and claimed entries by scanning the table. */
 void fc_limiter_count(const fc_limiter *l, uint64_t now_ns, fc_limiter_counts *counts);
 
 #endif

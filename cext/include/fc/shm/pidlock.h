@@ -1,21 +1,16 @@
-/* fc/shm/pidlock.h - a lock in shared memory that outlives its owner.
+/* Shared-memory lock that recovers from the death of its owner.
  *
- * The word is 0 when free, else the pid of the process inside. A waiter that finds the owner dead takes the lock over
- * (nginx's ngx_shmtx keeps the pid for the same reason, but there only the master may force it open). A robust pthread
- * mutex would do the same; it lost because its layout is the C library's own, it cannot be inspected from outside, and
- * `fc_pidlock_release_dead` lets gunicorn's child_exit hook settle the matter at once.
- *
- * For rare, short work only (making a section, defining a series). Nothing that a request does takes one.
+ * The lock word holds the owner's PID, or 0, like nginx's ngx_shmtx. A waiter that finds the owner dead takes over the
+ * lock. Unlike a robust pthread mutex, it has a libc-independent layout, can be inspected, and can be released from
+ * gunicorn's child_exit hook. Waiters spin and yield, so contended critical sections must be short.
  *
  * Invariants
- *  1. Data under the lock must make sense after every single store, because the owner may die there: prepare first,
- *     publish by one release store. The lock keeps writers apart; it never protects readers.
- *  2. One thread per process takes locks (in Python: under the GIL). Hence a word holding the caller's own pid was left
- * by a dead process that had the same pid, and is taken over.
- *  3. Waiting is bounded. A live owner that does not let go (stopped by a signal, or a stranger that got a dead owner's
- *     pid) is reported, never waited for beyond the limit.
- *  4. All processes see the same pid namespace.
- */
+ *   1. The owner may die at any point, so protected data must be consistent after every store: write it first, then
+ *      publish it with one release store. The lock excludes only writers.
+ *   2. One thread per process takes locks (in Python, under the GIL). A lock that holds the caller's own PID was thus
+ *      left by a dead process with that PID, and is taken over.
+ *   3. Waiting always times out, because the owner may be stopped or its PID may have been reused.
+ *   4. All processes share a PID namespace. */
 #ifndef FC_SHM_PIDLOCK_H
 #define FC_SHM_PIDLOCK_H
 
@@ -24,19 +19,19 @@
 #include "fc/base/base.h"
 
 typedef struct fc_pidlock {
-    uint32_t owner; /* only through the functions below; zeroed memory is a free lock */
+    uint32_t owner; /* The owner's PID, or 0 if unlocked. Access it only through fc_pidlock_* functions. */
 } fc_pidlock;
 
-/* How long the callers in this library wait: sections and series are made in microseconds. */
+/* Default lock timeout. The critical sections normally take microseconds. */
 #define FC_PIDLOCK_WAIT_NS 2000000000ull
 
-/* 0 when taken, else the pid of the process that still held it after wait_ns. */
+/* Acquire the lock. Returns 0 on success, or the owner's PID if it is still held after `wait_ns`. */
 uint32_t fc_pidlock_acquire(fc_pidlock *lock, uint64_t wait_ns);
 void fc_pidlock_release(fc_pidlock *lock);
-/* Frees the lock if `pid`, known to be dead, holds it. True when it did. */
+/* Release the lock if the dead process `pid` holds it. Returns whether it did. */
 bool fc_pidlock_release_dead(fc_pidlock *lock, uint32_t pid);
 
-/* False when there is no such process or it is a zombie, which runs no more although kill(pid, 0) still finds it. */
+/* Return whether the process exists and is not a zombie. */
 bool fc_pid_alive(uint32_t pid);
 
 #endif

@@ -272,7 +272,7 @@ static void client_list(client *c, const fc_slice *args, uint32_t argc)
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX / 2);
     for (client *other = c->s->clients; other; other = other->next)
-        if (is_listed(other, args, argc) && fc_grow_room(&text, LINE_MAX_BYTES))
+        if (is_listed(other, args, argc) && fc_grow_reserve(&text, LINE_MAX_BYTES))
             text.len += describe(other, text.p + text.len);
     fc_resp_put_verbatim(out, "txt", text.p, text.len);
     free(text.p);

@@ -195,7 +195,7 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         char length[FC_VARINT32_MAX], version[8];
         size_t n = (size_t)(fc_put_varint(length, args[i].n) - length);
         fc_put64(version, fc_keyspace_version(sh->keyspace, args[i], kvs_clock_ms(s)));
-        if (!fc_grow_room(&c->watched, n + args[i].n + sizeof version)) {
+        if (!fc_grow_reserve(&c->watched, n + args[i].n + sizeof version)) {
             PUT_ERROR(&s->out, "ERR too many keys are watched (limits.request)");
             return;
         }

@@ -24,7 +24,7 @@ static int collect(void *ctx, const char *name)
 
 static int by_name(const void *a, const void *b) { return strcmp(a, b); }
 
-static unsigned long refused[WATCH_WHATS], errors[WATCH_WHATS], verified[WATCH_WHATS], unseen[WATCH_WHATS];
+static unsigned long refused[WATCH_KINDS], errors[WATCH_KINDS], verified[WATCH_KINDS], unseen[WATCH_KINDS];
 
 static bool is_damage(int error)
 {
@@ -37,26 +37,26 @@ static int read_all(workload *w)
     model *m = &w->m;
     int damage = 0;
     for (uint32_t space = 0; space < SPACES; space++) {
-        const model_space *is = &m->spaces[space];
-        if (is->there != SPACE_THERE)
+        const model_space *keyspace = &m->spaces[space];
+        if (keyspace->presence != SPACE_PRESENT)
             continue;
         const cell *want = m->now.cells[space];
         for (int back = 0; back < 2; back++) {
             cell seen[KEYS];
-            int error = model_see(m, w->store, is->id, NULL, back, seen);
+            int error = model_scan(m, w->store, keyspace->id, NULL, back, seen);
             damage = damage || is_damage(error);
             if (error < 0 && !is_damage(error))
-                wrong(m, "scan returned unexpected error %d", error);
+                model_fail(m, "scan returned unexpected error %d", error);
             for (uint32_t i = 0; i < KEYS; i++) /* Entries returned before an error must be correct. */
                 if ((error == 0 || seen[i].version) && !cell_same(&want[i], &seen[i], m->clock_ms))
-                    wrong(m, "scan returned version %lu of key %u, expected %lu", (unsigned long)seen[i].version, i,
-                          (unsigned long)want[i].version);
+                    model_fail(m, "scan returned version %lu of key %u, expected %lu", (unsigned long)seen[i].version,
+                               i, (unsigned long)want[i].version);
         }
         for (int n = 0; n < 40; n++) {
-            int error = model_get_some(m, w->store, is->id, NULL, want, &w->chance);
+            int error = model_get_some(m, w->store, keyspace->id, NULL, want, &w->rng);
             damage = damage || is_damage(error);
             if (error < 0 && !is_damage(error))
-                wrong(m, "get returned unexpected error %d", error);
+                model_fail(m, "get returned unexpected error %d", error);
         }
     }
     return damage;
@@ -67,33 +67,33 @@ static int verify(fc_disk *disk, const char *name)
     fc_table *t;
     fc_codecs codecs;
     fc_codecs_open(&codecs);
-    int answer = fc_table_open(disk, name, NULL, &codecs, NULL, &t);
-    if (answer == 0) {
+    int status = fc_table_open(disk, name, NULL, &codecs, NULL, &t);
+    if (status == 0) {
         fc_table_check check = {0};
-        while ((answer = fc_table_verify(t, &check)) == 1)
+        while ((status = fc_table_verify(t, &check)) == 1)
             ;
         fc_table_close(t);
     }
     fc_codecs_close(&codecs);
-    return answer;
+    return status;
 }
 
 static void flip(uint64_t number)
 {
-    uint64_t chance = number;
+    uint64_t rng = number;
     workload *w = work_new(1 + number / 8, &(fc_disk_sim_options){.seed = 1});
     work_open(w);
-    work_turns(w, 200);
+    work_rounds(w, 200);
     work_close(w);
-    CHECK(w->m.wrong[0] == '\0');
+    CHECK(w->m.failure[0] == '\0');
     files found = {0};
     CHECK(fc_disk_list(w->disk, "", collect, &found) == 0 && found.n > 3);
     qsort(found.names, found.n, sizeof found.names[0], by_name);
-    const char *name = found.names[fc_hash_next(&chance) % found.n];
-    watch_what what = watch_name(name);
+    const char *name = found.names[fc_hash_next(&rng) % found.n];
+    watch_kind what = watch_name(name);
     fc_file *f;
     CHECK(fc_disk_file(w->disk, name, FC_FILE_READ, &f) == 0);
-    uint64_t bits = 8 * (uint64_t)fc_file_size(f), bit = bits ? fc_hash_next(&chance) % bits : 0;
+    uint64_t bits = 8 * (uint64_t)fc_file_size(f), bit = bits ? fc_hash_next(&rng) % bits : 0;
     fc_file_close(f);
     CHECK(fc_disk_sim_flip(w->disk, name, bit) == 0 || bits == 0);
 
@@ -107,15 +107,15 @@ static void flip(uint64_t number)
         errors[what]++;
         CHECK(fc_store_damage(w->store, &damage) && damage.what && strcmp(damage.name, name) == 0);
     } else {
-        int answer = what == WATCH_TABLE ? verify(w->disk, name) : 0;
-        (answer == FC_TABLE_ECORRUPT ? verified : unseen)[what]++;
+        int status = what == WATCH_TABLE ? verify(w->disk, name) : 0;
+        (status == FC_TABLE_ECORRUPT ? verified : unseen)[what]++;
         /* Flips may go undetected only in unused WAL space, a final seal record or an obsolete table. */
-        CHECK(answer == FC_TABLE_ECORRUPT || what == WATCH_LOG || what == WATCH_MANIFEST || answer == -ENOENT);
+        CHECK(status == FC_TABLE_ECORRUPT || what == WATCH_LOG || what == WATCH_MANIFEST || status == -ENOENT);
     }
-    CHECK(w->m.wrong[0] == '\0' && check_failed == 0);
-    if (w->m.wrong[0] || check_failed)
+    CHECK(w->m.failure[0] == '\0' && check_failed == 0);
+    if (w->m.failure[0] || check_failed)
         fprintf(stderr, "flip %lu, of bit %lu in %s: %s (open %d)\n", (unsigned long)number, (unsigned long)bit, name,
-                w->m.wrong, error);
+                w->m.failure, error);
     w->dead = true;
     work_free(w);
 }
@@ -130,10 +130,10 @@ int main(void)
     }
     for (uint64_t i = 0; i < flips && check_failed == 0; i++)
         flip(i);
-    for (int what = 0; what < WATCH_WHATS; what++) {
+    for (int what = 0; what < WATCH_KINDS; what++) {
         seen += refused[what] + errors[what] + verified[what];
         if (refused[what] + errors[what] + verified[what] + unseen[what])
-            printf("  %-9s detected on open %lu, on read %lu, on verify %lu; harmless %lu\n", WATCH_WHAT_NAMES[what],
+            printf("  %-9s detected on open %lu, on read %lu, on verify %lu; harmless %lu\n", WATCH_KIND_NAMES[what],
                    refused[what], errors[what], verified[what], unseen[what]);
     }
     CHECK(seen > flips / 2);

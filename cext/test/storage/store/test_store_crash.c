@@ -10,7 +10,7 @@
 
 #define RUNS 1000
 #define SESSIONS 3
-#define TURNS 160
+#define ROUNDS 160
 
 static unsigned long number_of(const char *name, unsigned long otherwise)
 {
@@ -23,33 +23,33 @@ static uint64_t run(uint64_t seed, uint64_t at)
 {
     workload *w = work_new(seed, &(fc_disk_sim_options){.seed = seed, .crash_at = at});
     uint64_t steps = 0;
-    for (unsigned life = 0; life < SESSIONS && w->m.wrong[0] == '\0'; life++) {
+    for (unsigned session = 0; session < SESSIONS && w->m.failure[0] == '\0'; session++) {
         work_open(w);
-        work_turns(w, TURNS);
+        work_rounds(w, ROUNDS);
         work_last(w);
-        if (life == 0) {
+        if (session == 0) {
             fc_disk_sim_stats stats;
             fc_disk_sim_get_stats(w->disk, &stats);
             steps = stats.steps;
         }
         /* Crash the next session during or after recovery. */
-        uint64_t d = work_draw(w), next = life + 2 == SESSIONS ? 0 : 1 + (d >> 1) % (d & 1 ? 40 : 400);
+        uint64_t d = work_draw(w), next = session + 2 == SESSIONS ? 0 : 1 + (d >> 1) % (d & 1 ? 40 : 400);
         if (next && d >> 40 & 1) /* Sometimes add an extra crash early in recovery. */
-            work_crash(w, &(fc_disk_sim_options){.seed = seed + life, .crash_at = 1 + (d >> 41) % 20}), work_open(w);
-        work_crash(w, &(fc_disk_sim_options){.seed = seed * 3 + life, .crash_at = next});
+            work_crash(w, &(fc_disk_sim_options){.seed = seed + session, .crash_at = 1 + (d >> 41) % 20}), work_open(w);
+        work_crash(w, &(fc_disk_sim_options){.seed = seed * 3 + session, .crash_at = next});
     }
-    if (w->m.wrong[0] == '\0') { /* A clean close must lose nothing. */
+    if (w->m.failure[0] == '\0') { /* A clean close must lose nothing. */
         work_open(w);
-        work_turns(w, TURNS / 4);
+        work_rounds(w, ROUNDS / 4);
         work_close(w);
         work_open(w);
         if (w->store)
             work_compare(w);
     }
-    CHECK(w->m.wrong[0] == '\0');
-    if (w->m.wrong[0])
+    CHECK(w->m.failure[0] == '\0');
+    if (w->m.failure[0])
         fprintf(stderr, "%s\n  reproduce: FASTCORE_CRASH_SEED=%lu FASTCORE_CRASH_STEP=%lu test_store_crash\n",
-                w->m.wrong, (unsigned long)seed, (unsigned long)at);
+                w->m.failure, (unsigned long)seed, (unsigned long)at);
     work_free(w);
     return steps;
 }
@@ -57,10 +57,10 @@ static uint64_t run(uint64_t seed, uint64_t at)
 /* Half of the runs crash one seed at each of its steps; the others each use a new seed. */
 static void test_acknowledged_writes_survive_repeated_crashes(unsigned long runs)
 {
-    uint64_t seed = 0, steps = 0, at = 0, chance = 1;
+    uint64_t seed = 0, steps = 0, at = 0, rng = 1;
     for (unsigned long i = 0; i < runs && check_failed < 5; i++) {
         if (i % 2) {
-            run(100000 + i, 1 + fc_hash_next(&chance) % 600);
+            run(100000 + i, 1 + fc_hash_next(&rng) % 600);
             continue;
         }
         if (at == steps) {
@@ -86,21 +86,21 @@ static void test_crashes_covered_every_kind_of_disk_operation(void)
     CHECK(watch_count(NULL, WATCH_MANIFEST, WATCH_WRITE) > 0);
     CHECK(watch_count(NULL, WATCH_MANIFEST, WATCH_SYNC) > 0);
     CHECK(watch_count(NULL, WATCH_CURRENT, WATCH_RENAME) > 0);
-    CHECK(watch_count(NULL, WATCH_FOLDER, WATCH_SYNC_DIR) > 0);
+    CHECK(watch_count(NULL, WATCH_DIRECTORY, WATCH_SYNC_DIR) > 0);
     CHECK(watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_LINK) > 0);
     CHECK(watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_SYNC_DIR) > 0);
     CHECK(watch_count("checkpoint", WATCH_CHECKPOINT, WATCH_RENAME) > 0);
-    CHECK(watch_count("open", WATCH_WHATS, WATCH_WRITE) > 0);
+    CHECK(watch_count("open", WATCH_KINDS, WATCH_WRITE) > 0);
 }
 
 /* Disk errors */
 
 static void check_no_failure(const workload *w, const char *fault, uint64_t seed)
 {
-    CHECK(w->m.wrong[0] == '\0');
-    if (w->m.wrong[0])
+    CHECK(w->m.failure[0] == '\0');
+    if (w->m.failure[0])
         fprintf(stderr, "%s\n  reproduce: FASTCORE_CRASH_SEED=%lu FASTCORE_CRASH_DISK=%s test_store_crash\n",
-                w->m.wrong, (unsigned long)seed, fault);
+                w->m.failure, (unsigned long)seed, fault);
 }
 
 /* After a fatal I/O error, reads must keep working and recovery must find all acknowledged writes. */
@@ -114,8 +114,8 @@ static void test_io_error_blocks_writes_and_keeps_durable_data(uint64_t first, u
         *(seed % 2 ? &faults.sync_fail_ppm : &faults.write_fail_ppm) = seed % 3 ? 20000 : 3000;
         fc_disk_sim_set(w->disk, &faults);
         w->faulty = true;
-        work_turns(w, 2 * TURNS);
-        if (w->store && fc_store_error(w->store) < 0 && w->m.wrong[0] == '\0') {
+        work_rounds(w, 2 * ROUNDS);
+        if (w->store && fc_store_error(w->store) < 0 && w->m.failure[0] == '\0') {
             fc_batch b = {0};
             fc_write_result result;
             sticky++;
@@ -124,17 +124,17 @@ static void test_io_error_blocks_writes_and_keeps_durable_data(uint64_t first, u
             fc_batch_free(&b);
             fc_disk_sim_set(w->disk, &(fc_disk_sim_options){.seed = seed});
             w->dead = false;
-            if (w->m.spaces[SPACES - 1].there == SPACE_UNSURE) /* A create or drop was interrupted. */
-                w->m.spaces[SPACES - 1].there = SPACE_GONE;
+            if (w->m.spaces[SPACES - 1].presence == SPACE_UNKNOWN) /* A create or drop was interrupted. */
+                w->m.spaces[SPACES - 1].presence = SPACE_ABSENT;
             work_compare(w);
-            w->m.spaces[SPACES - 1].there = SPACE_UNSURE;
+            w->m.spaces[SPACES - 1].presence = SPACE_UNKNOWN;
         }
         w->dead = true;
         /* After a failed sync the page cache holds data that is not on disk, so crash to discard it. */
         work_crash(w, &(fc_disk_sim_options){.seed = seed});
         w->faulty = false;
         work_open(w);
-        work_turns(w, TURNS);
+        work_rounds(w, ROUNDS);
         check_no_failure(w, "failing", seed);
         work_free(w);
     }
@@ -147,18 +147,18 @@ static void test_full_disk_rejects_writes_without_data_loss(uint64_t first, unsi
     for (uint64_t seed = first; seed < first + runs && check_failed < 5; seed++) {
         workload *w = work_new(seed, &(fc_disk_sim_options){.seed = seed});
         work_open(w);
-        work_turns(w, 20);
+        work_rounds(w, 20);
         fc_disk_sim_set(w->disk, &(fc_disk_sim_options){.seed = seed, .capacity = 300000 + seed % 32 * 10000});
         w->faulty = true;
-        work_turns(w, 3 * TURNS);
+        work_rounds(w, 3 * ROUNDS);
         refused += w->refused;
         fc_disk_sim_set(w->disk, &(fc_disk_sim_options){.seed = seed});
-        if (w->store && w->m.wrong[0] == '\0') {
+        if (w->store && w->m.failure[0] == '\0') {
             w->dead = false;
-            if (w->m.spaces[SPACES - 1].there == SPACE_UNSURE)
-                w->m.spaces[SPACES - 1].there = SPACE_GONE;
+            if (w->m.spaces[SPACES - 1].presence == SPACE_UNKNOWN)
+                w->m.spaces[SPACES - 1].presence = SPACE_ABSENT;
             work_compare(w);
-            w->m.spaces[SPACES - 1].there = SPACE_UNSURE;
+            w->m.spaces[SPACES - 1].presence = SPACE_UNKNOWN;
         }
         if (seed % 2)
             work_crash(w, &(fc_disk_sim_options){.seed = seed});
@@ -166,7 +166,7 @@ static void test_full_disk_rejects_writes_without_data_loss(uint64_t first, unsi
             work_close(w);
         w->faulty = false;
         work_open(w);
-        work_turns(w, TURNS);
+        work_rounds(w, ROUNDS);
         check_no_failure(w, "full", seed);
         work_free(w);
     }

@@ -5,7 +5,7 @@
 #include "test/support/check.h"
 
 #define SEEDS 2000 /* Maximum seeds tried per step. */
-#define TURNS 160
+#define ROUNDS 160
 
 fc_unsafe_step fc_unsafe_now;
 
@@ -31,17 +31,17 @@ static const char *const STEP_NAMES[FC_UNSAFE_STEPS] = {
 /* Run several crash sessions and return whether the model detected a failure. */
 static bool caught(uint64_t seed, char what[256])
 {
-    uint64_t chance = seed;
-    workload *w = work_new(seed, &(fc_disk_sim_options){.seed = seed, .crash_at = 1 + fc_hash_next(&chance) % 600});
-    for (unsigned life = 0; life < 4 && w->m.wrong[0] == '\0'; life++) {
+    uint64_t rng = seed;
+    workload *w = work_new(seed, &(fc_disk_sim_options){.seed = seed, .crash_at = 1 + fc_hash_next(&rng) % 600});
+    for (unsigned session = 0; session < 4 && w->m.failure[0] == '\0'; session++) {
         work_open(w);
-        work_turns(w, TURNS);
+        work_rounds(w, ROUNDS);
         work_last(w);
-        work_crash(
-            w, &(fc_disk_sim_options){.seed = seed + life, .crash_at = life < 2 ? 1 + fc_hash_next(&chance) % 400 : 0});
+        work_crash(w, &(fc_disk_sim_options){.seed = seed + session,
+                                             .crash_at = session < 2 ? 1 + fc_hash_next(&rng) % 400 : 0});
     }
-    bool failed = w->m.wrong[0] != '\0';
-    memcpy(what, w->m.wrong, sizeof w->m.wrong);
+    bool failed = w->m.failure[0] != '\0';
+    memcpy(what, w->m.failure, sizeof w->m.failure);
     work_free(w);
     return failed;
 }
