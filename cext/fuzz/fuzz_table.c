@@ -64,14 +64,14 @@ static void salvage(fc_disk *disk, size_t size)
 {
     static salvaged s;
     fc_table_salvage *t;
-    int answer;
+    int status;
     s.any = false;
     s.bytes = 0;
     must(fc_table_salvage_open(disk, "t", 5, NULL, &t) == 0);
-    while ((answer = fc_table_salvage_step(t, &(fc_salvage_sink){salvaged_entry, salvaged_range, salvaged_loss, &s})) ==
+    while ((status = fc_table_salvage_step(t, &(fc_salvage_sink){salvaged_entry, salvaged_range, salvaged_loss, &s})) ==
            1)
         ;
-    must(answer == 0 || answer == FC_TABLE_ECODEC);
+    must(status == 0 || status == FC_TABLE_ECODEC);
     must(s.bytes <= size);
     fc_table_salvage_close(t);
 }
@@ -99,8 +99,8 @@ static void read_all(fc_disk *disk)
         if (verified == 0) {
             fc_lookup l = fc_lookup_of(it->key, fc_tag_seq(it->tag), 0, &(fc_hash_key){0, 0});
             fc_found found;
-            int answer = fc_table_get(t, &l, &found);
-            must(answer == FC_FOUND || answer == FC_DELETED);
+            int status = fc_table_get(t, &l, &found);
+            must(status == FC_FOUND || status == FC_DELETED);
             must(found.tag == it->tag || fc_table_ranges(t)->n > 0);
             fc_block_release(found.block);
         }
@@ -110,9 +110,9 @@ static void read_all(fc_disk *disk)
         if (forwards++ % 64 == 0) {
             fc_lookup l = fc_lookup_of((fc_slice){last, n}, FC_SEQ_MAX, 0, &(fc_hash_key){0, 0});
             fc_found found;
-            int answer = fc_table_get(t, &l, &found);
-            must(answer >= 0 || answer == FC_TABLE_ECORRUPT || answer == FC_TABLE_ECODEC);
-            if (answer >= 0)
+            int status = fc_table_get(t, &l, &found);
+            must(status >= 0 || status == FC_TABLE_ECORRUPT || status == FC_TABLE_ECODEC);
+            if (status >= 0)
                 fc_block_release(found.block);
         }
     }

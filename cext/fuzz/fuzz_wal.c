@@ -141,7 +141,7 @@ static void write_log(fc_disk *disk, input *in, model *m)
     fc_wal_options o = options();
     fc_wal *w;
     require(fc_wal_open(disk, &o, &w) == 0);
-    for (unsigned turns = take(in, 1) % RECORDS_MAX; turns > 0 && m->n < RECORDS_MAX; turns--) {
+    for (unsigned rounds = take(in, 1) % RECORDS_MAX; rounds > 0 && m->n < RECORDS_MAX; rounds--) {
         uint32_t what = take(in, 2);
         append(w, m, what >> 2 & 1023);
         if (what & 1) {
@@ -199,14 +199,14 @@ static unsigned replay(fc_wal *w, int opened, const model *m, uint64_t *last)
     fc_wal_reader *r;
     fc_wal_record record;
     unsigned n = 0;
-    int answer;
+    int status;
     *last = 0;
-    answer = fc_wal_reader_open(w, 0, &r);
-    if (answer < 0) {
+    status = fc_wal_reader_open(w, 0, &r);
+    if (status < 0) {
         require(opened < 0);
         return 0;
     }
-    while ((answer = fc_wal_reader_next(r, &record)) == 1) {
+    while ((status = fc_wal_reader_next(r, &record)) == 1) {
         require(record.pos > *last && record.type != 0 && record.type != 255);
         *last = record.pos;
         if (m != NULL) {
@@ -216,7 +216,7 @@ static unsigned replay(fc_wal *w, int opened, const model *m, uint64_t *last)
         }
         n++;
     }
-    require(answer == (opened == 0 ? 0 : FC_WAL_ECORRUPT));
+    require(status == (opened == 0 ? 0 : FC_WAL_ECORRUPT));
     fc_wal_reader_close(r);
     return n;
 }
@@ -225,7 +225,7 @@ typedef struct scanned {
     fc_wal_scan_report report;
     unsigned records;
     uint64_t last;
-    int answer;
+    int status;
 } scanned;
 
 static void scanned_damage(void *ctx, const char *name, uint64_t offset, const char *what)
@@ -250,10 +250,10 @@ static scanned scan(fc_disk *disk)
     scanned s = {.records = 0};
     fc_wal_scan *w;
     require(fc_wal_scan_open(disk, &w) == 0);
-    while ((s.answer = fc_wal_scan_step(w, scanned_damage, NULL)) == 1)
+    while ((s.status = fc_wal_scan_step(w, scanned_damage, NULL)) == 1)
         ;
     s.report = *fc_wal_scan_get_report(w);
-    for (size_t i = 0; s.answer == 0 && i < s.report.segments; i++)
+    for (size_t i = 0; s.status == 0 && i < s.report.segments; i++)
         require(fc_wal_scan_records(w, i, 0, scanned_record, &s) == 0);
     fc_wal_scan_close(w);
     return s;
@@ -283,7 +283,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     int opened = open_log(disk, &w);
     if (opened != FC_WAL_EFORMAT) {
         unsigned n = replay(w, opened, mode == 3 ? &m : NULL, &last);
-        require(offline.answer == 0 && (offline.report.damages > 0) == (opened == FC_WAL_ECORRUPT));
+        require(offline.status == 0 && (offline.report.damages > 0) == (opened == FC_WAL_ECORRUPT));
         require(opened != 0 || (offline.report.end == fc_wal_end(w) && offline.records == n));
         require(offline.records >= n);
         if (opened == 0 && one_bit)

@@ -77,7 +77,7 @@ static uint64_t get_all(const fc_memtable *m, fc_table *t, uint64_t odd)
         fc_lookup l = fc_lookup_of(key_of(2ull * order[i] + odd, buf), FC_SEQ_MAX, 0, &HASH);
         fc_found found;
         int answer = m ? fc_memtable_get(m, &l, &found) : fc_table_get(t, &l, &found);
-        must(answer == (odd ? FC_NOT_HERE : FC_FOUND));
+        must(answer == (odd ? FC_ABSENT : FC_FOUND));
         fc_block_release(found.block);
     }
     return cpu_ns() - begin;

@@ -35,7 +35,7 @@ cdef extern from "fc/storage/wal.h" nogil:
         FC_WAL_ELARGE
         FC_WAL_ECLOSED
         FC_WAL_EFORMAT
-        FC_WAL_EGONE
+        FC_WAL_ETRUNCATED
         FC_WAL_ELOCKED
     ctypedef struct fc_wal_options:
         uint64_t segment_bytes

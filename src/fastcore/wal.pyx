@@ -107,7 +107,7 @@ cdef dict KINDS = {
     FC_WAL_ELARGE: (RecordTooLargeError, errno.EMSGSIZE),
     FC_WAL_ECLOSED: (ClosedError, errno.EBADF),
     FC_WAL_EFORMAT: (FormatError, errno.EBADMSG),
-    FC_WAL_EGONE: (TruncatedError, errno.ENODATA),
+    FC_WAL_ETRUNCATED: (TruncatedError, errno.ENODATA),
     FC_WAL_ELOCKED: (LockedError, errno.EBUSY),
     -errno.ENOSPC: (DiskFullError, errno.ENOSPC),
 }

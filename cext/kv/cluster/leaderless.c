@@ -138,7 +138,7 @@ int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
     if (!error)
         error = fc_disk_sync_dir(s->disk, "");
     if (!error)
-        error = fc_disk_folder(s->disk, "available", &x->directory);
+        error = fc_disk_open_subdir(s->disk, "available", &x->directory);
     if (!error)
         error = fc_leaderless_open(x->directory, &options, &reason, &x->store);
     snprintf(diagnostic->text, sizeof diagnostic->text, "%s", reason.text);

@@ -283,7 +283,7 @@ static int rehash_entry(leaderless *a, space *keyspace, fc_slice old, fc_slice v
     put_entry(a, &b, p, (fc_slice){old.p + KEY_HEADER, old.n - KEY_HEADER}, purge_entry ? PURGE_INDEX : 0, &value);
     int error;
     while ((error = fc_store_write(a->store, &b, 0, &(fc_write_result){0})) == FC_STORE_EBUSY)
-        if ((error = fc_store_wait_room(a->store, UINT64_MAX)))
+        if ((error = fc_store_wait_writable(a->store, UINT64_MAX)))
             break;
     fc_batch_free(&b);
     return error;

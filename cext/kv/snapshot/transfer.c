@@ -173,7 +173,7 @@ int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size
         return -EINVAL;
     int error = fc_file_write(t->file, p, n, offset);
     if (!error)
-        error = fc_file_write_out(t->file, offset, n);
+        error = fc_file_writeback(t->file, offset, n);
     if (error)
         return error;
     t->written += n;

@@ -50,7 +50,7 @@ static int dir_of(fc_disk *d) { return ((posix_disk *)d)->dir; }
 
 static int fd_of(fc_file *f) { return ((posix_file *)f)->fd; }
 
-static int check_errno(int answer) { return answer < 0 ? -errno : 0; }
+static int check_errno(int status) { return status < 0 ? -errno : 0; }
 
 static int wrap(fc_disk *d, int fd, fc_file **out)
 {
@@ -190,7 +190,7 @@ static int posix_read(fc_file *f, void *buf, size_t n, uint64_t offset)
 }
 
 /* A short read means either an uncached page or end of file. The next read distinguishes them. */
-static int posix_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
+static int posix_read_nowait(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     HOLD_DESCRIPTORS(f->disk);
     for (char *p = buf; n > 0;) {
@@ -227,7 +227,7 @@ static int posix_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
 
 /* Start writeback without waiting for the most recent chunks. Waiting for each chunk costs a 4 ms scheduler tick on
  * busy cores, which made allocating a segment take a second. */
-static int posix_write_out(fc_file *f, uint64_t offset, uint64_t n)
+static int posix_writeback(fc_file *f, uint64_t offset, uint64_t n)
 {
     uint64_t before = offset < WRITEBACK_WINDOW_BYTES ? 0 : offset - WRITEBACK_WINDOW_BYTES;
     if (before > 0 && sync_file_range(fd_of(f), 0, (off_t)before, SYNC_FILE_RANGE_WAIT_BEFORE) < 0)
@@ -252,12 +252,12 @@ static int posix_allocate(fc_file *f, uint64_t size)
     }
     char *zeros = calloc(1, ZERO_WRITE_BYTES);
     int error = zeros == NULL ? -ENOMEM : 0;
-    for (uint64_t at = old; error == 0 && at < size; at += FC_DISK_PIECE) {
-        size_t n = size - at < FC_DISK_PIECE ? size - at : FC_DISK_PIECE;
+    for (uint64_t at = old; error == 0 && at < size; at += FC_DISK_WRITEBACK_BYTES) {
+        size_t n = size - at < FC_DISK_WRITEBACK_BYTES ? size - at : FC_DISK_WRITEBACK_BYTES;
         for (size_t done = 0; error == 0 && done < n; done += ZERO_WRITE_BYTES)
             error = posix_write(f, zeros, n - done < ZERO_WRITE_BYTES ? n - done : ZERO_WRITE_BYTES, at + done);
         if (error == 0)
-            error = posix_write_out(f, at, n);
+            error = posix_writeback(f, at, n);
     }
     free(zeros);
     return error ? error : check_errno(fsync(fd_of(f)));
@@ -309,11 +309,11 @@ static const fc_disk_ops posix_ops = {
     .free_bytes = posix_free_bytes,
     .close = posix_close,
     .read = posix_read,
-    .read_now = posix_read_now,
+    .read_nowait = posix_read_nowait,
     .write = posix_write,
     .allocate = posix_allocate,
     .truncate = posix_truncate,
-    .write_out = posix_write_out,
+    .writeback = posix_writeback,
     .sync = posix_sync,
     .size = posix_size,
     .close_file = posix_close_file,

@@ -20,7 +20,7 @@ typedef struct sim_file {
 
 static bool inject_fault(sim_disk *d, uint32_t ppm)
 {
-    if (ppm == 0 || fc_hash_next(&d->chance) % 1000000 >= ppm)
+    if (ppm == 0 || fc_hash_next(&d->rng) % 1000000 >= ppm)
         return false;
     d->stats.faults++;
     return true;
@@ -54,10 +54,10 @@ static sim_disk *lock_disk(fc_disk *disk)
     return d;
 }
 
-static int unlock_disk(sim_disk *d, int answer)
+static int unlock_disk(sim_disk *d, int status)
 {
     pthread_mutex_unlock(&d->lock);
-    return answer;
+    return status;
 }
 
 static int open_node(sim_disk *d, sim_inode *node, sim_name *locked, fc_file **out)
@@ -65,7 +65,7 @@ static int open_node(sim_disk *d, sim_inode *node, sim_name *locked, fc_file **o
     sim_file *f = malloc(sizeof *f);
     if (f == NULL)
         return -ENOMEM;
-    sim_hold(node);
+    sim_ref(node);
     *f = (sim_file){{&d->disk}, node, d->epoch, locked};
     *out = &f->file;
     return 0;
@@ -80,7 +80,7 @@ static int make_node(sim_disk *d, const char *text, bool is_dir)
     if (node == NULL)
         return -ENOMEM;
     error = sim_change_names(d, text, node, NULL);
-    sim_drop(d, node);
+    sim_unref(d, node);
     return error;
 }
 
@@ -178,18 +178,18 @@ static int sim_make_dir(fc_disk *disk, const char *text)
     sim_disk *d = lock_disk(disk);
     sim_inode *dir;
     int error = step(d) ? sim_check_name(d, text) : -EIO;
-    if (error == 0 && !sim_is_folder(d, text, &dir))
+    if (error == 0 && !sim_is_dir(d, text, &dir))
         error = sim_find(d, text) != NULL ? -EEXIST : make_node(d, text, true);
     return unlock_disk(d, error);
 }
 
 /* Copy the names and unlock first, because the callback may call back into the disk. */
-static int sim_list(fc_disk *disk, const char *folder, fc_disk_name_fn fn, void *ctx)
+static int sim_list(fc_disk *disk, const char *directory, fc_disk_name_fn fn, void *ctx)
 {
     sim_disk *d = lock_disk(disk);
     size_t count = 0, i = 0;
     sim_inode *dir;
-    if (!step(d) || !sim_is_folder(d, folder, &dir))
+    if (!step(d) || !sim_is_dir(d, directory, &dir))
         return unlock_disk(d, d->off ? -EIO : -ENOENT);
     for (sim_name *at = d->names; at != NULL; at = at->next)
         count += at->cached && at->dir == dir;
@@ -207,15 +207,15 @@ static int sim_list(fc_disk *disk, const char *folder, fc_disk_name_fn fn, void 
     return stop;
 }
 
-static int sim_sync_dir(fc_disk *disk, const char *folder)
+static int sim_sync_dir(fc_disk *disk, const char *directory)
 {
     sim_disk *d = lock_disk(disk);
     sim_inode *dir;
-    if (!step(d) || !sim_is_folder(d, folder, &dir))
+    if (!step(d) || !sim_is_dir(d, directory, &dir))
         return unlock_disk(d, d->off ? -EIO : -ENOENT);
     d->stats.dir_syncs++;
     bool lost = inject_fault(d, d->options.sync_fail_ppm);
-    sim_settle_names(d, dir, lost);
+    sim_sync_entries(d, dir, lost);
     return unlock_disk(d, lost ? -EIO : 0);
 }
 
@@ -277,13 +277,13 @@ static int sim_read(fc_file *f, void *buf, size_t n, uint64_t offset)
 }
 
 /* A simulated page cache miss is not counted as a fault. */
-static int sim_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
+static int sim_read_nowait(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     sim_disk *d = lock_for_file(f, false);
     if (d == NULL)
         return -EIO;
     uint32_t ppm = d->options.cached_ppm;
-    bool cached = ppm && fc_hash_next(&d->chance) % 1000000 < ppm;
+    bool cached = ppm && fc_hash_next(&d->rng) % 1000000 < ppm;
     unlock_disk(d, 0);
     return cached ? sim_read(f, buf, n, offset) : -EAGAIN;
 }
@@ -301,7 +301,7 @@ static int sim_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
     if (n > 0 && exceeds_capacity(d, node, offset + n))
         return unlock_disk(d, -ENOSPC);
     if (inject_fault(d, d->options.write_fail_ppm)) {
-        sim_write_cached(d, node, buf, fc_hash_next(&d->chance) % (n + 1), offset);
+        sim_write_cached(d, node, buf, fc_hash_next(&d->rng) % (n + 1), offset);
         return unlock_disk(d, -EIO);
     }
     return unlock_disk(d, sim_write_cached(d, node, buf, n, offset));
@@ -323,8 +323,8 @@ static int sim_truncate(fc_file *f, uint64_t size)
 static int persist_or_fail(sim_disk *d, sim_inode *node)
 {
     if (!inject_fault(d, d->options.sync_fail_ppm))
-        return sim_carry_bytes(node);
-    sim_forget_bytes(node);
+        return sim_persist_writes(node);
+    sim_discard_writes(node);
     return -EIO;
 }
 
@@ -371,7 +371,7 @@ static void sim_close_file(fc_file *f)
     sim_disk *d = lock_disk(f->disk);
     if (file->locked != NULL && file->epoch == d->epoch)
         file->locked->locked = false;
-    sim_drop(d, file->node);
+    sim_unref(d, file->node);
     unlock_disk(d, 0);
     free(file);
 }
@@ -389,7 +389,7 @@ static const fc_disk_ops sim_ops = {
     .free_bytes = sim_free_bytes,
     .close = sim_close,
     .read = sim_read,
-    .read_now = sim_read_now,
+    .read_nowait = sim_read_nowait,
     .write = sim_write,
     .allocate = sim_allocate,
     .truncate = sim_truncate,
@@ -416,7 +416,7 @@ void fc_disk_sim_set(fc_disk *disk, const fc_disk_sim_options *options)
 {
     sim_disk *d = lock_disk(disk);
     d->options = *options;
-    d->chance = options->seed;
+    d->rng = options->seed;
     d->stats.steps = 0;
     unlock_disk(d, 0);
 }
@@ -449,8 +449,8 @@ int fc_disk_sim_flip(fc_disk *disk, const char *text, uint64_t bit)
     if (bit / 8 >= node->cache.n)
         return unlock_disk(d, -EINVAL);
     node->cache.p[bit / 8] ^= (char)(1 << bit % 8);
-    if (bit / 8 < node->platter.n)
-        node->platter.p[bit / 8] ^= (char)(1 << bit % 8);
+    if (bit / 8 < node->durable.n)
+        node->durable.p[bit / 8] ^= (char)(1 << bit % 8);
     return unlock_disk(d, 0);
 }
 

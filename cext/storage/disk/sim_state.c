@@ -14,13 +14,13 @@
 
 static int bytes_resize(sim_bytes *b, uint64_t n)
 {
-    if (n > b->room) {
-        uint64_t room = n > 2 * b->room ? n : 2 * b->room;
-        char *p = realloc(b->p, room);
+    if (n > b->capacity) {
+        uint64_t capacity = n > 2 * b->capacity ? n : 2 * b->capacity;
+        char *p = realloc(b->p, capacity);
         if (p == NULL)
             return -ENOMEM;
         b->p = p;
-        b->room = room;
+        b->capacity = capacity;
     }
     if (n > b->n)
         memset(b->p + b->n, 0, n - b->n);
@@ -53,21 +53,21 @@ sim_inode *sim_new_inode(sim_disk *d, bool is_dir)
         return NULL;
     node->last = &node->first;
     node->next = d->inodes;
-    node->names = 1;
+    node->refs = 1;
     node->is_dir = is_dir;
     d->inodes = node;
     return node;
 }
 
-void sim_hold(sim_inode *node)
+void sim_ref(sim_inode *node)
 {
     if (node != NULL)
-        node->names++;
+        node->refs++;
 }
 
-void sim_drop(sim_disk *d, sim_inode *node)
+void sim_unref(sim_disk *d, sim_inode *node)
 {
-    if (node == NULL || --node->names > 0)
+    if (node == NULL || --node->refs > 0)
         return;
     for (sim_inode **at = &d->inodes; *at != NULL; at = &(*at)->next)
         if (*at == node) {
@@ -75,9 +75,9 @@ void sim_drop(sim_disk *d, sim_inode *node)
             break;
         }
     d->used -= node->cache.n;
-    sim_forget_bytes(node);
+    sim_discard_writes(node);
     free(node->cache.p);
-    free(node->platter.p);
+    free(node->durable.p);
     free(node);
 }
 
@@ -116,7 +116,7 @@ int sim_resize_cached(sim_disk *d, sim_inode *node, uint64_t size)
     return error;
 }
 
-void sim_forget_bytes(sim_inode *node)
+void sim_discard_writes(sim_inode *node)
 {
     for (sim_change *c = node->first, *next; c != NULL; c = next) {
         next = c->next;
@@ -126,15 +126,15 @@ void sim_forget_bytes(sim_inode *node)
     node->last = &node->first;
 }
 
-int sim_carry_bytes(sim_inode *node)
+int sim_persist_writes(sim_inode *node)
 {
     for (const sim_change *c = node->first; c != NULL; c = c->next) {
         int error =
-            c->resize ? bytes_resize(&node->platter, c->offset) : bytes_write(&node->platter, c->offset, c->data, c->n);
+            c->resize ? bytes_resize(&node->durable, c->offset) : bytes_write(&node->durable, c->offset, c->data, c->n);
         if (error < 0)
             return error;
     }
-    sim_forget_bytes(node);
+    sim_discard_writes(node);
     return 0;
 }
 
@@ -184,13 +184,13 @@ static sim_name *entry(sim_disk *d, const char *text)
         return NULL;
     strcpy(n->text, last); /* sim_check_name has checked the length. */
     n->dir = dir;
-    sim_hold(dir);
+    sim_ref(dir);
     n->next = d->names;
     d->names = n;
     return n;
 }
 
-bool sim_is_folder(sim_disk *d, const char *text, sim_inode **dir)
+bool sim_is_dir(sim_disk *d, const char *text, sim_inode **dir)
 {
     sim_name *n = *text ? sim_find(d, text) : NULL;
     *dir = n ? n->file : NULL;
@@ -216,18 +216,18 @@ int sim_check_name(sim_disk *d, const char *text)
 
 static void set_cached(sim_disk *d, sim_name *n, bool exists, sim_inode *file)
 {
-    sim_hold(file);
-    sim_drop(d, n->file);
+    sim_ref(file);
+    sim_unref(d, n->file);
     n->cached = exists;
     n->file = file;
 }
 
 static void set_durable(sim_disk *d, sim_name *n, bool exists, sim_inode *file)
 {
-    sim_hold(file);
-    sim_drop(d, n->kept_file);
-    n->kept = exists;
-    n->kept_file = file;
+    sim_ref(file);
+    sim_unref(d, n->durable_file);
+    n->durable = exists;
+    n->durable_file = file;
 }
 
 int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *unset)
@@ -239,7 +239,7 @@ int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *un
         return -ENOMEM;
     }
     *c = (sim_name_change){NULL, named, unset, file};
-    sim_hold(file);
+    sim_ref(file);
     *d->pending_last = c;
     d->pending_last = &c->next;
     if (named != NULL)
@@ -264,17 +264,17 @@ static void sweep_names(sim_disk *d)
         return;
     for (sim_name **at = &d->names; *at != NULL;) {
         sim_name *n = *at;
-        if (n->cached || n->kept || n->locked) {
+        if (n->cached || n->durable || n->locked) {
             at = &n->next;
             continue;
         }
         *at = n->next;
-        sim_drop(d, n->dir);
+        sim_unref(d, n->dir);
         free(n);
     }
 }
 
-void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost)
+void sim_sync_entries(sim_disk *d, const sim_inode *dir, bool lost)
 {
     for (sim_name_change **at = &d->pending; *at != NULL;) {
         sim_name_change *c = *at;
@@ -285,7 +285,7 @@ void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost)
         if (!lost)
             persist_name_change(d, c);
         *at = c->next;
-        sim_drop(d, c->file);
+        sim_unref(d, c->file);
         free(c);
     }
     d->pending_last = &d->pending;
@@ -301,10 +301,10 @@ void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost)
 static int tear(sim_disk *d, sim_inode *node)
 {
     for (const sim_change *c = node->first; c != NULL; c = c->next) {
-        uint64_t draw = fc_hash_next(&d->chance);
+        uint64_t draw = fc_hash_next(&d->rng);
         uint32_t unit = draw & 1 ? SECTOR : PAGE;
         if (c->resize) {
-            if (draw & 2 && bytes_resize(&node->platter, c->offset) < 0)
+            if (draw & 2 && bytes_resize(&node->durable, c->offset) < 0)
                 return -ENOMEM;
             continue;
         }
@@ -312,14 +312,14 @@ static int tear(sim_disk *d, sim_inode *node)
         for (uint64_t at = c->offset, end = c->offset + c->n; at < end;) {
             uint64_t next = (at / unit + 1) * unit;
             next = next < end ? next : end;
-            bool persisted = mode == 0 || (mode > 1 && fc_hash_next(&d->chance) & 1);
-            if (persisted && bytes_write(&node->platter, at, c->data + (at - c->offset), next - at) < 0)
+            bool persisted = mode == 0 || (mode > 1 && fc_hash_next(&d->rng) & 1);
+            if (persisted && bytes_write(&node->durable, at, c->data + (at - c->offset), next - at) < 0)
                 return -ENOMEM;
             at = next;
         }
     }
-    sim_forget_bytes(node);
-    return bytes_copy(&node->cache, &node->platter);
+    sim_discard_writes(node);
+    return bytes_copy(&node->cache, &node->durable);
 }
 
 static bool is_reachable(const sim_disk *d, const sim_inode *dir)
@@ -327,7 +327,7 @@ static bool is_reachable(const sim_disk *d, const sim_inode *dir)
     if (dir == NULL)
         return true;
     for (const sim_name *n = d->names; n != NULL; n = n->next)
-        if (n->kept && n->kept_file == dir)
+        if (n->durable && n->durable_file == dir)
             return is_reachable(d, n->dir);
     return false;
 }
@@ -347,9 +347,9 @@ static void free_pending(sim_disk *d, bool persist_randomly)
 {
     for (sim_name_change *c = d->pending, *next; c != NULL; c = next) {
         next = c->next;
-        if (persist_randomly && fc_hash_next(&d->chance) & 1)
+        if (persist_randomly && fc_hash_next(&d->rng) & 1)
             persist_name_change(d, c);
-        sim_drop(d, c->file);
+        sim_unref(d, c->file);
         free(c);
     }
     d->pending = NULL;
@@ -361,7 +361,7 @@ int sim_crash_state(sim_disk *d)
     int error = 0;
     free_pending(d, true);
     for (sim_name *n = d->names; n != NULL; n = n->next) {
-        set_cached(d, n, n->kept, n->kept_file);
+        set_cached(d, n, n->durable, n->durable_file);
         n->locked = false;
     }
     lose_orphans(d);
@@ -379,9 +379,9 @@ void sim_free_state(sim_disk *d)
     free_pending(d, false);
     for (sim_name *n = d->names, *next; n != NULL; n = next) {
         next = n->next;
-        sim_drop(d, n->file);
-        sim_drop(d, n->kept_file);
-        sim_drop(d, n->dir);
+        sim_unref(d, n->file);
+        sim_unref(d, n->durable_file);
+        sim_unref(d, n->dir);
         free(n);
     }
     d->names = NULL;

@@ -10,7 +10,7 @@
 /* A growable, zero-extended buffer. */
 typedef struct sim_bytes {
     char *p;
-    uint64_t n, room;
+    uint64_t n, capacity;
 } sim_bytes;
 
 /* An unsynced write or resize. */
@@ -23,19 +23,19 @@ typedef struct sim_change {
 
 typedef struct sim_inode {
     struct sim_inode *next;
-    uint32_t names; /* Reference count: directory entries, pending changes, open files and children. */
-    bool is_dir;    /* Children refer to their directory through sim_name.dir, so they follow a rename. */
-    sim_bytes cache, platter;
+    uint32_t refs; /* Reference count: directory entries, pending changes, open files and children. */
+    bool is_dir;   /* Children refer to their directory through sim_name.dir, so they follow a rename. */
+    sim_bytes cache, durable;
     sim_change *first, **last; /* Unsynced changes, oldest first. */
 } sim_inode;
 
 typedef struct sim_name {
     struct sim_name *next;
-    sim_inode *dir;    /* Reference to the parent directory; NULL for the root. */
-    sim_inode *file;   /* File or directory inode. */
-    bool cached, kept; /* Whether the entry exists in the cache and in durable storage. */
+    sim_inode *dir;       /* Reference to the parent directory; NULL for the root. */
+    sim_inode *file;      /* File or directory inode. */
+    bool cached, durable; /* Whether the entry exists in the cache and in durable storage. */
     bool locked;
-    sim_inode *kept_file;
+    sim_inode *durable_file;
     char text[FC_DISK_NAME_MAX + 1];
 } sim_name;
 
@@ -51,7 +51,7 @@ typedef struct sim_disk {
     fc_disk_sim_options options;
     fc_disk_sim_stats stats;
     pthread_mutex_t lock;
-    uint64_t chance;
+    uint64_t rng;
     uint64_t epoch; /* Incremented by each crash to invalidate open files. */
     bool off;
     sim_inode *inodes;
@@ -64,30 +64,30 @@ typedef struct sim_disk {
 
 /* Create an unlinked inode with one reference. Returns NULL if out of memory. */
 sim_inode *sim_new_inode(sim_disk *d, bool is_dir);
-void sim_hold(sim_inode *node);
+void sim_ref(sim_inode *node);
 /* Release a reference, and free the inode if it was the last. */
-void sim_drop(sim_disk *d, sim_inode *node);
+void sim_unref(sim_disk *d, sim_inode *node);
 /* Write to or resize the cached copy. The caller must check the disk's capacity. */
 int sim_write_cached(sim_disk *d, sim_inode *node, const void *p, uint64_t n, uint64_t offset);
 int sim_resize_cached(sim_disk *d, sim_inode *node, uint64_t size);
 /* Apply the file's unsynced changes to its durable copy. */
-int sim_carry_bytes(sim_inode *node);
+int sim_persist_writes(sim_inode *node);
 /* Discard the unsynced change list without persisting it, as a failed fsync does. */
-void sim_forget_bytes(sim_inode *node);
+void sim_discard_writes(sim_inode *node);
 
 /* Directory entries */
 
 /* Look up a path. Returns NULL if it does not exist. */
 sim_name *sim_find(sim_disk *d, const char *text);
 /* Return whether the path is a directory, and set *dir to its inode (NULL for the root). */
-bool sim_is_folder(sim_disk *d, const char *text, sim_inode **dir);
+bool sim_is_dir(sim_disk *d, const char *text, sim_inode **dir);
 bool sim_is_empty(sim_disk *d, const sim_inode *dir);
 /* Check that a new path is not too long and that its parent exists. */
 int sim_check_name(sim_disk *d, const char *text);
 /* Link `set` to `file` and remove `unset` in the cache. Either name may be NULL. */
 int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *unset);
 /* Persist the directory's pending changes, or discard them if `lost` is set. */
-void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost);
+void sim_sync_entries(sim_disk *d, const sim_inode *dir, bool lost);
 
 /* Crash and cleanup */
 

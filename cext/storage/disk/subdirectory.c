@@ -103,17 +103,17 @@ static int stop_listing(void *ctx, const char *name)
     return 1;
 }
 
-int fc_disk_folder(fc_disk *disk, const char *folder, fc_disk **out)
+int fc_disk_open_subdir(fc_disk *disk, const char *directory, fc_disk **out)
 {
-    if (*folder == '\0' || strlen(folder) > FC_DISK_NAME_MAX)
-        return *folder ? -ENAMETOOLONG : -ENOENT;
-    int error = fc_disk_list(disk, folder, stop_listing, NULL);
+    if (*directory == '\0' || strlen(directory) > FC_DISK_NAME_MAX)
+        return *directory ? -ENAMETOOLONG : -ENOENT;
+    int error = fc_disk_list(disk, directory, stop_listing, NULL);
     subdir_disk *d = error < 0 ? NULL : calloc(1, sizeof *d);
     if (d == NULL)
         return error < 0 ? error : -ENOMEM;
     d->disk.ops = &subdir_ops;
     d->parent = disk;
-    strcpy(d->name, folder);
+    strcpy(d->name, directory);
     *out = &d->disk;
     return 0;
 }

@@ -99,28 +99,28 @@ static bool parse(const block_cursor *c, uint32_t at, entry *e)
 
 static uint32_t restart(const block_cursor *c, uint32_t i) { return fc_get32(c->p + c->end + 4 * (size_t)i); }
 
-block_answer block_open(block_cursor *c, const char *p, size_t n)
+block_status block_open(block_cursor *c, const char *p, size_t n)
 {
     if (n < 4 || n > UINT32_MAX)
-        return BLOCK_DAMAGED;
+        return BLOCK_CORRUPT;
     uint32_t restarts = fc_get32(p + n - 4);
     if (restarts == 0 || restarts > (n - 4) / 4)
-        return BLOCK_DAMAGED;
+        return BLOCK_CORRUPT;
     c->p = p;
     c->restart_n = restarts;
     c->end = (uint32_t)(n - 4 - 4 * (size_t)restarts);
     c->at = c->next = c->end;
-    return BLOCK_HERE;
+    return BLOCK_OK;
 }
 
-block_answer block_next(block_cursor *c)
+block_status block_next(block_cursor *c)
 {
     entry e;
     c->at = c->next;
     if (c->at >= c->end)
         return BLOCK_END;
     if (!parse(c, c->at, &e) || e.shared > c->key.n || e.shared + (uint64_t)e.key_n > FC_KEY_MAX)
-        return BLOCK_DAMAGED;
+        return BLOCK_CORRUPT;
     c->key.n = e.shared;
     if (!bytes_reserve(&c->key, e.key_n))
         return BLOCK_NO_MEMORY;
@@ -128,10 +128,10 @@ block_answer block_next(block_cursor *c)
     c->tag = e.tag;
     c->value = (fc_slice){e.key + e.key_n, e.value_n};
     c->next = e.next;
-    return BLOCK_HERE;
+    return BLOCK_OK;
 }
 
-bool block_restarts_sound(const block_cursor *c)
+bool block_restarts_valid(const block_cursor *c)
 {
     entry e;
     uint32_t i = 0;
@@ -149,29 +149,29 @@ bool block_restarts_sound(const block_cursor *c)
     return i == c->restart_n;
 }
 
-static block_answer seek_to_restart(block_cursor *c, uint32_t offset)
+static block_status seek_to_restart(block_cursor *c, uint32_t offset)
 {
     if (offset >= c->end)
-        return BLOCK_DAMAGED;
+        return BLOCK_CORRUPT;
     c->key.n = 0;
     c->next = offset;
     return block_next(c);
 }
 
-block_answer block_first(block_cursor *c) { return seek_to_restart(c, restart(c, 0)); }
+block_status block_first(block_cursor *c) { return seek_to_restart(c, restart(c, 0)); }
 
 /* Scan from the restart point at `from` to the entry that ends at `end`. */
-static block_answer walk_to(block_cursor *c, uint32_t from, uint32_t end)
+static block_status walk_to(block_cursor *c, uint32_t from, uint32_t end)
 {
-    block_answer answer = seek_to_restart(c, from);
-    while (answer == BLOCK_HERE && c->next < end)
-        answer = block_next(c);
-    return answer == BLOCK_HERE && c->next != end ? BLOCK_DAMAGED : answer;
+    block_status status = seek_to_restart(c, from);
+    while (status == BLOCK_OK && c->next < end)
+        status = block_next(c);
+    return status == BLOCK_OK && c->next != end ? BLOCK_CORRUPT : status;
 }
 
-block_answer block_last(block_cursor *c) { return walk_to(c, restart(c, c->restart_n - 1), c->end); }
+block_status block_last(block_cursor *c) { return walk_to(c, restart(c, c->restart_n - 1), c->end); }
 
-block_answer block_prev(block_cursor *c)
+block_status block_prev(block_cursor *c)
 {
     uint32_t at = c->at, from = 0, to = c->restart_n;
     while (from < to) { /* Count the restart points before the current entry. */
@@ -189,20 +189,20 @@ block_answer block_prev(block_cursor *c)
 }
 
 #define LINE 64u
-#define FETCH_MAX 2048u /* One restart interval of 16 entries of 120 bytes. */
+#define PREFETCH_MAX 2048u /* One restart interval of 16 entries of 120 bytes. */
 
 /* Prefetch the cache lines that a search will read, so that the misses overlap. */
-static void fetch(const block_cursor *c, uint32_t from, uint32_t to)
+static void prefetch(const block_cursor *c, uint32_t from, uint32_t to)
 {
     to = to < c->end ? to : c->end;
-    for (uint32_t at = from; at < to && at - from < FETCH_MAX; at += LINE)
+    for (uint32_t at = from; at < to && at - from < PREFETCH_MAX; at += LINE)
         __builtin_prefetch(c->p + at);
 }
 
 static void prefetch_restarts(const block_cursor *c)
 {
     for (uint32_t i = 0; i < c->restart_n && i < 16; i++)
-        fetch(c, restart(c, i), restart(c, i) + 1);
+        prefetch(c, restart(c, i), restart(c, i) + 1);
 }
 
 /* Find the last restart point whose key is <= the target, or else the first one. */
@@ -221,34 +221,34 @@ static bool find_restart(const block_cursor *c, fc_slice user, uint64_t tag, uin
             to = middle;
     }
     *offset = restart(c, from - 1);
-    fetch(c, *offset, from < c->restart_n ? restart(c, from) : c->end);
+    prefetch(c, *offset, from < c->restart_n ? restart(c, from) : c->end);
     return *offset < c->end;
 }
 
-block_answer block_seek(block_cursor *c, fc_slice user, uint64_t tag)
+block_status block_seek(block_cursor *c, fc_slice user, uint64_t tag)
 {
     uint32_t offset;
     if (!find_restart(c, user, tag, &offset))
-        return BLOCK_DAMAGED;
-    block_answer answer = seek_to_restart(c, offset);
-    while (answer == BLOCK_HERE && fc_ikey_compare(bytes_slice(&c->key), c->tag, user, tag) < 0)
-        answer = block_next(c);
-    return answer;
+        return BLOCK_CORRUPT;
+    block_status status = seek_to_restart(c, offset);
+    while (status == BLOCK_OK && fc_ikey_compare(bytes_slice(&c->key), c->tag, user, tag) < 0)
+        status = block_next(c);
+    return status;
 }
 
 /* `same` is the length of the prefix that the previous (smaller) entry shares with the target. An entry that shares
  * more than that with its predecessor is also smaller. One that shares less is larger, unless it is a restart point.
  * Only otherwise must the suffix be compared. */
-block_answer block_get(block_cursor *c, fc_slice user, uint64_t tag)
+block_status block_get(block_cursor *c, fc_slice user, uint64_t tag)
 {
     uint32_t at;
     entry e;
     size_t same = 0, before = 0;
     if (!find_restart(c, user, tag, &at))
-        return BLOCK_DAMAGED;
+        return BLOCK_CORRUPT;
     for (; at < c->end; at = e.next) {
         if (!parse(c, at, &e) || e.shared > before)
-            return BLOCK_DAMAGED;
+            return BLOCK_CORRUPT;
         before = e.shared + (size_t)e.key_n;
         if (e.shared > same)
             continue;
@@ -266,7 +266,7 @@ block_answer block_get(block_cursor *c, fc_slice user, uint64_t tag)
                 continue;
             c->tag = e.tag;
             c->value = (fc_slice){e.key + e.key_n, e.value_n};
-            return BLOCK_HERE;
+            return BLOCK_OK;
         }
         if (matched < e.key_n && (same == user.n || (uint8_t)e.key[matched] > (uint8_t)user.p[same]))
             return BLOCK_END;

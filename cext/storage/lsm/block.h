@@ -35,23 +35,23 @@ typedef struct block_cursor {
     fc_slice value;
 } block_cursor;
 
-typedef enum block_answer {
+typedef enum block_status {
     BLOCK_END = 0, /* No more entries. */
-    BLOCK_HERE = 1,
-    BLOCK_DAMAGED = -1,
+    BLOCK_OK = 1,
+    BLOCK_CORRUPT = -1,
     BLOCK_NO_MEMORY = -2,
-} block_answer;
+} block_status;
 
 /* Attach the cursor to a block, reusing its key buffer. */
-block_answer block_open(block_cursor *c, const char *p, size_t n);
+block_status block_open(block_cursor *c, const char *p, size_t n);
 /* Return whether the restart offsets ascend and each points to an entry with a full key, as binary search requires. */
-bool block_restarts_sound(const block_cursor *c);
-block_answer block_first(block_cursor *c);
-block_answer block_last(block_cursor *c);
-block_answer block_next(block_cursor *c);
-block_answer block_prev(block_cursor *c);
-block_answer block_seek(block_cursor *c, fc_slice user, uint64_t tag);
+bool block_restarts_valid(const block_cursor *c);
+block_status block_first(block_cursor *c);
+block_status block_last(block_cursor *c);
+block_status block_next(block_cursor *c);
+block_status block_prev(block_cursor *c);
+block_status block_seek(block_cursor *c, fc_slice user, uint64_t tag);
 /* Find the newest version of `user` whose tag is <= `tag`. Sets the cursor's tag and value, but not its key. */
-block_answer block_get(block_cursor *c, fc_slice user, uint64_t tag);
+block_status block_get(block_cursor *c, fc_slice user, uint64_t tag);
 
 #endif

@@ -9,8 +9,8 @@
 #define SMALL_PART 10u /* The small queue gets 1/10 of a shard, as in the S3-FIFO paper. */
 #define USES_MAX 3u
 #define LINE 64u
-#define FETCH_MAX 4352u   /* A 4 KiB block plus its last entry. */
-#define BLOCK_GUESS 4096u /* Block size assumed when sizing the ghost table. */
+#define PREFETCH_MAX 4352u /* A 4 KiB block plus its last entry. */
+#define BLOCK_GUESS 4096u  /* Block size assumed when sizing the ghost table. */
 
 enum { SMALL, MAIN, NOWHERE };
 
@@ -55,7 +55,7 @@ fc_block *fc_block_new(uint32_t n)
     return b;
 }
 
-void fc_block_hold(fc_block *b) { __atomic_add_fetch(&b->refs, 1, __ATOMIC_RELAXED); }
+void fc_block_retain(fc_block *b) { __atomic_add_fetch(&b->refs, 1, __ATOMIC_RELAXED); }
 
 void fc_block_release(fc_block *b)
 {
@@ -196,10 +196,10 @@ static void evict_until_fits(const fc_block_cache *c, shard *s, uint64_t bytes)
 
 /* Prefetch a block before locking, starting with the restart array at its end. This saves 100 to 200 ns of a 1200 ns
  * lookup. The block may already be freed, so it must not be dereferenced. */
-static void fetch(const fc_block *b, uint32_t bytes)
+static void prefetch(const fc_block *b, uint32_t bytes)
 {
     __builtin_prefetch(b, 1);
-    for (uint32_t distance = 0; distance <= bytes && distance < FETCH_MAX; distance += LINE)
+    for (uint32_t distance = 0; distance <= bytes && distance < PREFETCH_MAX; distance += LINE)
         __builtin_prefetch((const char *)b + sizeof *b + bytes - distance);
 }
 
@@ -209,13 +209,13 @@ fc_block *fc_block_cache_get(fc_block_cache *c, fc_cached_file *f, uint32_t i, u
     shard *s = shard_of(c, hash);
     fc_block *b = __atomic_load_n(&f->slots[i], __ATOMIC_RELAXED);
     if (b)
-        fetch(b, bytes);
+        prefetch(b, bytes);
     pthread_mutex_lock(&s->lock);
     b = f->slots[i];
     if (b) {
         s->hits++;
         b->uses += b->uses < USES_MAX;
-        fc_block_hold(b);
+        fc_block_retain(b);
     } else {
         s->misses++;
         /* Prefetch eviction candidates during the caller's disk read. */
@@ -235,13 +235,13 @@ fc_block *fc_block_cache_put(fc_block_cache *c, fc_cached_file *f, uint32_t i, f
     pthread_mutex_lock(&s->lock);
     fc_block *existing = f->slots[i];
     if (existing) {
-        fc_block_hold(existing);
+        fc_block_retain(existing);
     } else {
         b->slot = &f->slots[i];
         b->hash = hash;
         bool ghost_hit = take_ghost(c, s, hash);
         evict_until_fits(c, s, size_of(b));
-        fc_block_hold(b);
+        fc_block_retain(b);
         set(b->slot, b);
         push(s, ghost_hit ? MAIN : SMALL, b);
         s->blocks++;

@@ -43,12 +43,12 @@ static inline void filter_build(char *out, size_t n, uint32_t bits, const uint64
 }
 
 /* Return whether the filter has a valid size and probe count. */
-static inline bool filter_is(const char *p, size_t n)
+static inline bool filter_is_valid(const char *p, size_t n)
 {
     return n > FILTER_LINE && n % FILTER_LINE == 1 && (uint8_t)p[n - 1] >= 1 && (uint8_t)p[n - 1] <= FILTER_PROBES_MAX;
 }
 
-static inline bool filter_may_have(const char *p, size_t n, uint64_t hash)
+static inline bool filter_may_contain(const char *p, size_t n, uint64_t hash)
 {
     const char *line = p + filter_line(n, hash);
     uint64_t draw = fc_hash_mix(hash);

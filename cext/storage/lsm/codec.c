@@ -61,20 +61,20 @@ size_t fc_codec_compress(const fc_codecs *c, fc_codec codec, const char *src, si
     return 0;
 }
 
-int fc_codec_expand(const fc_codecs *c, fc_codec codec, const char *src, size_t n, char *dst, size_t out_n)
+int fc_codec_decompress(const fc_codecs *c, fc_codec codec, const char *src, size_t n, char *dst, size_t out_n)
 {
     if (n > INT_MAX || out_n > INT_MAX)
-        return FC_CODEC_EDAMAGED;
+        return FC_CODEC_ECORRUPT;
     if (!fc_codecs_have(c, codec))
-        return codec == FC_CODEC_LZ4 || codec == FC_CODEC_ZSTD ? FC_CODEC_EMISSING : FC_CODEC_EDAMAGED;
+        return codec == FC_CODEC_LZ4 || codec == FC_CODEC_ZSTD ? FC_CODEC_EMISSING : FC_CODEC_ECORRUPT;
     if (codec == FC_CODEC_NONE) {
         if (n != out_n)
-            return FC_CODEC_EDAMAGED;
+            return FC_CODEC_ECORRUPT;
         memcpy(dst, src, n);
         return 0;
     }
     if (codec == FC_CODEC_LZ4)
-        return c->lz4_decompress(src, dst, (int)n, (int)out_n) == (int)out_n ? 0 : FC_CODEC_EDAMAGED;
+        return c->lz4_decompress(src, dst, (int)n, (int)out_n) == (int)out_n ? 0 : FC_CODEC_ECORRUPT;
     size_t size = c->zstd_decompress(dst, out_n, src, n);
-    return !c->zstd_is_error(size) && size == out_n ? 0 : FC_CODEC_EDAMAGED;
+    return !c->zstd_is_error(size) && size == out_n ? 0 : FC_CODEC_ECORRUPT;
 }

@@ -31,11 +31,11 @@ size_t fc_level_find(const fc_level *l, fc_slice user)
 
 int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out)
 {
-    int answer = FC_NOT_HERE;
+    int status = FC_ABSENT;
     size_t i = fc_level_find(l, lookup->key);
-    for (; answer == FC_NOT_HERE && i < l->n && fc_key_compare(smallest(l, i), lookup->key) <= 0; i++)
-        answer = fc_table_get(l->tables[i], lookup, out);
-    return answer;
+    for (; status == FC_ABSENT && i < l->n && fc_key_compare(smallest(l, i), lookup->key) <= 0; i++)
+        status = fc_table_get(l->tables[i], lookup, out);
+    return status;
 }
 
 /* Adjacent tables may share a boundary key, so more than one may need checking. The result is cacheable only within a
@@ -48,8 +48,8 @@ void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range
         fc_range_cover one;
         fc_range_set_cover(fc_table_ranges(l->tables[i]), key, snapshot, &one);
         fc_range_cover limits = {.from = smallest(l, i), .until = largest(l, i), .known = true};
-        fc_range_cover_meet(out, &one);
-        fc_range_cover_meet(out, &limits);
+        fc_range_cover_combine(out, &one);
+        fc_range_cover_combine(out, &limits);
     }
     out->known = !out->until_open && fc_key_compare(key, out->until) < 0;
 }
@@ -59,7 +59,7 @@ void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range
 typedef struct level_iter {
     fc_iter it;
     const fc_level *l;
-    const fc_read_options *how;
+    const fc_read_options *read_options;
     fc_iter *inner; /* Iterator of table i, or NULL. */
     size_t i;
 } level_iter;
@@ -73,7 +73,7 @@ static fc_iter *switch_table(level_iter *li, size_t i)
         return li->inner;
     fc_iter_close(li->inner);
     li->i = i;
-    li->inner = fc_table_iter(li->l->tables[i], li->how);
+    li->inner = fc_table_iter(li->l->tables[i], li->read_options);
     if (li->inner == NULL)
         li->it.error = -ENOMEM;
     return li->inner;
@@ -93,7 +93,7 @@ static void skip_empty_forward(level_iter *li)
 {
     while (!li->it.valid && li->it.error == 0 && li->i + 1 < li->l->n) {
         size_t next = li->i + 1;
-        if (li->how->bounded_above && fc_key_compare(smallest(li->l, next), li->how->upper) >= 0)
+        if (li->read_options->bounded_above && fc_key_compare(smallest(li->l, next), li->read_options->upper) >= 0)
             return;
         if (!switch_table(li, next))
             return;
@@ -106,7 +106,7 @@ static void skip_empty_backward(level_iter *li)
 {
     while (!li->it.valid && li->it.error == 0 && li->i > 0) {
         size_t next = li->i - 1;
-        if (li->how->bounded_below && fc_key_compare(largest(li->l, next), li->how->lower) < 0)
+        if (li->read_options->bounded_below && fc_key_compare(largest(li->l, next), li->read_options->lower) < 0)
             return;
         if (!switch_table(li, next))
             return;
@@ -125,8 +125,8 @@ static bool start(level_iter *li, size_t i)
 static void level_seek(fc_iter *it, fc_slice user, uint64_t tag)
 {
     level_iter *li = (level_iter *)it;
-    bool below = li->how->bounded_below && fc_key_compare(user, li->how->lower) < 0;
-    if (!start(li, fc_level_find(li->l, below ? li->how->lower : user)))
+    bool below = li->read_options->bounded_below && fc_key_compare(user, li->read_options->lower) < 0;
+    if (!start(li, fc_level_find(li->l, below ? li->read_options->lower : user)))
         return;
     fc_iter_seek(li->inner, user, tag);
     update_current(li);
@@ -142,7 +142,7 @@ static void level_seek(fc_iter *it, fc_slice user, uint64_t tag)
 static void level_first(fc_iter *it)
 {
     level_iter *li = (level_iter *)it;
-    if (!start(li, li->how->bounded_below ? fc_level_find(li->l, li->how->lower) : 0))
+    if (!start(li, li->read_options->bounded_below ? fc_level_find(li->l, li->read_options->lower) : 0))
         return;
     fc_iter_first(li->inner);
     update_current(li);
@@ -152,7 +152,7 @@ static void level_first(fc_iter *it)
 static void level_last(fc_iter *it)
 {
     level_iter *li = (level_iter *)it;
-    size_t i = li->how->bounded_above ? fc_level_find(li->l, li->how->upper) : li->l->n;
+    size_t i = li->read_options->bounded_above ? fc_level_find(li->l, li->read_options->upper) : li->l->n;
     if (!start(li, i < li->l->n ? i : li->l->n - 1)) /* For an empty level the index wraps and start() fails. */
         return;
     fc_iter_last(li->inner);
@@ -185,13 +185,13 @@ static void level_close(fc_iter *it)
 
 static const fc_iter_ops OPS = {level_seek, level_first, level_last, level_next, level_prev, level_close};
 
-fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *how)
+fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *read_options)
 {
     level_iter *li = calloc(1, sizeof *li);
     if (li == NULL)
         return NULL;
     li->it.ops = &OPS;
     li->l = l;
-    li->how = how ? how : &UNBOUNDED;
+    li->read_options = read_options ? read_options : &UNBOUNDED;
     return &li->it;
 }

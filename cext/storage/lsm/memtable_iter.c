@@ -5,7 +5,7 @@
 typedef struct mem_iter {
     fc_iter it;
     const fc_memtable *m;
-    const fc_read_options *how;
+    const fc_read_options *read_options;
     fc_skiplist_cursor at;
     uint32_t version;
 } mem_iter;
@@ -16,13 +16,13 @@ static const fc_read_options UNBOUNDED = {0};
 static void set_current(mem_iter *mi, uint32_t version)
 {
     const mem_version *v = mem_at(mi->m, version);
-    const fc_read_options *how = mi->how;
+    const fc_read_options *read_options = mi->read_options;
     mi->version = version;
     mi->it.key = mi->at.item.key;
     mi->it.tag = v->tag;
     mi->it.value = (fc_slice){v->value, v->value_n};
-    mi->it.valid = !(how->bounded_below && fc_key_compare(mi->it.key, how->lower) < 0) &&
-                   !(how->bounded_above && fc_key_compare(mi->it.key, how->upper) >= 0);
+    mi->it.valid = !(read_options->bounded_below && fc_key_compare(mi->it.key, read_options->lower) < 0) &&
+                   !(read_options->bounded_above && fc_key_compare(mi->it.key, read_options->upper) >= 0);
 }
 
 static uint32_t newest(const mem_iter *mi) { return mem_newest(LOAD(mem_head(mi->at.item.value))); }
@@ -44,8 +44,8 @@ static void select_oldest(mem_iter *mi, bool found)
 static void mem_seek(fc_iter *it, fc_slice user, uint64_t tag)
 {
     mem_iter *mi = (mem_iter *)it;
-    if (mi->how->bounded_below && fc_key_compare(user, mi->how->lower) < 0) {
-        user = mi->how->lower;
+    if (mi->read_options->bounded_below && fc_key_compare(user, mi->read_options->lower) < 0) {
+        user = mi->read_options->lower;
         tag = UINT64_MAX;
     }
     it->valid = fc_skiplist_seek(&mi->m->list, user, FC_SKIPLIST_GE, &mi->at);
@@ -63,8 +63,8 @@ static void mem_seek(fc_iter *it, fc_slice user, uint64_t tag)
 static void mem_first(fc_iter *it)
 {
     mem_iter *mi = (mem_iter *)it;
-    if (mi->how->bounded_below)
-        mem_seek(it, mi->how->lower, UINT64_MAX);
+    if (mi->read_options->bounded_below)
+        mem_seek(it, mi->read_options->lower, UINT64_MAX);
     else
         select_newest(mi, fc_skiplist_seek(&mi->m->list, (fc_slice){"", 0}, FC_SKIPLIST_FIRST, &mi->at));
 }
@@ -72,8 +72,8 @@ static void mem_first(fc_iter *it)
 static void mem_last(fc_iter *it)
 {
     mem_iter *mi = (mem_iter *)it;
-    bool bounded = mi->how->bounded_above;
-    fc_slice upper = bounded ? mi->how->upper : (fc_slice){"", 0};
+    bool bounded = mi->read_options->bounded_above;
+    fc_slice upper = bounded ? mi->read_options->upper : (fc_slice){"", 0};
     select_oldest(mi, fc_skiplist_seek(&mi->m->list, upper, bounded ? FC_SKIPLIST_LT : FC_SKIPLIST_LAST, &mi->at));
 }
 
@@ -101,13 +101,13 @@ static void mem_close(fc_iter *it) { free(it); }
 
 static const fc_iter_ops OPS = {mem_seek, mem_first, mem_last, mem_next, mem_prev, mem_close};
 
-fc_iter *fc_memtable_iter(const fc_memtable *m, const fc_read_options *how)
+fc_iter *fc_memtable_iter(const fc_memtable *m, const fc_read_options *read_options)
 {
     mem_iter *mi = calloc(1, sizeof *mi);
     if (mi == NULL)
         return NULL;
     mi->it.ops = &OPS;
     mi->m = m;
-    mi->how = how ? how : &UNBOUNDED;
+    mi->read_options = read_options ? read_options : &UNBOUNDED;
     return &mi->it;
 }

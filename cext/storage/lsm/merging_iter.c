@@ -216,18 +216,19 @@ static void cover_level(const void *owner, fc_slice key, uint64_t snapshot, fc_r
     fc_level_cover(owner, key, snapshot, out);
 }
 
-fc_source fc_source_memtable(const fc_memtable *m, const fc_read_options *how)
+fc_source fc_source_memtable(const fc_memtable *m, const fc_read_options *read_options)
 {
-    return (fc_source){fc_memtable_iter(m, how), UINT64_MAX, fc_memtable_has_ranges(m) ? cover_memtable : NULL, m};
+    return (fc_source){fc_memtable_iter(m, read_options), UINT64_MAX, fc_memtable_has_ranges(m) ? cover_memtable : NULL,
+                       m};
 }
 
-fc_source fc_source_table(fc_table *t, const fc_read_options *how)
+fc_source fc_source_table(fc_table *t, const fc_read_options *read_options)
 {
     const fc_table_properties *p = fc_table_get_properties(t);
-    return (fc_source){fc_table_iter(t, how), p->last_seq, p->ranges ? cover_table : NULL, t};
+    return (fc_source){fc_table_iter(t, read_options), p->last_seq, p->ranges ? cover_table : NULL, t};
 }
 
-fc_source fc_source_level(const fc_level *l, const fc_read_options *how)
+fc_source fc_source_level(const fc_level *l, const fc_read_options *read_options)
 {
-    return (fc_source){fc_level_iter(l, how), l->last_seq, l->has_ranges ? cover_level : NULL, l};
+    return (fc_source){fc_level_iter(l, read_options), l->last_seq, l->has_ranges ? cover_level : NULL, l};
 }

@@ -17,36 +17,36 @@ static int by_key(const void *a, const void *b)
     return fc_key_compare(*x, *y);
 }
 
-static fc_slice fill_max_end(const fc_range *ranges, fc_slice *reach, size_t from, size_t to)
+static fc_slice fill_max_end(const fc_range *ranges, fc_slice *max_end, size_t from, size_t to)
 {
     size_t middle = from + (to - from) / 2;
     fc_slice largest = ranges[middle].end;
     if (from < middle) {
-        fc_slice left = fill_max_end(ranges, reach, from, middle);
+        fc_slice left = fill_max_end(ranges, max_end, from, middle);
         largest = fc_key_compare(left, largest) > 0 ? left : largest;
     }
     if (middle + 1 < to) {
-        fc_slice right = fill_max_end(ranges, reach, middle + 1, to);
+        fc_slice right = fill_max_end(ranges, max_end, middle + 1, to);
         largest = fc_key_compare(right, largest) > 0 ? right : largest;
     }
-    return reach[middle] = largest;
+    return max_end[middle] = largest;
 }
 
 void fc_range_set_init(fc_range_set *s, void *memory, const fc_range *ranges, size_t n)
 {
     fc_range *sorted = memory;
-    fc_slice *reach = (fc_slice *)(void *)(sorted + n), *borders = reach + n;
-    *s = (fc_range_set){sorted, reach, borders, n};
+    fc_slice *max_end = (fc_slice *)(void *)(sorted + n), *boundaries = max_end + n;
+    *s = (fc_range_set){sorted, max_end, boundaries, n};
     if (n == 0)
         return;
     memcpy(sorted, ranges, n * sizeof *ranges);
     qsort(sorted, n, sizeof *sorted, by_begin);
     for (size_t i = 0; i < n; i++) {
-        borders[2 * i] = sorted[i].begin;
-        borders[2 * i + 1] = sorted[i].end;
+        boundaries[2 * i] = sorted[i].begin;
+        boundaries[2 * i + 1] = sorted[i].end;
     }
-    qsort(borders, 2 * n, sizeof *borders, by_key);
-    fill_max_end(sorted, reach, 0, n);
+    qsort(boundaries, 2 * n, sizeof *boundaries, by_key);
+    fill_max_end(sorted, max_end, 0, n);
 }
 
 /* Search the interval tree for the newest visible tombstone that covers `key`. The recursion depth is log2(n). */
@@ -55,7 +55,7 @@ static uint64_t highest(const fc_range_set *s, size_t from, size_t to, fc_slice 
     while (from < to) {
         size_t middle = from + (to - from) / 2;
         const fc_range *r = &s->ranges[middle];
-        if (fc_key_compare(s->reach[middle], key) <= 0)
+        if (fc_key_compare(s->max_end[middle], key) <= 0)
             return best;
         best = highest(s, from, middle, key, snapshot, best);
         if (fc_key_compare(r->begin, key) > 0)
@@ -77,7 +77,7 @@ void fc_range_set_cover(const fc_range_set *s, fc_slice key, uint64_t snapshot, 
     size_t above = 0, to = 2 * s->n;
     while (above < to) { /* Find the first boundary after the key. */
         size_t middle = above + (to - above) / 2;
-        if (fc_key_compare(s->borders[middle], key) <= 0)
+        if (fc_key_compare(s->boundaries[middle], key) <= 0)
             above = middle + 1;
         else
             to = middle;
@@ -87,12 +87,12 @@ void fc_range_set_cover(const fc_range_set *s, fc_slice key, uint64_t snapshot, 
                             .until_open = above == 2 * s->n,
                             .known = true};
     if (!out->from_open)
-        out->from = s->borders[above - 1];
+        out->from = s->boundaries[above - 1];
     if (!out->until_open)
-        out->until = s->borders[above];
+        out->until = s->boundaries[above];
 }
 
-void fc_range_cover_meet(fc_range_cover *c, const fc_range_cover *other)
+void fc_range_cover_combine(fc_range_cover *c, const fc_range_cover *other)
 {
     c->known = c->known && other->known;
     if (other->seq > c->seq)

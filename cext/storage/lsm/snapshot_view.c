@@ -77,12 +77,12 @@ static uint64_t covering_seq(view *v, fc_slice key)
 {
     if (v->cover_n == 0)
         return 0;
-    if (!fc_range_cover_holds(&v->cover, key)) {
+    if (!fc_range_cover_contains(&v->cover, key)) {
         v->cover = (fc_range_cover){.from_open = true, .until_open = true, .known = true};
         for (size_t i = 0; i < v->cover_n; i++) {
             fc_range_cover one;
             v->covers[i].cover(v->covers[i].owner, key, v->options.snapshot, &one);
-            fc_range_cover_meet(&v->cover, &one);
+            fc_range_cover_combine(&v->cover, &one);
         }
     }
     return v->cover.seq;
@@ -97,7 +97,7 @@ static bool is_live(view *v, fc_slice key, uint64_t tag, fc_slice stored)
         fail(v, FC_TABLE_ECORRUPT);
         return false;
     }
-    return !covered && fc_value_lives(tag, v->v.expires_ms, v->options.now_ms);
+    return !covered && fc_value_is_live(tag, v->v.expires_ms, v->options.now_ms);
 }
 
 /* Count a skipped entry. Returns true and sets FC_VIEW_ESKIPPED if skip_max is exceeded. */

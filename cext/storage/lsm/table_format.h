@@ -12,7 +12,7 @@
 #define TABLE_TRAILER 5u
 #define TABLE_RAW_MAX (FC_KEY_MAX + FC_VALUE_MAX + FC_TABLE_BLOCK_MAX + 4096u) /* Maximum uncompressed block size. */
 
-#define TABLE_NOW_BYTES 65536u /* Largest block that a non-blocking read copies from the page cache. */
+#define TABLE_NOWAIT_BYTES_MAX 65536u /* Largest block that a non-blocking read copies from the page cache. */
 
 /* Meta blocks in file order. Their sizes in the footer exclude the trailer; 0 means absent. */
 enum { META_FILTER, META_RANGES, META_PROPERTIES, META_INDEX, META_COUNT };
@@ -85,8 +85,8 @@ static inline fc_slice table_separator(const table_index *x, uint32_t i)
 /* table_read.c */
 
 /* Record the table's first corruption and return FC_TABLE_ECORRUPT. */
-int table_damaged(fc_table *t, uint64_t offset, const char *what);
+int table_report_corruption(fc_table *t, uint64_t offset, const char *what);
 /* Load data block `i`. The caller must release *out. */
-int table_load(fc_table *t, uint32_t i, bool memory_only, bool keep_out, bool bypass_cache, fc_block **out);
+int table_load(fc_table *t, uint32_t i, bool memory_only, bool no_fill_cache, bool bypass_cache, fc_block **out);
 
 #endif

@@ -5,7 +5,7 @@
 #include "bloom_filter.h"
 #include "table_format.h"
 
-int table_damaged(fc_table *t, uint64_t offset, const char *what)
+int table_report_corruption(fc_table *t, uint64_t offset, const char *what)
 {
     int none = 0;
     if (__atomic_compare_exchange_n(&t->damaged, &none, 1, false, __ATOMIC_RELAXED, __ATOMIC_RELAXED)) {
@@ -24,7 +24,7 @@ bool fc_table_damage(const fc_table *t, fc_damage *out)
     return true;
 }
 
-void fc_table_forget_damage(fc_table *t) { __atomic_store_n(&t->damaged, 0, __ATOMIC_RELEASE); }
+void fc_table_clear_damage(fc_table *t) { __atomic_store_n(&t->damaged, 0, __ATOMIC_RELEASE); }
 
 /* --- opening ---------------------------------------------------------------------------------------------------- */
 
@@ -33,16 +33,16 @@ static int open_ranges(fc_table *t, fc_slice in, uint64_t at)
     uint64_t n = t->properties.ranges;
     const char *p = in.p, *end = in.p + in.n;
     if (n > in.n / 3) /* An encoded range tombstone is at least three bytes. */
-        return table_damaged(t, at, "range tombstone count exceeds the block size");
+        return table_report_corruption(t, at, "range tombstone count exceeds the block size");
     fc_range *ranges = malloc((n + 1) * sizeof *ranges);
     t->range_memory = malloc(fc_range_set_bytes(n) + 1);
     int error = ranges && t->range_memory ? 0 : -ENOMEM;
     for (uint64_t i = 0; i < n && error == 0; i++)
         if (!(p = get_slice(p, end, &ranges[i].begin)) || !(p = get_slice(p, end, &ranges[i].end)) ||
             !(p = fc_get_varint(p, end, &ranges[i].seq)))
-            error = table_damaged(t, at, "truncated range tombstone");
+            error = table_report_corruption(t, at, "truncated range tombstone");
     if (error == 0 && p != end)
-        error = table_damaged(t, at, "trailing bytes in the range tombstone block");
+        error = table_report_corruption(t, at, "trailing bytes in the range tombstone block");
     if (error == 0)
         fc_range_set_init(&t->ranges, t->range_memory, ranges, n);
     free(ranges);
@@ -59,23 +59,23 @@ static int open_meta(fc_table *t, const table_footer *f)
         return -ENOMEM;
     int error = fc_file_read(t->file, t->meta, total, f->data_bytes);
     if (error < 0)
-        return error == FC_DISK_SHORT ? table_damaged(t, at, "unexpected end of file") : error;
+        return error == FC_DISK_SHORT ? table_report_corruption(t, at, "unexpected end of file") : error;
     const char *p = t->meta;
     uint64_t offsets[META_COUNT];
     for (size_t i = 0; i < META_COUNT; p += meta_bytes(f->meta[i]), at += meta_bytes(f->meta[i]), i++) {
         part[i] = (fc_slice){p, f->meta[i]};
         offsets[i] = at;
         if (f->meta[i] && (!table_check(p, f->meta[i], f->id, at) || p[f->meta[i]] != FC_CODEC_NONE))
-            return table_damaged(t, at, "meta block checksum mismatch");
+            return table_report_corruption(t, at, "meta block checksum mismatch");
     }
     if (!table_get_properties(part[META_PROPERTIES], &t->properties, &t->hash_key))
-        return table_damaged(t, offsets[META_PROPERTIES], "cannot decode properties block");
+        return table_report_corruption(t, offsets[META_PROPERTIES], "cannot decode properties block");
     t->filter = part[META_FILTER];
-    if (t->filter.n && !filter_is(t->filter.p, t->filter.n))
-        return table_damaged(t, offsets[META_FILTER], "cannot decode filter block");
+    if (t->filter.n && !filter_is_valid(t->filter.p, t->filter.n))
+        return table_report_corruption(t, offsets[META_FILTER], "cannot decode filter block");
     bool alloc_ok;
     if (!table_index_open(&t->index, part[META_INDEX], t->properties.blocks, f->data_bytes, &alloc_ok))
-        return alloc_ok ? table_damaged(t, offsets[META_INDEX], "cannot decode index block") : -ENOMEM;
+        return alloc_ok ? table_report_corruption(t, offsets[META_INDEX], "cannot decode index block") : -ENOMEM;
     return open_ranges(t, part[META_RANGES], offsets[META_RANGES]);
 }
 
@@ -86,15 +86,15 @@ static int open_footer(fc_table *t, table_footer *f)
     if (size < 0)
         return (int)size;
     if (size < (int64_t)TABLE_FOOTER)
-        return table_damaged(t, 0, "file is too short to be a table");
+        return table_report_corruption(t, 0, "file is too short to be a table");
     uint64_t at = (uint64_t)size - TABLE_FOOTER;
     int error = fc_file_read(t->file, bytes, sizeof bytes, at);
     if (error < 0)
-        return error == FC_DISK_SHORT ? table_damaged(t, at, "unexpected end of file") : error;
+        return error == FC_DISK_SHORT ? table_report_corruption(t, at, "unexpected end of file") : error;
     const char *what;
     error = table_get_footer(bytes, (uint64_t)size, f, &what);
     if (error < 0)
-        table_damaged(t, at, what);
+        table_report_corruption(t, at, what);
     t->properties.id = f->id;
     t->properties.owner = f->owner;
     t->properties.data_bytes = f->data_bytes;
@@ -161,43 +161,43 @@ static int expand(fc_table *t, uint64_t at, const fc_block *stored, uint32_t n, 
 {
     uint32_t raw = n >= 4 ? fc_get32(stored->data) : 0;
     if (n < 4 || raw > TABLE_RAW_MAX)
-        return table_damaged(t, at, "compressed block has an invalid length");
+        return table_report_corruption(t, at, "compressed block has an invalid length");
     fc_codec codec = (fc_codec)(uint8_t)stored->data[n];
     if (codec > FC_CODEC_ZSTD)
-        return table_damaged(t, at, "block has an unknown compression type");
+        return table_report_corruption(t, at, "block has an unknown compression type");
     if (t->codecs == NULL || !fc_codecs_have(t->codecs, codec))
         return FC_TABLE_ECODEC;
     fc_block *b = fc_block_new(raw);
     if (b == NULL)
         return -ENOMEM;
-    int error = fc_codec_expand(t->codecs, codec, stored->data + 4, n - 4, b->data, raw);
+    int error = fc_codec_decompress(t->codecs, codec, stored->data + 4, n - 4, b->data, raw);
     if (error == 0) {
         *out = b;
         return 0;
     }
     fc_block_release(b);
-    return table_damaged(t, at, "cannot decompress block");
+    return table_report_corruption(t, at, "cannot decompress block");
 }
 
-int table_load(fc_table *t, uint32_t i, bool memory_only, bool keep_out, bool bypass_cache, fc_block **out)
+int table_load(fc_table *t, uint32_t i, bool memory_only, bool no_fill_cache, bool bypass_cache, fc_block **out)
 {
     uint64_t at = t->index.offsets[i];
     uint32_t n = (uint32_t)(t->index.offsets[i + 1] - at - TABLE_TRAILER);
     if (t->cached && !bypass_cache && (*out = fc_block_cache_get(t->cache, t->cached, i, n)))
         return 0;
-    if (memory_only && n > TABLE_NOW_BYTES)
+    if (memory_only && n > TABLE_NOWAIT_BYTES_MAX)
         return FC_EWOULDREAD;
     fc_block *b = fc_block_new(n + TABLE_TRAILER);
     if (b == NULL)
         return -ENOMEM;
-    int error = memory_only ? fc_file_read_now(t->file, b->data, n + TABLE_TRAILER, at)
+    int error = memory_only ? fc_file_read_nowait(t->file, b->data, n + TABLE_TRAILER, at)
                             : fc_file_read(t->file, b->data, n + TABLE_TRAILER, at);
     if (memory_only && error == -EAGAIN)
         error = FC_EWOULDREAD;
     else if (error == FC_DISK_SHORT)
-        error = table_damaged(t, at, "unexpected end of file");
+        error = table_report_corruption(t, at, "unexpected end of file");
     else if (error == 0 && !table_check(b->data, n, t->properties.id, at))
-        error = table_damaged(t, at, "data block checksum mismatch");
+        error = table_report_corruption(t, at, "data block checksum mismatch");
     if (error == 0 && b->data[n] != FC_CODEC_NONE) {
         fc_block *expanded = NULL;
         error = expand(t, at, b, n, &expanded);
@@ -210,7 +210,7 @@ int table_load(fc_table *t, uint32_t i, bool memory_only, bool keep_out, bool by
         fc_block_release(b);
         return error;
     }
-    *out = t->cached && !keep_out && !bypass_cache ? fc_block_cache_put(t->cache, t->cached, i, b) : b;
+    *out = t->cached && !no_fill_cache && !bypass_cache ? fc_block_cache_put(t->cache, t->cached, i, b) : b;
     return 0;
 }
 
@@ -221,7 +221,7 @@ static bool in_filter(const fc_table *t, const fc_lookup *l)
     if (t->filter.n == 0)
         return true;
     bool same = l->hash_key.k0 == t->hash_key.k0 && l->hash_key.k1 == t->hash_key.k1;
-    return filter_may_have(t->filter.p, t->filter.n, same ? l->hash : fc_hash(&t->hash_key, l->key.p, l->key.n));
+    return filter_may_contain(t->filter.p, t->filter.n, same ? l->hash : fc_hash(&t->hash_key, l->key.p, l->key.n));
 }
 
 static bool in_key_range(const fc_table *t, const fc_lookup *l)
@@ -229,7 +229,7 @@ static bool in_key_range(const fc_table *t, const fc_lookup *l)
     return fc_key_compare(l->key, t->properties.smallest) >= 0 && fc_key_compare(l->key, t->properties.largest) <= 0;
 }
 
-bool fc_table_may_have(const fc_table *t, const fc_lookup *l)
+bool fc_table_may_contain(const fc_table *t, const fc_lookup *l)
 {
     return in_key_range(t, l) &&
            ((t->index.n && in_filter(t, l)) || (t->ranges.n && fc_range_set_seq(&t->ranges, l->key, l->snapshot)));
@@ -239,17 +239,17 @@ static int fill_result(fc_table *t, const fc_lookup *l, uint64_t at, const block
 {
     out->tag = c->tag;
     if (!fc_value_split(c->tag, c->value, &out->value, &out->expires_ms))
-        return table_damaged(t, at, "expiring value has no expiry time");
-    return fc_value_lives(c->tag, out->expires_ms, l->now_ms) ? FC_FOUND : FC_DELETED;
+        return table_report_corruption(t, at, "expiring value has no expiry time");
+    return fc_value_is_live(c->tag, out->expires_ms, l->now_ms) ? FC_FOUND : FC_DELETED;
 }
 
 int fc_table_get(fc_table *t, const fc_lookup *l, fc_found *out)
 {
     *out = (fc_found){0};
     if (!in_key_range(t, l))
-        return FC_NOT_HERE;
+        return FC_ABSENT;
     uint64_t covered = t->ranges.n ? fc_range_set_seq(&t->ranges, l->key, l->snapshot) : 0;
-    int miss_result = covered ? FC_DELETED : FC_NOT_HERE;
+    int miss_result = covered ? FC_DELETED : FC_ABSENT;
     if (t->index.n == 0 || !in_filter(t, l))
         return miss_result;
     uint64_t tag = fc_tag_seek(l->snapshot);
@@ -257,25 +257,25 @@ int fc_table_get(fc_table *t, const fc_lookup *l, fc_found *out)
     if (i == t->index.n)
         return miss_result;
     fc_block *b;
-    int answer = table_load(t, i, l->memory_only, false, false, &b);
-    if (answer < 0)
-        return answer;
+    int status = table_load(t, i, l->memory_only, false, false, &b);
+    if (status < 0)
+        return status;
     uint64_t at = t->index.offsets[i];
     block_cursor c = {0};
-    block_answer found = block_open(&c, b->data, b->n);
-    if (found == BLOCK_HERE)
+    block_status found = block_open(&c, b->data, b->n);
+    if (found == BLOCK_OK)
         found = block_get(&c, l->key, tag);
-    if (found == BLOCK_HERE)
-        answer = fc_tag_seq(c.tag) < covered ? FC_DELETED : fill_result(t, l, at, &c, out);
+    if (found == BLOCK_OK)
+        status = fc_tag_seq(c.tag) < covered ? FC_DELETED : fill_result(t, l, at, &c, out);
     else
-        answer = found == BLOCK_END ? miss_result : table_damaged(t, at, "cannot decode data block");
-    if (answer == FC_FOUND)
+        status = found == BLOCK_END ? miss_result : table_report_corruption(t, at, "cannot decode data block");
+    if (status == FC_FOUND)
         out->block = b;
     else
         fc_block_release(b);
-    if (answer != FC_FOUND)
+    if (status != FC_FOUND)
         out->value = (fc_slice){0};
-    return answer;
+    return status;
 }
 
 uint64_t fc_table_bytes_between(const fc_table *t, fc_slice from, fc_slice to)

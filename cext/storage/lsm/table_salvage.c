@@ -32,7 +32,7 @@ struct fc_table_salvage {
 
 /* --- opening ---------------------------------------------------------------------------------------------------- */
 
-static int slurp(fc_table_salvage *s, fc_disk *disk, const char *name)
+static int read_whole_file(fc_table_salvage *s, fc_disk *disk, const char *name)
 {
     fc_file *f;
     int error = fc_disk_file(disk, name, FC_FILE_READ, &f);
@@ -100,7 +100,7 @@ int fc_table_salvage_open(fc_disk *disk, const char *name, uint64_t id, const fc
     s->id = id;
     s->codecs = codecs;
     s->ranges = (fc_slice){"", 0};
-    int error = slurp(s, disk, name);
+    int error = read_whole_file(s, disk, name);
     if (error == 0)
         error = open_parts(s);
     if (error < 0)
@@ -146,7 +146,7 @@ static int expand(fc_table_salvage *s, uint64_t at, uint64_t n, fc_slice *raw)
     *raw = (fc_slice){s->expanded = malloc((size_t)fc_get32(p) + 1), fc_get32(p)};
     if (s->expanded == NULL)
         return -ENOMEM;
-    return fc_codec_expand(s->codecs, codec, p + 4, n - 4, s->expanded, raw->n) == 0;
+    return fc_codec_decompress(s->codecs, codec, p + 4, n - 4, s->expanded, raw->n) == 0;
 }
 
 /* Check that the block's entries decode and ascend from the last emitted key. Returns 1, 0 if not, or -ENOMEM. */
@@ -155,40 +155,40 @@ static int validate_entries(fc_table_salvage *s, fc_slice raw)
     bytes last = {0};
     uint64_t last_tag = s->last_tag;
     bool any = s->any;
-    int answer = bytes_set(&last, s->last.p, s->last.n) ? 1 : -ENOMEM;
-    block_answer found = BLOCK_DAMAGED;
-    if (answer == 1 && block_open(&s->cursor, raw.p, raw.n) == BLOCK_HERE)
+    int status = bytes_set(&last, s->last.p, s->last.n) ? 1 : -ENOMEM;
+    block_status found = BLOCK_CORRUPT;
+    if (status == 1 && block_open(&s->cursor, raw.p, raw.n) == BLOCK_OK)
         found = block_first(&s->cursor);
-    if (found == BLOCK_HERE && s->cursor.at != 0)
-        found = BLOCK_DAMAGED;
-    for (; found == BLOCK_HERE && answer == 1; found = block_next(&s->cursor)) {
+    if (found == BLOCK_OK && s->cursor.at != 0)
+        found = BLOCK_CORRUPT;
+    for (; found == BLOCK_OK && status == 1; found = block_next(&s->cursor)) {
         fc_slice key = bytes_slice(&s->cursor.key);
         bool expiring = fc_tag_type(s->cursor.tag) == FC_KEY_EXPIRING;
         if ((any && fc_ikey_compare(bytes_slice(&last), last_tag, key, s->cursor.tag) >= 0) ||
             (expiring && s->cursor.value.n < FC_EXPIRY_BYTES))
-            answer = 0;
+            status = 0;
         else if (!bytes_set(&last, key.p, key.n))
-            answer = -ENOMEM;
+            status = -ENOMEM;
         last_tag = s->cursor.tag;
         any = true;
     }
     bytes_free(&last);
     if (found == BLOCK_NO_MEMORY)
         return -ENOMEM;
-    return answer == 1 && found != BLOCK_END ? 0 : answer;
+    return status == 1 && found != BLOCK_END ? 0 : status;
 }
 
 /* Validate the `n`-byte block at `at` and set *raw to its contents. Returns 1, 0 if it is corrupt, or an error. */
 static int validate_block(fc_table_salvage *s, uint64_t at, uint64_t n, fc_slice *raw)
 {
-    int answer = table_check(s->p + at, n, s->id, at) ? expand(s, at, n, raw) : 0;
-    return answer == 1 ? validate_entries(s, *raw) : answer;
+    int status = table_check(s->p + at, n, s->id, at) ? expand(s, at, n, raw) : 0;
+    return status == 1 ? validate_entries(s, *raw) : status;
 }
 
 static int emit_entries(fc_table_salvage *s, fc_slice raw, const fc_salvage_sink *sink)
 {
     block_open(&s->cursor, raw.p, raw.n);
-    for (block_answer a = block_first(&s->cursor); a == BLOCK_HERE; a = block_next(&s->cursor)) {
+    for (block_status a = block_first(&s->cursor); a == BLOCK_OK; a = block_next(&s->cursor)) {
         fc_slice key = bytes_slice(&s->cursor.key);
         int error = sink->entry(sink->ctx, key, s->cursor.tag, s->cursor.value);
         if (error)
@@ -212,9 +212,9 @@ static int step_indexed(fc_table_salvage *s, const fc_salvage_sink *sink)
     uint32_t i = s->next++;
     uint64_t at = s->index.offsets[i], end = s->index.offsets[i + 1];
     fc_slice raw;
-    int answer = validate_block(s, at, end - at - TABLE_TRAILER, &raw);
-    if (answer != 0)
-        return answer < 0 ? answer : emit_entries(s, raw, sink);
+    int status = validate_block(s, at, end - at - TABLE_TRAILER, &raw);
+    if (status != 0)
+        return status < 0 ? status : emit_entries(s, raw, sink);
     fc_salvage_loss lost = loss_of(s, at, end, "corrupt data block");
     if (i > 0) {
         lost.from = table_separator(&s->index, i - 1);
@@ -229,21 +229,21 @@ static int step_indexed(fc_table_salvage *s, const fc_salvage_sink *sink)
 /* Scanning without an index */
 
 /* Find the length of a valid block at `at` by extending its CRC one byte at a time, up to `limit`. */
-static int find_block_length(fc_table_salvage *s, uint64_t at, uint64_t most, uint64_t *n, fc_slice *raw)
+static int find_block_length(fc_table_salvage *s, uint64_t at, uint64_t limit, uint64_t *n, fc_slice *raw)
 {
     uint64_t left = s->data_bytes - at;
     if (left < BLOCK_MIN + TABLE_TRAILER)
         return 0;
-    most = most < left - TABLE_TRAILER ? most : left - TABLE_TRAILER;
+    limit = limit < left - TABLE_TRAILER ? limit : left - TABLE_TRAILER;
     const char *p = s->p + at;
     uint32_t crc = fc_crc32c(table_seed(s->id, at), p, BLOCK_MIN);
-    for (*n = BLOCK_MIN; *n <= most; ++*n) {
+    for (*n = BLOCK_MIN; *n <= limit; ++*n) {
         crc = fc_crc32c(crc, p + *n, 1); /* The CRC includes the codec byte after the payload. */
         if ((uint8_t)p[*n] > FC_CODEC_ZSTD || fc_get32(p + *n + 1) != fc_crc32c_mask(crc))
             continue;
-        int answer = validate_block(s, at, *n, raw);
-        if (answer != 0)
-            return answer;
+        int status = validate_block(s, at, *n, raw);
+        if (status != 0)
+            return status;
     }
     return 0;
 }
@@ -265,28 +265,27 @@ static bool plausible(const fc_table_salvage *s, uint64_t at)
 
 static int step_searching(fc_table_salvage *s, const fc_salvage_sink *sink)
 {
-    uint64_t begin = s->at, n = 0, most = 4 * s->largest > SEARCH_BYTES ? 4 * s->largest : SEARCH_BYTES;
+    uint64_t begin = s->at, n = 0, limit = 4 * s->largest > SEARCH_BYTES ? 4 * s->largest : SEARCH_BYTES;
     fc_slice raw;
-    int answer = find_block_length(s, begin, UINT64_MAX, &n, &raw);
-    while (answer == 0 && ++s->at < s->data_bytes)
+    int status = find_block_length(s, begin, UINT64_MAX, &n, &raw);
+    while (status == 0 && ++s->at < s->data_bytes)
         if (plausible(s, s->at))
-            answer = find_block_length(s, s->at, most, &n, &raw);
-    if (answer < 0)
-        return answer;
+            status = find_block_length(s, s->at, limit, &n, &raw);
+    if (status < 0)
+        return status;
     if (s->at > begin) {
         fc_salvage_loss lost = loss_of(s, begin, s->at, "no valid data block at this offset");
-        if (answer == 1 && block_open(&s->cursor, raw.p, raw.n) == BLOCK_HERE &&
-            block_first(&s->cursor) == BLOCK_HERE) {
+        if (status == 1 && block_open(&s->cursor, raw.p, raw.n) == BLOCK_OK && block_first(&s->cursor) == BLOCK_OK) {
             lost.to = bytes_slice(&s->cursor.key);
             lost.to_known = true;
-        } else if (answer == 0 && !s->footer_known) { /* The lost tail may hold range tombstones for any key. */
+        } else if (status == 0 && !s->footer_known) { /* The lost tail may hold range tombstones for any key. */
             lost.what = "the rest of the table is unreadable, including any range deletions";
             lost.from_known = false;
             s->end_reported = true;
         }
         sink->loss(sink->ctx, &lost);
     }
-    if (answer == 0)
+    if (status == 0)
         return 1;
     s->largest = n > s->largest ? n : s->largest;
     s->at += n + TABLE_TRAILER;

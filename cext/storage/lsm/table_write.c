@@ -80,9 +80,9 @@ static int flush(fc_table_writer *w)
         return fail(w, error);
     w->offset += w->buffer.n;
     w->buffer.n = 0;
-    if (w->offset - w->written_out < FC_DISK_PIECE)
+    if (w->offset - w->written_out < FC_DISK_WRITEBACK_BYTES)
         return 0;
-    error = fc_file_write_out(w->file, w->written_out, w->offset - w->written_out);
+    error = fc_file_writeback(w->file, w->written_out, w->offset - w->written_out);
     w->written_out = w->offset;
     return error < 0 ? fail(w, error) : 0;
 }
@@ -142,13 +142,13 @@ static int end_block(fc_table_writer *w)
     if (!block_finish(&w->block))
         return fail(w, -ENOMEM);
     const char *p = w->block.out.p;
-    size_t n = w->block.out.n, most = n - n / MIN_SAVING_DIVISOR;
+    size_t n = w->block.out.n, limit = n - n / MIN_SAVING_DIVISOR;
     fc_codec codec = FC_CODEC_NONE;
-    if (w->options.codec != FC_CODEC_NONE && w->options.codecs && most > 4) {
+    if (w->options.codec != FC_CODEC_NONE && w->options.codecs && limit > 4) {
         w->scratch.n = 0;
-        if (!bytes_reserve(&w->scratch, most))
+        if (!bytes_reserve(&w->scratch, limit))
             return fail(w, -ENOMEM);
-        size_t compressed = fc_codec_compress(w->options.codecs, w->options.codec, p, n, w->scratch.p + 4, most - 4);
+        size_t compressed = fc_codec_compress(w->options.codecs, w->options.codec, p, n, w->scratch.p + 4, limit - 4);
         if (compressed) {
             fc_put32(w->scratch.p, (uint32_t)n);
             p = w->scratch.p;

@@ -98,14 +98,14 @@ void fc_edit_add(fc_edit *e, const fc_edit_item *item)
 {
     const char *fields = fields_of(item->kind);
     bytes body = {0}, all = {e->p, e->n, e->cap};
-    size_t most = 16 * FC_VARINT64_MAX + item->name.n + item->bytes.n + item->table.smallest.n + item->table.largest.n;
+    size_t limit = 16 * FC_VARINT64_MAX + item->name.n + item->bytes.n + item->table.smallest.n + item->table.largest.n;
     if (e->error < 0)
         return;
-    if (fields == NULL || most > FC_MANIFEST_EDIT_MAX || e->n + most > FC_MANIFEST_EDIT_MAX) {
+    if (fields == NULL || limit > FC_MANIFEST_EDIT_MAX || e->n + limit > FC_MANIFEST_EDIT_MAX) {
         e->error = FC_MANIFEST_ESIZE;
         return;
     }
-    if (!bytes_reserve(&body, most) || !bytes_reserve(&all, most + 2 * FC_VARINT64_MAX)) {
+    if (!bytes_reserve(&body, limit) || !bytes_reserve(&all, limit + 2 * FC_VARINT64_MAX)) {
         bytes_free(&body);
         e->error = -ENOMEM;
         return;

@@ -32,7 +32,7 @@ int fc_store_error(fc_store *s)
     return error ? error : log;
 }
 
-void store_note_damage(fc_store *s, const fc_damage *damage)
+void store_record_damage(fc_store *s, const fc_damage *damage)
 {
     pthread_mutex_lock(&s->lock);
     if (!s->damaged)
@@ -47,7 +47,7 @@ bool fc_store_damage(fc_store *s, fc_damage *out)
     pthread_mutex_lock(&s->lock);
     for (size_t i = 0; i < s->keyspaces_n && !s->damaged; i++) {
         const store_version *v = s->keyspaces[i]->version;
-        for (size_t k = 0; k < v->at[FC_STORE_LEVELS] && !s->damaged; k++)
+        for (size_t k = 0; k < v->level_start[FC_STORE_LEVELS] && !s->damaged; k++)
             s->damaged = fc_table_damage(v->handles[k], &s->damage);
     }
     if (s->damaged)
@@ -64,7 +64,7 @@ int store_error_of(int error)
 
 bool store_alive(fc_store *s) { return s->lock_file && fc_file_size(s->lock_file) >= 0; }
 
-void store_ask_compaction(fc_store *s) { pthread_cond_signal(&s->compact_work); }
+void store_schedule_compaction(fc_store *s) { pthread_cond_signal(&s->compact_work); }
 
 /* Threads */
 
@@ -78,7 +78,7 @@ static struct timespec deadline_after(uint64_t ns)
 static void await_flush(fc_store *s)
 {
     struct timespec until = deadline_after(RETRY_NS);
-    if (s->flush_waits)
+    if (s->flush_backoff)
         pthread_cond_timedwait(&s->flush_work, &s->lock, &until);
     else
         pthread_cond_wait(&s->flush_work, &s->lock);
@@ -94,7 +94,7 @@ static void *flush_thread(void *ctx)
         if (flush || sweep) {
             pthread_mutex_unlock(&s->lock);
             if (sweep)
-                store_sweep(s);
+                store_free_versions(s);
             if (flush)
                 failed = store_flush_step(s) < 0;
             pthread_mutex_lock(&s->lock);
@@ -116,17 +116,17 @@ static void *compact_thread(void *ctx)
     uint64_t now = store_now_ms(s);
     pthread_mutex_lock(&s->lock);
     while (!s->closed) {
-        if (s->stalls && !s->flush_waits) { /* Leave the disk to the flush while writers are stalled. */
+        if (s->stalls && !s->flush_backoff) { /* Leave the disk to the flush while writers are stalled. */
             pthread_cond_wait(&s->progress, &s->lock);
-        } else if (s->error == 0 && !s->compact_waits && store_compact_wanted(s, now)) {
+        } else if (s->error == 0 && !s->compact_backoff && store_compact_wanted(s, now)) {
             pthread_mutex_unlock(&s->lock);
             store_compact_step(s);
             now = store_now_ms(s);
             pthread_mutex_lock(&s->lock);
         } else {
-            struct timespec until = deadline_after(s->compact_waits ? RETRY_NS : EXPIRY_CHECK_NS);
+            struct timespec until = deadline_after(s->compact_backoff ? RETRY_NS : EXPIRY_CHECK_NS);
             pthread_cond_timedwait(&s->compact_work, &s->lock, &until);
-            s->compact_waits = false;
+            s->compact_backoff = false;
             pthread_mutex_unlock(&s->lock);
             now = store_now_ms(s);
             pthread_mutex_lock(&s->lock);
@@ -172,7 +172,7 @@ void store_end(fc_store *s)
     s->threads = false;
     store_flush_abandon(s);
     store_compact_abandon(s);
-    store_sweep(s);
+    store_free_versions(s);
 }
 
 /* Single-threaded mode */
@@ -190,14 +190,14 @@ static int flush_step(fc_store *s)
 /* The seed randomizes the order of tasks, to simulate thread scheduling. */
 int fc_store_step(fc_store *s)
 {
-    static int (*const steps[])(fc_store *) = {log_step, flush_step, store_compact_step, store_sweep};
+    static int (*const steps[])(fc_store *) = {log_step, flush_step, store_compact_step, store_free_versions};
     if (s->options.threaded)
         return 0;
     pthread_mutex_lock(&s->lock);
     int result = store_state(s);
     pthread_mutex_unlock(&s->lock);
     /* Iterate forward or backward. */
-    uint64_t first = s->options.seed ? fc_hash_next(&s->turns) : 0, stride = first & 8 ? 3 : 1;
+    uint64_t first = s->options.seed ? fc_hash_next(&s->step_rng) : 0, stride = first & 8 ? 3 : 1;
     for (size_t i = 0; i < FC_ARRAY_LEN(steps) && result == 0; i++)
         result = steps[(first + i * stride) % FC_ARRAY_LEN(steps)](s);
     return result;
@@ -231,7 +231,7 @@ static int await_log(fc_store *s, uint64_t timeout_ns)
     return error == FC_WAL_ECLOSED ? FC_STORE_ECLOSED : error;
 }
 
-int fc_store_wait_room(fc_store *s, uint64_t timeout_ns)
+int fc_store_wait_writable(fc_store *s, uint64_t timeout_ns)
 {
     struct timespec until = deadline_after(timeout_ns);
     int error = await_log(s, timeout_ns);

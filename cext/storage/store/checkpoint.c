@@ -14,7 +14,7 @@
 
 typedef struct checkpoint {
     fc_store *s;
-    char folder[DIRECTORY_NAME_MAX + 1], unfinished[DIRECTORY_NAME_MAX + 8];
+    char directory[DIRECTORY_NAME_MAX + 1], unfinished[DIRECTORY_NAME_MAX + 8];
     uint64_t seq;
     store_version **versions; /* Pinned version of each keyspace. */
     size_t n;
@@ -30,11 +30,11 @@ static int set_flush_barrier(checkpoint *c)
     pthread_mutex_lock(&s->lock);
     int error = store_state(s);
     if (error == 0)
-        s->hold = s->log_end;
+        s->flush_barrier = s->log_end;
     pthread_mutex_unlock(&s->lock);
     c->seq = s->last_seq;
     for (size_t i = 0; i < s->keyspaces_n && error == 0; i++)
-        store_switch(s, s->keyspaces[i]);
+        store_switch_memtable(s, s->keyspaces[i]);
     pthread_mutex_unlock(&s->writers);
     return error;
 }
@@ -44,7 +44,7 @@ static bool has_unflushed(const fc_store *s)
 {
     for (size_t i = 0; i < s->keyspaces_n; i++) {
         const store_version *v = s->keyspaces[i]->version;
-        if (v->mems_n && v->mems[v->mems_n - 1]->log_from < s->hold)
+        if (v->mems_n && v->mems[v->mems_n - 1]->log_from < s->flush_barrier)
             return true;
     }
     return false;
@@ -90,7 +90,7 @@ static int capture_state(checkpoint *c)
     pthread_mutex_lock(&s->lock);
     if (error == 0)
         error = pin_versions(c);
-    s->hold = 0;
+    s->flush_barrier = 0;
     pthread_cond_signal(&s->flush_work);
     pthread_mutex_unlock(&s->lock);
     pthread_mutex_unlock(&s->manifest_lock);
@@ -102,7 +102,7 @@ static int capture_state(checkpoint *c)
 static int link_tables(const checkpoint *c, const store_version *v)
 {
     int error = 0;
-    for (size_t i = 0; i < v->at[FC_STORE_LEVELS] && error == 0; i++) {
+    for (size_t i = 0; i < v->level_start[FC_STORE_LEVELS] && error == 0; i++) {
         char name[STORE_NAME], to[sizeof c->unfinished + STORE_NAME + 1];
         store_table_name(name, v->tables[i]->meta.number);
         snprintf(to, sizeof to, "%s/%s", c->unfinished, name);
@@ -115,7 +115,7 @@ static int write_manifest(checkpoint *c)
 {
     fc_disk *inner;
     fc_manifest *m;
-    int error = fc_disk_folder(c->s->disk, c->unfinished, &inner);
+    int error = fc_disk_open_subdir(c->s->disk, c->unfinished, &inner);
     if (error < 0)
         return error;
     error = fc_manifest_create(inner, store_new_number(c->s), &c->state, &m); /* This also syncs the hard links. */
@@ -130,12 +130,12 @@ static int write_manifest(checkpoint *c)
 static int build(checkpoint *c)
 {
     fc_disk *disk = c->s->disk;
-    if (store_is_unfinished(disk, c->unfinished)) { /* Clean up after a failed attempt. */
-        int error = store_remove_folder(disk, c->unfinished);
+    if (store_is_partial_checkpoint(disk, c->unfinished)) { /* Clean up after a failed attempt. */
+        int error = store_remove_directory(disk, c->unfinished);
         if (error < 0)
             return error;
     }
-    int error = store_is_there(disk, c->unfinished);
+    int error = store_path_exists(disk, c->unfinished);
     error = error == 1 ? FC_STORE_EEXISTS : error;
     if (error < 0)
         return error;
@@ -145,10 +145,10 @@ static int build(checkpoint *c)
     if (error == 0)
         error = write_manifest(c);
     if (error == 0)
-        error = fc_disk_rename(disk, c->unfinished, c->folder);
+        error = fc_disk_rename(disk, c->unfinished, c->directory);
     if (error < 0) {
         if (store_alive(c->s))
-            store_remove_folder(disk, c->unfinished);
+            store_remove_directory(disk, c->unfinished);
         return error;
     }
     error = FC_UNSAFE(FC_UNSAFE_CHECKPOINT_NOT_SYNCED) ? 0 : fc_disk_sync_dir(disk, "");
@@ -160,20 +160,20 @@ static int create_checkpoint(checkpoint *c)
     pthread_mutex_lock(&c->s->lock);
     int error = store_state(c->s);
     pthread_mutex_unlock(&c->s->lock);
-    int exists = error < 0 ? error : store_is_there(c->s->disk, c->folder);
+    int exists = error < 0 ? error : store_path_exists(c->s->disk, c->directory);
     if (exists != 0)
         return exists < 0 ? exists : FC_STORE_EEXISTS;
     error = capture_state(c);
     return error == 0 ? build(c) : error;
 }
 
-int fc_store_checkpoint(fc_store *s, const char *folder)
+int fc_store_checkpoint(fc_store *s, const char *directory)
 {
     checkpoint c = {.s = s};
-    if (*folder == '\0' || strlen(folder) > DIRECTORY_NAME_MAX || strchr(folder, '/') != NULL)
+    if (*directory == '\0' || strlen(directory) > DIRECTORY_NAME_MAX || strchr(directory, '/') != NULL)
         return -EINVAL;
-    snprintf(c.folder, sizeof c.folder, "%s", folder);
-    snprintf(c.unfinished, sizeof c.unfinished, "%s" STORE_UNFINISHED, folder);
+    snprintf(c.directory, sizeof c.directory, "%s", directory);
+    snprintf(c.unfinished, sizeof c.unfinished, "%s" STORE_UNFINISHED, directory);
     pthread_mutex_lock(&s->checkpointing);
     int error = create_checkpoint(&c);
     pthread_mutex_unlock(&s->checkpointing);

@@ -20,13 +20,13 @@ static int collect(void *ctx, const char *name)
     return 0;
 }
 
-int store_list(fc_disk *disk, const char *folder, store_names *out)
+int store_list(fc_disk *disk, const char *directory, store_names *out)
 {
     *out = (store_names){0};
-    return fc_disk_list(disk, folder, collect, out);
+    return fc_disk_list(disk, directory, collect, out);
 }
 
-int store_is_there(fc_disk *disk, const char *name)
+int store_path_exists(fc_disk *disk, const char *name)
 {
     fc_file *f;
     int error = fc_disk_file(disk, name, FC_FILE_READ, &f);
@@ -35,7 +35,7 @@ int store_is_there(fc_disk *disk, const char *name)
     return error == 0 || error == -EISDIR ? 1 : error == -ENOENT ? 0 : error;
 }
 
-bool store_is_unfinished(fc_disk *disk, const char *name)
+bool store_is_partial_checkpoint(fc_disk *disk, const char *name)
 {
     store_names l;
     uint64_t number;
@@ -51,7 +51,7 @@ bool store_is_unfinished(fc_disk *disk, const char *name)
     return ours;
 }
 
-int store_remove_folder(fc_disk *disk, const char *name)
+int store_remove_directory(fc_disk *disk, const char *name)
 {
     store_names l;
     char inner[2 * FC_DISK_NAME_MAX + 2];

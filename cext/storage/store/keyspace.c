@@ -115,10 +115,10 @@ static int set_options(fc_store *s, store_keyspace *ks, const fc_store_keyspace_
         return error;
     lock_both(s);
     ks->options = *options;
-    ks->unsettled = true;
-    store_ask_compaction(s);
+    ks->needs_compaction_check = true;
+    store_schedule_compaction(s);
     unlock_both(s);
-    store_note_debt(s, ks);
+    store_update_debt(s, ks);
     return 0;
 }
 
@@ -126,7 +126,7 @@ int fc_store_keyspace(fc_store *s, fc_slice name, const fc_store_keyspace_option
 {
     if (name.n == 0 || name.n > FC_KEYSPACE_NAME_MAX)
         return FC_STORE_ESIZE;
-    if (options && !store_keyspace_options_sensible(options))
+    if (options && !store_keyspace_options_valid(options))
         return -EINVAL;
     pthread_mutex_lock(&s->manifest_lock);
     pthread_mutex_lock(&s->lock);

@@ -15,7 +15,7 @@ static fc_store *allocate_store(fc_disk *disk, const fc_store_options *options)
     s->options = *options;
     s->replaying = true;
     s->next_file = 1;
-    s->turns = options->seed;
+    s->step_rng = options->seed;
     pthread_mutex_t *locks[] = {&s->checkpointing, &s->manifest_lock, &s->writers, &s->lock};
     for (size_t i = 0; i < FC_ARRAY_LEN(locks); i++)
         pthread_mutex_init(locks[i], NULL);
@@ -38,11 +38,11 @@ static void release(fc_store *s)
             store_version_unref(s, ks->version);
         store_keyspace_unref(ks);
     }
-    store_sweep(s);
+    store_free_versions(s);
     free(s->keyspaces);
-    for (size_t i = 0; i < s->shares_cap; i++)
-        free(s->shares[i].end.p);
-    free(s->shares);
+    for (size_t i = 0; i < s->usages_cap; i++)
+        free(s->usages[i].end.p);
+    free(s->usages);
     fc_manifest_close(s->manifest);
     if (s->log)
         fc_wal_close(s->log);
@@ -77,9 +77,9 @@ static int random_key(fc_store *s)
 static int find_store(fc_disk *disk, fc_damage *damage)
 {
     bool any = false;
-    int exists = store_is_there(disk, "CURRENT");
+    int exists = store_path_exists(disk, "CURRENT");
     if (exists == 0)
-        exists = store_leftovers(disk, &any);
+        exists = store_has_data_files(disk, &any);
     if (!any)
         return exists;
     *damage = (fc_damage){.name = "CURRENT", .what = "the file is missing, but there are tables or a log"};
@@ -153,7 +153,7 @@ static int recover(fc_store *s, bool exists, fc_damage *damage)
     if (error == 0)
         error = exists ? store_begin_manifest(s) : record_log(s);
     for (size_t i = 0; i < s->keyspaces_n && error == 0; i++)
-        store_note_debt(s, s->keyspaces[i]);
+        store_update_debt(s, s->keyspaces[i]);
     if (error == 0)
         error = store_start(s);
     if (error == 0)
@@ -181,7 +181,7 @@ int fc_store_open(fc_disk *disk, const fc_store_options *options, fc_damage *dam
 {
     fc_damage unused, *where = damage ? damage : &unused;
     *where = (fc_damage){0};
-    if (!store_options_sensible(options))
+    if (!store_options_valid(options))
         return -EINVAL;
     if (!options->create && !options->must_create) { /* Do not create a lock file if there is no store. */
         int exists = find_store(disk, where);
@@ -205,7 +205,7 @@ int fc_store_open(fc_disk *disk, const fc_store_options *options, fc_damage *dam
     pthread_mutex_lock(&s->manifest_lock);
     pthread_mutex_lock(&s->lock);
     fc_wal_pos needed = s->manifest ? s->log_begin : 0; /* See store_begin_manifest. */
-    store_ask_compaction(s);
+    store_schedule_compaction(s);
     pthread_mutex_unlock(&s->lock);
     pthread_mutex_unlock(&s->manifest_lock);
     fc_wal_truncate_before(s->log, needed);

@@ -25,7 +25,7 @@ const fc_store_options FC_STORE_OPTIONS = {
     .defaults = KEYSPACE_DEFAULTS,
 };
 
-bool store_keyspace_options_sensible(const fc_store_keyspace_options *o)
+bool store_keyspace_options_valid(const fc_store_keyspace_options *o)
 {
     return o->memtable_bytes >= FC_MEMTABLE_MIN_BYTES && o->memtable_bytes <= FC_MEMTABLE_MAX_BYTES &&
            o->memtables_max >= 2 && o->memtables_max <= 1024 && o->table_bytes >= 4096 && o->level0_tables >= 1 &&
@@ -34,9 +34,9 @@ bool store_keyspace_options_sensible(const fc_store_keyspace_options *o)
            o->restart_interval <= 128 && o->filter_bits <= 32 && o->codec <= FC_CODEC_ZSTD;
 }
 
-bool store_options_sensible(const fc_store_options *o)
+bool store_options_valid(const fc_store_options *o)
 {
-    return store_keyspace_options_sensible(&o->defaults) && o->cache_bytes >= FC_BLOCK_CACHE_MIN_BYTES &&
+    return store_keyspace_options_valid(&o->defaults) && o->cache_bytes >= FC_BLOCK_CACHE_MIN_BYTES &&
            o->log_bytes_max > 0;
 }
 
@@ -71,7 +71,7 @@ bool store_options_get(fc_slice in, fc_store_keyspace_options *o)
                                      .restart_interval = (uint32_t)numbers[7],
                                      .filter_bits = (uint32_t)numbers[8],
                                      .codec = (fc_codec)numbers[9]};
-    return p && store_keyspace_options_sensible(o);
+    return p && store_keyspace_options_valid(o);
 }
 
 const char *fc_store_strerror(int error)

@@ -32,15 +32,15 @@ void fc_read_end(fc_read *r) { store_version_unref(r->store, r->version); }
 /* Search memtables, level 0 and the deeper levels, from newest to oldest. */
 static int look_up(const store_version *v, const fc_lookup *l, fc_found *found)
 {
-    int answer = FC_NOT_HERE;
-    for (size_t i = 0; i < v->mems_n && answer == FC_NOT_HERE; i++)
-        answer = fc_memtable_get(v->mems[i]->table, l, found);
-    for (size_t i = 0; i < v->at[1] && answer == FC_NOT_HERE; i++)
-        answer = fc_table_get(v->handles[i], l, found);
-    for (unsigned level = 1; level < FC_STORE_LEVELS && answer == FC_NOT_HERE; level++)
+    int status = FC_ABSENT;
+    for (size_t i = 0; i < v->mems_n && status == FC_ABSENT; i++)
+        status = fc_memtable_get(v->mems[i]->table, l, found);
+    for (size_t i = 0; i < v->level_start[1] && status == FC_ABSENT; i++)
+        status = fc_table_get(v->handles[i], l, found);
+    for (unsigned level = 1; level < FC_STORE_LEVELS && status == FC_ABSENT; level++)
         if (v->levels[level].n)
-            answer = fc_level_get(&v->levels[level], l, found);
-    return answer;
+            status = fc_level_get(&v->levels[level], l, found);
+    return status;
 }
 
 int fc_read_get(fc_read *r, fc_slice key, bool memory_only, fc_value *out)
@@ -49,13 +49,13 @@ int fc_read_get(fc_read *r, fc_slice key, bool memory_only, fc_value *out)
     fc_lookup l = fc_lookup_of(key, r->seq, r->now_ms, &r->store->hash_key);
     l.memory_only = memory_only;
     COUNT(&r->store->gets, 1);
-    int answer = look_up(r->version, &l, &found);
-    if (answer == FC_FOUND) {
+    int status = look_up(r->version, &l, &found);
+    if (status == FC_FOUND) {
         *out = (fc_value){found.value, fc_tag_seq(found.tag), found.expires_ms, found.block};
         return 1;
     }
     *out = (fc_value){0};
-    return answer < 0 ? store_error_of(answer) : 0;
+    return status < 0 ? store_error_of(status) : 0;
 }
 
 void fc_value_release(fc_value *v)
@@ -89,10 +89,10 @@ void fc_snapshot_release(fc_snapshot *n)
     *(n->older ? &n->older->newer : &s->oldest) = n->newer;
     *(n->newer ? &n->newer->older : &s->newest) = n->older;
     s->snapshots_n--;
-    if (n->older == NULL && s->kept) { /* Compaction can now drop data that this snapshot pinned. */
-        s->kept = false;
+    if (n->older == NULL && s->snapshot_pins_garbage) { /* Compaction can now drop data that this snapshot pinned. */
+        s->snapshot_pins_garbage = false;
         s->releases++;
-        store_ask_compaction(s);
+        store_schedule_compaction(s);
     }
     pthread_mutex_unlock(&s->lock);
     free(n);

@@ -166,7 +166,7 @@ static int read_item(void *ctx, const fc_edit_item *item)
 
 /* Opening tables */
 
-static int open_table(fc_store *s, const table_entry *l, fc_damage *damage, store_placed *out)
+static int open_table(fc_store *s, const table_entry *l, fc_damage *damage, store_level_table *out)
 {
     out->level = l->level;
     int error = store_table_open(s, l->number, damage, &out->table);
@@ -183,7 +183,7 @@ static int open_table(fc_store *s, const table_entry *l, fc_damage *damage, stor
 
 static int open_keyspace(manifest_loader *r, store_keyspace *ks, fc_damage *damage)
 {
-    store_placed *add = calloc(r->n + 1, sizeof *add);
+    store_level_table *add = calloc(r->n + 1, sizeof *add);
     size_t n = 0;
     int error = add ? 0 : -ENOMEM;
     for (size_t i = 0; i < r->n && error == 0; i++)
@@ -247,7 +247,7 @@ static int replay_buffered(fc_store *s, replay_buffer *g)
     if (g->operations == 0)
         return 0;
     while ((error = store_replay(s, (fc_slice){g->p, g->n}, g->operations, g->seq, g->pos)) == FC_STORE_EBUSY) {
-        error = fc_store_wait_room(s, UINT64_MAX);
+        error = fc_store_wait_writable(s, UINT64_MAX);
         if (error == -ENOSPC)
             s->replay_unflushed = true;
         else if (error < 0)
@@ -345,7 +345,7 @@ static bool is_log_file(const char *name)
     return (n > 4 && strcmp(name + n - 4, ".wal") == 0) || strcmp(name, "wal.state") == 0;
 }
 
-int store_leftovers(fc_disk *disk, bool *any)
+int store_has_data_files(fc_disk *disk, bool *any)
 {
     store_names l = {0};
     uint64_t number;
@@ -361,7 +361,7 @@ static bool has_table(const fc_store *s, uint64_t number)
 {
     for (size_t i = 0; i < s->keyspaces_n; i++) {
         const store_version *v = s->keyspaces[i]->version;
-        for (size_t k = 0; k < v->at[FC_STORE_LEVELS]; k++)
+        for (size_t k = 0; k < v->level_start[FC_STORE_LEVELS]; k++)
             if (v->tables[k]->meta.number == number)
                 return true;
     }
@@ -378,8 +378,8 @@ static int remove_obsolete_files(fc_store *s, const store_names *l)
         bool manifest = fc_manifest_parse_name(name, &number) && number != s->manifest_number;
         if (table || manifest || strcmp(name, "CURRENT.new") == 0)
             error = fc_disk_remove(s->disk, name);
-        else if (store_is_unfinished(s->disk, name))
-            error = store_remove_folder(s->disk, name);
+        else if (store_is_partial_checkpoint(s->disk, name))
+            error = store_remove_directory(s->disk, name);
         if (error == -ENOENT) /* Creating the manifest has already renamed CURRENT.new. */
             error = 0;
     }
@@ -404,7 +404,7 @@ int store_begin_manifest(fc_store *s)
         number = store_new_number(s);
         store_state_edit(s, &e);
         error = e.error;
-        if (error == 0 && s->manifest_number && fc_disk_free_bytes(s->disk) < (int64_t)e.n + STORE_MANIFEST_ROOM)
+        if (error == 0 && s->manifest_number && fc_disk_free_bytes(s->disk) < (int64_t)e.n + STORE_MANIFEST_HEADROOM)
             error = -ENOSPC;
         if (error == 0)
             error = fc_manifest_create(s->disk, number, &e, &s->manifest);
@@ -415,7 +415,7 @@ int store_begin_manifest(fc_store *s)
         error = 0;
     } else if (error == 0) {
         s->manifest_number = number;
-        s->manifest_bytes = s->manifest_first = fc_manifest_bytes(s->manifest);
+        s->manifest_bytes = s->manifest_initial_bytes = fc_manifest_bytes(s->manifest);
         store_catalog_rewrite(s);
         error = remove_obsolete_files(s, &l);
     }

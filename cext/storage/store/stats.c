@@ -31,7 +31,7 @@ static store_version *pin_version(fc_store *s, uint32_t keyspace)
 static void count_levels(const store_version *v, fc_store_keyspace_stats *out)
 {
     for (unsigned level = 0; level < FC_STORE_LEVELS; level++)
-        for (size_t i = v->at[level]; i < v->at[level + 1]; i++) {
+        for (size_t i = v->level_start[level]; i < v->level_start[level + 1]; i++) {
             const fc_table_meta *m = &v->tables[i]->meta;
             fc_level_stats *l = &out->levels[level];
             l->tables++;
@@ -72,7 +72,7 @@ uint64_t fc_store_bytes_between(fc_store *s, uint32_t keyspace, fc_slice begin, 
 {
     store_version *v = pin_version(s, keyspace);
     uint64_t bytes = 0;
-    for (size_t i = 0; v && i < v->at[FC_STORE_LEVELS]; i++) {
+    for (size_t i = 0; v && i < v->level_start[FC_STORE_LEVELS]; i++) {
         const fc_table_meta *m = &v->tables[i]->meta;
         bool whole = fc_key_compare(begin, m->smallest) <= 0 && (end.n == 0 || fc_key_compare(m->largest, end) < 0);
         bytes += whole ? m->bytes : fc_table_bytes_between(v->handles[i], begin, end.n ? end : m->largest);

@@ -25,7 +25,7 @@
 #define STORE_RECORD_CLOSED 2u              /* Empty. Marked a clean stop before the log had a state file; ignored. */
 #define STORE_RECORD_HEAD 12u               /* Batch header size: sequence number and operation count. */
 #define STORE_STEP_BYTES (256u << 10)       /* Input processed per flush or compaction step. */
-#define STORE_MANIFEST_ROOM 65536           /* Extra free disk space required to create a manifest. */
+#define STORE_MANIFEST_HEADROOM 65536       /* Extra free disk space required to create a manifest. */
 #define STORE_MANIFEST_BYTES_MAX (4u << 20) /* The manifest is rotated at this size plus twice its initial size. */
 
 /* Property IDs for FC_EDIT_NUMBER and FC_EDIT_BYTES. These values are stored on disk. */
@@ -49,7 +49,7 @@ typedef struct store_table {
 
 typedef struct store_mem {
     uint32_t refs;
-    bool full; /* [lock] The memtable accepts no more writes. */
+    bool immutable; /* [lock] The memtable accepts no more writes. */
     fc_memtable *table;
     fc_wal_pos log_from; /* WAL position before the first entry. */
     fc_wal_pos log_to;   /* [writers, until immutable] WAL position of the last entry. */
@@ -63,9 +63,9 @@ typedef struct store_version {
     struct store_keyspace *keyspace;
     store_mem **mems; /* Memtables, newest first. */
     size_t mems_n;
-    store_table **tables;           /* Grouped by level. Level 0 is newest first; others are in key order. */
-    size_t at[FC_STORE_LEVELS + 1]; /* Index in `tables` at which each level starts. */
-    fc_table **handles;             /* Readers for `tables`, in the same order. */
+    store_table **tables;                    /* Grouped by level. Level 0 is newest first; others are in key order. */
+    size_t level_start[FC_STORE_LEVELS + 1]; /* Index in `tables` at which each level starts. */
+    fc_table **handles;                      /* Readers for `tables`, in the same order. */
     fc_level levels[FC_STORE_LEVELS];
 } store_version;
 
@@ -88,9 +88,9 @@ typedef struct store_keyspace {
     uint64_t recovered_seq;             /* Value of flushed_seq when the store was opened. */
     store_key cursors[FC_STORE_LEVELS]; /* [manifest_lock, lock] Key at which each level's compaction resumes. */
     uint64_t debt;                      /* [atomic] Estimated pending compaction bytes. */
-    bool unsettled;                     /* [lock] The compaction picker must examine this version. */
+    bool needs_compaction_check;        /* [lock] The compaction picker must examine this version. */
     uint64_t releases;                  /* [lock] fc_store.releases at the last compaction check. */
-    uint64_t look_ms;                   /* [lock] Time of the next check for expired data. */
+    uint64_t next_check_ms;             /* [lock] Time of the next check for expired data. */
     uint32_t level0;                    /* [atomic] Number of level 0 tables. */
     uint64_t flushes, flushed_bytes, compactions, read_bytes, written_bytes, moved; /* [atomic] Statistics. */
 } store_keyspace;
@@ -103,7 +103,14 @@ struct fc_snapshot {
 
 /* Flush state */
 
-typedef enum flush_stage { FLUSH_IDLE, FLUSH_ENTRIES, FLUSH_SYNC, FLUSH_NAME, FLUSH_LOG, FLUSH_INSTALL } flush_stage;
+typedef enum flush_stage {
+    FLUSH_IDLE,
+    FLUSH_ENTRIES,
+    FLUSH_SYNC,
+    FLUSH_SYNC_DIR,
+    FLUSH_LOG,
+    FLUSH_INSTALL
+} flush_stage;
 
 typedef struct store_flush {
     flush_stage stage;
@@ -114,23 +121,23 @@ typedef struct store_flush {
     fc_iter *it;
     fc_slice last;     /* Last written key; points into the memtable. */
     uint64_t last_seq; /* Sequence number of the last written entry. */
-    bool any;          /* At least one entry was written. */
+    bool has_last;     /* At least one entry was written. */
     uint64_t *snapshots;
     size_t snapshots_n;
-    bool nothing; /* The output table is empty. */
+    bool empty; /* The output table is empty. */
 } store_flush;
 
 #include "storage/store/compaction/job.h"
 
 /* The memtable space that a batch needs in one keyspace. */
-typedef struct store_share {
+typedef struct store_batch_usage {
     store_keyspace *keyspace;
     uint64_t operations, ranges, bytes;
     bool unbounded; /* The batch has a range deletion without an end key. */
     bool bounded;   /* `end` has been set. */
     store_key end;  /* A key greater than all existing keys. */
     size_t end_cap;
-} store_share;
+} store_batch_usage;
 
 struct fc_store {
     fc_disk *disk;
@@ -145,38 +152,38 @@ struct fc_store {
 
     pthread_mutex_t checkpointing, manifest_lock, writers, lock;
 
-    fc_manifest *manifest;    /* [manifest_lock] NULL, with manifest_full, if the disk was full at open */
-    uint64_t manifest_number; /* [manifest_lock] The manifest that CURRENT refers to. */
-    bool manifest_full;       /* [manifest_lock] An edit hit ENOSPC, so the manifest must be rotated. */
-    uint64_t manifest_first;  /* [manifest_lock] Size of the manifest when it was created. */
-    uint64_t manifest_bytes;  /* [atomic] Current manifest size. */
-    uint32_t next_keyspace;   /* [manifest_lock] */
-    uint64_t next_file;       /* [atomic] Next file number. */
+    fc_manifest *manifest;           /* [manifest_lock] NULL, with manifest_full, if the disk was full at open */
+    uint64_t manifest_number;        /* [manifest_lock] The manifest that CURRENT refers to. */
+    bool manifest_full;              /* [manifest_lock] An edit hit ENOSPC, so the manifest must be rotated. */
+    uint64_t manifest_initial_bytes; /* [manifest_lock] Size of the manifest when it was created. */
+    uint64_t manifest_bytes;         /* [atomic] Current manifest size. */
+    uint32_t next_keyspace;          /* [manifest_lock] */
+    uint64_t next_file;              /* [atomic] Next file number. */
 
     store_keyspace **keyspaces; /* [writers, lock] Sorted by ID. */
     size_t keyspaces_n, keyspaces_cap;
 
-    uint64_t last_seq;   /* [writers] Last assigned sequence number. */
-    uint64_t visible;    /* [atomic, release] Last sequence number visible to readers. */
-    fc_wal_pos log_end;  /* [writers; atomic] WAL position of the last append. */
-    fc_wal_pos log_look; /* [writers] WAL position of the next size check. */
-    store_share *shares; /* [writers] Per-keyspace totals of the current batch. */
-    size_t shares_n, shares_cap;
+    uint64_t last_seq;         /* [writers] Last assigned sequence number. */
+    uint64_t visible;          /* [atomic, release] Last sequence number visible to readers. */
+    fc_wal_pos log_end;        /* [writers; atomic] WAL position of the last append. */
+    fc_wal_pos next_log_check; /* [writers] WAL position of the next size check. */
+    store_batch_usage *usages; /* [writers] Per-keyspace totals of the current batch. */
+    size_t usages_n, usages_cap;
 
     fc_snapshot *oldest, *newest; /* [lock] List of live snapshots. */
     size_t snapshots_n;           /* [lock] */
-    bool kept;                    /* [lock] A snapshot prevents compaction from dropping garbage. */
+    bool snapshot_pins_garbage;   /* [lock] A snapshot prevents compaction from dropping garbage. */
     uint64_t releases;            /* [lock] Count of snapshot releases that unblocked compaction. */
     store_version *garbage;       /* [lock] Unreferenced versions waiting to be freed. */
     fc_wal_pos log_begin;         /* [lock] WAL replay position recorded in the manifest. */
     /* [lock] During a checkpoint, memtables from this position on are not flushed. Otherwise 0. */
-    fc_wal_pos hold;
+    fc_wal_pos flush_barrier;
     size_t stalls;           /* [lock] Number of stalled keyspaces. */
     fc_wal_pos log_full;     /* [atomic] WAL position at which the buffer filled up, or 0. */
     int error;               /* [lock; atomic] Sticky error. */
     bool closed;             /* [writers, lock] */
     bool stopped;            /* [lock] The threads have exited and the lock file is released. */
-    bool flush_waits;        /* [lock] The last flush failed and will be retried. */
+    bool flush_backoff;      /* [lock] The last flush failed and will be retried. */
     int flush_error;         /* [lock] Last transient flush error. */
     uint64_t failed_flushes; /* [lock] Number of transient flush errors. */
     fc_damage damage;        /* [lock] First corruption detected. */
@@ -186,21 +193,21 @@ struct fc_store {
     pthread_cond_t progress;                 /* [lock] Signaled on flush, compaction, failure and stop. */
     pthread_t flush_thread, compact_thread;
     bool threads;
-    store_flush flush;   /* Owned by the flush thread. */
-    store_job job;       /* Owned by the compaction thread, as are the next two fields. */
-    size_t job_keyspace; /* Round-robin index of the keyspace to compact. */
-    bool job_asked;      /* The last compaction was manual. */
-    store_ask *asks;     /* [lock] FIFO queue of manual compactions. */
-    bool compact_waits;  /* [lock] The last compaction hit a transient error. */
-    uint64_t turns;      /* RNG state for fc_store_step. */
+    store_flush flush;                     /* Owned by the flush thread. */
+    store_job job;                         /* Owned by the compaction thread, as are the next two fields. */
+    size_t job_keyspace;                   /* Round-robin index of the keyspace to compact. */
+    bool job_was_manual;                   /* The last compaction was manual. */
+    store_manual_compaction *manual_queue; /* [lock] FIFO queue of manual compactions. */
+    bool compact_backoff;                  /* [lock] The last compaction hit a transient error. */
+    uint64_t step_rng;                     /* RNG state for fc_store_step. */
 
     uint64_t writes, operations, written_bytes, gets, delayed_ns, busy; /* [atomic] Statistics. */
 };
 
 /* --- options.c -------------------------------------------------------------------------------------------------- */
 
-bool store_options_sensible(const fc_store_options *o);
-bool store_keyspace_options_sensible(const fc_store_keyspace_options *o);
+bool store_options_valid(const fc_store_options *o);
+bool store_keyspace_options_valid(const fc_store_keyspace_options *o);
 
 #define STORE_OPTIONS_BYTES 128u
 
@@ -236,12 +243,12 @@ typedef struct store_names {
 } store_names;
 
 /* List a directory. The caller must free out->names, even on error. */
-int store_list(fc_disk *disk, const char *folder, store_names *out);
+int store_list(fc_disk *disk, const char *directory, store_names *out);
 /* Return 1 if the file or directory exists, 0 if not, or an error. */
-int store_is_there(fc_disk *disk, const char *name);
+int store_path_exists(fc_disk *disk, const char *name);
 /* Return whether `name` is an incomplete checkpoint directory that contains only store files. */
-bool store_is_unfinished(fc_disk *disk, const char *name);
-int store_remove_folder(fc_disk *disk, const char *name);
+bool store_is_partial_checkpoint(fc_disk *disk, const char *name);
+int store_remove_directory(fc_disk *disk, const char *name);
 
 #define STORE_UNFINISHED ".new" /* Suffix of a checkpoint directory under construction. */
 
@@ -264,15 +271,15 @@ store_keyspace *store_keyspace_new(uint32_t id, fc_slice name, const fc_store_ke
 void store_keyspace_ref(store_keyspace *ks);
 void store_keyspace_unref(store_keyspace *ks);
 
-typedef struct store_placed {
+typedef struct store_level_table {
     unsigned level;
     store_table *table;
-} store_placed;
+} store_level_table;
 
 /* A change to a version. Removing and adding the same table moves it between levels. */
 typedef struct store_change {
     store_mem *add_mem, *remove_mem;
-    const store_placed *add, *remove;
+    const store_level_table *add, *remove;
     size_t add_n, remove_n;
     bool has_cursor; /* Set the compaction cursor of cursor_level to `cursor`. */
     unsigned cursor_level;
@@ -288,10 +295,10 @@ store_version *store_version_ref(store_version *v);
 /* Release a version. The background thread frees it after the last release. REQUIRES: s->lock is not held. */
 void store_version_unref(fc_store *s, store_version *v);
 /* Free unreferenced versions. Returns 1 if there were any. REQUIRES: no lock is held. */
-int store_sweep(fc_store *s);
+int store_free_versions(fc_store *s);
 
 /* Return whether any of the sorted `snapshots` sees the entry at `seq` that was overwritten at `newer_seq`. */
-bool store_needed(const uint64_t *snapshots, size_t n, uint64_t seq, uint64_t newer_seq);
+bool store_snapshot_needs(const uint64_t *snapshots, size_t n, uint64_t seq, uint64_t newer_seq);
 
 /* --- keyspace.c ------------------------------------------------------------------------------------------------- */
 
@@ -324,18 +331,18 @@ fc_wal_pos store_log_needed(fc_store *s, const store_mem *without);
 /* batch_prepare.c (s->writers must be held) */
 
 /* Fill s->usages for a batch whose first sequence number is `seq`. */
-int store_divide(fc_store *s, const fc_batch *b, uint64_t seq);
+int store_prepare_batch(fc_store *s, const fc_batch *b, uint64_t seq);
 /* Find or add the keyspace's entry in s->usages. Returns NULL if out of memory. */
-store_share *store_share_of(fc_store *s, store_keyspace *ks);
+store_batch_usage *store_usage_of(fc_store *s, store_keyspace *ks);
 /* Return whether replay can skip an operation because it is flushed or its keyspace was dropped (`ks` is NULL). */
-bool store_is_known(const store_keyspace *ks, uint64_t seq);
+bool store_replay_skips(const store_keyspace *ks, uint64_t seq);
 
 /* --- write.c ---------------------------------------------------------------------------------------------------- */
 
 /* Apply operations recovered from the WAL to the memtables. */
 int store_replay(fc_store *s, fc_slice operations, uint32_t n, uint64_t first_seq, fc_wal_pos pos);
 /* Make the active memtable immutable and schedule its flush. REQUIRES: s->writers is held. */
-void store_switch(fc_store *s, store_keyspace *ks);
+void store_switch_memtable(fc_store *s, store_keyspace *ks);
 
 /* write_throttle.c */
 
@@ -347,9 +354,9 @@ typedef struct store_pressure {
 } store_pressure;
 
 /* Estimate the compaction bytes caused by one full level 0. A backlog of this size is normal. */
-uint64_t store_pace_round(const fc_store_keyspace_options *o);
+uint64_t store_normal_debt(const fc_store_keyspace_options *o);
 /* Return the throttling delay in nanoseconds for a write of `bytes` bytes. */
-uint64_t store_pace(uint64_t bytes, const store_pressure *p);
+uint64_t store_write_delay(uint64_t bytes, const store_pressure *p);
 
 /* recovery.c */
 
@@ -361,7 +368,7 @@ int store_begin_manifest(fc_store *s);
 int store_check_log_range(fc_store *s, fc_damage *damage);
 int store_replay_log(fc_store *s, fc_damage *damage);
 /* Set *any if the directory contains tables or WAL files. */
-int store_leftovers(fc_disk *disk, bool *any);
+int store_has_data_files(fc_disk *disk, bool *any);
 
 /* --- flush.c ---------------------------------------------------------------------------------------------------- */
 
@@ -383,10 +390,10 @@ int store_fail(fc_store *s, int error);
 /* Return FC_STORE_ECLOSED, the sticky error, or 0. REQUIRES: s->lock is held. */
 int store_state(const fc_store *s);
 /* Return whether `error` is a temporary lack of disk space, memory or file descriptors. */
-bool store_passes(int error);
+bool store_error_is_transient(int error);
 /* Translate a table error into the corresponding FC_STORE_* error. */
 int store_error_of(int error);
-void store_note_damage(fc_store *s, const fc_damage *damage);
+void store_record_damage(fc_store *s, const fc_damage *damage);
 /* Return false after a simulated crash, when the files may belong to a reopened store and must not be touched. */
 bool store_alive(fc_store *s);
 /* Wait for background progress, or run one step in single-threaded mode. Returns 0, an error, or 1 if no step could
@@ -397,7 +404,7 @@ int store_progress(fc_store *s, const struct timespec *until);
 
 uint64_t store_now_ms(fc_store *s);
 /* Wake the compaction thread. REQUIRES: s->lock is held. */
-void store_ask_compaction(fc_store *s);
+void store_schedule_compaction(fc_store *s);
 /* Return a malloc'd ascending array of snapshot sequence numbers, or NULL if out of memory. REQUIRES: s->lock is
  * held. */
 uint64_t *store_snapshots(fc_store *s, size_t *n);

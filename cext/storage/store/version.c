@@ -93,7 +93,7 @@ store_mem *store_mem_new(fc_store *s, uint64_t bytes_max, fc_wal_pos log_from)
         return NULL;
     }
     if (s->replaying && s->log && (fc_wal_end(s->log) - log_from) / s->keyspaces_n >= HUGE_PAGE_THRESHOLD)
-        fc_memtable_expect_much(m->table);
+        fc_memtable_use_huge_pages(m->table);
     m->refs = 1;
     m->log_from = log_from;
     return m;
@@ -173,7 +173,7 @@ void store_version_unref(fc_store *s, store_version *v)
 
 static void free_version(fc_store *s, store_version *v)
 {
-    for (size_t i = 0; i < v->at[FC_STORE_LEVELS]; i++)
+    for (size_t i = 0; i < v->level_start[FC_STORE_LEVELS]; i++)
         store_table_unref(s, v->tables[i]);
     for (size_t i = 0; i < v->mems_n; i++)
         store_mem_unref(v->mems[i]);
@@ -181,7 +181,7 @@ static void free_version(fc_store *s, store_version *v)
     free(v);
 }
 
-int store_sweep(fc_store *s)
+int store_free_versions(fc_store *s)
 {
     pthread_mutex_lock(&s->lock);
     store_version *v = s->garbage;
@@ -210,7 +210,7 @@ static store_version *version_new(store_keyspace *ks, size_t mems, size_t tables
     return v;
 }
 
-static bool is_in(const store_placed *list, size_t n, unsigned level, const store_table *t)
+static bool is_in(const store_level_table *list, size_t n, unsigned level, const store_table *t)
 {
     for (size_t i = 0; i < n; i++)
         if (list[i].level == level && list[i].table == t)
@@ -226,7 +226,7 @@ static bool sorts_before(unsigned level, const store_table *a, const store_table
 
 static void insert(store_version *v, size_t from, unsigned level, store_table *t)
 {
-    size_t i = v->at[FC_STORE_LEVELS]++;
+    size_t i = v->level_start[FC_STORE_LEVELS]++;
     for (; i > from && sorts_before(level, t, v->tables[i - 1]); i--)
         v->tables[i] = v->tables[i - 1];
     v->tables[i] = t;
@@ -235,11 +235,11 @@ static void insert(store_version *v, size_t from, unsigned level, store_table *t
 
 static void fill_level(store_version *v, const store_version *old, unsigned level, const store_change *c)
 {
-    size_t from = v->at[FC_STORE_LEVELS];
-    v->at[level] = from;
-    for (size_t i = old ? old->at[level] : 0; old && i < old->at[level + 1]; i++)
+    size_t from = v->level_start[FC_STORE_LEVELS];
+    v->level_start[level] = from;
+    for (size_t i = old ? old->level_start[level] : 0; old && i < old->level_start[level + 1]; i++)
         if (!is_in(c->remove, c->remove_n, level, old->tables[i])) {
-            v->tables[v->at[FC_STORE_LEVELS]++] = old->tables[i];
+            v->tables[v->level_start[FC_STORE_LEVELS]++] = old->tables[i];
             table_ref(old->tables[i]);
         }
     for (size_t i = 0; i < c->add_n; i++)
@@ -251,10 +251,11 @@ static void fill_levels(store_version *v, const store_version *old, const store_
 {
     for (unsigned level = 0; level < FC_STORE_LEVELS; level++)
         fill_level(v, old, level, c);
-    for (size_t i = 0; i < v->at[FC_STORE_LEVELS]; i++)
+    for (size_t i = 0; i < v->level_start[FC_STORE_LEVELS]; i++)
         v->handles[i] = v->tables[i]->table;
     for (unsigned level = 0; level < FC_STORE_LEVELS; level++)
-        fc_level_init(&v->levels[level], v->handles + v->at[level], v->at[level + 1] - v->at[level]);
+        fc_level_init(&v->levels[level], v->handles + v->level_start[level],
+                      v->level_start[level + 1] - v->level_start[level]);
 }
 
 static void fill_mems(store_version *v, const store_version *old, const store_change *c)
@@ -284,7 +285,7 @@ int store_publish(fc_store *s, store_keyspace *ks, const store_change *c)
 {
     store_version *old = ks->version;
     size_t mems = (old ? old->mems_n : 0) + (c->add_mem != NULL);
-    size_t tables = (old ? old->at[FC_STORE_LEVELS] : 0) + c->add_n;
+    size_t tables = (old ? old->level_start[FC_STORE_LEVELS] : 0) + c->add_n;
     store_version *v = version_new(ks, mems, tables);
     if (v == NULL)
         return -ENOMEM;
@@ -292,9 +293,9 @@ int store_publish(fc_store *s, store_keyspace *ks, const store_change *c)
     fill_levels(v, old, c);
     mark_obsolete(c);
     ks->version = v;
-    ks->unsettled = ks->unsettled || c->add_n || c->remove_n;
+    ks->needs_compaction_check = ks->needs_compaction_check || c->add_n || c->remove_n;
     STORE(&ks->mems, (uint32_t)v->mems_n);
-    STORE(&ks->level0, (uint32_t)v->at[1]);
+    STORE(&ks->level0, (uint32_t)v->level_start[1]);
     unref(s, old);
     return 0;
 }
@@ -302,14 +303,14 @@ int store_publish(fc_store *s, store_keyspace *ks, const store_change *c)
 void store_unpublish(fc_store *s, store_keyspace *ks)
 {
     store_version *v = ks->version;
-    for (size_t i = 0; v && i < v->at[FC_STORE_LEVELS]; i++)
+    for (size_t i = 0; v && i < v->level_start[FC_STORE_LEVELS]; i++)
         v->tables[i]->obsolete = true;
     ks->version = NULL;
     unref(s, v);
 }
 
 /* The entry is needed if a snapshot lies in [seq, newer_seq). */
-bool store_needed(const uint64_t *snapshots, size_t n, uint64_t seq, uint64_t newer_seq)
+bool store_snapshot_needs(const uint64_t *snapshots, size_t n, uint64_t seq, uint64_t newer_seq)
 {
     size_t from = 0, to = n;
     while (from < to) {

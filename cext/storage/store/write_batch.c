@@ -64,7 +64,7 @@ static char *begin(fc_batch *b, fc_key_type type, uint32_t keyspace, fc_slice ke
         return NULL;
     if (b->operations++ == 0)
         b->keyspace = keyspace;
-    b->several = b->several || keyspace != b->keyspace;
+    b->multi_keyspace = b->multi_keyspace || keyspace != b->keyspace;
     b->data_bytes += key.n + more;
     char *p = b->p + b->n;
     *p++ = (char)type;
@@ -137,7 +137,8 @@ void fc_batch_append(fc_batch *b, const fc_batch *other)
         memcpy(b->expected + b->expected_n, other->expected, other->expected_n);
     if (b->operations == 0)
         b->keyspace = other->keyspace;
-    b->several = b->several || (other->operations && (other->several || other->keyspace != b->keyspace));
+    b->multi_keyspace =
+        b->multi_keyspace || (other->operations && (other->multi_keyspace || other->keyspace != b->keyspace));
     b->n += other->n;
     b->operations += other->operations;
     b->ranges += other->ranges;
@@ -177,10 +178,10 @@ int store_batch_next(fc_slice batch, size_t *at, fc_batch_item *item)
 
 int fc_batch_next(fc_slice batch, size_t *at, fc_batch_item *item)
 {
-    int answer = store_batch_next(batch, at, item);
-    if (answer == 1 && item->type == FC_KEY_EXPIRING)
+    int status = store_batch_next(batch, at, item);
+    if (status == 1 && item->type == FC_KEY_EXPIRING)
         fc_value_split(fc_tag(0, FC_KEY_EXPIRING), item->value, &item->value, &item->expires_ms);
-    return answer;
+    return status;
 }
 
 int store_expected_next(fc_slice expected, size_t *at, fc_batch_item *item)

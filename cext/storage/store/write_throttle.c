@@ -12,12 +12,12 @@ static double overload_ratio(double value, double soft, double hard)
     return f < 0 ? 0 : f > 1 ? 1 : f;
 }
 
-uint64_t store_pace_round(const fc_store_keyspace_options *o)
+uint64_t store_normal_debt(const fc_store_keyspace_options *o)
 {
     return (uint64_t)o->level0_tables * o->memtable_bytes * (o->level_factor + 2);
 }
 
-uint64_t store_pace(uint64_t bytes, const store_pressure *p)
+uint64_t store_write_delay(uint64_t bytes, const store_pressure *p)
 {
     double f = overload_ratio(p->memory, THROTTLE_MEMORY_SOFT, 1);
     double log = overload_ratio(p->log, THROTTLE_LOG_SOFT, 1);

@@ -23,23 +23,23 @@
 
 static int buffer_reserve(wal_buffer *b, size_t n)
 {
-    if (b->n + n > b->room) {
-        size_t room = b->room ? b->room : 65536;
-        while (room < b->n + n)
-            room *= 2;
-        char *data = realloc(b->data, room);
+    if (b->n + n > b->capacity) {
+        size_t capacity = b->capacity ? b->capacity : 65536;
+        while (capacity < b->n + n)
+            capacity *= 2;
+        char *data = realloc(b->data, capacity);
         if (data == NULL)
             return -ENOMEM;
         b->data = data;
-        b->room = room;
+        b->capacity = capacity;
     }
-    if (b->pieces_len + 2 > b->pieces_room) { /* An append may touch two segments. */
-        size_t room = b->pieces_room ? 2 * b->pieces_room : 8;
-        wal_piece *pieces = realloc(b->pieces, room * sizeof *pieces);
+    if (b->pieces_len + 2 > b->pieces_cap) { /* An append may touch two segments. */
+        size_t capacity = b->pieces_cap ? 2 * b->pieces_cap : 8;
+        wal_piece *pieces = realloc(b->pieces, capacity * sizeof *pieces);
         if (pieces == NULL)
             return -ENOMEM;
         b->pieces = pieces;
-        b->pieces_room = room;
+        b->pieces_cap = capacity;
     }
     return 0;
 }
@@ -47,7 +47,7 @@ static int buffer_reserve(wal_buffer *b, size_t n)
 /* Take `bytes` of reserved buffer space for the next record and zero its padding. */
 static char *allocate_record(fc_wal *w, uint64_t bytes)
 {
-    wal_buffer *b = w->gathering;
+    wal_buffer *b = w->active;
     if (b->n == 0)
         b->lazy = true;
     if (b->pieces_len == 0 || b->pieces[b->pieces_len - 1].e.base != w->e.base)
@@ -70,13 +70,13 @@ static void buffer_record(fc_wal *w, uint8_t type, const fc_slice *pieces, size_
     }
     wal_seal(record, w->e.salt, w->next, (wal_head){length, (uint32_t)(w->next - w->batch), type});
     w->next += bytes;
-    w->gathering->end = w->next;
+    w->active->end = w->next;
 }
 
 /* Unlock before signaling. The log thread preempts this one on the same core and would block on the lock. */
 static void unlock_and_wake(fc_wal *w, bool has_work)
 {
-    bool wakes = has_work && !w->writing && w->gathering->n >= w->awaited;
+    bool wakes = has_work && !w->writing && w->active->n >= w->awaited;
     pthread_mutex_unlock(&w->lock);
     if (wakes)
         pthread_cond_signal(&w->work);
@@ -95,9 +95,9 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
     uint64_t bytes = wal_record_bytes(length);
 
     pthread_mutex_lock(&w->lock);
-    wal_buffer *b = w->gathering;
+    wal_buffer *b = w->active;
     bool roll = w->next - w->e.base + bytes + WAL_RECORD > w->e.size; /* Always leave space for an end marker. */
-    int error = w->error ? w->error : w->closing ? FC_WAL_ECLOSED : w->tight && !urgent ? -ENOSPC : 0;
+    int error = w->error ? w->error : w->closing ? FC_WAL_ECLOSED : w->urgent_only && !urgent ? -ENOSPC : 0;
     if (error == 0 && b->n > 0 && b->n + bytes > w->options.buffer_bytes_max)
         error = FC_WAL_EFULL;
     if (error == 0)
@@ -119,7 +119,7 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
         w->report.bytes += length;
         *pos = w->next;
     } else if (error == -ENOSPC) {
-        pthread_cond_signal(&w->chores); /* Check whether disk space was freed. */
+        pthread_cond_signal(&w->maintenance); /* Check whether disk space was freed. */
     }
     unlock_and_wake(w, error == 0 && !w->holds && !(flags & FC_WAL_CALLER_WRITES));
     return error;
@@ -132,7 +132,7 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
 static bool has_work(const fc_wal *w)
 {
     bool waits = w->wanted > w->durable || w->closing;
-    return (w->gathering->n > 0 && (w->holds == 0 || waits || w->write_wanted > w->written)) ||
+    return (w->active->n > 0 && (w->holds == 0 || waits || w->write_wanted > w->written)) ||
            (w->unsynced && (waits || fc_monotonic_ns() >= w->sync_at_ns));
 }
 
@@ -151,12 +151,12 @@ void fc_wal_release(fc_wal *w)
     unlock_and_wake(w, has_work(w));
 }
 
-void wal_want(fc_wal *w, fc_wal_pos pos)
+void wal_request_sync(fc_wal *w, fc_wal_pos pos)
 {
     if (pos > w->wanted)
         w->wanted = pos;
     /* FC_WAL_CALLER_WRITES appends do not wake the log thread, so wake it here. */
-    if (w->holds || w->unsynced || (w->gathering->n > 0 && w->gathering->lazy))
+    if (w->holds || w->unsynced || (w->active->n > 0 && w->active->lazy))
         pthread_cond_signal(&w->work);
 }
 
@@ -257,7 +257,7 @@ static void mark_unsynced(fc_wal *w, wal_extent e)
 
 bool wal_write_inline(fc_wal *w)
 {
-    wal_buffer *b = w->gathering;
+    wal_buffer *b = w->active;
     const wal_segment *last = &w->segments[w->segments_len - 1];
     if ((w->writing && !w->syncing) || b->pieces_len != 1 || b->n > INLINE_WRITE_BYTES || last->file == NULL ||
         last->e.base != b->pieces[0].e.base)
@@ -298,11 +298,11 @@ static bool may_be_lazy(const fc_wal *w, const wal_buffer *b)
 
 int wal_commit(fc_wal *w)
 {
-    wal_buffer *b = w->gathering;
+    wal_buffer *b = w->active;
     bool lazy = may_be_lazy(w, b), unsynced = w->unsynced, overlaps = w->overlaps;
     wal_extent unsynced_e = w->unsynced_e;
     fc_wal_pos written = b->n > 0 ? b->end : w->written, durable = lazy ? w->durable : written;
-    w->gathering = &w->buffers[b == &w->buffers[0]];
+    w->active = &w->buffers[b == &w->buffers[0]];
     w->writing = true;
     w->unsynced = unsynced && lazy;
     if (!lazy && !overlaps)
@@ -318,10 +318,10 @@ int wal_commit(fc_wal *w)
     if (lazy)
         mark_unsynced(w, b->pieces[0].e);
     b->n = b->pieces_len = b->appends = 0;
-    if (b->room > w->options.buffer_bytes_max / 4) { /* Release the memory after a burst. */
+    if (b->capacity > w->options.buffer_bytes_max / 4) { /* Release the memory after a burst. */
         free(b->data);
         b->data = NULL;
-        b->room = 0;
+        b->capacity = 0;
     }
     if (error == 0) {
         w->report.batches += !lazy;
@@ -330,14 +330,14 @@ int wal_commit(fc_wal *w)
         if (written > w->written)
             __atomic_store_n(&w->written, written, __ATOMIC_RELEASE);
         __atomic_store_n(&w->durable, durable, __ATOMIC_RELEASE);
-        wal_segments_passed(w);
+        wal_close_full_segments(w);
         wal_progress(w);
     } else {
         wal_fail(w, error);
         durable = w->durable;
     }
-    if (wal_has_chore(w))
-        pthread_cond_signal(&w->chores);
+    if (wal_needs_maintenance(w))
+        pthread_cond_signal(&w->maintenance);
     pthread_mutex_unlock(&w->lock);
     if (!lazy || error)
         notify_durable(w, durable, error);
@@ -381,20 +381,20 @@ static void wait_for_work(fc_wal *w)
  * wait for two syncs. Progress is measured in bytes, because one record may serve many writers. */
 static void linger(fc_wal *w, size_t acked_bytes, uint64_t sync_ns)
 {
-    uint64_t most = w->options.linger_ms * FC_NS_PER_MS;
-    uint64_t until_ns = fc_monotonic_ns() + (sync_ns < most ? sync_ns : most);
-    size_t all = w->gathering->n + acked_bytes - acked_bytes / 8;
+    uint64_t limit = w->options.linger_ms * FC_NS_PER_MS;
+    uint64_t until_ns = fc_monotonic_ns() + (sync_ns < limit ? sync_ns : limit);
+    size_t all = w->active->n + acked_bytes - acked_bytes / 8;
     w->awaited = all < LINGER_BYTES ? all : LINGER_BYTES;
-    while (w->gathering->n < w->awaited && !w->closing && wait_until(w, &w->work, until_ns))
+    while (w->active->n < w->awaited && !w->closing && wait_until(w, &w->work, until_ns))
         ;
     w->awaited = 0;
 }
 
 static void commit_and_linger(fc_wal *w)
 {
-    uint64_t start_ns = fc_monotonic_ns(), records = w->gathering->appends;
-    size_t bytes = w->gathering->n;
-    if (wal_commit(w) == 0 && w->options.linger_ms && !w->unsynced && records + w->gathering->appends > 1)
+    uint64_t start_ns = fc_monotonic_ns(), records = w->active->appends;
+    size_t bytes = w->active->n;
+    if (wal_commit(w) == 0 && w->options.linger_ms && !w->unsynced && records + w->active->appends > 1)
         linger(w, bytes, fc_monotonic_ns() - start_ns);
 }
 
@@ -416,23 +416,23 @@ void *wal_log_thread(void *ctx)
 }
 
 /* Preallocate and delete segments, which is too slow for the commit path. */
-void *wal_chore_thread(void *ctx)
+void *wal_maintenance_thread(void *ctx)
 {
     fc_wal *w = ctx;
     pthread_mutex_lock(&w->lock);
     while (!w->closing) {
-        bool more = w->error == 0 && wal_has_chore(w);
+        bool more = w->error == 0 && wal_needs_maintenance(w);
         if (more) {
             pthread_mutex_unlock(&w->lock);
-            more = wal_chore(w) > 0;
+            more = wal_maintain(w) > 0;
             pthread_mutex_lock(&w->lock);
         }
         if (more || w->closing)
             continue;
-        if (w->full || w->tight) /* Notice free space even if nothing is appended. */
-            wait_until(w, &w->chores, fc_monotonic_ns() + FULL_DISK_RETRY_NS);
+        if (w->full || w->urgent_only) /* Notice free space even if nothing is appended. */
+            wait_until(w, &w->maintenance, fc_monotonic_ns() + FULL_DISK_RETRY_NS);
         else
-            pthread_cond_wait(&w->chores, &w->lock);
+            pthread_cond_wait(&w->maintenance, &w->lock);
     }
     pthread_mutex_unlock(&w->lock);
     return NULL;
@@ -444,10 +444,10 @@ int fc_wal_step(fc_wal *w)
     int result = w->error;
     if (result == 0 && !w->writing && has_work(w))
         result = (result = wal_commit(w)) < 0 ? result : 1;
-    bool maintain = result == 0 && wal_has_chore(w);
+    bool maintain = result == 0 && wal_needs_maintenance(w);
     pthread_mutex_unlock(&w->lock);
     if (maintain)
-        result = wal_chore(w) > 0;
+        result = wal_maintain(w) > 0;
     return result;
 }
 
@@ -456,6 +456,6 @@ void fc_wal_truncate_before(fc_wal *w, fc_wal_pos pos)
     pthread_mutex_lock(&w->lock);
     if (pos > w->truncate_before)
         w->truncate_before = pos;
-    pthread_cond_signal(&w->chores);
+    pthread_cond_signal(&w->maintenance);
     pthread_mutex_unlock(&w->lock);
 }

@@ -48,9 +48,9 @@ static int state(const fc_wal *w, fc_wal_pos pos)
 int fc_wal_state(fc_wal *w, fc_wal_pos pos)
 {
     pthread_mutex_lock(&w->lock);
-    int answer = state(w, pos);
+    int status = state(w, pos);
     pthread_mutex_unlock(&w->lock);
-    return answer;
+    return status;
 }
 
 static struct timespec deadline(uint64_t timeout_ns)
@@ -63,16 +63,16 @@ int fc_wal_wait_for(fc_wal *w, fc_wal_pos pos, uint64_t timeout_ns)
 {
     struct timespec until = deadline(timeout_ns);
     pthread_mutex_lock(&w->lock);
-    int answer, timed_out = 0;
-    while ((answer = state(w, pos)) == -EAGAIN && timed_out == 0) {
-        wal_want(w, pos);
+    int status, timed_out = 0;
+    while ((status = state(w, pos)) == -EAGAIN && timed_out == 0) {
+        wal_request_sync(w, pos);
         if (w->options.threaded || w->writing)
             timed_out = pthread_cond_timedwait(&w->progress, &w->lock, &until);
         else
             wal_commit(w); /* There is no log thread, so commit on this thread. */
     }
     pthread_mutex_unlock(&w->lock);
-    return answer == -EAGAIN ? -ETIMEDOUT : answer;
+    return status == -EAGAIN ? -ETIMEDOUT : status;
 }
 
 int fc_wal_wait(fc_wal *w, fc_wal_pos pos) { return fc_wal_wait_for(w, pos, UINT64_MAX); }
@@ -96,7 +96,7 @@ int fc_wal_write(fc_wal *w, fc_wal_pos pos, bool wait)
         if (w->options.threaded || w->writing) {
             pthread_cond_wait(&w->progress, &w->lock);
         } else {
-            wal_want(w, pos);
+            wal_request_sync(w, pos);
             wal_commit(w);
         }
     }
@@ -129,7 +129,7 @@ bool fc_wal_watch_for(fc_wal *w, fc_wal_watch *watch, fc_wal_pos pos)
     pthread_mutex_lock(&w->lock);
     bool pending = state(w, pos) == -EAGAIN;
     if (pending)
-        wal_want(w, pos);
+        wal_request_sync(w, pos);
     if (pending && pos < watch->wanted)
         watch->wanted = pos;
     pthread_mutex_unlock(&w->lock);
@@ -152,7 +152,7 @@ void fc_wal_get_report(fc_wal *w, fc_wal_report *out)
     *out = w->report;
     out->first = w->segments_len ? w->segments[0].e.base : w->durable;
     out->end = w->durable;
-    out->full = w->tight || (w->full && (!w->spare || (w->options.ballast && !w->ballast)));
+    out->full = w->urgent_only || (w->full && (!w->spare || (w->options.ballast && !w->ballast)));
     pthread_mutex_unlock(&w->lock);
 }
 
@@ -171,7 +171,7 @@ const char *fc_wal_strerror(int error)
         return "the log is closed";
     case FC_WAL_EFORMAT:
         return "unsupported write-ahead log format";
-    case FC_WAL_EGONE:
+    case FC_WAL_ETRUNCATED:
         return "the requested log position has been truncated";
     case FC_WAL_ELOCKED:
         return "the log is already open in this or another process";
@@ -206,7 +206,7 @@ static void release(fc_wal *w)
         free(w->buffers[i].pieces);
     }
     pthread_cond_destroy(&w->work);
-    pthread_cond_destroy(&w->chores);
+    pthread_cond_destroy(&w->maintenance);
     pthread_cond_destroy(&w->progress);
     pthread_mutex_destroy(&w->lock);
     pthread_mutex_destroy(&w->state_lock);
@@ -228,14 +228,14 @@ static fc_wal *allocate_wal(fc_disk *disk, const fc_wal_options *options)
     w->disk = disk;
     w->options = *options;
     w->options.lazy_ms = options->lazy_ms ? options->lazy_ms : 1000;
-    w->gathering = &w->buffers[0];
+    w->active = &w->buffers[0];
     pthread_condattr_t monotonic;
     pthread_condattr_init(&monotonic);
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_mutex_init(&w->lock, NULL);
     pthread_mutex_init(&w->state_lock, NULL);
     pthread_cond_init(&w->work, &monotonic);
-    pthread_cond_init(&w->chores, &monotonic);
+    pthread_cond_init(&w->maintenance, &monotonic);
     pthread_cond_init(&w->progress, &monotonic);
     pthread_condattr_destroy(&monotonic);
     return w;
@@ -257,7 +257,7 @@ static int start(fc_wal *w)
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
     int error = -pthread_create(&w->log_thread, NULL, wal_log_thread, w);
-    if (error == 0 && (error = -pthread_create(&w->chore_thread, NULL, wal_chore_thread, w)) < 0)
+    if (error == 0 && (error = -pthread_create(&w->maintenance_thread, NULL, wal_maintenance_thread, w)) < 0)
         end_log_thread(w);
     pthread_sigmask(SIG_SETMASK, &before, NULL);
     w->running = error == 0;
@@ -303,14 +303,14 @@ int fc_wal_stop(fc_wal *w)
     bool first = !w->closing;
     w->closing = true;
     pthread_cond_signal(&w->work);
-    pthread_cond_signal(&w->chores);
+    pthread_cond_signal(&w->maintenance);
     if (first && !w->running)
-        while (w->error == 0 && !w->writing && (w->gathering->n > 0 || w->unsynced))
+        while (w->error == 0 && !w->writing && (w->active->n > 0 || w->unsynced))
             wal_commit(w);
     pthread_mutex_unlock(&w->lock);
     if (first && w->running) {
         pthread_join(w->log_thread, NULL);
-        pthread_join(w->chore_thread, NULL);
+        pthread_join(w->maintenance_thread, NULL);
     }
     int recorded = first && fc_wal_error(w) == 0 ? wal_record_state(w, 0, fc_wal_durable(w)) : 0;
     pthread_mutex_lock(&w->lock);

@@ -11,7 +11,7 @@ struct fc_wal_scan {
     fc_disk *disk;
     wal_extent *segments; /* Oldest first. `size` is 0 until the header is read. */
     uint64_t *file_bytes;
-    size_t n, room, next;
+    size_t n, capacity, next;
     wal_state_file state_file;
     bool state_damaged, finished;
     bool searching; /* Resynchronizing after an invalid record. */
@@ -28,13 +28,13 @@ static int collect(void *ctx, const char *name)
     uint64_t base;
     if (!wal_parse_name(name, &base) || base > WAL_POSITION_MAX)
         return 0;
-    if (s->n == s->room) {
-        size_t room = s->room ? 2 * s->room : 64;
-        wal_extent *grown = realloc(s->segments, room * sizeof *grown);
+    if (s->n == s->capacity) {
+        size_t capacity = s->capacity ? 2 * s->capacity : 64;
+        wal_extent *grown = realloc(s->segments, capacity * sizeof *grown);
         if (grown == NULL)
             return -ENOMEM;
         s->segments = grown;
-        s->room = room;
+        s->capacity = capacity;
     }
     s->segments[s->n++] = (wal_extent){.base = base};
     return 0;
@@ -269,9 +269,9 @@ int fc_wal_scan_records(fc_wal_scan *s, size_t i, fc_wal_pos after, fc_wal_recor
 {
     const wal_extent *e = &s->segments[i];
     char *p = load(s, i, e->size);
-    int answer = p ? 0 : -ENOMEM;
+    int status = p ? 0 : -ENOMEM;
     uint64_t end = s->report.end > e->base ? s->report.end - e->base : 0;
-    for (uint64_t offset = WAL_HEADER; answer == 0 && offset + WAL_RECORD <= e->size && offset < end;) {
+    for (uint64_t offset = WAL_HEADER; status == 0 && offset + WAL_RECORD <= e->size && offset < end;) {
         wal_head head;
         if (p[offset + 12] == 0 || !wal_check(p + offset, *e, offset, &head)) {
             offset += WAL_ALIGN;
@@ -282,10 +282,10 @@ int fc_wal_scan_records(fc_wal_scan *s, size_t i, fc_wal_pos after, fc_wal_recor
         const char *payload = p + offset + WAL_RECORD;
         offset += wal_record_bytes(head.length);
         if (e->base + offset > after)
-            answer = fn(ctx, &(fc_wal_record){e->base + offset, head.type, {payload, head.length}});
+            status = fn(ctx, &(fc_wal_record){e->base + offset, head.type, {payload, head.length}});
     }
     free(p);
-    return answer;
+    return status;
 }
 
 int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt)

@@ -14,7 +14,7 @@ struct fc_wal_reader {
     uint64_t offset;
     fc_file *file;
     char *window; /* Read buffer, starting at segment offset window_at. */
-    uint64_t window_at, window_len, room;
+    uint64_t window_at, window_len, capacity;
 };
 
 /* Return whether the current segment was truncated, in which case its file may be deleted or recycled. */
@@ -39,7 +39,7 @@ static int select_segment(fc_wal_reader *r, uint64_t position)
     if (i == 0)
         error = FC_WAL_ECORRUPT; /* The list is empty only if the first segment header was corrupt. */
     else if (w->segments[i - 1].e.base > position && position != 0)
-        error = FC_WAL_EGONE;
+        error = FC_WAL_ETRUNCATED;
     else
         r->e = w->segments[i - 1].e;
     pthread_mutex_unlock(&w->lock);
@@ -59,7 +59,7 @@ static int open_segment(fc_wal_reader *r, uint64_t position)
     } while (error == -ENOENT && position == 0 && was_truncated(r));
     r->offset = WAL_HEADER;
     r->window_len = 0;
-    return error == -ENOENT && was_truncated(r) ? FC_WAL_EGONE : error;
+    return error == -ENOENT && was_truncated(r) ? FC_WAL_ETRUNCATED : error;
 }
 
 int fc_wal_reader_open(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out)
@@ -88,12 +88,12 @@ static int fill(fc_wal_reader *r, uint64_t n, fc_wal_pos durable)
     if (n > left)
         return FC_WAL_ECORRUPT;
     read_size = read_size < left ? read_size : left;
-    if (read_size > r->room) {
+    if (read_size > r->capacity) {
         char *window = realloc(r->window, read_size);
         if (window == NULL)
             return -ENOMEM;
         r->window = window;
-        r->room = read_size;
+        r->capacity = read_size;
     }
     r->window_len = 0;
     int error = fc_file_read(r->file, r->window, read_size, r->offset);
@@ -125,7 +125,7 @@ static int handle_error(fc_wal_reader *r, int error)
     if (error != FC_WAL_ECORRUPT)
         return error;
     if (was_truncated(r))
-        return FC_WAL_EGONE;
+        return FC_WAL_ETRUNCATED;
     pthread_mutex_lock(&r->log->lock);
     if (!r->log->read_only) { /* Otherwise recovery has already recorded the location. */
         wal_name(r->log->report.corrupt_name, r->e.base);

@@ -10,7 +10,7 @@
 
 typedef struct bases {
     uint64_t *items;
-    size_t n, room;
+    size_t n, capacity;
     int error;
 } bases;
 
@@ -20,13 +20,13 @@ static int collect(void *ctx, const char *name)
     uint64_t base;
     if (!wal_parse_name(name, &base))
         return 0;
-    if (b->n == b->room) {
-        size_t room = b->room ? 2 * b->room : 64;
-        uint64_t *items = realloc(b->items, room * sizeof *items);
+    if (b->n == b->capacity) {
+        size_t capacity = b->capacity ? 2 * b->capacity : 64;
+        uint64_t *items = realloc(b->items, capacity * sizeof *items);
         if (items == NULL)
             return b->error = -ENOMEM;
         b->items = items;
-        b->room = room;
+        b->capacity = capacity;
     }
     b->items[b->n++] = base;
     return 0;
@@ -99,7 +99,7 @@ static int find_segments(fc_wal *w)
 /* A segment buffer, reused to avoid page faults. */
 typedef struct bytes {
     char *p;
-    uint64_t room;
+    uint64_t capacity;
 } bytes;
 
 static int load(fc_wal *w, const wal_segment *s, bytes *out)
@@ -107,10 +107,10 @@ static int load(fc_wal *w, const wal_segment *s, bytes *out)
     char name[WAL_NAME];
     fc_file *file;
     wal_name(name, s->e.base);
-    if (s->e.size > out->room) {
+    if (s->e.size > out->capacity) {
         free(out->p);
         out->p = malloc(s->e.size);
-        out->room = out->p ? s->e.size : 0;
+        out->capacity = out->p ? s->e.size : 0;
     }
     if (out->p == NULL)
         return -ENOMEM;
@@ -322,8 +322,8 @@ static int resume(fc_wal *w, bool state_damaged)
 /* If the ballast was used before the restart, the space that is left stays reserved for urgent appends. */
 static void restore_reserve(fc_wal *w)
 {
-    w->tight = w->state_file.state.tight && w->options.ballast && !w->ballast;
-    while (w->tight && wal_chore(w) > 0)
+    w->urgent_only = w->state_file.state.urgent_only && w->options.ballast && !w->ballast;
+    while (w->urgent_only && wal_maintain(w) > 0)
         ;
 }
 

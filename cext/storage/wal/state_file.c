@@ -16,7 +16,7 @@ static void encode(char out[SLOT_BYTES], wal_state state)
     memcpy(out, MAGIC, 8);
     fc_put64(out + 8, state.first);
     fc_put64(out + 16, state.synced);
-    fc_put32(out + 24, state.tight);
+    fc_put32(out + 24, state.urgent_only);
     fc_put32(out + 28, fc_crc32c_mask(fc_crc32c(0, out, 28)));
 }
 

@@ -25,9 +25,9 @@
 #define WAL_DAMAGED_STATE "the state file of the write-ahead log is damaged"
 
 typedef struct wal_state {
-    uint64_t first;  /* Base of the oldest segment that must exist. */
-    uint64_t synced; /* The log was synced up to this position, so it cannot end before it. */
-    bool tight;      /* The ballast has been used. */
+    uint64_t first;   /* Base of the oldest segment that must exist. */
+    uint64_t synced;  /* The log was synced up to this position, so it cannot end before it. */
+    bool urgent_only; /* The ballast has been used. */
 } wal_state;
 
 typedef struct wal_state_file {

@@ -24,15 +24,15 @@ typedef struct wal_piece {
 /* The records of one group commit. */
 typedef struct wal_buffer {
     char *data;
-    size_t n, room;
+    size_t n, capacity;
     wal_piece *pieces;
-    size_t pieces_len, pieces_room;
+    size_t pieces_len, pieces_cap;
     uint64_t end; /* Position after the last record. */
     uint64_t appends;
     bool lazy; /* All records in the buffer are lazy. */
 } wal_buffer;
 
-typedef enum wal_making { WAL_MAKING_NOTHING, WAL_MAKING_SPARE, WAL_MAKING_BALLAST } wal_making;
+typedef enum wal_allocating { WAL_ALLOCATING_NOTHING, WAL_ALLOCATING_SPARE, WAL_ALLOCATING_BALLAST } wal_allocating;
 
 struct fc_wal {
     fc_disk *disk;
@@ -42,11 +42,11 @@ struct fc_wal {
     pthread_mutex_t state_lock; /* Protects state_file. Taken before `lock`. */
     wal_state_file state_file;
 
-    pthread_mutex_t lock;    /* Protects all fields below, unless noted. */
-    pthread_cond_t work;     /* Wakes the log thread. */
-    pthread_cond_t chores;   /* Wakes the maintenance thread. */
-    pthread_cond_t progress; /* Signaled when `durable`, `error` or `stopped` changes. */
-    pthread_t log_thread, chore_thread;
+    pthread_mutex_t lock;       /* Protects all fields below, unless noted. */
+    pthread_cond_t work;        /* Wakes the log thread. */
+    pthread_cond_t maintenance; /* Wakes the maintenance thread. */
+    pthread_cond_t progress;    /* Signaled when `durable`, `error` or `stopped` changes. */
+    pthread_t log_thread, maintenance_thread;
     bool running; /* The threads were started. */
     bool closing, stopped;
     int error;      /* Sticky error. */
@@ -54,7 +54,7 @@ struct fc_wal {
     fc_wal_watch *watches;
 
     wal_buffer buffers[2];
-    wal_buffer *gathering;     /* Receives appends. The log thread owns the other buffer during a commit. */
+    wal_buffer *active;        /* Receives appends. The log thread owns the other buffer during a commit. */
     bool writing;              /* wal_commit is in progress. */
     bool syncing;              /* wal_commit is syncing, so fc_wal_write may write concurrently. */
     bool overlaps;             /* fc_wal_write has been used, so `batch` never exceeds `durable`. */
@@ -72,14 +72,14 @@ struct fc_wal {
     uint64_t salts;      /* RNG state for segment salts. */
 
     wal_segment *segments; /* Oldest first. Only the newest have open files. */
-    size_t segments_len, segments_room;
+    size_t segments_len, segments_cap;
     uint64_t truncate_before;
-    uint32_t claims;   /* Segments assigned to records but not yet created. */
-    bool spare;        /* WAL_SPARE exists and is ready for use. */
-    wal_making making; /* File that the maintenance thread is allocating. */
-    bool ballast;      /* WAL_BALLAST exists. */
-    bool full;         /* The last segment allocation failed with -ENOSPC. */
-    bool tight;        /* The ballast is in use, so only urgent appends are accepted. */
+    uint32_t claims;           /* Segments assigned to records but not yet created. */
+    bool spare;                /* WAL_SPARE exists and is ready for use. */
+    wal_allocating allocating; /* File that the maintenance thread is allocating. */
+    bool ballast;              /* WAL_BALLAST exists. */
+    bool full;                 /* The last segment allocation failed with -ENOSPC. */
+    bool urgent_only;          /* The ballast is in use, so only urgent appends are accepted. */
 
     fc_wal_report report;
 };
@@ -90,11 +90,11 @@ struct fc_wal {
 /* group_commit.c */
 
 void *wal_log_thread(void *wal);
-void *wal_chore_thread(void *wal);
+void *wal_maintenance_thread(void *wal);
 /* Write and sync the buffered records. REQUIRES: w->lock is held; it is released during I/O. */
 int wal_commit(fc_wal *w);
 /* Request a sync up to `pos`, overriding any hold. REQUIRES: w->lock is held. */
-void wal_want(fc_wal *w, fc_wal_pos pos);
+void wal_request_sync(fc_wal *w, fc_wal_pos pos);
 /* Write the buffered records on this thread. Returns false if the log thread must do it. REQUIRES: w->lock is held. */
 bool wal_write_inline(fc_wal *w);
 /* Set the sticky error, unless one is set. REQUIRES: w->lock is held. */
@@ -113,12 +113,12 @@ int wal_segment_add(fc_wal *w, wal_extent e);
 /* Reserve one more segment for an append. Returns 0 or -ENOSPC. REQUIRES: w->lock is held. */
 int wal_segment_claim(fc_wal *w, bool urgent);
 /* Close the files of full, durable segments. REQUIRES: w->lock is held. */
-void wal_segments_passed(fc_wal *w);
+void wal_close_full_segments(fc_wal *w);
 /* Release an obsolete segment, or allocate the ballast or a spare. Returns 1, 0 if idle, or an error. Only sync and
  * state file errors fail the log. */
-int wal_chore(fc_wal *w);
+int wal_maintain(fc_wal *w);
 /* Return whether segment maintenance is pending. REQUIRES: w->lock is held. */
-bool wal_has_chore(const fc_wal *w);
+bool wal_needs_maintenance(const fc_wal *w);
 
 /* recovery.c */
 

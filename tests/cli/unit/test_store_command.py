@@ -84,7 +84,7 @@ def test_verify_reports_damage_and_next_steps(store_dir, run):
     damage(table, 300)
     status, out, _ = run("verify", store_dir)
     assert status == 1
-    assert f"{table.name}:0: the checksum of a data block is wrong" in out
+    assert f"{table.name}:0: data block checksum mismatch" in out
     assert "fastcore store restore" in out and f"fastcore store repair {store_dir}" in out
     status, out, _ = run("verify", store_dir, "--json")
     assert status == 1 and json.loads(out)["problems"][0]["file"] == table.name
@@ -154,12 +154,12 @@ def test_missing_or_locked_store_exits_with_status_2(store_dir, run, tmp_path):
         assert status == 2 and "nothing: there is no" in err
         (tmp_path / "empty").mkdir(exist_ok=True)
         status, _, err = run(action, tmp_path / "empty")
-        assert status == 2 and "empty: there is no store here" in err
+        assert status == 2 and "empty: the store does not exist" in err
     assert list((tmp_path / "empty").iterdir()) == []
     with Store(store_dir):
         for action in ("verify", "repair", "stats", "dump"):
             status, _, err = run(action, store_dir)
-            assert status == 2 and "the store is open already" in err and "stop the program" in err
+            assert status == 2 and "the store is already open" in err and "stop the program" in err
 
 
 def test_stats_prints_entry_counts_as_table_and_json(store_dir, run):

@@ -56,7 +56,7 @@ void fc_block_cache_close(fc_block_cache *c, fc_cached_file *f);
 
 /* Allocate a block of `n` uninitialized bytes. The caller owns the only reference. Returns NULL if out of memory. */
 fc_block *fc_block_new(uint32_t n);
-void fc_block_hold(fc_block *b);
+void fc_block_retain(fc_block *b);
 /* Release a reference to `b`, which may be NULL. */
 void fc_block_release(fc_block *b);
 

@@ -19,7 +19,7 @@ typedef enum fc_codec {
 
 enum {
     FC_CODEC_EMISSING = -10401, /* The compression library is not installed. */
-    FC_CODEC_EDAMAGED = -10402, /* The input is corrupt or has the wrong uncompressed size. */
+    FC_CODEC_ECORRUPT = -10402, /* The input is corrupt or has the wrong uncompressed size. */
 };
 
 typedef struct fc_codecs {
@@ -40,6 +40,6 @@ bool fc_codecs_have(const fc_codecs *c, fc_codec codec);
  * not be smaller than `cap`. */
 size_t fc_codec_compress(const fc_codecs *c, fc_codec codec, const char *src, size_t n, char *dst, size_t cap);
 /* Decompress `src` into exactly `out_n` bytes at `dst`. Returns 0 or an FC_CODEC_E* error. Safe on untrusted input. */
-int fc_codec_expand(const fc_codecs *c, fc_codec codec, const char *src, size_t n, char *dst, size_t out_n);
+int fc_codec_decompress(const fc_codecs *c, fc_codec codec, const char *src, size_t n, char *dst, size_t out_n);
 
 #endif

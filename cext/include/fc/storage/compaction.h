@@ -54,7 +54,7 @@ typedef enum fc_pick_reason {
     FC_PICK_SIZE,      /* A level exceeds its target size, or level 0 has too many tables. */
     FC_PICK_DELETIONS, /* A table is mostly tombstones or, in the last level, obsolete versions. */
     FC_PICK_EXPIRED,   /* A table is mostly expired values. */
-    FC_PICK_ASKED,     /* Manual compaction (fc_compaction_pick_range). */
+    FC_PICK_MANUAL,    /* Manual compaction (fc_compaction_pick_range). */
 } fc_pick_reason;
 
 typedef struct fc_pick {
@@ -70,7 +70,7 @@ typedef struct fc_pick {
 /* Return the index of the first table whose largest key is >= `key`, or l->n. Not valid for level 0. */
 size_t fc_pick_find(const fc_pick_level *l, fc_slice key);
 /* Return whether any table overlaps [from, to]. Not valid for level 0. */
-bool fc_pick_reaches(const fc_pick_level *l, fc_slice from, fc_slice to);
+bool fc_pick_overlaps(const fc_pick_level *l, fc_slice from, fc_slice to);
 
 /* Compute each level's target size in bytes (0 for level 0 and unused levels). The last level never exceeds its target.
  * Sets *base_level to the first level below 0 that has a target or a table. */

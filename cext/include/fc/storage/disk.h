@@ -25,7 +25,7 @@
 
 #define FC_DISK_NAME_MAX 255
 #define FC_DISK_SHORT (-10001)
-#define FC_DISK_PIECE (1u << 20)
+#define FC_DISK_WRITEBACK_BYTES (1u << 20)
 
 typedef struct fc_disk fc_disk;
 typedef struct fc_file fc_file;
@@ -53,11 +53,11 @@ typedef struct fc_disk_ops {
     void (*close)(fc_disk *d);
 
     int (*read)(fc_file *f, void *buf, size_t n, uint64_t offset);
-    int (*read_now)(fc_file *f, void *buf, size_t n, uint64_t offset);
+    int (*read_nowait)(fc_file *f, void *buf, size_t n, uint64_t offset);
     int (*write)(fc_file *f, const void *buf, size_t n, uint64_t offset);
     int (*allocate)(fc_file *f, uint64_t size);
     int (*truncate)(fc_file *f, uint64_t size);
-    int (*write_out)(fc_file *f, uint64_t offset, uint64_t n); /* Optional; may be NULL. */
+    int (*writeback)(fc_file *f, uint64_t offset, uint64_t n); /* Optional; may be NULL. */
     int (*sync)(fc_file *f);
     int64_t (*size)(fc_file *f);
     void (*close_file)(fc_file *f);
@@ -77,7 +77,7 @@ struct fc_file {
 int fc_disk_open(const char *path, bool create, fc_disk **out);
 
 /* Open an existing subdirectory of `disk` as a disk of its own. `disk` must outlive the result. */
-int fc_disk_folder(fc_disk *disk, const char *folder, fc_disk **out);
+int fc_disk_open_subdir(fc_disk *disk, const char *directory, fc_disk **out);
 
 static inline void fc_disk_close(fc_disk *d) { d->ops->close(d); }
 
@@ -117,9 +117,9 @@ static inline int fc_file_read(fc_file *f, void *buf, size_t n, uint64_t offset)
 }
 /* Read like fc_file_read, but without blocking. Returns -EAGAIN if the data is not in the page cache or the file system
  * lacks non-blocking reads; retry with fc_file_read on a thread that may block. */
-static inline int fc_file_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
+static inline int fc_file_read_nowait(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
-    return f->disk->ops->read_now(f, buf, n, offset);
+    return f->disk->ops->read_nowait(f, buf, n, offset);
 }
 /* Write all `n` bytes at `offset`. After an error, the contents of that range are undefined. */
 static inline int fc_file_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
@@ -131,11 +131,11 @@ static inline int fc_file_write(fc_file *f, const void *buf, size_t n, uint64_t 
 static inline int fc_file_allocate(fc_file *f, uint64_t size) { return f->disk->ops->allocate(f, size); }
 static inline int fc_file_truncate(fc_file *f, uint64_t size) { return f->disk->ops->truncate(f, size); }
 /* Start writeback of `n` bytes at `offset` and wait for much older writeback. Sequential writers call this every
- * FC_DISK_PIECE bytes, so that WAL syncs do not queue behind a whole file. It provides no durability. Treat an error as
- * a failed write: the kernel does not report it again on sync. */
-static inline int fc_file_write_out(fc_file *f, uint64_t offset, uint64_t n)
+ * FC_DISK_WRITEBACK_BYTES bytes, so that WAL syncs do not queue behind a whole file. It provides no durability. Treat
+ * an error as a failed write: the kernel does not report it again on sync. */
+static inline int fc_file_writeback(fc_file *f, uint64_t offset, uint64_t n)
 {
-    return f->disk->ops->write_out ? f->disk->ops->write_out(f, offset, n) : 0;
+    return f->disk->ops->writeback ? f->disk->ops->writeback(f, offset, n) : 0;
 }
 /* Make the file's data and size durable (fdatasync). */
 static inline int fc_file_sync(fc_file *f) { return f->disk->ops->sync(f); }

@@ -9,7 +9,7 @@
  *   - Failed sync: returns -EIO but marks the pages clean, as Linux does (Rebello et al., ATC 2020). They stay readable
  *     until a crash loses them. Directory syncs fail the same way.
  *   - Failed write: returns -EIO after a partial write.
- *   - Cold cache: fc_file_read_now returns -EAGAIN, except with probability `cached_ppm`.
+ *   - Cold cache: fc_file_read_nowait returns -EAGAIN, except with probability `cached_ppm`.
  *   - Full disk: growing beyond `capacity` returns -ENOSPC.
  *   - Slow sync: each sync sleeps for `sync_stall_ms`.
  *   - Bit rot: see fc_disk_sim_flip.
@@ -28,7 +28,7 @@ typedef struct fc_disk_sim_options {
     uint32_t write_fail_ppm; /* Failure probability per write, in parts per million. */
     uint32_t sync_fail_ppm;
     uint32_t sync_stall_ms;
-    uint32_t cached_ppm; /* Probability of a page cache hit in fc_file_read_now. */
+    uint32_t cached_ppm; /* Probability of a page cache hit in fc_file_read_nowait. */
 } fc_disk_sim_options;
 
 typedef struct fc_disk_sim_stats {

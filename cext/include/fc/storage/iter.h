@@ -52,8 +52,8 @@ static inline void fc_iter_close(fc_iter *it)
 
 /* Read options. Iterators keep a pointer to this struct and reread it on every call. */
 typedef struct fc_read_options {
-    bool memory_only; /* Fail with FC_EWOULDREAD instead of blocking on disk I/O. */
-    bool keep_out;    /* Do not add blocks to the cache (for compactions and backups). */
+    bool memory_only;   /* Fail with FC_EWOULDREAD instead of blocking on disk I/O. */
+    bool no_fill_cache; /* Do not add blocks to the cache (for compactions and backups). */
     bool bounded_below, bounded_above;
     fc_slice lower, upper; /* User key bounds. The caller must keep their bytes valid. */
 } fc_read_options;
@@ -77,7 +77,7 @@ static inline fc_lookup fc_lookup_of(fc_slice key, uint64_t snapshot, uint64_t n
 
 /* Lookup results. Sources are searched from newest to oldest until one finds a value or a deletion. */
 enum {
-    FC_NOT_HERE = 0, /* Continue with the next older source. */
+    FC_ABSENT = 0, /* Continue with the next older source. */
     FC_FOUND = 1,
     FC_DELETED = 2, /* The key is deleted, expired or covered by a range tombstone. */
 };
@@ -106,7 +106,7 @@ static inline bool fc_value_split(uint64_t tag, fc_slice stored, fc_slice *value
 }
 
 /* Return whether the entry is a value that has not expired. */
-static inline bool fc_value_lives(uint64_t tag, uint64_t expires_ms, uint64_t now_ms)
+static inline bool fc_value_is_live(uint64_t tag, uint64_t expires_ms, uint64_t now_ms)
 {
     return fc_tag_type(tag) != FC_KEY_DELETE && (fc_tag_type(tag) != FC_KEY_EXPIRING || expires_ms > now_ms);
 }

@@ -13,7 +13,7 @@
  *
  * Invariants:
  *   1. Writes have strictly increasing sequence numbers.
- *   2. A failed call changes nothing. Operations approved by fc_memtable_has_room do not run out of space.
+ *   2. A failed call changes nothing. Operations approved by fc_memtable_has_space do not run out of space.
  *   3. Published entries never change or move until fc_memtable_free.
  *   4. A reader at snapshot S sees exactly the writes up to S, if S was published with a release store after them.
  *
@@ -53,22 +53,22 @@ void fc_memtable_free(fc_memtable *m);
 
 /* Return whether `operations` operations, including `ranges` range tombstones, with `bytes` of keys and values fit in
  * the worst case. [writer] */
-bool fc_memtable_has_room(const fc_memtable *m, uint64_t operations, uint64_t ranges, uint64_t bytes);
+bool fc_memtable_has_space(const fc_memtable *m, uint64_t operations, uint64_t ranges, uint64_t bytes);
 /* Add an entry of type FC_KEY_VALUE, FC_KEY_EXPIRING (value prefixed with its expiry) or FC_KEY_DELETE. Returns 0 or an
  * FC_MEMTABLE_E* error. [writer] */
 int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key, fc_slice value);
 /* Request huge pages for a memtable that will be filled quickly. This trades page fault latency for throughput. */
-void fc_memtable_expect_much(fc_memtable *m);
+void fc_memtable_use_huge_pages(fc_memtable *m);
 /* Prefetch the memory needed to insert `keys`. [writer] */
-void fc_memtable_fetch(const fc_memtable *m, const fc_slice *keys, size_t n);
+void fc_memtable_prefetch(const fc_memtable *m, const fc_slice *keys, size_t n);
 /* Add a range tombstone that deletes older entries in [begin, end). [writer] */
 int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_slice end);
 
-/* Look up a key. Returns FC_FOUND, FC_DELETED or FC_NOT_HERE. */
+/* Look up a key. Returns FC_FOUND, FC_DELETED or FC_ABSENT. */
 int fc_memtable_get(const fc_memtable *m, const fc_lookup *lookup, fc_found *out);
 
 /* Create an iterator, or return NULL if out of memory. `read_options` may be NULL; only its bounds are used. */
-fc_iter *fc_memtable_iter(const fc_memtable *m, const fc_read_options *how);
+fc_iter *fc_memtable_iter(const fc_memtable *m, const fc_read_options *read_options);
 
 bool fc_memtable_has_ranges(const fc_memtable *m);
 /* Find the newest range tombstone that covers `key` at `snapshot`. */

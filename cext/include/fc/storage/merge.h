@@ -33,10 +33,10 @@ typedef struct fc_level {
 void fc_level_init(fc_level *l, fc_table *const *tables, size_t n);
 /* Return the index of the first table whose largest key is >= `user`, or l->n. */
 size_t fc_level_find(const fc_level *l, fc_slice user);
-/* Look up a key in at most two tables. Returns FC_FOUND, FC_DELETED, FC_NOT_HERE or an error. */
+/* Look up a key in at most two tables. Returns FC_FOUND, FC_DELETED, FC_ABSENT or an error. */
 int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out);
 /* Create an iterator over the level. Returns NULL if out of memory. */
-fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *how);
+fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *read_options);
 void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range_cover *out);
 
 /* Merging iterator */
@@ -51,9 +51,9 @@ typedef struct fc_source {
 
 /* Create a merge source. If out of memory, `points` is NULL, which consumers detect. Take the snapshot first, because
  * range tombstones added to a memtable after this call may be missed. */
-fc_source fc_source_memtable(const fc_memtable *m, const fc_read_options *how);
-fc_source fc_source_table(fc_table *t, const fc_read_options *how);
-fc_source fc_source_level(const fc_level *l, const fc_read_options *how);
+fc_source fc_source_memtable(const fc_memtable *m, const fc_read_options *read_options);
+fc_source fc_source_table(fc_table *t, const fc_read_options *read_options);
+fc_source fc_source_level(const fc_level *l, const fc_read_options *read_options);
 
 #define FC_SOURCES_MAX 4096u
 

@@ -3,7 +3,7 @@
  * The set is an implicit interval tree: an array sorted by begin key, in which each node stores the largest end key of
  * its subtree. Memory is linear in the number of ranges, whereas fragmenting them could be quadratic.
  *
- * A lookup result is valid between two adjacent range boundaries, so scans can cache it (fc_range_cover_holds).
+ * A lookup result is valid between two adjacent range boundaries, so scans can cache it (fc_range_cover_contains).
  *
  * Key bytes are borrowed and must outlive the set. Empty ranges (end <= begin) cover nothing. */
 #ifndef FC_STORAGE_RANGE_SET_H
@@ -17,9 +17,9 @@ typedef struct fc_range {
 } fc_range;
 
 typedef struct fc_range_set {
-    const fc_range *ranges;  /* Sorted by begin key, then sequence number. */
-    const fc_slice *reach;   /* Largest end key in the subtree rooted at ranges[i]. */
-    const fc_slice *borders; /* All begin and end keys, sorted. */
+    const fc_range *ranges;     /* Sorted by begin key, then sequence number. */
+    const fc_slice *max_end;    /* Largest end key in the subtree rooted at ranges[i]. */
+    const fc_slice *boundaries; /* All begin and end keys, sorted. */
     size_t n;
 } fc_range_set;
 
@@ -43,9 +43,9 @@ uint64_t fc_range_set_seq(const fc_range_set *s, fc_slice key, uint64_t snapshot
 void fc_range_set_cover(const fc_range_set *s, fc_slice key, uint64_t snapshot, fc_range_cover *out);
 
 /* Combine two lookup results for one key into `c`: keep the newer tombstone and intersect the intervals. */
-void fc_range_cover_meet(fc_range_cover *c, const fc_range_cover *other);
+void fc_range_cover_combine(fc_range_cover *c, const fc_range_cover *other);
 
-static inline bool fc_range_cover_holds(const fc_range_cover *c, fc_slice key)
+static inline bool fc_range_cover_contains(const fc_range_cover *c, fc_slice key)
 {
     return c->known && (c->from_open || fc_key_compare(c->from, key) <= 0) &&
            (c->until_open || fc_key_compare(key, c->until) < 0);

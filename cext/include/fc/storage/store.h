@@ -40,7 +40,7 @@ enum {
     FC_STORE_EFORMAT = -10802,  /* Unsupported store format. */
     FC_STORE_ELOCKED = -10803,  /* The store is already open. */
     FC_STORE_ECLOSED = -10804,
-    FC_STORE_EBUSY = -10805,     /* Write stall. Call fc_store_wait_room and retry. */
+    FC_STORE_EBUSY = -10805,     /* Write stall. Call fc_store_wait_writable and retry. */
     FC_STORE_ECONFLICT = -10806, /* A precondition of the batch failed. */
     FC_STORE_ESIZE = -10807,     /* A key, value or batch is too large. */
     FC_STORE_ENOKEYSPACE = -10808,
@@ -122,7 +122,7 @@ typedef struct fc_batch {
     uint32_t operations, ranges;
     uint32_t unbounded;  /* Number of range deletions without an end key. */
     uint32_t keyspace;   /* Keyspace of the first operation. */
-    bool several;        /* The batch spans multiple keyspaces. */
+    bool multi_keyspace; /* The batch spans multiple keyspaces. */
     uint64_t data_bytes; /* Total size of keys and values. */
     char *expected;      /* Encoded preconditions. Not written to the WAL. */
     size_t expected_n, expected_cap;
@@ -170,7 +170,7 @@ enum {
 int fc_store_write(fc_store *s, const fc_batch *b, unsigned flags, fc_write_result *result);
 /* Wait for a write stall to end. Returns 0, -ETIMEDOUT, a transient flush error such as -ENOSPC (flushes are retried
  * every second), or the sticky error. Without threads, runs the background work itself. */
-int fc_store_wait_room(fc_store *s, uint64_t timeout_ns);
+int fc_store_wait_writable(fc_store *s, uint64_t timeout_ns);
 /* Return the store's WAL, for waiting until a write is durable. */
 fc_wal *fc_store_log(fc_store *s);
 
@@ -235,7 +235,7 @@ int fc_store_flush(fc_store *s, uint32_t keyspace);
 int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice end);
 /* Create a checkpoint in a new subdirectory: a standalone store of hard-linked tables and a manifest, without a WAL.
  * Creation is atomic and durable; incomplete checkpoints are removed. */
-int fc_store_checkpoint(fc_store *s, const char *folder);
+int fc_store_checkpoint(fc_store *s, const char *directory);
 
 typedef struct fc_level_stats {
     uint64_t tables, bytes, entries, deletes;

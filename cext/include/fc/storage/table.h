@@ -111,13 +111,13 @@ uint64_t fc_table_memory(const fc_table *t);
 /* Get the first corruption detected in the table. Returns false if there is none. */
 bool fc_table_damage(const fc_table *t, fc_damage *out);
 
-/* Look up a key. Returns FC_FOUND, FC_DELETED, FC_NOT_HERE or an error. */
+/* Look up a key. Returns FC_FOUND, FC_DELETED, FC_ABSENT or an error. */
 int fc_table_get(fc_table *t, const fc_lookup *lookup, fc_found *out);
 /* Return false if the table definitely has no entry or range tombstone for the key. Does no disk I/O. */
-bool fc_table_may_have(const fc_table *t, const fc_lookup *lookup);
+bool fc_table_may_contain(const fc_table *t, const fc_lookup *lookup);
 
 /* Create an iterator, or return NULL if out of memory. `read_options` may be NULL. */
-fc_iter *fc_table_iter(fc_table *t, const fc_read_options *how);
+fc_iter *fc_table_iter(fc_table *t, const fc_read_options *read_options);
 
 /* Estimate the size of the data blocks between two keys, without disk I/O. */
 uint64_t fc_table_bytes_between(const fc_table *t, fc_slice from, fc_slice to);
@@ -127,14 +127,14 @@ typedef struct fc_table_check {
     uint64_t block; /* Index of the next block to verify. */
     uint64_t entries, deletes, expiring;
     uint64_t damaged; /* Number of corrupt blocks. */
-    bool over;
+    bool done;
 } fc_table_check;
 
 /* Verify the next block, bypassing the cache. Returns 1 if more remain, 0 when done, or an error. After
  * FC_TABLE_ECORRUPT, verification can continue unless check->done is set. To see each corruption, call
- * fc_table_forget_damage between calls; this requires exclusive access to the table. */
+ * fc_table_clear_damage between calls; this requires exclusive access to the table. */
 int fc_table_verify(fc_table *t, fc_table_check *check);
-void fc_table_forget_damage(fc_table *t);
+void fc_table_clear_damage(fc_table *t);
 
 const char *fc_table_strerror(int error);
 

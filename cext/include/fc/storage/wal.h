@@ -58,9 +58,9 @@ enum {
     FC_WAL_EFULL = -10102,    /* Buffered data exceeds buffer_bytes_max. Retry after a sync. */
     FC_WAL_ELARGE = -10103,   /* The record exceeds record_bytes_max. */
     FC_WAL_ECLOSED = -10104,
-    FC_WAL_EFORMAT = -10105, /* Unsupported WAL format. */
-    FC_WAL_EGONE = -10106,   /* The requested position has been truncated. */
-    FC_WAL_ELOCKED = -10107, /* The log is already open. */
+    FC_WAL_EFORMAT = -10105,    /* Unsupported WAL format. */
+    FC_WAL_ETRUNCATED = -10106, /* The requested position has been truncated. */
+    FC_WAL_ELOCKED = -10107,    /* The log is already open. */
 };
 
 typedef struct fc_wal_report fc_wal_report;
@@ -198,10 +198,10 @@ typedef struct fc_wal_record {
     fc_slice payload; /* Valid until the next call. */
 } fc_wal_record;
 
-/* Open a reader of the durable records after `pos` (0 for all). It fails with FC_WAL_EGONE if its position is
+/* Open a reader of the durable records after `pos` (0 for all). It fails with FC_WAL_ETRUNCATED if its position is
  * truncated. A reader is not thread-safe and must be closed before the log. */
 int fc_wal_reader_open(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out);
-/* Read the next record. Returns 1, 0 if no more are durable yet, or an error (FC_WAL_ECORRUPT, FC_WAL_EGONE). */
+/* Read the next record. Returns 1, 0 if no more are durable yet, or an error (FC_WAL_ECORRUPT, FC_WAL_ETRUNCATED). */
 int fc_wal_reader_next(fc_wal_reader *r, fc_wal_record *out);
 void fc_wal_reader_close(fc_wal_reader *r);
 

@@ -47,9 +47,9 @@ static int open_stripes(fc_compaction *c, const fc_range *ranges, size_t n)
 {
     if (n == 0)
         return 0;
-    size_t most = n < c->options.snapshots_n + 1 ? n : c->options.snapshots_n + 1;
+    size_t limit = n < c->options.snapshots_n + 1 ? n : c->options.snapshots_n + 1;
     fc_range *sorted = malloc(n * sizeof *sorted);
-    c->stripes = calloc(most, sizeof *c->stripes);
+    c->stripes = calloc(limit, sizeof *c->stripes);
     int error = sorted && c->stripes ? 0 : -ENOMEM;
     if (error == 0) {
         memcpy(sorted, ranges, n * sizeof *ranges);
@@ -60,7 +60,7 @@ static int open_stripes(fc_compaction *c, const fc_range *ranges, size_t n)
         s->number = stripe_of(c, sorted[i].seq);
         for (to = i + 1; to < n && stripe_of(c, sorted[to].seq) == s->number;)
             to++;
-        error = compact_pieces(sorted + i, to - i, &s->pieces, &s->n);
+        error = compact_fragment_ranges(sorted + i, to - i, &s->fragments, &s->n);
     }
     free(sorted);
     return error;
@@ -96,7 +96,7 @@ void fc_compaction_close(fc_compaction *c)
     fc_iter_close(c->merge);
     fc_table_writer_close(c->writer);
     for (size_t i = 0; i < c->stripes_n; i++)
-        free(c->stripes[i].pieces);
+        free(c->stripes[i].fragments);
     for (size_t i = 0; i < c->outputs_n; i++)
         free((char *)c->outputs[i].properties.smallest.p);
     free(c->stripes);
@@ -115,10 +115,10 @@ size_t fc_compaction_outputs(const fc_compaction *c, const fc_compaction_output 
 
 void fc_compaction_get_counts(const fc_compaction *c, fc_compaction_counts *out) { *out = c->counts; }
 
-bool compact_below(const fc_compaction *c, fc_slice from, fc_slice to)
+bool compact_overlaps_below(const fc_compaction *c, fc_slice from, fc_slice to)
 {
     for (unsigned i = 0; i < c->options.below_n; i++)
-        if (fc_pick_reaches(&c->options.below[i], from, to))
+        if (fc_pick_overlaps(&c->options.below[i], from, to))
             return true;
     return false;
 }
@@ -128,19 +128,21 @@ bool compact_below(const fc_compaction *c, fc_slice from, fc_slice to)
 /* Return the stripe's range tombstone fragment that covers `key`, or NULL. Keys must be passed in ascending order. */
 static const fc_range *covering_fragment(stripe *s, fc_slice key)
 {
-    while (s->look < s->n && fc_key_compare(s->pieces[s->look].end, key) <= 0)
-        s->look++;
-    return s->look < s->n && fc_key_compare(s->pieces[s->look].begin, key) <= 0 ? &s->pieces[s->look] : NULL;
+    while (s->read_index < s->n && fc_key_compare(s->fragments[s->read_index].end, key) <= 0)
+        s->read_index++;
+    return s->read_index < s->n && fc_key_compare(s->fragments[s->read_index].begin, key) <= 0
+               ? &s->fragments[s->read_index]
+               : NULL;
 }
 
 /* Seek past a range tombstone after more than STEPS_MAX covered entries. This is valid only in the oldest snapshot
  * stripe, where no snapshot can see the covered data. */
-static bool skip_deleted_range(fc_compaction *c, const fc_range *piece)
+static bool skip_deleted_range(fc_compaction *c, const fc_range *fragment)
 {
     if (++c->covered <= STEPS_MAX)
         return false;
     c->covered = 0;
-    fc_range_cover cover = {.seq = piece->seq, .from = piece->begin, .until = piece->end, .known = true};
+    fc_range_cover cover = {.seq = fragment->seq, .from = fragment->begin, .until = fragment->end, .known = true};
     merge_skip(c->merge, &cover);
     return true;
 }
@@ -154,8 +156,8 @@ static int process_entry(fc_compaction *c)
     bool same = c->key_known && fc_key_equal(m->key, bytes_slice(&c->key));
     bool hidden = same && number == c->key_stripe;
     stripe *s = hidden ? NULL : stripe_find(c, number);
-    const fc_range *piece = s ? covering_fragment(s, m->key) : NULL;
-    bool covered = piece && piece->seq > seq;
+    const fc_range *fragment = s ? covering_fragment(s, m->key) : NULL;
+    bool covered = fragment && fragment->seq > seq;
     fc_slice value = m->value, live;
     uint64_t tag = m->tag, expires_ms;
 
@@ -172,20 +174,20 @@ static int process_entry(fc_compaction *c)
         c->counts.dropped_old++;
     } else if (covered) {
         c->counts.dropped_deleted++;
-        if (number == 0 && skip_deleted_range(c, piece))
+        if (number == 0 && skip_deleted_range(c, fragment))
             return 0;
         fc_iter_next(m);
         return 0;
     } else {
         if (!fc_value_split(tag, value, &live, &expires_ms))
             return FC_TABLE_ECORRUPT;
-        bool expired = fc_tag_type(tag) == FC_KEY_EXPIRING && !fc_value_lives(tag, expires_ms, c->options.now_ms);
+        bool expired = fc_tag_type(tag) == FC_KEY_EXPIRING && !fc_value_is_live(tag, expires_ms, c->options.now_ms);
         if (expired) {
             tag = fc_tag(seq, FC_KEY_DELETE);
             value = (fc_slice){0};
         }
         if (fc_tag_type(tag) == FC_KEY_DELETE && number == 0 &&
-            (!compact_below(c, m->key, m->key) || FC_UNSAFE(FC_UNSAFE_DELETIONS_DROPPED))) {
+            (!compact_overlaps_below(c, m->key, m->key) || FC_UNSAFE(FC_UNSAFE_DELETIONS_DROPPED))) {
             c->counts.dropped_expired += expired;
             c->counts.dropped_deleted += !expired;
         } else {

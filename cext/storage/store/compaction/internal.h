@@ -9,10 +9,10 @@
  * Only the newest version of a key in each stripe is visible to any reader. */
 typedef struct stripe {
     size_t number;
-    fc_range *pieces; /* Sorted, disjoint range tombstone fragments. */
+    fc_range *fragments; /* Sorted, disjoint range tombstone fragments. */
     size_t n;
-    size_t look;  /* First fragment that ends after the current key. */
-    size_t write; /* First fragment that is not completely written. */
+    size_t read_index;  /* First fragment that ends after the current key. */
+    size_t write_index; /* First fragment that is not completely written. */
 } stripe;
 
 struct fc_compaction {
@@ -33,13 +33,13 @@ struct fc_compaction {
     fc_table_writer *writer; /* Writer of the current output, or NULL. */
     fc_compaction_output *outputs;
     size_t outputs_n, outputs_cap;
-    bytes from;            /* Lower bound of the current output, for clipping range tombstones. */
-    size_t border;         /* First table in below[0] that starts after the last written key. */
-    uint64_t border_bytes; /* Bytes of below[0] that the current output overlaps. */
+    bytes from;                 /* Lower bound of the current output, for clipping range tombstones. */
+    size_t grandparent_index;   /* First table in below[0] that starts after the last written key. */
+    uint64_t grandparent_bytes; /* Bytes of below[0] that the current output overlaps. */
 };
 
 /* Split one stripe's range tombstones into disjoint fragments. The caller frees *out. Returns 0 or -ENOMEM. */
-int compact_pieces(const fc_range *ranges, size_t n, fc_range **out, size_t *out_n);
+int compact_fragment_ranges(const fc_range *ranges, size_t n, fc_range **out, size_t *out_n);
 
 /* Write an entry to the output. `first` marks the first written version of its key. */
 int compact_write(fc_compaction *c, bool first, fc_slice key, uint64_t tag, fc_slice value);
@@ -47,6 +47,6 @@ int compact_write(fc_compaction *c, bool first, fc_slice key, uint64_t tag, fc_s
 int compact_write_end(fc_compaction *c);
 
 /* Return whether any level below the output level overlaps [from, to]. */
-bool compact_below(const fc_compaction *c, fc_slice from, fc_slice to);
+bool compact_overlaps_below(const fc_compaction *c, fc_slice from, fc_slice to);
 
 #endif

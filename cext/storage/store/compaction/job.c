@@ -12,7 +12,7 @@
 static store_table *input(const store_job *j, bool lower, size_t i)
 {
     unsigned level = lower ? j->pick.output_level : j->pick.level;
-    return j->version->tables[j->version->at[level] + (lower ? j->pick.lower[i] : j->pick.upper[i])];
+    return j->version->tables[j->version->level_start[level] + (lower ? j->pick.lower[i] : j->pick.upper[i])];
 }
 
 static uint64_t new_number(void *ctx) { return store_new_number(ctx); }
@@ -56,13 +56,13 @@ static int begin_merge(fc_store *s)
         free(sources);
         return -ENOMEM;
     }
-    j->how = (fc_read_options){.keep_out = true};
+    j->read_options = (fc_read_options){.no_fill_cache = true};
     for (size_t i = 0; j->pick.level == 0 && i < j->pick.upper_n; i++)
-        sources[n++] = fc_source_table(j->inputs[i], &j->how);
+        sources[n++] = fc_source_table(j->inputs[i], &j->read_options);
     if (j->pick.level)
-        sources[n++] = fc_source_level(&j->upper, &j->how);
+        sources[n++] = fc_source_level(&j->upper, &j->read_options);
     if (j->pick.lower_n)
-        sources[n++] = fc_source_level(&j->lower, &j->how);
+        sources[n++] = fc_source_level(&j->lower, &j->read_options);
     unsigned below = j->pick.output_level + 1;
     fc_compaction_options options = {.disk = s->disk,
                                      .table = store_table_options(s, j->version->keyspace->id, o, 0),
@@ -86,19 +86,19 @@ static int begin(fc_store *s)
 {
     store_job *j = &s->job;
     pthread_mutex_lock(&s->lock);
-    bool manual = s->asks && !s->job_asked;
+    bool manual = s->manual_queue && !s->job_was_manual;
     pthread_mutex_unlock(&s->lock);
-    s->job_asked = manual;
-    int answer = manual ? store_job_choose_asked(s) : store_job_choose(s);
-    if (answer == 0 && !manual) {
-        answer = store_job_choose_asked(s);
-        s->job_asked = true;
+    s->job_was_manual = manual;
+    int status = manual ? store_job_choose_manual(s) : store_job_choose(s);
+    if (status == 0 && !manual) {
+        status = store_job_choose_manual(s);
+        s->job_was_manual = true;
     }
-    if (answer <= 0 || j->pick.reason == FC_PICK_NOTHING)
-        return answer;
-    answer = j->pick.move ? 0 : begin_merge(s);
+    if (status <= 0 || j->pick.reason == FC_PICK_NOTHING)
+        return status;
+    status = j->pick.move ? 0 : begin_merge(s);
     j->stage = j->pick.move ? JOB_INSTALL : JOB_MERGE;
-    return answer < 0 ? answer : 1;
+    return status < 0 ? status : 1;
 }
 
 /* --- installing ------------------------------------------------------------------------------------------------- */
@@ -115,7 +115,7 @@ static void remove_outputs(fc_store *s)
 }
 
 /* Build the version change from the new outputs or the trivially moved tables. */
-static int fill_change(fc_store *s, store_placed *add, store_placed *removed, store_change *change)
+static int fill_change(fc_store *s, store_level_table *add, store_level_table *removed, store_change *change)
 {
     store_job *j = &s->job;
     const fc_compaction_output *outputs;
@@ -123,20 +123,20 @@ static int fill_change(fc_store *s, store_placed *add, store_placed *removed, st
     int error = 0;
     *change = (store_change){.add = add, .remove = removed};
     for (size_t i = 0; i < j->pick.upper_n; i++) {
-        removed[change->remove_n++] = (store_placed){j->pick.level, input(j, false, i)};
+        removed[change->remove_n++] = (store_level_table){j->pick.level, input(j, false, i)};
         if (j->pick.move)
-            add[change->add_n++] = (store_placed){j->pick.output_level, input(j, false, i)};
+            add[change->add_n++] = (store_level_table){j->pick.output_level, input(j, false, i)};
     }
     for (size_t i = 0; i < j->pick.lower_n; i++)
-        removed[change->remove_n++] = (store_placed){j->pick.output_level, input(j, true, i)};
+        removed[change->remove_n++] = (store_level_table){j->pick.output_level, input(j, true, i)};
     for (size_t i = 0; i < n && error == 0; i++) {
         fc_damage damage = {0};
         store_table *t;
         error = store_table_open(s, outputs[i].number, &damage, &t);
         if (error == FC_STORE_ECORRUPT)
-            store_note_damage(s, &damage);
+            store_record_damage(s, &damage);
         if (error == 0)
-            add[change->add_n++] = (store_placed){j->pick.output_level, t};
+            add[change->add_n++] = (store_level_table){j->pick.output_level, t};
     }
     return error;
 }
@@ -161,8 +161,8 @@ static int install(fc_store *s, bool *tried)
     store_job *j = &s->job;
     const fc_compaction_output *outputs;
     size_t n = j->merge ? fc_compaction_outputs(j->merge, &outputs) : 0;
-    store_placed *add = calloc(n + j->pick.upper_n + 1, sizeof *add);
-    store_placed *removed = calloc(j->pick.upper_n + j->pick.lower_n, sizeof *removed);
+    store_level_table *add = calloc(n + j->pick.upper_n + 1, sizeof *add);
+    store_level_table *removed = calloc(j->pick.upper_n + j->pick.lower_n, sizeof *removed);
     store_change change = {0};
     int error = add && removed ? fill_change(s, add, removed, &change) : -ENOMEM;
     *tried = error == 0;
@@ -186,11 +186,11 @@ static int install(fc_store *s, bool *tried)
 static void finish(fc_store *s)
 {
     store_job *j = &s->job;
-    store_ask *ask = j->ask;
-    int error = ask ? store_ask_advance(ask, &j->pick, j->levels) : 0;
+    store_manual_compaction *request = j->request;
+    int error = request ? store_manual_advance(request, &j->pick, j->levels) : 0;
     store_job_clear(s);
     if (error < 0)
-        store_ask_finish(s, ask, error);
+        store_manual_finish(s, request, error);
 }
 
 /* --- steps ------------------------------------------------------------------------------------------------------ */
@@ -199,46 +199,46 @@ static void finish(fc_store *s)
 static int step(fc_store *s, bool *tried)
 {
     store_job *j = &s->job;
-    int answer = 0;
+    int status = 0;
     switch (j->stage) {
     case JOB_IDLE:
         return begin(s);
     case JOB_MERGE:
-        answer = fc_compaction_step(j->merge, STORE_STEP_BYTES);
-        j->stage = answer == 0 ? JOB_NAME : JOB_MERGE;
+        status = fc_compaction_step(j->merge, STORE_STEP_BYTES);
+        j->stage = status == 0 ? JOB_SYNC_DIR : JOB_MERGE;
         break;
-    case JOB_NAME:
-        answer = fc_disk_sync_dir(s->disk, "");
+    case JOB_SYNC_DIR:
+        status = fc_disk_sync_dir(s->disk, "");
         j->stage = JOB_INSTALL;
         break;
     case JOB_INSTALL:
-        answer = install(s, tried);
-        if (answer == 0)
+        status = install(s, tried);
+        if (status == 0)
             finish(s);
         break;
     }
-    return answer < 0 ? answer : 1;
+    return status < 0 ? status : 1;
 }
 
 int store_compact_step(fc_store *s)
 {
     bool tried = false;
-    int answer = store_alive(s) ? step(s, &tried) : -EIO;
-    if (answer >= 0)
-        return answer;
-    store_ask *ask = s->job.ask;
-    bool retryable = store_passes(answer) && LOAD(&s->error) == 0;
+    int status = store_alive(s) ? step(s, &tried) : -EIO;
+    if (status >= 0)
+        return status;
+    store_manual_compaction *request = s->job.request;
+    bool retryable = store_error_is_transient(status) && LOAD(&s->error) == 0;
     if (retryable || !tried) /* Otherwise the manifest may refer to the files. */
         remove_outputs(s);
     store_job_clear(s);
-    if (ask)
-        store_ask_finish(s, ask, store_error_of(answer));
-    if (answer == FC_STORE_ENOKEYSPACE)
+    if (request)
+        store_manual_finish(s, request, store_error_of(status));
+    if (status == FC_STORE_ENOKEYSPACE)
         return 1;
     if (!retryable)
-        return store_fail(s, store_error_of(answer));
+        return store_fail(s, store_error_of(status));
     pthread_mutex_lock(&s->lock);
-    s->compact_waits = true;
+    s->compact_backoff = true;
     pthread_mutex_unlock(&s->lock);
     return 0; /* The error is transient, so stay idle until the retry. */
 }
@@ -250,10 +250,10 @@ void store_compact_abandon(fc_store *s)
     store_job_clear(s);
     pthread_mutex_lock(&s->lock);
     int error = s->error ? s->error : FC_STORE_ECLOSED;
-    store_ask *ask = s->asks;
+    store_manual_compaction *request = s->manual_queue;
     pthread_mutex_unlock(&s->lock);
-    for (store_ask *next; ask; ask = next) {
-        next = ask->next;
-        store_ask_finish(s, ask, error);
+    for (store_manual_compaction *next; request; request = next) {
+        next = request->next;
+        store_manual_finish(s, request, error);
     }
 }

@@ -5,23 +5,23 @@
 #include "fc/storage/compaction.h"
 
 /* A request from fc_store_compact. Only the compaction thread dequeues it or accesses `level` and `at`. */
-typedef struct store_ask {
-    struct store_ask *next; /* [lock] Queue link. */
-    uint32_t refs;          /* [lock] References held by the queue and the caller. */
+typedef struct store_manual_compaction {
+    struct store_manual_compaction *next; /* [lock] Queue link. */
+    uint32_t refs;                        /* [lock] References held by the queue and the caller. */
     store_keyspace *keyspace;
     store_key begin, end; /* Key range. An empty `end` is unbounded. */
     unsigned level;       /* Next level to compact. */
     store_key at;         /* Key at which to resume in `level`. */
-    bool gone, done;      /* [lock] The caller stopped waiting; the request has completed. */
+    bool abandoned, done; /* [lock] The caller stopped waiting; the request has completed. */
     int error;            /* [lock] Result, once `done` is set. */
-} store_ask;
+} store_manual_compaction;
 
-typedef enum job_stage { JOB_IDLE, JOB_MERGE, JOB_NAME, JOB_INSTALL } job_stage;
+typedef enum job_stage { JOB_IDLE, JOB_MERGE, JOB_SYNC_DIR, JOB_INSTALL } job_stage;
 
 typedef struct store_job {
     job_stage stage;
-    store_version *version; /* Pinned input version. */
-    store_ask *ask;         /* NULL for an automatic compaction. */
+    store_version *version;           /* Pinned input version. */
+    store_manual_compaction *request; /* NULL for an automatic compaction. */
     fc_pick pick;
     fc_pick_table *tables; /* Picker metadata for the version's tables. */
     fc_pick_level levels[FC_STORE_LEVELS];
@@ -32,7 +32,7 @@ typedef struct store_job {
     fc_table **inputs; /* Input-level tables followed by output-level tables. */
     fc_level upper, lower;
     fc_range *ranges;
-    fc_read_options how;
+    fc_read_options read_options;
     fc_compaction *merge; /* NULL for a trivial move. */
 } store_job;
 
@@ -43,18 +43,18 @@ int store_compact_step(fc_store *s);
 /* Abort the running compaction and fail all queued manual compactions. */
 void store_compact_abandon(fc_store *s);
 /* Recompute the keyspace's pending compaction bytes. REQUIRES: s->manifest_lock is held. */
-void store_note_debt(fc_store *s, store_keyspace *ks);
+void store_update_debt(fc_store *s, store_keyspace *ks);
 /* Pick the next automatic or manual job into s->job. Returns 1 if a job was picked or a request completed, 0 if idle,
  * or an error. */
 int store_job_choose(fc_store *s);
-int store_job_choose_asked(fc_store *s);
+int store_job_choose_manual(fc_store *s);
 void store_job_clear(fc_store *s);
 /* Pick the next job for a manual compaction. Returns 1, 0 after completing the request, or an error. */
-int store_ask_pick(fc_store *s, store_ask *ask, const fc_pick_level *levels, const fc_pick_options *options,
-                   fc_pick *pick);
+int store_manual_pick(fc_store *s, store_manual_compaction *request, const fc_pick_level *levels,
+                      const fc_pick_options *options, fc_pick *pick);
 /* Advance a manual compaction past the inputs of a finished job. */
-int store_ask_advance(store_ask *ask, const fc_pick *pick, const fc_pick_level *levels);
+int store_manual_advance(store_manual_compaction *request, const fc_pick *pick, const fc_pick_level *levels);
 /* Dequeue a manual compaction and wake its caller with `error`. */
-void store_ask_finish(fc_store *s, store_ask *ask, int error);
+void store_manual_finish(fc_store *s, store_manual_compaction *request, int error);
 
 #endif

@@ -20,73 +20,73 @@ static bool copy(store_key *to, fc_slice from)
 
 /* Compaction thread */
 
-int store_ask_pick(fc_store *s, store_ask *ask, const fc_pick_level *levels, const fc_pick_options *options,
-                   fc_pick *pick)
+int store_manual_pick(fc_store *s, store_manual_compaction *request, const fc_pick_level *levels,
+                      const fc_pick_options *options, fc_pick *pick)
 {
-    for (; ask->level < FC_STORE_LEVELS; ask->level++, ask->at.n = 0) {
-        fc_slice at = slice_of(&ask->at), begin = slice_of(&ask->begin);
+    for (; request->level < FC_STORE_LEVELS; request->level++, request->at.n = 0) {
+        fc_slice at = slice_of(&request->at), begin = slice_of(&request->begin);
         fc_slice from = fc_key_compare(at, begin) > 0 ? at : begin;
-        int error = fc_compaction_pick_range(levels, options, ask->level, from, slice_of(&ask->end), pick);
+        int error = fc_compaction_pick_range(levels, options, request->level, from, slice_of(&request->end), pick);
         if (error < 0 || pick->reason)
             return error < 0 ? error : 1;
     }
-    store_ask_finish(s, ask, 0);
+    store_manual_finish(s, request, 0);
     return 0;
 }
 
-int store_ask_advance(store_ask *ask, const fc_pick *pick, const fc_pick_level *levels)
+int store_manual_advance(store_manual_compaction *request, const fc_pick *pick, const fc_pick_level *levels)
 {
     if (pick->level == 0) {
-        ask->level = 1;
+        request->level = 1;
         return 0;
     }
     const fc_pick_level *l = &levels[pick->level];
-    return copy(&ask->at, l->tables[pick->upper[pick->upper_n - 1]].meta->largest) ? 0 : -ENOMEM;
+    return copy(&request->at, l->tables[pick->upper[pick->upper_n - 1]].meta->largest) ? 0 : -ENOMEM;
 }
 
 /* Release a request reference. REQUIRES: the store's `lock` is held. */
-static void unref(store_ask *ask)
+static void unref(store_manual_compaction *request)
 {
-    if (--ask->refs)
+    if (--request->refs)
         return;
-    store_keyspace_unref(ask->keyspace);
-    free(ask->begin.p);
-    free(ask->end.p);
-    free(ask->at.p);
-    free(ask);
+    store_keyspace_unref(request->keyspace);
+    free(request->begin.p);
+    free(request->end.p);
+    free(request->at.p);
+    free(request);
 }
 
-void store_ask_finish(fc_store *s, store_ask *ask, int error)
+void store_manual_finish(fc_store *s, store_manual_compaction *request, int error)
 {
     pthread_mutex_lock(&s->lock);
-    store_ask **at = &s->asks;
-    while (*at != ask)
+    store_manual_compaction **at = &s->manual_queue;
+    while (*at != request)
         at = &(*at)->next;
-    *at = ask->next;
-    ask->done = true;
-    ask->error = error;
+    *at = request->next;
+    request->done = true;
+    request->error = error;
     pthread_cond_broadcast(&s->progress);
-    unref(ask);
+    unref(request);
     pthread_mutex_unlock(&s->lock);
 }
 
 /* Calling thread */
 
-static store_ask *request_new(fc_slice begin, fc_slice end)
+static store_manual_compaction *request_new(fc_slice begin, fc_slice end)
 {
-    store_ask *ask = calloc(1, sizeof *ask);
-    if (ask && copy(&ask->begin, begin) && copy(&ask->end, end)) {
-        ask->refs = 2;
-        return ask;
+    store_manual_compaction *request = calloc(1, sizeof *request);
+    if (request && copy(&request->begin, begin) && copy(&request->end, end)) {
+        request->refs = 2;
+        return request;
     }
-    if (ask)
-        free(ask->begin.p);
-    free(ask);
+    if (request)
+        free(request->begin.p);
+    free(request);
     return NULL;
 }
 
 /* Enqueue a manual compaction. REQUIRES: s->lock is held. */
-static int enqueue(fc_store *s, uint32_t keyspace, store_ask *ask)
+static int enqueue(fc_store *s, uint32_t keyspace, store_manual_compaction *request)
 {
     store_keyspace *ks = store_find(s, keyspace);
     int error = store_state(s);
@@ -95,39 +95,39 @@ static int enqueue(fc_store *s, uint32_t keyspace, store_ask *ask)
     if (error < 0)
         return error;
     store_keyspace_ref(ks);
-    ask->keyspace = ks;
-    store_ask **at = &s->asks;
+    request->keyspace = ks;
+    store_manual_compaction **at = &s->manual_queue;
     while (*at)
         at = &(*at)->next;
-    *at = ask;
-    store_ask_compaction(s);
+    *at = request;
+    store_schedule_compaction(s);
     return 0;
 }
 
 int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice end)
 {
     int error = fc_store_flush(s, keyspace);
-    store_ask *ask = error == 0 ? request_new(begin, end) : NULL;
-    if (ask == NULL)
+    store_manual_compaction *request = error == 0 ? request_new(begin, end) : NULL;
+    if (request == NULL)
         return error < 0 ? error : -ENOMEM;
     pthread_mutex_lock(&s->lock);
-    error = enqueue(s, keyspace, ask);
+    error = enqueue(s, keyspace, request);
     if (error < 0) {
         pthread_mutex_unlock(&s->lock);
-        free(ask->begin.p);
-        free(ask->end.p);
-        free(ask);
+        free(request->begin.p);
+        free(request->end.p);
+        free(request);
         return error;
     }
-    while (error == 0 && !ask->done) {
+    while (error == 0 && !request->done) {
         error = store_state(s);
         if (error == 0)
             error = store_progress(s, NULL);
     }
-    if (ask->done)
-        error = ask->error;
-    ask->gone = true;
-    unref(ask);
+    if (request->done)
+        error = request->error;
+    request->abandoned = true;
+    unref(request);
     pthread_mutex_unlock(&s->lock);
     return error > 0 ? -ENOSPC : error; /* In single-threaded mode, another job ran out of space. */
 }

@@ -45,15 +45,15 @@ static int keep_properties(fc_compaction_output *out, const fc_table_properties 
  * in the next output. */
 static int write_ranges(fc_compaction *c, stripe *s, const fc_slice *to)
 {
-    for (; s->write < s->n; s->write++) {
-        fc_range r = s->pieces[s->write];
+    for (; s->write_index < s->n; s->write_index++) {
+        fc_range r = s->fragments[s->write_index];
         bool further = to && fc_key_compare(r.end, *to) > 0;
         if (to && fc_key_compare(r.begin, *to) >= 0)
             return 0;
         if (fc_key_compare(r.begin, bytes_slice(&c->from)) < 0)
             r.begin = bytes_slice(&c->from);
         r.end = further ? *to : r.end;
-        if (s->number > 0 || compact_below(c, r.begin, r.end)) {
+        if (s->number > 0 || compact_overlaps_below(c, r.begin, r.end)) {
             int error = open_output(c);
             if (error == 0)
                 error = fc_table_add_range(c->writer, &r);
@@ -86,7 +86,7 @@ static int end_output(fc_compaction *c, const fc_slice *to)
         c->writer = NULL;
         c->counts.bytes_written += error == 0 ? p.file_bytes : 0;
     }
-    c->border_bytes = 0;
+    c->grandparent_bytes = 0;
     if (error == 0 && to && !bytes_set(&c->from, to->p, to->n))
         error = -ENOMEM;
     return error;
@@ -96,7 +96,7 @@ static bool anything_before(const fc_compaction *c, fc_slice key)
 {
     for (size_t i = 0; i < c->stripes_n; i++) {
         const stripe *s = &c->stripes[i];
-        if (s->write < s->n && fc_key_compare(s->pieces[s->write].begin, key) < 0)
+        if (s->write_index < s->n && fc_key_compare(s->fragments[s->write_index].begin, key) < 0)
             return true;
     }
     return c->writer != NULL;
@@ -107,20 +107,20 @@ static bool anything_before(const fc_compaction *c, fc_slice key)
 static int advance_grandparents(fc_compaction *c, const fc_slice *key)
 {
     const fc_pick_level *next = c->options.below;
-    for (; c->options.below_n && c->border < next->n; c->border++) {
-        const fc_table_meta *m = next->tables[c->border].meta;
+    for (; c->options.below_n && c->grandparent_index < next->n; c->grandparent_index++) {
+        const fc_table_meta *m = next->tables[c->grandparent_index].meta;
         if (key && fc_key_compare(m->smallest, *key) > 0)
             return 0;
         if (!anything_before(c, m->smallest)) {
-            c->border_bytes = m->bytes;
+            c->grandparent_bytes = m->bytes;
             continue;
         }
         bool full = c->writer && fc_table_writer_bytes(c->writer) >= NEARLY_FULL(c->options.table_bytes);
-        bool overlap_exceeded = c->options.below_bytes && c->border_bytes + m->bytes > c->options.below_bytes;
+        bool overlap_exceeded = c->options.below_bytes && c->grandparent_bytes + m->bytes > c->options.below_bytes;
         int error = full || overlap_exceeded ? end_output(c, &m->smallest) : 0;
         if (error < 0)
             return error;
-        c->border_bytes += m->bytes;
+        c->grandparent_bytes += m->bytes;
     }
     return 0;
 }

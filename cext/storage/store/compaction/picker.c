@@ -43,7 +43,7 @@ size_t fc_pick_find(const fc_pick_level *l, fc_slice key)
     return from;
 }
 
-bool fc_pick_reaches(const fc_pick_level *l, fc_slice from, fc_slice to)
+bool fc_pick_overlaps(const fc_pick_level *l, fc_slice from, fc_slice to)
 {
     size_t i = fc_pick_find(l, from);
     return i < l->n && fc_key_compare(l->tables[i].meta->smallest, to) <= 0;
@@ -61,7 +61,7 @@ static void find_overlapping(const fc_pick_level *l, fc_slice from, fc_slice to,
 static bool is_bottommost(const fc_pick_level *levels, const fc_pick_options *o, unsigned level, const fc_table_meta *t)
 {
     for (unsigned i = level + 1; i < o->levels; i++)
-        if (fc_pick_reaches(&levels[i], t->smallest, t->largest))
+        if (fc_pick_overlaps(&levels[i], t->smallest, t->largest))
             return false;
     return true;
 }
@@ -382,7 +382,7 @@ int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options 
 {
     const fc_pick_level *l = &levels[level];
     bool last = level + 1 == o->levels;
-    uint64_t targets[FC_LEVELS_MAX], most = (uint64_t)MANUAL_INPUT_FACTOR * o->level_factor * o->table_bytes;
+    uint64_t targets[FC_LEVELS_MAX], limit = (uint64_t)MANUAL_INPUT_FACTOR * o->level_factor * o->table_bytes;
     unsigned base;
     *out = (fc_pick){0};
     if (level == 0) {
@@ -390,7 +390,7 @@ int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options 
         fc_slice to = end;
         for (size_t i = 0; end.n == 0 && i < l->n; i++)
             to = fc_key_compare(l->tables[i].meta->largest, to) > 0 ? l->tables[i].meta->largest : to;
-        return pick_level0(levels, o, base, begin, to, FC_PICK_ASKED, out);
+        return pick_level0(levels, o, base, begin, to, FC_PICK_MANUAL, out);
     }
     span s = {0};
     for (size_t i = fc_pick_find(l, begin); i < l->n; i++) {
@@ -402,12 +402,12 @@ int fc_compaction_pick_range(const fc_pick_level *levels, const fc_pick_options 
         if (!wanted)
             continue;
         span wider = span_of(levels, o, level, s.to ? s.from : i, i + 1);
-        if (wider.busy || (s.to && wider.upper_bytes + wider.lower_bytes > most)) {
+        if (wider.busy || (s.to && wider.upper_bytes + wider.lower_bytes > limit)) {
             if (s.to)
                 break;
             continue;
         }
         s = wider;
     }
-    return s.to ? take_span(levels, o, level, &s, FC_PICK_ASKED, out) : 0;
+    return s.to ? take_span(levels, o, level, &s, FC_PICK_MANUAL, out) : 0;
 }

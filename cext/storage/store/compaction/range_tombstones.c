@@ -39,22 +39,22 @@ static void pop(const fc_range **heap, size_t *n)
     }
 }
 
-static void add(fc_range *pieces, size_t *n, fc_slice begin, fc_slice end, uint64_t seq)
+static void add(fc_range *fragments, size_t *n, fc_slice begin, fc_slice end, uint64_t seq)
 {
-    if (*n && pieces[*n - 1].seq == seq && fc_key_equal(pieces[*n - 1].end, begin))
-        pieces[*n - 1].end = end;
+    if (*n && fragments[*n - 1].seq == seq && fc_key_equal(fragments[*n - 1].end, begin))
+        fragments[*n - 1].end = end;
     else
-        pieces[(*n)++] = (fc_range){begin, end, seq};
+        fragments[(*n)++] = (fc_range){begin, end, seq};
 }
 
-int compact_pieces(const fc_range *ranges, size_t n, fc_range **out, size_t *out_n)
+int compact_fragment_ranges(const fc_range *ranges, size_t n, fc_range **out, size_t *out_n)
 {
-    fc_range *sorted = malloc((n + 1) * sizeof *sorted), *pieces = malloc((2 * n + 1) * sizeof *pieces);
+    fc_range *sorted = malloc((n + 1) * sizeof *sorted), *fragments = malloc((2 * n + 1) * sizeof *fragments);
     const fc_range **heap = malloc((n + 1) * sizeof(fc_range *));
-    size_t heap_n = 0, pieces_n = 0, next = 0;
-    if (sorted == NULL || pieces == NULL || heap == NULL) {
+    size_t heap_n = 0, fragments_n = 0, next = 0;
+    if (sorted == NULL || fragments == NULL || heap == NULL) {
         free(sorted);
-        free(pieces);
+        free(fragments);
         free(heap);
         return -ENOMEM;
     }
@@ -74,12 +74,12 @@ int compact_pieces(const fc_range *ranges, size_t n, fc_range **out, size_t *out
         fc_slice until = heap[0]->end;
         if (next < n && fc_key_compare(sorted[next].begin, until) < 0)
             until = sorted[next].begin;
-        add(pieces, &pieces_n, at, until, heap[0]->seq);
+        add(fragments, &fragments_n, at, until, heap[0]->seq);
         at = until;
     }
     free(sorted);
     free(heap);
-    *out = pieces;
-    *out_n = pieces_n;
+    *out = fragments;
+    *out_n = fragments_n;
     return 0;
 }

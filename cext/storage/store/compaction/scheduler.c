@@ -10,13 +10,13 @@
 
 static fc_pick_table *pick_levels(const store_version *v, fc_pick_level *levels)
 {
-    fc_pick_table *tables = calloc(v->at[FC_STORE_LEVELS] + 1, sizeof *tables);
-    for (size_t i = 0; tables && i < v->at[FC_STORE_LEVELS]; i++) {
+    fc_pick_table *tables = calloc(v->level_start[FC_STORE_LEVELS] + 1, sizeof *tables);
+    for (size_t i = 0; tables && i < v->level_start[FC_STORE_LEVELS]; i++) {
         const fc_table_properties *p = fc_table_get_properties(v->handles[i]);
         tables[i] = (fc_pick_table){&v->tables[i]->meta, p->keys, p->last_expiry, false};
     }
     for (unsigned i = 0; tables && i < FC_STORE_LEVELS; i++)
-        levels[i] = (fc_pick_level){tables + v->at[i], v->at[i + 1] - v->at[i]};
+        levels[i] = (fc_pick_level){tables + v->level_start[i], v->level_start[i + 1] - v->level_start[i]};
     return tables;
 }
 
@@ -31,7 +31,7 @@ static fc_pick_options pick_options(const fc_store_keyspace_options *o, uint64_t
                              .oldest_snapshot = oldest_snapshot};
 }
 
-void store_note_debt(fc_store *s, store_keyspace *ks)
+void store_update_debt(fc_store *s, store_keyspace *ks)
 {
     fc_pick_level levels[FC_STORE_LEVELS];
     pthread_mutex_lock(&s->lock);
@@ -49,12 +49,12 @@ void store_note_debt(fc_store *s, store_keyspace *ks)
 /* Return whether the picker must examine the keyspace again. REQUIRES: s->lock is held. */
 static bool check_is_due(const fc_store *s, const store_keyspace *ks, uint64_t now_ms)
 {
-    return ks->unsettled || ks->releases != s->releases || now_ms >= ks->look_ms;
+    return ks->needs_compaction_check || ks->releases != s->releases || now_ms >= ks->next_check_ms;
 }
 
 bool store_compact_wanted(const fc_store *s, uint64_t now_ms)
 {
-    bool wanted = s->job.stage != JOB_IDLE || s->asks != NULL;
+    bool wanted = s->job.stage != JOB_IDLE || s->manual_queue != NULL;
     for (size_t i = 0; i < s->keyspaces_n && !wanted; i++)
         wanted = check_is_due(s, s->keyspaces[i], now_ms);
     return wanted;
@@ -111,14 +111,14 @@ static void mark_idle(fc_store *s, const fc_pick_options *options)
     store_job *j = &s->job;
     store_keyspace *ks = j->version->keyspace;
     bool expiring = false, kept = kept_by_snapshots(j, *options);
-    for (size_t i = 0; i < j->version->at[FC_STORE_LEVELS]; i++)
+    for (size_t i = 0; i < j->version->level_start[FC_STORE_LEVELS]; i++)
         expiring = expiring || j->tables[i].meta->expiring;
     pthread_mutex_lock(&s->lock);
     if (ks->version == j->version && options->oldest_snapshot == (s->oldest ? s->oldest->seq : FC_SEQ_MAX)) {
-        ks->unsettled = false;
+        ks->needs_compaction_check = false;
         ks->releases = s->releases;
-        ks->look_ms = expiring ? j->now_ms + EXPIRY_CHECK_MS : UINT64_MAX;
-        s->kept = s->kept || kept;
+        ks->next_check_ms = expiring ? j->now_ms + EXPIRY_CHECK_MS : UINT64_MAX;
+        s->snapshot_pins_garbage = s->snapshot_pins_garbage || kept;
     }
     pthread_mutex_unlock(&s->lock);
 }
@@ -129,8 +129,8 @@ int store_job_choose(fc_store *s)
     store_job *j = &s->job;
     fc_pick_options options;
     uint64_t now_ms = store_now_ms(s);
-    int answer = 0;
-    for (size_t tries = 0, n = 1; answer == 0 && tries < n; tries++) {
+    int status = 0;
+    for (size_t tries = 0, n = 1; status == 0 && tries < n; tries++) {
         pthread_mutex_lock(&s->lock);
         n = s->keyspaces_n;
         s->job_keyspace = s->job_keyspace + 1 < n ? s->job_keyspace + 1 : 0;
@@ -141,43 +141,43 @@ int store_job_choose(fc_store *s)
         if (!due)
             continue;
         j->now_ms = now_ms;
-        answer = alloc_ok ? levels_of_job(j, &options) : -ENOMEM;
-        if (answer == 0)
-            answer = fc_compaction_pick(j->levels, &options, &j->pick);
-        if (answer == 0 && j->pick.reason)
+        status = alloc_ok ? levels_of_job(j, &options) : -ENOMEM;
+        if (status == 0)
+            status = fc_compaction_pick(j->levels, &options, &j->pick);
+        if (status == 0 && j->pick.reason)
             return 1;
-        if (answer == 0)
+        if (status == 0)
             mark_idle(s, &options);
         store_job_clear(s);
     }
-    return answer;
+    return status;
 }
 
-int store_job_choose_asked(fc_store *s)
+int store_job_choose_manual(fc_store *s)
 {
     store_job *j = &s->job;
     fc_pick_options options;
     pthread_mutex_lock(&s->lock);
-    store_ask *ask = s->asks;
-    bool cancelled = ask && (ask->gone || ask->keyspace->dropped);
-    bool alloc_ok = ask == NULL || cancelled || pin_inputs(s, ask->keyspace);
+    store_manual_compaction *request = s->manual_queue;
+    bool cancelled = request && (request->abandoned || request->keyspace->dropped);
+    bool alloc_ok = request == NULL || cancelled || pin_inputs(s, request->keyspace);
     pthread_mutex_unlock(&s->lock);
-    if (ask == NULL)
+    if (request == NULL)
         return 0;
     if (cancelled) {
-        store_ask_finish(s, ask, FC_STORE_ENOKEYSPACE);
+        store_manual_finish(s, request, FC_STORE_ENOKEYSPACE);
         return 1;
     }
     j->now_ms = store_now_ms(s);
-    int answer = alloc_ok ? levels_of_job(j, &options) : -ENOMEM;
-    if (answer == 0)
-        answer = store_ask_pick(s, ask, j->levels, &options, &j->pick);
-    if (answer == 1) {
-        j->ask = ask;
+    int status = alloc_ok ? levels_of_job(j, &options) : -ENOMEM;
+    if (status == 0)
+        status = store_manual_pick(s, request, j->levels, &options, &j->pick);
+    if (status == 1) {
+        j->request = request;
         return 1;
     }
     store_job_clear(s);
-    if (answer < 0)
-        store_ask_finish(s, ask, answer);
+    if (status < 0)
+        store_manual_finish(s, request, status);
     return 1;
 }

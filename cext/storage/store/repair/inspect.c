@@ -88,7 +88,7 @@ int store_lock(fc_disk *disk, fc_file **out)
 
 /* Table verification */
 
-static void report_problem(store_look *l, fc_problem_kind kind, uint64_t offset, const char *what)
+static void report_problem(store_inspector *l, fc_problem_kind kind, uint64_t offset, const char *what)
 {
     l->problems++;
     l->missing = l->missing || kind == FC_PROBLEM_MISSING;
@@ -98,7 +98,7 @@ static void report_problem(store_look *l, fc_problem_kind kind, uint64_t offset,
 
 /* Report a damaged or missing table and return 0. Other errors, such as a later format or a missing codec, are
  * returned. */
-static int report_error(store_look *l, int error, const fc_damage *damage)
+static int report_error(store_inspector *l, int error, const fc_damage *damage)
 {
     if (error == FC_TABLE_ECORRUPT)
         report_problem(l, FC_PROBLEM_DAMAGE, damage->offset, damage->what ? damage->what : fc_table_strerror(error));
@@ -119,7 +119,8 @@ static bool meta_equal(const fc_table_meta *a, const fc_table_meta *b)
            fc_key_equal(a->largest, b->largest);
 }
 
-int store_look_open(store_look *l, fc_disk *disk, const fc_codecs *codecs, uint64_t number, const fc_table_meta *meta)
+int store_inspector_open(store_inspector *l, fc_disk *disk, const fc_codecs *codecs, uint64_t number,
+                         const fc_table_meta *meta)
 {
     fc_damage damage = {0};
     store_table_name(l->name, number);
@@ -136,7 +137,7 @@ int store_look_open(store_look *l, fc_disk *disk, const fc_codecs *codecs, uint6
     fc_table_meta actual = fc_table_meta_of(p);
     if (p->id != number) {
         report_problem(l, FC_PROBLEM_DAMAGE, 0, "table ID does not match its file name");
-        store_look_close(l);
+        store_inspector_close(l);
         return 0;
     }
     if (meta && !meta_equal(meta, &actual))
@@ -144,27 +145,27 @@ int store_look_open(store_look *l, fc_disk *disk, const fc_codecs *codecs, uint6
     return 1;
 }
 
-int store_look_step(store_look *l)
+int store_inspector_step(store_inspector *l)
 {
     fc_damage damage = {0};
     uint64_t block = l->check.block;
-    int answer = fc_table_verify(l->table, &l->check);
-    if (answer >= 0)
-        return answer;
+    int status = fc_table_verify(l->table, &l->check);
+    if (status >= 0)
+        return status;
     fc_table_damage(l->table, &damage);
-    fc_table_forget_damage(l->table);
-    bool corrupt = answer == FC_TABLE_ECORRUPT;
-    int error = report_error(l, answer, &damage);
+    fc_table_clear_damage(l->table);
+    bool corrupt = status == FC_TABLE_ECORRUPT;
+    int error = report_error(l, status, &damage);
     if (error < 0)
         return error;
-    if (!corrupt && !l->check.over && l->check.block == block) { /* Skip the unreadable block. */
+    if (!corrupt && !l->check.done && l->check.block == block) { /* Skip the unreadable block. */
         l->check.block++;
         l->check.damaged++;
     }
-    return !l->check.over;
+    return !l->check.done;
 }
 
-void store_look_close(store_look *l)
+void store_inspector_close(store_inspector *l)
 {
     fc_table_close(l->table);
     l->table = NULL;

@@ -25,7 +25,7 @@ int store_lock(fc_disk *disk, fc_file **out);
 
 typedef void (*store_problem_fn)(void *ctx, fc_problem_kind kind, const char *name, uint64_t offset, const char *what);
 
-typedef struct store_look {
+typedef struct store_inspector {
     fc_table *table; /* NULL if no table is open. */
     fc_table_check check;
     char name[STORE_NAME];
@@ -33,13 +33,14 @@ typedef struct store_look {
     bool missing;
     store_problem_fn fn; /* Optional problem callback. */
     void *ctx;
-} store_look;
+} store_inspector;
 
 /* Open a table and compare it with `meta` (optional). Returns 1 on success, 0 if it is corrupt or missing, or an
  * error. */
-int store_look_open(store_look *l, fc_disk *disk, const fc_codecs *codecs, uint64_t number, const fc_table_meta *meta);
+int store_inspector_open(store_inspector *l, fc_disk *disk, const fc_codecs *codecs, uint64_t number,
+                         const fc_table_meta *meta);
 /* Verify the next block. Returns 1 if more remain, 0 when done, or an error. */
-int store_look_step(store_look *l);
-void store_look_close(store_look *l);
+int store_inspector_step(store_inspector *l);
+void store_inspector_close(store_inspector *l);
 
 #endif

@@ -37,7 +37,7 @@ inventory_keyspace *inventory_find(const inventory *v, uint32_t id)
     return NULL;
 }
 
-inventory_keyspace *inventory_need(inventory *v, uint32_t id)
+inventory_keyspace *inventory_ensure(inventory *v, uint32_t id)
 {
     inventory_keyspace *ks = inventory_find(v, id);
     if (ks)
@@ -135,7 +135,7 @@ static int apply_number(inventory *v, const fc_edit_item *item)
         fc_edit_add(&v->others, item);
         return v->others.error;
     }
-    inventory_keyspace *ks = inventory_need(v, item->id - STORE_NUMBER_FLUSHED);
+    inventory_keyspace *ks = inventory_ensure(v, item->id - STORE_NUMBER_FLUSHED);
     if (ks == NULL)
         return -ENOMEM;
     ks->flushed_seq = item->number;
@@ -175,7 +175,7 @@ int inventory_item(void *ctx, const fc_edit_item *item)
     if (item->kind == FC_EDIT_BYTES)
         return apply_bytes(v, item);
     v->contradictions += item->kind != FC_EDIT_KEYSPACE && inventory_find(v, item->keyspace) == NULL;
-    inventory_keyspace *ks = inventory_need(v, item->keyspace);
+    inventory_keyspace *ks = inventory_ensure(v, item->keyspace);
     if (ks == NULL)
         return -ENOMEM;
     if (item->kind == FC_EDIT_DROP) {

@@ -41,7 +41,7 @@ void inventory_free(inventory *v);
 /* Return the keyspace `id`, or NULL. */
 inventory_keyspace *inventory_find(const inventory *v, uint32_t id);
 /* Find or add the keyspace `id`. Returns NULL if out of memory. */
-inventory_keyspace *inventory_need(inventory *v, uint32_t id);
+inventory_keyspace *inventory_ensure(inventory *v, uint32_t id);
 /* Add a table, copying its key bounds. Returns 0 or -ENOMEM. */
 int inventory_add_table(inventory_keyspace *ks, uint32_t level, const fc_table_meta *meta);
 void inventory_remove_table(inventory_keyspace *ks, size_t i);

@@ -26,7 +26,7 @@ struct repair_merge {
     uint64_t table_bytes;
 };
 
-static const fc_read_options READ_OPTIONS = {.keep_out = true};
+static const fc_read_options READ_OPTIONS = {.no_fill_cache = true};
 
 /* --- opening ---------------------------------------------------------------------------------------------------- */
 

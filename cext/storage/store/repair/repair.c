@@ -43,10 +43,10 @@ static bool copy(store_key *k, fc_slice s)
     return true;
 }
 
-inventory_keyspace *repair_need(fc_store_repair *r, uint32_t id)
+inventory_keyspace *repair_ensure_keyspace(fc_store_repair *r, uint32_t id)
 {
     char name[32], options[STORE_OPTIONS_BYTES];
-    inventory_keyspace *ks = inventory_need(&r->inventory, id);
+    inventory_keyspace *ks = inventory_ensure(&r->inventory, id);
     if (ks == NULL)
         return NULL;
     snprintf(name, sizeof name, id ? "recovered-%u" : "default", id);
@@ -58,7 +58,7 @@ inventory_keyspace *repair_need(fc_store_repair *r, uint32_t id)
     return ok ? ks : NULL;
 }
 
-int repair_lose(fc_store_repair *r, const fc_store_loss *loss)
+int repair_report_loss(fc_store_repair *r, const fc_store_loss *loss)
 {
     store_key from, to;
     r->report.bytes_lost += loss->bytes;
@@ -125,7 +125,7 @@ int repair_writer_end(fc_store_repair *r, uint32_t keyspace, uint32_t level, fc_
     if (error == 0 && p.entries + p.ranges > 0) {
         error = fc_table_writer_sync(w);
         fc_table_meta meta = fc_table_meta_of(&p);
-        inventory_keyspace *ks = error == 0 ? repair_need(r, keyspace) : NULL;
+        inventory_keyspace *ks = error == 0 ? repair_ensure_keyspace(r, keyspace) : NULL;
         if (error == 0)
             error = ks ? inventory_add_table(ks, level, &meta) : -ENOMEM;
         r->report.tables_written += error == 0;
@@ -145,7 +145,7 @@ static int apply_catalog_item(void *ctx, const fc_edit_item *item)
     const inventory_keyspace *ks = inventory_find(&r->inventory, item->keyspace);
     bool known = item->kind == FC_EDIT_KEYSPACE && ks && (ks->name.p || ks->dropped);
     int error = known ? 0 : inventory_item(&r->inventory, item);
-    return error == 0 && repair_need(r, item->keyspace) == NULL ? -ENOMEM : error;
+    return error == 0 && repair_ensure_keyspace(r, item->keyspace) == NULL ? -ENOMEM : error;
 }
 
 /* Salvage keyspace names, options and table removals from all manifests, oldest first. */
@@ -207,7 +207,8 @@ static int read_manifest(fc_store_repair *r)
     return error == 0 && r->files.current ? repair_move(r, "CURRENT") : error;
 }
 
-static int add_item(fc_store_repair *r, uint32_t keyspace, uint32_t level, uint64_t number, const inventory_table *said)
+static int add_item(fc_store_repair *r, uint32_t keyspace, uint32_t level, uint64_t number,
+                    const inventory_table *listed)
 {
     char name[STORE_NAME];
     if (!repair_grow(&r->items, r->items_n, &r->items_cap, sizeof *r->items))
@@ -216,8 +217,8 @@ static int add_item(fc_store_repair *r, uint32_t keyspace, uint32_t level, uint6
     repair_item *i = &r->items[r->items_n++];
     *i =
         (repair_item){.keyspace = keyspace, .level = level, .number = number, .bytes = store_file_bytes(r->disk, name)};
-    if (said)
-        i->said = *said;
+    if (listed)
+        i->listed = *listed;
     r->report.bytes += i->bytes;
     return 0;
 }
@@ -259,7 +260,7 @@ static int queue_unlisted_tables(fc_store_repair *r)
         if (inventory_mentions(&r->inventory, number))
             error = repair_move(r, name);
         else
-            error = add_item(r, REPAIR_NOBODY, FC_STORE_LEVELS - 1, number, NULL);
+            error = add_item(r, REPAIR_UNKNOWN_KEYSPACE, FC_STORE_LEVELS - 1, number, NULL);
         if (error < 0)
             return error;
     }
@@ -292,7 +293,7 @@ static int begin(fc_store_repair *r)
         error = fc_wal_scan_open(r->disk, &r->log);
     if (error == 0)
         r->report.bytes += fc_wal_scan_get_report(r->log)->bytes;
-    return error == 0 && repair_need(r, 0) == NULL ? -ENOMEM : error;
+    return error == 0 && repair_ensure_keyspace(r, 0) == NULL ? -ENOMEM : error;
 }
 
 int fc_store_repair_open(fc_disk *disk, fc_store_repair **out)
@@ -319,12 +320,12 @@ int fc_store_repair_step(fc_store_repair *r)
                                                       [REPAIR_REPLAY] = repair_step_replay,
                                                       [REPAIR_MERGE] = repair_step_merge,
                                                       [REPAIR_COMMIT] = repair_commit};
-    if (r->stage == REPAIR_OVER)
+    if (r->stage == REPAIR_DONE)
         return 0;
-    int answer = steps[r->stage](r);
-    if (answer == 0)
+    int status = steps[r->stage](r);
+    if (status == 0)
         r->stage++;
-    return answer < 0 ? answer : r->stage != REPAIR_OVER;
+    return status < 0 ? status : r->stage != REPAIR_DONE;
 }
 
 void fc_store_repair_get_report(const fc_store_repair *r, fc_store_repair_report *out) { *out = r->report; }
@@ -364,7 +365,7 @@ void fc_store_repair_close(fc_store_repair *r)
 {
     if (r == NULL)
         return;
-    store_look_close(&r->look);
+    store_inspector_close(&r->inspector);
     fc_table_salvage_close(r->salvage);
     fc_table_writer_close(r->writer);
     repair_merge_close(r->merge);
@@ -372,7 +373,7 @@ void fc_store_repair_close(fc_store_repair *r)
     if (!r->committed)
         remove_created(r);
     for (size_t i = 0; i < r->items_n; i++)
-        free(r->items[i].said.bounds);
+        free(r->items[i].listed.bounds);
     for (size_t i = 0; i < r->keyspaces_n; i++) {
         fc_memtable_free(r->keyspaces[i].mem);
         free(r->keyspaces[i].largest.p);

@@ -11,14 +11,14 @@
 #include "inventory.h"
 
 #define REPAIR_LOST "lost"
-#define REPAIR_MEMTABLE_BYTES (16u << 20) /* Per-keyspace memtable size for WAL replay. */
-#define REPAIR_NOBODY UINT32_MAX          /* Keyspace ID of a table whose owner is unknown. */
+#define REPAIR_MEMTABLE_BYTES (16u << 20)  /* Per-keyspace memtable size for WAL replay. */
+#define REPAIR_UNKNOWN_KEYSPACE UINT32_MAX /* Keyspace ID of a table whose owner is unknown. */
 
 /* A table to verify, found on disk or in the manifest. */
 typedef struct repair_item {
     uint32_t keyspace, level;
     uint64_t number, bytes;
-    inventory_table said; /* Metadata from the manifest. `bounds` is NULL if there is none. */
+    inventory_table listed; /* Metadata from the manifest. `bounds` is NULL if there is none. */
 } repair_item;
 
 /* Per-keyspace repair state. */
@@ -43,7 +43,7 @@ typedef enum repair_stage {
     REPAIR_REPLAY,
     REPAIR_MERGE,
     REPAIR_COMMIT,
-    REPAIR_OVER,
+    REPAIR_DONE,
 } repair_stage;
 
 typedef struct repair_merge repair_merge;
@@ -58,7 +58,7 @@ struct fc_store_repair {
 
     repair_item *items;
     size_t items_n, items_cap, next;
-    store_look look;
+    store_inspector inspector;
     fc_table_salvage *salvage;
     fc_table_writer *writer; /* Current salvage or replay output. */
     uint64_t writing;        /* File number of `writer`. */
@@ -92,8 +92,8 @@ bool repair_grow(void *list, size_t n, size_t *cap, size_t item_bytes);
 repair_keyspace *repair_keyspace_of(fc_store_repair *r, uint32_t id);
 /* Ensure that the inventory has the keyspace, with a generated name and default options if needed. Returns NULL if out
  * of memory. */
-inventory_keyspace *repair_need(fc_store_repair *r, uint32_t id);
-int repair_lose(fc_store_repair *r, const fc_store_loss *loss);
+inventory_keyspace *repair_ensure_keyspace(fc_store_repair *r, uint32_t id);
+int repair_report_loss(fc_store_repair *r, const fc_store_loss *loss);
 int repair_move(fc_store_repair *r, const char *name); /* Schedule a file to be moved to lost/ on commit. */
 /* Create an output table for a keyspace and add its number to r->created. */
 int repair_writer(fc_store_repair *r, uint32_t keyspace, fc_table_writer **out, uint64_t *number);

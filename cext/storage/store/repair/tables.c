@@ -11,19 +11,19 @@ static repair_item *current(fc_store_repair *r) { return &r->items[r->next]; }
 static uint32_t owner_of(fc_store_repair *r, uint32_t in_file, bool known)
 {
     uint32_t id = current(r)->keyspace;
-    return id != REPAIR_NOBODY || !known ? id : in_file;
+    return id != REPAIR_UNKNOWN_KEYSPACE || !known ? id : in_file;
 }
 
 static int damaged(fc_store_repair *r, uint32_t keyspace)
 {
-    repair_keyspace *k = keyspace == REPAIR_NOBODY ? NULL : repair_keyspace_of(r, keyspace);
+    repair_keyspace *k = keyspace == REPAIR_UNKNOWN_KEYSPACE ? NULL : repair_keyspace_of(r, keyspace);
     if (k) {
-        uint64_t seq = current(r)->said.bounds ? current(r)->said.meta.last_seq : FC_SEQ_MAX;
+        uint64_t seq = current(r)->listed.bounds ? current(r)->listed.meta.last_seq : FC_SEQ_MAX;
         k->damaged = true;
         k->damaged_seq = seq > k->damaged_seq ? seq : k->damaged_seq;
     }
     r->report.changed = true;
-    return k || keyspace == REPAIR_NOBODY ? 0 : -ENOMEM;
+    return k || keyspace == REPAIR_UNKNOWN_KEYSPACE ? 0 : -ENOMEM;
 }
 
 static int next_item(fc_store_repair *r)
@@ -38,20 +38,20 @@ static int next_item(fc_store_repair *r)
 static int keep_table(fc_store_repair *r)
 {
     repair_item *i = current(r);
-    const fc_table_properties *p = fc_table_get_properties(r->look.table);
+    const fc_table_properties *p = fc_table_get_properties(r->inspector.table);
     fc_table_meta meta = fc_table_meta_of(p);
     uint32_t id = owner_of(r, p->owner, true);
     inventory_keyspace *ks = inventory_find(&r->inventory, id);
     if (ks && ks->dropped) { /* The table is left over from a dropped keyspace. */
         r->report.changed = true;
-        return repair_move(r, r->look.name);
+        return repair_move(r, r->inspector.name);
     }
-    if (i->said.bounds &&
-        (i->said.meta.bytes != meta.bytes || i->said.meta.entries != meta.entries ||
-         i->said.meta.last_seq != meta.last_seq || !fc_key_equal(i->said.meta.smallest, meta.smallest) ||
-         !fc_key_equal(i->said.meta.largest, meta.largest)))
+    if (i->listed.bounds &&
+        (i->listed.meta.bytes != meta.bytes || i->listed.meta.entries != meta.entries ||
+         i->listed.meta.last_seq != meta.last_seq || !fc_key_equal(i->listed.meta.smallest, meta.smallest) ||
+         !fc_key_equal(i->listed.meta.largest, meta.largest)))
         r->report.changed = true;
-    ks = repair_need(r, id);
+    ks = repair_ensure_keyspace(r, id);
     r->report.tables_sound++;
     return ks ? inventory_add_table(ks, i->level, &meta) : -ENOMEM;
 }
@@ -81,14 +81,14 @@ static void on_loss(void *ctx, const fc_salvage_loss *l)
     fc_store_loss loss = {.damage = {.offset = l->offset, .what = l->what},
                           .bytes = l->bytes,
                           .keyspace = id,
-                          .keyspace_known = id != REPAIR_NOBODY,
-                          .from_known = l->from_known || i->said.bounds,
-                          .to_known = l->to_known || i->said.bounds,
-                          .first_seq = i->said.meta.first_seq,
-                          .from = l->from_known ? l->from : i->said.meta.smallest,
-                          .to = l->to_known ? l->to : i->said.meta.largest};
+                          .keyspace_known = id != REPAIR_UNKNOWN_KEYSPACE,
+                          .from_known = l->from_known || i->listed.bounds,
+                          .to_known = l->to_known || i->listed.bounds,
+                          .first_seq = i->listed.meta.first_seq,
+                          .from = l->from_known ? l->from : i->listed.meta.smallest,
+                          .to = l->to_known ? l->to : i->listed.meta.largest};
     store_table_name(loss.damage.name, i->number);
-    r->no_memory = repair_lose(r, &loss) < 0 || damaged(r, id) < 0 || r->no_memory;
+    r->no_memory = repair_report_loss(r, &loss) < 0 || damaged(r, id) < 0 || r->no_memory;
 }
 
 static int report_lost_table(fc_store_repair *r, const char *what)
@@ -97,16 +97,16 @@ static int report_lost_table(fc_store_repair *r, const char *what)
     fc_store_loss loss = {.damage = {.what = what},
                           .bytes = i->bytes,
                           .keyspace = i->keyspace,
-                          .keyspace_known = i->keyspace != REPAIR_NOBODY,
-                          .from_known = i->said.bounds,
-                          .to_known = i->said.bounds,
-                          .first_seq = i->said.meta.first_seq,
-                          .from = i->said.meta.smallest,
-                          .to = i->said.meta.largest};
+                          .keyspace_known = i->keyspace != REPAIR_UNKNOWN_KEYSPACE,
+                          .from_known = i->listed.bounds,
+                          .to_known = i->listed.bounds,
+                          .first_seq = i->listed.meta.first_seq,
+                          .from = i->listed.meta.smallest,
+                          .to = i->listed.meta.largest};
     store_table_name(loss.damage.name, i->number);
     r->report.tables_lost++;
     int error = damaged(r, i->keyspace);
-    return error == 0 ? repair_lose(r, &loss) : error;
+    return error == 0 ? repair_report_loss(r, &loss) : error;
 }
 
 /* Start salvaging the current table. Returns 1, 0 if its keyspace is unknown or dropped, or an error. */
@@ -114,20 +114,20 @@ static int begin_salvage(fc_store_repair *r)
 {
     repair_item *i = current(r);
     uint32_t in_file;
-    int error = fc_table_salvage_open(r->disk, r->look.name, i->number, &r->codecs, &r->salvage);
+    int error = fc_table_salvage_open(r->disk, r->inspector.name, i->number, &r->codecs, &r->salvage);
     if (error < 0)
         return error;
     if (fc_table_salvage_owner(r->salvage, &in_file))
         i->keyspace = owner_of(r, in_file, true);
     r->report.changed = true;
     inventory_keyspace *ks = inventory_find(&r->inventory, i->keyspace);
-    error = repair_move(r, r->look.name);
+    error = repair_move(r, r->inspector.name);
     if (error == 0 && ks && ks->dropped)
         return 0;
-    if (error == 0 && i->keyspace == REPAIR_NOBODY)
+    if (error == 0 && i->keyspace == REPAIR_UNKNOWN_KEYSPACE)
         return report_lost_table(r, "the table is corrupt and its keyspace is unknown");
     if (error == 0)
-        error = repair_need(r, i->keyspace) ? 0 : -ENOMEM;
+        error = repair_ensure_keyspace(r, i->keyspace) ? 0 : -ENOMEM;
     if (error == 0)
         error = repair_writer(r, i->keyspace, &r->writer, &r->writing);
     return error < 0 ? error : 1;
@@ -150,10 +150,10 @@ static int end_salvage(fc_store_repair *r)
 
 static int step_salvage(fc_store_repair *r)
 {
-    int answer = r->writer ? fc_table_salvage_step(r->salvage, &(fc_salvage_sink){on_entry, on_range, on_loss, r}) : 0;
+    int status = r->writer ? fc_table_salvage_step(r->salvage, &(fc_salvage_sink){on_entry, on_range, on_loss, r}) : 0;
     if (r->no_memory)
         return -ENOMEM;
-    return answer == 0 ? end_salvage(r) : answer;
+    return status == 0 ? end_salvage(r) : status;
 }
 
 /* --- steps ------------------------------------------------------------------------------------------------------ */
@@ -162,12 +162,12 @@ static int step_salvage(fc_store_repair *r)
 static int finish_verification(fc_store_repair *r, bool exists)
 {
     int error;
-    if (r->look.problems == 0) {
+    if (r->inspector.problems == 0) {
         error = keep_table(r);
-        store_look_close(&r->look);
+        store_inspector_close(&r->inspector);
         return error < 0 ? error : next_item(r);
     }
-    store_look_close(&r->look);
+    store_inspector_close(&r->inspector);
     if (!exists) {
         error = report_lost_table(r, "the table is missing");
         return error < 0 ? error : next_item(r);
@@ -182,10 +182,10 @@ int repair_step_tables(fc_store_repair *r)
         return 0;
     if (r->salvage)
         return step_salvage(r);
-    if (r->look.table == NULL) {
-        int answer = store_look_open(&r->look, r->disk, &r->codecs, current(r)->number, NULL);
-        return answer == 0 ? finish_verification(r, !r->look.missing) : answer;
+    if (r->inspector.table == NULL) {
+        int status = store_inspector_open(&r->inspector, r->disk, &r->codecs, current(r)->number, NULL);
+        return status == 0 ? finish_verification(r, !r->inspector.missing) : status;
     }
-    int answer = store_look_step(&r->look);
-    return answer == 0 ? finish_verification(r, true) : answer;
+    int status = store_inspector_step(&r->inspector);
+    return status == 0 ? finish_verification(r, true) : status;
 }

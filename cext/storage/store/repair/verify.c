@@ -24,7 +24,7 @@ struct fc_store_check {
     uint64_t manifest; /* Number of the active manifest. */
     item *items;
     size_t items_n, next;
-    store_look look;
+    store_inspector inspector;
     fc_wal_scan *log;
     stage stage;
     fc_problem *problems;
@@ -178,8 +178,8 @@ static fc_store_check *check_new(fc_disk *disk)
     if (c == NULL)
         return NULL;
     c->disk = disk;
-    c->look.fn = report_problem;
-    c->look.ctx = c;
+    c->inspector.fn = report_problem;
+    c->inspector.ctx = c;
     fc_codecs_open(&c->codecs);
     return c;
 }
@@ -231,7 +231,7 @@ static int pin(fc_store_check *c, fc_store *s)
     pthread_mutex_unlock(&s->lock);
     c->report.keyspaces = c->versions_n;
     for (size_t i = 0; i < c->versions_n; i++)
-        for (size_t k = 0; k < c->versions[i]->at[FC_STORE_LEVELS]; k++) {
+        for (size_t k = 0; k < c->versions[i]->level_start[FC_STORE_LEVELS]; k++) {
             const fc_table_meta *meta = &c->versions[i]->tables[k]->meta;
             if (!add_item(c, meta->number, meta))
                 return -ENOMEM;
@@ -257,7 +257,7 @@ void fc_store_check_close(fc_store_check *c)
 {
     if (c == NULL)
         return;
-    store_look_close(&c->look);
+    store_inspector_close(&c->inspector);
     fc_wal_scan_close(c->log);
     for (size_t i = 0; i < c->versions_n; i++)
         store_version_unref(c->live, c->versions[i]);
@@ -276,8 +276,8 @@ void fc_store_check_close(fc_store_check *c)
 
 static int end_table(fc_store_check *c)
 {
-    c->report.entries += c->look.check.entries;
-    store_look_close(&c->look);
+    c->report.entries += c->inspector.check.entries;
+    store_inspector_close(&c->inspector);
     c->report.bytes_done += c->items[c->next].bytes;
     c->next++;
     return 1;
@@ -286,15 +286,15 @@ static int end_table(fc_store_check *c)
 static int step_table(fc_store_check *c)
 {
     const item *i = &c->items[c->next];
-    int answer;
-    if (c->look.table == NULL) {
-        answer = store_look_open(&c->look, c->disk, &c->codecs, i->number, i->meta);
-        if (answer == 1)
-            c->report.blocks += fc_table_get_properties(c->look.table)->blocks;
+    int status;
+    if (c->inspector.table == NULL) {
+        status = store_inspector_open(&c->inspector, c->disk, &c->codecs, i->number, i->meta);
+        if (status == 1)
+            c->report.blocks += fc_table_get_properties(c->inspector.table)->blocks;
     } else {
-        answer = store_look_step(&c->look);
+        status = store_inspector_step(&c->inspector);
     }
-    return answer == 0 ? end_table(c) : answer;
+    return status == 0 ? end_table(c) : status;
 }
 
 /* Check that the WAL contains the manifest's replay position. */
@@ -317,10 +317,10 @@ static void end_log(fc_store_check *c)
 static int step_log(fc_store_check *c)
 {
     uint64_t before = fc_wal_scan_get_report(c->log)->bytes_done;
-    int answer = fc_wal_scan_step(c->log, report_wal_problem, c);
+    int status = fc_wal_scan_step(c->log, report_wal_problem, c);
     c->report.bytes_done += fc_wal_scan_get_report(c->log)->bytes_done - before;
-    if (answer != 0)
-        return answer;
+    if (status != 0)
+        return status;
     end_log(c);
     if (c->report.manifest)
         report_obsolete_files(c);
@@ -330,14 +330,14 @@ static int step_log(fc_store_check *c)
 
 int fc_store_check_step(fc_store_check *c)
 {
-    int answer = 0;
+    int status = 0;
     if (c->stage == STAGE_TABLES && c->next == c->items_n)
         c->stage = c->log ? STAGE_LOG : STAGE_DONE;
     if (c->stage == STAGE_TABLES)
-        answer = step_table(c);
+        status = step_table(c);
     else if (c->stage == STAGE_LOG)
-        answer = step_log(c);
-    return c->no_memory ? -ENOMEM : answer;
+        status = step_log(c);
+    return c->no_memory ? -ENOMEM : status;
 }
 
 void fc_store_check_get_report(const fc_store_check *c, fc_store_check_report *out) { *out = c->report; }

@@ -11,7 +11,7 @@ static void report_loss(fc_store_repair *r, const char *name, uint64_t offset, c
 {
     fc_store_loss loss = {.damage = {.offset = offset, .what = what}};
     snprintf(loss.damage.name, sizeof loss.damage.name, "%s", name);
-    r->no_memory = repair_lose(r, &loss) < 0 || r->no_memory;
+    r->no_memory = repair_report_loss(r, &loss) < 0 || r->no_memory;
 }
 
 static void on_corruption(void *ctx, const char *name, uint64_t offset, const char *what)
@@ -42,11 +42,11 @@ static void plan_replay(fc_store_repair *r)
 int repair_step_log(fc_store_repair *r)
 {
     uint64_t before = fc_wal_scan_get_report(r->log)->bytes_done;
-    int answer = fc_wal_scan_step(r->log, on_corruption, r);
+    int status = fc_wal_scan_step(r->log, on_corruption, r);
     r->report.bytes_done += fc_wal_scan_get_report(r->log)->bytes_done - before;
-    if (answer == 0)
+    if (status == 0)
         plan_replay(r);
-    return r->no_memory ? -ENOMEM : answer;
+    return r->no_memory ? -ENOMEM : status;
 }
 
 /* Replay */
@@ -105,17 +105,17 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
         end = (fc_slice){k->largest.p, k->largest.n < FC_KEY_MAX ? k->largest.n + 1 : k->largest.n};
     for (int attempt = 0; error == 0 && attempt < 2; attempt++) {
         if (k->mem == NULL) {
-            uint64_t most = REPAIR_MEMTABLE_BYTES + 2 * (uint64_t)bytes;
+            uint64_t limit = REPAIR_MEMTABLE_BYTES + 2 * (uint64_t)bytes;
             k->mem = fc_memtable_new(
-                most, &(fc_hash_key){fc_get64(r->inventory.hash_key), fc_get64(r->inventory.hash_key + 8)});
+                limit, &(fc_hash_key){fc_get64(r->inventory.hash_key), fc_get64(r->inventory.hash_key + 8)});
         }
         if (k->mem == NULL)
             return -ENOMEM;
-        if (fc_memtable_has_room(k->mem, 1, range, bytes + end.n)) {
-            int answer = range ? fc_memtable_delete_range(k->mem, seq, item->key, end)
+        if (fc_memtable_has_space(k->mem, 1, range, bytes + end.n)) {
+            int status = range ? fc_memtable_delete_range(k->mem, seq, item->key, end)
                                : fc_memtable_add(k->mem, seq, item->type, item->key, item->value);
-            if (answer != FC_MEMTABLE_EORDER)
-                return answer;
+            if (status != FC_MEMTABLE_EORDER)
+                return status;
         }
         error = flush(r, k); /* The memtable is full or `seq` is out of order, so start a new one. */
     }
@@ -134,7 +134,7 @@ static int replay_operation(fc_store_repair *r, uint64_t seq, const fc_batch_ite
 {
     inventory_keyspace *ks = inventory_find(&r->inventory, item->keyspace);
     if (ks == NULL && r->report.manifest_lost)
-        ks = repair_need(r, item->keyspace);
+        ks = repair_ensure_keyspace(r, item->keyspace);
     if (ks == NULL || ks->dropped)
         return ks || !r->report.manifest_lost ? 0 : -ENOMEM;
     uint64_t flushed = ks->flushed_seq;
@@ -157,12 +157,12 @@ static int replay_record(void *ctx, const fc_wal_record *record)
     fc_slice in = record->payload;
     fc_batch_item item;
     size_t at = 0;
-    int answer = 1;
+    int status = 1;
     if (record->type != STORE_RECORD_BATCH || in.n < STORE_RECORD_HEAD)
         return 0;
     uint64_t seq = fc_get64(in.p);
     fc_slice operations = {in.p + STORE_RECORD_HEAD, in.n - STORE_RECORD_HEAD};
-    while ((answer = store_batch_next(operations, &at, &item)) == 1) {
+    while ((status = store_batch_next(operations, &at, &item)) == 1) {
         r->first_seq = r->first_seq == 0 ? seq : r->first_seq; /* Sequence numbers ascend in the WAL. */
         int error = replay_operation(r, seq, &item);
         if (error < 0)
@@ -171,7 +171,7 @@ static int replay_record(void *ctx, const fc_wal_record *record)
         seq++;
     }
     r->report.log_records++;
-    return answer < 0 ? FC_STORE_EFORMAT : 0;
+    return status < 0 ? FC_STORE_EFORMAT : 0;
 }
 
 /* Remove the loss reports for tables whose data was fully restored from an intact WAL. */

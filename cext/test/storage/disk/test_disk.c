@@ -115,9 +115,9 @@ static void test_nonblocking_read_matches_blocking_read(fc_disk *d, bool cached)
         for (size_t n = 1; n < 12; n++) {
             int expected = fc_file_read(f, got, n, from);
             char now[16] = "xxxxxxxxxxxxxxx";
-            int answer = fc_file_read_now(f, now, n, from);
-            CHECK(answer == expected || (answer == -EAGAIN && !cached));
-            CHECK(answer != 0 || memcmp(got, now, n) == 0);
+            int status = fc_file_read_nowait(f, now, n, from);
+            CHECK(status == expected || (status == -EAGAIN && !cached));
+            CHECK(status != 0 || memcmp(got, now, n) == 0);
         }
     fc_file_close(f);
     CHECK(fc_disk_remove(d, "a") == 0);
@@ -184,7 +184,7 @@ static void test_subdirectory_operations_follow_posix(fc_disk *d)
     CHECK(fc_disk_make_dir(d, "empty") == 0 && fc_disk_rename(d, "new", "empty") == 0 &&
           has_contents(d, "empty/one", "1"));
 
-    CHECK(fc_disk_folder(d, "none", &inner) == -ENOENT && fc_disk_folder(d, "empty", &inner) == 0);
+    CHECK(fc_disk_open_subdir(d, "none", &inner) == -ENOENT && fc_disk_open_subdir(d, "empty", &inner) == 0);
     names seen = {0};
     CHECK(has_contents(inner, "one", "1") && has_contents(inner, "deep/two", "2") && fc_disk_free_bytes(inner) > 0);
     CHECK(fc_disk_list(inner, "", count_name, &seen) == 0 && seen.hash == hash_name("one") + hash_name("deep"));
@@ -220,18 +220,18 @@ static void test_file_lock_is_exclusive_until_closed(fc_disk *d)
 /* State of a thread that reads concurrently with a writer. */
 typedef struct reader {
     fc_file *file;
-    bool right;
+    bool ok;
 } reader;
 
 static void *read_always(void *ctx)
 {
     reader *r = ctx;
-    r->right = true;
+    r->ok = true;
     for (int i = 0; i < 300; i++) {
         char got[64];
-        r->right &= fc_file_read(r->file, got, sizeof got, 64) == 0;
+        r->ok &= fc_file_read(r->file, got, sizeof got, 64) == 0;
         for (size_t k = 0; k < sizeof got; k++)
-            r->right &= got[k] == 'r';
+            r->ok &= got[k] == 'r';
     }
     return NULL;
 }
@@ -251,7 +251,7 @@ static void test_reads_are_correct_during_concurrent_writes(fc_disk *d)
         CHECK(fc_file_write(f, "www", 3, 1000 + 3 * (uint64_t)i) == 0);
     for (int i = 0; i < 3; i++) {
         pthread_join(threads[i], NULL);
-        CHECK(readers[i].right);
+        CHECK(readers[i].ok);
     }
     fc_file_close(f);
     CHECK(fc_disk_remove(d, "shared") == 0);
@@ -365,7 +365,7 @@ static void test_crash_tears_unsynced_writes_at_sector_boundaries(void)
 
 static void test_crash_may_lose_only_unsynced_directory_changes(void)
 {
-    unsigned created = 0, renamed = 0, both = 0, removed = 0, folder = 0;
+    unsigned created = 0, renamed = 0, both = 0, removed = 0, directory = 0;
     for (uint64_t seed = 1; seed <= RUNS; seed++) {
         fc_disk *d = sim(seed);
         create_file(d, "kept", "");
@@ -390,10 +390,10 @@ static void test_crash_may_lose_only_unsynced_directory_changes(void)
         renamed += exists(d, "to");
         removed += !exists(d, "gone");
         both += exists(d, "link");
-        folder += listed == 0;
+        directory += listed == 0;
         fc_disk_close(d);
     }
-    const unsigned counts[] = {created, renamed, removed, both, folder};
+    const unsigned counts[] = {created, renamed, removed, both, directory};
     for (size_t i = 0; i < FC_ARRAY_LEN(counts); i++)
         CHECK(counts[i] > RUNS / 4 && counts[i] < RUNS * 3 / 4);
 }
@@ -511,15 +511,15 @@ static void test_all_operations_fail_after_power_loss(void)
     for (uint64_t at = 1; at <= 5; at++) {
         fc_disk *d = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .crash_at = at});
         fc_file *f = NULL, *g;
-        int answers[5];
-        answers[0] = fc_disk_file(d, "f", FC_FILE_CREATE, &f);
-        answers[1] = f == NULL ? -EIO : fc_file_write(f, "x", 1, 0);
-        answers[2] = f == NULL ? -EIO : fc_file_sync(f);
-        answers[3] = fc_disk_sync_dir(d, "");
-        answers[4] = fc_disk_rename(d, "f", "g");
+        int results[5];
+        results[0] = fc_disk_file(d, "f", FC_FILE_CREATE, &f);
+        results[1] = f == NULL ? -EIO : fc_file_write(f, "x", 1, 0);
+        results[2] = f == NULL ? -EIO : fc_file_sync(f);
+        results[3] = fc_disk_sync_dir(d, "");
+        results[4] = fc_disk_rename(d, "f", "g");
         bool expected = true;
         for (uint64_t i = 0; i < 5; i++)
-            expected &= answers[i] == (i + 1 < at ? 0 : -EIO);
+            expected &= results[i] == (i + 1 < at ? 0 : -EIO);
         CHECK(expected && fc_disk_sim_off(d));
         CHECK(fc_disk_file(d, "h", FC_FILE_CREATE, &g) == -EIO && fc_disk_sim_off(d));
         CHECK(fc_disk_sim_crash(d) == 0 && !fc_disk_sim_off(d));
@@ -585,10 +585,10 @@ static void test_stalled_sync_does_not_block_readers(void)
 static uint64_t history(uint64_t seed)
 {
     fc_disk *d = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .write_fail_ppm = 20000, .sync_fail_ppm = 20000});
-    uint64_t chance = seed, hash = 0;
+    uint64_t rng = seed, hash = 0;
     char name[8], other[8], bytes[2048];
     for (int i = 0; i < 400; i++) {
-        uint64_t draw = fc_hash_next(&chance);
+        uint64_t draw = fc_hash_next(&rng);
         fc_file *f;
         snprintf(name, sizeof name, "%u", (unsigned)(draw % 7));
         snprintf(other, sizeof other, "%u", (unsigned)(draw >> 8) % 7);

@@ -59,10 +59,10 @@ static void test_table_writer_starts_writeback_incrementally(void)
 {
     fc_disk *disk = watched_disk();
     fc_table_writer *w;
-    spy_ops.write_out = spy_writeback;
+    spy_ops.writeback = spy_writeback;
     CHECK(fc_table_writer_open(disk, "1.tbl", &FC_TABLE_OPTIONS, &w) == 0);
     CHECK(write_table(w, 10000) == 0);
-    CHECK(calls >= 7 && longest < 2 * FC_DISK_PIECE && begun >= 9 * FC_DISK_PIECE);
+    CHECK(calls >= 7 && longest < 2 * FC_DISK_WRITEBACK_BYTES && begun >= 9 * FC_DISK_WRITEBACK_BYTES);
     CHECK(fc_table_writer_sync(w) == 0);
     fc_table_writer_close(w);
 
@@ -86,7 +86,7 @@ static void test_posix_writeback_preserves_data(void)
     memset(piece, 7, sizeof piece);
     for (uint64_t i = 0; i < 2048; i++) { /* Exceed the writeback window. */
         CHECK(fc_file_write(f, piece, sizeof piece, i * sizeof piece) == 0);
-        CHECK(fc_file_write_out(f, i * sizeof piece, sizeof piece) == 0);
+        CHECK(fc_file_writeback(f, i * sizeof piece, sizeof piece) == 0);
     }
     CHECK(fc_file_sync(f) == 0 && fc_file_size(f) == 2048 * sizeof piece);
     CHECK(fc_file_read(f, piece, 1, 2048 * sizeof piece - 1) == 0 && piece[0] == 7);

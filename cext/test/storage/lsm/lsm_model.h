@@ -59,9 +59,9 @@ static inline int apply(fc_memtable *m, uint64_t seq)
     return fc_memtable_add(m, seq, o->type, key_of(o->key, a), (fc_slice){o->value, o->value_n});
 }
 
-static inline void draw(uint64_t *chance, uint64_t seq, bool ranges)
+static inline void draw(uint64_t *rng, uint64_t seq, bool ranges)
 {
-    uint64_t d = fc_hash_next(chance);
+    uint64_t d = fc_hash_next(rng);
     operation *o = &history[seq];
     *o = (operation){.type = FC_KEY_VALUE, .key = (unsigned)(d >> 8) % KEYS};
     o->value_n =

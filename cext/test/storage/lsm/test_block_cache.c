@@ -51,12 +51,12 @@ static bool read_block(fc_block_cache *c, unsigned file, uint32_t number, unsign
 static void test_cache_never_exceeds_capacity(void)
 {
     unsigned long wrong = 0;
-    uint64_t chance = 1;
+    uint64_t rng = 1;
     for (unsigned shards = 1; shards <= 4; shards *= 2) {
         fc_block_cache *c = create_cache(1 << 20, shards, 3, 400);
         fc_block_cache_stats stats;
         for (int i = 0; i < 20000; i++) {
-            read_block(c, fc_hash_next(&chance) % 3, fc_hash_next(&chance) % 400, &wrong);
+            read_block(c, fc_hash_next(&rng) % 3, fc_hash_next(&rng) % 400, &wrong);
             if (i % 100 == 0) {
                 fc_block_cache_get_stats(c, &stats);
                 CHECK(stats.bytes <= 1 << 20 && stats.blocks * (BLOCK + sizeof(fc_block)) == stats.bytes);
@@ -134,7 +134,7 @@ static void test_referenced_block_stays_valid_after_eviction(void)
 
 typedef struct worker {
     fc_block_cache *c;
-    uint64_t chance;
+    uint64_t rng;
     unsigned own; /* A private file that this thread keeps reopening. */
     unsigned long wrong, hits;
 } worker;
@@ -143,7 +143,7 @@ static void *work(void *arg)
 {
     worker *w = arg;
     for (int i = 0; i < 20000; i++) {
-        uint64_t draw = fc_hash_next(&w->chance);
+        uint64_t draw = fc_hash_next(&w->rng);
         w->hits += read_block(w->c, draw % 4, (draw >> 8) % ((draw >> 40) % 4 ? 60 : 400), &w->wrong);
         if (i % 64 == 0) {
             fc_block_cache_close(w->c, files[w->own]);
@@ -160,7 +160,7 @@ static void test_concurrent_lookups_return_correct_blocks(void)
     worker workers[4];
     pthread_t threads[4];
     for (unsigned i = 0; i < 4; i++) {
-        workers[i] = (worker){.c = c, .chance = i, .own = 4 + i};
+        workers[i] = (worker){.c = c, .rng = i, .own = 4 + i};
         CHECK(pthread_create(&threads[i], NULL, work, &workers[i]) == 0);
     }
     for (int i = 0; i < 4; i++) {

@@ -32,7 +32,7 @@ static void add_number(fc_edit *e, uint64_t number)
 
 /* Recover, create a new manifest and append edits. Sets *acked and *tried to the last acknowledged and attempted
  * values. */
-static int run_session(fc_disk *disk, uint64_t number, uint64_t *acked, uint64_t *tried, uint64_t chance)
+static int run_session(fc_disk *disk, uint64_t number, uint64_t *acked, uint64_t *tried, uint64_t rng)
 {
     seen s = {0};
     fc_manifest_report report;
@@ -49,7 +49,7 @@ static int run_session(fc_disk *disk, uint64_t number, uint64_t *acked, uint64_t
         *acked = s.last;
         for (int i = 0; i < 6 && error == 0; i++) {
             fc_edit_clear(&e);
-            for (uint64_t k = 1 + fc_hash_next(&chance) % 40; k > 0; k--)
+            for (uint64_t k = 1 + fc_hash_next(&rng) % 40; k > 0; k--)
                 add_number(&e, ++*tried);
             error = fc_manifest_append(m, &e);
             if (error == 0)
@@ -69,12 +69,13 @@ static void test_acknowledged_edits_survive_crash_at_every_step(void)
         for (uint64_t at = 1; at < 60; at++) {
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .crash_at = at});
             uint64_t acked = 0, tried = 0;
-            for (uint64_t life = 1; life <= 4; life++) {
-                int error = run_session(disk, life, &acked, &tried, seed * 100 + at);
+            for (uint64_t session = 1; session <= 4; session++) {
+                int error = run_session(disk, session, &acked, &tried, seed * 100 + at);
                 CHECK(error == 0 || error == -EIO);
                 bool off = fc_disk_sim_off(disk);
                 CHECK(fc_disk_sim_crash(disk) == 0);
-                fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed + life, .crash_at = off ? at / 2 + life : 0});
+                fc_disk_sim_set(disk,
+                                &(fc_disk_sim_options){.seed = seed + session, .crash_at = off ? at / 2 + session : 0});
             }
             fc_disk_close(disk);
         }
@@ -188,11 +189,11 @@ static void test_all_edit_kinds_round_trip(void)
     fc_edit_item item;
     CHECK(fc_edit_next((fc_slice){e.p, e.n}, &at, &item) == 0);
     for (size_t n = 1; n < e.n; n++) { /* A truncated edit yields complete items or an error. */
-        int answer;
+        int status;
         at = 0;
-        while ((answer = fc_edit_next((fc_slice){e.p, n}, &at, &item)) == 1)
+        while ((status = fc_edit_next((fc_slice){e.p, n}, &at, &item)) == 1)
             ;
-        CHECK(answer == 0 || answer == FC_MANIFEST_EFORMAT);
+        CHECK(status == 0 || status == FC_MANIFEST_EFORMAT);
     }
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_manifest *m;

@@ -15,9 +15,9 @@ static void check_gets(const fc_memtable *m, uint64_t snapshot)
         fc_found found;
         bool known;
         uint64_t seq = model_get(key, snapshot, 50, &known);
-        int answer = fc_memtable_get(m, &l, &found);
-        CHECK(answer == (seq ? FC_FOUND : known ? FC_DELETED : FC_NOT_HERE));
-        if (answer == FC_FOUND && seq) {
+        int status = fc_memtable_get(m, &l, &found);
+        CHECK(status == (seq ? FC_FOUND : known ? FC_DELETED : FC_ABSENT));
+        if (status == FC_FOUND && seq) {
             operation *o = &history[seq];
             size_t skip = o->type == FC_KEY_EXPIRING ? 8 : 0;
             CHECK(fc_tag_seq(found.tag) == seq && found.value.n == o->value_n - skip);
@@ -38,7 +38,7 @@ static size_t model_order(uint64_t last, unsigned from, unsigned to, uint64_t *o
     return n;
 }
 
-static bool stands_on(const fc_iter *it, uint64_t seq)
+static bool is_positioned_at(const fc_iter *it, uint64_t seq)
 {
     char buf[48];
     operation *o = &history[seq];
@@ -47,26 +47,26 @@ static bool stands_on(const fc_iter *it, uint64_t seq)
            memcmp(it->value.p, o->value, o->value_n) == 0;
 }
 
-static void check_walks(const fc_memtable *m, uint64_t last, uint64_t *chance)
+static void check_iteration(const fc_memtable *m, uint64_t last, uint64_t *rng)
 {
     uint64_t order[OPERATIONS];
-    unsigned from = (unsigned)(fc_hash_next(chance) % KEYS);
-    unsigned to = from + (unsigned)(fc_hash_next(chance) % (KEYS - from));
+    unsigned from = (unsigned)(fc_hash_next(rng) % KEYS);
+    unsigned to = from + (unsigned)(fc_hash_next(rng) % (KEYS - from));
     char a[48], b[48], c[48];
-    fc_read_options how = {.bounded_below = from > 0, .bounded_above = to > from};
-    how.lower = key_of(from, a);
-    how.upper = key_of(to, b);
+    fc_read_options read_options = {.bounded_below = from > 0, .bounded_above = to > from};
+    read_options.lower = key_of(from, a);
+    read_options.upper = key_of(to, b);
     size_t n = model_order(last, from, to > from ? to : KEYS, order), i = 0;
-    fc_iter *it = fc_memtable_iter(m, &how);
+    fc_iter *it = fc_memtable_iter(m, &read_options);
     for (fc_iter_first(it); it->valid && i < n; fc_iter_next(it), i++)
-        CHECK(stands_on(it, order[i]));
+        CHECK(is_positioned_at(it, order[i]));
     CHECK(!it->valid && i == n);
     for (fc_iter_last(it); it->valid && i > 0; fc_iter_prev(it))
-        CHECK(stands_on(it, order[--i]));
+        CHECK(is_positioned_at(it, order[--i]));
     CHECK(!it->valid && i == 0);
-    for (int turn = 0; turn < 20; turn++) {
-        unsigned key = (unsigned)(fc_hash_next(chance) % KEYS);
-        uint64_t snapshot = fc_hash_next(chance) % (last + 2);
+    for (int round = 0; round < 20; round++) {
+        unsigned key = (unsigned)(fc_hash_next(rng) % KEYS);
+        uint64_t snapshot = fc_hash_next(rng) % (last + 2);
         fc_iter_seek(it, key_of(key, c), fc_tag_seek(snapshot));
         for (i = 0; i < n; i++) {
             operation *o = &history[order[i]];
@@ -74,10 +74,10 @@ static void check_walks(const fc_memtable *m, uint64_t last, uint64_t *chance)
                 break;
         }
         for (int step = 0; step < 5; step++) { /* Step in random directions. */
-            CHECK(i < n ? stands_on(it, order[i]) : !it->valid);
+            CHECK(i < n ? is_positioned_at(it, order[i]) : !it->valid);
             if (!it->valid || i >= n)
                 break;
-            if (fc_hash_next(chance) % 2 && i > 0) {
+            if (fc_hash_next(rng) % 2 && i > 0) {
                 fc_iter_prev(it);
                 i--;
             } else {
@@ -92,16 +92,16 @@ static void check_walks(const fc_memtable *m, uint64_t last, uint64_t *chance)
 static void test_lookups_and_iterators_match_model(void)
 {
     for (uint64_t seed = 1; seed <= 30; seed++) {
-        uint64_t chance = seed;
+        uint64_t rng = seed;
         fc_memtable *m = fc_memtable_new(1 << 20, &HASH);
         CHECK(m != NULL);
         for (uint64_t seq = 1; seq <= OPERATIONS; seq++) {
-            draw(&chance, seq, seed % 3 != 0);
+            draw(&rng, seq, seed % 3 != 0);
             CHECK(apply(m, seq) == 0);
             if (seq % 150 == 0) {
                 check_gets(m, seq);
-                check_gets(m, fc_hash_next(&chance) % seq);
-                check_walks(m, seq, &chance);
+                check_gets(m, fc_hash_next(&rng) % seq);
+                check_iteration(m, seq, &rng);
             }
         }
         fc_memtable_stats stats;
@@ -119,18 +119,18 @@ static void test_lookups_and_iterators_match_model(void)
 /* This also checks the key interval for which each result claims to be valid. */
 static void test_range_tombstone_lookup_matches_brute_force(void)
 {
-    uint64_t chance = 5;
+    uint64_t rng = 5;
     for (int round = 0; round < 200; round++) {
         fc_memtable *m = fc_memtable_new(1 << 20, &HASH);
-        unsigned n = (unsigned)(fc_hash_next(&chance) % 20);
+        unsigned n = (unsigned)(fc_hash_next(&rng) % 20);
         for (uint64_t seq = 1; seq <= n; seq++) {
             do
-                draw(&chance, seq, true);
+                draw(&rng, seq, true);
             while (history[seq].type != FC_KEY_RANGE_DELETE);
             CHECK(apply(m, seq) == 0);
         }
         CHECK(fc_memtable_has_ranges(m) == (n > 0));
-        uint64_t snapshot = fc_hash_next(&chance) % (n + 1);
+        uint64_t snapshot = fc_hash_next(&rng) % (n + 1);
         uint64_t expected[KEYS] = {0};
         for (unsigned key = 0; key < KEYS; key++)
             for (uint64_t seq = 1; seq <= snapshot; seq++)
@@ -140,9 +140,9 @@ static void test_range_tombstone_lookup_matches_brute_force(void)
             char a[48], b[48];
             fc_range_cover cover;
             fc_memtable_cover(m, key_of(key, a), snapshot, &cover);
-            CHECK(cover.seq == expected[key] && fc_range_cover_holds(&cover, key_of(key, a)));
+            CHECK(cover.seq == expected[key] && fc_range_cover_contains(&cover, key_of(key, a)));
             for (unsigned other = 0; other < KEYS; other++)
-                CHECK(!fc_range_cover_holds(&cover, key_of(other, b)) || expected[other] == cover.seq);
+                CHECK(!fc_range_cover_contains(&cover, key_of(other, b)) || expected[other] == cover.seq);
         }
         fc_memtable_free(m);
     }
@@ -167,26 +167,26 @@ static void test_oversized_or_out_of_order_writes_are_rejected(void)
     CHECK(fc_memtable_add(m, 6, FC_KEY_VALUE, (fc_slice){big, 65000}, key) == FC_MEMTABLE_EFULL);
     CHECK(fc_memtable_delete_range(m, 6, (fc_slice){big, 65000}, key) == FC_MEMTABLE_EFULL);
     uint64_t seq = 6, before = fc_memtable_bytes(m);
-    for (; fc_memtable_has_room(m, 10, 0, 10 * 16); seq += 10) /* Writes that pass the space check must succeed. */
+    for (; fc_memtable_has_space(m, 10, 0, 10 * 16); seq += 10) /* Writes that pass the space check must succeed. */
         for (uint64_t i = seq; i < seq + 10; i++) {
             char name[16];
             fc_slice k = {name, (size_t)snprintf(name, sizeof name, "%08lx", (unsigned long)fc_hash_mix(i) >> 32)};
             CHECK(fc_memtable_add(m, i, FC_KEY_VALUE, k, (fc_slice){"12345678", 8}) == 0);
         }
     CHECK(seq > 100 && before < fc_memtable_bytes(m) && fc_memtable_bytes(m) <= FC_MEMTABLE_MIN_BYTES);
-    int answer = 0;
+    int status = 0;
     uint64_t last = seq;
-    for (; answer == 0; last++) {
-        answer = fc_memtable_add(m, last, FC_KEY_DELETE, (fc_slice){(char *)&last, 8}, (fc_slice){NULL, 0});
+    for (; status == 0; last++) {
+        status = fc_memtable_add(m, last, FC_KEY_DELETE, (fc_slice){(char *)&last, 8}, (fc_slice){NULL, 0});
         CHECK(fc_memtable_bytes(m) <= FC_MEMTABLE_MIN_BYTES);
     }
-    CHECK(answer == FC_MEMTABLE_EFULL);
+    CHECK(status == FC_MEMTABLE_EFULL);
     for (uint64_t i = seq; i < last - 1; i++) {
         fc_found found;
         fc_lookup l = fc_lookup_of((fc_slice){(char *)&i, 8}, i, 0, &HASH);
         CHECK(fc_memtable_get(m, &l, &found) == FC_DELETED);
         l.snapshot = i - 1;
-        CHECK(fc_memtable_get(m, &l, &found) == FC_NOT_HERE);
+        CHECK(fc_memtable_get(m, &l, &found) == FC_ABSENT);
     }
     fc_memtable_free(m);
 }
@@ -195,9 +195,9 @@ static void test_range_deletions_fit_after_successful_space_check(void)
 {
     fc_memtable *m = fc_memtable_new(1 << 18, &HASH);
     uint64_t seq = 0;
-    CHECK(!fc_memtable_has_room(m, 1, 2, 2) && !fc_memtable_has_room(m, UINT64_MAX, 0, 0));
-    CHECK(!fc_memtable_has_room(m, 1, 0, UINT64_MAX));
-    while (fc_memtable_has_room(m, 3, 3, 6))
+    CHECK(!fc_memtable_has_space(m, 1, 2, 2) && !fc_memtable_has_space(m, UINT64_MAX, 0, 0));
+    CHECK(!fc_memtable_has_space(m, 1, 0, UINT64_MAX));
+    while (fc_memtable_has_space(m, 3, 3, 6))
         for (int i = 0; i < 3; i++)
             CHECK(fc_memtable_delete_range(m, ++seq, (fc_slice){"a", 1}, (fc_slice){"b", 1}) == 0);
     CHECK(seq > 300);
@@ -242,14 +242,14 @@ typedef struct shared {
 
 /* Check reads during writes. Write `seq` stores seq under key seq * 7 % SHARED_KEYS; every 1000th deletes keys 0 to
  * 99. */
-static void *read_along(void *arg)
+static void *reader_thread(void *arg)
 {
     shared *own = arg;
-    uint64_t chance = own->seed, visible = 0;
+    uint64_t rng = own->seed, visible = 0;
     while (visible < SHARED_WRITES) {
         visible = __atomic_load_n(own->visible, __ATOMIC_ACQUIRE);
-        uint64_t snapshot = visible ? fc_hash_next(&chance) % visible + 1 : 0;
-        uint64_t number = fc_hash_next(&chance) % SHARED_KEYS, expected = 0;
+        uint64_t snapshot = visible ? fc_hash_next(&rng) % visible + 1 : 0;
+        uint64_t number = fc_hash_next(&rng) % SHARED_KEYS, expected = 0;
         for (uint64_t seq = snapshot; seq > 0 && seq + 2 * SHARED_KEYS > snapshot; seq--) {
             if (seq % 1000 == 0 && number < 100)
                 break;
@@ -262,9 +262,9 @@ static void *read_along(void *arg)
         fc_slice key = {(char *)&big_endian, 8};
         fc_lookup l = fc_lookup_of(key, snapshot, 0, &HASH);
         fc_found found;
-        int answer = fc_memtable_get(own->m, &l, &found);
-        own->wrong += (answer == FC_FOUND) != (expected != 0);
-        own->wrong += answer == FC_FOUND && (found.value.n != 8 || fc_get64(found.value.p) != expected);
+        int status = fc_memtable_get(own->m, &l, &found);
+        own->wrong += (status == FC_FOUND) != (expected != 0);
+        own->wrong += status == FC_FOUND && (found.value.n != 8 || fc_get64(found.value.p) != expected);
         if (++own->reads % 64 == 0) {
             fc_iter *it = fc_memtable_iter(own->m, NULL);
             fc_iter_seek(it, key, fc_tag_seek(snapshot));
@@ -298,7 +298,7 @@ static void test_concurrent_readers_see_consistent_snapshots(void)
     fc_memtable *m = fc_memtable_new(8 << 20, &HASH);
     for (uint64_t i = 0; i < 3; i++) {
         all[i] = (shared){.m = m, .visible = &visible, .seed = i};
-        CHECK(pthread_create(&threads[i], NULL, read_along, &all[i]) == 0);
+        CHECK(pthread_create(&threads[i], NULL, reader_thread, &all[i]) == 0);
     }
     for (uint64_t seq = 1; seq <= SHARED_WRITES; seq++) {
         uint64_t big_endian = __builtin_bswap64(seq * 7 % SHARED_KEYS), end = __builtin_bswap64(100);

@@ -36,7 +36,7 @@ static fc_table *table_of(world *w, const fc_memtable *m, unsigned from, unsigne
     char name[16], a[48], b[48];
     fc_slice lower = key_of(from, a), upper = key_of(to < KEYS ? to : KEYS - 1, b);
     fc_table_options o = FC_TABLE_OPTIONS;
-    fc_read_options how = {.bounded_below = true, .lower = lower, .bounded_above = to < KEYS, .upper = upper};
+    fc_read_options read_options = {.bounded_below = true, .lower = lower, .bounded_above = to < KEYS, .upper = upper};
     o.block_bytes = 512;
     o.hash_key = HASH;
     snprintf(name, sizeof name, "%u", ++number);
@@ -51,7 +51,7 @@ static fc_table *table_of(world *w, const fc_memtable *m, unsigned from, unsigne
             ranges[i].end = upper;
         CHECK(fc_table_add_range(writer, &ranges[i]) == 0);
     }
-    fc_iter *it = fc_memtable_iter(m, &how);
+    fc_iter *it = fc_memtable_iter(m, &read_options);
     for (fc_iter_first(it); it->valid; fc_iter_next(it))
         CHECK(fc_table_add(writer, it->key, it->tag, it->value) == 0);
     fc_iter_close(it);
@@ -64,14 +64,14 @@ static fc_table *table_of(world *w, const fc_memtable *m, unsigned from, unsigne
 
 static void build(world *w, uint64_t seed, uint64_t last)
 {
-    uint64_t chance = seed, a = last / 4 + seed % (last / 5), b = a + last / 4, c = b + last / 4;
+    uint64_t rng = seed, a = last / 4 + seed % (last / 5), b = a + last / 4, c = b + last / 4;
     *w =
         (world){.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed}), .cache = fc_block_cache_new(1 << 17, 1)};
     for (uint64_t seq = 1; seq <= last; seq++)
-        draw(&chance, seq, seed % 3 != 0);
+        draw(&rng, seq, seed % 3 != 0);
     fc_memtable *oldest = memtable_of(1, a), *older = memtable_of(a + 1, b), *newer = memtable_of(b + 1, c);
     for (unsigned from = 0; from < KEYS;) {
-        unsigned to = w->part_n == LEVEL_MAX - 1 ? KEYS : from + 1 + (unsigned)(fc_hash_next(&chance) % 12);
+        unsigned to = w->part_n == LEVEL_MAX - 1 ? KEYS : from + 1 + (unsigned)(fc_hash_next(&rng) % 12);
         fc_table *t = table_of(w, oldest, from, to);
         const fc_table_properties *p = fc_table_get_properties(t);
         if (p->entries + p->ranges == 0)
@@ -100,12 +100,12 @@ static void destroy(world *w)
     fc_disk_close(w->disk);
 }
 
-static void sources_of(const world *w, const fc_read_options *how, fc_source out[SOURCES])
+static void sources_of(const world *w, const fc_read_options *read_options, fc_source out[SOURCES])
 {
-    out[0] = fc_source_memtable(w->memtable, how);
-    out[1] = fc_source_table(w->tables[0], how);
-    out[2] = fc_source_table(w->tables[1], how);
-    out[3] = fc_source_level(&w->level, how);
+    out[0] = fc_source_memtable(w->memtable, read_options);
+    out[1] = fc_source_table(w->tables[0], read_options);
+    out[2] = fc_source_table(w->tables[1], read_options);
+    out[3] = fc_source_level(&w->level, read_options);
 }
 
 /* Return the sequence number of the key's value at `snapshot`, or 0. */
@@ -121,15 +121,15 @@ static void check_gets(const world *w, uint64_t snapshot)
     for (unsigned key = 0; key < KEYS; key++) {
         fc_lookup l = fc_lookup_of(key_of(key, buf), snapshot, NOW, &HASH);
         fc_found found;
-        int answer = fc_memtable_get(w->memtable, &l, &found);
-        for (int i = 0; i < 2 && answer == FC_NOT_HERE; i++)
-            answer = fc_table_get(w->tables[i], &l, &found);
-        if (answer == FC_NOT_HERE)
-            answer = fc_level_get(&w->level, &l, &found);
+        int status = fc_memtable_get(w->memtable, &l, &found);
+        for (int i = 0; i < 2 && status == FC_ABSENT; i++)
+            status = fc_table_get(w->tables[i], &l, &found);
+        if (status == FC_ABSENT)
+            status = fc_level_get(&w->level, &l, &found);
         uint64_t seq = expected(key, snapshot);
-        CHECK((answer == FC_FOUND) == (seq != 0) && answer >= 0);
-        CHECK(answer != FC_FOUND || fc_tag_seq(found.tag) == seq);
-        if (answer == FC_FOUND)
+        CHECK((status == FC_FOUND) == (seq != 0) && status >= 0);
+        CHECK(status != FC_FOUND || fc_tag_seq(found.tag) == seq);
+        if (status == FC_FOUND)
             fc_block_release(found.block);
     }
 }
@@ -151,7 +151,7 @@ static void check_cover(const world *w, uint64_t snapshot)
     }
     for (unsigned key = 0; key < KEYS; key++)
         for (unsigned other = 0; other < KEYS; other++)
-            CHECK(!fc_range_cover_holds(&covers[key], key_of(other, b)) || covers[other].seq == covers[key].seq);
+            CHECK(!fc_range_cover_contains(&covers[key], key_of(other, b)) || covers[other].seq == covers[key].seq);
 }
 
 static bool is_positioned_at(const fc_view *v, unsigned key, uint64_t seq)
@@ -164,11 +164,11 @@ static bool is_positioned_at(const fc_view *v, unsigned key, uint64_t seq)
 }
 
 /* Move by one key, resuming after FC_VIEW_ESKIPPED and FC_EWOULDREAD. */
-static void move(fc_view *v, fc_read_options *how, bool backwards)
+static void move(fc_view *v, fc_read_options *read_options, bool backwards)
 {
     int tries = 0;
     do {
-        how->memory_only = v->error == 0 && tries % 2 == 0;
+        read_options->memory_only = v->error == 0 && tries % 2 == 0;
         if (backwards)
             fc_view_prev(v);
         else
@@ -193,42 +193,42 @@ static void check_at(const fc_view *v, int key, uint64_t snapshot)
         CHECK(is_positioned_at(v, (unsigned)key, expected((unsigned)key, snapshot)));
 }
 
-static void check_view(const world *w, uint64_t snapshot, uint64_t *chance)
+static void check_view(const world *w, uint64_t snapshot, uint64_t *rng)
 {
     char a[48], b[48], c[48];
-    int from = (int)(fc_hash_next(chance) % KEYS), to = from + 1 + (int)(fc_hash_next(chance) % KEYS);
-    fc_read_options how = {.bounded_below = from > 4, .bounded_above = to < KEYS};
-    int lower = how.bounded_below ? from : 0, upper = how.bounded_above ? to : KEYS;
-    how.lower = key_of((unsigned)from, a);
-    how.upper = key_of((unsigned)(to < KEYS ? to : 0), b);
+    int from = (int)(fc_hash_next(rng) % KEYS), to = from + 1 + (int)(fc_hash_next(rng) % KEYS);
+    fc_read_options read_options = {.bounded_below = from > 4, .bounded_above = to < KEYS};
+    int lower = read_options.bounded_below ? from : 0, upper = read_options.bounded_above ? to : KEYS;
+    read_options.lower = key_of((unsigned)from, a);
+    read_options.upper = key_of((unsigned)(to < KEYS ? to : 0), b);
     fc_source sources[SOURCES];
-    sources_of(w, &how, sources);
-    uint32_t skip_max = fc_hash_next(chance) % 2 ? 1 + fc_hash_next(chance) % 5 : 0;
+    sources_of(w, &read_options, sources);
+    uint32_t skip_max = fc_hash_next(rng) % 2 ? 1 + fc_hash_next(rng) % 5 : 0;
     fc_view *v = fc_view_open(sources, SOURCES, &(fc_view_options){snapshot, NOW, skip_max});
     CHECK(v != NULL);
     int key = lower - 1;
     fc_view_first(v);
     if (v->error < 0)
-        move(v, &how, false);
+        move(v, &read_options, false);
     for (key = model_move(key, 1, snapshot, lower, upper);; key = model_move(key, 1, snapshot, lower, upper)) {
         check_at(v, key, snapshot);
         if (key == KEYS || !v->valid)
             break;
-        move(v, &how, false);
+        move(v, &read_options, false);
     }
     fc_view_last(v);
     if (v->error < 0)
-        move(v, &how, true);
+        move(v, &read_options, true);
     for (key = model_move(upper, -1, snapshot, lower, upper);; key = model_move(key, -1, snapshot, lower, upper)) {
         check_at(v, key, snapshot);
         if (key < 0 || !v->valid)
             break;
-        move(v, &how, true);
+        move(v, &read_options, true);
     }
-    for (int turn = 0; turn < 12; turn++) {
-        int start = (int)(fc_hash_next(chance) % KEYS);
-        bool back = fc_hash_next(chance) % 2;
-        how.memory_only = false;
+    for (int round = 0; round < 12; round++) {
+        int start = (int)(fc_hash_next(rng) % KEYS);
+        bool back = fc_hash_next(rng) % 2;
+        read_options.memory_only = false;
         if (back) {
             fc_view_seek_back(v, key_of((unsigned)start, c));
             key = model_move(start + 1 < upper ? start + 1 : upper, -1, snapshot, lower, upper);
@@ -237,14 +237,14 @@ static void check_view(const world *w, uint64_t snapshot, uint64_t *chance)
             key = model_move(start - 1 > lower - 1 ? start - 1 : lower - 1, 1, snapshot, lower, upper);
         }
         if (v->error < 0)
-            move(v, &how, back);
+            move(v, &read_options, back);
         for (int step = 0; step < 8; step++) {
             check_at(v, key, snapshot);
             if (!v->valid || key < 0 || key >= KEYS)
                 break;
-            back = fc_hash_next(chance) % 2;
+            back = fc_hash_next(rng) % 2;
             key = model_move(key, back ? -1 : 1, snapshot, lower, upper);
-            move(v, &how, back);
+            move(v, &read_options, back);
         }
     }
     fc_view_close(v);
@@ -287,15 +287,15 @@ static void test_merged_views_match_model_at_random_snapshots(void)
 {
     for (uint64_t seed = 1; seed <= 300; seed++) {
         world w;
-        uint64_t chance = seed * 77, last = seed % 5 ? 60 + seed % 60 : OPERATIONS;
+        uint64_t rng = seed * 77, last = seed % 5 ? 60 + seed % 60 : OPERATIONS;
         build(&w, seed, last);
         check_merge(&w, last);
         for (int i = 0; i < 4; i++) {
-            uint64_t snapshot = i == 0 ? last : fc_hash_next(&chance) % (last + 1);
+            uint64_t snapshot = i == 0 ? last : fc_hash_next(&rng) % (last + 1);
             check_gets(&w, snapshot);
             check_cover(&w, snapshot);
             for (int k = 0; k < 3; k++)
-                check_view(&w, snapshot, &chance);
+                check_view(&w, snapshot, &rng);
         }
         destroy(&w);
     }

@@ -37,10 +37,10 @@ static int by_order(const void *a, const void *b)
 }
 
 /* Generate a key from a small set that includes shared prefixes, zero bytes, high bytes and the empty key. */
-static size_t draw_key(uint64_t *chance, char *out)
+static size_t draw_key(uint64_t *rng, char *out)
 {
     static const char alphabet[] = {0, 'a', 'b', (char)0xFF};
-    uint64_t draw = fc_hash_next(chance);
+    uint64_t draw = fc_hash_next(rng);
     if (draw % 3 == 0) { /* Use a long common prefix. */
         memcpy(out, "customer/000000/", 16);
         out[16] = (char)('0' + (draw >> 8) % 10);
@@ -55,10 +55,10 @@ static size_t draw_key(uint64_t *chance, char *out)
 
 static void draw_items(uint64_t seed, size_t n, bool with_ranges)
 {
-    uint64_t chance = seed;
+    uint64_t rng = seed;
     for (size_t i = 0; i < n; i++) {
-        uint64_t draw = fc_hash_next(&chance);
-        items[i] = (item){.key_n = draw_key(&chance, items[i].key)};
+        uint64_t draw = fc_hash_next(&rng);
+        items[i] = (item){.key_n = draw_key(&rng, items[i].key)};
         fc_key_type type = draw % 8 == 0 ? FC_KEY_DELETE : draw % 8 == 1 ? FC_KEY_EXPIRING : FC_KEY_VALUE;
         if (i > 0 && draw % 5 == 2) { /* Add another version of an existing key. */
             memcpy(items[i].key, items[draw % i].key, sizeof items[i].key);
@@ -74,10 +74,10 @@ static void draw_items(uint64_t seed, size_t n, bool with_ranges)
     }
     qsort(items, n, sizeof *items, by_order);
     item_n = n;
-    range_n = with_ranges ? fc_hash_next(&chance) % 8 : 0;
+    range_n = with_ranges ? fc_hash_next(&rng) % 8 : 0;
     for (size_t i = 0; i < range_n; i++) {
-        size_t a = draw_key(&chance, range_keys[i][0]) % 7, b = draw_key(&chance, range_keys[i][1]) % 7;
-        ranges[i] = (fc_range){{range_keys[i][0], a}, {range_keys[i][1], b}, 1 + fc_hash_next(&chance) % (n + 1)};
+        size_t a = draw_key(&rng, range_keys[i][0]) % 7, b = draw_key(&rng, range_keys[i][1]) % 7;
+        ranges[i] = (fc_range){{range_keys[i][0], a}, {range_keys[i][1], b}, 1 + fc_hash_next(&rng) % (n + 1)};
     }
 }
 
@@ -126,14 +126,14 @@ static int model_get(fc_slice key, uint64_t snapshot, uint64_t now, const item *
     size_t i = model_seek(key, fc_tag_seek(snapshot));
     uint64_t covered = model_cover(key, snapshot);
     if (i == item_n || !fc_key_equal(key_of(&items[i]), key))
-        return covered ? FC_DELETED : FC_NOT_HERE;
+        return covered ? FC_DELETED : FC_ABSENT;
     *out = &items[i];
     if (fc_tag_seq(items[i].tag) < covered || fc_tag_type(items[i].tag) == FC_KEY_DELETE)
         return FC_DELETED;
     return fc_tag_type(items[i].tag) == FC_KEY_EXPIRING && fc_get64(items[i].value) <= now ? FC_DELETED : FC_FOUND;
 }
 
-static bool stands_on(const fc_iter *it, size_t i)
+static bool is_positioned_at(const fc_iter *it, size_t i)
 {
     return it->valid && it->error == 0 && it->tag == items[i].tag && fc_key_equal(it->key, key_of(&items[i])) &&
            fc_key_equal(it->value, value_of(&items[i]));
@@ -146,10 +146,10 @@ static void check_get(fc_table *t, fc_slice key, uint64_t snapshot, const fc_has
     fc_lookup l = fc_lookup_of(key, snapshot, 50, hash_key);
     fc_found found;
     const item *expected = NULL;
-    int answer = fc_table_get(t, &l, &found), expected_result = model_get(key, snapshot, 50, &expected);
-    CHECK(answer == expected_result);
-    CHECK(expected_result == FC_NOT_HERE || fc_table_may_have(t, &l));
-    if (answer == FC_FOUND && expected_result == FC_FOUND) {
+    int status = fc_table_get(t, &l, &found), expected_result = model_get(key, snapshot, 50, &expected);
+    CHECK(status == expected_result);
+    CHECK(expected_result == FC_ABSENT || fc_table_may_contain(t, &l));
+    if (status == FC_FOUND && expected_result == FC_FOUND) {
         size_t skip = fc_tag_type(expected->tag) == FC_KEY_EXPIRING ? 8 : 0;
         CHECK(found.tag == expected->tag && found.value.n == expected->value_n - skip);
         CHECK(memcmp(found.value.p, expected->value + skip, found.value.n) == 0);
@@ -157,37 +157,37 @@ static void check_get(fc_table *t, fc_slice key, uint64_t snapshot, const fc_has
     fc_block_release(found.block);
 }
 
-static void check_walks(fc_table *t, uint64_t *chance)
+static void check_iteration(fc_table *t, uint64_t *rng)
 {
     char a[40], b[40], c[40];
-    fc_read_options how = {.keep_out = fc_hash_next(chance) % 2};
-    how.lower = (fc_slice){a, draw_key(chance, a)};
-    how.upper = (fc_slice){b, draw_key(chance, b)};
-    how.bounded_below = fc_hash_next(chance) % 3 != 0;
-    how.bounded_above = fc_hash_next(chance) % 3 != 0;
-    size_t from = how.bounded_below ? model_seek(how.lower, UINT64_MAX) : 0;
-    size_t to = how.bounded_above ? model_seek(how.upper, UINT64_MAX) : item_n;
+    fc_read_options read_options = {.no_fill_cache = fc_hash_next(rng) % 2};
+    read_options.lower = (fc_slice){a, draw_key(rng, a)};
+    read_options.upper = (fc_slice){b, draw_key(rng, b)};
+    read_options.bounded_below = fc_hash_next(rng) % 3 != 0;
+    read_options.bounded_above = fc_hash_next(rng) % 3 != 0;
+    size_t from = read_options.bounded_below ? model_seek(read_options.lower, UINT64_MAX) : 0;
+    size_t to = read_options.bounded_above ? model_seek(read_options.upper, UINT64_MAX) : item_n;
     to = to < from ? from : to;
-    fc_iter *it = fc_table_iter(t, &how);
+    fc_iter *it = fc_table_iter(t, &read_options);
     size_t i = from;
     for (fc_iter_first(it); it->valid && i < to; fc_iter_next(it), i++)
-        CHECK(stands_on(it, i));
+        CHECK(is_positioned_at(it, i));
     CHECK(i == to && !it->valid && it->error == 0);
     for (fc_iter_last(it); it->valid && i > from; fc_iter_prev(it))
-        CHECK(stands_on(it, --i));
+        CHECK(is_positioned_at(it, --i));
     CHECK(i == from && !it->valid && it->error == 0);
-    for (int turn = 0; turn < 30; turn++) {
-        uint64_t tag = fc_tag_seek(fc_hash_next(chance) % (item_n + 2));
-        fc_slice key = {c, draw_key(chance, c)};
+    for (int round = 0; round < 30; round++) {
+        uint64_t tag = fc_tag_seek(fc_hash_next(rng) % (item_n + 2));
+        fc_slice key = {c, draw_key(rng, c)};
         fc_iter_seek(it, key, tag);
         i = model_seek(key, tag);
         i = i < from ? from : i;
         for (int step = 0; step < 6; step++) {
             bool present = i >= from && i < to;
-            CHECK(present ? stands_on(it, i) : !it->valid && it->error == 0);
+            CHECK(present ? is_positioned_at(it, i) : !it->valid && it->error == 0);
             if (!it->valid || !present)
                 break;
-            if (fc_hash_next(chance) % 2)
+            if (fc_hash_next(rng) % 2)
                 fc_iter_prev(it), i--;
             else
                 fc_iter_next(it), i++;
@@ -199,16 +199,16 @@ static void check_walks(fc_table *t, uint64_t *chance)
 static int verify(fc_table *t)
 {
     fc_table_check check = {0};
-    int answer;
-    while ((answer = fc_table_verify(t, &check)) == 1)
+    int status;
+    while ((status = fc_table_verify(t, &check)) == 1)
         ;
-    return answer;
+    return status;
 }
 
 static void check_table(fc_disk *disk, const char *name, fc_block_cache *cache, const fc_codecs *codecs,
                         const fc_table_properties *written, uint64_t seed)
 {
-    uint64_t chance = seed;
+    uint64_t rng = seed;
     fc_damage damage;
     fc_table *t;
     int error = fc_table_open(disk, name, cache, codecs, &damage, &t);
@@ -225,14 +225,14 @@ static void check_table(fc_disk *disk, const char *name, fc_block_cache *cache, 
     CHECK(fc_table_ranges(t)->n == p.ranges && fc_table_memory(t) > 0);
     fc_hash_key other = {7, 7}, same = {1, 2};
     for (size_t i = 0; i < item_n; i += 1 + item_n / 300)
-        check_get(t, key_of(&items[i]), fc_hash_next(&chance) % (item_n + 2), i % 2 ? &same : &other);
+        check_get(t, key_of(&items[i]), fc_hash_next(&rng) % (item_n + 2), i % 2 ? &same : &other);
     for (int i = 0; i < 200; i++) {
         char key[40];
-        size_t n = draw_key(&chance, key);
-        check_get(t, (fc_slice){key, n}, fc_hash_next(&chance) % (item_n + 2), &same);
+        size_t n = draw_key(&rng, key);
+        check_get(t, (fc_slice){key, n}, fc_hash_next(&rng) % (item_n + 2), &same);
     }
     for (int i = 0; i < 4; i++)
-        check_walks(t, &chance);
+        check_iteration(t, &rng);
     CHECK(verify(t) == 0);
     CHECK(!fc_table_damage(t, &damage));
     fc_slice end = {"\xFF\xFF\xFF\xFF\xFF\xFF\xFF\xFF", 8};
@@ -278,24 +278,24 @@ static bool reads_cleanly(fc_disk *disk, const fc_codecs *codecs)
         CHECK(damage.offset != UINT64_MAX && damage.what && strcmp(damage.name, "t") == 0);
         return false;
     }
-    bool right = true;
+    bool ok = true;
     fc_iter *it = fc_table_iter(t, NULL);
     size_t i = 0;
     for (fc_iter_first(it); it->valid; fc_iter_next(it))
-        CHECK(i < item_n && stands_on(it, i++));
+        CHECK(i < item_n && is_positioned_at(it, i++));
     CHECK(it->error == FC_TABLE_ECORRUPT || i == item_n);
-    right = right && it->error == 0;
+    ok = ok && it->error == 0;
     for (i = item_n, fc_iter_last(it); it->valid; fc_iter_prev(it))
-        CHECK(i > 0 && stands_on(it, --i));
+        CHECK(i > 0 && is_positioned_at(it, --i));
     CHECK(it->error == FC_TABLE_ECORRUPT || i == 0);
     fc_iter_close(it);
     for (i = 0; i < item_n; i++) {
         fc_lookup l = fc_lookup_of(key_of(&items[i]), FC_SEQ_MAX, 50, &(fc_hash_key){1, 2});
         const item *expected;
         fc_found found;
-        int answer = fc_table_get(t, &l, &found);
-        CHECK(answer == FC_TABLE_ECORRUPT || answer == model_get(key_of(&items[i]), FC_SEQ_MAX, 50, &expected));
-        if (answer == FC_FOUND)
+        int status = fc_table_get(t, &l, &found);
+        CHECK(status == FC_TABLE_ECORRUPT || status == model_get(key_of(&items[i]), FC_SEQ_MAX, 50, &expected));
+        if (status == FC_FOUND)
             CHECK(found.tag == expected->tag);
         fc_block_release(found.block);
     }
@@ -303,7 +303,7 @@ static bool reads_cleanly(fc_disk *disk, const fc_codecs *codecs)
     CHECK(verified == 0 || verified == FC_TABLE_ECORRUPT);
     CHECK(fc_table_damage(t, &later) == (verified < 0));
     fc_table_close(t);
-    return right && verified == 0;
+    return ok && verified == 0;
 }
 
 static void test_every_bit_flip_and_truncation_is_detected(const fc_codecs *codecs)
@@ -418,12 +418,12 @@ static void test_shortened_index_separators_locate_all_keys(void)
     fc_table_options o = FC_TABLE_OPTIONS;
     fc_table_properties p;
     fc_table *t;
-    uint64_t chance = 1;
+    uint64_t rng = 1;
     range_n = 0;
     for (item_n = 0; item_n < 2000; item_n++) {
         items[item_n] = (item){.key_n = 24, .tag = fc_tag(item_n + 1, FC_KEY_VALUE), .value_n = 60};
         for (size_t i = 0; i < 24; i += 8)
-            fc_put64(items[item_n].key + i, fc_hash_next(&chance));
+            fc_put64(items[item_n].key + i, fc_hash_next(&rng));
     }
     qsort(items, item_n, sizeof *items, by_order);
     o.block_bytes = 512;
@@ -457,10 +457,10 @@ static void test_bloom_filter_false_positive_rate_is_near_one_percent(void)
     for (uint64_t i = 0; i < 100000; i++) {
         snprintf(key, sizeof key, "%08lu", (unsigned long)i * 2);
         fc_lookup present = fc_lookup_of((fc_slice){key, 8}, 1, 0, &o.hash_key);
-        CHECK(fc_table_may_have(t, &present));
+        CHECK(fc_table_may_contain(t, &present));
         snprintf(key, sizeof key, "%08lu", (unsigned long)i * 2 + 1);
         fc_lookup absent = fc_lookup_of((fc_slice){key, 8}, 1, 0, &o.hash_key);
-        passed += fc_table_may_have(t, &absent);
+        passed += fc_table_may_contain(t, &absent);
     }
     printf("table: Bloom filter with 10 bits per key: %.2f%% false positives\n", passed / 1000.0);
     CHECK(passed < 1300);
@@ -568,8 +568,8 @@ static void test_memory_only_read_of_uncached_block_returns_ewouldread(void)
     l.memory_only = true;
     CHECK(fc_table_get(t, &l, &found) >= 0);
     fc_block_release(found.block);
-    fc_read_options how = {.memory_only = true};
-    fc_iter *it = fc_table_iter(t, &how);
+    fc_read_options read_options = {.memory_only = true};
+    fc_iter *it = fc_table_iter(t, &read_options);
     fc_iter_first(it);
     CHECK(!it->valid && it->error == FC_EWOULDREAD);
     fc_iter_seek(it, key_of(&items[1000]), UINT64_MAX);
@@ -577,12 +577,12 @@ static void test_memory_only_read_of_uncached_block_returns_ewouldread(void)
     while (it->valid)
         fc_iter_next(it);
     CHECK(it->error == FC_EWOULDREAD);
-    how.memory_only = false;
+    read_options.memory_only = false;
     size_t i = 0;
     for (fc_iter_first(it); it->valid; fc_iter_next(it))
         i++;
     CHECK(it->error == 0 && i == item_n);
-    how.memory_only = true;
+    read_options.memory_only = true;
     for (fc_iter_last(it); it->valid; fc_iter_prev(it))
         i--;
     CHECK(it->error == 0 && i == 0);
@@ -621,27 +621,27 @@ static void test_disk_failure_yields_error_or_complete_table(void)
 
 typedef struct reader {
     fc_table *t;
-    uint64_t chance;
+    uint64_t rng;
     unsigned long wrong;
 } reader;
 
-static void *read_along(void *arg)
+static void *reader_thread(void *arg)
 {
     reader *r = arg;
     for (int i = 0; i < 3000; i++) {
-        size_t n = fc_hash_next(&r->chance) % item_n;
+        size_t n = fc_hash_next(&r->rng) % item_n;
         const item *expected;
         fc_lookup l = fc_lookup_of(key_of(&items[n]), FC_SEQ_MAX, 50, &(fc_hash_key){0, 0});
         fc_found found;
-        int answer = fc_table_get(r->t, &l, &found);
-        r->wrong += answer != model_get(key_of(&items[n]), FC_SEQ_MAX, 50, &expected);
-        r->wrong += answer == FC_FOUND && found.tag != expected->tag;
+        int status = fc_table_get(r->t, &l, &found);
+        r->wrong += status != model_get(key_of(&items[n]), FC_SEQ_MAX, 50, &expected);
+        r->wrong += status == FC_FOUND && found.tag != expected->tag;
         fc_block_release(found.block);
     }
     fc_iter *it = fc_table_iter(r->t, NULL);
     size_t i = 0;
     for (fc_iter_first(it); it->valid; fc_iter_next(it))
-        r->wrong += !stands_on(it, i++);
+        r->wrong += !is_positioned_at(it, i++);
     r->wrong += i != item_n;
     fc_iter_close(it);
     return NULL;
@@ -662,7 +662,7 @@ static void test_concurrent_table_reads_match_model(void)
     pthread_t threads[4];
     for (uint64_t i = 0; i < 4; i++) {
         readers[i] = (reader){t, i, 0};
-        CHECK(pthread_create(&threads[i], NULL, read_along, &readers[i]) == 0);
+        CHECK(pthread_create(&threads[i], NULL, reader_thread, &readers[i]) == 0);
     }
     for (int i = 0; i < 4; i++) {
         pthread_join(threads[i], NULL);

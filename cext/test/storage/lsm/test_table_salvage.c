@@ -90,11 +90,11 @@ static found salvage(fc_disk *disk, const fc_codecs *codecs)
 {
     found f = {.lost_from = ENTRIES};
     fc_table_salvage *s;
-    int answer;
+    int status;
     CHECK(fc_table_salvage_open(disk, NAME, ID, codecs, &s) == 0);
-    while ((answer = fc_table_salvage_step(s, &(fc_salvage_sink){entry, range, loss, &f})) == 1)
+    while ((status = fc_table_salvage_step(s, &(fc_salvage_sink){entry, range, loss, &f})) == 1)
         ;
-    CHECK(answer == 0);
+    CHECK(status == 0);
     fc_table_salvage_close(s);
     unsigned unexplained = 0;
     for (unsigned i = 0; i < ENTRIES; i++)
@@ -106,10 +106,10 @@ static found salvage(fc_disk *disk, const fc_codecs *codecs)
 static void test_single_corrupt_byte_loses_at_most_one_block(const fc_codecs *codecs, fc_codec codec)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    uint64_t bytes = write_table(disk, codecs, codec), chance = 5;
+    uint64_t bytes = write_table(disk, codecs, codec), rng = 5;
     unsigned untouched = 0, fewest = ENTRIES;
     for (uint64_t at = 0; at < bytes; at++) {
-        uint64_t bit = 8 * at + fc_hash_next(&chance) % 8;
+        uint64_t bit = 8 * at + fc_hash_next(&rng) % 8;
         CHECK(fc_disk_sim_flip(disk, NAME, bit) == 0);
         found f = salvage(disk, codecs);
         CHECK(f.losses <= 1 && (f.n == ENTRIES || f.ranges));
@@ -125,7 +125,7 @@ static void test_single_corrupt_byte_loses_at_most_one_block(const fc_codecs *co
 static void test_salvage_finds_intact_blocks_without_index(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    uint64_t bytes = write_table(disk, NULL, FC_CODEC_NONE), chance = 6;
+    uint64_t bytes = write_table(disk, NULL, FC_CODEC_NONE), rng = 6;
     fc_table *t;
     CHECK(fc_table_open(disk, NAME, NULL, NULL, NULL, &t) == 0);
     uint64_t data = fc_table_get_properties(t)->data_bytes;
@@ -136,7 +136,7 @@ static void test_salvage_finds_intact_blocks_without_index(void)
     found all = salvage(disk, NULL);
     CHECK(all.n == ENTRIES && all.ranges && all.losses == 0);
     for (uint64_t at = 0; at < data; at += 7) {
-        uint64_t bit = 8 * at + fc_hash_next(&chance) % 8;
+        uint64_t bit = 8 * at + fc_hash_next(&rng) % 8;
         CHECK(fc_disk_sim_flip(disk, NAME, bit) == 0);
         found f = salvage(disk, NULL);
         CHECK(f.losses == 1 && f.n < ENTRIES && f.n > ENTRIES - 30);
@@ -184,21 +184,21 @@ static void test_verify_continues_and_reports_each_corrupt_block(void)
     fc_table_check check = {0};
     fc_damage damage;
     unsigned problems = 0;
-    int answer;
+    int status;
     write_table(disk, NULL, FC_CODEC_NONE);
     CHECK(fc_table_open(disk, NAME, NULL, NULL, NULL, &t) == 0);
     uint64_t data = fc_table_get_properties(t)->data_bytes, last = 0;
     CHECK(fc_disk_sim_flip(disk, NAME, 8 * 100) == 0 && fc_disk_sim_flip(disk, NAME, 8 * 3000) == 0);
     CHECK(fc_disk_sim_flip(disk, NAME, 8 * data) == 0);
     do {
-        answer = fc_table_verify(t, &check);
-        if (answer == FC_TABLE_ECORRUPT) {
+        status = fc_table_verify(t, &check);
+        if (status == FC_TABLE_ECORRUPT) {
             CHECK(fc_table_damage(t, &damage) && (problems == 0 || damage.offset > last));
             last = damage.offset;
-            fc_table_forget_damage(t);
+            fc_table_clear_damage(t);
             problems++;
         }
-    } while (answer == 1 || (answer == FC_TABLE_ECORRUPT && !check.over));
+    } while (status == 1 || (status == FC_TABLE_ECORRUPT && !check.done));
     CHECK(problems == 3 && check.damaged == 2);
     fc_table_close(t);
     fc_disk_close(disk);

@@ -25,7 +25,7 @@ typedef struct held_scan {
 } held_scan;
 
 typedef struct held_checkpoint {
-    char folder[8];
+    char directory[8];
     bool complete; /* fc_store_checkpoint succeeded. */
     state at;
     model_space spaces[SPACES];
@@ -36,10 +36,10 @@ typedef struct workload {
     fc_disk *disk;
     fc_store *store;
     fc_store_options options;
-    uint64_t chance;
+    uint64_t rng;
     bool faulty; /* Disk errors other than power loss are expected. */
     bool dead;
-    bool unasked; /* Rely on automatic flushes and compactions only. */
+    bool automatic_only; /* Rely on automatic flushes and compactions only. */
     held_snapshot snapshots[SNAPSHOTS_HELD];
     held_scan scans[SCANS_HELD];
     held_checkpoint checkpoints[CHECKPOINTS];
@@ -75,40 +75,39 @@ static inline fc_store_options work_options(workload *w, uint64_t seed)
     return o;
 }
 
-static inline uint64_t work_draw(workload *w) { return fc_hash_next(&w->chance); }
+static inline uint64_t work_draw(workload *w) { return fc_hash_next(&w->rng); }
 
 /* Return whether an operation succeeded, and record an unexpected error as a failure. */
-static inline bool ok(workload *w, int answer, const char *operation)
+static inline bool ok(workload *w, int status, const char *operation)
 {
-    if (answer >= 0)
+    if (status >= 0)
         return true;
-    bool full = answer == -ENOSPC && w->faulty;
+    bool full = status == -ENOSPC && w->faulty;
     if (full)
         w->refused++;
     if (full && w->store && fc_store_error(w->store) == 0)
         return false;
-    if (!full && (answer != -EIO || !(w->faulty || fc_disk_sim_off(w->disk))))
-        wrong(&w->m, "%s returned %d (%s)", operation, answer, fc_store_strerror(answer));
+    if (!full && (status != -EIO || !(w->faulty || fc_disk_sim_off(w->disk))))
+        model_fail(&w->m, "%s returned %d (%s)", operation, status, fc_store_strerror(status));
     w->dead = true;
     return false;
 }
 
-static inline void doing(const char *what) { watched.phase = what; }
+static inline void set_phase(const char *what) { watched.phase = what; }
 
 /* --- snapshots and scans ---------------------------------------------------------------------------------------- */
 
 static inline void work_snapshot(workload *w)
 {
     held_snapshot *h = &w->snapshots[work_draw(w) % SNAPSHOTS_HELD];
-    doing("read");
+    set_phase("read");
     if (h->snapshot == NULL) {
         h->snapshot = fc_store_snapshot(w->store);
         h->at = w->m.now;
         memcpy(h->spaces, w->m.spaces, sizeof h->spaces);
         return;
     }
-    ok(w, model_compare(&w->m, w->store, h->snapshot, &h->at, h->spaces, "a snapshot", &w->chance),
-       "reading a snapshot");
+    ok(w, model_compare(&w->m, w->store, h->snapshot, &h->at, h->spaces, "a snapshot", &w->rng), "reading a snapshot");
     if (work_draw(w) % 3 == 0) {
         fc_snapshot_release(h->snapshot);
         h->snapshot = NULL;
@@ -130,20 +129,21 @@ static inline void work_scan_open(workload *w, held_scan *h)
     uint32_t from = d & 16 ? (uint32_t)(d >> 8) % KEYS : 0, to = d & 32 ? (uint32_t)(d >> 16) % KEYS : KEYS;
     h->space = (d >> 24) % SPACES;
     h->at = KEYS;
-    const model_space *is = &w->m.spaces[h->space];
-    if (is->there != SPACE_THERE)
+    const model_space *keyspace = &w->m.spaces[h->space];
+    if (keyspace->presence != SPACE_PRESENT)
         return;
-    bool old = snap->snapshot && snap->spaces[h->space].there == SPACE_THERE && snap->spaces[h->space].id == is->id;
-    fc_scan_options how = {
+    bool old =
+        snap->snapshot && snap->spaces[h->space].presence == SPACE_PRESENT && snap->spaces[h->space].id == keyspace->id;
+    fc_scan_options read_options = {
         .snapshot = old ? snap->snapshot : NULL, .bounded_below = d & 16, .bounded_above = to < KEYS};
-    how.lower = model_key(from, low);
-    how.upper = model_key(to < KEYS ? to : 0, high);
-    how.skip_max = d & 64 ? 3 : 0;
+    read_options.lower = model_key(from, low);
+    read_options.upper = model_key(to < KEYS ? to : 0, high);
+    read_options.skip_max = d & 64 ? 3 : 0;
     for (uint32_t i = 0; i < KEYS; i++) {
         const cell *c = old ? &snap->at.cells[h->space][i] : &w->m.now.cells[h->space][i];
-        h->cells[i] = i >= from && i < to && cell_lives(c, w->m.clock_ms) ? *c : (cell){0};
+        h->cells[i] = i >= from && i < to && cell_is_live(c, w->m.clock_ms) ? *c : (cell){0};
     }
-    ok(w, fc_scan_open(w->store, is->id, &how, &h->scan), "opening a scan");
+    ok(w, fc_scan_open(w->store, keyspace->id, &read_options, &h->scan), "opening a scan");
 }
 
 /* Return the first expected key from `at` in direction `by`, or KEYS. `at` may be out of range. */
@@ -184,19 +184,19 @@ static inline void work_scan_step(workload *w, held_scan *h)
         return;
     uint32_t seen = v->valid ? model_key_number(v->key) : KEYS;
     if (seen != h->at)
-        wrong(&w->m, "open scan (operation %u) is at key %u, expected %u", kind, seen, h->at);
+        model_fail(&w->m, "open scan (operation %u) is at key %u, expected %u", kind, seen, h->at);
     else if (v->valid) {
         cell c = model_cell_of(v);
         if (!cell_same(&h->cells[seen], &c, 0))
-            wrong(&w->m, "open scan returned version %lu of key %u, expected %lu", (unsigned long)c.version, seen,
-                  (unsigned long)h->cells[seen].version);
+            model_fail(&w->m, "open scan returned version %lu of key %u, expected %lu", (unsigned long)c.version, seen,
+                       (unsigned long)h->cells[seen].version);
     }
 }
 
 static inline void work_scan(workload *w)
 {
     held_scan *h = &w->scans[work_draw(w) % SCANS_HELD];
-    doing("read");
+    set_phase("read");
     if (h->scan == NULL)
         work_scan_open(w, h);
     for (uint64_t n = work_draw(w) % 16; n > 0 && h->scan && !w->dead; n--)
@@ -212,7 +212,7 @@ static inline int work_put(workload *w, const fc_batch *b, unsigned flags, fc_wr
     flags |= b->n % 3 == 0 ? FC_WRITE_UNSYNCED : 0;
     int error = fc_store_write(w->store, b, flags, result);
     for (int tries = 0; error == FC_STORE_EBUSY && tries < 100; tries++) {
-        error = fc_store_wait_room(w->store, 1000000000);
+        error = fc_store_wait_writable(w->store, 1000000000);
         if (error == 0)
             error = fc_store_write(w->store, b, flags, result);
     }
@@ -229,10 +229,10 @@ static inline uint32_t work_expect(workload *w, fc_batch *out)
         char bytes[16];
         uint64_t d = work_draw(w);
         uint32_t space = d % SPACES, key = (uint32_t)(d >> 8) % KEYS;
-        if (w->m.spaces[space].there != SPACE_THERE)
+        if (w->m.spaces[space].presence != SPACE_PRESENT)
             space = 0;
         const cell *c = &w->m.now.cells[space][key];
-        uint64_t version = cell_lives(c, w->m.clock_ms) ? c->version : 0;
+        uint64_t version = cell_is_live(c, w->m.clock_ms) ? c->version : 0;
         if (broken == UINT32_MAX && (d >> 16) % 4 == 0) {
             broken = i;
             version = version ? version - (d >> 20 & 1 ? version : 1) : 1 + d % 100;
@@ -249,8 +249,8 @@ static inline void work_write(workload *w, bool expecting)
     fc_write_result result = {0};
     uint32_t broken = UINT32_MAX;
     unsigned flags = 0;
-    doing("write");
-    model_draw(&w->m, &w->chance, &b);
+    set_phase("write");
+    model_draw(&w->m, &w->rng, &b);
     model_batch_to(&w->m, &b, &batch);
     if (expecting) {
         broken = work_expect(w, &batch);
@@ -261,8 +261,8 @@ static inline void work_write(workload *w, bool expecting)
         error = work_put(w, &batch, 0, &result);
     if (broken != UINT32_MAX && (error == 0 || error == FC_STORE_ECONFLICT)) {
         if (error == 0 || result.conflict != broken)
-            wrong(&w->m, "precondition %u must fail, but the write returned %d with conflict index %u", broken, error,
-                  result.conflict);
+            model_fail(&w->m, "precondition %u must fail, but the write returned %d with conflict index %u", broken,
+                       error, result.conflict);
     } else if (ok(w, error, "a write")) {
         b.pos = result.pos;
         b.version = result.version;
@@ -274,7 +274,7 @@ static inline void work_write(workload *w, bool expecting)
 static inline void work_wait(workload *w)
 {
     model *m = &w->m;
-    doing("wait");
+    set_phase("wait");
     if (m->n == m->durable)
         return;
     uint64_t d = work_draw(w);
@@ -288,7 +288,7 @@ static inline void work_wait(workload *w)
 static inline uint32_t work_some_space(workload *w)
 {
     uint32_t space = work_draw(w) % SPACES;
-    return w->m.spaces[space].there == SPACE_THERE ? w->m.spaces[space].id : 0;
+    return w->m.spaces[space].presence == SPACE_PRESENT ? w->m.spaces[space].id : 0;
 }
 
 static inline void work_step(workload *w)
@@ -296,10 +296,10 @@ static inline void work_step(workload *w)
     fc_store_keyspace_stats stats;
     bool full = false;
     for (uint32_t i = 0; i < SPACES; i++)
-        full = full || (w->m.spaces[i].there == SPACE_THERE &&
+        full = full || (w->m.spaces[i].presence == SPACE_PRESENT &&
                         fc_store_get_keyspace_stats(w->store, w->m.spaces[i].id, &stats) == 0 && stats.memtables > 1);
-    doing(full ? "step: flush" : "step");
-    for (uint64_t n = 1 + work_draw(w) % (w->unasked ? 40 : 8); n > 0 && !w->dead; n--)
+    set_phase(full ? "step: flush" : "step");
+    for (uint64_t n = 1 + work_draw(w) % (w->automatic_only ? 40 : 8); n > 0 && !w->dead; n--)
         if (fc_disk_sim_off(w->disk) || !ok(w, fc_store_step(w->store), "background step"))
             break;
     model_durable(&w->m, fc_wal_durable(fc_store_log(w->store)));
@@ -310,50 +310,50 @@ static inline void work_compact(workload *w)
     char a[16], z[16];
     uint64_t d = work_draw(w);
     uint32_t from = d & 1 ? (uint32_t)(d >> 8) % KEYS : 0, to = from + 1 + (uint32_t)(d >> 16) % 16;
-    doing("compact");
+    set_phase("compact");
     fc_slice end = d & 1 && to < KEYS ? model_key(to, z) : (fc_slice){"", 0};
     ok(w, fc_store_compact(w->store, work_some_space(w), model_key(from, a), end), "compaction");
 }
 
 static inline void work_spaces(workload *w)
 {
-    model_space *is = &w->m.spaces[SPACES - 1];
+    model_space *keyspace = &w->m.spaces[SPACES - 1];
     const char *name = SPACE_NAMES[SPACES - 1];
-    if (is->there == SPACE_GONE) {
-        doing("keyspace");
-        is->there = SPACE_UNSURE;
-        if (ok(w, fc_store_keyspace(w->store, (fc_slice){name, strlen(name)}, NULL, true, &is->id),
+    if (keyspace->presence == SPACE_ABSENT) {
+        set_phase("keyspace");
+        keyspace->presence = SPACE_UNKNOWN;
+        if (ok(w, fc_store_keyspace(w->store, (fc_slice){name, strlen(name)}, NULL, true, &keyspace->id),
                "creating a keyspace"))
-            is->there = SPACE_THERE;
+            keyspace->presence = SPACE_PRESENT;
         else if (!w->dead)
-            is->there = SPACE_GONE;
+            keyspace->presence = SPACE_ABSENT;
         return;
     }
-    doing("drop");
+    set_phase("drop");
     for (int i = 0; i < SCANS_HELD; i++)
         if (w->scans[i].space == SPACES - 1)
             work_scan_close(&w->scans[i]);
-    is->there = SPACE_UNSURE;
-    if (ok(w, fc_store_drop(w->store, is->id), "dropping a keyspace"))
+    keyspace->presence = SPACE_UNKNOWN;
+    if (ok(w, fc_store_drop(w->store, keyspace->id), "dropping a keyspace"))
         model_dropped(&w->m, SPACES - 1);
     else if (!w->dead)
-        is->there = SPACE_THERE;
+        keyspace->presence = SPACE_PRESENT;
 }
 
 /* --- checkpoints ------------------------------------------------------------------------------------------------ */
 
 /* Open a checkpoint and compare it with the model. An incomplete checkpoint may be absent. */
-static inline void work_look_at(workload *w, held_checkpoint *c)
+static inline void work_verify_checkpoint(workload *w, held_checkpoint *c)
 {
-    fc_disk *folder;
+    fc_disk *directory;
     fc_store_options options = w->options;
     fc_store *s;
     options.create = false;
-    doing("read");
-    int error = fc_disk_folder(w->disk, c->folder, &folder);
+    set_phase("read");
+    int error = fc_disk_open_subdir(w->disk, c->directory, &directory);
     bool opened = error == 0;
     if (opened)
-        error = fc_store_open(folder, &options, NULL, &s);
+        error = fc_store_open(directory, &options, NULL, &s);
     if (!c->complete && error == -ENOENT)
         return;
     fc_store *parent = w->store;
@@ -364,25 +364,25 @@ static inline void work_look_at(workload *w, held_checkpoint *c)
             uint32_t id;
             fc_slice name = {SPACE_NAMES[space], strlen(SPACE_NAMES[space])};
             error = fc_store_keyspace(s, name, NULL, false, &id);
-            if (c->spaces[space].there != SPACE_THERE) {
+            if (c->spaces[space].presence != SPACE_PRESENT) {
                 if (error == 0)
-                    wrong(&w->m, "checkpoint contains an unexpected keyspace");
+                    model_fail(&w->m, "checkpoint contains an unexpected keyspace");
                 error = 0;
                 continue;
             }
             if (error == 0)
-                error = model_see(&w->m, s, id, NULL, false, seen);
+                error = model_scan(&w->m, s, id, NULL, false, seen);
             uint32_t i = error == 0 ? cells_differ(c->at.cells[space], seen, w->m.clock_ms) : KEYS;
             if (i < KEYS)
-                wrong(&w->m, "checkpoint %s: key %u in keyspace %u has version %lu, not %lu", c->folder, i, space,
-                      (unsigned long)seen[i].version, (unsigned long)c->at.cells[space][i].version);
+                model_fail(&w->m, "checkpoint %s: key %u in keyspace %u has version %lu, not %lu", c->directory, i,
+                           space, (unsigned long)seen[i].version, (unsigned long)c->at.cells[space][i].version);
         }
         ok(w, error, "reading a checkpoint");
         error = fc_store_close(s);
         ok(w, error, "closing a checkpoint");
     }
     if (opened)
-        fc_disk_close(folder);
+        fc_disk_close(directory);
     w->store = parent;
 }
 
@@ -392,19 +392,19 @@ static inline void work_checkpoint(workload *w)
         return;
     held_checkpoint *c = &w->checkpoints[w->checkpoints_n++];
     *c = (held_checkpoint){.at = w->m.now};
-    snprintf(c->folder, sizeof c->folder, "cp%u", w->checkpoints_made++ % 10000);
+    snprintf(c->directory, sizeof c->directory, "cp%u", w->checkpoints_made++ % 10000);
     memcpy(c->spaces, w->m.spaces, sizeof c->spaces);
-    doing("checkpoint");
-    c->complete = ok(w, fc_store_checkpoint(w->store, c->folder), "a checkpoint");
+    set_phase("checkpoint");
+    c->complete = ok(w, fc_store_checkpoint(w->store, c->directory), "a checkpoint");
     if (c->complete && work_draw(w) % 2)
-        work_look_at(w, c);
+        work_verify_checkpoint(w, c);
 }
 
 /* Verify all checkpoints after a restart. */
-static inline void work_look_at_all(workload *w)
+static inline void work_verify_checkpoints(workload *w)
 {
     for (unsigned i = 0; i < w->checkpoints_n && !w->dead; i++)
-        work_look_at(w, &w->checkpoints[i]);
+        work_verify_checkpoint(w, &w->checkpoints[i]);
     if (!w->dead)
         w->checkpoints_n = 0;
 }

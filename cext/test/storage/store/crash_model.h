@@ -43,42 +43,42 @@ typedef struct model_batch {
     fc_wal_pos pos;
 } model_batch;
 
-typedef enum space_there { SPACE_GONE = 0, SPACE_THERE, SPACE_UNSURE } space_there;
+typedef enum space_presence { SPACE_ABSENT = 0, SPACE_PRESENT, SPACE_UNKNOWN } space_presence;
 
 typedef struct model_space {
     uint32_t id;
-    space_there there; /* Unknown after a failed create or drop. */
+    space_presence presence; /* Unknown after a failed create or drop. */
 } model_space;
 
 typedef struct model {
     state base, now; /* State before and after `batches`. */
     model_batch *batches;
-    size_t n, room;
+    size_t n, capacity;
     size_t durable;   /* Number of acknowledged batches. */
     size_t recovered; /* Number of batches found by the last recovery. */
     uint32_t writes;
     uint64_t last_version, clock_ms;
     model_space spaces[SPACES];
-    char wrong[256]; /* First failure message, or "". */
+    char failure[256]; /* First failure message, or "". */
 } model;
 
 static const char *const SPACE_NAMES[SPACES] = {"default", "second", "passing"};
 static const fc_hash_key MODEL_HASH = {3, 4};
 
-static inline void __attribute__((format(printf, 2, 3))) wrong(model *m, const char *format, ...)
+static inline void __attribute__((format(printf, 2, 3))) model_fail(model *m, const char *format, ...)
 {
     va_list args;
-    if (m->wrong[0])
+    if (m->failure[0])
         return;
     va_start(args, format);
-    vsnprintf(m->wrong, sizeof m->wrong, format, args);
+    vsnprintf(m->failure, sizeof m->failure, format, args);
     va_end(args);
 }
 
 static inline void model_init(model *m)
 {
     *m = (model){.clock_ms = 1000};
-    m->spaces[0].there = SPACE_THERE;
+    m->spaces[0].presence = SPACE_PRESENT;
 }
 
 static inline void model_free(model *m)
@@ -114,9 +114,9 @@ static inline uint32_t model_key_number(fc_slice key)
 /* Generate a value that is about 50% compressible. */
 static inline fc_slice model_value(uint32_t write, uint32_t length, char out[VALUE_BYTES])
 {
-    uint64_t chance = write;
+    uint64_t rng = write;
     for (uint32_t i = 0; i < length; i += 16) {
-        fc_put64(out + i, fc_hash_next(&chance));
+        fc_put64(out + i, fc_hash_next(&rng));
         fc_put64(out + i + 8, write);
     }
     return (fc_slice){out, length};
@@ -127,16 +127,16 @@ static inline uint64_t model_hash(fc_slice value) { return fc_hash(&MODEL_HASH, 
 /* --- batches ---------------------------------------------------------------------------------------------------- */
 
 /* Generate a random batch on the existing keyspaces. */
-static inline void model_draw(model *m, uint64_t *chance, model_batch *b)
+static inline void model_draw(model *m, uint64_t *rng, model_batch *b)
 {
-    uint64_t d = fc_hash_next(chance);
+    uint64_t d = fc_hash_next(rng);
     uint32_t n = d % 2 ? 1 : 1 + (uint32_t)(d >> 1) % BATCH_OPS, bytes = 0;
     *b = (model_batch){0};
     while (b->n < n && bytes < BATCH_BYTES - VALUE_BYTES) {
-        d = fc_hash_next(chance);
+        d = fc_hash_next(rng);
         model_op *o = &b->ops[b->n];
         *o = (model_op){.type = FC_KEY_VALUE, .space = d % SPACES, .key = (uint32_t)(d >> 8) % KEYS};
-        if (m->spaces[o->space].there != SPACE_THERE)
+        if (m->spaces[o->space].presence != SPACE_PRESENT)
             o->space = 0;
         if (d >> 16 & 1)
             o->key %= KEYS / 4; /* Make a quarter of the keys hot. */
@@ -196,12 +196,12 @@ static inline void model_apply(state *s, const model_batch *b)
 static inline void model_written(model *m, const model_batch *b)
 {
     if (b->version <= m->last_version)
-        wrong(m, "version %lu must be greater than the previous version %lu", (unsigned long)b->version,
-              (unsigned long)m->last_version);
+        model_fail(m, "version %lu must be greater than the previous version %lu", (unsigned long)b->version,
+                   (unsigned long)m->last_version);
     m->last_version = b->version + b->n - 1;
-    if (m->n == m->room) {
-        m->room = m->room ? 2 * m->room : 128;
-        m->batches = realloc(m->batches, m->room * sizeof *m->batches);
+    if (m->n == m->capacity) {
+        m->capacity = m->capacity ? 2 * m->capacity : 128;
+        m->batches = realloc(m->batches, m->capacity * sizeof *m->batches);
         if (m->batches == NULL)
             abort();
     }
@@ -229,14 +229,14 @@ static inline void model_dropped(model *m, uint32_t space)
 
 /* --- comparing -------------------------------------------------------------------------------------------------- */
 
-static inline bool cell_lives(const cell *c, uint64_t now_ms)
+static inline bool cell_is_live(const cell *c, uint64_t now_ms)
 {
     return c->version != 0 && (c->expires_ms == 0 || c->expires_ms > now_ms);
 }
 
 static inline bool cell_same(const cell *want, const cell *seen, uint64_t now_ms)
 {
-    if (!cell_lives(want, now_ms))
+    if (!cell_is_live(want, now_ms))
         return seen->version == 0;
     return want->version == seen->version && want->expires_ms == seen->expires_ms && want->hash == seen->hash &&
            want->length == seen->length;
@@ -257,12 +257,12 @@ static inline cell model_cell_of(const fc_view *v)
 }
 
 /* Scan a keyspace into `out`. Returns 0 or the store's error. */
-static inline int model_see(model *m, fc_store *s, uint32_t id, const fc_snapshot *snapshot, bool back, cell out[KEYS])
+static inline int model_scan(model *m, fc_store *s, uint32_t id, const fc_snapshot *snapshot, bool back, cell out[KEYS])
 {
     fc_scan *scan;
-    fc_scan_options how = {.snapshot = snapshot, .fill_cache = !back};
+    fc_scan_options read_options = {.snapshot = snapshot, .fill_cache = !back};
     memset(out, 0, KEYS * sizeof *out);
-    int error = fc_scan_open(s, id, &how, &scan);
+    int error = fc_scan_open(s, id, &read_options, &scan);
     if (error < 0)
         return error;
     fc_view *v = fc_scan_view(scan);
@@ -270,7 +270,7 @@ static inline int model_see(model *m, fc_store *s, uint32_t id, const fc_snapsho
     for ((back ? fc_view_last : fc_view_first)(v); v->valid; (back ? fc_view_prev : fc_view_next)(v)) {
         uint32_t i = model_key_number(v->key);
         if (i == KEYS || (back ? i >= before : before > i)) {
-            wrong(m, "scan of keyspace %u returned key %u out of order after %u", id, i, before);
+            model_fail(m, "scan of keyspace %u returned key %u out of order after %u", id, i, before);
             break;
         }
         before = back ? i : i + 1;
@@ -283,7 +283,7 @@ static inline int model_see(model *m, fc_store *s, uint32_t id, const fc_snapsho
 
 /* Check point lookups of a few random keys. */
 static inline int model_get_some(model *m, fc_store *s, uint32_t id, const fc_snapshot *snapshot, const cell *want,
-                                 uint64_t *chance)
+                                 uint64_t *rng)
 {
     fc_read r;
     int error = fc_read_begin(s, id, snapshot, &r);
@@ -291,20 +291,20 @@ static inline int model_get_some(model *m, fc_store *s, uint32_t id, const fc_sn
         return error;
     for (int n = 0; n < 8 && error == 0; n++) {
         char bytes[16];
-        uint32_t i = fc_hash_next(chance) % KEYS;
+        uint32_t i = fc_hash_next(rng) % KEYS;
         fc_value v;
-        int answer = fc_read_get(&r, model_key(i, bytes), true, &v);
-        if (answer == FC_EWOULDREAD)
-            answer = fc_read_get(&r, model_key(i, bytes), false, &v);
+        int status = fc_read_get(&r, model_key(i, bytes), true, &v);
+        if (status == FC_EWOULDREAD)
+            status = fc_read_get(&r, model_key(i, bytes), false, &v);
         cell seen = {0};
-        if (answer == 1) {
+        if (status == 1) {
             seen = (cell){v.version, v.expires_ms, model_hash(v.value), (uint32_t)v.value.n};
             fc_value_release(&v);
         }
-        error = answer < 0 ? answer : 0;
+        error = status < 0 ? status : 0;
         if (error == 0 && !cell_same(&want[i], &seen, m->clock_ms))
-            wrong(m, "get of key %u in keyspace %u: version %lu, not %lu", i, id, (unsigned long)seen.version,
-                  (unsigned long)want[i].version);
+            model_fail(m, "get of key %u in keyspace %u: version %lu, not %lu", i, id, (unsigned long)seen.version,
+                       (unsigned long)want[i].version);
     }
     fc_read_end(&r);
     return error;
@@ -312,21 +312,22 @@ static inline int model_get_some(model *m, fc_store *s, uint32_t id, const fc_sn
 
 /* Compare the store with `want`. If `at` is set, skip keyspaces created since then. Returns 0 or the store's error. */
 static inline int model_compare(model *m, fc_store *s, const fc_snapshot *snapshot, const state *want,
-                                const model_space *at, const char *what, uint64_t *chance)
+                                const model_space *at, const char *what, uint64_t *rng)
 {
     for (uint32_t space = 0; space < SPACES; space++) {
         cell seen[KEYS];
-        const model_space *is = &m->spaces[space];
-        if (is->there != SPACE_THERE || (at && (at[space].there != SPACE_THERE || at[space].id != is->id)))
+        const model_space *keyspace = &m->spaces[space];
+        if (keyspace->presence != SPACE_PRESENT ||
+            (at && (at[space].presence != SPACE_PRESENT || at[space].id != keyspace->id)))
             continue;
-        int error = model_see(m, s, is->id, snapshot, fc_hash_next(chance) & 1, seen);
+        int error = model_scan(m, s, keyspace->id, snapshot, fc_hash_next(rng) & 1, seen);
         if (error < 0)
             return error;
         uint32_t i = cells_differ(want->cells[space], seen, m->clock_ms);
         if (i < KEYS)
-            wrong(m, "%s: key %u in keyspace %u has version %lu, not %lu", what, i, space,
-                  (unsigned long)seen[i].version, (unsigned long)want->cells[space][i].version);
-        error = model_get_some(m, s, is->id, snapshot, want->cells[space], chance);
+            model_fail(m, "%s: key %u in keyspace %u has version %lu, not %lu", what, i, space,
+                       (unsigned long)seen[i].version, (unsigned long)want->cells[space][i].version);
+        error = model_get_some(m, s, keyspace->id, snapshot, want->cells[space], rng);
         if (error < 0)
             return error;
     }
@@ -339,17 +340,17 @@ static inline int model_compare(model *m, fc_store *s, const fc_snapshot *snapsh
 static inline int model_find_spaces(model *m, fc_store *s)
 {
     for (uint32_t space = 1; space < SPACES; space++) {
-        model_space *is = &m->spaces[space];
+        model_space *keyspace = &m->spaces[space];
         uint32_t id;
         int error = fc_store_keyspace(s, (fc_slice){SPACE_NAMES[space], strlen(SPACE_NAMES[space])}, NULL, false, &id);
         if (error < 0 && error != FC_STORE_ENOKEYSPACE)
             return error;
-        if (is->there != SPACE_UNSURE && (error == 0) != (is->there == SPACE_THERE))
-            wrong(m, "keyspace %s is unexpectedly %s", SPACE_NAMES[space], error == 0 ? "present" : "missing");
+        if (keyspace->presence != SPACE_UNKNOWN && (error == 0) != (keyspace->presence == SPACE_PRESENT))
+            model_fail(m, "keyspace %s is unexpectedly %s", SPACE_NAMES[space], error == 0 ? "present" : "missing");
         if (error < 0)
             model_dropped(m, space);
         else
-            *is = (model_space){id, SPACE_THERE};
+            *keyspace = (model_space){id, SPACE_PRESENT};
     }
     return 0;
 }
@@ -357,7 +358,7 @@ static inline int model_find_spaces(model *m, fc_store *s)
 static inline bool state_same(const model *m, const state *want, const state *seen)
 {
     for (uint32_t space = 0; space < SPACES; space++)
-        if (m->spaces[space].there == SPACE_THERE &&
+        if (m->spaces[space].presence == SPACE_PRESENT &&
             cells_differ(want->cells[space], seen->cells[space], m->clock_ms) < KEYS)
             return false;
     return true;
@@ -370,8 +371,8 @@ static inline int model_recover(model *m, fc_store *s)
     state seen = {0}, at;
     int error = model_find_spaces(m, s);
     for (uint32_t space = 0; space < SPACES && error == 0; space++)
-        if (m->spaces[space].there == SPACE_THERE)
-            error = model_see(m, s, m->spaces[space].id, NULL, false, seen.cells[space]);
+        if (m->spaces[space].presence == SPACE_PRESENT)
+            error = model_scan(m, s, m->spaces[space].id, NULL, false, seen.cells[space]);
     if (error < 0)
         return error;
     size_t found = SIZE_MAX;
@@ -385,9 +386,10 @@ static inline int model_recover(model *m, fc_store *s)
             model_apply(&at, &m->batches[n]);
     }
     if (found == SIZE_MAX)
-        wrong(m, "recovered state matches no prefix of the writes (%zu of %zu batches were durable)", m->durable, m->n);
+        model_fail(m, "recovered state matches no prefix of the writes (%zu of %zu batches were durable)", m->durable,
+                   m->n);
     else if (found < m->durable)
-        wrong(m, "lost durable writes: %zu batches written, %zu durable, %zu recovered", m->n, m->durable, found);
+        model_fail(m, "lost durable writes: %zu batches written, %zu durable, %zu recovered", m->n, m->durable, found);
     m->base = m->now;
     m->recovered = found;
     m->n = m->durable = 0;

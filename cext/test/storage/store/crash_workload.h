@@ -8,29 +8,29 @@
 
 static inline void work_open(workload *w)
 {
-    doing("open");
+    set_phase("open");
     w->dead = false;
     w->store = NULL;
     fc_damage damage;
     int error = fc_store_open(w->disk, &w->options, &damage, &w->store);
     if (error == FC_STORE_ECORRUPT || error == FC_STORE_EFORMAT)
-        wrong(&w->m, "opening: %s at %lu: %s", damage.name, (unsigned long)damage.offset, damage.what);
+        model_fail(&w->m, "opening: %s at %lu: %s", damage.name, (unsigned long)damage.offset, damage.what);
     if (!ok(w, error, "opening")) {
         w->store = NULL;
         return;
     }
     if (!ok(w, model_recover(&w->m, w->store), "reading the recovered state"))
         return;
-    if (w->m.spaces[1].there != SPACE_THERE) {
-        doing("keyspace");
-        w->m.spaces[1].there = SPACE_UNSURE;
+    if (w->m.spaces[1].presence != SPACE_PRESENT) {
+        set_phase("keyspace");
+        w->m.spaces[1].presence = SPACE_UNKNOWN;
         fc_slice name = {SPACE_NAMES[1], strlen(SPACE_NAMES[1])};
         if (ok(w, fc_store_keyspace(w->store, name, NULL, true, &w->m.spaces[1].id), "creating a keyspace"))
-            w->m.spaces[1].there = SPACE_THERE;
+            w->m.spaces[1].presence = SPACE_PRESENT;
         else if (!w->dead)
-            w->m.spaces[1].there = SPACE_GONE;
+            w->m.spaces[1].presence = SPACE_ABSENT;
     }
-    work_look_at_all(w);
+    work_verify_checkpoints(w);
 }
 
 static inline void work_close(workload *w)
@@ -43,7 +43,7 @@ static inline void work_close(workload *w)
     }
     if (w->store == NULL)
         return;
-    doing("close");
+    set_phase("close");
     int sticky = fc_store_error(w->store), error = fc_store_close(w->store);
     w->store = NULL;
     if (error == 0 && sticky == 0)
@@ -54,14 +54,14 @@ static inline void work_close(workload *w)
 
 static inline void work_compare(workload *w)
 {
-    doing("read");
-    ok(w, model_compare(&w->m, w->store, NULL, &w->m.now, NULL, "the store", &w->chance), "reading");
+    set_phase("read");
+    ok(w, model_compare(&w->m, w->store, NULL, &w->m.now, NULL, "the store", &w->rng), "reading");
 }
 
-static inline void work_turn(workload *w)
+static inline void work_round(workload *w)
 {
     uint64_t d = work_draw(w) % 100;
-    if (d < 42 || (w->unasked && d >= 65 && d < 72))
+    if (d < 42 || (w->automatic_only && d >= 65 && d < 72))
         work_write(w, false);
     else if (d < 47)
         work_write(w, true);
@@ -70,7 +70,7 @@ static inline void work_turn(workload *w)
     else if (d < 65)
         work_step(w);
     else if (d < 69)
-        doing("flush"), ok(w, fc_store_flush(w->store, work_some_space(w)), "a flush");
+        set_phase("flush"), ok(w, fc_store_flush(w->store, work_some_space(w)), "a flush");
     else if (d < 72)
         work_compact(w);
     else if (d < 73)
@@ -93,20 +93,20 @@ static inline void work_turn(workload *w)
 }
 
 /* Run up to `rounds` random operations, stopping at a disk fault or test failure. */
-static inline void work_turns(workload *w, unsigned turns)
+static inline void work_rounds(workload *w, unsigned rounds)
 {
-    while (turns-- > 0 && !w->dead && w->store && w->m.wrong[0] == '\0' && !fc_disk_sim_off(w->disk))
-        work_turn(w);
+    while (rounds-- > 0 && !w->dead && w->store && w->m.failure[0] == '\0' && !fc_disk_sim_off(w->disk))
+        work_round(w);
 }
 
 /* End a session with unsynced writes and a flush or checkpoint, where sync ordering matters most. */
 static inline void work_last(workload *w)
 {
-    if (w->dead || w->store == NULL || w->m.wrong[0])
+    if (w->dead || w->store == NULL || w->m.failure[0])
         return;
     for (uint64_t n = work_draw(w) % 4; n > 0 && !w->dead; n--)
         work_write(w, false);
-    doing("flush");
+    set_phase("flush");
     if (!w->dead && work_draw(w) % 2)
         ok(w, fc_store_flush(w->store, work_some_space(w)), "a flush");
     else if (!w->dead && work_draw(w) % 2)
@@ -118,7 +118,7 @@ static inline void work_crash(workload *w, const fc_disk_sim_options *next)
 {
     if (!fc_disk_sim_off(w->disk)) {
         fc_disk_sim_set(w->disk, &(fc_disk_sim_options){.seed = next->seed + 1, .crash_at = 1});
-        doing("nothing");
+        set_phase("nothing");
         fc_disk_sync_dir(w->disk, "");
     }
     work_close(w);
@@ -133,11 +133,11 @@ static inline workload *work_new(uint64_t seed, const fc_disk_sim_options *fault
     if (w == NULL)
         abort();
     model_init(&w->m);
-    w->chance = seed;
+    w->rng = seed;
     w->disk = fc_disk_sim_new(faults);
     watch_disk(w->disk);
     w->options = work_options(w, seed);
-    w->unasked = seed % 3 == 0;
+    w->automatic_only = seed % 3 == 0;
     return w;
 }
 

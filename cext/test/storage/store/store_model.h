@@ -50,7 +50,7 @@ static inline int write_all(fc_store *s, const fc_batch *b, fc_write_result *res
 {
     int error;
     while ((error = fc_store_write(s, b, 0, result)) == FC_STORE_EBUSY) {
-        error = fc_store_wait_room(s, UINT64_MAX);
+        error = fc_store_wait_writable(s, UINT64_MAX);
         if (error < 0)
             return error;
     }
@@ -85,7 +85,7 @@ static inline fc_slice model_key(unsigned i, char out[24])
     return (fc_slice){out, 1 + i % 3 * 8};
 }
 
-static inline bool model_lives(const model_value *v, uint64_t now)
+static inline bool model_is_live(const model_value *v, uint64_t now)
 {
     return v->version && (v->expires_ms == 0 || v->expires_ms > now);
 }
@@ -99,11 +99,11 @@ static inline bool model_is_value(const model_value *m, fc_slice value)
 }
 
 /* Add a random operation to the batch and apply it to the model. */
-static inline void model_operation(model *m, uint64_t *chance, uint64_t now, fc_batch *b, bool ranges)
+static inline void model_operation(model *m, uint64_t *rng, uint64_t now, fc_batch *b, bool ranges)
 {
     static char bytes[MODEL_VALUE_MAX];
     char text[24], end_text[24];
-    uint64_t d = fc_hash_next(chance);
+    uint64_t d = fc_hash_next(rng);
     unsigned space = d & 1, k = (d >> 1) % MODEL_KEYS, kind = (d >> 16) % 32;
     uint64_t seq = ++m->seq;
     fc_slice key = model_key(k, text);
@@ -134,9 +134,9 @@ static inline bool model_same_get(fc_store *s, const model *m, const fc_snapshot
     const model_value *want = &m->values[space][k];
     if (fc_read_begin(s, space, snapshot, &r) < 0)
         return false;
-    int answer = fc_read_get(&r, model_key(k, text), false, &v);
-    bool same = answer == model_lives(want, now);
-    if (answer == 1) {
+    int status = fc_read_get(&r, model_key(k, text), false, &v);
+    bool same = status == model_is_live(want, now);
+    if (status == 1) {
         same = same && v.version == want->version && v.expires_ms == want->expires_ms && model_is_value(want, v.value);
         fc_value_release(&v);
     }
@@ -159,7 +159,7 @@ static inline bool model_same_scan(fc_store *s, const model *m, const fc_snapsho
     fc_view_first(v);
     for (unsigned k = low; k < high; k++) {
         const model_value *want = &m->values[space][k];
-        if (!model_lives(want, now))
+        if (!model_is_live(want, now))
             continue;
         same = same && v->valid && fc_key_equal(v->key, model_key(k, text)) && model_is_value(want, v->value) &&
                fc_tag_seq(v->tag) == want->version;
@@ -170,7 +170,7 @@ static inline bool model_same_scan(fc_store *s, const model *m, const fc_snapsho
     fc_view_last(v);
     for (unsigned k = high; k-- > low;) {
         const model_value *want = &m->values[space][k];
-        if (!model_lives(want, now))
+        if (!model_is_live(want, now))
             continue;
         same = same && v->valid && fc_key_equal(v->key, model_key(k, text)) && model_is_value(want, v->value);
         if (v->valid)

@@ -87,16 +87,16 @@ static inline void write_durably(fc_store *s, model *m, fc_batch *b)
 }
 
 /* Write or delete each key with probability chance_in_4 / 4, then delete one range. */
-static inline void play_round(fc_store *s, model *m, unsigned chance_in_4, uint64_t *chance)
+static inline void play_round(fc_store *s, model *m, unsigned chance_in_4, uint64_t *rng)
 {
     fc_batch b = {0};
     unsigned round = m->rounds++;
     for (unsigned space = 0; space < SPACES; space++) {
-        unsigned from = (unsigned)(fc_hash_next(chance) % KEYS), to = from + 5 < KEYS ? from + 5 : KEYS;
+        unsigned from = (unsigned)(fc_hash_next(rng) % KEYS), to = from + 5 < KEYS ? from + 5 : KEYS;
         char k[24], k2[24], value[120];
         for (unsigned i = 0; i < KEYS; i++) {
             uint32_t *now = &m->by_round[space][i][round];
-            uint64_t draw = fc_hash_next(chance);
+            uint64_t draw = fc_hash_next(rng);
             *now = round ? m->by_round[space][i][round - 1] : DELETED;
             if (draw % 4 >= chance_in_4)
                 continue;
@@ -153,7 +153,7 @@ static inline int round_of(fc_store *s, const model *m, unsigned space, unsigned
 }
 
 /* Count the keys with stale values. Each must have a genuine older value and be within a reported loss. */
-static inline unsigned behind(fc_store *s, const model *m)
+static inline unsigned count_stale_keys(fc_store *s, const model *m)
 {
     unsigned n = 0;
     for (unsigned space = 0; space < SPACES; space++)
@@ -174,20 +174,20 @@ static inline fc_store_check_report check_store(fc_disk *disk)
 {
     fc_store_check_report report = {0};
     fc_store_check *c;
-    int answer = fc_store_check_open(disk, &c);
-    CHECK(answer == 0);
-    if (answer < 0)
+    int status = fc_store_check_open(disk, &c);
+    CHECK(status == 0);
+    if (status < 0)
         return report;
-    while ((answer = fc_store_check_step(c)) == 1)
+    while ((status = fc_store_check_step(c)) == 1)
         ;
-    CHECK(answer == 0);
+    CHECK(status == 0);
     fc_store_check_get_report(c, &report);
     CHECK(report.bytes_done == report.bytes);
     fc_store_check_close(c);
     return report;
 }
 
-static inline bool is_sound(const fc_store_check_report *r) { return r->damages + r->missing == 0; }
+static inline bool is_intact(const fc_store_check_report *r) { return r->damages + r->missing == 0; }
 
 static inline void record_losses(const fc_store_repair *r, model *m)
 {
@@ -210,16 +210,16 @@ static inline int repair_store(fc_disk *disk, model *m, fc_store_repair_report *
 {
     fc_store_repair *r;
     *report = (fc_store_repair_report){0};
-    int answer = fc_store_repair_open(disk, &r);
-    if (answer < 0)
-        return answer;
-    while ((answer = fc_store_repair_step(r)) == 1)
+    int status = fc_store_repair_open(disk, &r);
+    if (status < 0)
+        return status;
+    while ((status = fc_store_repair_step(r)) == 1)
         ;
     fc_store_repair_get_report(r, report);
     if (m)
         record_losses(r, m);
     fc_store_repair_close(r);
-    return answer;
+    return status;
 }
 
 #endif

@@ -105,13 +105,13 @@ static fc_table *remove_table(tree *t, unsigned level, size_t i)
 /* --- changes ------------------------------------------------------------------------------------------------------ */
 
 /* Run a compaction in random-sized steps. Stores the output file numbers and returns their count. */
-static size_t run(fc_compaction *c, uint64_t *chance, uint64_t *numbers)
+static size_t run(fc_compaction *c, uint64_t *rng, uint64_t *numbers)
 {
     const fc_compaction_output *outputs;
     fc_compaction_counts counts;
     int more;
     CHECK(c != NULL);
-    while ((more = fc_compaction_step(c, fc_hash_next(chance) % 2000)) == 1)
+    while ((more = fc_compaction_step(c, fc_hash_next(rng) % 2000)) == 1)
         ;
     CHECK(more == 0 && fc_compaction_step(c, 1) == 0);
     size_t n = fc_compaction_outputs(c, &outputs);
@@ -132,7 +132,7 @@ static size_t run(fc_compaction *c, uint64_t *chance, uint64_t *numbers)
 }
 
 /* Flush operations [from, to] to level 0, using a single-input compaction. */
-static void flush(tree *t, uint64_t from, uint64_t to, uint64_t *chance)
+static void flush(tree *t, uint64_t from, uint64_t to, uint64_t *rng)
 {
     fc_memtable *m = fc_memtable_new(1 << 20, &HASH);
     uint64_t numbers[TABLES_MAX];
@@ -150,7 +150,7 @@ static void flush(tree *t, uint64_t from, uint64_t to, uint64_t *chance)
     o.table_bytes = UINT64_MAX;
     o.below_bytes = 0;
     size_t n = fc_memtable_ranges(m, ranges, OPERATIONS);
-    n = run(fc_compaction_open(&source, 1, ranges, n, &o), chance, numbers);
+    n = run(fc_compaction_open(&source, 1, ranges, n, &o), rng, numbers);
     fc_memtable_free(m);
     CHECK(n <= 1);
     t->last = to;
@@ -171,7 +171,7 @@ static size_t ranges_of(fc_table *const *tables, size_t n, fc_range *out)
 }
 
 /* Run a picked compaction and install its outputs. */
-static void compact(tree *t, const fc_pick *p, uint64_t *chance)
+static void compact(tree *t, const fc_pick *p, uint64_t *rng)
 {
     fc_table *upper[TABLES_MAX], *lower[TABLES_MAX];
     fc_source sources[TABLES_MAX];
@@ -194,7 +194,7 @@ static void compact(tree *t, const fc_pick *p, uint64_t *chance)
         sources[n++] = fc_source_level(&levels[1], NULL);
         size_t ranges_n = ranges_of(upper, p->upper_n, ranges);
         ranges_n += ranges_of(lower, p->lower_n, ranges + ranges_n);
-        outputs = run(fc_compaction_open(sources, n, ranges, ranges_n, &o), chance, numbers);
+        outputs = run(fc_compaction_open(sources, n, ranges, ranges_n, &o), rng, numbers);
     }
     for (size_t i = p->upper_n; i-- > 0;)
         CHECK(remove_table(t, p->level, p->upper[i]) == upper[i]);
@@ -235,14 +235,14 @@ static void check_snapshot(const tree *t, uint64_t snapshot)
         fc_lookup l = fc_lookup_of(key_of(key, buf), snapshot, t->now, &HASH);
         fc_found found;
         bool known;
-        int answer = FC_NOT_HERE;
-        for (size_t i = 0; i < t->n[0] && answer == FC_NOT_HERE; i++)
-            answer = fc_table_get(t->tables[0][i], &l, &found);
-        for (unsigned i = 1; i < LEVELS && answer == FC_NOT_HERE; i++)
-            answer = fc_level_get(&levels[i], &l, &found);
+        int status = FC_ABSENT;
+        for (size_t i = 0; i < t->n[0] && status == FC_ABSENT; i++)
+            status = fc_table_get(t->tables[0][i], &l, &found);
+        for (unsigned i = 1; i < LEVELS && status == FC_ABSENT; i++)
+            status = fc_level_get(&levels[i], &l, &found);
         uint64_t seq = model_get(key, snapshot, t->now, &known);
-        CHECK(answer >= 0 && (answer == FC_FOUND) == (seq != 0));
-        if (answer != FC_FOUND)
+        CHECK(status >= 0 && (status == FC_FOUND) == (seq != 0));
+        if (status != FC_FOUND)
             continue;
         const operation *o = &history[seq];
         size_t skip = o->type == FC_KEY_EXPIRING ? FC_EXPIRY_BYTES : 0;
@@ -266,9 +266,9 @@ static void check_all(const tree *t)
 
 /* Property test */
 
-static void change_snapshots(tree *t, uint64_t *chance)
+static void change_snapshots(tree *t, uint64_t *rng)
 {
-    uint64_t d = fc_hash_next(chance);
+    uint64_t d = fc_hash_next(rng);
     if (d % 3 == 0 && t->snapshots_n < SNAPSHOTS_MAX) {
         t->snapshots[t->snapshots_n++] = t->last;
     } else if (d % 3 == 1 && t->snapshots_n) {
@@ -280,7 +280,7 @@ static void change_snapshots(tree *t, uint64_t *chance)
 }
 
 /* Compact everything into the last level and check that only live entries remain. */
-static void check_full_compaction(tree *t, uint64_t *chance)
+static void check_full_compaction(tree *t, uint64_t *rng)
 {
     fc_pick p;
     fc_slice all = {"", 0};
@@ -289,8 +289,8 @@ static void check_full_compaction(tree *t, uint64_t *chance)
     refresh_metadata(t);
     for (unsigned l = 0; l < LEVELS; l++)
         for (int i = 0; fc_compaction_pick_range(t->levels, &t->pick, l, all, all, &p) == 0 && p.reason; i++) {
-            CHECK(i < 1000 && p.reason == FC_PICK_ASKED && p.level == l);
-            compact(t, &p, chance);
+            CHECK(i < 1000 && p.reason == FC_PICK_MANUAL && p.level == l);
+            compact(t, &p, rng);
             fc_pick_free(&p);
         }
     check_all(t);
@@ -306,11 +306,11 @@ static void check_full_compaction(tree *t, uint64_t *chance)
 }
 
 /* Generate a history. Some seeds write sequential keys to allow trivial moves; others write mostly expiring values. */
-static void draw_history(uint64_t seed, uint64_t *chance)
+static void draw_history(uint64_t seed, uint64_t *rng)
 {
     for (uint64_t seq = 1; seq <= OPERATIONS; seq++) {
         operation *o = &history[seq];
-        draw(chance, seq, seed % 4 != 0);
+        draw(rng, seq, seed % 4 != 0);
         unsigned reach = o->end > o->key ? o->end - o->key : 0;
         if (seed % 5 == 1) {
             o->key = (unsigned)(seq * KEYS / (OPERATIONS + 1));
@@ -318,7 +318,7 @@ static void draw_history(uint64_t seed, uint64_t *chance)
         }
         if (seed % 5 == 2 && o->type == FC_KEY_VALUE) {
             o->type = FC_KEY_EXPIRING;
-            fc_put64(o->value, fc_hash_next(chance) % 60);
+            fc_put64(o->value, fc_hash_next(rng) % 60);
             o->value_n = 8 + seq % 8;
         }
     }
@@ -329,19 +329,19 @@ static void test_random_compactions_preserve_all_snapshots(void)
     uint64_t moves = 0, merges = 0, reasons[5] = {0};
     for (uint64_t seed = 1; seed <= 150; seed++) {
         static tree t;
-        uint64_t chance = seed * 977;
+        uint64_t rng = seed * 977;
         char a[48], b[48];
         t = (tree){.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed}),
                    .pick = {LEVELS, 3, 1500, 3, 450, 0, 0}};
-        draw_history(seed, &chance);
+        draw_history(seed, &rng);
         refresh_metadata(&t);
         while (t.last < OPERATIONS) {
-            uint64_t to = t.last + 1 + fc_hash_next(&chance) % 40, d = fc_hash_next(&chance);
+            uint64_t to = t.last + 1 + fc_hash_next(&rng) % 40, d = fc_hash_next(&rng);
             to = to < OPERATIONS ? to : OPERATIONS;
             while (seed % 5 == 1 && to < OPERATIONS && history[to + 1].key == history[to].key)
                 to++;
-            flush(&t, t.last + 1, to, &chance);
-            change_snapshots(&t, &chance);
+            flush(&t, t.last + 1, to, &rng);
+            change_snapshots(&t, &rng);
             t.now += (d >> 40) % 4;
             refresh_metadata(&t);
             fc_pick p = {0};
@@ -354,7 +354,7 @@ static void test_random_compactions_preserve_all_snapshots(void)
             }
             for (int i = 0; p.reason; i++) { /* Some rounds compact until no work is left. */
                 reasons[p.reason]++;
-                compact(&t, &p, &chance);
+                compact(&t, &p, &rng);
                 check_all(&t);
                 fc_pick_free(&p);
                 CHECK(i < 200);
@@ -368,13 +368,13 @@ static void test_random_compactions_preserve_all_snapshots(void)
         fc_pick p;
         for (int i = 0; fc_compaction_pick(t.levels, &t.pick, &p) == 0 && p.reason; i++) {
             reasons[p.reason]++;
-            compact(&t, &p, &chance);
+            compact(&t, &p, &rng);
             check_all(&t);
             fc_pick_free(&p);
             CHECK(i < 200);
         }
         CHECK(fc_compaction_debt(t.levels, &t.pick) == 0);
-        check_full_compaction(&t, &chance);
+        check_full_compaction(&t, &rng);
         moves += t.moves;
         merges += t.merges;
         for (unsigned l = 0; l < LEVELS; l++)
@@ -385,7 +385,7 @@ static void test_random_compactions_preserve_all_snapshots(void)
     printf("compaction: %lu merges, %lu moves; picked for size %lu, deletions %lu, expiry %lu, manual %lu\n",
            (unsigned long)merges, (unsigned long)moves, (unsigned long)reasons[FC_PICK_SIZE],
            (unsigned long)reasons[FC_PICK_DELETIONS], (unsigned long)reasons[FC_PICK_EXPIRED],
-           (unsigned long)reasons[FC_PICK_ASKED]);
+           (unsigned long)reasons[FC_PICK_MANUAL]);
     CHECK(moves > 50 && reasons[FC_PICK_DELETIONS] > 50 && reasons[FC_PICK_EXPIRED] > 20);
 }
 
@@ -413,7 +413,7 @@ static void test_deleted_range_is_skipped_unless_snapshot_needs_it(void)
     enum { N = 20000 };
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     char a[16], b[16];
-    uint64_t numbers[8], chance = 1;
+    uint64_t numbers[8], rng = 1;
     fc_table *all = sorted_table(&t, 0, N, 5);
     for (int with = 0; with < 3; with++) {
         fc_compaction_options o = options_of(&t, LEVELS - 1);
@@ -438,7 +438,7 @@ static void test_deleted_range_is_skipped_unless_snapshot_needs_it(void)
     fc_source source = fc_source_table(all, NULL);
     fc_compaction_options o = options_of(&t, LEVELS - 1);
     o.table_bytes = 100000;
-    CHECK(run(fc_compaction_open(&source, 1, &none, 1, &o), &chance, numbers) > 1);
+    CHECK(run(fc_compaction_open(&source, 1, &none, 1, &o), &rng, numbers) > 1);
     fc_table_close(all);
     fc_disk_close(t.disk);
 }
@@ -447,7 +447,7 @@ static void test_range_skip_keeps_entries_visible_to_older_snapshot(void)
 {
     tree t = {.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1})};
     char a[16], b[16];
-    uint64_t snapshot = 7, chance = 1, numbers[8];
+    uint64_t snapshot = 7, rng = 1, numbers[8];
     fc_table *newer = sorted_table(&t, 0, 100, 9), *older = sorted_table(&t, 50, 200, 5);
     fc_source sources[] = {fc_source_table(newer, NULL), fc_source_table(older, NULL)};
     fc_range range = {nth(0, a), nth(1000, b), 10};
@@ -455,7 +455,7 @@ static void test_range_skip_keeps_entries_visible_to_older_snapshot(void)
     o.table_bytes = 1 << 20;
     o.snapshots = &snapshot;
     o.snapshots_n = 1;
-    CHECK(run(fc_compaction_open(sources, 2, &range, 1, &o), &chance, numbers) == 1);
+    CHECK(run(fc_compaction_open(sources, 2, &range, 1, &o), &rng, numbers) == 1);
     fc_table *out = open_table(&t, numbers[0]);
     CHECK(fc_table_get_properties(out)->entries == 150 && fc_table_get_properties(out)->last_seq == 10);
     fc_table_close(out);

@@ -181,7 +181,7 @@ static uint64_t entries_of(const sim *s, unsigned level)
     return n;
 }
 
-static void check_shape(sim *s, double live, double most)
+static void check_shape(sim *s, double live, double limit)
 {
     uint64_t targets[LEVELS], total = 0;
     unsigned base;
@@ -193,7 +193,7 @@ static void check_shape(sim *s, double live, double most)
         CHECK(entries_of(s, l) * ENTRY_BYTES <= targets[l]);
         total += entries_of(s, l);
     }
-    CHECK((double)total <= most * live);
+    CHECK((double)total <= limit * live);
 }
 
 static void empty(sim *s)
@@ -207,7 +207,7 @@ static void empty(sim *s)
 static void simulate(const char *name, uint32_t keys, unsigned flushes, double speed, double max_write_amp)
 {
     static sim s;
-    uint64_t chance = 7;
+    uint64_t rng = 7;
     double credit = 0, live = 0;
     char *seen = calloc(1, keys);
     begin(&s);
@@ -215,7 +215,7 @@ static void simulate(const char *name, uint32_t keys, unsigned flushes, double s
         uint32_t batch[FLUSH];
         size_t n = 0;
         for (unsigned i = 0; i < FLUSH; i++) {
-            batch[i] = (uint32_t)(fc_hash_next(&chance) % keys);
+            batch[i] = (uint32_t)(fc_hash_next(&rng) % keys);
             live += !seen[batch[i]];
             seen[batch[i]] = 1;
         }

@@ -7,12 +7,12 @@
 #include "store_model.h"
 #include "test/support/check.h"
 
-static int write_some(fc_store *s, model *m, uint64_t *chance, fc_write_result *result)
+static int write_some(fc_store *s, model *m, uint64_t *rng, fc_write_result *result)
 {
     fc_batch b = {0};
     model next = *m;
-    for (uint64_t n = 1 + fc_hash_next(chance) % 4; n > 0; n--)
-        model_operation(&next, chance, test_now, &b, true);
+    for (uint64_t n = 1 + fc_hash_next(rng) % 4; n > 0; n--)
+        model_operation(&next, rng, test_now, &b, true);
     int error = write_all(s, &b, result);
     if (error == 0) {
         CHECK(result->version == m->seq + 1);
@@ -45,7 +45,7 @@ static void count_compactions(fc_store *s)
 
 static void test_random_operations_match_model(uint64_t seed)
 {
-    uint64_t chance = seed;
+    uint64_t rng = seed;
     fc_store_options o = tiny(seed);
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     fc_store *s = opened(disk, &o);
@@ -54,9 +54,9 @@ static void test_random_operations_match_model(uint64_t seed)
     fc_write_result result;
     test_now = 1000;
     for (int i = 0; i < 600 && s; i++) {
-        uint64_t d = fc_hash_next(&chance);
+        uint64_t d = fc_hash_next(&rng);
         unsigned which = d % SNAPSHOTS;
-        CHECK(write_some(s, &now, &chance, &result) == 0);
+        CHECK(write_some(s, &now, &rng, &result) == 0);
         test_now += (d >> 8) % 4;
         if ((d >> 16) % 4 == 0)
             CHECK(fc_store_step(s) >= 0);
@@ -106,7 +106,7 @@ static void test_random_operations_match_model(uint64_t seed)
 #define WRITES 120
 
 /* Write until the power fails. states[i] receives the expected state after i writes. */
-static size_t run_session(fc_disk *disk, const fc_store_options *o, model *states, uint64_t *chance, size_t *durable)
+static size_t run_session(fc_disk *disk, const fc_store_options *o, model *states, uint64_t *rng, size_t *durable)
 {
     fc_store *s = NULL;
     fc_write_result result;
@@ -117,9 +117,9 @@ static size_t run_session(fc_disk *disk, const fc_store_options *o, model *state
     if (error == 0)
         error = fc_store_keyspace(s, (fc_slice){"second", 6}, NULL, true, &id);
     while (error == 0 && n < WRITES) {
-        uint64_t d = fc_hash_next(chance);
+        uint64_t d = fc_hash_next(rng);
         states[n + 1] = states[n];
-        error = write_some(s, &states[n + 1], chance, &result);
+        error = write_some(s, &states[n + 1], rng, &result);
         if (error < 0 && !fc_disk_sim_off(disk))
             CHECK(!"write failed without an injected fault");
         n += error == 0 || fc_disk_sim_off(disk); /* A failed write may still be in the WAL. */
@@ -167,23 +167,23 @@ static void test_durable_writes_survive_power_loss(void)
     model *states = calloc(WRITES + 2, sizeof *states);
     unsigned steps = 0;
     for (uint64_t seed = 1; seed <= 150; seed++) {
-        uint64_t chance = seed;
+        uint64_t rng = seed;
         fc_store_options o = tiny(seed);
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         states[0] = (model){0};
         test_now = 1000;
-        for (int life = 0; life < 4; life++) {
+        for (int session = 0; session < 4; session++) {
             size_t durable;
-            uint64_t at = 1 + fc_hash_next(&chance) % 400;
-            fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed + (uint64_t)life * 1000, .crash_at = at});
-            size_t n = run_session(disk, &o, states, &chance, &durable);
+            uint64_t at = 1 + fc_hash_next(&rng) % 400;
+            fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed + (uint64_t)session * 1000, .crash_at = at});
+            size_t n = run_session(disk, &o, states, &rng, &durable);
             steps += fc_disk_sim_off(disk);
             CHECK(fc_disk_sim_crash(disk) == 0);
             model found;
             bool same = is_one_of(disk, &o, states, n, durable, &found);
             CHECK(same);
             if (!same) {
-                fprintf(stderr, "seed %lu, session %d\n", (unsigned long)seed, life);
+                fprintf(stderr, "seed %lu, session %d\n", (unsigned long)seed, session);
                 break;
             }
             states[0] = found;

@@ -6,14 +6,14 @@
 #include "store_model.h"
 #include "test/support/check.h"
 
-static void write_random(fc_store *s, model *m, uint64_t *chance, unsigned times)
+static void write_random(fc_store *s, model *m, uint64_t *rng, unsigned times)
 {
     fc_write_result result;
     for (unsigned i = 0; i < times; i++) {
         fc_batch b = {0};
         model next = *m;
         for (unsigned n = 0; n < 3; n++)
-            model_operation(&next, chance, test_now, &b, true);
+            model_operation(&next, rng, test_now, &b, true);
         int error = write_all(s, &b, &result);
         fc_batch_free(&b);
         if (error < 0)
@@ -23,14 +23,14 @@ static void write_random(fc_store *s, model *m, uint64_t *chance, unsigned times
     }
 }
 
-static bool matches_model(fc_disk *disk, const char *folder, const model *m, uint64_t seed)
+static bool matches_model(fc_disk *disk, const char *directory, const model *m, uint64_t seed)
 {
     fc_disk *inner;
     fc_store *s = NULL;
     fc_damage damage;
     fc_store_options o = small(seed);
     o.create = false;
-    if (fc_disk_folder(disk, folder, &inner) < 0)
+    if (fc_disk_open_subdir(disk, directory, &inner) < 0)
         return false;
     bool same = fc_store_open(inner, &o, &damage, &s) == 0 && model_same(s, m, NULL, test_now);
     fc_store_stats stats = {0};
@@ -44,23 +44,23 @@ static bool matches_model(fc_disk *disk, const char *folder, const model *m, uin
 
 static void test_checkpoint_is_unaffected_by_later_writes(uint64_t seed)
 {
-    uint64_t chance = seed;
+    uint64_t rng = seed;
     model m = {0}, old;
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     fc_store_options o = small(seed);
     fc_store *s = opened(disk, &o);
     test_now = 1000;
-    write_random(s, &m, &chance, 150);
+    write_random(s, &m, &rng, 150);
     CHECK(fc_store_checkpoint(s, "") == -EINVAL && fc_store_checkpoint(s, "a/b") == -EINVAL);
     CHECK(fc_store_checkpoint(s, "LOCK") == FC_STORE_EEXISTS);
     CHECK(fc_store_checkpoint(s, "one") == 0 && fc_store_checkpoint(s, "one") == FC_STORE_EEXISTS);
     old = m;
-    write_random(s, &m, &chance, 150);
+    write_random(s, &m, &rng, 150);
     CHECK(fc_store_checkpoint(s, "two") == 0);
     CHECK(matches_model(disk, "one", &old, seed) && matches_model(disk, "two", &m, seed + 1));
     CHECK(model_same(s, &m, NULL, test_now));
     old = m;
-    write_random(s, &m, &chance, 50);
+    write_random(s, &m, &rng, 50);
     CHECK(fc_store_close(s) == 0 && fc_disk_sim_crash(disk) == 0);
     CHECK(matches_model(disk, "two", &old, seed)); /* The checkpoint survived the crash. */
     fc_disk_close(disk);
@@ -80,13 +80,13 @@ static void test_checkpoint_is_complete_or_absent_after_power_loss(void)
     unsigned complete = 0, absent = 0;
     for (uint64_t seed = 1; seed <= 4; seed++)
         for (uint64_t at = seed; at < 160; at += 2) {
-            uint64_t chance = seed;
+            uint64_t rng = seed;
             model m = {0};
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed + at});
             fc_store_options o = small(seed);
             fc_store *s = opened(disk, &o);
             test_now = 1000;
-            write_random(s, &m, &chance, 60);
+            write_random(s, &m, &rng, 60);
             CHECK(fc_wal_wait(fc_store_log(s), fc_wal_end(fc_store_log(s))) == 0);
             fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed * at, .crash_at = at});
             int error = fc_store_checkpoint(s, "copy");
@@ -110,13 +110,13 @@ static void test_checkpoint_is_complete_or_absent_after_power_loss(void)
 
 static void test_checkpoint_on_full_disk_cleans_up_and_can_be_retried(void)
 {
-    uint64_t chance = 1;
+    uint64_t rng = 1;
     model m = {0};
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
     fc_store_options o = small(1);
     fc_store *s = opened(disk, &o);
     test_now = 1000;
-    write_random(s, &m, &chance, 60);
+    write_random(s, &m, &rng, 60);
     CHECK(fc_store_flush(s, 0) == 0 && fc_store_flush(s, 1) == 0);
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = 1, .capacity = 1});
     CHECK(fc_store_checkpoint(s, "copy") == -ENOSPC && !exists(disk, "copy") && !exists(disk, "copy.new"));

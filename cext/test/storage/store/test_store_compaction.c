@@ -21,12 +21,12 @@ static fc_store_options tiny(uint64_t seed, bool threaded)
     return o;
 }
 
-static void write_some(fc_store *s, model *m, uint64_t *chance)
+static void write_some(fc_store *s, model *m, uint64_t *rng)
 {
     fc_batch b = {0};
     fc_write_result result;
-    for (uint64_t n = 1 + fc_hash_next(chance) % 4; n > 0; n--)
-        model_operation(m, chance, test_now, &b, true);
+    for (uint64_t n = 1 + fc_hash_next(rng) % 4; n > 0; n--)
+        model_operation(m, rng, test_now, &b, true);
     CHECK(write_all(s, &b, &result) == 0);
     fc_batch_free(&b);
 }
@@ -49,7 +49,7 @@ static void check_scan(const held *h)
     fc_view_first(v);
     for (unsigned k = 0; k < MODEL_KEYS; k++) {
         const model_value *want = &h->m.values[h->space][k];
-        if (!model_lives(want, h->now))
+        if (!model_is_live(want, h->now))
             continue;
         CHECK(v->valid && fc_key_equal(v->key, model_key(k, text)) && model_is_value(want, v->value));
         if (v->valid)
@@ -122,7 +122,7 @@ static void check_all_compacted(fc_store *s, fc_disk *disk, const model *m)
         uint64_t live = 0;
         CHECK(fc_store_compact(s, space, all, all) == 0);
         for (unsigned k = 0; k < MODEL_KEYS; k++)
-            live += model_lives(&m->values[space][k], test_now);
+            live += model_is_live(&m->values[space][k], test_now);
         tables += tables_of(s, space, &total);
         CHECK(total.entries == live && total.deletes == 0);
     }
@@ -137,7 +137,7 @@ static void test_compaction_preserves_open_snapshots_and_scans(uint64_t seed, bo
 {
     static held readers[HELD];
     static model m;
-    uint64_t chance = seed, compactions = 0, moves = 0;
+    uint64_t rng = seed, compactions = 0, moves = 0;
     fc_store_options o = tiny(seed, threaded);
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     fc_store *s = opened(disk, &o);
@@ -145,8 +145,8 @@ static void test_compaction_preserves_open_snapshots_and_scans(uint64_t seed, bo
     m = (model){0};
     memset(readers, 0, sizeof readers);
     for (int i = 0; i < WRITES && s; i++) {
-        uint64_t d = fc_hash_next(&chance);
-        write_some(s, &m, &chance);
+        uint64_t d = fc_hash_next(&rng);
+        write_some(s, &m, &rng);
         __atomic_store_n(&test_now, test_now + (d >> 8) % 3, __ATOMIC_RELAXED);
         for (uint64_t k = (d >> 16) % 4; k > 0; k--)
             CHECK(fc_store_step(s) >= 0);

@@ -44,9 +44,9 @@ static fc_store_options options_of(model *m, bool threaded)
 /* Generate batch `n` (1-based) deterministically. Every batch overwrites key 1, so each prefix has a distinct state. */
 static void batch_of(model *m, uint64_t n, model_batch *b)
 {
-    uint64_t chance = n;
+    uint64_t rng = n;
     m->writes = (uint32_t)n * (BATCH_OPS + 1);
-    model_draw(m, &chance, b);
+    model_draw(m, &rng, b);
     b->ops[0] = (model_op){.type = FC_KEY_VALUE, .key = 1, .write = (uint32_t)n * (BATCH_OPS + 1), .length = 8};
 }
 
@@ -59,7 +59,7 @@ static int child(const char *path, model *m, uint64_t begin, report *r)
     int error = fc_disk_open(path, false, &disk);
     if (error == 0)
         error = fc_store_open(disk, &options, NULL, &s);
-    for (uint64_t n = begin, chance = begin; error == 0 && n < begin + BATCHES_MAX; n++) {
+    for (uint64_t n = begin, rng = begin; error == 0 && n < begin + BATCHES_MAX; n++) {
         model_batch b;
         fc_batch batch = {0};
         fc_write_result result;
@@ -67,14 +67,14 @@ static int child(const char *path, model *m, uint64_t begin, report *r)
         model_batch_to(m, &b, &batch);
         __atomic_store_n(&r->tried, n, __ATOMIC_RELEASE);
         while ((error = fc_store_write(s, &batch, 0, &result)) == FC_STORE_EBUSY)
-            if ((error = fc_store_wait_room(s, 10000000000ull)) < 0)
+            if ((error = fc_store_wait_writable(s, 10000000000ull)) < 0)
                 break;
         fc_batch_free(&batch);
-        if (error == 0 && fc_hash_next(&chance) % 4 == 0 && (error = fc_wal_wait(fc_store_log(s), result.pos)) == 0)
+        if (error == 0 && fc_hash_next(&rng) % 4 == 0 && (error = fc_wal_wait(fc_store_log(s), result.pos)) == 0)
             __atomic_store_n(&r->durable, n, __ATOMIC_RELEASE);
-        if (error == 0 && fc_hash_next(&chance) % 200 == 0)
+        if (error == 0 && fc_hash_next(&rng) % 200 == 0)
             error = fc_store_compact(s, 0, (fc_slice){"", 0}, (fc_slice){"", 0});
-        if (error == 0 && fc_hash_next(&chance) % 200 == 0)
+        if (error == 0 && fc_hash_next(&rng) % 200 == 0)
             error = fc_store_flush(s, m->spaces[1].id);
     }
     __atomic_store_n(&r->error, error ? error : -ECHILD, __ATOMIC_RELEASE);
@@ -124,7 +124,7 @@ static void begin(const char *path, model *m)
     CHECK(fc_disk_open(path, false, &disk) == 0);
     CHECK(fc_store_open(disk, &options, NULL, &s) == 0);
     CHECK(fc_store_keyspace(s, name, NULL, true, &m->spaces[1].id) == 0);
-    m->spaces[1].there = SPACE_THERE;
+    m->spaces[1].presence = SPACE_PRESENT;
     CHECK(fc_store_close(s) == 0);
     fc_disk_close(disk);
 }
@@ -154,12 +154,12 @@ int main(void)
     CHECK(mkdtemp(path) != NULL);
     report *r = mmap(NULL, sizeof *r, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     model m;
-    uint64_t done = 0, chance = 1, tried = 0, durable = 0;
+    uint64_t done = 0, rng = 1, tried = 0, durable = 0;
     model_init(&m);
     begin(path, &m);
     for (unsigned long i = 0; i < kills && check_failed == 0; i++) {
         *r = (report){.tried = done};
-        uint64_t until = done + 1 + fc_hash_next(&chance) % 300;
+        uint64_t until = done + 1 + fc_hash_next(&rng) % 300;
         fflush(NULL);
         pid_t pid = fork();
         CHECK(pid >= 0);
@@ -169,7 +169,7 @@ int main(void)
         while (__atomic_load_n(&r->tried, __ATOMIC_ACQUIRE) < until &&
                __atomic_load_n(&r->error, __ATOMIC_ACQUIRE) == 0)
             usleep(100);
-        usleep(fc_hash_next(&chance) % 3000);
+        usleep(fc_hash_next(&rng) % 3000);
         kill(pid, SIGKILL);
         int status;
         CHECK(waitpid(pid, &status, 0) == pid && WIFSIGNALED(status));
@@ -179,9 +179,9 @@ int main(void)
         tried += r->tried - done;
         durable += r->durable > done ? r->durable - done : 0;
         open_and_compare(path, &m, done, r, m.last_version, &done);
-        CHECK(m.wrong[0] == '\0');
-        if (m.wrong[0])
-            fprintf(stderr, "kill %lu, %lu batches recovered: %s\n", i, (unsigned long)done, m.wrong);
+        CHECK(m.failure[0] == '\0');
+        if (m.failure[0])
+            fprintf(stderr, "kill %lu, %lu batches recovered: %s\n", i, (unsigned long)done, m.failure);
     }
     printf("store_kill: %lu kills; %lu batches attempted, %lu recovered, %lu acknowledged\n", kills,
            (unsigned long)tried, (unsigned long)done, (unsigned long)durable);

@@ -29,9 +29,9 @@ static const char *get_value(fc_store *s, uint32_t keyspace, const char *key)
     fc_value v;
     if (fc_read_begin(s, keyspace, NULL, &r) < 0)
         return "!";
-    int answer = fc_read_get(&r, text(key), false, &v);
-    snprintf(out, sizeof out, "%s", answer < 0 ? "!" : "");
-    if (answer == 1) {
+    int status = fc_read_get(&r, text(key), false, &v);
+    snprintf(out, sizeof out, "%s", status < 0 ? "!" : "");
+    if (status == 1) {
         snprintf(out, sizeof out, "%.*s", (int)v.value.n, v.value.p);
         fc_value_release(&v);
     }
@@ -75,7 +75,7 @@ static void test_open_enforces_create_flags_and_exclusive_lock(void)
     CHECK(fc_store_stop(s) == 0 && fc_store_stop(s) == 0);
     CHECK(put(s, 0, "key", "late") == FC_STORE_ECLOSED && fc_store_flush(s, 0) == FC_STORE_ECLOSED);
     CHECK(fc_store_checkpoint(s, "copy") == FC_STORE_ECLOSED && fc_store_step(s) == FC_STORE_ECLOSED);
-    CHECK(fc_store_wait_room(s, 0) == FC_STORE_ECLOSED && has_value(s, 0, "key", "value"));
+    CHECK(fc_store_wait_writable(s, 0) == FC_STORE_ECLOSED && has_value(s, 0, "key", "value"));
     CHECK(fc_store_open(disk, &modified, NULL, &other) == FC_STORE_EEXISTS);
     CHECK(fc_store_open(disk, &o, NULL, &other) == 0 && has_value(other, 0, "key", "value"));
     CHECK(fc_store_close(s) == 0);
@@ -184,7 +184,7 @@ static void test_batches_round_trip_and_invalid_batches_are_rejected(void)
     fc_batch_delete(&more, 1, text("b"));
     fc_batch_delete_range(&more, 1, text("c"), text(""));
     fc_batch_append(&b, &more);
-    CHECK(b.operations == 3 && b.ranges == 1 && b.unbounded == 1 && b.several && b.error == 0);
+    CHECK(b.operations == 3 && b.ranges == 1 && b.unbounded == 1 && b.multi_keyspace && b.error == 0);
     CHECK(fc_batch_next((fc_slice){b.p, b.n}, &at, &item) == 1 && item.type == FC_KEY_EXPIRING);
     CHECK(item.expires_ms == 77 && item.keyspace == 0);
     CHECK(fc_key_equal(item.key, text("a")) && fc_key_equal(item.value, text("1")));
@@ -193,10 +193,10 @@ static void test_batches_round_trip_and_invalid_batches_are_rejected(void)
     CHECK(item.value.n == 0);
     CHECK(fc_batch_next((fc_slice){b.p, b.n}, &at, &item) == 0);
     for (size_t n = 0; n < b.n; n++) { /* A truncated batch yields complete operations or an error. */
-        int answer = 1;
-        for (at = 0; answer == 1;)
-            answer = fc_batch_next((fc_slice){b.p, n}, &at, &item);
-        CHECK(answer == 0 || answer == FC_STORE_EFORMAT);
+        int status = 1;
+        for (at = 0; status == 1;)
+            status = fc_batch_next((fc_slice){b.p, n}, &at, &item);
+        CHECK(status == 0 || status == FC_STORE_EFORMAT);
     }
     fc_batch_clear(&b);
     fc_batch_put(&b, 0, (fc_slice){large, FC_KEY_MAX + 1}, text(""), 0);

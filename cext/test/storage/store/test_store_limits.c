@@ -70,7 +70,7 @@ static void test_stalled_writes_return_ebusy_and_change_nothing(void)
         fc_store_get_stats(s, &stats);
         CHECK(stats.busy == ++busy && fc_store_get_keyspace_stats(s, 0, &ks) == 0);
         CHECK(ks.memtables <= o.defaults.memtables_max);
-        CHECK(fc_store_wait_room(s, UINT64_MAX) == 0);
+        CHECK(fc_store_wait_writable(s, UINT64_MAX) == 0);
     }
     CHECK(busy > 2 && has_all(s, 0, found, 400));
     CHECK(fc_store_close(s) == 0);
@@ -92,7 +92,7 @@ static void test_idle_keyspace_is_flushed_when_wal_exceeds_limit(void)
     for (unsigned i = 0; i < 3000; i++) {
         fc_store_stats stats;
         while (put_bytes(s, 0, i % 100, 1000, 0, &result) == FC_STORE_EBUSY)
-            CHECK(fc_store_wait_room(s, UINT64_MAX) == 0);
+            CHECK(fc_store_wait_writable(s, UINT64_MAX) == 0);
         while (i % 10 == 0 && fc_store_step(s) == 1)
             ;
         fc_store_get_stats(s, &stats);
@@ -124,7 +124,7 @@ static void test_writes_resume_after_disk_space_is_freed(void)
                 fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = capacity});
             int error = put_bytes(s, 0, i, 1000, 0, &result);
             if (error == FC_STORE_EBUSY) {
-                int wait_error = fc_store_wait_room(s, UINT64_MAX);
+                int wait_error = fc_store_wait_writable(s, UINT64_MAX);
                 CHECK(wait_error == 0 || wait_error == -ENOSPC);
                 error = wait_error == 0 ? put_bytes(s, 0, i, 1000, 0, &result) : wait_error;
             }
@@ -159,7 +159,7 @@ static void test_io_error_makes_store_read_only_until_reopened(void)
         while (n < 200 && error == 0) {
             error = put_bytes(s, 0, n, 1000, 0, &result);
             if (error == FC_STORE_EBUSY)
-                error = fc_store_wait_room(s, UINT64_MAX);
+                error = fc_store_wait_writable(s, UINT64_MAX);
             else if (error == 0)
                 found[n++] = true;
             if (error == 0)
@@ -170,7 +170,8 @@ static void test_io_error_makes_store_read_only_until_reopened(void)
             failed++;
             CHECK(error == -EIO && fc_store_error(s) == -EIO);
             CHECK(put_bytes(s, 0, 0, 10, 0, &result) == -EIO && fc_store_flush(s, 0) == -EIO);
-            CHECK(fc_store_wait_room(s, 0) == -EIO && fc_store_step(s) == -EIO && fc_store_checkpoint(s, "x") == -EIO);
+            CHECK(fc_store_wait_writable(s, 0) == -EIO && fc_store_step(s) == -EIO &&
+                  fc_store_checkpoint(s, "x") == -EIO);
             CHECK(has_all(s, 0, found, 200)); /* Reads still work. */
         }
         fc_wal_pos durable = fc_wal_durable(fc_store_log(s));

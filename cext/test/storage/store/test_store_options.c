@@ -22,8 +22,8 @@ typedef struct trial {
     const option_set *set;
     fc_disk *disk;
     fc_store *store;
-    uint64_t chance, maintenance_rng; /* RNG states for operations and for maintenance. */
-    uint64_t trace;                   /* Hash of all results. */
+    uint64_t rng, maintenance_rng; /* RNG states for operations and for maintenance. */
+    uint64_t trace;                /* Hash of all results. */
     fc_snapshot *snapshots[SNAPSHOTS];
     state at[SNAPSHOTS];
     model_space spaces[SNAPSHOTS][SPACES];
@@ -34,7 +34,7 @@ static void add_to_trace(trial *t, uint64_t word) { t->trace = fc_hash_mix(t->tr
 static void expect_success(trial *t, int error, const char *what)
 {
     if (error < 0)
-        wrong(&t->m, "%s returned %d (%s)", what, error, fc_store_strerror(error));
+        model_fail(&t->m, "%s returned %d (%s)", what, error, fc_store_strerror(error));
 }
 
 static void open_store(trial *t)
@@ -56,15 +56,15 @@ static void open_store(trial *t)
 
 static void spaces(trial *t, uint32_t space)
 {
-    model_space *is = &t->m.spaces[space];
-    if (is->there == SPACE_THERE) {
-        expect_success(t, fc_store_drop(t->store, is->id), "dropping a keyspace");
+    model_space *keyspace = &t->m.spaces[space];
+    if (keyspace->presence == SPACE_PRESENT) {
+        expect_success(t, fc_store_drop(t->store, keyspace->id), "dropping a keyspace");
         model_dropped(&t->m, space);
         return;
     }
     fc_slice name = {SPACE_NAMES[space], strlen(SPACE_NAMES[space])};
-    expect_success(t, fc_store_keyspace(t->store, name, NULL, true, &is->id), "creating a keyspace");
-    is->there = SPACE_THERE;
+    expect_success(t, fc_store_keyspace(t->store, name, NULL, true, &keyspace->id), "creating a keyspace");
+    keyspace->presence = SPACE_PRESENT;
 }
 
 static void write_batch(trial *t, bool expecting)
@@ -73,25 +73,25 @@ static void write_batch(trial *t, bool expecting)
     fc_batch batch = {0};
     fc_write_result result = {0};
     bool holds = true;
-    model_draw(&t->m, &t->chance, &b);
+    model_draw(&t->m, &t->rng, &b);
     model_batch_to(&t->m, &b, &batch);
     if (expecting) {
         char bytes[16];
-        uint64_t d = fc_hash_next(&t->chance);
+        uint64_t d = fc_hash_next(&t->rng);
         uint32_t key = d % KEYS;
         const cell *c = &t->m.now.cells[0][key];
-        uint64_t version = cell_lives(c, t->m.clock_ms) ? c->version : 0;
+        uint64_t version = cell_is_live(c, t->m.clock_ms) ? c->version : 0;
         holds = d >> 16 & 1;
         fc_batch_expect(&batch, 0, model_key(key, bytes), holds ? version : version + 1);
     }
     int error;
     while ((error = fc_store_write(t->store, &batch, 0, &result)) == FC_STORE_EBUSY)
-        if ((error = fc_store_wait_room(t->store, 10000000000ull)) < 0)
+        if ((error = fc_store_wait_writable(t->store, 10000000000ull)) < 0)
             break;
     add_to_trace(t, (uint64_t)error);
     if (!holds) {
         if (error != FC_STORE_ECONFLICT)
-            wrong(&t->m, "write with a failing precondition returned %d", error);
+            model_fail(&t->m, "write with a failing precondition returned %d", error);
     } else {
         expect_success(t, error, "a write");
         add_to_trace(t, result.version);
@@ -105,14 +105,14 @@ static void write_batch(trial *t, bool expecting)
 static void scan(trial *t)
 {
     char low[16], high[16];
-    uint64_t d = fc_hash_next(&t->chance);
+    uint64_t d = fc_hash_next(&t->rng);
     uint32_t space = d % 2, from = (uint32_t)(d >> 8) % KEYS, to = (uint32_t)(d >> 16) % KEYS;
-    fc_scan_options how = {.bounded_below = true, .bounded_above = true, .fill_cache = d >> 24 & 1};
-    how.lower = model_key(from, low);
-    how.upper = model_key(to, high);
+    fc_scan_options read_options = {.bounded_below = true, .bounded_above = true, .fill_cache = d >> 24 & 1};
+    read_options.lower = model_key(from, low);
+    read_options.upper = model_key(to, high);
     bool back = d >> 25 & 1;
     fc_scan *s;
-    int error = fc_scan_open(t->store, t->m.spaces[space].id, &how, &s);
+    int error = fc_scan_open(t->store, t->m.spaces[space].id, &read_options, &s);
     expect_success(t, error, "opening a scan");
     if (error < 0)
         return;
@@ -124,10 +124,10 @@ static void scan(trial *t)
         add_to_trace(t, i);
         add_to_trace(t, c.version ^ c.hash ^ c.expires_ms);
         const cell *want = t->m.now.cells[space];
-        while (at != i && at < KEYS && !cell_lives(&want[at], t->m.clock_ms))
+        while (at != i && at < KEYS && !cell_is_live(&want[at], t->m.clock_ms))
             at += back ? -1u : 1u;
         if (at != i || i < from || i >= to || !cell_same(&want[i], &c, t->m.clock_ms))
-            wrong(&t->m, "scan from %u to %u returned key %u, expected %u", from, to, i, at);
+            model_fail(&t->m, "scan from %u to %u returned key %u, expected %u", from, to, i, at);
         at += back ? -1u : 1u;
     }
     expect_success(t, v->error, "a scan");
@@ -136,7 +136,7 @@ static void scan(trial *t)
 
 static void snapshot(trial *t)
 {
-    uint64_t d = fc_hash_next(&t->chance);
+    uint64_t d = fc_hash_next(&t->rng);
     unsigned i = d % SNAPSHOTS;
     if (t->snapshots[i] == NULL) {
         t->snapshots[i] = fc_store_snapshot(t->store);
@@ -145,8 +145,7 @@ static void snapshot(trial *t)
         add_to_trace(t, fc_snapshot_seq(t->snapshots[i]));
         return;
     }
-    expect_success(t,
-                   model_compare(&t->m, t->store, t->snapshots[i], &t->at[i], t->spaces[i], "a snapshot", &t->chance),
+    expect_success(t, model_compare(&t->m, t->store, t->snapshots[i], &t->at[i], t->spaces[i], "a snapshot", &t->rng),
                    "reading a snapshot");
     fc_snapshot_release(t->snapshots[i]);
     t->snapshots[i] = NULL;
@@ -176,7 +175,7 @@ static void run_maintenance(trial *t)
 
 static void run_operation(trial *t)
 {
-    uint64_t d = fc_hash_next(&t->chance) % 100;
+    uint64_t d = fc_hash_next(&t->rng) % 100;
     if (d < 60)
         write_batch(t, d % 6 == 0);
     else if (d < 75)
@@ -188,7 +187,7 @@ static void run_operation(trial *t)
     else if (d < 94)
         spaces(t, SPACES - 1);
     else
-        expect_success(t, model_compare(&t->m, t->store, NULL, &t->m.now, NULL, "the store", &t->chance), "reading");
+        expect_success(t, model_compare(&t->m, t->store, NULL, &t->m.now, NULL, "the store", &t->rng), "reading");
     if (t->store && fc_hash_next(&t->maintenance_rng) % 8 == 0)
         run_maintenance(t);
 }
@@ -199,18 +198,18 @@ static uint64_t run(const option_set *set, uint64_t seed, uint64_t maintenance_r
     if (t == NULL)
         abort();
     t->set = set;
-    t->chance = seed;
+    t->rng = seed;
     t->maintenance_rng = maintenance_rng;
     model_init(&t->m);
     t->disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     open_store(t);
     if (t->store)
         spaces(t, 1);
-    for (int i = 0; i < OPERATIONS && t->store && t->m.wrong[0] == '\0'; i++)
+    for (int i = 0; i < OPERATIONS && t->store && t->m.failure[0] == '\0'; i++)
         run_operation(t);
-    CHECK(t->m.wrong[0] == '\0');
-    if (t->m.wrong[0])
-        fprintf(stderr, "options \"%s\", seed %lu: %s\n", set->name, (unsigned long)seed, t->m.wrong);
+    CHECK(t->m.failure[0] == '\0');
+    if (t->m.failure[0])
+        fprintf(stderr, "options \"%s\", seed %lu: %s\n", set->name, (unsigned long)seed, t->m.failure);
     for (unsigned i = 0; i < SNAPSHOTS; i++)
         fc_snapshot_release(t->snapshots[i]);
     if (t->store)

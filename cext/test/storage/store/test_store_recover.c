@@ -200,7 +200,7 @@ static unsigned tables_on_disk(fc_disk *disk)
 static store_table *table_at(fc_store *s, unsigned level, size_t i)
 {
     const store_version *v = s->keyspaces[0]->version;
-    return v->at[level] + i < v->at[level + 1] ? v->tables[v->at[level] + i] : NULL;
+    return v->level_start[level] + i < v->level_start[level + 1] ? v->tables[v->level_start[level] + i] : NULL;
 }
 
 static fc_store *reopen(fc_store *s, fc_disk *disk, const fc_store_options *o)
@@ -213,8 +213,8 @@ static fc_store *reopen(fc_store *s, fc_disk *disk, const fc_store_options *o)
 static void move_oldest(fc_store *s, unsigned level, const char *cursor)
 {
     store_keyspace *ks = s->keyspaces[0];
-    store_table *t = table_at(s, 0, ks->version->at[1] - 1);
-    store_placed from = {0, t}, to = {level, t};
+    store_table *t = table_at(s, 0, ks->version->level_start[1] - 1);
+    store_level_table from = {0, t}, to = {level, t};
     store_change change = {.add = &to, .remove = &from, .add_n = 1, .remove_n = 1, .cursor_level = level};
     change.has_cursor = true;
     change.cursor = (fc_slice){cursor, strlen(cursor)};
@@ -236,12 +236,12 @@ static void test_table_moves_and_removals_persist_across_reopen(void)
     }
     for (unsigned i = 0; i < 3; i++)
         move_oldest(s, 4, i == 2 ? "cursor" : "");
-    for (int life = 0; life < 2; life++) {
+    for (int session = 0; session < 2; session++) {
         CHECK(has(s, 0, 0, 40) && table_at(s, 0, 0) && !table_at(s, 0, 1) && !table_at(s, 4, 3));
         for (unsigned i = 0; i < 3; i++)
             CHECK(number_of(table_at(s, 4, i)->meta.smallest) == (i == 0 ? 0 : i * 10 + 10));
         CHECK(s->keyspaces[0]->cursors[4].n == 6 && memcmp(s->keyspaces[0]->cursors[4].p, "cursor", 6) == 0);
-        if (life == 0)
+        if (session == 0)
             s = reopen(s, disk, &o);
     }
     uint64_t all = fc_store_bytes_between(s, 0, (fc_slice){"", 0}, (fc_slice){"", 0});
@@ -252,7 +252,7 @@ static void test_table_moves_and_removals_persist_across_reopen(void)
     fc_scan *scan;
     fc_scan_options scan_all = {.fill_cache = true};
     CHECK(fc_scan_open(s, 0, &scan_all, &scan) == 0);
-    store_placed removed[] = {{4, table_at(s, 4, 0)}, {4, table_at(s, 4, 1)}, {4, table_at(s, 4, 2)}};
+    store_level_table removed[] = {{4, table_at(s, 4, 0)}, {4, table_at(s, 4, 1)}, {4, table_at(s, 4, 2)}};
     CHECK(store_install(s, s->keyspaces[0], &(store_change){.remove = removed, .remove_n = 3}) == 0);
     while (fc_store_step(s) == 1)
         ;
@@ -282,10 +282,11 @@ static void test_flush_drops_versions_that_no_snapshot_needs(void)
     fc_snapshot_release(one);
     fc_snapshot_release(same);
     const uint64_t snapshots[] = {5, 9};
-    CHECK(store_needed(snapshots, 2, 5, 6) && store_needed(snapshots, 2, 3, 6) && store_needed(snapshots, 2, 9, 20));
-    CHECK(!store_needed(snapshots, 2, 6, 9) && !store_needed(snapshots, 2, 3, 5));
-    CHECK(!store_needed(snapshots, 2, 10, 20));
-    CHECK(!store_needed(NULL, 0, 1, 9) && fc_store_close(s) == 0);
+    CHECK(store_snapshot_needs(snapshots, 2, 5, 6) && store_snapshot_needs(snapshots, 2, 3, 6) &&
+          store_snapshot_needs(snapshots, 2, 9, 20));
+    CHECK(!store_snapshot_needs(snapshots, 2, 6, 9) && !store_snapshot_needs(snapshots, 2, 3, 5));
+    CHECK(!store_snapshot_needs(snapshots, 2, 10, 20));
+    CHECK(!store_snapshot_needs(NULL, 0, 1, 9) && fc_store_close(s) == 0);
     fc_disk_close(disk);
 }
 
@@ -318,19 +319,19 @@ static void test_write_delay_grows_with_pressure_up_to_limit(void)
     store_pressure p = {.memory = 0.4, .level0 = 7, .level0_soft = 8, .level0_hard = 20};
     p.debt_soft = 100;
     p.debt_hard = 1000;
-    CHECK(store_pace(1000, &p) == 0);
+    CHECK(store_write_delay(1000, &p) == 0);
     uint64_t before = 0;
     for (p.memory = 0.55; p.memory < 1.3; p.memory += 0.05) { /* The delay is monotonic and bounded. */
-        uint64_t ns = store_pace(1000, &p);
+        uint64_t ns = store_write_delay(1000, &p);
         CHECK(ns >= before && ns > 0 && ns <= 1000000);
         before = ns;
     }
     CHECK(before == 1000000); /* The minimum rate is 1 MB/s. */
     p.memory = 0;
     p.level0 = 14;
-    uint64_t level0 = store_pace(1000, &p);
+    uint64_t level0 = store_write_delay(1000, &p);
     p.debt = 900;
-    CHECK(level0 > 5000 && store_pace(1000, &p) > level0);
+    CHECK(level0 > 5000 && store_write_delay(1000, &p) > level0);
 }
 
 int main(void)

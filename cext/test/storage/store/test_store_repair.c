@@ -47,11 +47,11 @@ static uint64_t size_of(fc_disk *disk, const char *name)
 static fc_disk *create_store(model *m, unsigned flushed, uint64_t seed)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
-    uint64_t chance = seed;
+    uint64_t rng = seed;
     *m = (model){0};
     fc_store *s = open_store(disk, m);
     for (unsigned i = 0; i <= flushed; i++) {
-        play_round(s, m, i == 0 ? 4 : 2, &chance);
+        play_round(s, m, i == 0 ? 4 : 2, &rng);
         if (i == flushed)
             break;
         CHECK(fc_store_flush(s, 0) == 0 && fc_store_flush(s, m->other) == 0);
@@ -61,7 +61,7 @@ static fc_disk *create_store(model *m, unsigned flushed, uint64_t seed)
         while (fc_store_step(s) == 1)
             ;
     }
-    CHECK(behind(s, m) == 0);
+    CHECK(count_stale_keys(s, m) == 0);
     CHECK(fc_store_close(s) == 0);
     return disk;
 }
@@ -71,26 +71,26 @@ static fc_store_repair_report repair_and_verify(fc_disk *disk, model *m, unsigne
 {
     fc_store_repair_report report, again;
     fc_store_check_report found = check_store(disk);
-    uint64_t chance = 99;
-    CHECK(!is_sound(&found));
+    uint64_t rng = 99;
+    CHECK(!is_intact(&found));
     CHECK(repair_store(disk, m, &report) == 0);
     CHECK(report.changed);
     found = check_store(disk);
-    CHECK(is_sound(&found));
+    CHECK(is_intact(&found));
     CHECK(repair_store(disk, m, &again) == 0 && !again.changed);
     fc_store *s = open_store(disk, m);
     if (s == NULL)
         return report;
-    unsigned n = behind(s, m);
+    unsigned n = count_stale_keys(s, m);
     CHECK(n <= max_stale);
     CHECK(n == 0 || report.bytes_lost > 0 || report.log_replaced);
-    play_round(s, m, 4, &chance); /* Overwrite all keys. */
-    CHECK(behind(s, m) == 0);
+    play_round(s, m, 4, &rng); /* Overwrite all keys. */
+    CHECK(count_stale_keys(s, m) == 0);
     CHECK(fc_store_close(s) == 0);
     found = check_store(disk);
-    CHECK(is_sound(&found));
+    CHECK(is_intact(&found));
     s = open_store(disk, m);
-    CHECK(behind(s, m) == 0);
+    CHECK(count_stale_keys(s, m) == 0);
     fc_store_close(s);
     return report;
 }
@@ -102,18 +102,18 @@ static void test_repair_leaves_intact_store_unchanged(void)
     fc_store_check_report found = check_store(disk);
     fc_store_repair_report report;
     fc_store_check *c;
-    CHECK(is_sound(&found) && found.manifest && found.tables > 0 && found.entries > 0 && found.keyspaces == 2);
+    CHECK(is_intact(&found) && found.manifest && found.tables > 0 && found.entries > 0 && found.keyspaces == 2);
     CHECK(repair_store(disk, &m, &report) == 0 && !report.changed && report.tables_sound == found.tables);
     fc_store *s = open_store(disk, &m);
     CHECK(fc_store_check_open(disk, &c) == FC_STORE_ELOCKED);
     CHECK(repair_store(disk, NULL, &report) == FC_STORE_ELOCKED);
     fc_store_check *live;
     CHECK(fc_store_check_live(s, &live) == 0);
-    int answer;
-    while ((answer = fc_store_check_step(live)) == 1)
+    int status;
+    while ((status = fc_store_check_step(live)) == 1)
         ;
     fc_store_check_get_report(live, &found);
-    CHECK(answer == 0 && is_sound(&found) && found.tables > 0);
+    CHECK(status == 0 && is_intact(&found) && found.tables > 0);
     fc_store_check_close(live);
     fc_store_close(s);
     fc_disk_close(disk);
@@ -127,12 +127,12 @@ static void test_repair_salvages_table_with_bit_flip(void)
     uint64_t rebuilt = 0;
     for (uint64_t seed = 1; seed <= 40; seed++) {
         model m;
-        uint64_t chance = seed;
+        uint64_t rng = seed;
         fc_disk *disk = create_store(&m, 4, 1 + seed % 3);
         names tables = files(disk, ".tbl");
         CHECK(tables.n > 2);
         const char *name = tables.list[seed % tables.n];
-        CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&chance) % (8 * size_of(disk, name))) == 0);
+        CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&rng) % (8 * size_of(disk, name))) == 0);
         fc_store_repair_report report = repair_and_verify(disk, &m, 25);
         CHECK(report.tables_salvaged + report.tables_lost == 1 && !report.manifest_lost && !report.log_replaced);
         rebuilt += report.keyspaces_rebuilt;
@@ -147,7 +147,7 @@ static void test_repair_restores_corrupt_table_from_wal(void)
 {
     for (uint64_t seed = 1; seed <= 8; seed++) {
         model m;
-        uint64_t chance = seed;
+        uint64_t rng = seed;
         segment_bytes = 1u << 20;
         fc_disk *disk = create_store(&m, 3, seed);
         segment_bytes = 8192;
@@ -160,7 +160,7 @@ static void test_repair_restores_corrupt_table_from_wal(void)
         if (seed == 8)
             CHECK(fc_disk_remove(disk, name) == 0);
         else
-            CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&chance) % (8 * data)) == 0);
+            CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&rng) % (8 * data)) == 0);
         fc_store_repair_report report = repair_and_verify(disk, &m, 0);
         CHECK(report.keyspaces_rebuilt == 1 && report.log_records > 0 && !report.log_replaced);
         CHECK(report.bytes_lost == 0);
@@ -198,9 +198,9 @@ static uint64_t crash_at(uint64_t at, uint64_t seed, bool manifest)
     fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = seed});
     CHECK(repair_store(disk, &m, &report) == 0);
     fc_store_check_report found = check_store(disk);
-    CHECK(is_sound(&found));
+    CHECK(is_intact(&found));
     fc_store *s = open_store(disk, &m);
-    CHECK(behind(s, &m) < 40);
+    CHECK(count_stale_keys(s, &m) < 40);
     CHECK(fc_store_close(s) == 0);
     CHECK(is_in_lost(disk, tables.list[seed % tables.n]) && is_in_lost(disk, segments.list[0]));
     fc_disk_close(disk);
@@ -241,9 +241,9 @@ static void test_repair_accepts_valid_table_that_differs_from_manifest(void)
     fc_store_repair_report report;
     CHECK(found.damages == 1 && repair_store(disk, &m, &report) == 0 && report.changed);
     found = check_store(disk);
-    CHECK(is_sound(&found));
+    CHECK(is_intact(&found));
     fc_store *s = open_store(disk, &m);
-    behind(s, &m);
+    count_stale_keys(s, &m);
     fc_store_close(s);
     fc_disk_close(disk);
 }
@@ -330,14 +330,14 @@ static void test_repair_recovers_all_data_from_corrupt_manifest(void)
 {
     for (uint64_t seed = 1; seed <= 30; seed++) {
         model m;
-        uint64_t chance = seed;
+        uint64_t rng = seed;
         fc_disk *disk = create_store(&m, 4, 1 + seed % 3);
         names manifests = files(disk, "MANIFEST");
         CHECK(manifests.n == 1);
         const char *name = manifests.list[0];
-        CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&chance) % (8 * size_of(disk, name))) == 0);
+        CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&rng) % (8 * size_of(disk, name))) == 0);
         fc_store_check_report found = check_store(disk);
-        if (!is_sound(&found)) { /* Flips in the last record can be harmless. */
+        if (!is_intact(&found)) { /* Flips in the last record can be harmless. */
             fc_store_repair_report report = repair_and_verify(disk, &m, 0);
             CHECK(report.manifest_lost && report.keyspaces_rebuilt >= 2);
         }
@@ -359,7 +359,7 @@ static void test_repair_without_manifest_keeps_data_under_generated_names(void)
     CHECK(repair_store(disk, &m, &report) == 0 && report.manifest_lost && report.keyspaces_rebuilt == 2);
     CHECK(fc_store_open(disk, &o, NULL, &s) == 0);
     CHECK(fc_store_keyspace(s, (fc_slice){"recovered-1", 11}, NULL, false, &id) == 0 && id == m.other);
-    CHECK(behind(s, &m) == 0);
+    CHECK(count_stale_keys(s, &m) == 0);
     fc_store_close(s);
     fc_disk_close(disk);
 }
@@ -369,13 +369,13 @@ static void test_repair_replaces_wal_with_corrupt_or_missing_segments(void)
     unsigned damaged = 0;
     for (uint64_t seed = 1; seed <= 60; seed++) {
         model m;
-        uint64_t chance = seed;
+        uint64_t rng = seed;
         fc_disk *disk = create_store(&m, seed % 3, 1 + seed % 3);
         names segments = files(disk, ".wal");
         const char *name = segments.list[seed % segments.n];
-        CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&chance) % (8 * size_of(disk, name))) == 0);
+        CHECK(fc_disk_sim_flip(disk, name, fc_hash_next(&rng) % (8 * size_of(disk, name))) == 0);
         fc_store_check_report found = check_store(disk);
-        if (!is_sound(&found)) {
+        if (!is_intact(&found)) {
             fc_store_repair_report report =
                 repair_and_verify(disk, &m, 24); /* A corrupt header can lose a whole segment. */
             CHECK(report.log_replaced && !report.manifest_lost);
@@ -392,8 +392,8 @@ static void test_repair_replaces_wal_with_corrupt_or_missing_segments(void)
             if (k == 3 || i == k)
                 CHECK(fc_disk_remove(disk, segments.list[i]) == 0);
         fc_store_check_report found = check_store(disk);
-        CHECK(k < 3 || !is_sound(&found));
-        if (!is_sound(&found))
+        CHECK(k < 3 || !is_intact(&found));
+        if (!is_intact(&found))
             CHECK(repair_and_verify(disk, &m, SPACES * KEYS).log_replaced);
         fc_disk_close(disk);
     }

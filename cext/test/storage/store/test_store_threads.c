@@ -59,7 +59,7 @@ static int write_with_retry(fc_store *s, const fc_batch *b, fc_write_result *res
 {
     int error;
     while ((error = fc_store_write(s, b, 0, result)) == FC_STORE_EBUSY)
-        if ((error = fc_store_wait_room(s, 10000000000ull)) < 0)
+        if ((error = fc_store_wait_writable(s, 10000000000ull)) < 0)
             return error;
     return error;
 }
@@ -97,13 +97,13 @@ static uint64_t read_round(fc_store *s, uint32_t keyspace, const fc_snapshot *sn
     uint64_t round = 0;
     if (fc_read_begin(s, keyspace, snapshot, &r) < 0)
         return UINT64_MAX;
-    int answer = fc_read_get(&r, (fc_slice){&name, 1}, false, &v);
-    if (answer == 1) {
+    int status = fc_read_get(&r, (fc_slice){&name, 1}, false, &v);
+    if (status == 1) {
         round = fc_get64(v.value.p);
         fc_value_release(&v);
     }
     fc_read_end(&r);
-    return answer < 0 ? UINT64_MAX : round;
+    return status < 0 ? UINT64_MAX : round;
 }
 
 /* Count a writer's per-round keys. Returns UINT64_MAX on error. */
@@ -197,7 +197,8 @@ static void check_checkpoints(fc_disk *disk, unsigned n)
     for (unsigned i = 0; i < n; i++) {
         fc_disk *inner;
         world w = {0};
-        CHECK(fc_disk_folder(disk, checkpoint_names[i], &inner) == 0 && fc_store_open(inner, &o, NULL, &w.store) == 0);
+        CHECK(fc_disk_open_subdir(disk, checkpoint_names[i], &inner) == 0 &&
+              fc_store_open(inner, &o, NULL, &w.store) == 0);
         CHECK(fc_store_keyspace(w.store, (fc_slice){"second", 6}, NULL, false, &w.second) == 0);
         for (unsigned k = 0; k < WRITERS; k++) {
             uint64_t one = read_round(w.store, 0, NULL, (char)('a' + k));

@@ -6,13 +6,13 @@
 
 static uint64_t delay_ns(double memory, uint32_t level0, uint64_t debt)
 {
-    return store_pace(KB, &(store_pressure){memory, level0, 8, 20, debt, 2000, 10000, 0});
+    return store_write_delay(KB, &(store_pressure){memory, level0, 8, 20, debt, 2000, 10000, 0});
 }
 
 int main(void)
 {
     CHECK(delay_ns(0, 0, 0) == 0 && delay_ns(0.5, 8, 2000) == 0);
-    CHECK(store_pace(0, &(store_pressure){1, 20, 8, 20, 0, 0, 0, 0}) == 0);
+    CHECK(store_write_delay(0, &(store_pressure){1, 20, 8, 20, 0, 0, 0, 0}) == 0);
     uint64_t before[3] = {0};
     for (unsigned i = 0; i <= 100; i++) {
         uint64_t now[3] = {delay_ns(0.5 + i / 200.0, 0, 0), delay_ns(0, 8 + i / 8, 0), delay_ns(0, 0, 2000 + i * 80)};
@@ -24,10 +24,10 @@ int main(void)
         CHECK(delay_ns(0.5 + i / 200.0, 8 + i / 10, 0) >= now[0]); /* The highest pressure determines the delay. */
     }
     CHECK(before[0] == 1000000 && before[1] == 1000000 && before[2] == 1000000);
-    CHECK(store_pace(KB, &(store_pressure){.log = 0.5}) == 0 &&
-          store_pace(KB, &(store_pressure){.log = 0.75}) == 20000);
+    CHECK(store_write_delay(KB, &(store_pressure){.log = 0.5}) == 0 &&
+          store_write_delay(KB, &(store_pressure){.log = 0.75}) == 20000);
     CHECK(delay_ns(0.51, 0, 0) > 0 && delay_ns(0.51, 0, 0) < 10000); /* The first delays are microseconds. */
     fc_store_keyspace_options o = FC_STORE_KEYSPACE_OPTIONS;
-    CHECK(store_pace_round(&o) > 11 * o.level0_tables * o.memtable_bytes);
+    CHECK(store_normal_debt(&o) > 11 * o.level0_tables * o.memtable_bytes);
     return check_done("write_throttle");
 }

@@ -53,10 +53,10 @@ static int append(fc_wal *w, model *m, uint32_t n)
 }
 
 /* Run up to `rounds` random appends, steps and truncations, stopping at a disk error. */
-static void work(fc_wal *w, model *m, uint64_t *chance, int turns)
+static void work(fc_wal *w, model *m, uint64_t *rng, int rounds)
 {
-    for (int i = 0; i < turns && m->n < RECORDS_MAX; i++) {
-        uint64_t draw = fc_hash_next(chance);
+    for (int i = 0; i < rounds && m->n < RECORDS_MAX; i++) {
+        uint64_t draw = fc_hash_next(rng);
         if (draw % 4 != 0) {
             append(w, m, (uint32_t)(draw >> 8) % (m->oversize && draw % 8 == 1 ? OVERSIZE_MAX : 900));
         } else if (fc_wal_step(w) < 0) {
@@ -82,10 +82,10 @@ static void compare(fc_wal *w, model *m)
     fc_wal_record record;
     size_t i = 0;
     char bytes[OVERSIZE_MAX];
-    int answer;
+    int status;
     CHECK(fc_wal_reader_open(w, 0, &r) == 0);
     bool begun = false;
-    while ((answer = fc_wal_reader_next(r, &record)) == 1) {
+    while ((status = fc_wal_reader_next(r, &record)) == 1) {
         if (!begun) {
             while (i < m->n && m->pos[i] != record.pos)
                 i++;
@@ -99,7 +99,7 @@ static void compare(fc_wal *w, model *m)
         CHECK(record.type == 1 + i % 200 && memcmp(bytes, record.payload.p, record.payload.n) == 0);
         i++;
     }
-    CHECK(answer == 0);
+    CHECK(status == 0);
     fc_wal_reader_close(r);
     CHECK(begun || m->n == 0 || m->pos[0] > m->durable);
     CHECK(i == m->n || m->pos[i] > m->durable);
@@ -113,26 +113,26 @@ static void test_durable_records_survive_crash_at_every_step(void)
         for (uint64_t at = 1;; at++) {
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .crash_at = at});
             model m = {.oversize = seed % 8 == 0};
-            uint64_t chance = seed * 1000 + at;
+            uint64_t rng = seed * 1000 + at;
             fc_wal *w;
             if (fc_wal_open(disk, &options, &w) == 0) {
-                work(w, &m, &chance, 60);
+                work(w, &m, &rng, 60);
                 fc_wal_close(w);
             }
             bool crashed = fc_disk_sim_off(disk);
-            for (int life = 0; life < 3; life++) { /* Crash again shortly after each recovery. */
+            for (int session = 0; session < 3; session++) { /* Crash again shortly after each recovery. */
                 CHECK(fc_disk_sim_crash(disk) == 0);
                 int error = fc_wal_open(disk, &options, &w);
                 CHECK(error == 0);
                 if (error < 0) {
-                    fprintf(stderr, "seed %lu step %lu session %d: %s\n", (unsigned long)seed, (unsigned long)at, life,
-                            fc_wal_strerror(error));
+                    fprintf(stderr, "seed %lu step %lu session %d: %s\n", (unsigned long)seed, (unsigned long)at,
+                            session, fc_wal_strerror(error));
                     break;
                 }
                 compare(w, &m);
-                work(w, &m, &chance, 20);
-                fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = chance, .crash_at = 1 + chance % 8});
-                work(w, &m, &chance, 20);
+                work(w, &m, &rng, 20);
+                fc_disk_sim_set(disk, &(fc_disk_sim_options){.seed = rng, .crash_at = 1 + rng % 8});
+                work(w, &m, &rng, 20);
                 fc_wal_close(w);
             }
             fc_disk_close(disk);
@@ -151,17 +151,17 @@ static void test_bit_flip_in_durable_record_is_reported(void)
     for (uint64_t seed = 1; seed <= 400; seed++) {
         fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
         model m = {0};
-        uint64_t chance = seed;
+        uint64_t rng = seed;
         fc_wal *w;
         CHECK(fc_wal_open(disk, &options, &w) == 0);
         for (int i = 0; i < 12; i++) {
-            append(w, &m, (uint32_t)(fc_hash_next(&chance) % 900));
+            append(w, &m, (uint32_t)(fc_hash_next(&rng) % 900));
             fc_wal_step(w);
         }
         uint64_t last = m.pos[m.n - 1];
         m.durable = fc_wal_durable(w);
         fc_wal_close(w);
-        uint64_t where = fc_hash_next(&chance) % last;
+        uint64_t where = fc_hash_next(&rng) % last;
         char name[24];
         snprintf(name, sizeof name, "%016llx.wal", (unsigned long long)(where / 4096 * 4096));
         CHECK(fc_disk_sim_flip(disk, name, where % 4096 * 8 + seed % 8) == 0);
@@ -292,18 +292,18 @@ static void test_append_enforces_type_record_and_buffer_limits(void)
 typedef struct appender {
     fc_wal *log;
     int n;
-    bool right;
+    bool ok;
 } appender;
 
 static void *append_and_wait(void *ctx)
 {
     appender *a = ctx;
-    a->right = true;
+    a->ok = true;
     fc_wal_pos last = 0;
     for (int i = 0; i < a->n; i++) {
         fc_wal_pos pos;
         int error = fc_wal_append(a->log, 1, &(fc_slice){"some payload", 12}, 1, false, &pos);
-        a->right &= error == 0 && pos > last && fc_wal_wait(a->log, pos) == 0 && fc_wal_durable(a->log) >= pos;
+        a->ok &= error == 0 && pos > last && fc_wal_wait(a->log, pos) == 0 && fc_wal_durable(a->log) >= pos;
         last = pos;
     }
     return NULL;
@@ -330,7 +330,7 @@ static void test_concurrent_appends_share_syncs(void)
     }
     for (int i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
-        CHECK(appenders[i].right);
+        CHECK(appenders[i].ok);
     }
     fc_wal_report report;
     fc_wal_get_report(w, &report);

@@ -85,10 +85,10 @@ static void test_power_loss_with_lazy_records_is_not_corruption(uint64_t seed)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
     fc_wal *w = open_log(disk, 1000000, false);
-    uint64_t chance = seed;
+    uint64_t rng = seed;
     fc_wal_pos all[RECORDS];
     for (int i = 0; i < RECORDS; i++) {
-        uint64_t draw = fc_hash_next(&chance);
+        uint64_t draw = fc_hash_next(&rng);
         all[i] = append(w, (uint32_t)(draw >> 8) % 700, draw % 8 ? FC_WAL_LAZY : 0);
         while (draw % 3 && fc_wal_step(w) == 1)
             continue;

@@ -71,15 +71,15 @@ static void test_reader_of_recycled_segment_reports_truncation_not_corruption(vo
         fc_wal_truncate_before(w, pos); /* Truncate before a new spare is allocated, to force recycling. */
         run_until_idle(w);
     }
-    int answer;
-    while ((answer = fc_wal_reader_next(r, &record)) == 1)
+    int status;
+    while ((status = fc_wal_reader_next(r, &record)) == 1)
         ;
-    CHECK(answer == FC_WAL_EGONE);
-    CHECK(fc_wal_reader_next(r, &record) == FC_WAL_EGONE);
+    CHECK(status == FC_WAL_ETRUNCATED);
+    CHECK(fc_wal_reader_next(r, &record) == FC_WAL_ETRUNCATED);
     fc_wal_report report;
     fc_wal_get_report(w, &report);
     CHECK(report.corrupt_name[0] == '\0');
-    CHECK(fc_wal_reader_open(w, last, &fresh) == FC_WAL_EGONE);
+    CHECK(fc_wal_reader_open(w, last, &fresh) == FC_WAL_ETRUNCATED);
     CHECK(fc_wal_reader_open(w, 0, &fresh) == 0);
     CHECK(fc_wal_reader_next(fresh, &record) == 1);
     fc_wal_reader_close(fresh);
@@ -311,13 +311,13 @@ static void test_only_armed_watches_are_signaled(void)
 typedef struct waiter {
     fc_wal *log;
     fc_wal_pos pos;
-    int answer;
+    int status;
 } waiter;
 
 static void *wait_for(void *ctx)
 {
     waiter *one = ctx;
-    one->answer = fc_wal_wait(one->log, one->pos);
+    one->status = fc_wal_wait(one->log, one->pos);
     return NULL;
 }
 
@@ -353,7 +353,7 @@ static void test_stop_syncs_pending_records_and_wakes_waiters(void)
     CHECK(failed == NULL);
     for (int i = 0; i < WAITERS; i++) {
         pthread_join(threads[i], NULL);
-        CHECK(waiters[i].answer == 0);
+        CHECK(waiters[i].status == 0);
     }
     CHECK(append(w, 10, true, &pos) == FC_WAL_ECLOSED);
     CHECK(fc_wal_wait(w, pos) == 0 && fc_wal_wait(w, pos + 1) == -EINVAL);
@@ -452,11 +452,11 @@ static void test_corrupt_log_is_readable_only_up_to_corruption(void)
         CHECK(fc_wal_open(disk, &options, &w) == FC_WAL_ECORRUPT);
         fc_wal_reader *r;
         fc_wal_record record;
-        int n = 0, answer;
+        int n = 0, status;
         CHECK(fc_wal_reader_open(w, 0, &r) == 0);
-        while ((answer = fc_wal_reader_next(r, &record)) == 1)
+        while ((status = fc_wal_reader_next(r, &record)) == 1)
             n++;
-        CHECK(answer == FC_WAL_ECORRUPT && n == (header ? 3 : 4));
+        CHECK(status == FC_WAL_ECORRUPT && n == (header ? 3 : 4));
         CHECK(append(w, 1, true, &last) == FC_WAL_ECORRUPT);
         fc_wal_report report;
         fc_wal_get_report(w, &report);

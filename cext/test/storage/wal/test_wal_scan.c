@@ -76,12 +76,12 @@ static int record(void *ctx, const fc_wal_record *r)
 static fc_wal_scan_report scan(fc_disk *disk, fc_wal_pos after, seen *s)
 {
     fc_wal_scan *w;
-    int answer;
+    int status;
     *s = (seen){0};
     CHECK(fc_wal_scan_open(disk, &w) == 0);
-    while ((answer = fc_wal_scan_step(w, damage, s)) == 1)
+    while ((status = fc_wal_scan_step(w, damage, s)) == 1)
         ;
-    CHECK(answer == 0);
+    CHECK(status == 0);
     fc_wal_scan_report report = *fc_wal_scan_get_report(w);
     CHECK(report.bytes == report.bytes_done && report.damages == s->damages);
     for (size_t i = 0; i < report.segments; i++)
@@ -111,13 +111,13 @@ static void test_scan_and_recovery_agree_on_corruption_location(void)
 {
     fc_wal_pos ends[RECORDS];
     fc_wal_options o = small();
-    uint64_t chance = 3;
+    uint64_t rng = 3;
     for (uint64_t at = 0; at < 3 * SEGMENT; at += 5) {
         fc_disk *disk = write_log(ends);
         seen s;
         char name[24];
         snprintf(name, sizeof name, "%016llx.wal", (unsigned long long)(at / SEGMENT * SEGMENT));
-        uint64_t bit = 8 * (at % SEGMENT) + fc_hash_next(&chance) % 8;
+        uint64_t bit = 8 * (at % SEGMENT) + fc_hash_next(&rng) % 8;
         CHECK(fc_disk_sim_flip(disk, name, bit) == 0);
         fc_wal_scan_report report = scan(disk, 0, &s);
         fc_wal *w;
