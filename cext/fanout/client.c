@@ -1,4 +1,4 @@
-/* One client: his frames in and out, and how he is kept alive. */
+/* A WebSocket client connection: sending and receiving frames, pings, write timeouts and closing. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -6,35 +6,35 @@
 
 #include "internal.h"
 
-#define CLOSE_WAIT_MS 2000u /* for his Close frame */
+#define CLOSE_WAIT_MS 2000u /* Time to wait for the client's Close frame. */
 
 static inline uint64_t now_ms(const fc_client *c) { return fc_loop_now_ms(c->conn.loop); }
 static inline fc_client *client_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_client, conn); }
 
 /* --- deadlines ---------------------------------------------------------------------------------------------------- */
 
-/* Something waits for room in his socket. */
-static bool is_behind(const fc_client *c) { return c->lagging || c->conn.out.len; }
+/* Return whether output is waiting for the client's socket. */
+static bool has_pending_output(const fc_client *c) { return c->lagging || c->conn.out.len; }
 
-void arm(fc_client *c)
+void fanout_arm_deadline(fc_client *c)
 {
-    uint64_t at = c->ping_at_ms, slow_at = c->taken_at_ms + c->manner->write_ms;
+    uint64_t at = c->ping_at_ms, slow_at = c->progress_at_ms + c->policy->write_ms;
     if (c->conn.dead || c->closing || c->broken)
         return;
-    if (is_behind(c) && (at == 0 || slow_at < at))
+    if (has_pending_output(c) && (at == 0 || slow_at < at))
         at = slow_at;
     fc_conn_deadline(&c->conn, at);
 }
 
-void note_taken(fc_client *c) { c->taken_at_ms = now_ms(c); }
+void fanout_note_progress(fc_client *c) { c->progress_at_ms = now_ms(c); }
 
 /* Close a client that has accepted nothing for the write timeout. Returns whether it did. */
 static bool close_if_stalled(fc_client *c)
 {
     uint64_t progress = fc_conn_progress_ms(&c->conn);
-    if (progress > c->taken_at_ms)
-        c->taken_at_ms = progress;
-    if (now_ms(c) < c->taken_at_ms + c->manner->write_ms)
+    if (progress > c->progress_at_ms)
+        c->progress_at_ms = progress;
+    if (now_ms(c) < c->progress_at_ms + c->policy->write_ms)
         return false;
     c->fanout->stats.slow++;
     fc_client_close(c, FC_FANOUT_SLOW, (fc_slice){"slow", 4});
@@ -43,7 +43,7 @@ static bool close_if_stalled(fc_client *c)
 
 static void ping(fc_client *c)
 {
-    const fc_client_manner *m = c->manner;
+    const fc_client_policy *m = c->policy;
     bool is_text = m->ping.n > 0;
     c->pinged = true;
     c->ping_at_ms = now_ms(c) + m->pong_ms;
@@ -55,75 +55,75 @@ static void on_timeout(fc_conn *conn)
     fc_client *c = client_of(conn);
     uint64_t now = now_ms(c);
     if (c->closing) { /* The Close frame may be behind data that the client is still reading. */
-        if (fc_conn_backlog(conn) && now < fc_conn_progress_ms(conn) + c->manner->write_ms)
+        if (fc_conn_backlog(conn) && now < fc_conn_progress_ms(conn) + c->policy->write_ms)
             fc_conn_deadline(conn, now + CLOSE_WAIT_MS);
         else
             fc_conn_close(conn);
         return;
     }
-    if (is_behind(c) && now >= c->taken_at_ms + c->manner->write_ms && close_if_stalled(c))
+    if (has_pending_output(c) && now >= c->progress_at_ms + c->policy->write_ms && close_if_stalled(c))
         return;
     if (c->ping_at_ms && now >= c->ping_at_ms) {
         /* A ping would wait behind the backlog, so the write timeout applies instead. A paused client's pong is not
          * read. */
-        bool backlog = is_behind(c) || fc_conn_backlog(conn);
+        bool backlog = has_pending_output(c) || fc_conn_backlog(conn);
         if (backlog && close_if_stalled(c))
             return;
         if (backlog || conn->paused) {
-            c->ping_at_ms = now + c->manner->ping_ms;
+            c->ping_at_ms = now + c->policy->ping_ms;
         } else if (c->pinged) {
-            c->fanout->stats.silent++;
+            c->fanout->stats.ping_timeouts++;
             fc_client_close(c, FC_FANOUT_NO_PONG, (fc_slice){"no pong", 7});
             return;
         } else {
             ping(c);
         }
     }
-    arm(c);
+    fanout_arm_deadline(c);
 }
 
 bool fc_client_pong(fc_client *c)
 {
-    bool was = c->pinged;
-    if (was) {
+    bool was_pinged = c->pinged;
+    if (was_pinged) {
         c->pinged = false;
-        c->ping_at_ms = now_ms(c) + c->manner->ping_ms;
-        arm(c);
+        c->ping_at_ms = now_ms(c) + c->policy->ping_ms;
+        fanout_arm_deadline(c);
     }
-    return was;
+    return was_pinged;
 }
 
-/* --- out ---------------------------------------------------------------------------------------------------------- */
+/* --- output --- */
 
 static void flush(fc_client *c)
 {
     if (fc_conn_flush(&c->conn) < 0) {
-        stop_writing(c);
+        fanout_stop_writing(c);
     } else if (c->conn.out.len) {
-        arm(c);
+        fanout_arm_deadline(c);
     } else if (c->lagging && c->conn.writable) {
-        line_add(&c->fanout->lagging, c);
-        go_on_soon(c->fanout);
+        list_append(&c->fanout->lagging, c);
+        fanout_schedule(c->fanout);
     }
 }
 
 static int queue(fc_client *c, const char *p, size_t n)
 {
-    if (!is_behind(c))
-        note_taken(c);
+    if (!has_pending_output(c))
+        fanout_note_progress(c);
     return fc_conn_write_copy(&c->conn, p, n);
 }
 
-void queue_rest(fc_client *c, const char *p, size_t n)
+void fanout_queue_remainder(fc_client *c, const char *p, size_t n)
 {
-    c->conn.out_high = c->manner->queue_max + (uint32_t)(c->conn.out.bytes + n);
+    c->conn.out_high = c->policy->queue_max + (uint32_t)(c->conn.out.bytes + n);
     if (queue(c, p, n) < 0) {
         c->code = FC_FANOUT_SLOW;
         fc_conn_abort(&c->conn);
     }
 }
 
-static bool has_room_for(const fc_client *c, size_t n)
+static bool fits_in_queue(const fc_client *c, size_t n)
 {
     return !c->conn.out.len || c->conn.out.bytes + n <= c->conn.out_high;
 }
@@ -131,21 +131,21 @@ static bool has_room_for(const fc_client *c, size_t n)
 int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n)
 {
     char head[FC_WS_HEAD_MAX];
-    if (!has_room_for(c, n)) { /* answers gathered while he was read; and he may have taken some since we looked */
+    if (!fits_in_queue(c, n)) { /* Flush first: replies accumulate during reads, and the socket may have drained. */
         c->conn.writable = true;
         flush(c);
     }
     if (c->conn.dead || c->closing || c->broken)
         return -EPIPE;
-    if (!has_room_for(c, n)) {
+    if (!fits_in_queue(c, n)) {
         c->fanout->stats.slow++;
         fc_client_close(c, FC_FANOUT_SLOW, (fc_slice){"slow", 4});
         return -EPIPE;
     }
-    if (c->packs && !(byte0 & 8) && pack(c->fanout, byte0, p, n)) {
+    if (c->compresses && !(byte0 & 8) && fanout_compress(c->fanout, byte0, p, n)) {
         byte0 |= FC_WS_RSV1;
-        p = c->fanout->packed.p;
-        n = c->fanout->packed.len;
+        p = c->fanout->compressed.p;
+        n = c->fanout->compressed.len;
     }
     size_t len = fc_ws_head_write(head, byte0, n, NULL);
     int rc = queue(c, head, len);
@@ -160,18 +160,18 @@ int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n)
     return 0;
 }
 
-/* He is due nothing any more. */
-static void leave_all(fc_client *c)
+/* Remove all of the client's subscriptions and cancel any catch-up. */
+static void unsubscribe_all(fc_client *c)
 {
     while (c->subscriptions)
-        fc_client_exit(c, c->subscriptions->topic->slot);
-    be_current(c);
+        fc_client_unsubscribe(c, c->subscriptions->topic->slot);
+    fanout_stop_lagging(c);
 }
 
-void stop_writing(fc_client *c)
+void fanout_stop_writing(fc_client *c)
 {
     fc_conn *conn = &c->conn;
-    if (c->closing || !c->manner->reads_to_end) {
+    if (c->closing || !c->policy->reads_to_end) {
         fc_conn_close(conn);
         return;
     }
@@ -179,13 +179,13 @@ void stop_writing(fc_client *c)
                     */
         return;
     c->broken = true;
-    leave_all(c);
+    unsubscribe_all(c);
     fc_outq_clear(&conn->out);
     fc_conn_deadline(conn, 0);
     shutdown(conn->io.fd,
              SHUT_RDWR); /* Whatever the error was, the stream now ends after the bytes that have arrived. */
     conn->peer_closed = conn->readable = true;
-    fc_conn_again(conn);
+    fc_conn_schedule_read(conn);
 }
 
 void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
@@ -193,7 +193,7 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
     char frame[2 + FC_WS_CONTROL_MAX];
     if (c->conn.dead || c->closing)
         return;
-    leave_all(c);
+    unsubscribe_all(c);
     c->code = code;
     c->closing = true;
     if (c->broken) {
@@ -213,18 +213,18 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
     if (c->conn.dead)
         return;
     fc_conn_deadline(&c->conn, now_ms(c) + CLOSE_WAIT_MS);
-    fc_client_resume(c); /* his Close frame shall be seen */
+    fc_client_resume(c); /* Reading must continue to receive the client's Close frame. */
 }
 
-/* --- in ----------------------------------------------------------------------------------------------------------- */
+/* --- input --- */
 
 /* Set the size of the client's incomplete message. A short one does not count. */
 static void count_incomplete(fc_client *c, size_t size)
 {
     fc_fanout *f = c->fanout;
-    uint32_t bytes = size > INPUT_BYTES && c->manner->incomplete_max ? (uint32_t)size : 0;
+    uint32_t bytes = size > INPUT_BYTES && c->policy->incomplete_max ? (uint32_t)size : 0;
     if (bytes && !c->incomplete_bytes) {
-        c->incomplete = (fc_place){&f->incomplete, f->incomplete.prev};
+        c->incomplete = (fc_client_link){&f->incomplete, f->incomplete.prev};
         f->incomplete.prev->next = &c->incomplete;
         f->incomplete.prev = &c->incomplete;
         c->incomplete_since_ms = now_ms(c);
@@ -243,9 +243,9 @@ static void limit_incomplete(fc_client *c)
     static const char reason[] = "too many long messages are being received; try again later";
     fc_fanout *f = c->fanout;
     count_incomplete(c, c->reader.text.len);
-    while (c->incomplete_bytes && f->incomplete_bytes > c->manner->incomplete_max) {
+    while (c->incomplete_bytes && f->incomplete_bytes > c->policy->incomplete_max) {
         fc_client *victim = FC_CONTAINER_OF(f->incomplete.next, fc_client, incomplete);
-        if (now_ms(c) < victim->incomplete_since_ms + victim->manner->write_ms)
+        if (now_ms(c) < victim->incomplete_since_ms + victim->policy->write_ms)
             victim = FC_CONTAINER_OF(f->incomplete.prev, fc_client, incomplete);
         count_incomplete(victim, 0);
         fc_client_close(victim, FC_FANOUT_TRY_LATER, (fc_slice){reason, sizeof reason - 1});
@@ -259,17 +259,17 @@ static void on_control(fc_client *c, const fc_ws_event *ev)
         if (!c->closing)
             fc_client_send(c, FC_WS_FIN | FC_WS_PONG, ev->p, ev->n);
     } else if (ev->opcode == FC_WS_PONG) {
-        if (!c->manner->ping.n)
+        if (!c->policy->ping.n)
             fc_client_pong(c);
     } else {
-        fc_client_close(c, ev->code, (fc_slice){"", 0}); /* RFC 6455 5.5.1: the same code comes back */
+        fc_client_close(c, ev->code, (fc_slice){"", 0}); /* Echo the close code (RFC 6455 5.5.1). */
         fc_conn_close(&c->conn);
     }
 }
 
 static void on_message(fc_client *c, const fc_ws_event *ev)
 {
-    fc_slice ping = c->manner->ping;
+    fc_slice ping = c->policy->ping;
     c->fanout->stats.messages++;
     if (ping.n && ev->n == ping.n && memcmp(ev->p, ping.p, ping.n) == 0 && fc_client_pong(c))
         return;
@@ -277,27 +277,28 @@ static void on_message(fc_client *c, const fc_ws_event *ev)
         c->fanout->ops->message(c, ev->opcode, ev->p, ev->n);
 }
 
-/* Returns how much of it was read: not all if he was paused. */
+/* Parse and dispatch input. Returns the bytes consumed, which may be fewer than `n` if the client is paused or
+ * closed. */
 static size_t feed(fc_client *c, char *p, size_t n)
 {
     fc_ws_event ev;
     size_t at = 0, used;
     while (!c->conn.dead && !c->conn.paused) {
-        fc_ws_answer answer = fc_ws_read(&c->reader, p + at, n - at, &used, &ev);
+        fc_ws_answer result = fc_ws_read(&c->reader, p + at, n - at, &used, &ev);
         at += used;
-        if (answer == FC_WS_DATA) {
+        if (result == FC_WS_DATA) {
             on_message(c, &ev);
             fc_ws_reader_clear(&c->reader); /* A paused client would keep the message until it is resumed. */
             count_incomplete(c, 0);
-        } else if (answer == FC_WS_CONTROL) {
+        } else if (result == FC_WS_CONTROL) {
             on_control(c, &ev);
         } else {
             fc_ws_error error = (fc_ws_error)c->reader.parser.error;
             const char *why = fc_ws_error_text(error);
-            if (answer == FC_WS_ERROR)
+            if (result == FC_WS_ERROR)
                 fc_client_close(c, fc_ws_error_code(error), (fc_slice){why, strlen(why)});
             limit_incomplete(c);
-            return n; /* behind an error it is swallowed until he closes */
+            return n; /* After a protocol error, input is discarded until the client closes. */
         }
     }
     return at;
@@ -339,11 +340,11 @@ static void on_read(fc_conn *conn)
         }
         size_t used = feed(c, input, (size_t)n);
         if (c->pinged && !fc_ws_between(&c->reader.parser)) /* The pong has to wait for the end of this message. */
-            c->ping_at_ms = now_ms(c) + c->manner->pong_ms;
+            c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
         if (!conn->dead && !keep_rest(c, input + used, (size_t)n - used))
             fc_conn_abort(conn);
-        if (n == INPUT_BYTES) { /* a busy one; others first */
-            fc_conn_again(conn);
+        if (n == INPUT_BYTES) { /* More input is likely, so yield to other clients. */
+            fc_conn_schedule_read(conn);
             break;
         }
     }
@@ -362,36 +363,36 @@ void fc_client_resume(fc_client *c)
 {
     if (!c->conn.paused || c->conn.dead)
         return;
-    if (c->pinged) /* his answer may have come meanwhile */
-        c->ping_at_ms = now_ms(c) + c->manner->pong_ms;
+    if (c->pinged) /* The pong may be in the unread input. */
+        c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
     c->conn.readable |= c->rest != NULL;
     fc_conn_resume(&c->conn);
 }
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 static void on_sent(fc_conn *conn)
 {
     fc_client *c = client_of(conn);
-    c->conn.out_high = c->manner->queue_max;
+    c->conn.out_high = c->policy->queue_max;
     if (c->lagging) {
-        note_taken(c);
-        line_add(&c->fanout->lagging, c);
-        go_on_soon(c->fanout);
+        fanout_note_progress(c);
+        list_append(&c->fanout->lagging, c);
+        fanout_schedule(c->fanout);
     }
 }
 
 static void on_broken(fc_conn *conn, int err)
 {
     (void)err;
-    stop_writing(client_of(conn));
+    fanout_stop_writing(client_of(conn));
 }
 
 static void on_closed(fc_conn *conn)
 {
     fc_client *c = client_of(conn);
     fc_fanout *f = c->fanout;
-    leave_all(c);
+    unsubscribe_all(c);
     count_incomplete(c, 0);
     f->stats.clients--;
     free(c->rest);
@@ -406,12 +407,12 @@ int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *
 {
     fc_ws_options options = {
         .masking = FC_WS_MASK_REQUIRED, .frame_max = o->message_max, .message_max = o->message_max};
-    *c = (fc_client){.fanout = f, .manner = o->manner, .code = 1006};
-    c->conn.out_high = o->manner->queue_max;
+    *c = (fc_client){.fanout = f, .policy = o->policy, .code = 1006};
+    c->conn.out_high = o->policy->queue_max;
     if (!keep_rest(c, rest, rest_len))
         return -ENOMEM;
     fc_ws_reader_init(&c->reader, &options, o->deflate, 0);
-    c->packs = o->deflate && o->deflate->server_max_window_bits == FC_DEFLATE_BITS_MAX;
+    c->compresses = o->deflate && o->deflate->server_max_window_bits == FC_DEFLATE_BITS_MAX;
     int rc = fc_conn_open(&c->conn, f->loop, fd, &OPS);
     if (rc < 0) {
         free(c->rest);
@@ -424,14 +425,14 @@ int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *
         fc_conn_abort(&c->conn);
         return 0;
     }
-    if (o->manner->ping_ms) { /* a storm of new clients is not one of pings later on */
+    if (o->policy->ping_ms) { /* Add jitter, so that a burst of connections does not cause a burst of pings. */
         uint64_t seed = (uint64_t)(uintptr_t)c ^ fc_loop_now_ms(f->loop);
-        c->ping_at_ms = now_ms(c) + o->manner->ping_ms / 2 + fc_hash_next(&seed) % (o->manner->ping_ms / 2 + 1);
+        c->ping_at_ms = now_ms(c) + o->policy->ping_ms / 2 + fc_hash_next(&seed) % (o->policy->ping_ms / 2 + 1);
     }
-    arm(c);
+    fanout_arm_deadline(c);
     if (rest_len) {
         c->conn.readable = true;
-        fc_conn_again(&c->conn);
+        fc_conn_schedule_read(&c->conn);
     }
     return 0;
 }

@@ -1,149 +1,148 @@
-/* internal.h - what the files of the fan-out share: fanout.c (topics and subscriptions), turn.c (what is new in the
- * ring), lag.c (clients who could not take it), client.c (one client's frames in and out). */
+/* Internal types of the fan-out. */
 #ifndef FC_FANOUT_INTERNAL_H
 #define FC_FANOUT_INTERNAL_H
 
 #include "fc/net/fanout.h"
 
-#define TURN_RECORDS 64u  /* bits of a word */
-#define TURN_BYTES 65536u /* read ahead, but for a longer frame */
+#define BATCH_RECORDS 64u  /* One per bit of a uint64_t mask. */
+#define BATCH_BYTES 65536u /* A batch ends once its frames reach this size. */
 #define INPUT_BYTES 65536u
 
-/* A subscription as seen from its topic: one cache line has four. */
+/* An entry in a topic's subscriber array. Four fit in a cache line. */
 typedef struct member {
     fc_client *client;
-    fc_subscription *fresh; /* NULL: he is due all that comes */
+    fc_subscription *fresh; /* Set while records must be checked against the subscription's start position. */
 } member;
 
 struct fc_subscription {
     fc_topic *topic;
-    fc_subscription *next; /* of the client */
-    uint32_t at;           /* among the topic's members */
+    fc_subscription *next; /* The client's next subscription. */
+    uint32_t at;           /* Index in topic->members. */
     uint32_t epoch;
-    uint64_t ring, offset; /* due is what lies behind both; offsets count in `epoch` */
+    uint64_t ring, offset; /* Start position. A record must be past both; `offset` applies within `epoch`. */
 };
 
 struct fc_topic {
     uint32_t slot, len, cap;
-    uint64_t due;    /* records of this turn */
-    uint64_t ring;   /* since when we have it: older records of this slot were another channel's */
-    uint64_t offset; /* of the last record */
+    uint64_t due;    /* Bitmask of this topic's records in the current batch. */
+    uint64_t ring;   /* Ring position at creation. Older records with this slot may belong to another channel. */
+    uint64_t offset; /* Offset of the last record. */
     uint32_t epoch;
-    bool heard; /* by the process itself */
+    bool has_listener; /* Registered with fc_fanout_listen. */
     member *members;
 };
 
 typedef struct record {
     uint64_t position, offset, at_ns;
     uint32_t slot, epoch;
-    uint32_t begin, end;               /* in turn.frames */
-    uint32_t packed_begin, packed_end; /* in turn.packed, once it is compressed; equal: as it is */
-    bool is_packed;
+    uint32_t begin, end;                       /* Range in batch.frames. */
+    uint32_t compressed_begin, compressed_end; /* Range in batch.compressed; empty if the frame is sent uncompressed. */
+    bool compression_tried;
 } record;
 
-typedef struct turn {
-    record records[TURN_RECORDS];
+typedef struct batch {
+    record records[BATCH_RECORDS];
     uint32_t len;
-    fc_grow frames, packed, mixed;
-    uint64_t mixed_for; /* what `mixed` holds: of these records, packed or not; 0: nothing */
-    bool mixed_packed;
-    fc_place due; /* who is due any */
-} turn;
+    fc_grow frames, compressed, assembled;
+    uint64_t assembled_mask; /* Bitmask of the records cached in `assembled`; 0 if none. */
+    bool assembled_compressed;
+    fc_client_link due; /* Clients that have records to receive from this batch. */
+} batch;
 
 struct fc_fanout {
     fc_loop *loop;
     fc_channels *channels;
     const fc_fanout_ops *ops;
     void *owner;
-    fc_topic **topics; /* by slot */
-    uint64_t cursor;   /* where the next turn begins */
+    fc_topic **topics; /* Indexed by channel slot. */
+    uint64_t cursor;   /* Ring position of the next batch. */
     uint64_t budget_ns;
     uint64_t *latency;
     uint32_t compress_min;
     fc_deflater *deflater;
-    fc_grow packed; /* one message */
-    fc_grow missed; /* what one client is behind with */
+    fc_grow compressed; /* Scratch buffer for one compressed message. */
+    fc_grow missed;     /* Scratch buffer for a lagging client's frames. */
     fc_io io;
-    fc_timer timer; /* waits for others to send with */
-    fc_timer watch; /* looks by itself */
+    fc_timer timer; /* Delays delivery to coalesce publications. */
+    fc_timer watch; /* Polls the ring periodically, even without a wake-up. */
     fc_task again;
     bool freed;
-    turn turn;
-    fc_place lagging;    /* who may go on at once */
-    fc_place incomplete; /* Clients in the middle of a long message, oldest message first. */
+    batch batch;
+    fc_client_link lagging;    /* Lagging clients whose sockets are writable. */
+    fc_client_link incomplete; /* Clients in the middle of a long message, oldest message first. */
     uint64_t incomplete_bytes;
     fc_fanout_stats stats;
     char input[INPUT_BYTES];
 };
 
-/* --- lines: rings of places that begin and end with one of no client; a client is in one of them at most */
-static inline void line_init(fc_place *line) { line->next = line->prev = line; }
-static inline bool line_empty(const fc_place *line) { return line->next == line; }
+/* --- circular client lists with a sentinel node; a client is in at most one */
+static inline void list_init(fc_client_link *list) { list->next = list->prev = list; }
+static inline bool list_empty(const fc_client_link *list) { return list->next == list; }
 
-static inline void line_add(fc_place *line, fc_client *c)
+static inline void list_append(fc_client_link *list, fc_client *c)
 {
-    if (c->place.next)
+    if (c->link.next)
         return;
-    c->place = (fc_place){line, line->prev};
-    line->prev->next = &c->place;
-    line->prev = &c->place;
+    c->link = (fc_client_link){list, list->prev};
+    list->prev->next = &c->link;
+    list->prev = &c->link;
 }
 
-static inline void line_leave(fc_client *c)
+static inline void list_remove(fc_client *c)
 {
-    if (!c->place.next)
+    if (!c->link.next)
         return;
-    c->place.next->prev = c->place.prev;
-    c->place.prev->next = c->place.next;
-    c->place.next = NULL;
+    c->link.next->prev = c->link.prev;
+    c->link.prev->next = c->link.next;
+    c->link.next = NULL;
 }
 
-/* The first, taken out, or NULL. */
-static inline fc_client *line_take(fc_place *line)
+/* Remove and return the first client, or NULL if the list is empty. */
+static inline fc_client *list_pop(fc_client_link *list)
 {
-    if (line_empty(line))
+    if (list_empty(list))
         return NULL;
-    fc_client *c = FC_CONTAINER_OF(line->next, fc_client, place);
-    line_leave(c);
+    fc_client *c = FC_CONTAINER_OF(list->next, fc_client, link);
+    list_remove(c);
     return c;
 }
 
 /* --- fanout.c */
-fc_subscription *subscription_of(const fc_client *c, uint32_t slot);
-/* Is the record due to this client of a topic he has? */
+fc_subscription *fanout_find_subscription(const fc_client *c, uint32_t slot);
+/* Return whether a record of the subscription's topic is past its start position. */
 static inline bool is_due(const fc_subscription *s, uint64_t position, uint32_t epoch, uint64_t offset)
 {
     return position >= s->ring && (offset == 0 || offset > s->offset || epoch != s->epoch);
 }
-/* Come back when others on the loop have had their turn. */
-void go_on_soon(fc_fanout *f);
+/* Schedule another poll of the ring after other events have been handled. */
+void fanout_schedule(fc_fanout *f);
 
-/* --- turn.c */
-/* False: interrupted. */
-bool serve_turn(fc_fanout *f, uint64_t until_ns);
-/* Read what is new and find out who is due what. False: nothing new. */
-bool begin_turn(fc_fanout *f);
-/* The bytes of these records for one client. Empty: no memory. */
-fc_slice turn_bytes(fc_fanout *f, uint64_t records, bool packed);
-/* A frame's payload compressed into f->packed, or false: as it is. */
-bool pack(fc_fanout *f, uint8_t byte0, const char *p, size_t n);
+/* --- delivery.c */
+/* Deliver the current batch. Returns false if `until_ns` passed before it was finished. */
+bool fanout_deliver_batch(fc_fanout *f, uint64_t until_ns);
+/* Read a batch of records and match them to subscribers. Returns false if there is nothing new. */
+bool fanout_read_batch(fc_fanout *f);
+/* Return the concatenated frames of the records in a bitmask, or an empty slice if out of memory. */
+fc_slice fanout_batch_bytes(fc_fanout *f, uint64_t records, bool compressed);
+/* Compress a payload into f->compressed. Returns false if it should be sent uncompressed. */
+bool fanout_compress(fc_fanout *f, uint8_t byte0, const char *p, size_t n);
 
-/* --- lag.c */
-/* From this position on he gets what is his when his socket has room. */
-void lag(fc_client *c, uint64_t position);
-/* Send him what he missed, until his socket is full, he has all, or others want their turn. */
-void catch_up(fc_client *c);
-/* He does not lag any more. */
-void be_current(fc_client *c);
+/* --- slow_clients.c */
+/* Mark the client as lagging. It catches up from `position` when its socket is writable. */
+void fanout_start_lagging(fc_client *c, uint64_t position);
+/* Send a lagging client its records until it has caught up, its socket is full, or the scan limit is reached. */
+void fanout_catch_up(fc_client *c);
+/* Clear the client's lagging state. */
+void fanout_stop_lagging(fc_client *c);
 
 /* --- client.c */
-/* The next moment something is due to happen with him. */
-void arm(fc_client *c);
-/* He has taken something, or begins to wait for room in his socket. */
-void note_taken(fc_client *c);
+/* Set the connection's deadline to the next ping or write timeout. */
+void fanout_arm_deadline(fc_client *c);
+/* Restart the write timeout, after write progress or when output becomes pending. */
+void fanout_note_progress(fc_client *c);
 /* Handle a reset or a failed write: close the client, at once or after its remaining input. */
-void stop_writing(fc_client *c);
-/* What his socket did not take of a frame. No memory: he is closed. */
-void queue_rest(fc_client *c, const char *p, size_t n);
+void fanout_stop_writing(fc_client *c);
+/* Queue the unsent remainder of a frame. Aborts the client if out of memory. */
+void fanout_queue_remainder(fc_client *c, const char *p, size_t n);
 
 #endif

@@ -1,6 +1,5 @@
-/* A session of the HTTP server fed through a socket pair in pieces, by a client that has just sent its preface. The
- * first byte seeds the sizes of the pieces and what the application does with each request. Nothing may crash, leak a
- * buffer, end a request twice, or leave a connection behind. */
+/* Fuzzes the HTTP/2 server with the input that follows a valid preface. The first byte seeds the input splitting and
+ * the application's actions. The server must not crash, end a request twice, or leak buffers or connections. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,13 +13,13 @@
 
 static fc_loop *loop;
 static fc_http_server server;
-static fc_http_req *parked[PARKED_MAX]; /* answered later, from outside */
-static uint32_t dice;
+static fc_http_req *parked[PARKED_MAX]; /* Requests that get their response later, outside a callback. */
+static uint32_t rng_state;
 
-static uint32_t roll(uint32_t n)
+static uint32_t random_below(uint32_t n)
 {
-    dice = dice * 1664525u + 1013904223u;
-    return (dice >> 16) % n;
+    rng_state = rng_state * 1664525u + 1013904223u;
+    return (rng_state >> 16) % n;
 }
 
 static void park(fc_http_req *req)
@@ -42,9 +41,9 @@ static bool unpark(const fc_http_req *req)
     return false;
 }
 
-static void answer(fc_http_req *req)
+static void respond(fc_http_req *req)
 {
-    static const char *answers[] = {
+    static const char *responses[] = {
         "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
         "HTTP/1.1 204 No Content\r\n\r\n",
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
@@ -53,14 +52,14 @@ static void answer(fc_http_req *req)
         "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf",
     };
     unpark(req);
-    if (roll(16) == 0) {
+    if (random_below(16) == 0) {
         fc_http_abort(req);
         return;
     }
-    const char *text = answers[roll(FC_ARRAY_LEN(answers))];
-    size_t n = strlen(text), first = roll(3) ? n : roll((uint32_t)n);
+    const char *text = responses[random_below(FC_ARRAY_LEN(responses))];
+    size_t n = strlen(text), first = random_below(3) ? n : random_below((uint32_t)n);
     fc_http_send_copy(req, text, first);
-    if (roll(4) == 0)
+    if (random_below(4) == 0)
         fc_http_flush(req);
     fc_http_send_copy(req, text + first, n - first);
     fc_http_end(req, false);
@@ -68,7 +67,7 @@ static void answer(fc_http_req *req)
 
 static void on_request(fc_http_req *req)
 {
-    switch (roll(5)) {
+    switch (random_below(5)) {
     case 0:
         park(req);
         break;
@@ -80,10 +79,10 @@ static void on_request(fc_http_req *req)
         park(req);
         break;
     case 3:
-        answer(req); /* the body has not come */
+        respond(req); /* Respond before the body arrives. */
         break;
     default:
-        break; /* answered when its body has ended */
+        break; /* Respond at the end of the body. */
     }
 }
 
@@ -98,11 +97,11 @@ static void on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
 {
     if (n == 0 || p < buf->data || p + n > buf->data + buf->used)
         abort();
-    if (roll(8) == 0) {
+    if (random_below(8) == 0) {
         fc_http_pause(req);
         park(req);
-    } else if (roll(8) == 0) {
-        answer(req);
+    } else if (random_below(8) == 0) {
+        respond(req);
     }
 }
 
@@ -113,7 +112,7 @@ static void on_body_end(fc_http_req *req, const char *base, const fc_http1_head 
     for (unsigned i = 0; i < PARKED_MAX; i++)
         if (parked[i] == req)
             return;
-    answer(req);
+    respond(req);
 }
 
 static void on_drain(fc_http_req *req) { (void)req; }
@@ -122,26 +121,26 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
 {
     (void)why;
     unpark(req);
-    if (roll(2) && !req->ended)
+    if (random_below(2) && !req->ended)
         fc_http_end(req, false);
 }
 
 static const fc_http_ops ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed};
 
-static void turn(int fd)
+static void step(int fd)
 {
-    char scrap[65536];
+    char scratch[65536];
     for (int i = 0; i < 20 && fc_loop_run(loop, 0, BUDGET) > 0; i++)
-        while (recv(fd, scrap, sizeof scrap, 0) > 0)
+        while (recv(fd, scratch, sizeof scratch, 0) > 0)
             ;
-    fc_http_req *req = parked[roll(PARKED_MAX)];
+    fc_http_req *req = parked[random_below(PARKED_MAX)];
     if (!req)
         return;
-    if (roll(2) && !req->body_done) {
+    if (random_below(2) && !req->body_done) {
         unpark(req);
         fc_http_resume(req);
     } else {
-        answer(req);
+        respond(req);
     }
 }
 
@@ -163,7 +162,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     settings.streams.stream_window = 65535;
     settings.streams.connection_window = 65535;
     fc_http_server_init(&server, loop, &ops, NULL, &settings);
-    dice = data[0] | (uint32_t)size << 8;
+    rng_state = data[0] | (uint32_t)size << 8;
     memset(parked, 0, sizeof parked);
     int pair[2];
     if (!loop || socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) < 0)
@@ -175,18 +174,18 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         abort();
     size_t at = 1;
     for (unsigned rounds = 0; at < size && rounds < 10000; rounds++) {
-        size_t piece = roll(4) ? 1 + roll(64) : size - at;
+        size_t piece = random_below(4) ? 1 + random_below(64) : size - at;
         ssize_t n = send(pair[1], data + at, piece < size - at ? piece : size - at, MSG_NOSIGNAL);
         if (n > 0)
             at += (size_t)n;
         else if (errno != EAGAIN)
             break;
-        turn(pair[1]);
+        step(pair[1]);
     }
-    if (roll(2))
+    if (random_below(2))
         shutdown(pair[1], SHUT_WR);
     for (int i = 0; i < 4; i++)
-        turn(pair[1]);
+        step(pair[1]);
     fc_http_server_stop(&server);
     while (fc_loop_run(loop, 0, BUDGET) > 0)
         ;

@@ -1,6 +1,5 @@
-/* The HTTP server fed through a socket pair in pieces: the first byte of the input seeds the sizes of the pieces and
- * what the application does with each request. Nothing may crash, leak a buffer, answer twice, or leave a connection
- * behind. */
+/* Fuzzes the HTTP/1.1 server over a socket pair. The first byte seeds the input splitting and the application's
+ * actions. The server must not crash, respond twice, or leak buffers or connections. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,34 +13,34 @@
 static fc_loop *loop;
 static fc_http_server server;
 static fc_http_req *parked;
-static uint32_t dice;
+static uint32_t rng_state;
 
-static uint32_t roll(uint32_t n)
+static uint32_t random_below(uint32_t n)
 {
-    dice = dice * 1664525u + 1013904223u;
-    return (dice >> 16) % n;
+    rng_state = rng_state * 1664525u + 1013904223u;
+    return (rng_state >> 16) % n;
 }
 
-static void answer(fc_http_req *req)
+static void respond(fc_http_req *req)
 {
     if (parked == req)
         parked = NULL;
-    if (roll(16) == 0) {
+    if (random_below(16) == 0) {
         fc_http_abort(req);
         return;
     }
-    bool keep = fc_http_may_keep(req);
+    bool keep = fc_http_can_keep_alive(req);
     fc_http_send_copy(req, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", 40);
-    if (roll(4) == 0)
+    if (random_below(4) == 0)
         fc_http_flush(req);
     fc_http_end(req, keep);
 }
 
 static void on_request(fc_http_req *req)
 {
-    switch (roll(5)) {
+    switch (random_below(5)) {
     case 0:
-        parked = req; /* answered later, from outside */
+        parked = req; /* Respond later, outside a callback. */
         break;
     case 1:
         fc_http_send_continue(req);
@@ -51,10 +50,10 @@ static void on_request(fc_http_req *req)
         parked = req;
         break;
     case 3:
-        answer(req); /* the body has not come */
+        respond(req); /* Respond before the body arrives. */
         break;
     default:
-        break; /* answered when its body has ended */
+        break; /* Respond at the end of the body. */
     }
 }
 
@@ -69,11 +68,11 @@ static void on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
 {
     if (n == 0 || p < buf->data || p + n > buf->data + buf->used)
         abort();
-    if (roll(8) == 0) {
+    if (random_below(8) == 0) {
         fc_http_pause(req);
         parked = req;
-    } else if (roll(8) == 0) {
-        answer(req);
+    } else if (random_below(8) == 0) {
+        respond(req);
     }
 }
 
@@ -82,7 +81,7 @@ static void on_body_end(fc_http_req *req, const char *base, const fc_http1_head 
     if (trailers && !base)
         abort();
     if (parked != req)
-        answer(req);
+        respond(req);
 }
 
 static void on_drain(fc_http_req *req) { (void)req; }
@@ -92,25 +91,25 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
     (void)why;
     if (parked == req)
         parked = NULL;
-    if (roll(2) && !req->ended)
+    if (random_below(2) && !req->ended)
         fc_http_end(req, false);
 }
 
 static const fc_http_ops ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed};
 
-static void turn(int fd)
+static void step(int fd)
 {
-    char scrap[65536];
+    char scratch[65536];
     for (int i = 0; i < 20 && fc_loop_run(loop, 0, BUDGET) > 0; i++)
-        while (recv(fd, scrap, sizeof scrap, 0) > 0)
+        while (recv(fd, scratch, sizeof scratch, 0) > 0)
             ;
-    if (parked && roll(2)) {
+    if (parked && random_below(2)) {
         fc_http_req *req = parked;
-        if (roll(2) && !req->body_done) {
+        if (random_below(2) && !req->body_done) {
             parked = NULL;
             fc_http_resume(req);
         } else {
-            answer(req);
+            respond(req);
         }
     }
 }
@@ -127,7 +126,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     settings.out_high = 100;
     settings.out_low = 10;
     fc_http_server_init(&server, loop, &ops, NULL, &settings);
-    dice = data[0] | (uint32_t)size << 8;
+    rng_state = data[0] | (uint32_t)size << 8;
     parked = NULL;
     int pair[2];
     if (!loop || socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) < 0)
@@ -137,21 +136,21 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         abort();
     size_t at = 1;
     for (unsigned rounds = 0; at < size && rounds < 10000; rounds++) {
-        size_t piece = roll(4) ? 1 + roll(64) : size - at;
+        size_t piece = random_below(4) ? 1 + random_below(64) : size - at;
         ssize_t n = send(pair[1], data + at, piece < size - at ? piece : size - at, MSG_NOSIGNAL);
         if (n > 0)
             at += (size_t)n;
         else if (errno != EAGAIN)
             break;
-        turn(pair[1]);
+        step(pair[1]);
     }
-    if (roll(2))
+    if (random_below(2))
         shutdown(pair[1], SHUT_WR);
     for (int i = 0; i < 4; i++)
-        turn(pair[1]);
-    if (roll(2))
+        step(pair[1]);
+    if (random_below(2))
         fc_http_server_drain(&server);
-    turn(pair[1]);
+    step(pair[1]);
     fc_http_server_stop(&server);
     while (fc_loop_run(loop, 0, BUDGET) > 0)
         ;

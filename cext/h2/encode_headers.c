@@ -1,16 +1,16 @@
-/* Text of an HTTP/1.1 message, as an owner of a stream has queued it, to HEADERS and what becomes DATA. */
+/* Conversion of a queued HTTP/1.1 message to HTTP/2 headers, body data and trailers. */
 #include <errno.h>
 #include <string.h>
 
 #include "internal.h"
 
-/* Trailers of one message. */
+/* Limits on the trailers of one message. */
 #define TRAILER_BYTES (16u * 1024u)
 #define TRAILERS_MAX 64u
 
 typedef struct head_text {
     const char *base;
-    fc_buf *hold; /* where base points into */
+    fc_buf *hold; /* The buffer that `base` points into. */
     int len;
     fc_http1_head head;
     fc_http1_field fields[H2_FIELDS_MAX];
@@ -25,8 +25,8 @@ static nghttp2_nv nv(const char *name, size_t name_len, const char *value, size_
                         .flags = NGHTTP2_NV_FLAG_NONE};
 }
 
-/* What frames a connection means nothing here (RFC 9113 8.2.2); Host has become :authority. */
-static bool goes_on(const fc_http1_field *f, const char *base, bool request)
+/* Return whether to send a header. Connection-specific ones are forbidden (RFC 9113 8.2.2); Host becomes :authority. */
+static bool is_forwarded(const fc_http1_field *f, const char *base, bool request)
 {
     switch (f->id) {
     case FC_FIELD_CONNECTION:
@@ -46,7 +46,7 @@ static bool goes_on(const fc_http1_field *f, const char *base, bool request)
 
 static int parse(const fc_h2_stream *s, const char *p, size_t n, head_text *t)
 {
-    /* It is our own text: only what it means is asked, and no limit is its limit. */
+    /* This process generated the text, so no size limits apply. */
     static const fc_http1_limits limits = {
         .head_bytes_max = UINT32_MAX, .target_bytes_max = UINT32_MAX, .flags = FC_HTTP1_LENIENT_MISSING_HOST};
     t->base = p;
@@ -56,7 +56,7 @@ static int parse(const fc_h2_stream *s, const char *p, size_t n, head_text *t)
     return t->len;
 }
 
-/* The head at the beginning of the queue. Usually it is one piece of it. */
+/* Parse the headers at the front of the output queue. They are usually in a single segment. */
 static int find_head(fc_h2_stream *s, head_text *t)
 {
     fc_outq *q = &s->conn->out;
@@ -87,7 +87,7 @@ static size_t put_fields(nghttp2_nv *out, size_t n, const char *base, const fc_h
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
-        if (goes_on(f, base, request))
+        if (is_forwarded(f, base, request))
             out[n++] = nv(base + f->name.off, f->name.len, base + f->value.off, f->value.len);
     }
     return n;
@@ -149,7 +149,7 @@ int h2_write_head(fc_h2_stream *s)
         if (t.head.framing == FC_BODY_CHUNKED)
             fc_chunked_init(&s->out_chunks, 0);
     }
-    rc = h2_write_body(s); /* before: a body that is whole and empty ends with the head */
+    rc = h2_write_body(s); /* Process the body first, so that HEADERS can carry END_STREAM if it is empty. */
     if (rc == 0)
         rc = submit_head(s, &t);
     if (t.hold)
@@ -160,23 +160,23 @@ int h2_write_head(fc_h2_stream *s)
 static int write_length(fc_h2_stream *s)
 {
     fc_outq *q = &s->conn->out;
-    size_t room = s->ready.bytes < H2_READY_BYTES ? H2_READY_BYTES - s->ready.bytes : 0;
-    size_t n = q->bytes < room ? q->bytes : room;
+    size_t capacity = s->ready.bytes < H2_READY_BYTES ? H2_READY_BYTES - s->ready.bytes : 0;
+    size_t n = q->bytes < capacity ? q->bytes : capacity;
     if (n > s->out_left)
         n = (size_t)s->out_left;
     s->out_left -= n;
     return fc_outq_move(q, &s->ready, n);
 }
 
-/* The trailer section, from the queue to a block of its own. 1: it was whole. */
+/* Move the trailers from the output queue to out_trailers. Returns 1 if complete, 0 if incomplete, or -errno. */
 static int take_trailers(fc_h2_stream *s)
 {
     static const fc_http1_limits limits = {.head_bytes_max = TRAILER_BYTES, .target_bytes_max = 0};
-    char room[TRAILER_BYTES];
+    char scratch[TRAILER_BYTES];
     const char *p;
     fc_http1_field fields[TRAILERS_MAX];
     fc_http1_head head = {.fields = fields, .fields_max = TRAILERS_MAX};
-    ssize_t n = fc_outq_peek(&s->conn->out, room, sizeof room, &p);
+    ssize_t n = fc_outq_peek(&s->conn->out, scratch, sizeof scratch, &p);
     int rc = n > 0 ? fc_http1_parse_trailers(p, (size_t)n, 0, &limits, &head) : FC_HTTP1_PARTIAL;
     if (rc == FC_HTTP1_PARTIAL)
         return 0;
@@ -211,7 +211,7 @@ static int write_chunks(fc_h2_stream *s)
         fc_slice front = fc_outq_front(q), data;
         size_t used;
         if (!front.n)
-            return -EPIPE; /* a file in the middle of chunks: no owner does that */
+            return -EPIPE; /* File segments are not supported in a chunked body. */
         switch (fc_chunked_next(&s->out_chunks, front.p, front.n, &used, &data)) {
         case FC_CHUNK_MORE:
             fc_outq_consume(q, used);
@@ -242,14 +242,15 @@ int h2_write_body(fc_h2_stream *s)
     else if (s->out == H2_OUT_BODY && s->out_framing == FC_BODY_LENGTH)
         rc = write_length(s);
     else if (s->out == H2_OUT_BODY && s->out_framing == FC_BODY_CLOSE)
-        rc = -EPIPE; /* an end without a frame: its owner speaks HTTP/1.1 and says how long a body is */
+        rc = -EPIPE; /* Close-delimited bodies are not supported. */
     if (rc == 0 && s->out == H2_OUT_TRAILERS)
         rc = take_trailers(s);
     if (rc < 0)
         return rc;
-    bool whole = s->out == H2_OUT_TRAILERS ? rc == 1
-                                           : s->out == H2_OUT_BODY && s->out_framing != FC_BODY_CHUNKED && !s->out_left;
-    if (whole) {
+    bool complete = s->out == H2_OUT_TRAILERS
+                        ? rc == 1
+                        : s->out == H2_OUT_BODY && s->out_framing != FC_BODY_CHUNKED && !s->out_left;
+    if (complete) {
         s->out = H2_OUT_DONE;
         s->out_eof = true;
     }

@@ -1,5 +1,4 @@
-/* internal.h - what the files of this folder share: session.c (frames and their budget), stream.c (a stream as a
- * transport), read_head.c (fields to text) and write_head.c (text to fields). */
+/* Internal types of the HTTP/2 implementation. */
 #ifndef FC_H2_INTERNAL_H
 #define FC_H2_INTERNAL_H
 
@@ -10,26 +9,25 @@
 #include "fc/proto/chunked.h"
 #include "fc/proto/http1.h"
 
-/* Decoded bytes of one message that are ready to be framed; more stay in their owner's queue, where watermarks count
- * them. */
+/* Maximum body bytes staged for framing per stream. The rest stays in the owner's queue, where watermarks apply. */
 #define H2_READY_BYTES (64u * 1024u)
-/* Smaller bytes than this are copied behind their frame's head: one piece for the kernel instead of two. */
+/* Payloads up to this size are copied after the frame header, so that they form one segment instead of two. */
 #define H2_COPY_BYTES 1024u
-/* Fields of one head from an owner. */
+/* Maximum number of headers in an outgoing message. */
 #define H2_FIELDS_MAX 320u
 
 typedef enum h2_pseudo { H2_METHOD, H2_SCHEME, H2_AUTHORITY, H2_PATH, H2_STATUS, H2_PSEUDOS } h2_pseudo;
 
-/* The header block that is coming in; blocks of a connection follow each other (RFC 9113 4.3). */
+/* The header block being received. Blocks are never interleaved on a connection (RFC 9113 4.3). */
 typedef struct h2_block {
-    fc_h2_stream *stream; /* NULL: none, or nobody wants it */
+    fc_h2_stream *stream; /* NULL if there is no block or it is being discarded. */
     nghttp2_rcbuf *pseudo[H2_PSEUDOS];
     nghttp2_rcbuf *length; /* content-length */
     nghttp2_rcbuf *host;
-    fc_buf *buf;     /* the text so far */
+    fc_buf *buf;     /* HTTP/1.1 text generated so far. */
     fc_buf *cookies; /* the value of Cookie so far */
     bool open, begun, too_large, grpc, trailers;
-    uint64_t received; /* bytes of the connection when it began */
+    uint64_t received; /* The session's `received` count when the block began. */
 } h2_block;
 
 struct fc_h2 {
@@ -39,66 +37,66 @@ struct fc_h2 {
     fc_h2_settings settings;
     const fc_h2_ops *ops;
     void *owner;
-    fc_task task; /* writing; the end */
+    fc_task task; /* Performs deferred writes, and finally frees the session. */
     fc_h2_stream *streams;
-    fc_buf *in;      /* what is being read */
-    fc_buf *framing; /* where heads of frames are put */
+    fc_buf *in;      /* Current input buffer. */
+    fc_buf *framing; /* Buffer for frame headers and other copied output. */
     h2_block block;
     uint64_t received, queued;
-    uint64_t data_end;  /* `queued` after the last DATA frame of any stream */
-    uint64_t ping_mark; /* `data_end` when the last PING arrived */
-    uint64_t held;      /* bytes of bodies nobody has received */
-    uint64_t owed;      /* bytes the connection's window will be opened by */
-    uint64_t budget_ns; /* the time up to which control frames have used up the budget */
+    uint64_t data_end;        /* `queued` after the last DATA frame of any stream */
+    uint64_t ping_mark;       /* `data_end` when the last PING arrived */
+    uint64_t held;            /* Body bytes that stream owners have not read yet. */
+    uint64_t withheld_window; /* Bytes of connection window updates that are being withheld. */
+    uint64_t budget_ns;       /* the time up to which control frames have used up the budget */
     uint32_t open;
-    int connected; /* clients: 1 not yet, 0 the peer has greeted, -errno it will not */
+    int connected; /* Clients: 1 until the server's preface arrives, then 0; -errno on failure. */
     bool begun;    /* frames may be sent */
-    bool dead, leaving;
+    bool dead, draining;
     bool exclusive;      /* See fc_h2_reserve. */
     bool limit_exceeded; /* The peer sent GOAWAY with ENHANCE_YOUR_CALM. */
-    bool blocked;        /* nghttp2 had more than the connection's queue has room for */
-    const char *trouble;
+    bool blocked;        /* nghttp2 stopped writing because the output queue was full. */
+    const char *error_text;
 };
 
 typedef enum h2_out { H2_OUT_HEAD, H2_OUT_BODY, H2_OUT_TRAILERS, H2_OUT_DONE } h2_out;
 
 struct fc_h2_stream {
     fc_transport base;
-    fc_h2 *h2;     /* NULL: it has gone */
-    fc_conn *conn; /* NULL: its owner has let go, or never was */
+    fc_h2 *h2;     /* NULL after the session was freed. */
+    fc_conn *conn; /* NULL if the stream has no owner. */
     fc_h2_stream *next, **link;
-    fc_task task;    /* events; the end */
-    fc_timer linger; /* without an owner */
+    fc_task task;    /* Delivers events, and finally frees the stream. */
+    fc_timer linger; /* Timeout that applies after the owner has closed. */
     uint32_t events;
-    int32_t id;      /* 0: a client's that has not asked yet */
+    int32_t id;      /* 0 until a client submits its request. */
     uint8_t method;  /* fc_http_method of the request */
-    bool closed;     /* nghttp2 knows it no more */
+    bool closed;     /* nghttp2 has closed the stream. */
     bool rejected;   /* See fc_h2_rejected. */
     bool head_sent;  /* Its HEADERS frame has been queued on the connection. */
     bool collateral; /* See fc_h2_collateral. */
-    int error;       /* it was reset: -errno; 0: it was not */
-    /* in */
-    fc_buf *text; /* a head, or trailers: text->data[text_pos .. used) */
+    int error;       /* -errno if the stream was reset, otherwise 0. */
+    /* Inbound state. */
+    fc_buf *text; /* Unread headers or trailers: text->data[text_pos .. used). */
     uint32_t text_pos;
     fc_outq body;
-    fc_buf *tail;     /* where small pieces of the body are put together */
-    fc_buf *trailers; /* after the body */
+    fc_buf *tail;     /* Buffer that coalesces small DATA payloads. */
+    fc_buf *trailers; /* Delivered after the body. */
     uint64_t chunk_left;
-    char frame[FC_CHUNK_HEAD_MAX]; /* of a chunk */
+    char frame[FC_CHUNK_HEAD_MAX]; /* Pending chunk header or terminator. */
     uint8_t frame_pos, frame_len;
-    const char *trouble;              /* why its session has gone */
-    uint64_t in_left;                 /* of a body with a length */
-    bool in_head;                     /* the final head is complete */
-    bool in_chunked, in_end, in_told; /* the peer's side has ended; and the last chunk has been put into words */
-    /* out */
+    const char *error_text;                      /* Reason why the session ended. */
+    uint64_t in_left;                            /* Remaining bytes of a Content-Length body. */
+    bool in_head;                                /* The final (not interim) headers are complete. */
+    bool in_chunked, in_end, last_chunk_emitted; /* in_end is set once END_STREAM has arrived. */
+    /* Outbound state. */
     h2_out out;
     uint8_t out_framing; /* fc_http1_framing */
     uint64_t out_left;
     fc_chunked out_chunks;
     fc_outq ready;
-    bool out_eof;                  /* `ready` holds all that is left */
-    bool out_sent;                 /* and it has been framed */
-    fc_buf *out_trailers;          /* text, for when the body has been framed */
+    bool out_eof;                  /* `ready` holds the whole rest of the body. */
+    bool out_sent;                 /* END_STREAM has been sent. */
+    fc_buf *out_trailers;          /* Trailer text to submit after the body. */
     bool deferred;                 /* nghttp2 waits for nghttp2_session_resume_data */
     uint64_t data_bytes, data_end; /* DATA framed in total, and the session's `queued` after the last frame */
     uint64_t sent_mark;            /* how much of the session's output had been sent at the last progress check */
@@ -107,7 +105,7 @@ struct fc_h2_stream {
 
 /* --- session.c */
 void h2_schedule(fc_h2 *h2);
-/* n bytes of bodies are held no longer. */
+/* Account for `n` consumed body bytes, and reopen the connection window if possible. */
 void h2_release(fc_h2 *h2, size_t n);
 /* Queue copied bytes on the connection. */
 int h2_put(fc_h2 *h2, const char *p, size_t n);
@@ -115,29 +113,29 @@ int h2_put(fc_h2 *h2, const char *p, size_t n);
 /* --- stream.c */
 fc_h2_stream *h2_stream_new(fc_h2 *h2, int32_t id);
 void h2_stream_event(fc_h2_stream *s, uint32_t events);
-/* The peer brought bytes; they lie in buf. 0 or -ENOMEM. */
+/* Queue a received DATA payload that is stored in `buf`. Returns 0 or -ENOMEM. */
 int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n);
-/* nghttp2 is done with it. */
+/* Handle nghttp2 closing the stream with error `code`. */
 void h2_stream_closed(fc_h2_stream *s, uint32_t code);
-void h2_stream_gone(fc_h2_stream *s); /* its session is */
+void h2_stream_session_lost(fc_h2_stream *s); /* Fail a stream whose session is being freed. */
 nghttp2_data_provider h2_stream_body(fc_h2_stream *s);
-/* Our side has ended on the wire. */
+/* Record that END_STREAM has been sent. */
 void h2_stream_out_sent(fc_h2_stream *s);
 int h2_stream_send_data(fc_h2_stream *s, const uint8_t *frame_head, size_t n);
 
-/* --- read_head.c: callbacks of nghttp2, which tell a stream */
+/* --- decode_headers.c */
 void h2_block_begin(fc_h2 *h2, fc_h2_stream *s, bool trailers);
 int h2_block_field(fc_h2 *h2, nghttp2_rcbuf *name, nghttp2_rcbuf *value);
-/* The block is complete: its text is the stream's. 0 or -ENOMEM. */
+/* Finish the header block and pass its text to the stream. Returns 0 or -ENOMEM. */
 int h2_block_end(fc_h2 *h2, bool end_stream);
 void h2_block_drop(fc_h2 *h2);
 
-/* --- write_head.c */
-/* A head at the beginning of the owner's queue is submitted and taken out. 1 done; 0 it is not whole yet; -errno. */
+/* --- encode_headers.c */
+/* Submit and consume the headers at the front of the owner's queue. Returns 1, 0 if they are incomplete, or -errno. */
 int h2_write_head(fc_h2_stream *s);
-/* What follows the body, now that it has been framed. 0 or -errno. */
+/* Submit the trailers after the body has been framed. Returns 0 or -errno. */
 int h2_write_trailers(fc_h2_stream *s);
-/* Move what is ready of the body. 0 or -errno. */
+/* Move body bytes from the owner's queue to `ready`. Returns 0 or -errno. */
 int h2_write_body(fc_h2_stream *s);
 
 #endif

@@ -1,14 +1,12 @@
-/* conn_internal.h - what the files of the HTTP server share: server.c (accepting, draining), http_conn.c (one
- * connection's states), http_body.c (what follows a head), http_session.c (HTTP/2) and request.c (what the application
- * calls). */
+/* Internal interface of the HTTP server. */
 #ifndef FC_HTTP_CONN_INTERNAL_H
 #define FC_HTTP_CONN_INTERNAL_H
 
 #include "fc/net/http_server.h"
 
-/* A refused client's bytes are swallowed up to this many while we wait for it to read the answer. */
+/* Maximum input to discard during a lingering close, while the client reads the response. */
 #define FC_HTTP_LINGER_BYTES (256u * 1024u)
-/* A body nobody asked for is read and dropped, rather than the connection closed, when this little of it is left. */
+/* An unread request body up to this size is discarded, so that the connection can be reused. */
 #define FC_HTTP_SKIP_BYTES (64u * 1024u)
 
 static inline uint64_t now_ms(const fc_http_conn *c) { return fc_loop_now_ms(c->conn.loop); }
@@ -21,52 +19,52 @@ static inline void drop_input(fc_http_conn *c)
     c->pos = 0;
 }
 
-/* Put a connected socket under the server's care; the descriptor is taken on success. */
+/* Start serving a connected socket. Takes ownership of `fd` on success. */
 int fc_http_conn_start(fc_http_server *server, int fd, const fc_addr *peer, fc_securer *securer);
-/* Draining has begun: an idle connection gets drain_idle_ms from now. */
+/* Start draining the connection. If it is idle, it closes after drain_idle_ms. */
 void fc_http_conn_drain(fc_http_conn *c);
-/* Over at once; a request under way hears of it through `failed`. */
+/* Close the connection immediately and call ops->failed for any active request. */
 void fc_http_conn_kill(fc_http_conn *c, fc_http_failure why);
-/* The request failed while its answer may not have begun: the application gets the chance to say so to the client. */
+/* Fail the request, letting the application send an error response if that is still possible. */
 void fc_http_conn_fail(fc_http_conn *c, fc_http_failure why);
-/* No further request will be read here; what was answered already still goes out (a client may half-close its side as
- * soon as it has asked, and goes on reading). */
+/* Stop reading requests and close after the queued responses are sent. A half-closed client may still be reading. */
 void fc_http_conn_finish(fc_http_conn *c);
 /* Call when an idle deadline has expired. Returns true, and sets a new one, if the client was still receiving. */
 bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms);
 /* Report that the client is being cut off for not reading. */
 void fc_http_conn_stalled(fc_http_conn *c);
 void fc_http_conn_close(fc_http_conn *c);
-/* After an answer: on to the next request, or away. */
-void fc_http_conn_settle(fc_http_conn *c);
+/* Continue with the next request after a response, or close the connection. */
+void fc_http_conn_after_response(fc_http_conn *c);
 void fc_http_conn_req_free(fc_http_conn *c);
 
-/* Room for more bytes behind those not yet used, moving them to a fresh block when this one is shared or full. */
-bool fc_http_conn_input_room(fc_http_conn *c, size_t want);
-/* > 0 bytes added; 0 end of stream; -EAGAIN; another error. */
+/* Reserve `want` bytes after the pending input, moving it if the buffer is shared or full. Returns false if out of
+ * memory. */
+bool fc_http_conn_input_reserve(fc_http_conn *c, size_t want);
+/* Read into the input buffer. Returns the number of bytes, 0 at EOF, -EAGAIN or another -errno. */
 ssize_t fc_http_conn_input_read(fc_http_conn *c);
-/* Come back to ops->read at the end of the batch, also for bytes that are already in our own buffer. */
-void fc_http_conn_again(fc_http_conn *c);
+/* Schedule ops->read for the end of the event batch, even if the only input is already buffered. */
+void fc_http_conn_schedule_read(fc_http_conn *c);
 void fc_http_conn_flush(fc_http_conn *c);
 void fc_http_conn_idle(fc_http_conn *c, bool idle);
-void fc_http_conn_read_deadline(fc_http_conn *c, uint32_t in_ms); /* 0: none */
+void fc_http_conn_read_deadline(fc_http_conn *c, uint32_t in_ms); /* 0 clears the deadline. */
 void fc_http_conn_body_deadline(fc_http_conn *c);
 
 void fc_http_conn_read_body(fc_http_conn *c);
 void fc_http_conn_read_tunnel(fc_http_conn *c);
 void fc_http_conn_read_linger(fc_http_conn *c);
 
-/* --- http_session.c */
-/* A connection over a stream of a session. 0 or -errno. */
-int fc_http_conn_start_over(fc_http_server *server, fc_http_conn *session, fc_h2_stream *stream);
-/* REQUIRES settings.h2 and that no request has been read. 1: it is a session now; 0: it is not; -EAGAIN: the bytes so
- * far may be the preface. */
-int fc_http_session_look(fc_http_conn *c);
+/* --- http2_session.c */
+/* Create a connection for an HTTP/2 stream. Returns 0 or -errno. */
+int fc_http_conn_start_stream(fc_http_server *server, fc_http_conn *session, fc_h2_stream *stream);
+/* Detect HTTP/2 before the first request; requires settings.h2. Returns 1 if the connection switched to HTTP/2, 0 for
+ * HTTP/1, or -EAGAIN if more input is needed. */
+int fc_http_session_detect(fc_http_conn *c);
 void fc_http_session_read(fc_http_conn *c);
 void fc_http_session_timeout(fc_http_conn *c);
 void fc_http_session_drain(fc_http_conn *c);
 
-/* A connection has gone: room to accept again, or the end of draining. */
-void fc_http_server_left(fc_http_server *server, bool stream);
+/* Resume accepting or finish draining, as needed, after a connection has closed. */
+void fc_http_server_conn_closed(fc_http_server *server, bool stream);
 
 #endif

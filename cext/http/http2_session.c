@@ -1,45 +1,45 @@
-/* A client's connection that speaks HTTP/2: when it begins and ends. Its streams are connections of their own. */
+/* Start, timeouts and shutdown of server-side HTTP/2 sessions. Each stream is a separate fc_http_conn. */
 #include <errno.h>
 #include <nghttp2/nghttp2.h>
 #include <string.h>
 
 #include "conn_internal.h"
 
-static fc_http_conn *of(fc_h2 *h2) { return fc_h2_owner(h2); }
+static fc_http_conn *http_conn_of(fc_h2 *h2) { return fc_h2_owner(h2); }
 
 static int on_opened(fc_h2 *h2, fc_h2_stream *stream)
 {
-    fc_http_conn *c = of(h2);
+    fc_http_conn *c = http_conn_of(h2);
     c->requests++;
     c->idle_extended = false;
-    return fc_http_conn_start_over(c->server, c, stream);
+    return fc_http_conn_start_stream(c->server, c, stream);
 }
 
-/* What the client owes us now, and until when. */
+/* Update the session's read deadline and idle state, and enforce requests_max. */
 static void on_changed(fc_h2 *h2)
 {
-    fc_http_conn *c = of(h2);
+    fc_http_conn *c = http_conn_of(h2);
     const fc_http_settings *s = &c->server->settings;
     bool idle = fc_h2_streams(h2) == 0, in_header = fc_h2_in_header(h2);
     uint32_t max = s->requests_max;
-    if (max && c->requests >= max && !fc_h2_leaving(h2))
-        fc_h2_leave(h2, true);
+    if (max && c->requests >= max && !fc_h2_is_draining(h2))
+        fc_h2_drain(h2, true);
     if (in_header) {
-        if (!c->owes_header)
+        if (!c->in_header_block)
             fc_http_conn_read_deadline(c, s->header_timeout_ms);
     } else if (idle) {
-        if (!c->idle || c->owes_header)
+        if (!c->idle || c->in_header_block)
             fc_http_conn_read_deadline(c, c->server->draining ? s->drain_idle_ms : s->idle_timeout_ms);
     } else if (!c->server->draining) {
         fc_http_conn_read_deadline(c, 0);
     }
-    c->owes_header = in_header;
+    c->in_header_block = in_header;
     fc_http_conn_idle(c, idle && !in_header);
 }
 
 static void on_flush(fc_h2 *h2)
 {
-    fc_http_conn *c = of(h2);
+    fc_http_conn *c = http_conn_of(h2);
     c->queued = fc_h2_queued(h2);
     fc_http_conn_flush(c);
 }
@@ -47,8 +47,8 @@ static void on_flush(fc_h2 *h2)
 static void on_failed(fc_h2 *h2, const char *why)
 {
     (void)why;
-    fc_http_conn *c = of(h2);
-    bool graceful = fc_h2_leaving(h2);
+    fc_http_conn *c = http_conn_of(h2);
+    bool graceful = fc_h2_is_draining(h2);
     if (!graceful)
         c->server->stats.h2_failed++;
     if (fc_conn_flush(&c->conn) < 0 || !graceful || !fc_conn_backlog(&c->conn)) {
@@ -58,16 +58,16 @@ static void on_failed(fc_h2 *h2, const char *why)
     /* The last responses are framed but not delivered. Close as HTTP/1.1 does, so that a slow client receives them. */
     fc_h2_free(h2);
     c->h2 = NULL;
-    c->state = FC_HTTP_ANSWER;
+    c->state = FC_HTTP_RESPONSE;
     c->close_after = true;
     c->linger_left = FC_HTTP_LINGER_BYTES;
     fc_http_conn_idle(c, false);
     fc_http_conn_read_deadline(c, 0);
     fc_http_conn_flush(c);
-    fc_http_conn_settle(c);
+    fc_http_conn_after_response(c);
 }
 
-static void on_stalled(fc_h2 *h2) { fc_http_conn_stalled(of(h2)); }
+static void on_stalled(fc_h2 *h2) { fc_http_conn_stalled(http_conn_of(h2)); }
 
 static const fc_h2_ops session_ops = {
     .opened = on_opened,
@@ -77,7 +77,7 @@ static const fc_h2_ops session_ops = {
     .stalled = on_stalled,
 };
 
-static int begin(fc_http_conn *c)
+static int start_session(fc_http_conn *c)
 {
     c->h2 = fc_h2_new(&c->conn, true, c->secure, &c->server->settings.streams, &session_ops, c);
     if (!c->h2)
@@ -85,7 +85,8 @@ static int begin(fc_http_conn *c)
     c->state = FC_HTTP_SESSION;
     c->processing = false;
     c->server->stats.h2_sessions++;
-    fc_http_conn_read_deadline(c, c->server->settings.header_timeout_ms); /* its SETTINGS come with its preface */
+    /* The client's SETTINGS must follow its preface promptly. */
+    fc_http_conn_read_deadline(c, c->server->settings.header_timeout_ms);
     if (c->server->draining)
         fc_http_session_drain(c);
     fc_buf *in = c->in;
@@ -97,30 +98,30 @@ static int begin(fc_http_conn *c)
         fc_buf_unref(in);
     }
     if (!c->conn.dead)
-        fc_http_conn_again(c);
+        fc_http_conn_schedule_read(c);
     return 1;
 }
 
-int fc_http_session_look(fc_http_conn *c)
+int fc_http_session_detect(fc_http_conn *c)
 {
     size_t n = input_len(c) < FC_H2_PREFACE_LEN ? input_len(c) : FC_H2_PREFACE_LEN;
-    bool agreed = false;
+    bool negotiated = false;
     if (c->secure) {
         fc_slice protocol = c->conn.transport->ops->protocol(&c->conn);
-        agreed = protocol.n == 2 && memcmp(protocol.p, "h2", 2) == 0;
-        if (!agreed)
-            return 0; /* RFC 9113 3.2: over TLS it is agreed on, or not spoken */
+        negotiated = protocol.n == 2 && memcmp(protocol.p, "h2", 2) == 0;
+        if (!negotiated)
+            return 0; /* Over TLS, HTTP/2 requires ALPN (RFC 9113 3.2). */
     }
     if (n == 0)
         return -EAGAIN;
-    bool fits = memcmp(c->in->data + c->pos, FC_H2_PREFACE, n) == 0;
-    if (!agreed && !fits)
+    bool matches_preface = memcmp(c->in->data + c->pos, FC_H2_PREFACE, n) == 0;
+    if (!negotiated && !matches_preface)
         return 0;
-    if (!agreed && n < FC_H2_PREFACE_LEN)
+    if (!negotiated && n < FC_H2_PREFACE_LEN)
         return -EAGAIN;
-    if (begin(c) < 0)
+    if (start_session(c) < 0)
         fc_http_conn_kill(c, FC_HTTP_NO_MEMORY);
-    return 1; /* what does not fit is nghttp2's to refuse */
+    return 1; /* nghttp2 rejects an invalid preface. */
 }
 
 void fc_http_session_read(fc_http_conn *c)
@@ -131,24 +132,24 @@ void fc_http_session_read(fc_http_conn *c)
 
 void fc_http_session_drain(fc_http_conn *c)
 {
-    /* First that none may follow, and once that can have arrived, which ones did (RFC 9113 6.8). */
-    fc_h2_leave(c->h2, false);
+    /* Send a shutdown notice now, and the final GOAWAY once requests in transit have arrived (RFC 9113 6.8). */
+    fc_h2_drain(c->h2, false);
     fc_http_conn_read_deadline(c, c->server->settings.drain_idle_ms);
 }
 
 void fc_http_session_timeout(fc_http_conn *c)
 {
-    if (c->owes_header) {
+    if (c->in_header_block) {
         c->server->stats.h2_failed++;
-        fc_h2_quit(c->h2, NGHTTP2_ENHANCE_YOUR_CALM);
+        fc_h2_terminate(c->h2, NGHTTP2_ENHANCE_YOUR_CALM);
         fc_http_conn_close(c);
     } else if (fc_h2_streams(c->h2) == 0) {
         const fc_http_settings *s = &c->server->settings;
         if (fc_http_conn_extend_idle(c, c->server->draining ? s->drain_idle_ms : s->idle_timeout_ms))
             return;
-        fc_h2_quit(c->h2, NGHTTP2_NO_ERROR);
+        fc_h2_terminate(c->h2, NGHTTP2_NO_ERROR);
         fc_http_conn_close(c);
     } else if (c->server->draining) {
-        fc_h2_leave(c->h2, true);
+        fc_h2_drain(c->h2, true);
     }
 }

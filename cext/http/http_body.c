@@ -1,24 +1,24 @@
-/* What follows a head: the body in either framing, its trailers, a tunnel's bytes, and what nobody wants any more. */
+/* Reading of request bodies, trailers and tunnel data, and discarding of input during a lingering close. */
 #include <errno.h>
 
 #include "conn_internal.h"
 
-/* Blocks read from one connection per turn before others get theirs. */
-#define READS_PER_TURN 4
+/* Buffers read from one connection before yielding to the others. */
+#define READS_PER_EVENT 4
 
 static void body_complete(fc_http_conn *c, const char *base, const fc_http1_head *trailers)
 {
     fc_http_req *req = c->req;
     req->body_done = true;
-    c->state = FC_HTTP_ANSWER;
+    c->state = FC_HTTP_RESPONSE;
     fc_http_conn_read_deadline(c, 0);
-    if (req->ended) /* the answer was complete before the body: skipped to here */
-        fc_http_conn_req_free(c), fc_http_conn_settle(c);
+    if (req->ended) /* The response finished first, and the body has now been discarded. */
+        fc_http_conn_req_free(c), fc_http_conn_after_response(c);
     else
         c->server->ops->body_end(req, base, trailers);
 }
 
-static bool take_trailers(fc_http_conn *c)
+static bool parse_trailers(fc_http_conn *c)
 {
     fc_http1_field fields[32];
     fc_http1_head head = {.fields = fields, .fields_max = FC_ARRAY_LEN(fields)};
@@ -41,27 +41,27 @@ static bool take_trailers(fc_http_conn *c)
     return true;
 }
 
-static void give_body(fc_http_conn *c, const char *p, size_t n)
+static void deliver_body(fc_http_conn *c, const char *p, size_t n)
 {
     fc_http_req *req = c->req;
     req->body_in += n;
     if (!req->ended) {
         c->server->ops->body(req, c->in, p, n);
     } else if (req->head.framing == FC_BODY_CHUNKED) {
-        if (n > req->body_left) { /* longer than is worth skipping */
+        if (n > req->body_left) { /* The body is too long to discard. */
             fc_http_conn_req_free(c);
             c->close_after = true;
             c->linger_left = FC_HTTP_LINGER_BYTES;
-            c->state = FC_HTTP_ANSWER;
-            fc_http_conn_settle(c);
+            c->state = FC_HTTP_RESPONSE;
+            fc_http_conn_after_response(c);
         } else {
             req->body_left -= n;
         }
     }
 }
 
-/* Decode what is here until it is used up, reading was paused, or the body is complete. */
-static void take_body(fc_http_conn *c)
+/* Decode buffered input until it is exhausted, reading is paused, or the body is complete. */
+static void decode_body(fc_http_conn *c)
 {
     fc_http_req *req = c->req;
     uint64_t max = c->server->settings.body_bytes_max;
@@ -73,7 +73,7 @@ static void take_body(fc_http_conn *c)
                 n = req->body_left;
             req->body_left -= n;
             c->pos += (uint32_t)n;
-            give_body(c, p, n);
+            deliver_body(c, p, n);
             if (c->req == req && req->body_left == 0 && c->state == FC_HTTP_BODY)
                 body_complete(c, NULL, NULL);
             continue;
@@ -88,46 +88,46 @@ static void take_body(fc_http_conn *c)
             if (max && req->body_in + data.n > max)
                 fc_http_conn_fail(c, FC_HTTP_BODY_TOO_LARGE);
             else
-                give_body(c, data.p, data.n);
+                deliver_body(c, data.p, data.n);
         } else if (got == FC_CHUNK_LAST) {
             c->state = FC_HTTP_TRAILERS;
             c->last_len = 0;
         }
     }
     if (c->req == req && c->state == FC_HTTP_TRAILERS && input_len(c))
-        take_trailers(c);
+        parse_trailers(c);
 }
 
 void fc_http_conn_read_body(fc_http_conn *c)
 {
     fc_http_req *req = c->req;
-    take_body(c);
+    decode_body(c);
     for (int i = 0; c->req == req && !c->conn.dead && (c->state == FC_HTTP_BODY || c->state == FC_HTTP_TRAILERS) &&
                     !c->conn.paused && c->conn.readable;
          i++) {
-        if (i == READS_PER_TURN) {
-            fc_conn_again(&c->conn);
+        if (i == READS_PER_EVENT) {
+            fc_conn_schedule_read(&c->conn);
             return;
         }
         bool large = req->head.framing != FC_BODY_LENGTH || req->body_left > FC_BUF_MEDIUM;
         size_t want = c->state == FC_HTTP_TRAILERS ? 1024 : large ? FC_BUF_LARGE : FC_BUF_MEDIUM;
-        if (!fc_http_conn_input_room(c, want)) {
+        if (!fc_http_conn_input_reserve(c, want)) {
             fc_http_conn_fail(c, FC_HTTP_NO_MEMORY);
             return;
         }
         ssize_t n = fc_http_conn_input_read(c);
         if (n == -EAGAIN)
             break;
-        if (n == 0 && req->ended) { /* skipping a body whose answer is on its way */
+        if (n == 0 && req->ended) { /* The body was being discarded; the response must still be sent. */
             fc_http_conn_finish(c);
             return;
         }
         if (n <= 0) {
-            fc_http_conn_fail(c, FC_HTTP_CLIENT_GONE);
+            fc_http_conn_fail(c, FC_HTTP_CLIENT_CLOSED);
             return;
         }
         fc_http_conn_body_deadline(c);
-        take_body(c);
+        decode_body(c);
     }
     if (!c->conn.dead && c->in && input_len(c) == 0)
         drop_input(c);
@@ -147,11 +147,11 @@ void fc_http_conn_read_tunnel(fc_http_conn *c)
         }
         if (!c->conn.readable)
             break;
-        if (i >= READS_PER_TURN) {
-            fc_conn_again(&c->conn);
+        if (i >= READS_PER_EVENT) {
+            fc_conn_schedule_read(&c->conn);
             return;
         }
-        if (!fc_http_conn_input_room(c, FC_BUF_MEDIUM)) {
+        if (!fc_http_conn_input_reserve(c, FC_BUF_MEDIUM)) {
             fc_http_conn_fail(c, FC_HTTP_NO_MEMORY);
             return;
         }
@@ -159,7 +159,7 @@ void fc_http_conn_read_tunnel(fc_http_conn *c)
         if (n == -EAGAIN)
             break;
         if (n < 0) {
-            fc_http_conn_fail(c, FC_HTTP_CLIENT_GONE);
+            fc_http_conn_fail(c, FC_HTTP_CLIENT_CLOSED);
             return;
         }
         if (n == 0) {
@@ -174,9 +174,9 @@ void fc_http_conn_read_tunnel(fc_http_conn *c)
 
 void fc_http_conn_read_linger(fc_http_conn *c)
 {
-    char scrap[16384];
-    for (int i = 0; i < READS_PER_TURN; i++) {
-        ssize_t n = fc_conn_recv(&c->conn, scrap, sizeof scrap);
+    char discard[16384];
+    for (int i = 0; i < READS_PER_EVENT; i++) {
+        ssize_t n = fc_conn_recv(&c->conn, discard, sizeof discard);
         if (n == -EAGAIN)
             return;
         if (n <= 0 || (size_t)n >= c->linger_left) {
@@ -185,5 +185,5 @@ void fc_http_conn_read_linger(fc_http_conn *c)
         }
         c->linger_left -= (uint32_t)n;
     }
-    fc_conn_again(&c->conn);
+    fc_conn_schedule_read(&c->conn);
 }

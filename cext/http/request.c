@@ -1,10 +1,10 @@
-/* What the application does with a request: its answer, its body's pace, its end. */
+/* The application's request API: sending the response, pausing the body and ending the request. */
 #include <errno.h>
 
 #include "conn_internal.h"
 
-/* Could what is left of the body be read and dropped, to get at the next request? Not if the client waits for our leave
- * to send it, nor if it is long; a chunked one says so only on its way (fc_http_conn_read_body gives up then). */
+/* Return whether the rest of the body can be discarded to reuse the connection. It cannot if it is long or the client
+ * is waiting for 100 Continue. The length of a chunked body is checked later, while it is read. */
 static bool may_skip(const fc_http_req *req)
 {
     if (req->body_done)
@@ -14,7 +14,7 @@ static bool may_skip(const fc_http_req *req)
     return req->head.framing == FC_BODY_CHUNKED || req->body_left <= FC_HTTP_SKIP_BYTES;
 }
 
-bool fc_http_may_keep(const fc_http_req *req)
+bool fc_http_can_keep_alive(const fc_http_req *req)
 {
     const fc_http_conn *c = req->conn;
     /* The reserved admin descriptors must become free again for health checks. */
@@ -30,7 +30,7 @@ void fc_http_pause(fc_http_req *req)
         return;
     fc_conn_pause(&c->conn);
     c->paused_ms = now_ms(c);
-    fc_http_conn_read_deadline(c, 0); /* it is we who are slow */
+    fc_http_conn_read_deadline(c, 0); /* The client must not time out while the server pauses it. */
 }
 
 void fc_http_resume(fc_http_req *req)
@@ -44,7 +44,7 @@ void fc_http_resume(fc_http_req *req)
         fc_http_conn_body_deadline(c);
     }
     if (input_len(c) || c->conn.readable)
-        fc_http_conn_again(c);
+        fc_http_conn_schedule_read(c);
 }
 
 void fc_http_send_continue(fc_http_req *req)
@@ -101,8 +101,7 @@ void fc_http_end(fc_http_req *req, bool keep)
     if (req->ended)
         return;
     req->ended = true;
-    /* What the head promised stays true: a connection announced as persistent waits for its next request even if
-     * draining has begun since. */
+    /* A connection that the response declared persistent stays open, even if draining has begun since. */
     if (!keep || c->state == FC_HTTP_TUNNEL)
         c->close_after = true;
     if (c->state == FC_HTTP_TUNNEL)
@@ -114,17 +113,17 @@ void fc_http_end(fc_http_req *req, bool keep)
             if (req->head.framing == FC_BODY_CHUNKED)
                 req->body_left = FC_HTTP_SKIP_BYTES;
             fc_http_resume(req);
-            fc_http_conn_again(c);
+            fc_http_conn_schedule_read(c);
             return;
         }
         c->close_after = true;
-        c->linger_left = FC_HTTP_LINGER_BYTES; /* more will come, though nothing may be here yet */
+        c->linger_left = FC_HTTP_LINGER_BYTES; /* More of the body will arrive, even if none is buffered yet. */
     }
-    c->state = FC_HTTP_ANSWER;
+    c->state = FC_HTTP_RESPONSE;
     fc_http_conn_req_free(c);
     if (c->processing && c->close_after)
-        return; /* on_read settles after the flush */
-    fc_http_conn_settle(c);
+        return; /* on_read closes the connection after flushing. */
+    fc_http_conn_after_response(c);
 }
 
 void fc_http_abort(fc_http_req *req)
@@ -161,5 +160,5 @@ void fc_http_tunnel(fc_http_req *req)
     fc_http_conn_read_deadline(c, 0);
     fc_conn_resume(&c->conn);
     if (input_len(c) || c->conn.readable)
-        fc_http_conn_again(c);
+        fc_http_conn_schedule_read(c);
 }

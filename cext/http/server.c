@@ -1,4 +1,4 @@
-/* Accepting, draining and stopping. What happens on one connection is in http_conn.c. */
+/* Accepting, draining and stopping. Per-connection code is in http_conn.c. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -25,7 +25,7 @@ typedef struct fc_http_listener {
     fc_securer *securer;
     struct fc_http_listener *next;
     fc_timer retry;
-    fc_task gone;
+    fc_task free_task;
     bool watching;
 } fc_http_listener;
 
@@ -56,7 +56,7 @@ void fc_http_server_init(fc_http_server *server, fc_loop *loop, const fc_http_op
     server->ops = ops;
     server->app = app;
     server->settings = *settings;
-    /* A head has to fit one block, and its limit has to be reached before the block is full. */
+    /* The headers must fit in one buffer, and must reach their size limit before that buffer is full. */
     if (server->settings.parse.head_bytes_max > FC_BUF_LARGE - 1)
         server->settings.parse.head_bytes_max = FC_BUF_LARGE - 1;
     server->settings.streams.head_bytes_max = server->settings.parse.head_bytes_max;
@@ -135,7 +135,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     /* An admin listener takes one connection per event, so that a health check is read before a flood can evict it. */
     for (int i = 0; i < (server->admin ? 1 : ACCEPT_BATCH); i++) {
         if (!server->admin && server->stats.open >= server->settings.connections_max) {
-            listener_watch(l, false); /* fc_http_server_left turns it on again */
+            listener_watch(l, false); /* Accepting resumes when a connection closes. */
             return;
         }
         bool borrowed = false;
@@ -195,7 +195,7 @@ int fc_http_server_listen(fc_http_server *server, int fd, fc_securer *securer)
 static void free_listener(fc_loop *loop, fc_task *task)
 {
     (void)loop;
-    free(FC_CONTAINER_OF(task, fc_http_listener, gone));
+    free(FC_CONTAINER_OF(task, fc_http_listener, free_task));
 }
 
 static void stop_listening(fc_http_server *server)
@@ -206,14 +206,14 @@ static void stop_listening(fc_http_server *server)
         server->listeners = l->next;
         fc_loop_timer_cancel(server->loop, &l->retry);
         fc_loop_unwatch(server->loop, &l->io);
-        l->gone.fn = free_listener;
-        fc_loop_later(server->loop, &l->gone);
+        l->free_task.fn = free_listener;
+        fc_loop_later(server->loop, &l->free_task);
     }
 }
 
 static bool is_empty(const fc_http_server *server) { return server->stats.open == 0 && server->stats.streams == 0; }
 
-void fc_http_server_left(fc_http_server *server, bool stream)
+void fc_http_server_conn_closed(fc_http_server *server, bool stream)
 {
     if (!stream && server->stats.open + 1 == server->settings.connections_max)
         for (fc_http_listener *l = server->listeners; l; l = l->next)

@@ -19,12 +19,12 @@
 static void on_task(fc_loop *loop, fc_task *task);
 static void on_timer(fc_timer *timer, void *ctx);
 
-/* The transport's greeting, or its next step. */
-static void greet(fc_conn *c)
+/* Start or continue the transport's handshake on an outgoing connection. */
+static void advance_handshake(fc_conn *c)
 {
     int rc = c->transport ? c->transport->ops->connect(c) : 0;
-    c->greeting = rc == -EAGAIN;
-    if (c->greeting)
+    c->handshaking = rc == -EAGAIN;
+    if (c->handshaking)
         return;
     c->connecting = false;
     if (rc < 0)
@@ -44,7 +44,7 @@ static void finish_connect(fc_conn *c)
         c->ops->broken(c, -err);
         return;
     }
-    greet(c);
+    advance_handshake(c);
 }
 
 static void on_writable(fc_conn *c)
@@ -55,7 +55,7 @@ static void on_writable(fc_conn *c)
         if (c->dead)
             return;
     }
-    /* A transport without a socket takes bytes at other times, too: what follows holds for an empty queue as well. */
+    /* A transport without a socket may have emptied the queue already, so the callbacks below must still be checked. */
     int rc = c->out.len ? fc_conn_flush(c) : 0;
     if (rc < 0) {
         c->ops->broken(c, rc);
@@ -66,8 +66,8 @@ static void on_writable(fc_conn *c)
         if (c->ops->drain)
             c->ops->drain(c);
     }
-    if (!c->dead && !c->out.len && c->cut_short) {
-        c->cut_short = false;
+    if (!c->dead && !c->out.len && c->write_blocked) {
+        c->write_blocked = false;
         if (c->ops->sent)
             c->ops->sent(c);
     }
@@ -75,21 +75,21 @@ static void on_writable(fc_conn *c)
 
 #define WRITABLE (EPOLLOUT | EPOLLHUP | EPOLLERR)
 
-/* With a transport every event may move both directions: what it reads can be what lets it write. False: no more to do.
- */
+/* Advance both directions of a transport, because input may unblock its output. Returns false if the connection is
+ * closed or still connecting. */
 static bool on_transport(fc_conn *c, uint32_t events)
 {
     if (events & WRITABLE)
         c->writable = true;
-    if (c->greeting)
-        greet(c);
+    if (c->handshaking)
+        advance_handshake(c);
     else if (c->connecting && (events & WRITABLE))
         finish_connect(c);
     if (c->dead || c->connecting)
         return false;
     /* Never cleared here: the owner sets it to be called for input that is already in its own buffer. */
     c->readable |= c->transport->ops->pull(c);
-    if (c->out.len || c->over_high || c->cut_short)
+    if (c->out.len || c->over_high || c->write_blocked)
         on_writable(c);
     if (!c->dead && c->finishing && c->writable)
         fc_conn_shutdown_write(c);
@@ -111,7 +111,7 @@ void fc_conn_event(fc_conn *c, uint32_t events)
     }
     if (c->dead)
         return;
-    /* A reset arrives as ERR|HUP. Whoever is paused must hear of it too, or the exchange would live on for nobody. */
+    /* A reset arrives as ERR|HUP. A paused owner must be notified too, or it would keep serving a dead connection. */
     if (events & EPOLLERR)
         c->reset = true;
     if (c->reset && c->paused) {
@@ -128,7 +128,7 @@ static void on_events(fc_loop *loop, fc_io *io, uint32_t events)
     fc_conn_event(FC_CONTAINER_OF(io, fc_conn, io), events);
 }
 
-static void begin(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
+static void init_conn(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
 {
     c->io = (fc_io){.fn = on_events, .fd = fd};
     c->loop = loop;
@@ -136,23 +136,24 @@ static void begin(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
     c->deadline_ms = c->progress_ms = c->progress_mark = c->received_ms = 0;
     c->timer = (fc_timer){.fn = on_timer};
     c->task = (fc_task){.fn = on_task};
-    c->readable = c->peer_closed = c->reset = c->paused = c->over_high = c->cut_short = c->aborting = c->dead = false;
-    c->graced = c->greeting = c->finishing = false;
+    c->readable = c->peer_closed = c->reset = c->paused = c->over_high = c->write_blocked = c->aborting = c->dead =
+        false;
+    c->graced = c->handshaking = c->finishing = false;
     c->transport = NULL;
     fc_outq_init(&c->out);
 }
 
-static int start(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
+static int init_and_watch(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
 {
-    begin(c, loop, fd, ops);
+    init_conn(c, loop, fd, ops);
     return fc_loop_watch(loop, &c->io, EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLET);
 }
 
 int fc_conn_open(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
 {
-    c->writable = true; /* a fresh socket takes bytes; the first flush finds out otherwise */
+    c->writable = true; /* Assume that a new socket is writable until a flush blocks. */
     c->connecting = false;
-    return start(c, loop, fd, ops);
+    return init_and_watch(c, loop, fd, ops);
 }
 
 int fc_conn_connect(fc_conn *c, fc_loop *loop, const struct sockaddr *addr, uint32_t addr_len, const fc_conn_ops *ops)
@@ -171,7 +172,7 @@ int fc_conn_connect(fc_conn *c, fc_loop *loop, const struct sockaddr *addr, uint
     /* Even a connect that succeeded at once is reported from the loop, so that callers see one order of events. */
     c->writable = false;
     c->connecting = true;
-    rc = start(c, loop, fd, ops);
+    rc = init_and_watch(c, loop, fd, ops);
     if (rc < 0)
         close(fd);
     return rc;
@@ -181,8 +182,8 @@ void fc_conn_open_over(fc_conn *c, fc_loop *loop, fc_transport *transport, bool 
 {
     c->writable = !connecting;
     c->connecting = connecting;
-    begin(c, loop, -1, ops);
-    c->greeting = connecting;
+    init_conn(c, loop, -1, ops);
+    c->handshaking = connecting;
     c->transport = transport;
 }
 
@@ -197,8 +198,8 @@ void fc_conn_close(fc_conn *c)
         c->transport->ops->free(c);
         c->transport = NULL;
     }
-    /* Not left to close(2): a child forked at this moment would keep the registration alive, and with it a pointer to
-     * us. */
+    /* Unregister explicitly. With close(2) alone, a forked child would keep the epoll entry and its dangling pointer
+     * alive. */
     if (c->io.fd >= 0) {
         fc_loop_unwatch(c->loop, &c->io);
         close(c->io.fd);
@@ -234,7 +235,7 @@ void fc_conn_abort(fc_conn *c)
     struct linger reset = {.l_onoff = 1, .l_linger = 0};
     if (!c->dead && c->io.fd >= 0)
         setsockopt(c->io.fd, SOL_SOCKET, SO_LINGER, &reset, sizeof reset);
-    c->aborting = true; /* a transport must not vouch for this end */
+    c->aborting = true; /* Prevents the transport from sending a clean shutdown. */
     fc_conn_close(c);
 }
 
@@ -255,7 +256,7 @@ ssize_t fc_conn_recv(fc_conn *c, void *p, size_t n)
     for (;;) {
         ssize_t got = recv(c->io.fd, p, n, 0);
         if (got >= 0) {
-            /* Drained, unless the end of the stream is still to be read behind these bytes. */
+            /* A short read drains the socket, unless an EOF follows these bytes. */
             if ((size_t)got < n && !c->peer_closed)
                 c->readable = false;
             return got;
@@ -278,7 +279,7 @@ void fc_conn_resume(fc_conn *c)
         fc_loop_later(c->loop, &c->task);
 }
 
-void fc_conn_again(fc_conn *c) { fc_loop_later(c->loop, &c->task); }
+void fc_conn_schedule_read(fc_conn *c) { fc_loop_later(c->loop, &c->task); }
 
 int fc_conn_write_copy(fc_conn *c, const char *p, size_t n)
 {
@@ -301,7 +302,7 @@ int fc_conn_write_copy(fc_conn *c, const char *p, size_t n)
 int fc_conn_flush(fc_conn *c)
 {
     if (!c->writable) {
-        c->cut_short = c->out.len > 0;
+        c->write_blocked = c->out.len > 0;
         c->over_high |= fc_conn_full(c);
         return 0;
     }
@@ -313,7 +314,7 @@ int fc_conn_flush(fc_conn *c)
             c->progress_mark = 0;
         }
         c->writable = false;
-        c->cut_short = true;
+        c->write_blocked = true;
         c->over_high |= fc_conn_full(c);
         return 0;
     }
@@ -351,7 +352,7 @@ ssize_t fc_conn_send(fc_conn *c, const char *p, size_t n)
         if ((size_t)taken < n)
             c->writable = false;
     }
-    c->cut_short |= (size_t)taken < n;
+    c->write_blocked |= (size_t)taken < n;
     return taken;
 }
 

@@ -10,7 +10,7 @@
 /* Events taken from the kernel at once: large enough that a busy loop amortises the call, small enough that timers are
  * not late by the end of a batch (256 events x ~5 us). */
 #define BATCH 256
-/* Unused buffer memory is looked at this often while there is any. */
+/* Interval for releasing unused buffer memory. */
 #define TRIM_MS 1000
 
 static void drain_counter(int fd)
@@ -45,7 +45,7 @@ static void on_wake(fc_loop *loop, fc_io *io, uint32_t events)
     }
 }
 
-/* Makes the epoll descriptor readable. Under the lock: jobs are posted from other threads. */
+/* Make the epoll descriptor readable. The caller must hold jobs_lock. */
 static void signal_wake(fc_loop *loop)
 {
     if (loop->wake_signalled)
@@ -153,8 +153,8 @@ void fc_loop_post(fc_loop *loop, fc_job *job)
     pthread_mutex_unlock(&loop->jobs_lock);
 }
 
-/* One round over the tasks queued so far; tasks they queue wait for the next round, after the kernel was asked again,
- * so a task that re-queues itself (a connection with more to read than its share) cannot starve the others. */
+/* Run the tasks queued so far. Newly queued tasks wait until after the next epoll_wait, so that a task that requeues
+ * itself cannot starve other connections. */
 static void run_tasks(fc_loop *loop)
 {
     fc_task *task = loop->tasks;

@@ -53,14 +53,14 @@ void fc_outq_clear(fc_outq *q)
 static fc_seg *append(fc_outq *q)
 {
     if (q->len == q->cap) {
-        fc_seg *wider = malloc(2 * q->cap * sizeof *wider);
-        if (!wider)
+        fc_seg *grown = malloc(2 * q->cap * sizeof *grown);
+        if (!grown)
             return NULL;
         for (uint32_t i = 0; i < q->len; i++)
-            wider[i] = *seg_at(q, i);
+            grown[i] = *seg_at(q, i);
         if (q->segs != q->local)
             free(q->segs);
-        q->segs = wider;
+        q->segs = grown;
         q->head = 0;
         q->cap *= 2;
     }
@@ -89,7 +89,7 @@ int fc_outq_push(fc_outq *q, fc_buf *buf, const char *p, size_t n)
 
 int fc_outq_push_file(fc_outq *q, int fd, off_t off, size_t n)
 {
-    if (n == 0) { /* a segment without bytes would leave the head before it corked by MSG_MORE */
+    if (n == 0) { /* An empty segment would leave the preceding headers corked by MSG_MORE. */
         close(fd);
         return 0;
     }
@@ -130,7 +130,7 @@ int fc_outq_move(fc_outq *from, fc_outq *to, size_t n)
         if (s->fd < 0) {
             rc = fc_outq_push(to, s->buf, s->p, part);
         } else {
-            int fd = fcntl(s->fd, F_DUPFD_CLOEXEC, 0); /* its end closes it, and the rest may stay here */
+            int fd = fcntl(s->fd, F_DUPFD_CLOEXEC, 0); /* Each segment closes its own descriptor. */
             rc = fd < 0 ? -errno : fc_outq_push_file(to, fd, s->off, part);
             if (fd >= 0 && rc < 0)
                 close(fd);
@@ -153,7 +153,7 @@ static int send_file(fc_outq *q, int fd)
         if (sent < 0)
             return -errno;
         if (sent == 0)
-            return -EIO; /* the file is shorter than was promised */
+            return -EIO; /* The file is shorter than the segment. */
         s->n -= (size_t)sent;
         q->bytes -= (size_t)sent;
     }
@@ -196,24 +196,24 @@ int fc_outq_send(fc_outq *q, int fd)
     return 0;
 }
 
-ssize_t fc_outq_peek(fc_outq *q, char *room, size_t n, const char **p)
+ssize_t fc_outq_peek(fc_outq *q, char *scratch, size_t n, const char **p)
 {
     size_t have = 0;
     if (q->len && seg_at(q, 0)->fd < 0 && (q->len == 1 || seg_at(q, 0)->n >= n)) {
         *p = seg_at(q, 0)->p;
         return (ssize_t)(seg_at(q, 0)->n < n ? seg_at(q, 0)->n : n);
     }
-    *p = room;
+    *p = scratch;
     for (uint32_t i = 0; i < q->len && have < n; i++) {
         const fc_seg *s = seg_at(q, i);
         size_t part = s->n < n - have ? s->n : n - have;
         if (s->fd < 0) {
-            memcpy(room + have, s->p, part);
+            memcpy(scratch + have, s->p, part);
             have += part;
             continue;
         }
         ssize_t got;
-        while ((got = pread(s->fd, room + have, part, s->off)) < 0 && errno == EINTR)
+        while ((got = pread(s->fd, scratch + have, part, s->off)) < 0 && errno == EINTR)
             ;
         if (got <= 0)
             return have ? (ssize_t)have : got < 0 ? -errno : -EIO;

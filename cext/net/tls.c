@@ -1,5 +1,4 @@
-/* What connections of one side have in common: certificates by name, trust, versions. One connection is in tls_conn.c.
- */
+/* TLS contexts: certificate selection, trusted CAs and protocol settings. Per-connection code is in tls_conn.c. */
 #include <ctype.h>
 #include <errno.h>
 #include <openssl/err.h>
@@ -16,23 +15,24 @@
 #define CIPHERS "ECDHE+AESGCM:ECDHE+CHACHA20"
 #define DEPTH 8
 
-static void say(char why[FC_TLS_WHY_MAX], const char *what)
+static void set_error(char why[FC_TLS_ERROR_MAX], const char *message)
 {
     unsigned long code = ERR_peek_last_error();
     const char *reason = code ? ERR_reason_error_string(code) : NULL;
-    snprintf(why, FC_TLS_WHY_MAX, "%s%s%s", what, reason ? ": " : "", reason ? reason : "");
+    snprintf(why, FC_TLS_ERROR_MAX, "%s%s%s", message, reason ? ": " : "", reason ? reason : "");
     ERR_clear_error();
 }
 
-/* --- choosing by name and protocol ------------------------------------------------------------------------------ */
+/* --- SNI and ALPN --- */
 
-static SSL_CTX *by_name(const fc_tls *tls, const char *name)
+static SSL_CTX *find_context(const fc_tls *tls, const char *name)
 {
     const char *dot = strchr(name, '.');
     for (uint32_t i = 0; i < tls->names_len; i++)
         if (!tls->names[i].wildcard && strcmp(tls->names[i].name, name) == 0)
             return tls->names[i].ctx;
-    for (uint32_t i = 0; dot && dot != name && i < tls->names_len; i++) /* one label only (RFC 6125 6.4.3) */
+    /* A wildcard matches exactly one label (RFC 6125 6.4.3). */
+    for (uint32_t i = 0; dot && dot != name && i < tls->names_len; i++)
         if (tls->names[i].wildcard && strcmp(tls->names[i].name, dot + 1) == 0)
             return tls->names[i].ctx;
     return NULL;
@@ -42,22 +42,22 @@ static int on_server_name(SSL *ssl, int *alert, void *arg)
 {
     (void)alert;
     const fc_tls *tls = arg;
-    const char *asked = SSL_get_servername(ssl, TLSEXT_NAMETYPE_host_name);
+    const char *requested = SSL_get_servername(ssl, TLSEXT_NAMETYPE_host_name);
     char name[NAME_MAX_TLS + 1];
-    size_t n = asked ? strlen(asked) : 0;
+    size_t n = requested ? strlen(requested) : 0;
     if (n == 0 || n > NAME_MAX_TLS)
         return SSL_TLSEXT_ERR_OK;
     for (size_t i = 0; i <= n; i++)
-        name[i] = (char)tolower((unsigned char)asked[i]);
+        name[i] = (char)tolower((unsigned char)requested[i]);
     if (name[n - 1] == '.')
         name[n - 1] = 0;
-    SSL_CTX *ctx = by_name(tls, name);
+    SSL_CTX *ctx = find_context(tls, name);
     if (ctx && ctx != SSL_get_SSL_CTX(ssl))
         SSL_set_SSL_CTX(ssl, ctx);
     return SSL_TLSEXT_ERR_OK;
 }
 
-/* Ours in our order; a client that speaks none of them is told so (RFC 7301 3.2). */
+/* Select a protocol in the server's order of preference. Without a match, send a fatal alert (RFC 7301 3.2). */
 static int on_alpn(SSL *ssl, const unsigned char **out, unsigned char *out_len, const unsigned char *in,
                    unsigned in_len, void *arg)
 {
@@ -70,10 +70,10 @@ static int on_alpn(SSL *ssl, const unsigned char **out, unsigned char *out_len, 
     return SSL_TLSEXT_ERR_OK;
 }
 
-/* --- trust ------------------------------------------------------------------------------------------------------- */
+/* --- peer verification --- */
 
-/* Every certificate of the text; the number of them, or -1. */
-static int trust(SSL_CTX *ctx, const char *pem, size_t n, bool server)
+/* Add all certificates in `pem` to the trust store. Returns their number, or -1 on error. */
+static int add_trusted_certs(SSL_CTX *ctx, const char *pem, size_t n, bool server)
 {
     X509_STORE *store = SSL_CTX_get_cert_store(ctx);
     BIO *in = BIO_new_mem_buf(pem, (int)n);
@@ -93,22 +93,22 @@ static int trust(SSL_CTX *ctx, const char *pem, size_t n, bool server)
     return count;
 }
 
-/* A session whose peer was verified under other rules is not resumed under these. */
-static bool name_the_rules(const fc_tls *tls, SSL_CTX *ctx)
+/* Bind sessions to the verification mode and CAs, so that they cannot be resumed after either changes. */
+static bool set_session_id_context(const fc_tls *tls, SSL_CTX *ctx)
 {
     unsigned char digest[EVP_MAX_MD_SIZE];
     unsigned int n = 0;
     EVP_MD_CTX *md = EVP_MD_CTX_new();
     int verify = (int)tls->options.verify;
     bool ok = md && EVP_DigestInit_ex(md, EVP_sha256(), NULL) && EVP_DigestUpdate(md, &verify, sizeof verify) &&
-              EVP_DigestUpdate(md, tls->authorities ? tls->authorities : "", tls->authorities_len) &&
+              EVP_DigestUpdate(md, tls->ca_certs ? tls->ca_certs : "", tls->ca_certs_len) &&
               EVP_DigestFinal_ex(md, digest, &n) && n >= SSL_MAX_SID_CTX_LENGTH &&
               SSL_CTX_set_session_id_context(ctx, digest, SSL_MAX_SID_CTX_LENGTH) == 1;
     EVP_MD_CTX_free(md);
     return ok;
 }
 
-static bool set_verify(const fc_tls *tls, SSL_CTX *ctx, char why[FC_TLS_WHY_MAX])
+static bool set_verify(const fc_tls *tls, SSL_CTX *ctx, char why[FC_TLS_ERROR_MAX])
 {
     fc_tls_verify verify = tls->options.verify;
     int mode = SSL_VERIFY_NONE;
@@ -119,48 +119,48 @@ static bool set_verify(const fc_tls *tls, SSL_CTX *ctx, char why[FC_TLS_WHY_MAX]
     SSL_CTX_set_verify_depth(ctx, tls->options.depth ? (int)tls->options.depth : DEPTH);
     if (mode == SSL_VERIFY_NONE)
         return true;
-    if (!tls->authorities) {
+    if (!tls->ca_certs) {
         if (SSL_CTX_set_default_verify_paths(ctx) == 1)
             return true;
-        say(why, "the system's trusted certificates cannot be read");
+        set_error(why, "the system's trusted certificates cannot be read");
         return false;
     }
-    int found = trust(ctx, tls->authorities, tls->authorities_len, tls->server);
+    int found = add_trusted_certs(ctx, tls->ca_certs, tls->ca_certs_len, tls->server);
     if (found <= 0)
-        say(why, found ? "the trusted certificates cannot be read" : "there is no certificate to trust");
+        set_error(why, found ? "the trusted certificates cannot be read" : "the CA bundle contains no certificates");
     return found > 0;
 }
 
-/* --- sessions of clients ----------------------------------------------------------------------------------------- */
+/* --- client session cache --- */
 
 static int on_session(SSL *ssl, SSL_SESSION *session)
 {
     tls_conn *t = SSL_get_app_data(ssl);
-    uint32_t i = (uint32_t)(t->place ^ t->place >> 32) & (SESSIONS - 1);
+    uint32_t i = (uint32_t)(t->peer_key ^ t->peer_key >> 32) & (SESSIONS - 1);
     SSL_SESSION_free(t->tls->sessions[i].session);
-    t->tls->sessions[i].session = session; /* its reference is ours now */
-    t->tls->sessions[i].place = t->place;
+    t->tls->sessions[i].session = session; /* Returning 1 takes over the reference. */
+    t->tls->sessions[i].peer_key = t->peer_key;
     return 1;
 }
 
-/* --- making ------------------------------------------------------------------------------------------------------ */
+/* --- context creation --- */
 
-static SSL_CTX *make_ctx(fc_tls *tls, char why[FC_TLS_WHY_MAX])
+static SSL_CTX *make_ctx(fc_tls *tls, char why[FC_TLS_ERROR_MAX])
 {
     const fc_tls_options *o = &tls->options;
     SSL_CTX *ctx = SSL_CTX_new(tls->server ? TLS_server_method() : TLS_client_method());
     if (!ctx) {
-        say(why, "no TLS");
+        set_error(why, "cannot create the TLS context");
         return NULL;
     }
     SSL_CTX_set_options(ctx, SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION);
     SSL_CTX_set_mode(ctx,
                      SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | SSL_MODE_RELEASE_BUFFERS);
-    SSL_CTX_set_read_ahead(ctx, 1); /* a record in one read, not its five bytes of head first */
+    SSL_CTX_set_read_ahead(ctx, 1); /* Read a record's header and payload in one system call. */
     bool ok = SSL_CTX_set_min_proto_version(ctx, o->tls13_only ? TLS1_3_VERSION : TLS1_2_VERSION) == 1 &&
-              name_the_rules(tls, ctx);
+              set_session_id_context(tls, ctx);
     if (ok && SSL_CTX_set_cipher_list(ctx, tls->ciphers ? tls->ciphers : CIPHERS) != 1) {
-        say(why, "ciphers");
+        set_error(why, "invalid list of ciphers");
         goto fail;
     }
     if (ok && tls->server) {
@@ -179,7 +179,7 @@ static SSL_CTX *make_ctx(fc_tls *tls, char why[FC_TLS_WHY_MAX])
         ok = !tls->alpn || SSL_CTX_set_alpn_protos(ctx, tls->alpn, o->alpn_len) == 0;
     }
     if (!ok) {
-        say(why, "the settings of TLS");
+        set_error(why, "cannot apply the TLS settings");
         goto fail;
     }
     if (!set_verify(tls, ctx, why))
@@ -192,18 +192,18 @@ fail:
 
 static void *copy(const void *p, size_t n)
 {
-    void *made = malloc(n + 1);
-    if (made) {
-        memcpy(made, p, n);
-        ((char *)made)[n] = 0;
+    void *result = malloc(n + 1);
+    if (result) {
+        memcpy(result, p, n);
+        ((char *)result)[n] = 0;
     }
-    return made;
+    return result;
 }
 
-fc_tls *fc_tls_new(const fc_tls_options *options, char why[FC_TLS_WHY_MAX])
+fc_tls *fc_tls_new(const fc_tls_options *options, char why[FC_TLS_ERROR_MAX])
 {
     fc_tls *tls = calloc(1, sizeof *tls);
-    snprintf(why, FC_TLS_WHY_MAX, "out of memory");
+    snprintf(why, FC_TLS_ERROR_MAX, "out of memory");
     if (!tls)
         return NULL;
     tls->refs = 1;
@@ -213,15 +213,15 @@ fc_tls *fc_tls_new(const fc_tls_options *options, char why[FC_TLS_WHY_MAX])
         tls->alpn = copy(options->alpn, options->alpn_len);
     if (options->ciphers)
         tls->ciphers = copy(options->ciphers, strlen(options->ciphers));
-    if (options->authorities)
-        tls->authorities = copy(options->authorities, tls->authorities_len = options->authorities_len);
+    if (options->ca_certs)
+        tls->ca_certs = copy(options->ca_certs, tls->ca_certs_len = options->ca_certs_len);
     if (options->ticket_secret) {
         memcpy(tls->secret, options->ticket_secret, sizeof tls->secret);
         tls->has_tickets = true;
     }
     tls->socket = tls_socket_method();
     if (!tls->socket || (options->alpn && !tls->alpn) || (options->ciphers && !tls->ciphers) ||
-        (options->authorities && !tls->authorities) || !(tls->base = make_ctx(tls, why))) {
+        (options->ca_certs && !tls->ca_certs) || !(tls->base = make_ctx(tls, why))) {
         fc_tls_unref(tls);
         return NULL;
     }
@@ -252,7 +252,7 @@ void fc_tls_unref(fc_tls *tls)
     free((void *)tls->more);
     free(tls->alpn);
     free(tls->ciphers);
-    free(tls->authorities);
+    free(tls->ca_certs);
     free(tls);
 }
 
@@ -274,7 +274,7 @@ static bool add_name(fc_tls *tls, SSL_CTX *ctx, const char *text, size_t n)
     return true;
 }
 
-/* The DNS names it is for; those of other kinds are asked for by no SNI. */
+/* Register the certificate's DNS names for SNI. Other kinds of subject alternative name cannot be requested. */
 static bool add_names(fc_tls *tls, SSL_CTX *ctx)
 {
     X509 *cert = SSL_CTX_get0_certificate(ctx);
@@ -296,50 +296,50 @@ static bool add_names(fc_tls *tls, SSL_CTX *ctx)
 static int no_password(char *buf, int size, int writing, void *arg)
 {
     (void)buf, (void)size, (void)writing, (void)arg;
-    return -1; /* instead of asking on the terminal */
+    return -1; /* Fail instead of prompting on the terminal. */
 }
 
-static bool use_chain(SSL_CTX *ctx, const char *pem, size_t n, char why[FC_TLS_WHY_MAX])
+static bool use_chain(SSL_CTX *ctx, const char *pem, size_t n, char why[FC_TLS_ERROR_MAX])
 {
     BIO *in = BIO_new_mem_buf(pem, (int)n);
     X509 *cert = in ? PEM_read_bio_X509_AUX(in, NULL, no_password, NULL) : NULL;
     bool ok = cert && SSL_CTX_use_certificate(ctx, cert) == 1;
     X509_free(cert);
     if (!ok)
-        say(why, "the certificate cannot be read");
+        set_error(why, "the certificate cannot be read");
     while (ok && (cert = PEM_read_bio_X509(in, NULL, no_password, NULL)))
         if (SSL_CTX_add0_chain_cert(ctx, cert) != 1) {
             X509_free(cert);
             ok = false;
-            say(why, "the certificate's chain cannot be read");
+            set_error(why, "the certificate's chain cannot be read");
         }
     if (ok && ERR_GET_REASON(ERR_peek_last_error()) != PEM_R_NO_START_LINE) {
         ok = false;
-        say(why, "the certificate's chain cannot be read");
+        set_error(why, "the certificate's chain cannot be read");
     }
     ERR_clear_error();
     BIO_free(in);
     return ok;
 }
 
-static bool use_key(SSL_CTX *ctx, const char *pem, size_t n, char why[FC_TLS_WHY_MAX])
+static bool use_key(SSL_CTX *ctx, const char *pem, size_t n, char why[FC_TLS_ERROR_MAX])
 {
     BIO *in = BIO_new_mem_buf(pem, (int)n);
     EVP_PKEY *key = in ? PEM_read_bio_PrivateKey(in, NULL, no_password, NULL) : NULL;
     BIO_free(in);
     if (!key) {
-        say(why, "the private key cannot be read");
+        set_error(why, "the private key cannot be read");
         return false;
     }
     bool ok = SSL_CTX_use_PrivateKey(ctx, key) == 1 && SSL_CTX_check_private_key(ctx) == 1;
     EVP_PKEY_free(key);
     if (!ok)
-        say(why, "the private key is not the certificate's");
+        set_error(why, "the private key does not match the certificate");
     return ok;
 }
 
 int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, const char *key, size_t key_len,
-                           char why[FC_TLS_WHY_MAX])
+                           char why[FC_TLS_ERROR_MAX])
 {
     SSL_CTX *ctx = tls->base;
     if (tls->has_certificate) {
@@ -355,13 +355,13 @@ int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, con
         return -EINVAL;
     tls->has_certificate = true;
     if (tls->server && !add_names(tls, ctx)) {
-        say(why, "out of memory");
+        set_error(why, "out of memory");
         return -EINVAL;
     }
     return 0;
 }
 
-int64_t fc_tls_certificate_end(const char *pem, size_t n)
+int64_t fc_tls_certificate_expiry(const char *pem, size_t n)
 {
     struct tm end;
     BIO *in = BIO_new_mem_buf(pem, (int)n);
@@ -373,14 +373,14 @@ int64_t fc_tls_certificate_end(const char *pem, size_t n)
     return known ? (int64_t)timegm(&end) : -1;
 }
 
-/* --- the slot ---------------------------------------------------------------------------------------------------- */
+/* --- context replacement --- */
 
-static int secure(fc_securer *self, fc_conn *c, const char *name, uint64_t place)
+static int secure(fc_securer *self, fc_conn *c, const char *name, uint64_t peer_key)
 {
     fc_tls_slot *slot = FC_CONTAINER_OF(self, fc_tls_slot, securer);
     if (!slot->tls)
         return -ENOTCONN;
-    return tls_conn_new(slot->tls, c, name && slot->name ? slot->name : name, place);
+    return tls_conn_new(slot->tls, c, name && slot->name ? slot->name : name, peer_key);
 }
 
 void fc_tls_slot_init(fc_tls_slot *slot)

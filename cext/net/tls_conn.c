@@ -1,4 +1,4 @@
-/* One connection's TLS: SSL over a BIO that knows the connection, so that edges of epoll are not lost in it. */
+/* The TLS transport of one connection. A custom BIO tracks socket readiness, so that no epoll edge is lost. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <openssl/err.h>
@@ -11,14 +11,14 @@
 #include "fc/base/hash.h"
 #include "tls_internal.h"
 
-/* What one record holds; TLS has none longer (RFC 8446 5.1). */
+/* Maximum plaintext size of a TLS record (RFC 8446 5.1). */
 #define RECORD 16384u
 /* A callback that has run this long reads no further records until the next event. */
 #define READ_SLICE_NS (2 * FC_NS_PER_MS)
 
-static tls_conn *of(const fc_conn *c) { return (tls_conn *)c->transport; }
+static tls_conn *tls_conn_of(const fc_conn *c) { return (tls_conn *)c->transport; }
 
-/* --- the socket -------------------------------------------------------------------------------------------------- */
+/* --- socket BIO --- */
 
 /* Return whether reading must stop for now, and request a new event if so. OpenSSL keeps reading until it has
  * application data, so a stream of KeyUpdate messages or of tiny records would otherwise hold the loop. */
@@ -40,7 +40,7 @@ static int socket_read(BIO *bio, char *p, int n)
     }
     while ((got = recv(t->conn->io.fd, p, (size_t)n, 0)) < 0 && errno == EINTR)
         ;
-    /* As fc_conn_recv: less than there was room for, and the next byte makes a new edge. */
+    /* A short read drains the socket, and the next byte triggers a new edge. */
     t->drained = got < 0 || (got < n && !t->conn->peer_closed);
     t->eof = got == 0;
     if (got > 0)
@@ -80,49 +80,49 @@ BIO_METHOD *tls_socket_method(void)
     return method;
 }
 
-/* --- what came of a call ------------------------------------------------------------------------------------------ */
+/* --- OpenSSL results --- */
 
 static void note_handshake(tls_conn *t)
 {
-    if (t->shaken || !SSL_is_init_finished(t->ssl))
+    if (t->handshake_done || !SSL_is_init_finished(t->ssl))
         return;
-    t->shaken = true;
+    t->handshake_done = true;
     if (t->tls->server) /* Requests delimit themselves, so a client may half-close without close_notify. */
         SSL_set_options(t->ssl, SSL_OP_IGNORE_UNEXPECTED_EOF);
     t->tls->stats.handshakes++;
     t->tls->stats.resumed += SSL_session_reused(t->ssl) == 1;
 }
 
-/* Somebody speaks HTTP to this port: say so in a language he understands. */
-static void answer_plain(const tls_conn *t)
+/* Send a plaintext 400 response to a client that used HTTP on a TLS port. */
+static void reject_plain_http(const tls_conn *t)
 {
-    static const char answer[] = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 32\r\n"
-                                 "Connection: close\r\n\r\nthis port speaks HTTPS, not HTTP";
-    _Static_assert(sizeof "this port speaks HTTPS, not HTTP" - 1 == 32, "as Content-Length says");
-    (void)!send(t->conn->io.fd, answer, sizeof answer - 1, MSG_NOSIGNAL);
+    static const char response[] = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 32\r\n"
+                                   "Connection: close\r\n\r\nthis port speaks HTTPS, not HTTP";
+    _Static_assert(sizeof "this port speaks HTTPS, not HTTP" - 1 == 32, "the body must match Content-Length");
+    (void)!send(t->conn->io.fd, response, sizeof response - 1, MSG_NOSIGNAL);
 }
 
-static int give_up(tls_conn *t)
+static int record_failure(tls_conn *t)
 {
     unsigned long code = ERR_peek_error();
     long verified = SSL_get_verify_result(t->ssl);
     if (t->error)
         return t->error;
-    if (!t->shaken) {
+    if (!t->handshake_done) {
         t->tls->stats.failed++;
         if (t->tls->server && ERR_GET_REASON(code) == SSL_R_HTTP_REQUEST)
-            answer_plain(t);
+            reject_plain_http(t);
     }
-    t->trouble = ERR_GET_REASON(code) == SSL_R_CERTIFICATE_VERIFY_FAILED && verified != X509_V_OK
-                     ? X509_verify_cert_error_string(verified)
-                 : code && ERR_GET_LIB(code) == ERR_LIB_SSL ? ERR_reason_error_string(code)
-                                                            : NULL;
+    t->error_text = ERR_GET_REASON(code) == SSL_R_CERTIFICATE_VERIFY_FAILED && verified != X509_V_OK
+                        ? X509_verify_cert_error_string(verified)
+                    : code && ERR_GET_LIB(code) == ERR_LIB_SSL ? ERR_reason_error_string(code)
+                                                               : NULL;
     ERR_clear_error();
     return t->error = t->eof || !code ? -ECONNRESET : -EPROTO;
 }
 
-/* After a call that did not succeed: 0 the peer has ended, -EAGAIN, or a failure that stays. */
-static int outcome(tls_conn *t)
+/* Classify a failed SSL call. Returns 0 for a clean shutdown by the peer, -EAGAIN, or a permanent -errno. */
+static int classify_error(tls_conn *t)
 {
     switch (SSL_get_error(t->ssl, 0)) {
     case SSL_ERROR_WANT_READ:
@@ -133,7 +133,7 @@ static int outcome(tls_conn *t)
         t->conn->peer_closed = true;
         return 0;
     default:
-        return give_up(t);
+        return record_failure(t);
     }
 }
 
@@ -141,12 +141,12 @@ static int outcome(tls_conn *t)
 
 static int tls_connect(fc_conn *c)
 {
-    tls_conn *t = of(c);
+    tls_conn *t = tls_conn_of(c);
     t->reads = 0;
     ERR_clear_error();
-    int rc = t->error ? t->error : SSL_do_handshake(t->ssl) == 1 ? 0 : outcome(t);
+    int rc = t->error ? t->error : SSL_do_handshake(t->ssl) == 1 ? 0 : classify_error(t);
     if (rc == 0 && t->ended)
-        rc = give_up(t);
+        rc = record_failure(t);
     note_handshake(t);
     return rc;
 }
@@ -159,23 +159,23 @@ static bool has_input(tls_conn *t)
     if (t->error || t->ended || SSL_pending(t->ssl) > 0)
         return true;
     ERR_clear_error();
-    bool there = SSL_peek_ex(t->ssl, &one, 1, &got) == 1 || outcome(t) != -EAGAIN;
+    bool available = SSL_peek_ex(t->ssl, &one, 1, &got) == 1 || classify_error(t) != -EAGAIN;
     note_handshake(t);
-    return there;
+    return available;
 }
 
 static bool tls_pull(fc_conn *c)
 {
     /* The event may announce new bytes, and OpenSSL does not read the socket while it still holds a record. */
-    of(c)->drained = false;
-    of(c)->reads = 0;
-    return has_input(of(c));
+    tls_conn_of(c)->drained = false;
+    tls_conn_of(c)->reads = 0;
+    return has_input(tls_conn_of(c));
 }
 
 /* Fill the buffer from as many records as are available, as recv(2) does. */
 static ssize_t tls_recv(fc_conn *c, void *p, size_t n)
 {
-    tls_conn *t = of(c);
+    tls_conn *t = tls_conn_of(c);
     size_t total = 0, got;
     t->reads = 0;
     c->readable = has_input(t);
@@ -183,7 +183,7 @@ static ssize_t tls_recv(fc_conn *c, void *p, size_t n)
         return -EAGAIN;
     while (c->readable && total < n && !t->error && !t->ended) {
         if (SSL_read_ex(t->ssl, (char *)p + total, n - total, &got) != 1)
-            return give_up(t);
+            return record_failure(t);
         total += got;
         /* Pending bytes may be a partial record or a session ticket, which must not count as input. */
         c->readable = (!t->drained || SSL_has_pending(t->ssl)) && has_input(t);
@@ -193,18 +193,18 @@ static ssize_t tls_recv(fc_conn *c, void *p, size_t n)
 
 static int tls_send(fc_conn *c)
 {
-    tls_conn *t = of(c);
-    char room[RECORD];
+    tls_conn *t = tls_conn_of(c);
+    char scratch[RECORD];
     const char *p;
     ssize_t n;
     size_t sent;
-    while ((n = fc_outq_peek(&c->out, room, sizeof room, &p)) > 0) {
+    while ((n = fc_outq_peek(&c->out, scratch, sizeof scratch, &p)) > 0) {
         if (t->error)
             return t->error;
         ERR_clear_error();
         if (SSL_write_ex(t->ssl, p, (size_t)n, &sent) != 1) {
             /* A failed send(2) must not affect reading: the peer may have responded before it closed. */
-            int rc = t->shaken && SSL_get_error(t->ssl, 0) == SSL_ERROR_SYSCALL ? 0 : outcome(t);
+            int rc = t->handshake_done && SSL_get_error(t->ssl, 0) == SSL_ERROR_SYSCALL ? 0 : classify_error(t);
             return rc ? rc : -EPIPE;
         }
         fc_outq_consume(&c->out, sent);
@@ -214,30 +214,30 @@ static int tls_send(fc_conn *c)
 
 static int tls_finish(fc_conn *c)
 {
-    tls_conn *t = of(c);
+    tls_conn *t = tls_conn_of(c);
     if (t->error || !SSL_is_init_finished(t->ssl))
         return 0;
     ERR_clear_error();
-    bool waits = SSL_shutdown(t->ssl) < 0 && SSL_get_error(t->ssl, -1) == SSL_ERROR_WANT_WRITE;
+    bool blocked = SSL_shutdown(t->ssl) < 0 && SSL_get_error(t->ssl, -1) == SSL_ERROR_WANT_WRITE;
     ERR_clear_error();
-    return waits ? -EAGAIN : 0;
+    return blocked ? -EAGAIN : 0;
 }
 
 static void tls_free(fc_conn *c)
 {
-    tls_conn *t = of(c);
+    tls_conn *t = tls_conn_of(c);
     SSL_free(t->ssl);
     OPENSSL_free(t->certificate);
     fc_tls_unref(t->tls);
     free(t);
 }
 
-static const char *tls_trouble(const fc_conn *c) { return of(c)->trouble; }
+static const char *tls_error_text(const fc_conn *c) { return tls_conn_of(c)->error_text; }
 
 static fc_slice tls_certificate(fc_conn *c)
 {
-    tls_conn *t = of(c);
-    if (!t->certificate && t->shaken && SSL_get_verify_result(t->ssl) == X509_V_OK) {
+    tls_conn *t = tls_conn_of(c);
+    if (!t->certificate && t->handshake_done && SSL_get_verify_result(t->ssl) == X509_V_OK) {
         X509 *cert = SSL_get0_peer_certificate(t->ssl);
         int n = cert ? i2d_X509(cert, &t->certificate) : 0;
         t->certificate_len = n > 0 ? n : 0;
@@ -249,13 +249,13 @@ static fc_slice tls_protocol(fc_conn *c)
 {
     const unsigned char *name = NULL;
     unsigned n = 0;
-    SSL_get0_alpn_selected(of(c)->ssl, &name, &n);
+    SSL_get0_alpn_selected(tls_conn_of(c)->ssl, &name, &n);
     return (fc_slice){(const char *)name, n};
 }
 
-static bool tls_handshaking(const fc_conn *c) { return !of(c)->shaken; }
+static bool tls_handshaking(const fc_conn *c) { return !tls_conn_of(c)->handshake_done; }
 
-static void tls_attach(fc_conn *c) { of(c)->conn = c; }
+static void tls_attach(fc_conn *c) { tls_conn_of(c)->conn = c; }
 
 static const fc_transport_ops transport_ops = {
     .connect = tls_connect,
@@ -264,16 +264,17 @@ static const fc_transport_ops transport_ops = {
     .send = tls_send,
     .finish = tls_finish,
     .free = tls_free,
-    .trouble = tls_trouble,
+    .error_text = tls_error_text,
     .certificate = tls_certificate,
     .protocol = tls_protocol,
     .handshaking = tls_handshaking,
     .attach = tls_attach,
 };
 
-/* --- beginning --------------------------------------------------------------------------------------------------- */
+/* --- set-up --- */
 
-/* The peer must prove this name, or address (RFC 6125, RFC 9110 4.3.4); SNI carries names only (RFC 6066 3). */
+/* Require a certificate for this host name or IP address (RFC 6125, RFC 9110 4.3.4). SNI is sent only for host names
+ * (RFC 6066 3). */
 static bool expect_name(SSL *ssl, const char *name)
 {
     unsigned char ip[16];
@@ -284,7 +285,7 @@ static bool expect_name(SSL *ssl, const char *name)
     return X509_VERIFY_PARAM_set1_host(param, name, strlen(name)) == 1 && SSL_set_tlsext_host_name(ssl, name) == 1;
 }
 
-static bool begin(tls_conn *t, const char *name)
+static bool init_ssl(tls_conn *t, const char *name)
 {
     BIO *bio = BIO_new(t->tls->socket);
     if (!bio)
@@ -298,27 +299,28 @@ static bool begin(tls_conn *t, const char *name)
         return true;
     }
     SSL_set_connect_state(t->ssl);
-    uint32_t i = (uint32_t)(t->place ^ t->place >> 32) & (SESSIONS - 1);
+    uint32_t i = (uint32_t)(t->peer_key ^ t->peer_key >> 32) & (SESSIONS - 1);
     SSL_SESSION *session = t->tls->sessions[i].session;
-    if (session && t->tls->sessions[i].place == t->place && SSL_SESSION_is_resumable(session))
+    if (session && t->tls->sessions[i].peer_key == t->peer_key && SSL_SESSION_is_resumable(session))
         SSL_set_session(t->ssl, session);
     return expect_name(t->ssl, name);
 }
 
-static const fc_hash_key session_key = {0x6e616d65206f6620ull, 0x612073657373696full}; /* places only; no secret */
+/* Only indexes the session cache; not a secret. */
+static const fc_hash_key session_key = {0x6e616d65206f6620ull, 0x612073657373696full};
 
-int tls_conn_new(fc_tls *tls, fc_conn *c, const char *name, uint64_t place)
+int tls_conn_new(fc_tls *tls, fc_conn *c, const char *name, uint64_t peer_key)
 {
     tls_conn *t = calloc(1, sizeof *t);
     if (!t)
         return -ENOMEM;
     t->base.ops = &transport_ops;
     t->conn = c;
-    /* A resumed session proves nothing anew: it must be one with this very name. */
-    t->place = name ? place ^ fc_hash(&session_key, name, strlen(name)) : 0;
+    /* Resumption skips certificate verification, so the cache key must include the server name. */
+    t->peer_key = name ? peer_key ^ fc_hash(&session_key, name, strlen(name)) : 0;
     t->tls = fc_tls_ref(tls);
     t->ssl = SSL_new(tls->base);
-    if (!t->ssl || !begin(t, name)) {
+    if (!t->ssl || !init_ssl(t, name)) {
         SSL_free(t->ssl);
         fc_tls_unref(tls);
         free(t);

@@ -1,4 +1,4 @@
-/* tls_internal.h - what tls.c, tls_ticket.c and tls_conn.c share. */
+/* Internal types of the TLS transport. */
 #ifndef FC_TLS_INTERNAL_H
 #define FC_TLS_INTERNAL_H
 
@@ -6,41 +6,41 @@
 
 #include "fc/net/tls.h"
 
-#define SESSIONS 64u /* kept by clients to be resumed; a power of two */
+#define SESSIONS 64u /* Size of the client session cache; a power of two. */
 #define NAME_MAX_TLS 255u
 
 typedef struct tls_name {
-    char *name; /* lower case; of a wildcard what follows "*." */
+    char *name; /* Lower case, without the "*." of a wildcard. */
     bool wildcard;
     SSL_CTX *ctx;
 } tls_name;
 
 typedef struct tls_ticket_key {
-    uint64_t epoch; /* number of its time, plus one; 0: none */
+    uint64_t epoch; /* Index of the rotation period plus one; 0 if unset. */
     unsigned char name[16], cipher[32], mac[32];
 } tls_ticket_key;
 
 struct fc_tls {
     uint32_t refs;
     bool server;
-    SSL_CTX *base; /* the first certificate's; those of others are in `names` */
+    SSL_CTX *base; /* Context of the default certificate. The others are in `more`. */
     SSL_CTX **more;
     uint32_t more_len;
     tls_name *names;
     uint32_t names_len;
     bool has_certificate;
-    fc_tls_options options; /* without what it points at */
+    fc_tls_options options; /* The pointers in this copy must not be used. */
     unsigned char *alpn;
-    char *ciphers, *authorities;
-    size_t authorities_len;
-    BIO_METHOD *socket; /* reads and writes for SSL; its data is a tls_conn */
+    char *ciphers, *ca_certs;
+    size_t ca_certs_len;
+    BIO_METHOD *socket; /* Socket BIO, whose data pointer is a tls_conn. */
     bool has_tickets;
     unsigned char secret[FC_TLS_SECRET_BYTES];
-    tls_ticket_key keys[2]; /* of this time and the one before */
+    tls_ticket_key keys[2]; /* Keys of the current and the previous rotation period. */
     struct {
-        uint64_t place;
+        uint64_t peer_key;
         SSL_SESSION *session;
-    } sessions[SESSIONS]; /* clients */
+    } sessions[SESSIONS]; /* Client session cache. */
     fc_tls_stats stats;
 };
 
@@ -49,16 +49,16 @@ typedef struct tls_conn {
     fc_tls *tls;
     SSL *ssl;
     fc_conn *conn;
-    uint64_t place;
-    const char *trouble;
+    uint64_t peer_key;
+    const char *error_text;
     unsigned char *certificate;
     int certificate_len;
-    unsigned reads; /* of the socket, during the current call of the transport */
-    int error;      /* the first failure, for ever after; 0: none */
-    bool drained;   /* the socket had nothing more when it was last read */
-    bool eof;       /* and is at its end */
-    bool ended;     /* the peer said that nothing more comes */
-    bool shaken;    /* the handshake has been counted */
+    unsigned reads;      /* Socket reads during the current transport call. */
+    int error;           /* The first error, which is permanent; 0 if none. */
+    bool drained;        /* The last read drained the socket. */
+    bool eof;            /* The last socket read returned EOF. */
+    bool ended;          /* The peer has shut down cleanly. */
+    bool handshake_done; /* The handshake has completed and been counted. */
 } tls_conn;
 
 /* tls_ticket.c */
@@ -66,6 +66,6 @@ bool tls_use_tickets(fc_tls *tls, SSL_CTX *ctx);
 
 /* tls_conn.c */
 BIO_METHOD *tls_socket_method(void);
-int tls_conn_new(fc_tls *tls, fc_conn *c, const char *name, uint64_t place);
+int tls_conn_new(fc_tls *tls, fc_conn *c, const char *name, uint64_t peer_key);
 
 #endif

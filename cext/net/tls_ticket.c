@@ -1,7 +1,8 @@
-/* Session tickets (RFC 5077, RFC 8446 4.6.1). Their keys are functions of a secret and the number of a span of time, so
- * that processes that share the secret need not tell each other anything, and a key ends by itself. Who learns the
- * secret while it is in use can read tickets, and with them connections of TLS 1.2; TLS 1.3 adds a Diffie-Hellman
- * exchange to each resumption. */
+/* Session tickets (RFC 5077, RFC 8446 4.6.1).
+ *
+ * Keys are derived from a secret and the index of the rotation period, so processes that share the secret rotate keys
+ * without coordination. An attacker with the secret can decrypt tickets, and therefore TLS 1.2 connections. TLS 1.3
+ * adds a Diffie-Hellman exchange to each resumption. */
 #include <openssl/core_names.h>
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
@@ -48,26 +49,28 @@ static bool use_mac(EVP_MAC_CTX *mac, const tls_ticket_key *k)
     return EVP_MAC_CTX_set_params(mac, params) == 1;
 }
 
-/* 1: take it, or made one; 2: take it and give a new one; 0: nobody's; -1: failed. */
+/* Set up ticket encryption or decryption. Returns 1 on success, 2 to also renew the ticket, 0 for an unknown key, or
+ * -1. */
 static int on_ticket(SSL *ssl, unsigned char *name, unsigned char *iv, EVP_CIPHER_CTX *cipher, EVP_MAC_CTX *mac,
-                     int make)
+                     int encrypting)
 {
     fc_tls *tls = ((tls_conn *)SSL_get_app_data(ssl))->tls;
-    uint64_t span = 3600ull * (tls->options.ticket_hours ? tls->options.ticket_hours : 12);
-    uint64_t now = (uint64_t)time(NULL) / span;
-    if (make) {
+    uint64_t period = 3600ull * (tls->options.ticket_hours ? tls->options.ticket_hours : 12);
+    uint64_t now = (uint64_t)time(NULL) / period;
+    if (encrypting) {
         const tls_ticket_key *k = key_of(tls, now);
         if (!k || RAND_bytes(iv, EVP_CIPHER_get_iv_length(EVP_aes_256_cbc())) != 1)
             return -1;
         memcpy(name, k->name, sizeof k->name);
         return EVP_EncryptInit_ex(cipher, EVP_aes_256_cbc(), NULL, k->cipher, iv) == 1 && use_mac(mac, k) ? 1 : -1;
     }
-    for (uint64_t back = 0; back < 2; back++) {
-        const tls_ticket_key *k = key_of(tls, now - back);
+    for (uint64_t age = 0; age < 2; age++) {
+        const tls_ticket_key *k = key_of(tls, now - age);
         if (k && memcmp(name, k->name, sizeof k->name) == 0) {
             if (!use_mac(mac, k) || EVP_DecryptInit_ex(cipher, EVP_aes_256_cbc(), NULL, k->cipher, iv) != 1)
                 return -1;
-            return back || SSL_version(ssl) >= TLS1_3_VERSION ? 2 : 1; /* 1.3: each is used once (RFC 8446 C.4) */
+            /* TLS 1.3 tickets are single-use (RFC 8446 C.4). */
+            return age || SSL_version(ssl) >= TLS1_3_VERSION ? 2 : 1;
         }
     }
     return 0;
@@ -75,7 +78,7 @@ static int on_ticket(SSL *ssl, unsigned char *name, unsigned char *iv, EVP_CIPHE
 
 bool tls_use_tickets(fc_tls *tls, SSL_CTX *ctx)
 {
-    long span = 3600l * (tls->options.ticket_hours ? (long)tls->options.ticket_hours : 12);
-    SSL_CTX_set_timeout(ctx, span);
+    long period = 3600l * (tls->options.ticket_hours ? (long)tls->options.ticket_hours : 12);
+    SSL_CTX_set_timeout(ctx, period);
     return SSL_CTX_set_tlsext_ticket_key_evp_cb(ctx, on_ticket) == 1;
 }

@@ -111,7 +111,7 @@ void proxy_send_response(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
 {
     fc_http_req *req = ex->req;
     ex->status = status;
-    ex->keep_client = fc_http_may_keep(req) && req->body_done;
+    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done;
     out->p -= 2; /* Remove the final CRLF, because put_common starts with one. */
     put_common(ex, out, NULL);
     FC_TEXT_LIT(out, "\r\n");
@@ -160,7 +160,7 @@ void proxy_send_error_with(fc_exchange *ex, enum problem problem, const char *de
     ex->status = problems[problem].status;
     ex->error = problems[problem].log_code;
     fc_lease_cancel(&ex->lease);
-    ex->keep_client = fc_http_may_keep(req) && req->body_done;
+    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done;
     char body[PROBLEM_BYTES];
     fc_buf *buf = proxy_alloc_response(ex, sizeof body + HEAD_BYTES + (extra ? strlen(extra) : 0) +
                                                exchange_route_headers_size(ex));
@@ -205,7 +205,7 @@ void proxy_send_options(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
     ex->status = 204;
-    ex->keep_client = fc_http_may_keep(req) && req->body_done;
+    ex->keep_client = fc_http_can_keep_alive(req) && req->body_done;
     fc_buf *buf = proxy_alloc_response(ex, FC_BUF_SMALL);
     if (!buf)
         return;

@@ -152,7 +152,7 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         const char *text;     /* Problem detail, or NULL if no response can be sent. */
         const char *log_code; /* Logged if no error response is sent. */
     } failures[] = {
-        [FC_HTTP_CLIENT_GONE] = {0, NULL, "client_closed"},
+        [FC_HTTP_CLIENT_CLOSED] = {0, NULL, "client_closed"},
         [FC_HTTP_BODY_MALFORMED] = {PROBLEM_BAD_REQUEST, "the request body's chunked coding is malformed",
                                     "bad_request"},
         [FC_HTTP_BODY_TOO_LARGE] = {PROBLEM_BODY_TOO_LARGE, "the request body is larger than this server accepts",
@@ -464,7 +464,7 @@ static void on_request(fc_http_req *req)
     if (exchange_peer_is_trusted(req))
         exchange_adopt_request_id(ex);
     ex->request_done = req->body_done;
-    ex->grpc = req->patient = exchange_is_grpc(req);
+    ex->grpc = req->no_body_timeout = exchange_is_grpc(req);
     if (head->method_id == FC_METHOD_CONNECT || head->method_id == FC_METHOD_TRACE) {
         /* CONNECT would make the gateway an open relay, and TRACE enables cross-site tracing. */
         proxy_send_error(ex, PROBLEM_METHOD, "the CONNECT and TRACE methods are not allowed", "Allow: GET, HEAD\r\n");

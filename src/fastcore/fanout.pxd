@@ -13,7 +13,7 @@ cdef extern from "fc/net/fanout.h" nogil:
     ctypedef struct fc_fanout:
         pass
 
-    ctypedef struct fc_client_manner:
+    ctypedef struct fc_client_policy:
         uint32_t ping_ms
         uint32_t pong_ms
         uint32_t write_ms
@@ -30,18 +30,18 @@ cdef extern from "fc/net/fanout.h" nogil:
 
     ctypedef struct fc_fanout_ops:
         void (*message)(fc_client *c, int opcode, const char *p, size_t n) noexcept
-        void (*overtaken)(fc_client *c) noexcept
+        void (*overrun)(fc_client *c) noexcept
         void (*gap)(void *owner, uint32_t slot) noexcept
-        void (*heard)(void *owner, uint32_t slot, const char *p, size_t n) noexcept
+        void (*channel_message)(void *owner, uint32_t slot, const char *p, size_t n) noexcept
         void (*closed)(fc_client *c, uint16_t code) noexcept
 
     ctypedef struct fc_fanout_stats:
-        uint64_t deliveries, sends, bytes, messages, lagged, overtaken, slow, silent, lost
+        uint64_t deliveries, sends, bytes, messages, lagged, overrun, slow, ping_timeouts, process_overruns
         uint32_t clients, lagging, topics, subscriptions
 
     ctypedef struct fc_client_options:
         uint32_t message_max
-        const fc_client_manner *manner
+        const fc_client_policy *policy
         const fc_deflate_params *deflate
         fc_transport *transport
         fc_slice response
@@ -59,24 +59,24 @@ cdef extern from "fc/net/fanout.h" nogil:
     void fc_client_pause(fc_client *c)
     void fc_client_resume(fc_client *c)
     bint fc_client_pong(fc_client *c)
-    int fc_client_enter(fc_client *c, fc_slice channel, fc_channels_position *where)
+    int fc_client_subscribe(fc_client *c, fc_slice channel, fc_channels_position *where)
     void fc_client_follow(fc_client *c, uint32_t slot, uint64_t ring, uint64_t offset)
-    bint fc_client_exit(fc_client *c, uint32_t slot)
+    bint fc_client_unsubscribe(fc_client *c, uint32_t slot)
     int fc_fanout_listen(fc_fanout *f, fc_slice channel, fc_channels_position *where)
     void fc_fanout_unlisten(fc_fanout *f, uint32_t slot)
     void fc_fanout_each(fc_fanout *f, uint32_t slot, void (*fn)(fc_client *c, void *arg) noexcept, void *arg)
     uint32_t fc_fanout_subscribers(const fc_fanout *f, uint32_t slot)
 
 
-# What the fan-out points at, with the way back; the C part comes first, so their addresses are one.
+# A client with a pointer back to its Python object. The C struct comes first, so that its address can be cast.
 cdef struct OwnedClient:
     fc_client client
     void *owner
 
 
 @cython.final
-cdef class Manner:
-    cdef fc_client_manner m
+cdef class ConnectionOptions:
+    cdef fc_client_policy m
     cdef bytes text
 
 
@@ -88,8 +88,8 @@ cdef class Fanout:
     cdef public object on_gap
     cdef object latency
     cdef dict listeners
-    cdef int calls   # of callbacks that we are in
-    cdef fc_fanout *living(self) except NULL
+    cdef int callback_depth   # Number of callbacks currently running.
+    cdef fc_fanout *require_open(self) except NULL
     cdef int check_slot(self, uint32_t slot) except -1
     cdef void report(self, object context) noexcept
     cdef void stop(self) noexcept
@@ -99,6 +99,6 @@ cdef class Fanout:
 cdef class Client:
     cdef OwnedClient box
     cdef readonly Fanout fanout
-    cdef Manner manner
+    cdef ConnectionOptions options
     cdef public object session
     cdef bint open

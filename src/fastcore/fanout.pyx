@@ -1,19 +1,19 @@
-"""The WebSocket clients of one process and the channels they subscribe to (cext/include/fc/net/fanout.h says how).
+"""Fan-out of channel messages to one process's WebSocket clients. See cext/include/fc/net/fanout.h for the design.
 
     fanout = Fanout(reactor, Channels(region))
 
     class Session:
-        def message(self, data, binary): ...     # from the client
-        def overtaken(self): ...                 # he was too slow and has missed something
-        def closed(self, code): ...              # over
+        def message(self, data, binary): ...     # the client sent a message
+        def overrun(self): ...                   # the client was too slow and missed messages
+        def closed(self, code): ...              # the connection has closed
 
-    client = Client(fanout, sock, Session(), Manner())   # after the handshake: fastcore.websocket.handshake
+    client = Client(fanout, sock, Session(), ConnectionOptions())   # after fastcore.websocket.handshake
     assert client.session.client is client
-    where = client.enter("news")
-    client.follow(where.slot, where.ring)
+    position = client.subscribe("news")
+    client.follow(position.slot, position.ring)
 
-What any process publishes to the channel then reaches the client without anything of Python's in its way. Callbacks run
-in the reactor's loop and must not block.
+Messages that any process publishes to the channel then reach the client without running Python code. Callbacks run in
+the reactor's loop and must not block.
 """
 
 import os
@@ -38,10 +38,10 @@ from fastcore.reactor cimport Transport
 from fastcore.websocket cimport fc_ws_code_valid
 from fastcore.websocket.handshake cimport Deflate
 
-__all__ = ["NO_PONG", "SLOW", "Client", "Fanout", "Manner"]
+__all__ = ["NO_PONG", "SLOW", "Client", "Fanout", "ConnectionOptions"]
 
-SLOW = 3008     #: close code for a client who does not read
-NO_PONG = 3012  #: for one who does not answer a ping
+SLOW = 3008     #: Close code for a client that does not read its output.
+NO_PONG = 3012  #: Close code for a client that does not reply to a ping.
 
 cdef enum:
     FIN_TEXT = 0x81
@@ -50,22 +50,30 @@ cdef enum:
 
 
 @cython.final
-cdef class Manner:
-    """How clients of one kind are kept alive. ping: seconds between pings (0: none); pong: seconds for the answer;
-    write: seconds after which a client who takes nothing of what is due to him is too slow; queue: bytes said to him
-    alone that he may leave untaken; text: a text message that is the ping, and its own answer, instead of Ping frames,
-    which scripts in browsers cannot see.
+cdef class ConnectionOptions:
+    """Keepalive settings and limits shared by a group of clients.
 
-    incomplete: the total bytes of the process's incomplete messages of more than 64 KB, beyond which a sender is closed
-    with 1013 (0: no limit). reads_to_end: after a reset or a failed write, deliver the messages that have arrived before
-    closing; `Client.closing` is true meanwhile, and also once the peer has closed its side."""
+    Args:
+        ping: Seconds between pings; 0 disables them.
+        pong: Seconds to wait for a pong.
+        write: Seconds without write progress after which a client is closed with SLOW.
+        queue: Maximum queued bytes from `Client.send`. A client that exceeds it is closed with SLOW.
+        text: A text message to use as both ping and pong, because browser scripts cannot see Ping frames.
+        incomplete: Limit on the total bytes of the process's partly received messages over 64 KB. Beyond it, a sender
+            is closed with 1013. 0 means no limit.
+        reads_to_end: After a reset or a failed write, deliver the messages already received before closing.
+            `Client.closing` is true meanwhile, and also once the peer has closed its side.
+    """
 
     def __cinit__(self, *, double ping=25, double pong=8, double write=10, uint32_t queue=1 << 20,
                   bytes text=b"", uint64_t incomplete=0, bint reads_to_end=False):
         if not (0 <= ping < 1e6 and 0 < pong < 1e6 and 0 < write < 1e6):
-            raise ValueError(f"ping={ping}, pong={pong}, write={write}: seconds below a million, the last two above 0")
+            raise ValueError(
+                f"ping must be at least 0, pong and write positive, and all below 1e6 seconds, not ping={ping}, "
+                f"pong={pong}, write={write}"
+            )
         if queue > 1 << 30:
-            raise ValueError(f"queue is {queue}; it must be a GiB at most")
+            raise ValueError(f"queue is {queue} bytes; it must be at most 1 GiB")
         self.text = text
         self.m.ping_ms = <uint32_t>(ping * 1000)
         self.m.pong_ms = <uint32_t>(pong * 1000)
@@ -80,20 +88,25 @@ cdef class Manner:
 @cython.final
 @cython.no_gc_clear   # __dealloc__ needs the channels
 cdef class Fanout:
-    """Follows the channels for the clients of this process. Make it after fork.
+    """Delivers channel messages to the clients of this process. Create it after forking.
 
-    on_gap: None, or a function of a slot: something is missing between what subscribers of the channel with that number
-    got and what comes next. Called before they get any more. latency: a metrics.Histogram of the time from publishing
-    to the last socket. budget: seconds of work before others on the reactor get their turn. compress: messages of so
-    many bytes are compressed for clients who agreed to it, once for all of them (None: none are).
+    Args:
+        latency: Histogram that records the time from publication to the last socket write.
+        budget: Seconds of work before yielding to the reactor.
+        compress: Minimum size in bytes of messages to compress, once for all clients that negotiated compression. None
+            disables compression.
+
+    Attributes:
+        on_gap: Optional function that is called with a channel's slot when messages are missing from that channel,
+            before any further delivery.
     """
 
     def __cinit__(self, Reactor reactor not None, Channels channels not None, *, Histogram latency=None,
                   double budget=0.002, compress=None):
         if not 0 <= budget < 1e6:
-            raise ValueError(f"budget is {budget}; it must be 0 to a million seconds")
+            raise ValueError(f"budget is {budget}; it must be at least 0 and below 1e6 seconds")
         if channels.c.reader >= 0:
-            raise ValueError("these channels have a fan-out in this process")
+            raise ValueError("these channels already have a fan-out in this process")
         cdef int rc = fc_channels_join(&channels.c)
         if rc < 0:
             fail(rc, "channels")
@@ -111,68 +124,83 @@ cdef class Fanout:
             fc_fanout_compress(self.f, compress)
 
     def close(self):
-        """Follow no more. All clients must be gone."""
+        """Stop reading the channels.
+
+        Raises:
+            RuntimeError: Clients are still connected, or this was called from a fan-out callback.
+        """
         if self.f is NULL:
             return
         if fc_fanout_stats_of(self.f).clients:
-            raise RuntimeError(f"{fc_fanout_stats_of(self.f).clients} clients are left")
-        if self.calls:
-            raise RuntimeError("the fan-out is closed by a function that it calls")
+            raise RuntimeError(
+                f"cannot close the fan-out: {fc_fanout_stats_of(self.f).clients} clients are still connected"
+            )
+        if self.callback_depth:
+            raise RuntimeError("cannot close the fan-out from one of its own callbacks")
         self.stop()
 
     def __dealloc__(self):
-        self.stop()   # clients hold a reference to us: there is none
+        self.stop()   # Clients hold references to the fan-out, so none can remain.
 
     cdef void stop(self) noexcept:
-        if self.f is not NULL and self.reactor.pid == getpid():   # a forked child shares what the kernel watches for us
+        # A forked child must not modify the epoll set that it shares with its parent.
+        if self.f is not NULL and self.reactor.pid == getpid():
             fc_fanout_free(self.f)
             fc_channels_leave(&self.channels.c)
             self.f = NULL
 
-    cdef fc_fanout *living(self) except NULL:
+    cdef fc_fanout *require_open(self) except NULL:
         if self.f is NULL:
             raise RuntimeError("the fan-out is closed")
         return self.f
 
     cdef int check_slot(self, uint32_t slot) except -1:
         if slot > self.channels.c.slots_mask:
-            raise ValueError(f"no channel has the number {slot}")
+            raise ValueError(f"channel slot {slot} is out of range; it must be at most {self.channels.c.slots_mask}")
         return 0
 
-    def listen(self, channel, heard):
-        """Call heard(data) for each message to the channel from now on: for what processes tell each other. Returns the
-        channel's number, for `unlisten`."""
-        cdef fc_channels_position where
+    def listen(self, channel, callback):
+        """Call `callback(data)` for each new message on `channel`, for messaging between processes.
+
+        Returns:
+            The channel's slot, for `unlisten`.
+        """
+        cdef fc_channels_position position
         cdef fc_slice name
         cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_fanout_listen(self.living(), name, &where)
+        cdef int rc = fc_fanout_listen(self.require_open(), name, &position)
         if rc < 0:
             fail(rc, f"channel {channel!r}")
-        self.listeners[where.slot] = heard
-        return where.slot
+        self.listeners[position.slot] = callback
+        return position.slot
 
     def unlisten(self, uint32_t slot):
-        """No more of it."""
+        """Remove the callback that `listen` registered for the channel in `slot`, if any."""
         if self.listeners.pop(slot, None) is not None and self.f is not NULL:
             fc_fanout_unlisten(self.f, slot)
 
     def subscribers(self, uint32_t slot):
-        """The sessions of this process's clients that have subscribed to the channel with this number."""
+        """Return the sessions of this process's clients that subscribe to the channel in `slot`."""
         found = []
         self.check_slot(slot)
-        fc_fanout_each(self.living(), slot, add_session, <void *>found)
+        fc_fanout_each(self.require_open(), slot, add_session, <void *>found)
         return found
 
     def count(self, uint32_t slot):
-        """How many they are."""
+        """Return the number of this process's clients that subscribe to the channel in `slot`."""
         self.check_slot(slot)
-        return fc_fanout_subscribers(self.living(), slot)
+        return fc_fanout_subscribers(self.require_open(), slot)
 
     def stats(self):
-        """Counts since the start: deliveries, sends (calls of the kernel for them), bytes, messages (received), lagged
-        (times that a client could not take all), overtaken, slow and silent (clients closed for it), lost (times that
-        the ring overtook this process). And now: clients, lagging, topics, subscriptions."""
-        return fc_fanout_stats_of(self.living())[0]
+        """Return the fan-out's statistics.
+
+        The counters are deliveries, sends (socket writes), bytes, messages (received), lagged (times that a client fell
+        behind), overrun and process_overruns (times that the ring overwrote messages unread by a client or by this
+        process), and slow and ping_timeouts (clients closed for those reasons).
+
+        The gauges are clients, lagging, topics and subscriptions.
+        """
+        return fc_fanout_stats_of(self.require_open())[0]
 
     cdef void report(self, object context) noexcept:
         self.reactor.report(context)
@@ -184,35 +212,41 @@ cdef void add_session(fc_client *c, void *found) noexcept with gil:
 
 @cython.final
 cdef class Client:
-    """A WebSocket connection after its handshake; `session` hears of it, and has it as `client` from before the first
-    message, which may have come with the handshake.
+    """A server-side WebSocket connection after its handshake.
 
-    sock: the connected socket, which is taken over. message_max: bytes of a message he may send. deflate: what the
-    handshake agreed on. rest: bytes that were read behind the handshake. response: the handshake's HTTP response,
-    if the caller has not sent it. tls: the TLS state from environ["fastcore.take_connection"], which is taken over.
+    Args:
+        sock: The connected socket. The client takes ownership of its descriptor.
+        session: Receives the `message`, `overrun` and `closed` callbacks. Its `client` attribute is set before the
+            first one.
+        message_max: Maximum size of a received message, in bytes.
+        deflate: The negotiated compression parameters.
+        rest: Input that was already read after the handshake.
+        response: The handshake's HTTP response, if the caller has not sent it.
+        tls: The TLS state from environ["fastcore.take_connection"]. The client takes ownership of it.
     """
 
-    def __init__(self, Fanout fanout not None, sock, session, Manner manner not None, *, uint32_t message_max=65536,
+    def __init__(self, Fanout fanout not None, sock, session, ConnectionOptions options not None, *,
+                 uint32_t message_max=65536,
                  Deflate deflate=None, bytes rest=b"", bytes response not None=b"", Transport tls=None):
         cdef fc_client_options o
         if tls is not None and tls.state is NULL:
             raise ValueError("the TLS state already belongs to another connection")
         if self.fanout is not None:
-            raise RuntimeError("already initialised")
-        fanout.living()
+            raise RuntimeError("this Client is already initialised")
+        fanout.require_open()
         self.fanout = fanout
         self.session = session
         session.client = self
-        self.manner = manner
+        self.options = options
         self.box.owner = <void *>self
         o.message_max = message_max
-        o.manner = &manner.m
+        o.policy = &options.m
         o.deflate = &deflate.params if deflate is not None else NULL
         o.transport = tls.state if tls is not None else NULL
         o.response.p, o.response.n = PyBytes_AS_STRING(response), PyBytes_GET_SIZE(response)
         sock.setblocking(False)
         fanout.reactor.sync_clock()
-        Py_INCREF(self)   # until on_closed: the loop points at us
+        Py_INCREF(self)   # The loop's reference, released in on_closed.
         self.open = True
         cdef int rc = fc_client_open(&self.box.client, fanout.f, sock.fileno(), &o, PyBytes_AS_STRING(rest),
                                      PyBytes_GET_SIZE(rest))
@@ -225,7 +259,7 @@ cdef class Client:
             tls.state = NULL
 
     def send(self, data, *, bint binary=False):
-        """A message for this client alone (bytes-like). False: he is closing, or too slow and closed for it."""
+        """Send a bytes-like message to this client. Returns False if it is closing or has exceeded its queue limit."""
         cdef Py_buffer buffer
         cdef int rc
         if not self.open:
@@ -236,54 +270,57 @@ cdef class Client:
         PyBuffer_Release(&buffer)
         return rc == 0
 
-    def enter(self, channel):
-        """Subscribe. Returns the Position from which on what is published is kept for him, until `follow`."""
-        cdef fc_channels_position where
+    def subscribe(self, channel):
+        """Subscribe to `channel` and return its current Position. Delivery starts only with `follow`.
+
+        Raises:
+            ConnectionError: The client has disconnected.
+        """
+        cdef fc_channels_position position
         cdef fc_slice name
         cdef bytes held = name_of(channel, &name)
         if not self.open:
-            raise ConnectionError("the client has gone")
-        cdef int rc = fc_client_enter(&self.box.client, name, &where)
+            raise ConnectionError("cannot subscribe: the client has disconnected")
+        cdef int rc = fc_client_subscribe(&self.box.client, name, &position)
         if rc < 0:
             fail(rc, f"channel {channel!r}")
-        return position_from(&where)
+        return position_from(&position)
 
     def follow(self, uint32_t slot, uint64_t ring, uint64_t offset=0):
-        """Send him what lies behind this place of the ring, but for publications up to `offset`."""
+        """Start delivering the channel in `slot` from ring position `ring`, skipping publications up to `offset`."""
         if self.open:
             self.fanout.reactor.sync_clock()
             fc_client_follow(&self.box.client, slot, ring, offset)
 
-    def leave(self, uint32_t slot):
-        """Unsubscribe from the channel with this number. False: he was not subscribed."""
-        return bool(self.open and fc_client_exit(&self.box.client, slot))
+    def unsubscribe(self, uint32_t slot):
+        """Unsubscribe from the channel in `slot`. Returns False if the client was not subscribed."""
+        return bool(self.open and fc_client_unsubscribe(&self.box.client, slot))
 
     def close(self, uint16_t code=1000, str reason=""):
-        """Send a Close frame, wait for his a moment, and close. `session.closed` follows. Of a long reason he gets 123
-        bytes."""
+        """Start the closing handshake; `session.closed` is called when it ends. `reason` is truncated to 123 bytes."""
         cdef fc_slice why
         cdef bytes text = reason.encode()
         why.p = PyBytes_AS_STRING(text)
         why.n = PyBytes_GET_SIZE(text)
         if not fc_ws_code_valid(code):
-            raise ValueError(f"{code} is no code that a Close frame may have")
+            raise ValueError(f"{code} is not a valid WebSocket close code")
         if self.open:
             self.fanout.reactor.sync_clock()
             fc_client_close(&self.box.client, code, why)
 
     def pause(self):
-        """No message until `resume`: he is slowed down by his own full socket."""
+        """Stop reading messages until `resume`, which applies back-pressure to the client."""
         if self.open:
             fc_client_pause(&self.box.client)
 
     def resume(self):
-        """Go on after `pause`."""
+        """Resume reading after `pause`."""
         if self.open:
             self.fanout.reactor.sync_clock()
             fc_client_resume(&self.box.client)
 
     def pong(self):
-        """He has answered the ping in another way. False: there was none to answer."""
+        """Record an application-level pong. Returns False if no ping was outstanding."""
         if not self.open:
             return False
         self.fanout.reactor.sync_clock()
@@ -294,34 +331,34 @@ cdef class Client:
         """Whether the connection has ended or is ending. With `reads_to_end`, messages may still be delivered."""
         if not self.open or self.box.client.closing:
             return True
-        return bool(self.manner.m.reads_to_end and self.box.client.conn.peer_closed)
+        return bool(self.options.m.reads_to_end and self.box.client.conn.peer_closed)
 
     @property
     def lagging(self):
-        """Is there something due to him that his socket had no room for?"""
+        """Whether the client has yet to catch up on publications, usually because its socket was full."""
         return bool(self.open and self.box.client.lagging)
 
     @property
     def unread(self):
-        """Bytes of what was said to him alone that his socket had no room for."""
+        """The number of bytes in the client's output queue that the socket has not accepted yet."""
         return self.box.client.conn.out.bytes if self.open else 0
 
     @property
-    def behind(self):
-        """How many bytes were published, to whomever, since he last took all that was due to him; 0: he has it."""
+    def lag_bytes(self):
+        """The bytes published to all channels after this client's ring position, or 0 if it is not lagging."""
         if not self.lagging:
             return 0
         return fc_channels_written(&self.fanout.channels.c) - self.box.client.cursor
 
 
-# --- what the fan-out calls -------------------------------------------------------------------------------------------
+# --- fan-out callbacks ---
 
-cdef inline Client of(fc_client *c):
+cdef inline Client client_of(fc_client *c):
     return <Client>(<OwnedClient *>c).owner
 
 
 cdef void on_message(fc_client *c, int opcode, const char *p, size_t n) noexcept with gil:
-    cdef Client client = of(c)
+    cdef Client client = client_of(c)
     try:
         client.session.message(PyBytes_FromStringAndSize(p, n), opcode != TEXT)
     except BaseException:
@@ -330,10 +367,10 @@ cdef void on_message(fc_client *c, int opcode, const char *p, size_t n) noexcept
     client.fanout.reactor.sync_clock()
 
 
-cdef void on_overtaken(fc_client *c) noexcept with gil:
-    cdef Client client = of(c)
+cdef void on_overrun(fc_client *c) noexcept with gil:
+    cdef Client client = client_of(c)
     try:
-        client.session.overtaken()
+        client.session.overrun()
     except BaseException:
         client.fanout.report(client.session)
         client.close(1011, "internal error")
@@ -343,28 +380,28 @@ cdef void on_gap(void *owner, uint32_t slot) noexcept with gil:
     cdef Fanout fanout = <Fanout>owner
     if fanout.on_gap is None:
         return
-    fanout.calls += 1
+    fanout.callback_depth += 1
     try:
         fanout.on_gap(slot)
     except BaseException:
         fanout.report(fanout)
     fanout.reactor.sync_clock()
-    fanout.calls -= 1
+    fanout.callback_depth -= 1
 
 
-cdef void on_heard(void *owner, uint32_t slot, const char *p, size_t n) noexcept with gil:
+cdef void on_channel_message(void *owner, uint32_t slot, const char *p, size_t n) noexcept with gil:
     cdef Fanout fanout = <Fanout>owner
-    fanout.calls += 1
+    fanout.callback_depth += 1
     try:
         fanout.listeners[slot](PyBytes_FromStringAndSize(p, n))
     except BaseException:
         fanout.report(fanout)
     fanout.reactor.sync_clock()
-    fanout.calls -= 1
+    fanout.callback_depth -= 1
 
 
 cdef void on_closed(fc_client *c, uint16_t code) noexcept with gil:
-    cdef Client client = of(c)
+    cdef Client client = client_of(c)
     session, client.session = client.session, None
     client.open = False
     Py_DECREF(client)
@@ -376,7 +413,7 @@ cdef void on_closed(fc_client *c, uint16_t code) noexcept with gil:
 
 cdef fc_fanout_ops OPS
 OPS.message = on_message
-OPS.overtaken = on_overtaken
+OPS.overrun = on_overrun
 OPS.gap = on_gap
-OPS.heard = on_heard
+OPS.channel_message = on_channel_message
 OPS.closed = on_closed

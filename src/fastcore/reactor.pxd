@@ -1,11 +1,11 @@
-# What other Cython modules need of the reactor: the loop it drives, and connections to subclass or embed.
+# C-level interface of the reactor, for other Cython modules.
 from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore._internal.cnet cimport fc_conn, fc_io, fc_loop, fc_timer, fc_transport
 from fastcore.tls cimport Context
 
 
-# What the loop points at, with the way back to the Python object; the C part comes first, so their addresses are one.
+# C structs with a pointer back to their Python object. The C struct comes first, so that its address can be cast.
 cdef struct OwnedConn:
     fc_conn conn
     void *owner
@@ -22,9 +22,9 @@ cdef struct OwnedTimer:
 cdef class Reactor:
     cdef fc_loop *loop
     cdef uint64_t budget_ns
-    cdef object host          # the gevent hub or the asyncio loop we hang in
+    cdef object host          # The gevent hub or asyncio loop that runs this reactor.
     cdef object watcher
-    cdef readonly int pid     # the process that made it: a reactor does not survive fork
+    cdef readonly int pid     # The creating process. A reactor cannot be used after fork.
     cpdef int run_once(self, double timeout=*) except -1
     cdef void sync_clock(self) noexcept
     cdef uint64_t ms_from_now(self, double seconds) noexcept
@@ -46,15 +46,15 @@ cdef class Server:
     cdef readonly Reactor reactor
     cdef readonly object socket
     cdef object factory, drained_callback
-    cdef Context tls          # or None
+    cdef Context tls          # None for plaintext.
     cdef set connections
-    cdef bytes rejection      # or None
+    cdef bytes rejection      # Sent to rejected clients; may be None.
     cdef uint32_t high, low
     cdef readonly Py_ssize_t connections_max
     cdef readonly bint draining
     cdef bint accepting
     cdef Timer retry
-    cdef int forget(self, Connection connection) except -1
+    cdef int remove_connection(self, Connection connection) except -1
     cdef int check_drained(self) except -1
     cdef void pause_accepting(self, bint on) noexcept
 
@@ -65,7 +65,7 @@ cdef class Connection:
     cdef readonly object protocol
     cdef readonly object peername
     cdef Server server
-    cdef object lost          # what connection_lost will be told
+    cdef object lost          # The exception to pass to connection_lost.
     cdef bint closing, finished
     cdef void begin(self) noexcept
     cdef void fail(self) noexcept

@@ -1,4 +1,4 @@
-"""The reactor: an epoll loop in C that hangs in gevent's hub or in an asyncio loop by one file descriptor.
+"""An epoll event loop, written in C, that runs nested in gevent or asyncio.
 
     class Echo(Protocol):
         def data_received(self, data):
@@ -8,9 +8,9 @@
     reactor.start()
     server = Server(reactor, listening_socket, Echo)
 
-`Reactor.start()` finds out where it is: with a running asyncio loop it uses `add_reader`, otherwise gevent's hub. Callbacks
-run inside that loop and must not block: a gevent service spawns a greenlet for what takes time. An exception that escapes
-a callback is reported to the loop and closes that one connection.
+`Reactor.start()` attaches to the running asyncio loop if there is one, and otherwise to gevent's hub. Callbacks run in
+that host loop and must not block; spawn a greenlet or task for slow work. An exception in a callback is reported to the
+host loop and closes only that connection.
 """
 
 import errno
@@ -46,21 +46,22 @@ cdef extern from "<unistd.h>" nogil:
 
 
 class WriteState(IntEnum):
-    """What `Connection.write` did: a refusal is an answer, not an exception."""
+    """The result of `Connection.write`."""
 
-    SENT = 0    #: everything is with the kernel
-    QUEUED = 1  #: taken, some of it waits for the peer
-    FULL = 2    #: nothing was taken: the queue is at its high mark; `Protocol.drained` tells when to go on
-    CLOSED = 3  #: nothing was taken: the connection is closing or gone
+    SENT = 0    #: The kernel accepted all data.
+    QUEUED = 1  #: All data was accepted, but some is still queued.
+    FULL = 2    #: Nothing was written, because the queue is full. Retry after `Protocol.drained`.
+    CLOSED = 3  #: Nothing was written, because the connection is closing or closed.
 
 
 cdef class Reactor:
-    """One event loop for raw sockets, nested in another loop.
+    """An event loop for raw sockets, nested in a gevent or asyncio loop.
 
-    buffer_bytes: bound on all bytes in flight on this reactor, in bytes.
-    budget: how long one wake-up may handle events before others get their turn, in seconds.
+    A reactor must be used only by the process and thread that created it, so create it after forking.
 
-    A reactor belongs to the process and thread that made it: make it after fork.
+    Args:
+        buffer_bytes: Maximum total size of the reactor's I/O buffers.
+        budget: Seconds to process events before yielding to the host loop.
     """
 
     def __cinit__(self, *, size_t buffer_bytes=1 << 30, double budget=0.002):
@@ -71,20 +72,20 @@ cdef class Reactor:
         self.pid = os.getpid()
 
     def __dealloc__(self):
-        # Everything watched, every timer and every connection holds a reference to us: nothing of them is left here.
+        # Servers, timers and connections hold references to the reactor, so none of them can remain.
         if self.loop is not NULL:
             fc_loop_free(self.loop)
 
     def fileno(self):
-        """The epoll descriptor: readable when there is something to do."""
+        """Return the epoll descriptor, which is readable whenever there is work."""
         return fc_loop_fd(self.loop)
 
     cpdef int run_once(self, double timeout=0) except -1:
-        """Handle what is ready; wait up to `timeout` seconds for the first event. Returns how much was handled."""
+        """Process ready events, waiting up to `timeout` seconds for the first. Returns the number handled."""
         return fc_loop_run(self.loop, <int>(timeout * 1000), self.budget_ns)
 
     def start(self):
-        """Hang in the running asyncio loop, or else in gevent's hub of this thread."""
+        """Attach to the running asyncio loop or, if there is none, to this thread's gevent hub."""
         if self.watcher is not None:
             return
         loop = _running_asyncio_loop()
@@ -99,7 +100,7 @@ cdef class Reactor:
             self.watcher.start(self.run_once)
 
     def stop(self):
-        """Leave the loop we hang in. Connections stay open and wait."""
+        """Detach from the host loop. Connections stay open but are not serviced."""
         if self.watcher is None:
             return
         if self.watcher is self.host:
@@ -110,7 +111,7 @@ cdef class Reactor:
         self.watcher = self.host = None
 
     def call_later(self, double seconds, function, *args):
-        """Call function(*args) once, after so many seconds (resolution one millisecond). Returns a Timer to cancel it."""
+        """Call `function(*args)` once after `seconds`, with millisecond resolution. Returns a cancellable Timer."""
         cdef Timer t = Timer.__new__(Timer)
         if not 0 <= seconds < 1e9:
             raise ValueError(f"seconds must be between 0 and 1e9, not {seconds!r}")
@@ -124,9 +125,12 @@ cdef class Reactor:
         return t
 
     def stats(self):
-        """Counters since the start: wakeups, batches, events, timers, budget_exhausted, rejected (connections) and
-        accept_errors; accept_errno of the last such error; fd_shortages (attempts to connect to an upstream without a
-        free descriptor); and buffers_mapped and buffers_in_use, in bytes."""
+        """Return the loop's statistics.
+
+        The counters are wakeups, batches, events, timers, budget_exhausted, rejected (connections), accept_errors and
+        fd_shortages (upstream connections for which no descriptor was free). accept_errno is the last accept error.
+        buffers_mapped and buffers_in_use are in bytes.
+        """
         cdef fc_loop_stats s = self.loop.stats
         return {"wakeups": s.wakeups, "batches": s.batches, "events": s.events, "timers": s.timers,
                 "budget_exhausted": s.budget_exhausted, "buffers_mapped": fc_bufpool_mapped(self.loop.bufs),
@@ -138,12 +142,12 @@ cdef class Reactor:
         fc_loop_touch(self.loop)
 
     cdef uint64_t ms_from_now(self, double seconds) noexcept:
-        """The loop's time then, rounded up: nothing is early."""
+        """Return the loop time in ms after `seconds`, rounded up so that timers never fire early."""
         self.sync_clock()
         return (self.loop.now_ns + <uint64_t>(seconds * 1e9) + 999_999) // 1_000_000
 
     cdef void report(self, context) noexcept:
-        """Tell the loop we hang in about the exception being handled."""
+        """Report the current exception to the host loop."""
         exc = sys.exc_info()
         try:
             if self.host is None:
@@ -157,10 +161,10 @@ cdef class Reactor:
 
 
 cdef class Timer:
-    """A call that waits for its time; made by Reactor.call_later."""
+    """A scheduled call, returned by `Reactor.call_later`."""
 
     def cancel(self):
-        """It will not be called; nothing happens if it has been."""
+        """Cancel the call. Does nothing if it has already run or been cancelled."""
         if fc_timer_armed(&self.box.timer):
             fc_loop_timer_cancel(self.reactor.loop, &self.box.timer)
             self.function = self.args = None
@@ -168,7 +172,7 @@ cdef class Timer:
 
     @property
     def active(self):
-        """Is the call still to come?"""
+        """Whether the call is still pending."""
         return bool(fc_timer_armed(&self.box.timer))
 
 
@@ -193,40 +197,49 @@ cdef class Transport:
 
 
 class Protocol:
-    """One connection's behaviour; a server makes one for each. Subclass and override what is needed."""
+    """Base class for connection callbacks. A Server creates one instance per connection."""
 
     connection = None  #: the Connection, from connection_made on
 
     def connection_made(self, connection):
-        """The peer is connected."""
+        """Handle a new connection. The default stores it in `self.connection`."""
         self.connection = connection
 
     def data_received(self, data):
-        """Bytes have come, at least one."""
+        """Handle received bytes. `data` is never empty."""
 
     def eof_received(self):
-        """The peer will send no more. A true answer keeps the connection open for writing; else it is closed."""
+        """Handle the end of input. Return True to keep the connection open for writing; otherwise it is closed."""
 
     def drained(self):
-        """The queue has fallen to its low mark after having been full: write again."""
+        """Resume writing. Called when a full output queue has fallen to its low watermark."""
 
     def deadline_passed(self):
-        """The time given to set_deadline is over. A true answer keeps the connection; else it is cut."""
+        """Handle the expiry of `Connection.set_deadline`. Return True to keep the connection; otherwise it is reset."""
 
     def connection_lost(self, exc):
-        """Over. exc: None for an orderly end, else the exception (OSError, TimeoutError, or what a callback raised)."""
+        """Handle the end of the connection.
+
+        Args:
+            exc: None after a normal close; otherwise an OSError, a TimeoutError or the exception that a callback
+                raised.
+        """
 
 
 cdef class Connection:
-    """A connected stream socket: bytes out through a bounded queue, one deadline.
+    """A connected stream socket with a bounded output queue and one deadline.
 
-    Made by Server, or from a connected socket: Connection(reactor, sock, protocol). The descriptor is taken over.
-    high, low: bytes that may wait for the peer before write() refuses, and at which `drained` is called.
+    Server creates these for accepted sockets. To wrap another socket, construct one directly.
+
+    Args:
+        sock: A connected socket. The connection takes ownership of its descriptor.
+        high: Queue size in bytes at which `write` returns FULL.
+        low: Queue size in bytes at which `Protocol.drained` is called.
     """
 
     def __init__(self, Reactor reactor not None, sock, protocol, *, high=256 * 1024, low=64 * 1024):
         if not 0 <= low < high:
-            raise ValueError(f"need 0 <= low < high, not low={low}, high={high}")
+            raise ValueError(f"watermarks must satisfy 0 <= low < high, not low={low}, high={high}")
         peername = sock.getpeername()
         sock.setblocking(False)
         open_connection(self, reactor, sock.fileno(), protocol, high, low, peername)
@@ -234,9 +247,10 @@ cdef class Connection:
         self.begin()
 
     def write(self, data):
-        """Send bytes (any contiguous buffer). Returns a WriteState; on FULL and CLOSED nothing was taken.
+        """Send a copy of `data`, which may be any contiguous buffer, and return a WriteState.
 
-        What is taken is copied. At most `high` bytes plus one write wait in the queue."""
+        Nothing is written if the result is FULL or CLOSED. The queue holds at most `high` bytes plus one write.
+        """
         cdef const unsigned char[::1] view = data
         cdef size_t n = view.shape[0]
         cdef int rc
@@ -256,31 +270,31 @@ cdef class Connection:
 
     @property
     def queued(self):
-        """Bytes that wait for the peer."""
+        """The number of bytes in the output queue."""
         return self.box.conn.out.bytes
 
     @property
     def closed(self):
-        """Has close() or abort() been called, or the connection been lost?"""
+        """Whether the connection was closed, aborted or lost."""
         return bool(self.closing or self.box.conn.dead)
 
     def pause_reading(self):
-        """No data_received until resume_reading: the peer is slowed down by its own full socket."""
+        """Stop calling `data_received` until `resume_reading`, which applies back-pressure to the peer."""
         fc_conn_pause(&self.box.conn)
 
     def resume_reading(self):
-        """Go on after pause_reading."""
+        """Resume reading after `pause_reading`."""
         if not self.closing and not self.box.conn.dead:
             fc_conn_resume(&self.box.conn)
 
     def set_deadline(self, seconds):
-        """deadline_passed() is called after so many seconds, unless another deadline is set first; None: none."""
+        """Schedule `Protocol.deadline_passed` after `seconds`, replacing any previous deadline. None clears it."""
         if self.box.conn.dead:
             return
         fc_conn_deadline(&self.box.conn, 0 if seconds is None else self.reactor.ms_from_now(max(seconds, 0)))
 
     def close(self):
-        """Send what is queued, then close. Nothing more is received."""
+        """Stop reading, send the queued output, then close the connection."""
         if self.closing or self.box.conn.dead:
             return
         self.closing = True
@@ -289,12 +303,12 @@ cdef class Connection:
             fc_conn_close(&self.box.conn)
 
     def abort(self):
-        """Close at once; the peer sees a reset."""
+        """Reset the connection immediately, discarding queued output."""
         self.closing = True
         fc_conn_abort(&self.box.conn)
 
     cdef void fail(self) noexcept:
-        """A callback raised."""
+        """Report the exception that a callback raised and abort the connection."""
         self.reactor.report(self.protocol)
         self.lost = sys.exc_info()[1]
         fc_conn_abort(&self.box.conn)
@@ -317,35 +331,35 @@ cdef int open_connection(Connection c, Reactor reactor, int fd, protocol, uint32
     rc = fc_conn_open(&c.box.conn, reactor.loop, fd, &OPS)
     if rc < 0:
         raise OSError(-rc, os.strerror(-rc))
-    Py_INCREF(c)   # until on_closed: the loop points at us
+    Py_INCREF(c)   # The loop's reference, released in on_closed.
     return 0
 
 
-# --- what the loop calls ----------------------------------------------------------------------------------------------
+# --- event loop callbacks ---
 
-cdef inline Connection of(fc_conn *conn):
+cdef inline Connection connection_of(fc_conn *conn):
     return <Connection>(<OwnedConn *>conn).owner
 
 
 cdef int errno_again = errno.EAGAIN
 
 cdef enum:
-    READ_BYTES = 65536      # one recv: what a busy peer's socket holds
-    READS_PER_TURN = 4      # then others get their turn
+    READ_BYTES = 65536      # Buffer size for one recv.
+    READS_PER_EVENT = 4      # Reads before yielding to other connections.
 
 
 cdef void on_read(fc_conn *conn) noexcept with gil:
-    cdef Connection c = of(conn)
-    cdef char scrap[READ_BYTES]
+    cdef Connection c = connection_of(conn)
+    cdef char buffer[READ_BYTES]
     cdef ssize_t n
     cdef int i
     try:
-        for i in range(READS_PER_TURN):
+        for i in range(READS_PER_EVENT):
             if conn.dead or conn.paused or not conn.readable or c.finished:
                 return
-            n = fc_conn_recv(conn, scrap, READ_BYTES)
+            n = fc_conn_recv(conn, buffer, READ_BYTES)
             if n > 0:
-                c.protocol.data_received(PyBytes_FromStringAndSize(scrap, n))
+                c.protocol.data_received(PyBytes_FromStringAndSize(buffer, n))
             elif n == 0:
                 c.finished = True
                 if not c.protocol.eof_received() and not conn.dead:
@@ -356,13 +370,13 @@ cdef void on_read(fc_conn *conn) noexcept with gil:
             else:
                 on_broken(conn, <int>n)
                 return
-        fc_conn_again(conn)
+        fc_conn_schedule_read(conn)
     except BaseException:
         c.fail()
 
 
 cdef void on_conn_drain(fc_conn *conn) noexcept with gil:
-    cdef Connection c = of(conn)
+    cdef Connection c = connection_of(conn)
     if c.closing:
         return
     try:
@@ -372,12 +386,12 @@ cdef void on_conn_drain(fc_conn *conn) noexcept with gil:
 
 
 cdef void on_sent(fc_conn *conn) noexcept with gil:
-    if of(conn).closing:
+    if connection_of(conn).closing:
         fc_conn_close(conn)
 
 
 cdef void on_timeout(fc_conn *conn) noexcept with gil:
-    cdef Connection c = of(conn)
+    cdef Connection c = connection_of(conn)
     try:
         if not c.protocol.deadline_passed() and not conn.dead:
             c.lost = TimeoutError("the connection's deadline has passed")
@@ -387,14 +401,14 @@ cdef void on_timeout(fc_conn *conn) noexcept with gil:
 
 
 cdef void on_broken(fc_conn *conn, int err) noexcept with gil:
-    cdef Connection c = of(conn)
+    cdef Connection c = connection_of(conn)
     if c.lost is None:
         c.lost = OSError(-err, os.strerror(-err))
     fc_conn_close(conn)
 
 
 cdef void on_closed(fc_conn *conn) noexcept with gil:
-    cdef Connection c = of(conn)
+    cdef Connection c = connection_of(conn)
     Py_DECREF(c)
     c.closing = True
     try:
@@ -404,7 +418,7 @@ cdef void on_closed(fc_conn *conn) noexcept with gil:
     c.lost = None
     if c.server is not None:
         try:
-            c.server.forget(c)
+            c.server.remove_connection(c)
         except BaseException:
             c.reactor.report(c.server)
 
@@ -420,24 +434,30 @@ OPS.closed = on_closed
 
 # --- accepting --------------------------------------------------------------------------------------------------------
 
-cdef double ACCEPT_BACKOFF = 0.1   # out of descriptors: the kernel's queue holds the clients meanwhile
+cdef double ACCEPT_BACKOFF = 0.1   # Seconds to pause after an accept error. Clients wait in the listen backlog.
 cdef int ACCEPT_BATCH = 16
 
 
 cdef class Server:
-    """Accepts on a listening socket and gives each connection a protocol from factory().
+    """Accepts connections on a listening socket and creates a Protocol for each.
 
-    connections_max: beyond it clients wait in the kernel's queue. high, low: see Connection. tls: a
-    fastcore.tls.ServerContext; protocols see plain bytes, and a client that fails its handshake is lost to them.
-    rejection: the protocol's error for excess clients. With it, clients beyond connections_max are rejected instead of
-    queued. A client that would take a reserved file descriptor is always rejected (see descriptor_share).
-    The socket is made non-blocking and stays the caller's: close it after drain() or close().
+    A client that would use a reserved file descriptor is always rejected (see `descriptor_share`).
+
+    Args:
+        sock: The listening socket, which is made non-blocking. The caller must close it after `drain` or `close`.
+        factory: Called without arguments to create each Protocol.
+        connections_max: Connection limit. Further clients wait in the listen backlog.
+        high: High watermark of each Connection, in bytes.
+        low: Low watermark of each Connection, in bytes.
+        tls: A `fastcore.tls.ServerContext`. Protocols see plaintext; a failed handshake calls `connection_lost`.
+        rejection: If set, clients beyond `connections_max` are closed instead of waiting. Plaintext clients receive
+            these bytes first.
     """
 
     def __init__(self, Reactor reactor not None, sock, factory, *, connections_max=65536, high=256 * 1024, low=64 * 1024,
                  Context tls=None, bytes rejection=None):
         if not 0 <= low < high:
-            raise ValueError(f"need 0 <= low < high, not low={low}, high={high}")
+            raise ValueError(f"watermarks must satisfy 0 <= low < high, not low={low}, high={high}")
         if connections_max < 1:
             raise ValueError(f"connections_max must be at least 1, not {connections_max}")
         sock.setblocking(False)
@@ -457,27 +477,27 @@ cdef class Server:
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket: {os.strerror(-rc)}")
         self.accepting = True
-        Py_INCREF(self)   # until we stop accepting: the loop points at us
+        Py_INCREF(self)   # The loop's reference, released after stop_accepting.
 
     def __len__(self):
         return len(self.connections)
 
     def stop_accepting(self):
-        """Accept no more."""
+        """Stop accepting connections. Existing ones stay open."""
         if not self.draining:
             self.draining = True
             fc_loop_unwatch(self.reactor.loop, &self.box.io)
             if self.retry is not None:
                 self.retry.cancel()
-            # Not before this batch of events is over: a later one of it may still point at us.
-            self.reactor.call_later(0, self._let_go)
+            # Defer the release, because a later event of the current batch may still refer to this server.
+            self.reactor.call_later(0, self._release_loop_reference)
 
-    def _let_go(self):
+    def _release_loop_reference(self):
         Py_DECREF(self)
         self.check_drained()
 
     def drain(self, drained=None):
-        """Accept no more; drained() is called once, when the last connection is over, which is for the protocols to see to."""
+        """Stop accepting and call `drained()` once the last connection has closed. Does not close any connection."""
         self.drained_callback = drained
         if self.draining:
             self.check_drained()
@@ -485,7 +505,7 @@ cdef class Server:
             self.stop_accepting()
 
     def close(self):
-        """Accept no more and close every connection after what it has queued."""
+        """Stop accepting, and close each connection after its queued output is sent."""
         self.stop_accepting()
         cdef Connection c
         for c in list(self.connections):
@@ -507,7 +527,7 @@ cdef class Server:
         self.retry = None
         self.pause_accepting(False)
 
-    cdef int forget(self, Connection connection) except -1:
+    cdef int remove_connection(self, Connection connection) except -1:
         self.connections.discard(connection)
         if self.draining:
             self.check_drained()

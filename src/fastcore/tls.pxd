@@ -6,7 +6,7 @@ from fastcore._internal.cnet cimport fc_securer
 
 cdef extern from "fc/net/tls.h" nogil:
     enum:
-        FC_TLS_WHY_MAX
+        FC_TLS_ERROR_MAX
         FC_TLS_SECRET_BYTES
     ctypedef struct fc_tls:
         pass
@@ -20,8 +20,8 @@ cdef extern from "fc/net/tls.h" nogil:
         const char *alpn
         uint32_t alpn_len
         fc_tls_verify verify
-        const char *authorities
-        size_t authorities_len
+        const char *ca_certs
+        size_t ca_certs_len
         uint32_t depth
         const unsigned char *ticket_secret
         uint32_t ticket_hours
@@ -33,7 +33,7 @@ cdef extern from "fc/net/tls.h" nogil:
         const char *name
     fc_tls *fc_tls_new(const fc_tls_options *options, char *why)
     int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, const char *key, size_t key_len, char *why)
-    int64_t fc_tls_certificate_end(const char *pem, size_t n)
+    int64_t fc_tls_certificate_expiry(const char *pem, size_t n)
     void fc_tls_unref(fc_tls *tls)
     void fc_tls_slot_init(fc_tls_slot *slot)
     void fc_tls_slot_set(fc_tls_slot *slot, fc_tls *tls)
@@ -43,5 +43,5 @@ cdef extern from "fc/net/tls.h" nogil:
 cdef class Context:
     cdef fc_tls_slot slot
     cdef bytes name
-    cdef int put(self, fc_tls_options *options, object certificates, str ciphers, object alpn, bytes authorities,
+    cdef int install(self, fc_tls_options *options, object certificates, str ciphers, object alpn, bytes ca_certs,
                  bytes secret) except -1

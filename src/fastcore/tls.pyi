@@ -3,7 +3,7 @@ from typing import Final, Literal, final
 
 from typing_extensions import disjoint_base
 
-__all__ = ["ClientContext", "Context", "ServerContext", "TlsError", "certificate_end"]
+__all__ = ["ClientContext", "Context", "ServerContext", "TlsError", "certificate_expiry"]
 
 CLIENT_CERTIFICATES: Final[dict[str, int]]
 VERSIONS: Final[tuple[str, ...]]
@@ -12,7 +12,7 @@ _Certificate = tuple[bytes, bytes]
 
 class TlsError(ValueError): ...
 
-def certificate_end(chain: bytes) -> int: ...
+def certificate_expiry(chain: bytes) -> int: ...
 
 @disjoint_base
 class Context:
@@ -24,11 +24,11 @@ class ServerContext(Context):
         self,
         certificates: Iterable[_Certificate],
         *,
-        minimum: str = "1.2",
+        minimum_version: str = "1.2",
         ciphers: str | None = None,
         alpn: Sequence[str] = (),
         client_certificates: Literal["off", "optional", "required"] = "off",
-        client_authorities: bytes | None = None,
+        client_ca_certs: bytes | None = None,
         depth: int = 8,
         ticket_secret: bytes | None = None,
         ticket_hours: int = 12,
@@ -37,11 +37,11 @@ class ServerContext(Context):
         self,
         certificates: Iterable[_Certificate],
         *,
-        minimum: str = "1.2",
+        minimum_version: str = "1.2",
         ciphers: str | None = None,
         alpn: Sequence[str] = (),
         client_certificates: Literal["off", "optional", "required"] = "off",
-        client_authorities: bytes | None = None,
+        client_ca_certs: bytes | None = None,
         depth: int = 8,
         ticket_secret: bytes | None = None,
         ticket_hours: int = 12,
@@ -51,23 +51,23 @@ class ServerContext(Context):
 class ClientContext(Context):
     def __init__(
         self,
-        authorities: bytes | None = None,
+        ca_certs: bytes | None = None,
         *,
         verify: bool = True,
         name: str | None = None,
         certificate: _Certificate | None = None,
-        minimum: str = "1.2",
+        minimum_version: str = "1.2",
         ciphers: str | None = None,
         alpn: Sequence[str] = (),
     ) -> None: ...
     def replace(
         self,
-        authorities: bytes | None = None,
+        ca_certs: bytes | None = None,
         *,
         verify: bool = True,
         name: str | None = None,
         certificate: _Certificate | None = None,
-        minimum: str = "1.2",
+        minimum_version: str = "1.2",
         ciphers: str | None = None,
         alpn: Sequence[str] = (),
     ) -> None: ...

@@ -1,17 +1,17 @@
-"""TLS 1.2 and 1.3 under the connections of a server or of an upstream, by OpenSSL.
+"""TLS 1.2 and 1.3 contexts for servers and upstream connections, based on OpenSSL.
 
     context = ServerContext([(chain, key)])      # PEM, as bytes
     proxy.listen(sock, tls=context)
-    context.replace([(new_chain, new_key)])      # from now on; connections that stand keep theirs
+    context.replace([(new_chain, new_key)])      # affects only new connections
 
-The secure transport itself is C (cext/net/tls*.c): nothing here runs for a connection.
+This module only holds the configuration. Connections are handled in C (cext/net/tls*.c).
 """
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.string cimport memset
 
-__all__ = ["ClientContext", "Context", "ServerContext", "TlsError", "certificate_end"]
+__all__ = ["ClientContext", "Context", "ServerContext", "TlsError", "certificate_expiry"]
 
 VERSIONS = ("1.2", "1.3")
 CLIENT_CERTIFICATES = {
@@ -20,12 +20,16 @@ CLIENT_CERTIFICATES = {
 
 
 class TlsError(ValueError):
-    """A certificate, key or setting that cannot be used, and why."""
+    """A certificate, private key or TLS setting is invalid."""
 
 
-def certificate_end(bytes chain):
-    """When the first certificate of a PEM text ends, in seconds since 1970. Raises TlsError."""
-    cdef int64_t end = fc_tls_certificate_end(PyBytes_AS_STRING(chain), PyBytes_GET_SIZE(chain))
+def certificate_expiry(bytes chain):
+    """Return the expiry time of the first certificate in a PEM chain, in Unix seconds.
+
+    Raises:
+        TlsError: The certificate cannot be parsed.
+    """
+    cdef int64_t end = fc_tls_certificate_expiry(PyBytes_AS_STRING(chain), PyBytes_GET_SIZE(chain))
     if end < 0:
         raise TlsError("the certificate cannot be read")
     return end
@@ -34,12 +38,12 @@ def certificate_end(bytes chain):
 cdef bytes _alpn(object protocols):
     names = [name.encode("ascii") for name in protocols]
     if any(not 0 < len(name) < 256 for name in names):
-        raise TlsError("a protocol's name has 1 to 255 characters")
+        raise TlsError(f"ALPN protocol names must have 1 to 255 characters, not {names!r}")
     return b"".join(bytes((len(name),)) + name for name in names)
 
 
 cdef class Context:
-    """What connections of one side have in common; made as ServerContext or ClientContext."""
+    """Base class of ServerContext and ClientContext."""
 
     def __cinit__(self):
         fc_tls_slot_init(&self.slot)
@@ -47,9 +51,9 @@ cdef class Context:
     def __dealloc__(self):
         fc_tls_unref(self.slot.tls)
 
-    cdef int put(self, fc_tls_options *options, object certificates, str ciphers, object alpn, bytes authorities,
+    cdef int install(self, fc_tls_options *options, object certificates, str ciphers, object alpn, bytes ca_certs,
                  bytes secret) except -1:
-        cdef char why[FC_TLS_WHY_MAX]
+        cdef char why[FC_TLS_ERROR_MAX]
         cdef bytes cipher_text = ciphers.encode("ascii") if ciphers is not None else b""
         cdef bytes protocols = _alpn(alpn), chain, key
         cdef fc_tls *tls
@@ -58,12 +62,12 @@ cdef class Context:
         if protocols:
             options.alpn = PyBytes_AS_STRING(protocols)
             options.alpn_len = PyBytes_GET_SIZE(protocols)
-        if authorities is not None:
-            options.authorities = PyBytes_AS_STRING(authorities)
-            options.authorities_len = PyBytes_GET_SIZE(authorities)
+        if ca_certs is not None:
+            options.ca_certs = PyBytes_AS_STRING(ca_certs)
+            options.ca_certs_len = PyBytes_GET_SIZE(ca_certs)
         if secret is not None:
             if PyBytes_GET_SIZE(secret) != FC_TLS_SECRET_BYTES:
-                raise TlsError(f"a ticket secret has {FC_TLS_SECRET_BYTES} bytes")
+                raise TlsError(f"ticket_secret must be {FC_TLS_SECRET_BYTES} bytes long, not {len(secret)}")
             options.ticket_secret = <const unsigned char *>PyBytes_AS_STRING(secret)
         tls = fc_tls_new(options, why)
         if tls is NULL:
@@ -80,69 +84,92 @@ cdef class Context:
         return 0
 
     def stats(self):
-        """Of this process: handshakes, those of them that resumed a session, and failed ones."""
+        """Return this process's handshake counters: `handshakes` (completed), `resumed` and `failed`."""
         cdef fc_tls_stats s = fc_tls_slot_stats(&self.slot)
         return {"handshakes": s.handshakes, "resumed": s.resumed, "failed": s.failed}
 
 
 @cython.final
 cdef class ServerContext(Context):
-    """A server's side.
+    """TLS configuration for accepted connections.
 
-    certificates: (chain, key) pairs in PEM, without password; the first is for clients that name no server, or one that no
-    certificate is for. minimum: "1.2" or "1.3". ciphers: of TLS 1.2, in OpenSSL's form. alpn: protocols, the preferred first;
-    a client that offers others only is refused. client_certificates: "off", "optional" or "required", signed by one of
-    client_authorities (PEM). ticket_secret: 32 bytes; contexts with the same resume each other's sessions; their keys change
-    every ticket_hours. Raises TlsError.
+    Args:
+        certificates: (chain, key) pairs in unencrypted PEM. They are selected by SNI, and the first is the default.
+        minimum_version: "1.2" or "1.3".
+        ciphers: OpenSSL cipher list for TLS 1.2.
+        alpn: Protocol names in order of preference. A client that offers only other protocols is rejected.
+        client_certificates: "off", "optional" or "required".
+        client_ca_certs: CA certificates (PEM) that verify client certificates.
+        depth: Maximum number of intermediate certificates in a client's chain.
+        ticket_secret: 32 bytes. Contexts that share it resume each other's sessions. None disables session tickets.
+        ticket_hours: Rotation period of the ticket keys.
+
+    Raises:
+        TlsError: A certificate, key or setting is invalid.
     """
 
-    def __init__(self, certificates, *, minimum="1.2", ciphers=None, alpn=(), client_certificates="off",
-                 client_authorities=None, depth=8, ticket_secret=None, ticket_hours=12):
-        self.replace(certificates, minimum=minimum, ciphers=ciphers, alpn=alpn, client_certificates=client_certificates,
-                     client_authorities=client_authorities, depth=depth, ticket_secret=ticket_secret,
+    def __init__(self, certificates, *, minimum_version="1.2", ciphers=None, alpn=(), client_certificates="off",
+                 client_ca_certs=None, depth=8, ticket_secret=None, ticket_hours=12):
+        self.replace(certificates, minimum_version=minimum_version, ciphers=ciphers, alpn=alpn,
+                     client_certificates=client_certificates,
+                     client_ca_certs=client_ca_certs, depth=depth, ticket_secret=ticket_secret,
                      ticket_hours=ticket_hours)
 
-    def replace(self, certificates, *, minimum="1.2", ciphers=None, alpn=(), client_certificates="off",
-                client_authorities=None, depth=8, ticket_secret=None, ticket_hours=12):
-        """From now on. Connections that stand go on as they were. Raises TlsError, and then nothing has changed."""
+    def replace(self, certificates, *, minimum_version="1.2", ciphers=None, alpn=(), client_certificates="off",
+                client_ca_certs=None, depth=8, ticket_secret=None, ticket_hours=12):
+        """Replace the configuration for new connections. Takes the same arguments as the constructor.
+
+        Raises:
+            TlsError: The new configuration is invalid. The old one stays active.
+        """
         cdef fc_tls_options options
         certificates = list(certificates)
         if not certificates:
-            raise TlsError("a server has a certificate")
-        if minimum not in VERSIONS:
-            raise TlsError(f"{minimum!r}: the least version is one of {', '.join(VERSIONS)}")
+            raise TlsError("at least one server certificate is required")
+        if minimum_version not in VERSIONS:
+            raise TlsError(f"minimum_version must be one of {', '.join(VERSIONS)}, not {minimum_version!r}")
         if client_certificates not in CLIENT_CERTIFICATES:
-            raise TlsError(f"{client_certificates!r}: client certificates are off, optional or required")
-        if client_certificates != "off" and client_authorities is None:
-            raise TlsError("client certificates need client_authorities: those of the system sign for anybody")
+            raise TlsError(f"client_certificates must be off, optional or required, not {client_certificates!r}")
+        if client_certificates != "off" and client_ca_certs is None:
+            raise TlsError("verifying client certificates requires client_ca_certs; the system's CAs are not used")
         memset(&options, 0, sizeof(options))
         options.server = True
-        options.tls13_only = minimum == "1.3"
+        options.tls13_only = minimum_version == "1.3"
         options.verify = <fc_tls_verify><int>CLIENT_CERTIFICATES[client_certificates]
         options.depth = depth
         options.ticket_hours = ticket_hours
-        self.put(&options, certificates, ciphers, alpn, client_authorities if options.verify else None, ticket_secret)
+        self.install(&options, certificates, ciphers, alpn, client_ca_certs if options.verify else None, ticket_secret)
 
 
 @cython.final
 cdef class ClientContext(Context):
-    """A client's side: towards upstreams.
+    """TLS configuration for outgoing connections. See `replace` for the arguments."""
 
-    authorities: PEM; None: those the system trusts. verify: False accepts any certificate. name: what every peer must prove
-    to be; None: the host each is configured by. certificate: (chain, key) to show. Raises TlsError.
-    """
+    def __init__(self, ca_certs=None, **settings):
+        self.replace(ca_certs, **settings)
 
-    def __init__(self, authorities=None, **settings):
-        self.replace(authorities, **settings)
+    def replace(self, ca_certs=None, *, verify=True, name=None, certificate=None, minimum_version="1.2",
+                ciphers=None, alpn=()):
+        """Replace the configuration for new connections.
 
-    def replace(self, authorities=None, *, verify=True, name=None, certificate=None, minimum="1.2", ciphers=None, alpn=()):
-        """From now on. Connections that stand go on as they were. Raises TlsError, and then nothing has changed."""
+        Args:
+            ca_certs: Trusted CA certificates (PEM). None uses the system's trust store.
+            verify: False accepts any server certificate.
+            name: Server name to verify. None uses each server's configured host.
+            certificate: A (chain, key) pair in PEM for mutual TLS.
+            minimum_version: "1.2" or "1.3".
+            ciphers: OpenSSL cipher list for TLS 1.2.
+            alpn: Protocol names to offer.
+
+        Raises:
+            TlsError: The new configuration is invalid. The old one stays active.
+        """
         cdef fc_tls_options options
-        if minimum not in VERSIONS:
-            raise TlsError(f"{minimum!r}: the least version is one of {', '.join(VERSIONS)}")
+        if minimum_version not in VERSIONS:
+            raise TlsError(f"minimum_version must be one of {', '.join(VERSIONS)}, not {minimum_version!r}")
         memset(&options, 0, sizeof(options))
-        options.tls13_only = minimum == "1.3"
+        options.tls13_only = minimum_version == "1.3"
         options.verify = FC_TLS_VERIFY_REQUIRED if verify else FC_TLS_VERIFY_NONE
-        self.put(&options, [certificate] if certificate is not None else [], ciphers, alpn, authorities, None)
+        self.install(&options, [certificate] if certificate is not None else [], ciphers, alpn, ca_certs, None)
         self.name = name.encode("ascii") if name is not None else None
         self.slot.name = PyBytes_AS_STRING(self.name) if name is not None else NULL

@@ -11,20 +11,19 @@
 
 #include "slot.h"
 
-/* Before the clock starts: fewer than the smallest usual listen queue (128). */
+/* Maximum concurrent connection attempts during set-up. 128 is the smallest common listen backlog. */
 #define OPENING_MAX 128u
-/* Before a connection that brought nothing is tried again. A dead target then costs each connection ten failures a
- * second instead of a storm. */
+/* Delay before reconnecting after a connection without any response. Limits a dead target to ten failures per second
+ * per connection. */
 #define RETRY_MS 100u
 #define LOOP_BUDGET_NS (5 * FC_NS_PER_MS)
-/* Bytes of buffers a connection can keep, with the pool's rounding to slabs. */
+/* Buffer budget per connection, including the pool's rounding to slabs. */
 #define CARRY_BYTES (128u * 1024u)
 
 static slot *slot_at(const fc_load *load, uint32_t i) { return (slot *)(void *)(load->slots + i * load->stride); }
 static bool is_open_loop(const fc_load *load) { return load->options.rate > 0; }
 
-/* --- lists of slots that can take a request: first in, first out, so that every connection gets its share ----------
- */
+/* --- FIFO lists of available slots, which spread requests evenly --- */
 
 static void list_add(slot_list *list, slot *s)
 {
@@ -48,15 +47,15 @@ void load_unlist(slot *s)
     s->link = NULL;
 }
 
-/* --- which request comes next ------------------------------------------------------------------------------------ */
+/* --- request scheduling --- */
 
 static uint64_t due_ns(const fc_load *load)
 {
     return load->schedule_ns + (uint64_t)((double)load->taken * load->interval_ns);
 }
 
-/* Take the next request if there is one at this time. */
-static bool take(fc_load *load, uint64_t now_ns, uint64_t *start_ns)
+/* Start the next request if one is due. Returns whether it did. */
+static bool next_request(fc_load *load, uint64_t now_ns, uint64_t *start_ns)
 {
     fc_load_phase phase = load->status.phase;
     if (phase != FC_LOAD_WARM && phase != FC_LOAD_MEASURE)
@@ -80,7 +79,7 @@ static void arm_due(fc_load *load)
     timerfd_settime(load->due_io.fd, TFD_TIMER_ABSTIME, &when, NULL);
 }
 
-/* Open loop: give what is due to whoever is free, connections that are open first. */
+/* Open loop: assign due requests to available slots, preferring open connections. */
 static void pump(fc_load *load)
 {
     uint64_t now_ns = fc_monotonic_ns(), start_ns;
@@ -88,18 +87,18 @@ static void pump(fc_load *load)
     if (load->pumping)
         return;
     load->pumping = true;
-    while ((s = load->ready.first ? load->ready.first : load->spare.first) && take(load, now_ns, &start_ns)) {
+    while ((s = load->ready.first ? load->ready.first : load->spare.first) && next_request(load, now_ns, &start_ns)) {
         load_unlist(s);
-        slot_push(s, start_ns);
+        load_slot_push(s, start_ns);
         if (s->state == SLOT_DOWN)
-            slot_connect(s);
+            load_slot_connect(s);
         else if (s->state == SLOT_OPEN)
-            slot_write(s, false);
-        if (s->state == SLOT_OPEN && slot_has_room(s))
+            load_slot_write(s, false);
+        if (s->state == SLOT_OPEN && slot_has_capacity(s))
             list_add(&load->ready, s);
     }
     load->pumping = false;
-    if (s && due_ns(load) > now_ns) /* else whoever gets free comes here, or it is over */
+    if (s && due_ns(load) > now_ns) /* Otherwise the run has ended, or the next free slot calls this again. */
         arm_due(load);
 }
 
@@ -111,24 +110,24 @@ static void on_due(fc_loop *loop, fc_io *io, uint32_t events)
         pump(FC_CONTAINER_OF(io, fc_load, due_io));
 }
 
-/* Closed loop: as many as the slot has room for. */
+/* Closed loop: fill the slot's pipeline. */
 static void fill(slot *s)
 {
     uint64_t now_ns = fc_monotonic_ns(), start_ns;
-    while (slot_has_room(s) && take(s->load, now_ns, &start_ns))
-        slot_push(s, start_ns);
+    while (slot_has_capacity(s) && next_request(s->load, now_ns, &start_ns))
+        load_slot_push(s, start_ns);
 }
 
-/* --- what a slot does next ---------------------------------------------------------------------------------------- */
+/* --- slot state changes --- */
 
-void load_free(slot *s)
+void load_slot_available(slot *s)
 {
     fc_load *load = s->load;
     if (load->status.phase == FC_LOAD_PRIME)
         return;
     if (!is_open_loop(load)) {
         fill(s);
-        slot_write(s, false);
+        load_slot_write(s, false);
         return;
     }
     if (!s->link)
@@ -136,8 +135,8 @@ void load_free(slot *s)
     pump(load);
 }
 
-/* A slot without connection: with requests left over it connects for them; otherwise closed loop takes one first, and
- * open loop keeps its connections open whether or not something is due. */
+/* Reconnect a slot if it has requests. A closed loop first assigns it new ones; an open loop also reconnects idle
+ * slots. */
 static void restart(slot *s)
 {
     fc_load *load = s->load;
@@ -147,8 +146,8 @@ static void restart(slot *s)
     if (idle && !(is_open_loop(load) && load->status.phase < FC_LOAD_DRAIN))
         return;
     if (!idle || load->options.keep_alive)
-        slot_connect(s);
-    if (!s->len && !s->link) /* the attempt may have failed at once, and all of this been done */
+        load_slot_connect(s);
+    if (!s->len && !s->link) /* An immediate connect failure may have listed the slot already. */
         list_add(&load->spare, s);
     if (idle)
         pump(load);
@@ -159,7 +158,7 @@ static void on_retry(fc_timer *timer, void *ctx)
     (void)ctx;
     slot *s = FC_CONTAINER_OF(timer, slot, retry);
     load_unlist(s);
-    s->hold = false;
+    s->back_off = false;
     restart(s);
 }
 
@@ -174,7 +173,7 @@ static void begin(fc_load *load)
     for (uint32_t i = 0; i < o->connections; i++) {
         slot *s = slot_at(load, i);
         if (s->state == SLOT_OPEN)
-            load_free(s);
+            load_slot_available(s);
         else if (s->state == SLOT_DOWN)
             restart(s);
     }
@@ -185,10 +184,10 @@ static void prime(fc_load *load)
 {
     if (load->pumping)
         return;
-    load->pumping = true; /* an attempt may fail at once, and would come back here */
+    load->pumping = true; /* An immediate connect failure would re-enter this function. */
     while (load->prime_next < load->options.connections && load->opening < OPENING_MAX) {
         load->opening++;
-        slot_connect(slot_at(load, load->prime_next++));
+        load_slot_connect(slot_at(load, load->prime_next++));
     }
     load->pumping = false;
     if (!load->opening)
@@ -204,9 +203,9 @@ void load_connected(slot *s)
         return;
     }
     load_unlist(s);
-    slot_write(s, true);
-    if (s->state == SLOT_OPEN && slot_has_room(s))
-        load_free(s);
+    load_slot_write(s, true);
+    if (s->state == SLOT_OPEN && slot_has_capacity(s))
+        load_slot_available(s);
 }
 
 void load_down(slot *s)
@@ -218,7 +217,7 @@ void load_down(slot *s)
         prime(load);
         return;
     }
-    if (!s->hold) {
+    if (!s->back_off) {
         restart(s);
         return;
     }
@@ -239,9 +238,9 @@ static void close_all(fc_load *load)
         fc_loop_timer_cancel(load->loop, &s->retry);
         load_unlist(s);
         if (s->state == SLOT_CONNECTING || s->state == SLOT_OPEN)
-            slot_lose(s);
+            load_slot_close(s);
     }
-    fc_loop_run(load->loop, 0, 0); /* runs every `closed` */
+    fc_loop_run(load->loop, 0, 0); /* Run the pending `closed` callbacks. */
 }
 
 static uint64_t backlog(const fc_load *load, uint64_t now_ns)
@@ -324,7 +323,7 @@ fc_load_status fc_load_status_now(const fc_load *load)
     return st;
 }
 
-/* --- making and freeing ------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 static bool is_valid(const fc_load_options *o)
 {

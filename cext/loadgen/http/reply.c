@@ -23,7 +23,7 @@ static fc_reply_event done(fc_reply *r)
     return FC_REPLY_DONE;
 }
 
-/* A head or trailer section: its length, or <= 0 with the event to answer in *event. */
+/* Parse headers or trailers. Returns their length, or 0 after storing the caller's result in *event. */
 static int parse(fc_reply *r, fc_http_method method, const char *p, size_t n, fc_http1_head *head,
                  fc_reply_event *event)
 {
@@ -39,7 +39,7 @@ static int parse(fc_reply *r, fc_http_method method, const char *p, size_t n, fc
 static void choose_body(fc_reply *r, const fc_http1_head *head)
 {
     r->status = head->status;
-    /* After 101 the connection speaks something else, which is of no use here. */
+    /* After a 101 response, the connection no longer carries HTTP. */
     r->keep_alive = head->keep_alive && head->framing != FC_BODY_CLOSE && head->status != 101;
     r->left = head->framing == FC_BODY_LENGTH ? head->content_length : 0;
     r->stage = head->framing == FC_BODY_CHUNKED ? CHUNKED : head->framing == FC_BODY_CLOSE ? UNTIL_CLOSE : LENGTH;

@@ -4,7 +4,7 @@
 #include <string.h>
 #include <sys/socket.h>
 
-/* After so many full reads of one large answer the other connections get their turn. */
+/* Reads from one connection before yielding to the others. */
 #define READS_MAX 16
 
 static slot *slot_of(fc_conn *c) { return FC_CONTAINER_OF(c, slot, conn); }
@@ -16,7 +16,10 @@ static void drop_carry(slot *s)
     s->carry = NULL;
 }
 
-void slot_push(slot *s, uint64_t start_ns) { s->start_ns[(s->head + s->len++) % s->load->options.pipeline] = start_ns; }
+void load_slot_push(slot *s, uint64_t start_ns)
+{
+    s->start_ns[(s->head + s->len++) % s->load->options.pipeline] = start_ns;
+}
 
 static uint64_t pop(slot *s)
 {
@@ -29,7 +32,7 @@ static uint64_t pop(slot *s)
     return start_ns;
 }
 
-/* The n oldest requests of this slot are over without an answer. detail: errno or fc_http1_error. */
+/* Count the slot's `n` oldest requests as failed. `detail` is an errno or an fc_http1_error. */
 static void fail(slot *s, uint32_t n, fc_load_failure kind, int detail)
 {
     while (n--) {
@@ -42,13 +45,13 @@ static void fail(slot *s, uint32_t n, fc_load_failure kind, int detail)
     }
 }
 
-void slot_lose(slot *s)
+void load_slot_close(slot *s)
 {
     load_unlist(s);
     drop_carry(s);
     s->load->status.bytes_sent -= s->conn.out.bytes;
     s->queued = 0;
-    s->state = SLOT_DYING;
+    s->state = SLOT_CLOSING;
     fc_conn_close(&s->conn);
 }
 
@@ -62,7 +65,7 @@ static void connect_failed(slot *s, int err)
         s->load->status.connects_failed++;
     if (s->load->status.phase == FC_LOAD_PRIME)
         s->load->opening--;
-    s->hold = true;
+    s->back_off = true;
 }
 
 static void on_connected(fc_conn *c)
@@ -83,20 +86,20 @@ static void on_closed(fc_conn *c)
 
 /* --- writing ----------------------------------------------------------------------------------------------------- */
 
-static void expect_answer(slot *s, uint64_t now_ns)
+static void set_response_deadline(slot *s, uint64_t now_ns)
 {
     uint64_t at_ms = s->queued ? (now_ns + s->load->options.timeout_ns) / FC_NS_PER_MS + 1 : 0;
     fc_conn_deadline(&s->conn, at_ms);
 }
 
-/* Nothing came on this waiting connection, not even its end. */
+/* Return whether an idle connection has received neither data nor EOF. */
 static bool is_quiet(slot *s)
 {
     char byte;
     return !s->conn.peer_closed && recv(s->conn.io.fd, &byte, 1, MSG_PEEK) < 0 && errno == EAGAIN;
 }
 
-void slot_write(slot *s, bool fresh)
+void load_slot_write(slot *s, bool fresh)
 {
     fc_load *load = s->load;
     uint32_t n = s->len - s->queued;
@@ -105,29 +108,30 @@ void slot_write(slot *s, bool fresh)
         return;
     if (!s->queued && !fresh && !is_quiet(s)) {
         load->status.closed_idle++;
-        slot_lose(s);
+        load_slot_close(s);
         return;
     }
     bool first = !s->queued;
     s->queued = s->len;
     load->status.bytes_sent += bytes;
     if (fc_conn_write(&s->conn, NULL, load->block, bytes) < 0 || fc_conn_flush(&s->conn) < 0) {
-        /* Reading finds out how it ended: an answer may have come before the reset. */
+        /* Let the read path handle the failure, because a response may have arrived before the reset. */
         s->conn.readable = true;
-        fc_conn_again(&s->conn);
+        fc_conn_schedule_read(&s->conn);
     }
     if (first)
-        expect_answer(s, fc_monotonic_ns());
+        set_response_deadline(s, fc_monotonic_ns());
 }
 
 /* --- reading ----------------------------------------------------------------------------------------------------- */
 
-/* The oldest request has its answer; false when that was the last one on this connection. */
+/* Record the response to the oldest request. Returns whether the connection can be reused. */
 static bool complete(slot *s, uint64_t now_ns)
 {
     fc_load *load = s->load;
     size_t unsent = s->conn.out.bytes;
-    uint32_t whole = s->queued - (uint32_t)((unsent + load->options.request_len - 1) / load->options.request_len);
+    uint32_t fully_written =
+        s->queued - (uint32_t)((unsent + load->options.request_len - 1) / load->options.request_len);
     uint64_t start_ns = pop(s), latency = now_ns > start_ns ? now_ns - start_ns : 0;
     fc_load_counts *part = load_part(load, start_ns);
     part->responses++;
@@ -140,15 +144,15 @@ static bool complete(slot *s, uint64_t now_ns)
     if (load_in_window(load, now_ns))
         load->status.window_responses++;
     load->last_done_ns = now_ns;
-    s->answered = true;
-    expect_answer(s, now_ns);
-    /* An answer to a request that is not written to its end leaves the connection out of step. */
-    return s->reply.keep_alive && load->options.keep_alive && whole > 0;
+    s->got_response = true;
+    set_response_deadline(s, now_ns);
+    /* A response to a partly written request leaves the connection out of sync. */
+    return s->reply.keep_alive && load->options.keep_alive && fully_written > 0;
 }
 
-/* The connection ended, err 0 for an orderly close. Only what was written counts as failed, and at least one on a
- * connection that never answered: a server that closes all of them at once must not be asked for ever. */
-static void ended(slot *s, int err)
+/* Handle the end of the connection; `err` is 0 for EOF. Only written requests fail. If the connection never had a
+ * response, at least one fails, so that a server that closes every connection cannot cause endless retries. */
+static void handle_disconnect(slot *s, int err)
 {
     fc_load *load = s->load;
     if (err == 0 && s->queued && fc_reply_ends_by_close(&s->reply)) {
@@ -158,18 +162,18 @@ static void ended(slot *s, int err)
         if (s->reply.begun) {
             fail(s, 1, FC_LOAD_CUT, 0);
             written -= written > 0;
-        } else if (!s->answered && !written) {
+        } else if (!s->got_response && !written) {
             written = 1;
         }
         fail(s, written, FC_LOAD_RESET, 0);
     } else {
         load->status.closed_idle++;
     }
-    s->hold = !s->answered;
-    slot_lose(s);
+    s->back_off = !s->got_response;
+    load_slot_close(s);
 }
 
-/* load->in[0..n) came. False: the connection is given up. */
+/* Process load->in[0..n). Returns false if the connection was closed. */
 static bool consume(slot *s, size_t n, uint64_t now_ns)
 {
     fc_load *load = s->load;
@@ -177,9 +181,9 @@ static bool consume(slot *s, size_t n, uint64_t now_ns)
     while (n) {
         size_t used;
         if (!s->queued) {
-            load->status.unasked++;
-            s->hold = !s->answered;
-            slot_lose(s);
+            load->status.unsolicited++;
+            s->back_off = !s->got_response;
+            load_slot_close(s);
             return false;
         }
         fc_reply_event event = fc_reply_next(&s->reply, load->options.method, p, n, &used);
@@ -189,11 +193,11 @@ static bool consume(slot *s, size_t n, uint64_t now_ns)
             break;
         if (event == FC_REPLY_BAD) {
             fail(s, s->len, FC_LOAD_BAD, s->reply.error);
-            slot_lose(s);
+            load_slot_close(s);
             return false;
         }
         if (!complete(s, now_ns)) {
-            slot_lose(s);
+            load_slot_close(s);
             return false;
         }
     }
@@ -203,7 +207,7 @@ static bool consume(slot *s, size_t n, uint64_t now_ns)
     s->carry = fc_buf_get(load->loop->bufs, n);
     if (!s->carry) {
         fail(s, s->len, FC_LOAD_BAD, FC_HTTP1_HEAD_TOO_LARGE);
-        slot_lose(s);
+        load_slot_close(s);
         return false;
     }
     memcpy(s->carry->data, p, n);
@@ -221,7 +225,7 @@ static void on_read(fc_conn *c)
         if (n == -EAGAIN)
             break;
         if (n <= 0) {
-            ended(s, (int)n);
+            handle_disconnect(s, (int)n);
             return;
         }
         uint64_t now_ns = fc_monotonic_ns();
@@ -234,9 +238,9 @@ static void on_read(fc_conn *c)
             return;
     }
     if (c->readable)
-        fc_conn_again(c);
-    if (slot_has_room(s))
-        load_free(s);
+        fc_conn_schedule_read(c);
+    if (slot_has_capacity(s))
+        load_slot_available(s);
 }
 
 static void on_timeout(fc_conn *c)
@@ -246,7 +250,7 @@ static void on_timeout(fc_conn *c)
         connect_failed(s, ETIMEDOUT);
     else
         fail(s, s->len, FC_LOAD_TIMEOUT, 0);
-    slot_lose(s);
+    load_slot_close(s);
 }
 
 static void on_broken(fc_conn *c, int err)
@@ -254,22 +258,22 @@ static void on_broken(fc_conn *c, int err)
     slot *s = slot_of(c);
     if (s->state == SLOT_CONNECTING) {
         connect_failed(s, -err);
-        slot_lose(s);
-    } else { /* sending failed; an answer may have come before that */
+        load_slot_close(s);
+    } else { /* A write failed, but a response may have arrived before that. */
         c->readable = true;
-        fc_conn_again(c);
+        fc_conn_schedule_read(c);
     }
 }
 
 static const fc_conn_ops ops = {
     .read = on_read, .connected = on_connected, .timeout = on_timeout, .broken = on_broken, .closed = on_closed};
 
-void slot_connect(slot *s)
+void load_slot_connect(slot *s)
 {
     const fc_load_options *o = &s->load->options;
     fc_loop_timer_cancel(s->load->loop, &s->retry);
     fc_reply_init(&s->reply);
-    s->answered = s->hold = false;
+    s->got_response = s->back_off = false;
     s->conn.out_high = UINT32_MAX;
     int rc = fc_conn_connect(&s->conn, s->load->loop, o->addr, o->addr_len, &ops);
     if (rc < 0) {

@@ -1,4 +1,4 @@
-/* slot.h - one connection of a load generator and the requests that are on it; shared by loadgen.c and slot.c. */
+/* Internal types of the HTTP load generator. A slot is one connection with its pending requests. */
 #ifndef FC_LOADGEN_HTTP_SLOT_H
 #define FC_LOADGEN_HTTP_SLOT_H
 
@@ -6,13 +6,13 @@
 #include "fc/net/conn.h"
 #include "reply.h"
 
-#define IN_BYTES 65536u /* read at once; an incomplete head or trailer section may stand before it */
+#define IN_BYTES 65536u /* Size of one read, excluding carried-over headers or trailers. */
 
 typedef enum slot_state {
     SLOT_DOWN, /* no connection */
     SLOT_CONNECTING,
     SLOT_OPEN,
-    SLOT_DYING, /* closed by us; its memory is in use until the loop's batch ends */
+    SLOT_CLOSING, /* Closed, but in use until the end of the event batch. */
 } slot_state;
 
 typedef struct slot slot;
@@ -20,17 +20,17 @@ typedef struct slot slot;
 struct slot {
     fc_conn conn;
     fc_load *load;
-    slot *next, **link; /* open loop: in one of the two lists below while it can take a request */
+    slot *next, **link; /* Open loop: link in the `ready` or `spare` list. */
     fc_timer retry;
     fc_reply reply;
     fc_buf *carry; /* an incomplete head or trailer section */
     slot_state state;
-    bool answered;       /* this connection has brought a whole answer */
-    bool hold;           /* the last one brought nothing: wait before the next attempt */
+    bool got_response;   /* This connection has received a complete response. */
+    bool back_off;       /* Delay reconnecting, because the last connection received no response. */
     uint32_t head;       /* ring of requests, oldest first */
     uint32_t len;        /* requests on this slot */
-    uint32_t queued;     /* the first of them, given to the connection */
-    uint64_t start_ns[]; /* when each was taken or due; options.pipeline entries */
+    uint32_t queued;     /* Number of requests already passed to the connection. */
+    uint64_t start_ns[]; /* Start time of each request; options.pipeline entries. */
 };
 
 typedef struct slot_list {
@@ -44,8 +44,8 @@ struct fc_load {
     fc_io due_io; /* a timerfd: the wheel's millisecond is too coarse for 1/rate */
     char *slots;
     size_t stride;
-    slot_list ready; /* open, with room */
-    slot_list spare; /* not open, without a request */
+    slot_list ready; /* Connected slots with pipeline capacity. */
+    slot_list spare; /* Unconnected slots without requests. */
     double interval_ns;
     uint64_t schedule_ns; /* request k is due at schedule_ns + k * interval_ns */
     uint64_t taken, last_done_ns;
@@ -57,15 +57,15 @@ struct fc_load {
 };
 
 /* slot.c */
-void slot_connect(slot *s); /* REQUIRES: SLOT_DOWN */
-void slot_push(slot *s, uint64_t start_ns);
-void slot_write(slot *s, bool fresh); /* what is not queued yet; fresh: the connection was established just now */
-void slot_lose(slot *s);              /* close; requests left on the slot go to its next connection */
+void load_slot_connect(slot *s); /* REQUIRES: SLOT_DOWN */
+void load_slot_push(slot *s, uint64_t start_ns);
+void load_slot_write(slot *s, bool fresh); /* Write new requests. `fresh` is true right after connecting. */
+void load_slot_close(slot *s);             /* close; requests left on the slot go to its next connection */
 
-/* loadgen.c: what to do next is decided there. */
-void load_connected(slot *s); /* SLOT_OPEN, nothing written yet */
-void load_down(slot *s);      /* SLOT_DOWN: closed, or the attempt failed at once */
-void load_free(slot *s);      /* SLOT_OPEN, and requests were completed */
+/* loadgen.c: handlers for slot state changes. */
+void load_connected(slot *s);      /* SLOT_OPEN, nothing written yet */
+void load_down(slot *s);           /* SLOT_DOWN: closed, or the attempt failed at once */
+void load_slot_available(slot *s); /* SLOT_OPEN, and requests were completed */
 void load_unlist(slot *s);
 
 static inline fc_load_counts *load_part(fc_load *load, uint64_t start_ns)
@@ -76,6 +76,6 @@ static inline bool load_in_window(const fc_load *load, uint64_t now_ns)
 {
     return now_ns >= load->status.begin_ns && now_ns < load->status.end_ns;
 }
-static inline bool slot_has_room(const slot *s) { return s->len < s->load->options.pipeline; }
+static inline bool slot_has_capacity(const slot *s) { return s->len < s->load->options.pipeline; }
 
 #endif

@@ -4,9 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define READS_MAX 16 /* then the other connections get their turn */
+#define READS_MAX 16 /* Reads from one connection before yielding to the others. */
 #define TOKENS 16
-#define KEY_AT 18u /* behind "*2", "$3", "GET", "$16" and their line ends */
+#define KEY_AT 18u /* Offset of the key, after the lines "*2", "$3", "GET" and "$16". */
 
 #define WORD(text) ((fc_slice){text, sizeof text - 1})
 
@@ -17,9 +17,9 @@ static const fc_resp_limits limits = {.blob_max = 512ull << 20,
                                       .parts_min = PARTS_MIN};
 static const fc_conn_ops ops;
 
-lane *lane_new(client *owner, uint32_t node)
+node_conn *respload_conn_new(client *owner, uint32_t node)
 {
-    lane *k = calloc(1, sizeof *k + owner->load->options.pipeline * sizeof(request));
+    node_conn *k = calloc(1, sizeof *k + owner->load->options.pipeline * sizeof(request));
     if (k) {
         k->owner = owner;
         k->node = node;
@@ -28,14 +28,14 @@ lane *lane_new(client *owner, uint32_t node)
     return k;
 }
 
-void lane_free(lane *k)
+void respload_conn_free(node_conn *k)
 {
     if (k)
         fc_resp_free(&k->parser);
     free(k);
 }
 
-static request pop(lane *k)
+static request pop(node_conn *k)
 {
     request r = k->ring[k->head];
     k->head = (k->head + 1) % k->owner->load->options.pipeline;
@@ -44,27 +44,27 @@ static request pop(lane *k)
     return r;
 }
 
-static void drop_carry(lane *k)
+static void drop_carry(node_conn *k)
 {
     if (k->carry)
         fc_buf_unref(k->carry);
     k->carry = NULL;
 }
 
-void lane_close(lane *k)
+void respload_conn_close(node_conn *k)
 {
-    if (k->state != LANE_OPEN && k->state != LANE_CONNECTING)
+    if (k->state != CONN_OPEN && k->state != CONN_CONNECTING)
         return;
     drop_carry(k);
-    k->state = LANE_DYING;
+    k->state = CONN_CLOSING;
     k->sent = 0;
     fc_conn_close(&k->conn);
 }
 
-/* All that it was asked has no answer. */
-static void lose(lane *k, fc_slice why)
+/* Close the connection and fail all of its pending requests. */
+static void fail_connection(node_conn *k, fc_slice why)
 {
-    lane_close(k);
+    respload_conn_close(k);
     while (k->len) {
         request r = pop(k);
         respload_unreachable(k, r.key);
@@ -74,7 +74,10 @@ static void lose(lane *k, fc_slice why)
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-void lane_push(lane *k, request r) { k->ring[(k->head + k->len++) % k->owner->load->options.pipeline] = r; }
+void respload_conn_push(node_conn *k, request r)
+{
+    k->ring[(k->head + k->len++) % k->owner->load->options.pipeline] = r;
+}
 
 static size_t compose(const fc_respload *load, const request *r, char *out)
 {
@@ -84,24 +87,24 @@ static size_t compose(const fc_respload *load, const request *r, char *out)
     return n;
 }
 
-/* When that fails, reading finds out how the connection ended: an answer may have come before. */
-static void give(lane *k, const char *p, size_t n)
+/* Send or queue bytes. The read path handles failures, because a reply may have arrived first. */
+static void send_bytes(node_conn *k, const char *p, size_t n)
 {
     ssize_t sent = fc_conn_send(&k->conn, p, n);
     if (sent >= 0 && ((size_t)sent == n ||
                       (fc_conn_write_copy(&k->conn, p + sent, n - (size_t)sent) == 0 && fc_conn_flush(&k->conn) == 0)))
         return;
     k->conn.readable = true;
-    fc_conn_again(&k->conn);
+    fc_conn_schedule_read(&k->conn);
 }
 
-static void expect_answer(lane *k)
+static void set_reply_deadline(node_conn *k)
 {
     const fc_respload *load = k->owner->load;
     fc_conn_deadline(&k->conn, k->len ? fc_loop_now_ms(load->loop) + load->options.timeout_ns / FC_NS_PER_MS + 1 : 0);
 }
 
-static void open_lane(lane *k)
+static void open_connection(node_conn *k)
 {
     fc_respload *load = k->owner->load;
     const node *to = &load->nodes[k->node];
@@ -110,40 +113,40 @@ static void open_lane(lane *k)
     k->type = 0;
     k->conn.out_high = UINT32_MAX;
     if (fc_conn_connect(&k->conn, load->loop, (const struct sockaddr *)&to->addr, to->addr_len, &ops) < 0) {
-        lose(k, WORD("unreachable"));
+        fail_connection(k, WORD("unreachable"));
         return;
     }
-    k->state = LANE_CONNECTING;
-    expect_answer(k);
+    k->state = CONN_CONNECTING;
+    set_reply_deadline(k);
 }
 
-void lane_flush(lane *k)
+void respload_conn_flush(node_conn *k)
 {
     fc_respload *load = k->owner->load;
     size_t n = 0;
     if (k->sent == k->len)
         return;
-    if (k->state == LANE_DOWN)
-        open_lane(k);
-    if (k->state != LANE_OPEN)
+    if (k->state == CONN_DOWN)
+        open_connection(k);
+    if (k->state != CONN_OPEN)
         return;
     for (; k->sent < k->len; k->sent++) {
-        if (n + load->set_len > load->out_room) {
-            give(k, load->out, n);
+        if (n + load->set_len > load->out_cap) {
+            send_bytes(k, load->out, n);
             n = 0;
         }
         n += compose(load, &k->ring[(k->head + k->sent) % load->options.pipeline], load->out + n);
     }
-    give(k, load->out, n);
-    expect_answer(k);
+    send_bytes(k, load->out, n);
+    set_reply_deadline(k);
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-static void answered(lane *k, fc_slice text, uint64_t now_ns)
+static void handle_reply(node_conn *k, fc_slice text, uint64_t now_ns)
 {
-    if (k->greetings) {
-        k->greetings--;
+    if (k->setup_replies) {
+        k->setup_replies--;
         return;
     }
     request r = pop(k);
@@ -155,8 +158,8 @@ static void answered(lane *k, fc_slice text, uint64_t now_ns)
         respload_failed(k->owner, text);
 }
 
-/* load->in[0..n) came. False: it makes no sense. */
-static bool consume(lane *k, size_t n, uint64_t now_ns)
+/* Process load->in[0..n). Returns false on a protocol error. */
+static bool consume(node_conn *k, size_t n, uint64_t now_ns)
 {
     fc_respload *load = k->owner->load;
     fc_resp_token tokens[TOKENS];
@@ -167,12 +170,12 @@ static bool consume(lane *k, size_t n, uint64_t now_ns)
         status = fc_resp_read(&k->parser, p, n, &used, tokens, TOKENS, &count);
         p += used;
         n -= used;
-        if (status == FC_RESP_FAILED || (count && !k->len && !k->greetings))
+        if (status == FC_RESP_FAILED || (count && !k->len && !k->setup_replies))
             return false;
         if (!k->type && count)
             k->type = (char)tokens[0].type;
         if (status == FC_RESP_DONE) {
-            answered(k, tokens[0].text, now_ns);
+            handle_reply(k, tokens[0].text, now_ns);
             k->type = 0;
         }
     } while (status != FC_RESP_MORE);
@@ -188,7 +191,7 @@ static bool consume(lane *k, size_t n, uint64_t now_ns)
 
 static void on_read(fc_conn *c)
 {
-    lane *k = FC_CONTAINER_OF(c, lane, conn);
+    node_conn *k = FC_CONTAINER_OF(c, node_conn, conn);
     fc_respload *load = k->owner->load;
     uint64_t now_ns = 0;
     for (int reads = 0; c->readable && reads < READS_MAX; reads++) {
@@ -200,51 +203,51 @@ static void on_read(fc_conn *c)
         if (kept)
             memcpy(load->in, k->carry->data, kept);
         if (n <= 0 || !consume(k, kept + (size_t)n, now_ns)) {
-            lose(k, n <= 0 ? WORD("closed") : WORD("nonsense"));
+            fail_connection(k, n <= 0 ? WORD("closed") : WORD("protocol"));
             break;
         }
     }
-    if (k->state == LANE_OPEN) {
-        expect_answer(k);
+    if (k->state == CONN_OPEN) {
+        set_reply_deadline(k);
         if (c->readable)
-            fc_conn_again(c);
+            fc_conn_schedule_read(c);
     }
     if (now_ns)
         respload_next(k->owner, now_ns);
 }
 
-/* --- the connection's life ---------------------------------------------------------------------------------------- */
+/* --- connection events --- */
 
 static void on_connected(fc_conn *c)
 {
-    lane *k = FC_CONTAINER_OF(c, lane, conn);
+    node_conn *k = FC_CONTAINER_OF(c, node_conn, conn);
     fc_respload *load = k->owner->load;
-    k->state = LANE_OPEN;
-    k->greetings = load->options.greetings;
+    k->state = CONN_OPEN;
+    k->setup_replies = load->options.setup_replies;
     load->status.connections++;
-    if (k->greetings)
-        give(k, load->greeting, load->options.greeting.n);
-    lane_flush(k);
+    if (k->setup_replies)
+        send_bytes(k, load->setup_commands, load->options.setup_commands.n);
+    respload_conn_flush(k);
 }
 
 static void on_timeout(fc_conn *c)
 {
-    lane *k = FC_CONTAINER_OF(c, lane, conn);
-    lose(k, WORD("timeout"));
+    node_conn *k = FC_CONTAINER_OF(c, node_conn, conn);
+    fail_connection(k, WORD("timeout"));
 }
 
 static void on_broken(fc_conn *c, int err)
 {
-    lane *k = FC_CONTAINER_OF(c, lane, conn);
+    node_conn *k = FC_CONTAINER_OF(c, node_conn, conn);
     (void)err;
-    lose(k, k->state == LANE_CONNECTING ? WORD("unreachable") : WORD("closed"));
+    fail_connection(k, k->state == CONN_CONNECTING ? WORD("unreachable") : WORD("closed"));
 }
 
 static void on_closed(fc_conn *c)
 {
-    lane *k = FC_CONTAINER_OF(c, lane, conn);
-    k->state = LANE_DOWN;
-    lane_flush(k);
+    node_conn *k = FC_CONTAINER_OF(c, node_conn, conn);
+    k->state = CONN_DOWN;
+    respload_conn_flush(k);
 }
 
 static const fc_conn_ops ops = {

@@ -1,4 +1,4 @@
-/* lane.h - the connections of a load generator's clients; shared by respload.c and lane.c. */
+/* Internal types of the RESP load generator. */
 #ifndef FC_LOADGEN_RESP_CONNECTION_H
 #define FC_LOADGEN_RESP_CONNECTION_H
 
@@ -11,41 +11,41 @@
 #include "fc/proto/resp.h"
 
 #define IN_BYTES 65536u
-#define PARTS_MIN 4096u /* longer values are looked at in parts: what has to be kept for later is less than that */
+#define PARTS_MIN 4096u /* Longer values are parsed incrementally, which bounds the carried-over input. */
 #define CARRY_BYTES (2 * PARTS_MIN + FC_RESPLOAD_WORD_MAX)
 #define OUT_BYTES 65536u
 
 typedef struct request {
     uint64_t start_ns, key;
     bool write;
-    uint8_t moves; /* how often it was sent elsewhere */
+    uint8_t redirects; /* Number of MOVED redirects followed. */
 } request;
 
-typedef enum lane_state { LANE_DOWN, LANE_CONNECTING, LANE_OPEN, LANE_DYING } lane_state;
+typedef enum conn_state { CONN_DOWN, CONN_CONNECTING, CONN_OPEN, CONN_CLOSING } conn_state;
 
 typedef struct client client;
 
-/* From one client to one node. */
-typedef struct lane {
+/* A connection from one client to one node. */
+typedef struct node_conn {
     fc_conn conn;
     client *owner;
     uint32_t node;
-    lane_state state;
+    conn_state state;
     fc_resp_parser parser;
-    fc_buf *carry;      /* the beginning of an answer that has not come whole */
-    char type;          /* of the answer in progress; 0: none */
-    uint32_t greetings; /* answers to come that belong to no request */
-    uint32_t head, len; /* ring of requests, oldest first */
-    uint32_t sent;      /* the first of them, given to the connection */
-    request ring[];     /* options.pipeline */
-} lane;
+    fc_buf *carry;          /* Unparsed start of an incomplete reply. */
+    char type;              /* RESP type of the reply being parsed; 0 if none. */
+    uint32_t setup_replies; /* Outstanding replies to set-up commands. */
+    uint32_t head, len;     /* ring of requests, oldest first */
+    uint32_t sent;          /* Number of requests already passed to the connection. */
+    request ring[];         /* options.pipeline entries. */
+} node_conn;
 
 struct client {
     fc_respload *load;
-    lane *lanes[FC_RESPLOAD_NODES_MAX]; /* made when they are needed */
+    node_conn *conns[FC_RESPLOAD_NODES_MAX]; /* Created on demand. */
     uint32_t in_flight;
-    bool rests;
-    fc_timer rest;
+    bool backing_off;
+    fc_timer backoff;
 };
 
 typedef struct node {
@@ -59,37 +59,38 @@ struct fc_respload {
     client *clients;
     node nodes[FC_RESPLOAD_NODES_MAX];
     uint32_t nodes_count;
-    uint8_t slots[FC_CRC16_SLOTS]; /* the node that has each */
+    uint8_t slots[FC_CRC16_SLOTS]; /* Node index for each hash slot. */
     uint64_t random, next_key, in_flight;
     fc_respload_status status;
-    char *set, *get, *greeting; /* requests as they are sent, for key 0 */
+    char *set, *get, *setup_commands; /* Encoded command templates, for key 0. */
     size_t set_len, get_len;
     char *out;
-    size_t out_room;
+    size_t out_cap;
     char in[CARRY_BYTES + IN_BYTES];
 };
 
 #define KEY_ZERO "key:000000000000"
 
-/* key: KEY_ZERO. */
+/* Write `number` into the digits of `key`, which must be a copy of KEY_ZERO. */
 static inline void respload_put_key(char *key, uint64_t number)
 {
     for (char *digit = key + sizeof KEY_ZERO - 1; number; number /= 10)
         *--digit = (char)('0' + number % 10);
 }
 
-/* lane.c */
-lane *lane_new(client *owner, uint32_t node);
-void lane_free(lane *k);            /* REQUIRES: LANE_DOWN */
-void lane_push(lane *k, request r); /* to be sent by lane_flush */
-void lane_flush(lane *k);
-void lane_close(lane *k);
+/* connection.c */
+node_conn *respload_conn_new(client *owner, uint32_t node);
+void respload_conn_free(node_conn *k);            /* REQUIRES: CONN_DOWN */
+void respload_conn_push(node_conn *k, request r); /* to be sent by respload_conn_flush */
+void respload_conn_flush(node_conn *k);
+void respload_conn_close(node_conn *k);
 
-/* respload.c: what to do next is decided there. */
-void respload_next(client *c, uint64_t now_ns); /* send what the client may */
+/* respload.c: request scheduling and results. */
+void respload_next(client *c, uint64_t now_ns); /* Fill the client's pipeline. */
 void respload_done(client *c, const request *r, char type, uint64_t now_ns);
-void respload_moved(lane *k, request r, fc_slice where); /* where: "MOVED 3999 127.0.0.1:6381" */
-void respload_failed(client *c, fc_slice why);           /* its first word counts */
-void respload_unreachable(const lane *k, uint64_t key);  /* another node may know who has it now */
+void respload_moved(node_conn *k, request r, fc_slice where); /* where: "MOVED 3999 127.0.0.1:6381" */
+void respload_failed(client *c, fc_slice why);                /* Count an error under the first word of `why`. */
+/* Route the key's slot to the next node, which can redirect it. */
+void respload_unreachable(const node_conn *k, uint64_t key);
 
 #endif

@@ -7,15 +7,15 @@
 #include "connection.h"
 #include "fc/base/hash.h"
 
-#define REST_MS 10u
-#define MOVES_MAX 16u /* of one request: nodes that send each other their clients agree by then, or never */
-/* Of buffers, besides requests that a socket had no room for; with the pool's rounding to slabs. */
+#define BACKOFF_MS 10u
+#define REDIRECTS_MAX 16u /* Maximum redirects per request, to break redirect loops. */
+/* Buffer budget per client in addition to queued requests, including the pool's rounding to slabs. */
 #define CLIENT_BYTES (256ul * 1024)
 #define LOOP_BUDGET_NS (5 * FC_NS_PER_MS)
 
-/* --- which request comes next ------------------------------------------------------------------------------------- */
+/* --- request scheduling --- */
 
-static bool draw(fc_respload *load, uint64_t now_ns, request *r)
+static bool next_request(fc_respload *load, uint64_t now_ns, request *r)
 {
     const fc_respload_options *o = &load->options;
     *r = (request){.start_ns = now_ns, .write = true};
@@ -40,9 +40,9 @@ static uint32_t slot_of(uint64_t key)
 
 static bool send_to(client *c, uint32_t node, request r)
 {
-    if (!c->lanes[node] && !(c->lanes[node] = lane_new(c, node)))
+    if (!c->conns[node] && !(c->conns[node] = respload_conn_new(c, node)))
         return false;
-    lane_push(c->lanes[node], r);
+    respload_conn_push(c->conns[node], r);
     return true;
 }
 
@@ -50,20 +50,20 @@ void respload_next(client *c, uint64_t now_ns)
 {
     fc_respload *load = c->load;
     request r;
-    while (!c->rests && c->in_flight < load->options.pipeline && draw(load, now_ns, &r)) {
+    while (!c->backing_off && c->in_flight < load->options.pipeline && next_request(load, now_ns, &r)) {
         c->in_flight++;
         load->in_flight++;
         if (!send_to(c, load->options.cluster ? load->slots[slot_of(r.key)] : 0, r))
             respload_failed(c, (fc_slice){"memory", 6});
     }
     for (uint32_t i = 0; i < load->nodes_count; i++)
-        if (c->lanes[i])
-            lane_flush(c->lanes[i]);
+        if (c->conns[i])
+            respload_conn_flush(c->conns[i]);
 }
 
-/* --- what becomes of it ------------------------------------------------------------------------------------------- */
+/* --- results --- */
 
-static void over(client *c)
+static void finish_request(client *c)
 {
     c->in_flight--;
     c->load->in_flight--;
@@ -72,7 +72,7 @@ static void over(client *c)
 void respload_done(client *c, const request *r, char type, uint64_t now_ns)
 {
     fc_respload_status *st = &c->load->status;
-    over(c);
+    finish_request(c);
     if (st->phase == FC_RESPLOAD_FILL)
         st->filled++;
     else if (r->start_ns >= st->begin_ns) {
@@ -88,7 +88,7 @@ void respload_failed(client *c, fc_slice why)
     const char *end = memchr(why.p, ' ', why.n);
     size_t n = end ? (size_t)(end - why.p) : why.n;
     uint32_t i = 0;
-    over(c);
+    finish_request(c);
     n = n < FC_RESPLOAD_WORD_MAX ? n : FC_RESPLOAD_WORD_MAX - 1;
     fc_respload_error *e = load->status.errors;
     while (i + 1 < FC_RESPLOAD_ERRORS_MAX && e[i].count && (strlen(e[i].word) != n || memcmp(e[i].word, why.p, n)))
@@ -97,21 +97,21 @@ void respload_failed(client *c, fc_slice why)
         memcpy(e[i].word, i + 1 < FC_RESPLOAD_ERRORS_MAX ? why.p : "others", i + 1 < FC_RESPLOAD_ERRORS_MAX ? n : 6);
     e[i].count++;
     load->status.failed++;
-    if (!c->rests) {
-        c->rests = true;
-        fc_loop_timer(load->loop, &c->rest, fc_loop_now_ms(load->loop) + REST_MS);
+    if (!c->backing_off) {
+        c->backing_off = true;
+        fc_loop_timer(load->loop, &c->backoff, fc_loop_now_ms(load->loop) + BACKOFF_MS);
     }
 }
 
-static void on_rested(fc_timer *timer, void *ctx)
+static void on_backoff_expired(fc_timer *timer, void *ctx)
 {
     (void)ctx;
-    client *c = FC_CONTAINER_OF(timer, client, rest);
-    c->rests = false;
+    client *c = FC_CONTAINER_OF(timer, client, backoff);
+    c->backing_off = false;
     respload_next(c, fc_monotonic_ns());
 }
 
-void respload_unreachable(const lane *k, uint64_t key)
+void respload_unreachable(const node_conn *k, uint64_t key)
 {
     fc_respload *load = k->owner->load;
     uint32_t slot = slot_of(key);
@@ -119,8 +119,10 @@ void respload_unreachable(const lane *k, uint64_t key)
         load->slots[slot] = (uint8_t)((k->node + 1) % load->nodes_count);
 }
 
-/* "MOVED 3999 127.0.0.1:6381", "MOVED 3999 ::1:6381"; no host: that of who says it. False: it has a name, or none. */
-static bool address_of(const node *says, fc_slice where, uint32_t *slot, struct sockaddr_storage *addr, uint32_t *len)
+/* Parse "MOVED 3999 127.0.0.1:6381" or "MOVED 3999 ::1:6381". An empty host means the sender's. Returns false if the
+ * reply is malformed or the host is not an IP address. */
+static bool parse_moved(const node *sender, fc_slice where, uint32_t *slot, struct sockaddr_storage *addr,
+                        uint32_t *len)
 {
     char text[128], host[64] = "";
     unsigned port;
@@ -131,8 +133,8 @@ static bool address_of(const node *says, fc_slice where, uint32_t *slot, struct 
     *colon = 0;
     if (sscanf(text, "MOVED %u %63s", slot, host) < 1 || *slot >= FC_CRC16_SLOTS)
         return false;
-    *addr = says->addr;
-    *len = says->addr_len;
+    *addr = sender->addr;
+    *len = sender->addr_len;
     struct sockaddr_in *v4 = (struct sockaddr_in *)addr;
     struct sockaddr_in6 *v6 = (struct sockaddr_in6 *)addr;
     if (host[0] && inet_pton(AF_INET, host, &v4->sin_addr) == 1) {
@@ -145,11 +147,11 @@ static bool address_of(const node *says, fc_slice where, uint32_t *slot, struct 
         if (inet_pton(AF_INET6, host, &v6->sin6_addr) != 1)
             return false;
     }
-    v4->sin_port = htons((uint16_t)port); /* at the same place in both */
+    v4->sin_port = htons((uint16_t)port); /* The port has the same offset in IPv4 and IPv6 addresses. */
     return true;
 }
 
-void respload_moved(lane *k, request r, fc_slice where)
+void respload_moved(node_conn *k, request r, fc_slice where)
 {
     client *c = k->owner;
     fc_respload *load = c->load;
@@ -157,7 +159,8 @@ void respload_moved(lane *k, request r, fc_slice where)
     uint32_t slot, len;
     int to = -1;
     load->status.redirected++;
-    if (load->options.cluster && r.moves++ < MOVES_MAX && address_of(&load->nodes[k->node], where, &slot, &addr, &len))
+    if (load->options.cluster && r.redirects++ < REDIRECTS_MAX &&
+        parse_moved(&load->nodes[k->node], where, &slot, &addr, &len))
         to = fc_respload_node(load, (const struct sockaddr *)&addr, len);
     if (to >= 0)
         load->slots[slot] = (uint8_t)to;
@@ -181,7 +184,7 @@ int fc_respload_node(fc_respload *load, const struct sockaddr *addr, uint32_t ad
     return (int)i;
 }
 
-void fc_respload_place(fc_respload *load, uint32_t first_slot, uint32_t last_slot, int node)
+void fc_respload_assign_slots(fc_respload *load, uint32_t first_slot, uint32_t last_slot, int node)
 {
     for (uint32_t slot = first_slot; slot <= last_slot && slot < FC_CRC16_SLOTS; slot++)
         load->slots[slot] = (uint8_t)node;
@@ -200,14 +203,14 @@ static void close_all(fc_respload *load)
     load->status.phase = FC_RESPLOAD_DONE;
     for (uint32_t i = 0; i < load->options.clients; i++) {
         client *c = &load->clients[i];
-        fc_loop_timer_cancel(load->loop, &c->rest);
+        fc_loop_timer_cancel(load->loop, &c->backoff);
         for (uint32_t j = 0; j < load->nodes_count; j++)
-            if (c->lanes[j]) {
-                c->lanes[j]->len = 0;
-                lane_close(c->lanes[j]);
+            if (c->conns[j]) {
+                c->conns[j]->len = 0;
+                respload_conn_close(c->conns[j]);
             }
     }
-    fc_loop_run(load->loop, 0, 0); /* runs every `closed` */
+    fc_loop_run(load->loop, 0, 0); /* Run the pending `closed` callbacks. */
 }
 
 static void advance(fc_respload *load, uint64_t now_ns)
@@ -265,7 +268,7 @@ fc_respload_status fc_respload_status_now(const fc_respload *load)
     return st;
 }
 
-/* --- making and freeing ------------------------------------------------------------------------------------------- */
+/* --- lifecycle --- */
 
 static bool is_valid(const fc_respload_options *o)
 {
@@ -274,7 +277,7 @@ static bool is_valid(const fc_respload_options *o)
            o->timeout_ns;
 }
 
-/* A SET, a GET, and the greeting, with nothing to be done but the digits of a key. */
+/* Encode the SET and GET templates, in which only the key's digits change, and copy the set-up commands. */
 static bool make_requests(fc_respload *load, const fc_respload_options *o)
 {
     static const fc_resp_arg key = {KEY_ZERO, sizeof KEY_ZERO - 1, ""};
@@ -286,19 +289,19 @@ static bool make_requests(fc_respload *load, const fc_respload_options *o)
     const fc_resp_arg get[] = {{"GET", 3, ""}, key};
     load->set_len = fc_resp_command_size(set, 3);
     load->get_len = fc_resp_command_size(get, 2);
-    load->out_room = load->set_len > OUT_BYTES ? load->set_len : OUT_BYTES;
+    load->out_cap = load->set_len > OUT_BYTES ? load->set_len : OUT_BYTES;
     load->set = malloc(load->set_len);
     load->get = malloc(load->get_len);
-    load->greeting = malloc(o->greeting.n + 1);
-    load->out = malloc(load->out_room);
-    bool made = load->set && load->get && load->greeting && load->out;
-    if (made) {
+    load->setup_commands = malloc(o->setup_commands.n + 1);
+    load->out = malloc(load->out_cap);
+    bool allocated = load->set && load->get && load->setup_commands && load->out;
+    if (allocated) {
         fc_resp_command_write(load->set, set, 3);
         fc_resp_command_write(load->get, get, 2);
-        memcpy(load->greeting, o->greeting.n ? o->greeting.p : "", o->greeting.n);
+        memcpy(load->setup_commands, o->setup_commands.n ? o->setup_commands.p : "", o->setup_commands.n);
     }
     free(value);
-    return made;
+    return allocated;
 }
 
 static bool make_clients(fc_respload *load)
@@ -312,7 +315,7 @@ static bool make_clients(fc_respload *load)
         return false;
     for (uint32_t i = 0; i < o->clients; i++) {
         load->clients[i].load = load;
-        load->clients[i].rest.fn = on_rested;
+        load->clients[i].backoff.fn = on_backoff_expired;
     }
     return true;
 }
@@ -345,7 +348,7 @@ void fc_respload_free(fc_respload *load)
         fc_respload_stop(load);
     for (uint32_t i = 0; load->clients && i < load->options.clients; i++)
         for (uint32_t j = 0; j < load->nodes_count; j++)
-            lane_free(load->clients[i].lanes[j]);
+            respload_conn_free(load->clients[i].conns[j]);
     if (load->loop)
         fc_loop_free(load->loop);
     free(load->clients);
@@ -353,7 +356,7 @@ void fc_respload_free(fc_respload *load)
     free(load->status.write_latency);
     free(load->set);
     free(load->get);
-    free(load->greeting);
+    free(load->setup_commands);
     free(load->out);
     free(load);
 }

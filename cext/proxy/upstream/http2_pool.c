@@ -54,7 +54,8 @@ static void on_changed(fc_h2 *h2)
     if (fc_h2_streams(h2))
         fc_conn_deadline(&session->conn, 0);
     else
-        fc_conn_deadline(&session->conn, session->retired || fc_h2_leaving(h2) ? now : now + session->idle_timeout_ms);
+        fc_conn_deadline(&session->conn,
+                         session->retired || fc_h2_is_draining(h2) ? now : now + session->idle_timeout_ms);
 }
 
 static void on_flush(fc_h2 *h2)
@@ -63,14 +64,14 @@ static void on_flush(fc_h2 *h2)
     /* A stream may be the caller, so let the read at the end of the batch handle the error. */
     if (fc_conn_flush(&session->conn) < 0) {
         session->conn.readable = true;
-        fc_conn_again(&session->conn);
+        fc_conn_schedule_read(&session->conn);
     }
 }
 
 static void fail_session(fc_upstream_session *session, int error, const char *why)
 {
     if (!fc_h2_is_connected(session->h2))
-        fc_h2_give_up(session->h2, error, why);
+        fc_h2_fail_connect(session->h2, error, why);
     close_session(session);
 }
 
@@ -119,7 +120,7 @@ static void on_broken(fc_conn *conn, int err)
 {
     conn->readable = true; /* Responses and a GOAWAY may have arrived before the reset. */
     on_read(conn);
-    fail_session(session_of(conn), err, fc_conn_trouble(conn));
+    fail_session(session_of(conn), err, fc_conn_error_text(conn));
 }
 
 static void on_closed(fc_conn *conn)
@@ -190,7 +191,7 @@ int fc_endpoint_open_stream(fc_endpoint *e, const fc_lease *lease, fc_upconn *c,
 {
     bool exclusive = fc_lease_needs_own_connection(e, lease);
     fc_upstream_session *session = e->sessions;
-    while (session && (!fc_h2_has_room(session->h2) || (exclusive && fc_h2_streams(session->h2))))
+    while (session && (!fc_h2_can_open_stream(session->h2) || (exclusive && fc_h2_streams(session->h2))))
         session = session->next;
     int rc = session ? 0 : connect_session(e, &session);
     if (rc < 0)

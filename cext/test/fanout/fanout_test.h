@@ -1,5 +1,4 @@
-/* fanout_test.h - a process with WebSocket clients in one: channels, a loop, the fan-out, and the far ends of the
- * clients' sockets, which read what came as a client would. */
+/* Fan-out test fixture: channels, an event loop, and WebSocket clients on socket pairs. */
 #ifndef FC_TEST_FANOUT_FANOUT_TEST_H
 #define FC_TEST_FANOUT_FANOUT_TEST_H
 
@@ -18,20 +17,20 @@
 
 typedef struct process {
     fc_loop *loop;
-    fc_channels channels, outside; /* ours, and one who only publishes */
+    fc_channels channels, outside; /* The fan-out's handle, and a separate one for publishing. */
     uint64_t size;
     fc_fanout *fanout;
 } process;
 
 typedef struct peer {
     fc_client client;
-    int far; /* the client's own end; -1: closed */
+    int remote_fd; /* The client's end of the socket pair; -1 once closed. */
     fc_ws_reader reader;
-    uint32_t closed;           /* times */
-    uint16_t code, close_code; /* as ops->closed was told, and in the Close frame that he got */
+    uint32_t closed;           /* Number of ops->closed calls. */
+    uint16_t code, close_code; /* The codes passed to ops->closed and received in the Close frame. */
 } peer;
 
-static const fc_client_manner quiet = {.write_ms = 60000, .queue_max = 1 << 20};
+static const fc_client_policy no_pings = {.write_ms = 60000, .queue_max = 1 << 20};
 
 static inline void open_process(process *x, uint64_t ring, const fc_fanout_ops *ops, uint64_t budget_ns)
 {
@@ -46,7 +45,7 @@ static inline void open_process(process *x, uint64_t ring, const fc_fanout_ops *
     CHECK(x->fanout != NULL);
 }
 
-/* So many rounds of the loop, or until nothing is left to do. */
+/* Run the loop until it is idle, for at most `rounds` iterations. */
 static inline void run(process *x, int rounds)
 {
     while (rounds-- > 0 && (fc_loop_run(x->loop, 0, 0) > 0 || x->loop->tasks))
@@ -67,65 +66,65 @@ static inline void close_process(process *x)
     munmap(x->channels.head, x->size);
 }
 
-/* room: bytes that the socket takes, 0 for as many as usual. */
-static inline void open_peer(process *x, peer *p, const fc_client_manner *manner, const fc_deflate_params *deflate,
-                             int room, fc_slice rest)
+/* Connect a client. `sndbuf` is the server socket's SO_SNDBUF, or 0 for the default. */
+static inline void open_peer(process *x, peer *p, const fc_client_policy *policy, const fc_deflate_params *deflate,
+                             int sndbuf, fc_slice rest)
 {
-    static const fc_ws_options far_options = {
+    static const fc_ws_options remote_options = {
         .masking = FC_WS_MASK_FORBIDDEN, .frame_max = 1 << 24, .message_max = 1 << 24};
-    const fc_client_options o = {.message_max = 65536, .manner = manner, .deflate = deflate};
+    const fc_client_options o = {.message_max = 65536, .policy = policy, .deflate = deflate};
     int pair[2];
     memset(p, 0, sizeof *p);
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, pair) == 0);
-    if (room)
-        setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &room, sizeof room);
-    p->far = pair[1];
-    fc_ws_reader_init(&p->reader, &far_options, deflate, 0);
+    if (sndbuf)
+        setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &sndbuf, sizeof sndbuf);
+    p->remote_fd = pair[1];
+    fc_ws_reader_init(&p->reader, &remote_options, deflate, 0);
     fc_loop_touch(x->loop);
     CHECK(fc_client_open(&p->client, x->fanout, pair[0], &o, rest.p, rest.n) == 0);
 }
 
-static inline void close_far(peer *p)
+static inline void close_remote(peer *p)
 {
-    if (p->far >= 0)
-        close(p->far);
-    p->far = -1;
+    if (p->remote_fd >= 0)
+        close(p->remote_fd);
+    p->remote_fd = -1;
     fc_ws_reader_free(&p->reader);
 }
 
-/* The client reads at most n bytes; `got` is called for each message. Returns how many there were, -1: at the end. */
-static inline ssize_t far_read(peer *p, size_t n, void (*got)(peer *p, const char *text, size_t len))
+/* Read up to `n` bytes as the client and call `got` for each message. Returns the number of bytes, or -1 at EOF. */
+static inline ssize_t remote_read(peer *p, size_t n, void (*got)(peer *p, const char *text, size_t len))
 {
     static char input[1 << 16];
     size_t used, at = 0;
     fc_ws_event ev;
-    fc_ws_answer answer;
-    ssize_t len = recv(p->far, input, n < sizeof input ? n : sizeof input, 0);
+    fc_ws_answer result;
+    ssize_t len = recv(p->remote_fd, input, n < sizeof input ? n : sizeof input, 0);
     if (len <= 0)
         return len < 0 && errno == EAGAIN ? 0 : -1;
-    while ((answer = fc_ws_read(&p->reader, input + at, (size_t)len - at, &used, &ev)) > 0) {
+    while ((result = fc_ws_read(&p->reader, input + at, (size_t)len - at, &used, &ev)) > 0) {
         at += used;
-        if (answer == FC_WS_DATA)
+        if (result == FC_WS_DATA)
             got(p, ev.p, ev.n);
         else if (ev.opcode == FC_WS_CLOSE)
             p->close_code = ev.code;
     }
-    CHECK(answer == FC_WS_MORE);
+    CHECK(result == FC_WS_MORE);
     return len;
 }
 
-/* A frame from the client. */
-static inline size_t far_frame(char *out, uint8_t byte0, fc_slice payload)
+/* Encode a masked client frame and return its length. */
+static inline size_t remote_frame(char *out, uint8_t byte0, fc_slice payload)
 {
     const uint32_t key = 0x12345678;
     return fc_ws_frame_write(out, byte0, payload.p, payload.n, &key, FC_MASK_PLAIN);
 }
 
-static inline void far_send(peer *p, uint8_t byte0, fc_slice payload)
+static inline void remote_send(peer *p, uint8_t byte0, fc_slice payload)
 {
     static char frame[70000];
-    size_t n = far_frame(frame, byte0, payload);
-    CHECK(send(p->far, frame, n, MSG_NOSIGNAL) == (ssize_t)n);
+    size_t n = remote_frame(frame, byte0, payload);
+    CHECK(send(p->remote_fd, frame, n, MSG_NOSIGNAL) == (ssize_t)n);
 }
 
 static inline fc_channels_position publish(process *x, fc_slice channel, fc_slice payload)
@@ -139,7 +138,7 @@ static inline fc_channels_position publish(process *x, fc_slice channel, fc_slic
 static inline uint32_t subscribe(peer *p, fc_slice channel)
 {
     fc_channels_position where = {0};
-    CHECK(fc_client_enter(&p->client, channel, &where) == 0);
+    CHECK(fc_client_subscribe(&p->client, channel, &where) == 0);
     fc_client_follow(&p->client, where.slot, where.ring, where.offset);
     return where.slot;
 }

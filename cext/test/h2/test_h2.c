@@ -1,6 +1,5 @@
-/* HTTP/2 between the two of us: a client's session and the HTTP server on a socket pair, whole exchanges in random
- * pieces over streams of it. What arrives must be what was written, however it was framed, and nothing may be left
- * behind. */
+/* Tests of an HTTP/2 client session against the HTTP server over a socket pair. Bodies are written in random pieces and
+ * must be echoed intact, without leaks. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,20 +16,19 @@
 
 static fc_loop *loop;
 static fc_http_server server;
-static uint32_t dice;
+static uint32_t rng_state;
 
-static uint32_t roll(uint32_t n)
+static uint32_t random_below(uint32_t n)
 {
-    dice = dice * 1664525u + 1013904223u;
-    return (dice >> 8) % n;
+    rng_state = rng_state * 1664525u + 1013904223u;
+    return (rng_state >> 8) % n;
 }
 
 static char letter(size_t at) { return (char)('a' + (at * 7 + at / 1000) % 26); }
 
-/* --- the server's application: the body goes back as it came ---------------------------------------------------------
- */
+/* --- echo application --- */
 
-static unsigned served, given_up;
+static unsigned served, failed_requests;
 
 static void on_request(fc_http_req *req)
 {
@@ -86,21 +84,20 @@ static void on_drain(fc_http_req *req) { fc_http_resume(req); }
 static void on_failed(fc_http_req *req, fc_http_failure why)
 {
     (void)req, (void)why;
-    given_up++;
+    failed_requests++;
 }
 
 static const fc_http_ops http_ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed};
 
-/* --- the client: a session, and calls over its streams
- * ---------------------------------------------------------------- */
+/* --- client session and streams --- */
 
-static fc_conn trunk;
+static fc_conn session_conn;
 static fc_h2 *session;
-static bool trunk_closed, failed;
+static bool session_closed, failed;
 
 typedef struct call {
     fc_conn conn;
-    bool open, closed, stood, done, chunked, trailers, broken, give_up;
+    bool open, closed, connected, done, chunked, trailers, broken, cancel;
     size_t size, sent, got;
     char in[70000];
     size_t in_len;
@@ -113,12 +110,12 @@ static call calls[CALLS];
 
 static call *call_of(fc_conn *c) { return FC_CONTAINER_OF(c, call, conn); }
 
-/* As much of the request as the queue takes, in pieces of any size. */
+/* Write the request body in random pieces until the queue is full. */
 static void produce(call *c)
 {
     char piece[9000], head[FC_CHUNK_HEAD_MAX];
     while (c->sent < c->size && !fc_conn_full(&c->conn)) {
-        size_t n = 1 + roll(sizeof piece - 1);
+        size_t n = 1 + random_below(sizeof piece - 1);
         n = n < c->size - c->sent ? n : c->size - c->sent;
         for (size_t i = 0; i < n; i++)
             piece[i] = letter(c->sent + i);
@@ -130,7 +127,7 @@ static void produce(call *c)
         c->sent += n;
         if (c->sent == c->size && c->chunked)
             fc_conn_write_copy(&c->conn, c->trailers ? "0\r\nx-sum: 1\r\n\r\n" : "0\r\n\r\n", c->trailers ? 15 : 5);
-        if ((roll(3) == 0 || fc_conn_full(&c->conn)) && fc_conn_flush(&c->conn) < 0)
+        if ((random_below(3) == 0 || fc_conn_full(&c->conn)) && fc_conn_flush(&c->conn) < 0)
             return;
     }
     fc_conn_flush(&c->conn);
@@ -143,7 +140,7 @@ static void on_connected(fc_conn *conn)
     int n = snprintf(head, sizeof head, "POST /%zu HTTP/1.1\r\nHost: a.test\r\nTE: trailers\r\n", c->size);
     n += c->chunked ? snprintf(head + n, sizeof head - (size_t)n, "Transfer-Encoding: chunked\r\n\r\n")
                     : snprintf(head + n, sizeof head - (size_t)n, "Content-Length: %zu\r\n\r\n", c->size);
-    c->stood = true;
+    c->connected = true;
     fc_conn_write_copy(conn, head, (size_t)n);
     if (c->chunked && !c->size)
         fc_conn_write_copy(conn, c->trailers ? "0\r\nx-sum: 1\r\n\r\n" : "0\r\n\r\n", c->trailers ? 15 : 5);
@@ -156,18 +153,18 @@ static void finish(call *c)
     fc_conn_close(&c->conn);
 }
 
-static void take_data(call *c, const char *p, size_t n)
+static void check_body(call *c, const char *p, size_t n)
 {
     for (size_t i = 0; i < n; i++)
         if (p[i] != letter(c->got + i)) {
-            CHECK(!"another byte than was sent");
+            CHECK(!"the echoed body differs from the request body");
             break;
         }
     c->got += n;
 }
 
-/* Read what is in c->in; the number of bytes used. */
-static size_t take(call *c)
+/* Parse c->in and return the number of bytes consumed. */
+static size_t parse_response(call *c)
 {
     size_t used = 0;
     if (!c->in_body) {
@@ -179,7 +176,7 @@ static size_t take(call *c)
             return 0;
         CHECK(rc > 0 && head.status == 200);
         if (!c->size && !c->trailers)
-            c->chunked = false; /* it ended with its head, which needs no coding to say so */
+            c->chunked = false; /* An empty message ends with its HEADERS frame and is not chunked. */
         CHECK(c->chunked ? head.framing == FC_BODY_CHUNKED : head.has_length && head.content_length == c->size);
         fc_chunked_init(&c->chunks, 0);
         c->left = c->size;
@@ -191,7 +188,7 @@ static size_t take(call *c)
     }
     if (!c->chunked) {
         size_t n = c->in_len < c->left ? c->in_len : c->left;
-        take_data(c, c->in, n);
+        check_body(c, c->in, n);
         c->left -= n;
         if (!c->left)
             finish(c);
@@ -213,7 +210,7 @@ static size_t take(call *c)
     fc_chunk got = fc_chunked_next(&c->chunks, c->in, c->in_len, &used, &data);
     CHECK(got != FC_CHUNK_ERROR);
     if (got == FC_CHUNK_DATA)
-        take_data(c, data.p, data.n);
+        check_body(c, data.p, data.n);
     if (got == FC_CHUNK_LAST)
         c->in_trailers = true;
     return used;
@@ -223,8 +220,8 @@ static void on_read(fc_conn *conn)
 {
     call *c = call_of(conn);
     while (!c->done && conn->readable) {
-        size_t room = sizeof c->in - c->in_len, want = roll(4) ? room : 1 + roll(50);
-        ssize_t n = fc_conn_recv(conn, c->in + c->in_len, want < room ? want : room);
+        size_t capacity = sizeof c->in - c->in_len, want = random_below(4) ? capacity : 1 + random_below(50);
+        ssize_t n = fc_conn_recv(conn, c->in + c->in_len, want < capacity ? want : capacity);
         if (n == -EAGAIN)
             return;
         if (n <= 0) {
@@ -234,11 +231,11 @@ static void on_read(fc_conn *conn)
         }
         c->in_len += (size_t)n;
         size_t used;
-        while (!c->done && c->in_len && (used = take(c)) > 0) {
+        while (!c->done && c->in_len && (used = parse_response(c)) > 0) {
             memmove(c->in, c->in + used, c->in_len - used);
             c->in_len -= used;
         }
-        if (c->give_up && c->got > c->size / 2) {
+        if (c->cancel && c->got > c->size / 2) {
             c->broken = true;
             finish(c);
         }
@@ -268,46 +265,46 @@ static const fc_conn_ops call_ops = {
     .closed = on_call_closed,
 };
 
-static void trunk_end(void)
+static void close_session(void)
 {
-    if (trunk.dead)
+    if (session_conn.dead)
         return;
     fc_h2_free(session);
-    fc_conn_close(&trunk);
+    fc_conn_close(&session_conn);
 }
 
-static void trunk_read(fc_conn *conn)
+static void on_session_read(fc_conn *conn)
 {
     (void)conn;
     if (fc_h2_read(session) < 0)
-        trunk_end();
+        close_session();
 }
 
-static void trunk_room(fc_conn *conn)
+static void on_session_writable(fc_conn *conn)
 {
     (void)conn;
     fc_h2_write(session);
 }
 
-static void trunk_broken(fc_conn *conn, int err)
+static void on_session_broken(fc_conn *conn, int err)
 {
     (void)conn, (void)err;
-    trunk_end();
+    close_session();
 }
 
-static void on_trunk_closed(fc_conn *conn)
+static void on_session_closed(fc_conn *conn)
 {
     (void)conn;
-    trunk_closed = true;
+    session_closed = true;
 }
 
-static const fc_conn_ops trunk_ops = {
-    .read = trunk_read,
-    .drain = trunk_room,
-    .sent = trunk_room,
+static const fc_conn_ops session_ops = {
+    .read = on_session_read,
+    .drain = on_session_writable,
+    .sent = on_session_writable,
     .timeout = on_nothing,
-    .broken = trunk_broken,
-    .closed = on_trunk_closed,
+    .broken = on_session_broken,
+    .closed = on_session_closed,
 };
 
 static void h2_changed(fc_h2 *h2) { (void)h2; }
@@ -316,7 +313,7 @@ static void h2_flush(fc_h2 *h2)
     fc_conn *c = fc_h2_conn(h2);
     if (fc_conn_flush(c) < 0) {
         c->readable = true;
-        fc_conn_again(c);
+        fc_conn_schedule_read(c);
     }
 }
 
@@ -324,13 +321,12 @@ static void h2_failed(fc_h2 *h2, const char *why)
 {
     (void)h2, (void)why;
     failed = true;
-    trunk_end();
+    close_session();
 }
 
 static const fc_h2_ops h2_ops = {.changed = h2_changed, .flush = h2_flush, .failed = h2_failed};
 
-/* --- the test --------------------------------------------------------------------------------------------------------
- */
+/* --- tests --- */
 
 static void start(bool small_windows)
 {
@@ -349,23 +345,23 @@ static void start(bool small_windows)
     CHECK(loop && socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
     fc_addr peer = {0};
     CHECK(fc_http_server_adopt(&server, pair[0], &peer, NULL) == 0);
-    CHECK(fc_conn_open(&trunk, loop, pair[1], &trunk_ops) == 0);
-    trunk.out_high = 40000;
-    trunk.out_low = 10000;
-    session = fc_h2_new(&trunk, false, false, &client, &h2_ops, NULL);
+    CHECK(fc_conn_open(&session_conn, loop, pair[1], &session_ops) == 0);
+    session_conn.out_high = 40000;
+    session_conn.out_low = 10000;
+    session = fc_h2_new(&session_conn, false, false, &client, &h2_ops, NULL);
     CHECK(session != NULL);
     fc_h2_begin(session);
-    trunk_closed = failed = false;
-    served = given_up = 0;
+    session_closed = failed = false;
+    served = failed_requests = 0;
 }
 
 static void stop(void)
 {
-    trunk_end();
+    close_session();
     fc_http_server_stop(&server);
     for (int i = 0; i < 10; i++)
         fc_loop_run(loop, 0, BUDGET);
-    CHECK(trunk_closed);
+    CHECK(session_closed);
     CHECK(server.stats.open == 0 && server.stats.streams == 0);
     CHECK(fc_bufpool_in_use(loop->bufs) == 0);
     fc_loop_free(loop);
@@ -375,66 +371,65 @@ static void make_call(call *c)
 {
     static const size_t sizes[] = {0, 1, 10, 1023, 1024, 1025, 16384, 16385, 65536, BODY_MAX};
     memset(c, 0, sizeof *c);
-    c->size = roll(2) ? sizes[roll(FC_ARRAY_LEN(sizes))] : roll(BODY_MAX);
-    c->chunked = roll(2);
-    c->trailers = c->chunked && roll(2);
-    c->give_up = roll(10) == 0;
+    c->size = random_below(2) ? sizes[random_below(FC_ARRAY_LEN(sizes))] : random_below(BODY_MAX);
+    c->chunked = random_below(2);
+    c->trailers = c->chunked && random_below(2);
+    c->cancel = random_below(10) == 0;
     fc_h2_stream *stream = fc_h2_open(session);
     CHECK(stream != NULL);
-    bool stands = fc_h2_is_connected(session);
-    fc_conn_open_over(&c->conn, loop, fc_h2_transport(stream, &c->conn), !stands, &call_ops);
+    bool is_connected = fc_h2_is_connected(session);
+    fc_conn_open_over(&c->conn, loop, fc_h2_transport(stream, &c->conn), !is_connected, &call_ops);
     c->conn.out_high = 20000;
     c->conn.out_low = 5000;
     c->open = true;
-    if (stands)
+    if (is_connected)
         on_connected(&c->conn);
 }
 
 static unsigned run_until_idle(void)
 {
-    unsigned turns = 0;
-    for (bool busy = true; busy && turns < 100000; turns++) {
+    unsigned iterations = 0;
+    for (bool busy = true; busy && iterations < 100000; iterations++) {
         fc_loop_run(loop, 0, BUDGET);
         busy = false;
         for (unsigned i = 0; i < CALLS; i++)
             busy |= calls[i].open && !calls[i].closed;
     }
-    return turns;
+    return iterations;
 }
 
-static void test_exchanges(bool small_windows)
+static void test_concurrent_streams_echo_bodies(bool small_windows)
 {
     start(small_windows);
-    unsigned whole = 0;
+    unsigned completed = 0;
     for (unsigned round = 0; round < ROUNDS && !failed; round++) {
-        unsigned n = 1 + roll(CALLS);
+        unsigned n = 1 + random_below(CALLS);
         memset(calls, 0, sizeof calls);
         for (unsigned i = 0; i < n; i++)
             make_call(&calls[i]);
         CHECK(run_until_idle() < 100000);
         for (unsigned i = 0; i < n; i++) {
-            CHECK(calls[i].closed && calls[i].stood);
-            CHECK(calls[i].broken == calls[i].give_up || calls[i].got == calls[i].size);
-            whole += !calls[i].broken;
+            CHECK(calls[i].closed && calls[i].connected);
+            CHECK(calls[i].broken == calls[i].cancel || calls[i].got == calls[i].size);
+            completed += !calls[i].broken;
         }
     }
-    CHECK(!failed && whole > ROUNDS && served >= whole);
+    CHECK(!failed && completed > ROUNDS && served >= completed);
     CHECK(server.stats.h2_sessions == 1 && server.stats.h2_failed == 0);
     stop();
 }
 
-/* The session's connection goes in the middle: every call hears of it, and nothing is left. */
-static void test_breaking(void)
+static void test_connection_loss_closes_all_streams(void)
 {
     for (unsigned round = 0; round < 40; round++) {
         start(false);
         memset(calls, 0, sizeof calls);
         for (unsigned i = 0; i < CALLS; i++)
             make_call(&calls[i]);
-        for (unsigned turns = roll(30); turns > 0; turns--)
+        for (unsigned iterations = random_below(30); iterations > 0; iterations--)
             fc_loop_run(loop, 0, BUDGET / 50);
-        if (roll(2))
-            trunk_end();
+        if (random_below(2))
+            close_session();
         else
             fc_http_server_stop(&server);
         CHECK(run_until_idle() < 100000);
@@ -444,28 +439,27 @@ static void test_breaking(void)
     }
 }
 
-/* Nobody may open streams any more, and what was open goes on. */
-static void test_leaving(void)
+static void test_drain_sends_goaway_and_completes_open_stream(void)
 {
     start(false);
     memset(calls, 0, sizeof calls);
     make_call(&calls[0]);
-    calls[0].give_up = false;
+    calls[0].cancel = false;
     for (unsigned i = 0; i < 3; i++)
         fc_loop_run(loop, 0, BUDGET / 50);
     fc_http_server_drain(&server);
     CHECK(run_until_idle() < 100000);
     CHECK(calls[0].got == calls[0].size && !calls[0].broken);
-    CHECK(trunk.dead || fc_h2_leaving(session));
+    CHECK(session_conn.dead || fc_h2_is_draining(session));
     stop();
 }
 
 int main(int argc, char **argv)
 {
-    dice = argc > 1 ? (uint32_t)atoi(argv[1]) : 1;
-    test_exchanges(false);
-    test_exchanges(true);
-    test_breaking();
-    test_leaving();
+    rng_state = argc > 1 ? (uint32_t)atoi(argv[1]) : 1;
+    test_concurrent_streams_echo_bodies(false);
+    test_concurrent_streams_echo_bodies(true);
+    test_connection_loss_closes_all_streams();
+    test_drain_sends_goaway_and_completes_open_stream();
     return check_done("h2");
 }

@@ -1,4 +1,4 @@
-/* The HTTP/1.1 server on socket pairs in one process: a small application behind it, scripted clients before it. */
+/* Tests of the HTTP/1.1 server, with a small application and scripted clients on socket pairs. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <netinet/in.h>
@@ -16,7 +16,7 @@
 
 static fc_loop *loop;
 static fc_http_server server;
-static fc_http_req *parked; /* the request of /wait, until the test answers it */
+static fc_http_req *parked; /* A request whose response the test sends later. */
 static unsigned requests, refusals, failures, drained, drains;
 static int last_status, last_failure;
 static uint64_t body_sum, body_bytes, trailer_fields;
@@ -32,7 +32,7 @@ static void reset_counters(void)
     pause_bodies = false;
 }
 
-static void answer(fc_http_req *req, int status, const char *body, size_t n, bool keep)
+static void respond(fc_http_req *req, int status, const char *body, size_t n, bool keep)
 {
     char head[200];
     int len = snprintf(head, sizeof head, "HTTP/1.1 %d X\r\nContent-Length: %zu\r\nConnection: %s\r\n\r\n", status, n,
@@ -41,7 +41,7 @@ static void answer(fc_http_req *req, int status, const char *body, size_t n, boo
     fc_http_send_copy(req, body, n);
     fc_http_end(req, keep);
     if (parked == req)
-        parked = NULL; /* its memory is gone */
+        parked = NULL; /* The request has been freed. */
 }
 
 static bool path_is(fc_http_req *req, const char *path)
@@ -54,13 +54,13 @@ static void on_request(fc_http_req *req)
 {
     requests++;
     if (path_is(req, "/hello"))
-        answer(req, 200, "hello", 5, fc_http_may_keep(req));
+        respond(req, 200, "hello", 5, fc_http_can_keep_alive(req));
     else if (path_is(req, "/big"))
-        answer(req, 200, big, BIG, fc_http_may_keep(req));
+        respond(req, 200, big, BIG, fc_http_can_keep_alive(req));
     else if (path_is(req, "/wait") || path_is(req, "/flood"))
         parked = req;
     else if (path_is(req, "/unread"))
-        answer(req, 200, "not read", 8, fc_http_may_keep(req));
+        respond(req, 200, "not read", 8, fc_http_can_keep_alive(req));
     else if (path_is(req, "/continue"))
         fc_http_send_continue(req);
     else if (path_is(req, "/tunnel")) {
@@ -74,7 +74,7 @@ static void on_refuse(fc_http_req *req, int status, const char *reason)
 {
     refusals++;
     last_status = status;
-    answer(req, status, reason, strlen(reason), false);
+    respond(req, status, reason, strlen(reason), false);
 }
 
 static void on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
@@ -105,7 +105,7 @@ static void on_body_end(fc_http_req *req, const char *base, const fc_http1_head 
     }
     char text[64];
     int n = snprintf(text, sizeof text, "%llu", (unsigned long long)req->body_in);
-    answer(req, 200, text, (size_t)n, fc_http_may_keep(req));
+    respond(req, 200, text, (size_t)n, fc_http_can_keep_alive(req));
 }
 
 static void on_drain(fc_http_req *req)
@@ -126,11 +126,11 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
     if (parked == req)
         parked = NULL;
     if (why == FC_HTTP_BODY_MALFORMED)
-        answer(req, 400, "", 0, false);
+        respond(req, 400, "", 0, false);
     if (why == FC_HTTP_BODY_TOO_LARGE)
-        answer(req, 413, "", 0, false);
+        respond(req, 413, "", 0, false);
     if (why == FC_HTTP_BODY_TIMEOUT)
-        answer(req, 408, "", 0, false);
+        respond(req, 408, "", 0, false);
 }
 
 static void on_drained(fc_http_server *s)
@@ -187,7 +187,7 @@ static void run(void)
         ;
 }
 
-/* Until nothing moves any more. */
+/* Run the loop and read until the client receives nothing more. */
 static void settle(client *c)
 {
     size_t before;
@@ -216,7 +216,7 @@ static void send_all(client *c, const char *p, size_t n)
 
 static void send_text(client *c, const char *text) { send_all(c, text, strlen(text)); }
 
-static void say(client *c, const char *text)
+static void send_and_settle(client *c, const char *text)
 {
     send_text(c, text);
     settle(c);
@@ -270,19 +270,19 @@ static void stop(void)
 #define ECHO_HEAD(n) "POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: " n "\r\n\r\n"
 #define CHUNKED(path) "POST " path " HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 
-/* --- stories ----------------------------------------------------------------------------------------------------- */
+/* --- tests --- */
 
-static void one_after_the_other_and_pipelined(void)
+static void test_pipelined_requests_are_served_until_connection_close(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
     client c = dial();
-    say(&c, HELLO);
+    send_and_settle(&c, HELLO);
     CHECK(count(&c, "200 X") == 1 && server.stats.idle == 1);
-    say(&c, HELLO HELLO HELLO "GET /big HTTP/1.1\r\nHost: x\r\n\r\n" HELLO);
+    send_and_settle(&c, HELLO HELLO HELLO "GET /big HTTP/1.1\r\nHost: x\r\n\r\n" HELLO);
     CHECK(requests == 6 && count(&c, "200 X") == 6 && count(&c, "keep-alive") == 6);
     CHECK(!c.eof);
-    say(&c, "GET /hello HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n" HELLO);
+    send_and_settle(&c, "GET /hello HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n" HELLO);
     CHECK(requests == 7 && count(&c, "Connection: close") == 1);
     wait_eof(&c);
     CHECK(!c.reset);
@@ -290,21 +290,21 @@ static void one_after_the_other_and_pipelined(void)
     stop();
 }
 
-static void split_at_every_byte(void)
+static void test_responses_do_not_depend_on_input_splitting(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
-    static const char story[] =
+    static const char input[] =
         HELLO ECHO_HEAD("5") "12345" CHUNKED("/echo") "3;x=y\r\nabc\r\n4\r\ndefg\r\n0\r\nA: b\r\nC: d\r\n\r\n" HELLO;
-    size_t len = sizeof story - 1;
+    size_t len = sizeof input - 1;
     client whole = dial();
-    say(&whole, story);
+    send_and_settle(&whole, input);
     CHECK(count(&whole, "200 X") == 4);
     for (size_t cut = 1; cut < len; cut++) {
         client c = dial();
-        send_all(&c, story, cut);
+        send_all(&c, input, cut);
         settle(&c);
-        send_all(&c, story + cut, len - cut);
+        send_all(&c, input + cut, len - cut);
         settle(&c);
         CHECK(c.n == whole.n && memcmp(c.got, whole.got, c.n) == 0);
         hang_up(&c);
@@ -312,7 +312,7 @@ static void split_at_every_byte(void)
     }
     client drip = dial();
     for (size_t i = 0; i < len; i++) {
-        send_all(&drip, story + i, 1);
+        send_all(&drip, input + i, 1);
         settle(&drip);
     }
     CHECK(drip.n == whole.n && memcmp(drip.got, whole.got, drip.n) == 0);
@@ -322,10 +322,10 @@ static void split_at_every_byte(void)
     stop();
 }
 
-static void big_heads_move_to_larger_blocks(void)
+static void test_large_headers_are_accepted_up_to_buffer_size(void)
 {
     fc_http_settings s = small_settings();
-    s.parse.head_bytes_max = 10 << 20; /* cut to what fits */
+    s.parse.head_bytes_max = 10 << 20; /* The server clamps this to its buffer size. */
     s.parse.target_bytes_max = 60000;
     start(&s);
     CHECK(server.settings.parse.head_bytes_max < FC_BUF_LARGE);
@@ -355,74 +355,74 @@ static void big_heads_move_to_larger_blocks(void)
     stop();
 }
 
-static void bodies(void)
+static void test_bodies_are_read_unless_oversized_or_malformed(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
     client c = dial();
     static char block[300000];
     memset(block, 'b', sizeof block);
-    say(&c, ECHO_HEAD("300000"));
+    send_and_settle(&c, ECHO_HEAD("300000"));
     send_all(&c, block, sizeof block);
     settle(&c);
     CHECK(count(&c, "300000") == 1 && body_bytes == 300000);
-    say(&c, CHUNKED("/echo"));
+    send_and_settle(&c, CHUNKED("/echo"));
     for (int i = 0; i < 100; i++) {
-        say(&c, "3e8\r\n");
+        send_and_settle(&c, "3e8\r\n");
         send_all(&c, block, 1000);
-        say(&c, "\r\n");
+        send_and_settle(&c, "\r\n");
     }
-    say(&c, "0\r\n\r\n");
+    send_and_settle(&c, "0\r\n\r\n");
     CHECK(count(&c, "100000") == 1);
-    /* More than the limit: refused at the head, or on the way. */
-    say(&c, ECHO_HEAD("1000001"));
+    /* An oversized body is rejected by its Content-Length or, if chunked, while it is read. */
+    send_and_settle(&c, ECHO_HEAD("1000001"));
     CHECK(last_status == 413);
     wait_eof(&c);
     hang_up(&c);
     c = dial();
-    say(&c, CHUNKED("/echo") "f423f\r\n"); /* 999,999 */
+    send_and_settle(&c, CHUNKED("/echo") "f423f\r\n"); /* 999,999 */
     for (int i = 0; i < 3; i++)
         send_all(&c, block, sizeof block);
     send_all(&c, block, 99999);
-    say(&c, "\r\n2\r\nab\r\n0\r\n\r\n");
+    send_and_settle(&c, "\r\n2\r\nab\r\n0\r\n\r\n");
     CHECK(failures == 1 && last_failure == FC_HTTP_BODY_TOO_LARGE && count(&c, "413 X") == 1);
     wait_eof(&c);
     hang_up(&c);
     c = dial();
-    say(&c, CHUNKED("/echo") "3\r\nabcX");
+    send_and_settle(&c, CHUNKED("/echo") "3\r\nabcX");
     CHECK(failures == 2 && last_failure == FC_HTTP_BODY_MALFORMED && count(&c, "400 X") == 1);
     wait_eof(&c);
     hang_up(&c);
     c = dial();
-    say(&c, CHUNKED("/echo") "3\r\nabc\r\n0\r\nBad Name: x\r\n\r\n");
+    send_and_settle(&c, CHUNKED("/echo") "3\r\nabc\r\n0\r\nBad Name: x\r\n\r\n");
     CHECK(failures == 3 && last_failure == FC_HTTP_BODY_MALFORMED);
     wait_eof(&c);
     hang_up(&c);
     stop();
 }
 
-static void unread_bodies(void)
+static void test_unread_body_closes_connection_only_if_long(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
     client c = dial();
     static char block[200000];
-    /* Short ones are skipped, in either framing; the connection lives on. */
-    say(&c, "POST /unread HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n0123456789" HELLO);
+    /* A short body is discarded in either framing, and the connection stays open. */
+    send_and_settle(&c, "POST /unread HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n0123456789" HELLO);
     CHECK(count(&c, "200 X") == 2);
-    say(&c, CHUNKED("/unread") "5\r\n01234\r\n5\r\n56789\r\n0\r\n\r\n" HELLO);
+    send_and_settle(&c, CHUNKED("/unread") "5\r\n01234\r\n5\r\n56789\r\n0\r\n\r\n" HELLO);
     CHECK(count(&c, "200 X") == 4 && !c.eof && body_bytes == 0);
-    /* A long chunked one only shows on its way. */
-    say(&c, CHUNKED("/unread") "30d40\r\n");
+    /* A long chunked body is detected only while it is discarded. */
+    send_and_settle(&c, CHUNKED("/unread") "30d40\r\n");
     CHECK(count(&c, "200 X") == 5);
     send_all(&c, block, sizeof block);
     settle(&c);
     wait_eof(&c);
     CHECK(!c.reset);
     hang_up(&c);
-    /* A long one of known length is announced as the last. */
+    /* A long Content-Length body gets Connection: close. */
     c = dial();
-    say(&c, "POST /unread HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n");
+    send_and_settle(&c, "POST /unread HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n");
     CHECK(count(&c, "Connection: close") == 1);
     send_all(&c, block, 100000);
     settle(&c);
@@ -432,31 +432,31 @@ static void unread_bodies(void)
     stop();
 }
 
-static void expect_continue(void)
+static void test_expect_continue_gets_100_or_connection_close(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
     client c = dial();
-    say(&c, "POST /continue HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\n");
+    send_and_settle(&c, "POST /continue HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\n");
     CHECK(count(&c, "HTTP/1.1 100 Continue\r\n\r\n") == 1 && count(&c, "200 X") == 0);
-    say(&c, "abc");
+    send_and_settle(&c, "abc");
     CHECK(count(&c, "200 X") == 1 && count(&c, "100 Continue") == 1);
-    /* Not invited, the body may never come: no next request can be found behind it. */
-    say(&c, "POST /unread HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\n");
+    /* Without 100 Continue the body may never arrive, so the connection cannot be reused. */
+    send_and_settle(&c, "POST /unread HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\n");
     CHECK(count(&c, "not read") == 1 && count(&c, "Connection: close") == 1 && count(&c, "100 Continue") == 1);
     wait_eof(&c);
     hang_up(&c);
     stop();
 }
 
-static void pausing_stops_the_client(void)
+static void test_pausing_body_applies_backpressure(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
     client c = dial();
     pause_bodies = true;
     static char block[900000];
-    say(&c, ECHO_HEAD("900000"));
+    send_and_settle(&c, ECHO_HEAD("900000"));
     size_t at = 0;
     for (int i = 0; i < 50; i++) {
         ssize_t n = send(c.fd, block + at, sizeof block - at, MSG_NOSIGNAL);
@@ -464,7 +464,7 @@ static void pausing_stops_the_client(void)
             at += (size_t)n;
         run();
     }
-    CHECK(at < sizeof block); /* only what the sockets hold */
+    CHECK(at < sizeof block); /* The client can only fill the socket buffers. */
     CHECK(body_bytes <= FC_BUF_LARGE && fc_bufpool_in_use(loop->bufs) <= 3 * 65536);
     unsigned rounds = 0;
     while (at < sizeof block || parked) {
@@ -485,7 +485,7 @@ static void pausing_stops_the_client(void)
     stop();
 }
 
-static void half_closed_clients_get_their_answers(void)
+static void test_half_closed_client_receives_responses(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
@@ -495,31 +495,31 @@ static void half_closed_clients_get_their_answers(void)
     settle(&c);
     CHECK(count(&c, "200 X") == 2 && c.eof);
     hang_up(&c);
-    c = dial(); /* an answer that comes later */
+    c = dial(); /* A delayed response. */
     send_text(&c, "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n");
     shutdown(c.fd, SHUT_WR);
     settle(&c);
     CHECK(parked && !c.eof);
-    answer(parked, 200, big, BIG, true);
+    respond(parked, 200, big, BIG, true);
     settle(&c);
     CHECK(count(&c, "200 X") == 1 && c.eof && c.n > BIG);
     hang_up(&c);
-    c = dial(); /* in the middle of a head, and of a body */
-    say(&c, "GET /he");
+    c = dial(); /* EOF within the headers, then within the body. */
+    send_and_settle(&c, "GET /he");
     shutdown(c.fd, SHUT_WR);
     settle(&c);
     CHECK(c.eof && c.n == 0);
     hang_up(&c);
     c = dial();
-    say(&c, ECHO_HEAD("10") "123");
+    send_and_settle(&c, ECHO_HEAD("10") "123");
     shutdown(c.fd, SHUT_WR);
     settle(&c);
-    CHECK(c.eof && failures == 1 && last_failure == FC_HTTP_CLIENT_GONE);
+    CHECK(c.eof && failures == 1 && last_failure == FC_HTTP_CLIENT_CLOSED);
     hang_up(&c);
     stop();
 }
 
-static void many_big_answers_to_one_pipelining_client(void)
+static void test_pipelining_pauses_while_output_queue_is_full(void)
 {
     fc_http_settings s = small_settings();
     s.out_high = 64 * 1024;
@@ -531,7 +531,7 @@ static void many_big_answers_to_one_pipelining_client(void)
     enum { N = 100 };
     for (int i = 0; i < N; i++)
         send_text(&c, "GET /big HTTP/1.1\r\nHost: x\r\n\r\n");
-    run(); /* not reading: what is produced stays bounded */
+    run(); /* The output stays bounded while the client does not read. */
     CHECK(requests < N && server.conns->conn.out.bytes < s.out_high + 2 * BIG);
     settle(&c);
     CHECK(requests == N && count(&c, "200 X") == N);
@@ -539,17 +539,17 @@ static void many_big_answers_to_one_pipelining_client(void)
     stop();
 }
 
-static void a_burst_that_fits_the_socket_does_not_stall(void)
+static void test_pipelining_resumes_when_flush_empties_queue(void)
 {
     fc_http_settings s = small_settings();
-    s.out_high = 15000; /* reached by two answers; the socket takes them all at once */
+    s.out_high = 15000; /* Two responses reach this, but the socket accepts all of them at once. */
     s.out_low = 1000;
     start(&s);
     client c = dial();
     int large = 4 << 20;
     setsockopt(server.conns->conn.io.fd, SOL_SOCKET, SO_SNDBUF, &large, sizeof large);
-#define ASK_BIG "GET /big HTTP/1.1\r\nHost: x\r\n\r\n"
-    send_text(&c, ASK_BIG ASK_BIG ASK_BIG ASK_BIG ASK_BIG ASK_BIG ASK_BIG ASK_BIG);
+#define GET_BIG "GET /big HTTP/1.1\r\nHost: x\r\n\r\n"
+    send_text(&c, GET_BIG GET_BIG GET_BIG GET_BIG GET_BIG GET_BIG GET_BIG GET_BIG);
     run();
     CHECK(requests == 8);
     settle(&c);
@@ -558,7 +558,7 @@ static void a_burst_that_fits_the_socket_does_not_stall(void)
     stop();
 }
 
-static void never_reading_client_is_bounded_and_cut(void)
+static void test_non_reading_client_hits_write_timeout(void)
 {
     fc_http_settings s = small_settings();
     s.write_timeout_ms = 60;
@@ -583,11 +583,11 @@ static void never_reading_client_is_bounded_and_cut(void)
     stop();
 }
 
-static void a_slow_reader_is_not_cut(void)
+static void test_slow_reader_does_not_time_out(void)
 {
     fc_http_settings s = small_settings();
     s.write_timeout_ms = 150;
-    s.idle_timeout_ms = 30; /* shorter than the download takes: idling begins after it */
+    s.idle_timeout_ms = 30; /* Shorter than the download, which must not count as idle time. */
     s.out_high = 128 * 1024;
     s.out_low = 32 * 1024;
     start(&s);
@@ -602,9 +602,9 @@ static void a_slow_reader_is_not_cut(void)
     }
     fc_http_end(parked, true);
     size_t taken = 0;
-    static char scrap[40000];
+    static char scratch[40000];
     while (taken < sent) {
-        ssize_t n = recv(c.fd, scrap, sizeof scrap, 0);
+        ssize_t n = recv(c.fd, scratch, sizeof scratch, 0);
         if (n == 0 || (n < 0 && errno != EAGAIN))
             break;
         taken += n > 0 ? (size_t)n : 0;
@@ -612,19 +612,19 @@ static void a_slow_reader_is_not_cut(void)
         fc_loop_run(loop, 20, BUDGET);
     }
     CHECK(taken == sent && failures == 0);
-    wait_eof(&c); /* and now the idle deadline */
+    wait_eof(&c); /* The idle timeout now closes the connection. */
     hang_up(&c);
     stop();
 }
 
-static void drain_goes_on_where_it_stopped(void)
+static void test_drain_callback_resumes_output(void)
 {
     fc_http_settings s = small_settings();
     s.out_high = 64 * 1024;
     s.out_low = 16 * 1024;
     start(&s);
     client c = dial();
-    say(&c, "GET /flood HTTP/1.1\r\nHost: x\r\n\r\n");
+    send_and_settle(&c, "GET /flood HTTP/1.1\r\nHost: x\r\n\r\n");
     while (!fc_http_full(parked)) {
         fc_http_send(parked, NULL, big, BIG);
         fc_http_flush(parked);
@@ -638,7 +638,7 @@ static void drain_goes_on_where_it_stopped(void)
     stop();
 }
 
-static void deadlines(void)
+static void test_header_body_and_idle_timeouts_close_connection(void)
 {
     fc_http_settings s = small_settings();
     s.header_timeout_ms = 40;
@@ -646,10 +646,11 @@ static void deadlines(void)
     s.body_timeout_ms = 40;
     start(&s);
     client silent = dial(), half_head = dial(), idle = dial(), half_body = dial(), waiting = dial();
-    say(&half_head, "GET /hello HTTP/1.1\r\n");
-    say(&idle, HELLO);
-    say(&half_body, ECHO_HEAD("10") "123");
-    say(&waiting, "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n"); /* no deadline: the application takes its time */
+    send_and_settle(&half_head, "GET /hello HTTP/1.1\r\n");
+    send_and_settle(&idle, HELLO);
+    send_and_settle(&half_body, ECHO_HEAD("10") "123");
+    send_and_settle(&waiting,
+                    "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n"); /* No timeout applies while the application is working. */
     wait_eof(&silent);
     CHECK(silent.n == 0);
     wait_eof(&half_head);
@@ -660,7 +661,7 @@ static void deadlines(void)
     CHECK(count(&idle, "200 X") == 1 && idle.n > 0);
     collect(&waiting);
     CHECK(!waiting.eof && parked);
-    answer(parked, 200, "", 0, true);
+    respond(parked, 200, "", 0, true);
     hang_up(&silent);
     hang_up(&half_head);
     hang_up(&idle);
@@ -669,15 +670,15 @@ static void deadlines(void)
     stop();
 }
 
-static void a_trickling_body_is_too_slow(void)
+static void test_body_below_minimum_rate_times_out(void)
 {
     fc_http_settings s = small_settings();
     s.body_timeout_ms = 50;
     s.body_rate_min = 100000;
     start(&s);
     client c = dial();
-    say(&c, ECHO_HEAD("100000"));
-    for (int i = 0; i < 100 && !failures; i++) { /* never silent for long, but far below the rate */
+    send_and_settle(&c, ECHO_HEAD("100000"));
+    for (int i = 0; i < 100 && !failures; i++) { /* The gaps are short, but the rate is far below the minimum. */
         send_all(&c, "x", 1);
         run();
         fc_loop_run(loop, 10, BUDGET);
@@ -687,7 +688,7 @@ static void a_trickling_body_is_too_slow(void)
     stop();
 }
 
-static void refused_heads(void)
+static void test_invalid_headers_get_error_status_and_close(void)
 {
     static const struct {
         const char *text;
@@ -705,9 +706,9 @@ static void refused_heads(void)
     start(&s);
     for (size_t i = 0; i < FC_ARRAY_LEN(bad); i++) {
         client c = dial();
-        say(&c, bad[i].text);
+        send_and_settle(&c, bad[i].text);
         CHECK(last_status == bad[i].status);
-        say(&c, HELLO); /* swallowed, not answered */
+        send_and_settle(&c, HELLO); /* This request is discarded. */
         wait_eof(&c);
         CHECK(!c.reset && count(&c, "Connection: close") == 1);
         hang_up(&c);
@@ -716,41 +717,41 @@ static void refused_heads(void)
     stop();
 }
 
-static void clients_that_vanish(void)
+static void test_client_disconnect_fails_pending_request(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
     client c = dial();
-    say(&c, "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n");
+    send_and_settle(&c, "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n");
     hang_up(&c);
     run();
-    CHECK(parked || failures); /* a FIN alone may be a half-closed client; writing finds out */
+    CHECK(parked || failures); /* A FIN may be a half-close, so only a write detects the disconnect. */
     if (parked) {
         fc_http_req *req = parked;
         fc_http_send(req, NULL, big, BIG);
         fc_http_flush(req);
         run();
     }
-    CHECK(failures == 1 && last_failure == FC_HTTP_CLIENT_GONE && !parked);
+    CHECK(failures == 1 && last_failure == FC_HTTP_CLIENT_CLOSED && !parked);
     stop();
 }
 
-static void draining(void)
+static void test_drain_completes_requests_and_stop_fails_them(void)
 {
     fc_http_settings s = small_settings();
     s.drain_idle_ms = 30;
     start(&s);
     client idle = dial(), busy = dial(), fresh = dial();
-    say(&idle, HELLO);
-    say(&busy, "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n");
+    send_and_settle(&idle, HELLO);
+    send_and_settle(&busy, "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n");
     fc_http_server_drain(&server);
     CHECK(drained == 0);
-    say(&fresh, HELLO); /* came before, asks during: answered, and told to go */
+    send_and_settle(&fresh, HELLO); /* A request during the drain is served with Connection: close. */
     CHECK(count(&fresh, "Connection: close") == 1);
     wait_eof(&fresh);
     wait_eof(&idle);
     CHECK(drained == 0);
-    answer(parked, 200, "", 0, fc_http_may_keep(parked));
+    respond(parked, 200, "", 0, fc_http_can_keep_alive(parked));
     settle(&busy);
     CHECK(count(&busy, "Connection: close") == 1 && busy.eof && drained == 1);
     hang_up(&idle);
@@ -759,7 +760,7 @@ static void draining(void)
     stop();
     start(&s);
     client waiting = dial();
-    say(&waiting, "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n");
+    send_and_settle(&waiting, "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n");
     fc_http_server_stop(&server);
     CHECK(failures == 1 && last_failure == FC_HTTP_SHUTDOWN);
     settle(&waiting);
@@ -768,13 +769,13 @@ static void draining(void)
     stop();
 }
 
-static void tunnel(void)
+static void test_tunnel_relays_raw_bytes(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
     client c = dial();
-    say(&c, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\nraw bytes");
-    say(&c, " and more");
+    send_and_settle(&c, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\nraw bytes");
+    send_and_settle(&c, " and more");
     CHECK(count(&c, "101 X\r\n\r\nraw bytes and more") == 1);
     shutdown(c.fd, SHUT_WR);
     wait_eof(&c);
@@ -782,7 +783,7 @@ static void tunnel(void)
     stop();
 }
 
-static void listening(void)
+static void test_accepting_pauses_at_connections_max(void)
 {
     fc_http_settings s = small_settings();
     s.connections_max = 3;
@@ -800,8 +801,8 @@ static void listening(void)
         CHECK(send(clients[i].fd, HELLO, strlen(HELLO), 0) > 0);
     }
     run();
-    CHECK(server.stats.open == 3 && requests == 3); /* the others wait in the kernel */
-    CHECK(fc_loop_run(loop, 0, BUDGET) == 0);       /* and do not keep us awake */
+    CHECK(server.stats.open == 3 && requests == 3); /* The other clients wait in the listen backlog. */
+    CHECK(fc_loop_run(loop, 0, BUDGET) == 0);       /* Waiting clients must not wake the loop. */
     hang_up(&clients[0]);
     for (int i = 0; i < 100 && requests < 4; i++)
         fc_loop_run(loop, 20, BUDGET);
@@ -819,26 +820,26 @@ int main(void)
 {
     loop = fc_loop_new(64 << 20);
     memset(big, 'B', sizeof big);
-    one_after_the_other_and_pipelined();
-    split_at_every_byte();
-    big_heads_move_to_larger_blocks();
-    bodies();
-    unread_bodies();
-    expect_continue();
-    pausing_stops_the_client();
-    half_closed_clients_get_their_answers();
-    many_big_answers_to_one_pipelining_client();
-    a_burst_that_fits_the_socket_does_not_stall();
-    never_reading_client_is_bounded_and_cut();
-    a_slow_reader_is_not_cut();
-    drain_goes_on_where_it_stopped();
-    deadlines();
-    a_trickling_body_is_too_slow();
-    refused_heads();
-    clients_that_vanish();
-    draining();
-    tunnel();
-    listening();
+    test_pipelined_requests_are_served_until_connection_close();
+    test_responses_do_not_depend_on_input_splitting();
+    test_large_headers_are_accepted_up_to_buffer_size();
+    test_bodies_are_read_unless_oversized_or_malformed();
+    test_unread_body_closes_connection_only_if_long();
+    test_expect_continue_gets_100_or_connection_close();
+    test_pausing_body_applies_backpressure();
+    test_half_closed_client_receives_responses();
+    test_pipelining_pauses_while_output_queue_is_full();
+    test_pipelining_resumes_when_flush_empties_queue();
+    test_non_reading_client_hits_write_timeout();
+    test_slow_reader_does_not_time_out();
+    test_drain_callback_resumes_output();
+    test_header_body_and_idle_timeouts_close_connection();
+    test_body_below_minimum_rate_times_out();
+    test_invalid_headers_get_error_status_and_close();
+    test_client_disconnect_fails_pending_request();
+    test_drain_completes_requests_and_stop_fails_them();
+    test_tunnel_relays_raw_bytes();
+    test_accepting_pauses_at_connections_max();
     fc_loop_free(loop);
     return check_done("test_http_server");
 }

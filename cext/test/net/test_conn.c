@@ -30,9 +30,9 @@ static void on_read(fc_conn *c)
         fc_conn_pause(c);
         return;
     }
-    char scrap[1000];
+    char scratch[1000];
     while (c->readable) {
-        ssize_t n = fc_conn_recv(c, scrap, sizeof scrap);
+        ssize_t n = fc_conn_recv(c, scratch, sizeof scratch);
         if (n > 0)
             p->got += (size_t)n;
         if (n == 0) {
@@ -84,7 +84,7 @@ static void finish(fc_loop *loop, peer *p)
     close(p->other);
 }
 
-static void reads_until_empty_and_sees_the_end(fc_loop *loop)
+static void test_read_drains_socket_and_detects_eof(fc_loop *loop)
 {
     peer p;
     open_pair(loop, &p);
@@ -99,7 +99,7 @@ static void reads_until_empty_and_sees_the_end(fc_loop *loop)
     finish(loop, &p);
 }
 
-static void paused_bytes_wait(fc_loop *loop)
+static void test_paused_input_is_read_after_resume(fc_loop *loop)
 {
     peer p;
     open_pair(loop, &p);
@@ -117,7 +117,7 @@ static void paused_bytes_wait(fc_loop *loop)
     finish(loop, &p);
 }
 
-static void watermarks(fc_loop *loop)
+static void test_drain_is_called_once_at_low_watermark(fc_loop *loop)
 {
     peer p;
     open_pair(loop, &p);
@@ -142,21 +142,21 @@ static void watermarks(fc_loop *loop)
     finish(loop, &p);
 }
 
-static void one_deadline_moved_lazily(fc_loop *loop)
+static void test_deadline_can_be_moved_and_cleared(fc_loop *loop)
 {
     peer p;
     open_pair(loop, &p);
     fc_loop_touch(loop);
     uint64_t now = fc_loop_now_ms(loop);
     fc_conn_deadline(&p.conn, now + 20);
-    fc_conn_deadline(&p.conn, now + 60); /* later: the wheel entry stays where it was */
+    fc_conn_deadline(&p.conn, now + 60); /* A later deadline does not move the timer. */
     CHECK(p.conn.timer.at == now + 20);
     while (p.timeouts == 0)
         fc_loop_run(loop, 1000, BUDGET);
     CHECK(fc_loop_now_ms(loop) >= now + 60);
     now = fc_loop_now_ms(loop);
     fc_conn_deadline(&p.conn, now + 20000);
-    fc_conn_deadline(&p.conn, now + 10); /* sooner */
+    fc_conn_deadline(&p.conn, now + 10); /* An earlier deadline moves the timer. */
     while (p.timeouts == 1)
         fc_loop_run(loop, 1000, BUDGET);
     CHECK(fc_loop_now_ms(loop) < now + 10000);
@@ -178,7 +178,7 @@ static int tcp_listener(struct sockaddr_in *at)
     return fd;
 }
 
-static void connecting(fc_loop *loop)
+static void test_connect_reports_success_or_refusal(fc_loop *loop)
 {
     struct sockaddr_in at;
     int listener = tcp_listener(&at);
@@ -207,7 +207,7 @@ static void connecting(fc_loop *loop)
     }
 }
 
-static void resets(fc_loop *loop)
+static void test_reset_is_reported_and_abort_sends_reset(fc_loop *loop)
 {
     struct sockaddr_in at;
     int listener = tcp_listener(&at);
@@ -218,7 +218,7 @@ static void resets(fc_loop *loop)
     CHECK(fc_conn_open(&p.conn, loop, fd, &ops) == 0);
     p.conn.out_high = p.conn.out_low = 1000;
     run(loop);
-    fc_conn_pause(&p.conn); /* a paused owner hears of it too */
+    fc_conn_pause(&p.conn); /* A paused owner must be notified of the reset too. */
     struct linger now = {.l_onoff = 1};
     setsockopt(client, SOL_SOCKET, SO_LINGER, &now, sizeof now);
     close(client);
@@ -238,10 +238,10 @@ static void resets(fc_loop *loop)
     close(listener);
 }
 
-/* Bytes that lie elsewhere: what the socket did not take is the owner's to send again when he is told. */
-static void sends_without_the_queue(fc_loop *loop)
+/* After a short fc_conn_send, ops->sent signals that the owner can send the rest. */
+static void test_direct_send_keeps_order_and_reports_writability(fc_loop *loop)
 {
-    static char bytes[100000], scrap[1 << 20];
+    static char bytes[100000], scratch[1 << 20];
     peer p;
     open_pair(loop, &p);
     ssize_t n;
@@ -252,22 +252,22 @@ static void sends_without_the_queue(fc_loop *loop)
     sent += (size_t)n;
     run(loop);
     CHECK(p.sents == 0);
-    while ((n = read(p.other, scrap, sizeof scrap)) > 0)
+    while ((n = read(p.other, scratch, sizeof scratch)) > 0)
         got += (size_t)n;
     CHECK(got == sent);
     run(loop);
     CHECK(p.sents == 1 && fc_conn_send(&p.conn, "abc", 3) == 3);
     CHECK(fc_conn_write_copy(&p.conn, "d", 1) == 0);
-    CHECK(fc_conn_send(&p.conn, "e", 1) == 0); /* not before what is queued */
+    CHECK(fc_conn_send(&p.conn, "e", 1) == 0); /* A direct send must not overtake queued bytes. */
     CHECK(fc_conn_flush(&p.conn) == 0 && fc_conn_send(&p.conn, "e", 1) == 1);
-    CHECK(read(p.other, scrap, 10) == 5 && memcmp(scrap, "abcde", 5) == 0);
+    CHECK(read(p.other, scratch, 10) == 5 && memcmp(scratch, "abcde", 5) == 0);
     shutdown(p.other, SHUT_RDWR);
     CHECK(fc_conn_send(&p.conn, "x", 1) == -EPIPE);
     finish(loop, &p);
 }
 
 /* The reader frees too little for the socket to become writable, and that still counts as progress. */
-static void progress_is_seen_without_an_event(fc_loop *loop)
+static void test_progress_is_detected_without_writable_event(fc_loop *loop)
 {
     static char block[4000];
     peer p;
@@ -294,7 +294,7 @@ static void slow_task(fc_loop *loop, fc_task *task)
     usleep(5000);
 }
 
-static void clock_advances_within_a_batch(fc_loop *loop)
+static void test_clock_advances_within_a_batch(fc_loop *loop)
 {
     fc_task first = {.fn = slow_task}, second = {.fn = slow_task};
     uint64_t before = fc_monotonic_ns();
@@ -304,9 +304,9 @@ static void clock_advances_within_a_batch(fc_loop *loop)
     CHECK(task_started_ns >= before + 5 * FC_NS_PER_MS);
 }
 
-static void releases_the_socket(fc_loop *loop)
+static void test_released_socket_stays_usable(fc_loop *loop)
 {
-    char scrap[10];
+    char scratch[10];
     peer p;
     open_pair(loop, &p);
     fc_conn_deadline(&p.conn, fc_loop_now_ms(loop) + 1);
@@ -315,7 +315,8 @@ static void releases_the_socket(fc_loop *loop)
     CHECK(write(p.other, "later", 5) == 5);
     run(loop);
     CHECK(p.closes == 1 && p.reads == 0 && p.timeouts == 0);
-    CHECK(read(fd, scrap, sizeof scrap) == 5 && write(fd, "back", 4) == 4 && read(p.other, scrap, sizeof scrap) == 4);
+    CHECK(read(fd, scratch, sizeof scratch) == 5 && write(fd, "back", 4) == 4 &&
+          read(p.other, scratch, sizeof scratch) == 4);
     close(fd);
     close(p.other);
 }
@@ -323,16 +324,16 @@ static void releases_the_socket(fc_loop *loop)
 int main(void)
 {
     fc_loop *loop = fc_loop_new(64 << 20);
-    reads_until_empty_and_sees_the_end(loop);
-    paused_bytes_wait(loop);
-    watermarks(loop);
-    one_deadline_moved_lazily(loop);
-    connecting(loop);
-    resets(loop);
-    sends_without_the_queue(loop);
-    progress_is_seen_without_an_event(loop);
-    clock_advances_within_a_batch(loop);
-    releases_the_socket(loop);
+    test_read_drains_socket_and_detects_eof(loop);
+    test_paused_input_is_read_after_resume(loop);
+    test_drain_is_called_once_at_low_watermark(loop);
+    test_deadline_can_be_moved_and_cleared(loop);
+    test_connect_reports_success_or_refusal(loop);
+    test_reset_is_reported_and_abort_sends_reset(loop);
+    test_direct_send_keeps_order_and_reports_writability(loop);
+    test_progress_is_detected_without_writable_event(loop);
+    test_clock_advances_within_a_batch(loop);
+    test_released_socket_stays_usable(loop);
     CHECK(fc_bufpool_in_use(loop->bufs) == 0);
     fc_loop_free(loop);
     return check_done("test_conn");

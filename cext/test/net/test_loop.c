@@ -16,16 +16,16 @@ typedef struct watcher {
     fc_io io;
     unsigned calls;
     uint32_t events;
-    struct watcher *closes; /* unwatched by this one's callback */
+    struct watcher *closes; /* Another watcher that this watcher's callback removes. */
 } watcher;
 
 static void on_io(fc_loop *loop, fc_io *io, uint32_t events)
 {
     watcher *w = FC_CONTAINER_OF(io, watcher, io);
-    char scrap[64];
+    char scratch[64];
     w->calls++;
     w->events |= events;
-    while (read(io->fd, scrap, sizeof scrap) > 0)
+    while (read(io->fd, scratch, sizeof scratch) > 0)
         ;
     if (w->closes)
         fc_loop_unwatch(loop, &w->closes->io);
@@ -38,7 +38,7 @@ static watcher watch(fc_loop *loop, watcher *w, int fd)
     return *w;
 }
 
-static void events_reach_their_watcher(void)
+static void test_events_are_delivered_only_while_watched(void)
 {
     fc_loop *loop = fc_loop_new(1 << 20);
     int pair[2];
@@ -64,7 +64,7 @@ static void events_reach_their_watcher(void)
     fc_loop_free(loop);
 }
 
-static void unwatched_in_the_same_batch_is_not_called(void)
+static void test_watcher_removed_during_batch_is_not_called(void)
 {
     fc_loop *loop = fc_loop_new(1 << 20);
     int a[2], b[2];
@@ -85,14 +85,14 @@ static void unwatched_in_the_same_batch_is_not_called(void)
     fc_loop_free(loop);
 }
 
-typedef struct chore {
+typedef struct counting_task {
     fc_task task;
     unsigned runs, again;
-} chore;
+} counting_task;
 
-static void on_chore(fc_loop *loop, fc_task *task)
+static void on_task(fc_loop *loop, fc_task *task)
 {
-    chore *c = FC_CONTAINER_OF(task, chore, task);
+    counting_task *c = FC_CONTAINER_OF(task, counting_task, task);
     c->runs++;
     if (c->again) {
         c->again--;
@@ -100,17 +100,17 @@ static void on_chore(fc_loop *loop, fc_task *task)
     }
 }
 
-static void tasks_run_once_and_may_queue_themselves(void)
+static void test_tasks_run_once_and_can_requeue_themselves(void)
 {
     fc_loop *loop = fc_loop_new(1 << 20);
-    chore c = {.task.fn = on_chore, .again = 5};
+    counting_task c = {.task.fn = on_task, .again = 5};
     fc_loop_later(loop, &c.task);
     fc_loop_later(loop, &c.task);
     struct epoll_event ev;
     CHECK(epoll_wait(fc_loop_fd(loop), &ev, 1, 0) == 1); /* the outer loop sees that there is work */
     fc_loop_run(loop, 1000, BUDGET);
     CHECK(c.runs == 6);
-    c.again = UINT32_MAX; /* for ever: the budget ends it, and the descriptor stays readable */
+    c.again = UINT32_MAX; /* The task requeues itself until the budget is exhausted. */
     fc_loop_later(loop, &c.task);
     fc_loop_run(loop, 0, FC_NS_PER_MS);
     CHECK(c.runs > 6 && loop->stats.budget_exhausted == 1);
@@ -131,7 +131,7 @@ static void on_timer(fc_timer *timer, void *ctx)
     CHECK(fc_loop_now_ms(loop) >= timer->at);
 }
 
-static void timers_make_the_descriptor_readable(void)
+static void test_expired_timer_makes_loop_fd_readable(void)
 {
     fc_loop *loop = fc_loop_new(1 << 20);
     int outer = epoll_create1(EPOLL_CLOEXEC);
@@ -141,7 +141,7 @@ static void timers_make_the_descriptor_readable(void)
     uint64_t start = fc_loop_now_ms(loop);
     fc_loop_timer(loop, &distant, start + 3600 * 1000);
     CHECK(epoll_wait(outer, &ev, 1, 0) == 0);
-    fc_loop_timer(loop, &soon, start + 20); /* nearer than what the kernel timer was set to */
+    fc_loop_timer(loop, &soon, start + 20); /* Earlier than the armed kernel timer. */
     fc_loop_timer(loop, &late, start + 60); /* The kernel timer must be set again after `soon`. */
     while (timer_calls < 2 && epoll_wait(outer, &ev, 1, 5000) != 0)
         fc_loop_run(loop, 0, BUDGET);
@@ -149,7 +149,8 @@ static void timers_make_the_descriptor_readable(void)
     fc_loop_timer_cancel(loop, &distant);
     fc_loop_timer(loop, &soon, fc_loop_now_ms(loop) + 5);
     fc_loop_timer_cancel(loop, &soon);
-    CHECK(fc_loop_run(loop, 30, BUDGET) <= 1 && timer_calls == 2); /* the kernel timer may still fire, for nobody */
+    /* The kernel timer may still fire, but no callback runs. */
+    CHECK(fc_loop_run(loop, 30, BUDGET) <= 1 && timer_calls == 2);
     close(outer);
     fc_loop_free(loop);
 }
@@ -187,7 +188,7 @@ static void *post_all(void *arg)
     return NULL;
 }
 
-static void jobs_from_threads_all_arrive(void)
+static void test_all_jobs_posted_by_threads_complete(void)
 {
     fc_loop *loop = fc_loop_new(1 << 20);
     static poster posters[POSTERS];
@@ -207,10 +208,10 @@ static void jobs_from_threads_all_arrive(void)
 
 int main(void)
 {
-    events_reach_their_watcher();
-    unwatched_in_the_same_batch_is_not_called();
-    tasks_run_once_and_may_queue_themselves();
-    timers_make_the_descriptor_readable();
-    jobs_from_threads_all_arrive();
+    test_events_are_delivered_only_while_watched();
+    test_watcher_removed_during_batch_is_not_called();
+    test_tasks_run_once_and_can_requeue_themselves();
+    test_expired_timer_makes_loop_fd_readable();
+    test_all_jobs_posted_by_threads_complete();
     return check_done("test_loop");
 }

@@ -1,4 +1,4 @@
-/* The output queue through a socket pair whose reader is slow: every byte once, in order, nothing kept afterwards. */
+/* Tests that the output queue delivers every byte once and in order to a slow reader, and leaks nothing. */
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
@@ -18,9 +18,9 @@ static void expect(const char *p, size_t n)
     model_len += n;
 }
 
-static void take(int fd, size_t most)
+static void receive(int fd, size_t max_bytes)
 {
-    ssize_t n = recv(fd, received + received_len, most, MSG_DONTWAIT);
+    ssize_t n = recv(fd, received + received_len, max_bytes, MSG_DONTWAIT);
     if (n > 0)
         received_len += (size_t)n;
 }
@@ -38,7 +38,7 @@ static int temp_file(size_t n, unsigned seed)
     return fd;
 }
 
-static void random_traffic(void)
+static void test_random_segments_arrive_in_order(void)
 {
     int pair[2];
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
@@ -83,15 +83,15 @@ static void random_traffic(void)
             CHECK((rc == 0) == (q.len == 0));
         }
         if (rand() % 2)
-            take(pair[1], (size_t)rand() % 4000 + 1);
+            receive(pair[1], (size_t)rand() % 4000 + 1);
     }
     while (q.len) {
         int rc = fc_outq_send(&q, pair[0]);
         CHECK(rc == 0 || rc == -EAGAIN);
-        take(pair[1], 100000);
+        receive(pair[1], 100000);
     }
     for (size_t last = 0; last != received_len;)
-        last = received_len, take(pair[1], 100000);
+        last = received_len, receive(pair[1], 100000);
     CHECK(q.bytes == 0 && q.segs == q.local);
     CHECK(received_len == model_len && memcmp(received, sent_model, model_len) == 0);
     CHECK(fc_bufpool_in_use(pool) == 0);
@@ -102,7 +102,7 @@ static void random_traffic(void)
     fc_bufpool_free(pool);
 }
 
-static void dropped_queue_holds_nothing(void)
+static void test_clear_releases_buffers_and_files(void)
 {
     fc_bufpool *pool = fc_bufpool_new(64 << 20);
     fc_outq q;
@@ -122,7 +122,7 @@ static void dropped_queue_holds_nothing(void)
     fc_bufpool_free(pool);
 }
 
-static void failures_are_told(void)
+static void test_send_reports_short_file_and_closed_peer(void)
 {
     int pair[2];
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair) == 0);
@@ -135,15 +135,15 @@ static void failures_are_told(void)
     CHECK(fc_outq_push_file(&q, empty, 0, 0) == 0 && q.len == 0 && fcntl(empty, F_GETFD) == -1);
     close(pair[1]);
     CHECK(fc_outq_push(&q, NULL, "x", 1) == 0);
-    CHECK(fc_outq_send(&q, pair[0]) == -EPIPE); /* and no SIGPIPE */
+    CHECK(fc_outq_send(&q, pair[0]) == -EPIPE); /* This must not raise SIGPIPE. */
     fc_outq_clear(&q);
     close(pair[0]);
 }
 
 int main(void)
 {
-    random_traffic();
-    dropped_queue_holds_nothing();
-    failures_are_told();
+    test_random_segments_arrive_in_order();
+    test_clear_releases_buffers_and_files();
+    test_send_reports_short_file_and_closed_peer();
     return check_done("test_outq");
 }

@@ -1,5 +1,5 @@
-/* TLS under connections over loopback: both sides are ours here, on one loop; outsiders' clients are in the tests of
- * the gateway. What is looked at is what the owner of a connection sees. */
+/* Tests of the TLS transport over loopback, with both ends on one loop. The gateway's tests cover third-party
+ * clients. */
 #include "fc/net/tls.h"
 
 #include <arpa/inet.h>
@@ -16,33 +16,33 @@
 #include "test/support/check.h"
 
 #define BUDGET (10 * FC_NS_PER_MS)
-#define PATIENCE 500 /* rounds of at most 20 ms */
+#define MAX_ITERATIONS 500 /* Each iteration waits at most 20 ms. */
 
 static const unsigned char secret[FC_TLS_SECRET_BYTES] = "a ticket secret";
-static identity authority, other_authority, server_id, wild_id, client_id, stranger_id, expired_id;
+static identity authority, other_authority, server_id, wild_id, client_id, untrusted_id, expired_id;
 
-typedef struct end {
+typedef struct endpoint {
     fc_conn conn;
     uint64_t got, sum, to_send, sent;
     unsigned connects, closes, drains;
-    int err;        /* of a failed fc_conn_recv, or broken */
-    uint32_t chunk; /* read so many bytes at once */
+    int err;        /* Error from fc_conn_recv or ops->broken. */
+    uint32_t chunk; /* Read size in bytes; 0 uses the whole buffer. */
     bool eof, finish, held, opened;
-    char trouble[128];
-} end;
+    char error_text[128];
+} endpoint;
 
-static end *of(fc_conn *c) { return FC_CONTAINER_OF(c, end, conn); }
+static endpoint *of(fc_conn *c) { return FC_CONTAINER_OF(c, endpoint, conn); }
 
 static char byte_at(uint64_t i) { return (char)(i * 31 + (i >> 8)); }
 
-static void keep_trouble(end *e)
+static void save_error_text(endpoint *e)
 {
-    const char *text = fc_conn_trouble(&e->conn);
-    snprintf(e->trouble, sizeof e->trouble, "%s", text ? text : "");
+    const char *text = fc_conn_error_text(&e->conn);
+    snprintf(e->error_text, sizeof e->error_text, "%s", text ? text : "");
 }
 
-/* Send until all has gone or the socket takes no more; `drain` and `sent` go on. */
-static void pump(end *e)
+/* Send until done or the socket is full. The `drain` and `sent` callbacks continue. */
+static void pump(endpoint *e)
 {
     char block[5000];
     int rc = 0;
@@ -59,7 +59,7 @@ static void pump(end *e)
     } while (rc == 0 && e->sent < e->to_send && !e->conn.out.len);
     if (rc < 0 && !e->err) {
         e->err = rc;
-        keep_trouble(e);
+        save_error_text(e);
     }
     if (e->finish && e->sent == e->to_send && !e->conn.out.len) {
         e->finish = false;
@@ -69,16 +69,16 @@ static void pump(end *e)
 
 static void on_read(fc_conn *c)
 {
-    end *e = of(c);
-    static char scrap[70000];
+    endpoint *e = of(c);
+    static char scratch[70000];
     if (e->held) {
         fc_conn_pause(c);
         return;
     }
     while (c->readable) {
-        ssize_t n = fc_conn_recv(c, scrap, e->chunk ? e->chunk : sizeof scrap);
+        ssize_t n = fc_conn_recv(c, scratch, e->chunk ? e->chunk : sizeof scratch);
         for (ssize_t i = 0; i < n; i++)
-            CHECK(scrap[i] == byte_at(e->got + (uint64_t)i));
+            CHECK(scratch[i] == byte_at(e->got + (uint64_t)i));
         if (n > 0) {
             e->got += (uint64_t)n;
             continue;
@@ -86,7 +86,7 @@ static void on_read(fc_conn *c)
         e->eof |= n == 0;
         if (n < 0 && n != -EAGAIN && !e->err) {
             e->err = (int)n;
-            keep_trouble(e);
+            save_error_text(e);
         }
         break;
     }
@@ -107,7 +107,7 @@ static void on_timeout(fc_conn *c) { (void)c; }
 static void on_broken(fc_conn *c, int err)
 {
     of(c)->err = err;
-    keep_trouble(of(c));
+    save_error_text(of(c));
     fc_conn_close(c);
 }
 static void on_closed(fc_conn *c) { of(c)->closes++; }
@@ -119,13 +119,13 @@ typedef struct pair {
     fc_tls_slot client, server;
     int listener;
     struct sockaddr_in at;
-    int buffer; /* of the sockets, bytes; 0: the system's */
-    end a, b;   /* client, server */
+    int buffer;    /* Socket buffer size in bytes; 0 uses the default. */
+    endpoint a, b; /* client, server */
 } pair;
 
-static fc_tls *make(const fc_tls_options *options, const identity *first, const identity *second)
+static fc_tls *make_context(const fc_tls_options *options, const identity *first, const identity *second)
 {
-    char why[FC_TLS_WHY_MAX];
+    char why[FC_TLS_ERROR_MAX];
     fc_tls *tls = fc_tls_new(options, why);
     CHECK(tls != NULL);
     if (first)
@@ -139,14 +139,13 @@ static fc_tls *make(const fc_tls_options *options, const identity *first, const 
 
 static fc_tls_options client_options(void)
 {
-    return (fc_tls_options){.verify = FC_TLS_VERIFY_REQUIRED,
-                            .authorities = authority.cert_pem,
-                            .authorities_len = strlen(authority.cert_pem)};
+    return (fc_tls_options){
+        .verify = FC_TLS_VERIFY_REQUIRED, .ca_certs = authority.cert_pem, .ca_certs_len = strlen(authority.cert_pem)};
 }
 
 static fc_tls_options server_options(void) { return (fc_tls_options){.server = true, .ticket_secret = secret}; }
 
-static void begin(pair *p, fc_tls *client, fc_tls *server)
+static void setup(pair *p, fc_tls *client, fc_tls *server)
 {
     memset(p, 0, sizeof *p);
     p->loop = fc_loop_new(64 << 20);
@@ -161,8 +160,8 @@ static void begin(pair *p, fc_tls *client, fc_tls *server)
           getsockname(p->listener, (struct sockaddr *)&p->at, &len) == 0);
 }
 
-/* Both ends of a new connection; what they send is set by the caller before or after. */
-static void join(pair *p, const char *name, uint64_t from_client, uint64_t from_server)
+/* Connect a client and a server that will send the given numbers of bytes. */
+static void connect_pair(pair *p, const char *name, uint64_t from_client, uint64_t from_server)
 {
     int size = p->buffer;
     memset(&p->a, 0, sizeof p->a);
@@ -184,17 +183,17 @@ static void join(pair *p, const char *name, uint64_t from_client, uint64_t from_
     p->a.conn.out_high = p->b.conn.out_high = 40000;
     p->a.conn.out_low = p->b.conn.out_low = 10000;
     fc_loop_touch(p->loop);
-    pump(&p->b); /* before the handshake: it waits for that */
+    pump(&p->b); /* Output queued before the handshake must wait for it. */
 }
 
-#define UNTIL(p, what)                                               \
-    do {                                                             \
-        for (int round_ = 0; round_ < PATIENCE && !(what); round_++) \
-            fc_loop_run((p)->loop, 20, BUDGET);                      \
-        CHECK(what);                                                 \
+#define UNTIL(p, what)                                                     \
+    do {                                                                   \
+        for (int round_ = 0; round_ < MAX_ITERATIONS && !(what); round_++) \
+            fc_loop_run((p)->loop, 20, BUDGET);                            \
+        CHECK(what);                                                       \
     } while (0)
 
-static void part(pair *p)
+static void close_pair(pair *p)
 {
     if (p->a.opened)
         fc_conn_close(&p->a.conn);
@@ -211,20 +210,20 @@ static void finish(pair *p)
     fc_loop_free(p->loop);
 }
 
-/* --- bytes ------------------------------------------------------------------------------------------------------- */
+/* --- data transfer --- */
 
 /* Many sizes both ways at once, through large and small socket buffers, read in large and small pieces. */
-static void test_bytes(void)
+static void test_bidirectional_data_arrives_intact(void)
 {
     static const uint64_t sizes[] = {0, 1, 16383, 16384, 16385, 300000};
     fc_tls_options c = client_options(), s = server_options();
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
     for (int buffer = 0; buffer <= 4096; buffer += 4096)
         for (size_t i = 0; i < FC_ARRAY_LEN(sizes); i++)
             for (uint32_t chunk = 0; chunk < 2; chunk++) {
                 p.buffer = buffer;
-                join(&p, "server.test", sizes[i], 300000 - sizes[i]);
+                connect_pair(&p, "server.test", sizes[i], 300000 - sizes[i]);
                 p.a.chunk = p.b.chunk = chunk * 777;
                 p.a.finish = p.b.finish = true;
                 UNTIL(&p, p.a.connects == 1 && p.b.got == sizes[i] && p.a.got == 300000 - sizes[i]);
@@ -232,20 +231,19 @@ static void test_bytes(void)
                 pump(&p.b);
                 UNTIL(&p, p.a.eof && p.b.eof);
                 CHECK(p.a.err == 0 && p.b.err == 0);
-                part(&p);
+                close_pair(&p);
             }
     CHECK(fc_tls_slot_stats(&p.server).handshakes == 24 && fc_tls_slot_stats(&p.server).failed == 0);
     finish(&p);
 }
 
-/* A paused reader: what waits in the kernel and in one record is all that is taken; then everything arrives. */
-static void test_pause(void)
+static void test_paused_reader_applies_backpressure_without_loss(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
     p.buffer = 4096;
-    join(&p, "server.test", 0, 1000000);
+    connect_pair(&p, "server.test", 0, 1000000);
     p.a.held = true;
     UNTIL(&p, p.a.connects == 1);
     for (int i = 0; i < 10; i++)
@@ -254,17 +252,17 @@ static void test_pause(void)
     p.a.held = false;
     fc_conn_resume(&p.a.conn);
     UNTIL(&p, p.a.got == 1000000);
-    part(&p);
+    close_pair(&p);
     finish(&p);
 }
 
 /* Records that arrive while OpenSSL still holds an earlier one are read without a further epoll event. */
-static void test_records_arriving_separately(void)
+static void test_buffered_records_are_read_after_resume(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
-    join(&p, "server.test", 1, 0);
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 1, 0);
     UNTIL(&p, p.b.got == 1);
     fc_conn_pause(&p.b.conn);
     for (int i = 0; i < 3; i++) {
@@ -274,7 +272,7 @@ static void test_records_arriving_separately(void)
     }
     fc_conn_resume(&p.b.conn);
     UNTIL(&p, p.b.got == 301);
-    part(&p);
+    close_pair(&p);
     finish(&p);
 }
 
@@ -283,15 +281,15 @@ static void test_event_keeps_requested_read(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
-    join(&p, "server.test", 1, 0);
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 1, 0);
     UNTIL(&p, p.b.got == 1);
     p.b.held = true; /* The next read callback pauses the connection. */
     p.b.conn.readable = true;
-    fc_conn_again(&p.b.conn);
+    fc_conn_schedule_read(&p.b.conn);
     fc_conn_event(&p.b.conn, EPOLLOUT);
     UNTIL(&p, p.b.conn.paused);
-    part(&p);
+    close_pair(&p);
     finish(&p);
 }
 
@@ -301,9 +299,9 @@ static void test_key_updates_do_not_hold_the_loop(void)
     fc_tls_options c = client_options(), s = server_options();
     pair p;
     int unread = 0;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
     p.buffer = 1 << 20;
-    join(&p, "server.test", 1, 0);
+    connect_pair(&p, "server.test", 1, 0);
     UNTIL(&p, p.b.got == 1);
     SSL *ssl = ((tls_conn *)p.a.conn.transport)->ssl;
     for (int i = 0; i < 1000; i++)
@@ -314,11 +312,11 @@ static void test_key_updates_do_not_hold_the_loop(void)
     fc_conn_event(&p.b.conn, EPOLLIN);
     CHECK(p.b.got == 1 && ioctl(p.b.conn.io.fd, FIONREAD, &unread) == 0 && unread > 0);
     UNTIL(&p, p.b.got == 2);
-    part(&p);
+    close_pair(&p);
     finish(&p);
 }
 
-static void test_files(void)
+static void test_file_segments_are_sent_and_short_file_fails(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     char path[] = "/tmp/fastcore-test-XXXXXX", block[4096];
@@ -329,15 +327,16 @@ static void test_files(void)
         CHECK(write(fd, block, sizeof block) == (ssize_t)sizeof block);
     }
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
-    join(&p, "server.test", 0, 100);
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 0, 100);
     UNTIL(&p, p.a.got == 100);
     CHECK(fc_outq_push_file(&p.b.conn.out, dup(fd), 100, 50 * sizeof block - 100) == 0);
     CHECK(fc_conn_flush(&p.b.conn) == 0);
     UNTIL(&p, p.a.got == 50 * sizeof block);
-    CHECK(fc_outq_push_file(&p.b.conn.out, dup(fd), 0, 100 * sizeof block) == 0); /* more than it has */
+    /* The segment is longer than the file. */
+    CHECK(fc_outq_push_file(&p.b.conn.out, dup(fd), 0, 100 * sizeof block) == 0);
     int rc = fc_conn_flush(&p.b.conn);
-    for (int i = 0; i < PATIENCE && rc == 0 && p.b.err == 0 && p.b.closes == 0; i++)
+    for (int i = 0; i < MAX_ITERATIONS && rc == 0 && p.b.err == 0 && p.b.closes == 0; i++)
         fc_loop_run(p.loop, 20, BUDGET);
     CHECK(rc == -EIO || p.b.err == -EIO);
     p.b.opened = !p.b.closes;
@@ -350,30 +349,30 @@ static void test_files(void)
     finish(&p);
 }
 
-/* --- the end ----------------------------------------------------------------------------------------------------- */
+/* --- shutdown --- */
 
-static void test_ends(void)
+static void test_client_sees_eof_only_after_close_notify(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
-    join(&p, "server.test", 10, 1000);
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 10, 1000);
     UNTIL(&p, p.a.got == 1000 && p.b.got == 10);
-    shutdown(p.b.conn.io.fd, SHUT_WR); /* FIN without close_notify: cut, whoever did it */
+    shutdown(p.b.conn.io.fd, SHUT_WR); /* A FIN without close_notify is a truncation. */
     UNTIL(&p, p.a.err != 0);
     CHECK(p.a.err == -ECONNRESET && !p.a.eof);
-    part(&p);
+    close_pair(&p);
 
-    join(&p, "server.test", 10, 1000);
+    connect_pair(&p, "server.test", 10, 1000);
     UNTIL(&p, p.a.got == 1000 && p.b.got == 10);
-    fc_conn_close(&p.b.conn); /* all was sent: vouched for */
+    fc_conn_close(&p.b.conn); /* A close after complete output sends close_notify. */
     UNTIL(&p, p.a.eof && p.b.closes);
     CHECK(p.a.err == 0);
     p.b.opened = false;
     p.b.closes = 0;
-    part(&p);
+    close_pair(&p);
 
-    join(&p, "server.test", 10, 1000);
+    connect_pair(&p, "server.test", 10, 1000);
     UNTIL(&p, p.a.got == 1000 && p.b.got == 10);
     fc_conn_abort(&p.b.conn);
     UNTIL(&p, p.a.err != 0 && p.b.closes);
@@ -382,69 +381,68 @@ static void test_ends(void)
     p.b.closes = 0;
     p.a.opened = !p.a.closes;
     p.a.closes = 0;
-    part(&p);
+    close_pair(&p);
     finish(&p);
 }
 
-/* An idle connection is not readable because of tickets or anything else that is TLS's own. */
-static void test_quiet(void)
+static void test_session_tickets_do_not_make_connection_readable(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
-    join(&p, "server.test", 5, 0);
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 5, 0);
     UNTIL(&p, p.b.got == 5);
     for (int i = 0; i < 10; i++)
         fc_loop_run(p.loop, 5, BUDGET);
     CHECK(!p.a.conn.readable && !p.b.conn.readable);
-    part(&p);
+    close_pair(&p);
     finish(&p);
 }
 
-/* --- who is who -------------------------------------------------------------------------------------------------- */
+/* --- certificate verification --- */
 
-static void expect_refused(pair *p, const char *name, const char *trouble)
+static void expect_refused(pair *p, const char *name, const char *error_text)
 {
-    join(p, name, 10, 0);
+    connect_pair(p, name, 10, 0);
     UNTIL(p, p->a.closes == 1);
-    CHECK(p->a.connects == 0 && strstr(p->a.trouble, trouble) != NULL);
-    if (!strstr(p->a.trouble, trouble))
-        fprintf(stderr, "trouble: %s\n", p->a.trouble);
+    CHECK(p->a.connects == 0 && strstr(p->a.error_text, error_text) != NULL);
+    if (!strstr(p->a.error_text, error_text))
+        fprintf(stderr, "unexpected error: %s\n", p->a.error_text);
     p->a.opened = false;
     p->a.closes = 0;
     UNTIL(p, p->b.err || p->b.eof);
-    CHECK(p->b.got == 0); /* invariant 3 */
-    part(p);
+    CHECK(p->b.got == 0); /* An unverified server receives no application data. */
+    close_pair(p);
 }
 
-static void test_verification(void)
+static void test_client_verifies_server_name_expiry_and_issuer(void)
 {
     fc_tls_options c = client_options(), s = server_options(), none = {0};
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
     expect_refused(&p, "other.test", "mismatch");
-    join(&p, "127.0.0.1", 10, 10); /* an address, which its certificate has */
+    connect_pair(&p, "127.0.0.1", 10, 10); /* The certificate lists this IP address. */
     UNTIL(&p, p.a.got == 10 && p.b.got == 10);
-    part(&p);
+    close_pair(&p);
     expect_refused(&p, "127.0.0.2", "mismatch");
-    fc_tls_slot_set(&p.server, make(&s, &expired_id, NULL));
+    fc_tls_slot_set(&p.server, make_context(&s, &expired_id, NULL));
     expect_refused(&p, "server.test", "expired");
-    fc_tls_slot_set(&p.server, make(&s, &stranger_id, NULL));
+    fc_tls_slot_set(&p.server, make_context(&s, &untrusted_id, NULL));
     expect_refused(&p, "server.test", "issuer");
-    fc_tls_slot_set(&p.client, make(&none, NULL, NULL)); /* verification off, which must be said */
-    join(&p, "server.test", 10, 10);
+    fc_tls_slot_set(&p.client, make_context(&none, NULL, NULL)); /* Disable verification. */
+    connect_pair(&p, "server.test", 10, 10);
     UNTIL(&p, p.a.got == 10 && p.b.got == 10);
-    part(&p);
-    p.client.name = "server.test"; /* the slot's name stands for each */
-    fc_tls_slot_set(&p.client, make(&c, NULL, NULL));
-    fc_tls_slot_set(&p.server, make(&s, &server_id, NULL));
-    join(&p, "10.1.2.3", 10, 10);
+    close_pair(&p);
+    p.client.name = "server.test"; /* The slot's name overrides the connection's. */
+    fc_tls_slot_set(&p.client, make_context(&c, NULL, NULL));
+    fc_tls_slot_set(&p.server, make_context(&s, &server_id, NULL));
+    connect_pair(&p, "10.1.2.3", 10, 10);
     UNTIL(&p, p.a.got == 10 && p.b.got == 10);
-    part(&p);
+    close_pair(&p);
     finish(&p);
 }
 
-static void test_names(void)
+static void test_sni_selects_exact_or_wildcard_certificate(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     static const struct {
@@ -456,99 +454,99 @@ static void test_names(void)
                  {"wild.test", false},
                  {"a.b.wild.test", false}};
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, &wild_id));
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, &wild_id));
     for (size_t i = 0; i < FC_ARRAY_LEN(cases); i++) {
         if (!cases[i].accepted) {
             expect_refused(&p, cases[i].name, "mismatch");
             continue;
         }
-        join(&p, cases[i].name, 10, 10);
+        connect_pair(&p, cases[i].name, 10, 10);
         UNTIL(&p, p.a.got == 10 && p.b.got == 10);
-        part(&p);
+        close_pair(&p);
     }
     finish(&p);
 }
 
-static void test_clients(void)
+static void test_server_verifies_client_certificates(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     s.verify = FC_TLS_VERIFY_REQUIRED;
-    s.authorities = authority.cert_pem;
-    s.authorities_len = strlen(authority.cert_pem);
+    s.ca_certs = authority.cert_pem;
+    s.ca_certs_len = strlen(authority.cert_pem);
     pair p;
-    begin(&p, make(&c, &client_id, NULL), make(&s, &server_id, NULL));
-    join(&p, "server.test", 10, 10);
+    setup(&p, make_context(&c, &client_id, NULL), make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 10, 10);
     UNTIL(&p, p.a.got == 10 && p.b.got == 10);
     unsigned char *der = NULL;
     int n = i2d_X509(client_id.cert, &der);
     fc_slice seen = p.b.conn.transport->ops->certificate(&p.b.conn);
     CHECK(seen.n == (size_t)n && memcmp(seen.p, der, seen.n) == 0);
-    part(&p);
-    join(&p, "server.test", 10, 10); /* resumed: the identity comes with the session */
+    close_pair(&p);
+    connect_pair(&p, "server.test", 10, 10); /* A resumed session keeps the client's certificate. */
     UNTIL(&p, p.a.got == 10 && p.b.got == 10);
     CHECK(fc_tls_slot_stats(&p.server).resumed == 1);
     seen = p.b.conn.transport->ops->certificate(&p.b.conn);
     CHECK(seen.n == (size_t)n && memcmp(seen.p, der, seen.n) == 0);
-    part(&p);
-    s.authorities = other_authority.cert_pem; /* who is trusted has changed: no old session gets in */
-    s.authorities_len = strlen(other_authority.cert_pem);
-    fc_tls_slot_set(&p.server, make(&s, &server_id, NULL));
-    join(&p, "server.test", 10, 10);
+    close_pair(&p);
+    s.ca_certs = other_authority.cert_pem; /* Old sessions must not resume after the CA changes. */
+    s.ca_certs_len = strlen(other_authority.cert_pem);
+    fc_tls_slot_set(&p.server, make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 10, 10);
     UNTIL(&p, p.b.err != 0);
     CHECK(p.b.got == 0);
-    part(&p);
-    s.authorities = authority.cert_pem;
-    s.authorities_len = strlen(authority.cert_pem);
-    fc_tls_slot_set(&p.server, make(&s, &server_id, NULL));
-    fc_tls_slot_set(&p.client, make(&c, NULL, NULL)); /* nothing to show */
-    join(&p, "server.test", 10, 10);
+    close_pair(&p);
+    s.ca_certs = authority.cert_pem;
+    s.ca_certs_len = strlen(authority.cert_pem);
+    fc_tls_slot_set(&p.server, make_context(&s, &server_id, NULL));
+    fc_tls_slot_set(&p.client, make_context(&c, NULL, NULL)); /* The client has no certificate. */
+    connect_pair(&p, "server.test", 10, 10);
     UNTIL(&p, p.b.err != 0);
     CHECK(p.b.got == 0);
-    part(&p);
+    close_pair(&p);
     s.verify = FC_TLS_VERIFY_OPTIONAL;
-    fc_tls_slot_set(&p.server, make(&s, &server_id, NULL));
-    join(&p, "server.test", 10, 10);
+    fc_tls_slot_set(&p.server, make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 10, 10);
     UNTIL(&p, p.a.got == 10 && p.b.got == 10);
     CHECK(p.b.conn.transport->ops->certificate(&p.b.conn).n == 0);
-    part(&p);
+    close_pair(&p);
     finish(&p);
     OPENSSL_free(der);
 }
 
 /* --- sessions and versions --------------------------------------------------------------------------------------- */
 
-static void test_resumption(void)
+static void test_session_resumes_only_with_same_ticket_secret(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
     for (int i = 0; i < 4; i++) {
-        if (i == 2) /* another worker, as it were: the same secret */
-            fc_tls_slot_set(&p.server, make(&s, &server_id, NULL));
-        join(&p, "server.test", 10, 10);
+        if (i == 2) /* Simulate another worker with the same secret. */
+            fc_tls_slot_set(&p.server, make_context(&s, &server_id, NULL));
+        connect_pair(&p, "server.test", 10, 10);
         UNTIL(&p, p.a.got == 10 && p.b.got == 10);
-        part(&p);
+        close_pair(&p);
     }
     CHECK(fc_tls_slot_stats(&p.server).handshakes == 4 && fc_tls_slot_stats(&p.server).resumed == 3);
     static const unsigned char another[FC_TLS_SECRET_BYTES] = "not that one";
     s.ticket_secret = another;
-    fc_tls_slot_set(&p.server, make(&s, &server_id, NULL));
-    join(&p, "server.test", 10, 10);
+    fc_tls_slot_set(&p.server, make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 10, 10);
     UNTIL(&p, p.a.got == 10 && p.b.got == 10);
     CHECK(fc_tls_slot_stats(&p.server).resumed == 3);
-    part(&p);
+    close_pair(&p);
     s.ticket_secret = NULL;
-    fc_tls_slot_set(&p.server, make(&s, &server_id, NULL));
+    fc_tls_slot_set(&p.server, make_context(&s, &server_id, NULL));
     for (int i = 0; i < 2; i++) {
-        join(&p, "server.test", 10, 10);
+        connect_pair(&p, "server.test", 10, 10);
         UNTIL(&p, p.a.got == 10 && p.b.got == 10);
-        part(&p);
+        close_pair(&p);
     }
     CHECK(fc_tls_slot_stats(&p.server).resumed == 3);
     finish(&p);
 }
 
-static void test_protocols(void)
+static void test_alpn_requires_common_protocol(void)
 {
     fc_tls_options c = client_options(), s = server_options();
     pair p;
@@ -556,27 +554,26 @@ static void test_protocols(void)
     c.alpn_len = 12;
     s.alpn = "\x08http/1.1";
     s.alpn_len = 9;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
-    join(&p, "server.test", 10, 10);
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
+    connect_pair(&p, "server.test", 10, 10);
     UNTIL(&p, p.a.got == 10 && p.b.got == 10);
-    part(&p);
+    close_pair(&p);
     c.alpn = "\x02h2";
     c.alpn_len = 3;
-    fc_tls_slot_set(&p.client, make(&c, NULL, NULL));
+    fc_tls_slot_set(&p.client, make_context(&c, NULL, NULL));
     expect_refused(&p, "server.test", "no application protocol");
     finish(&p);
 }
 
-/* What does not speak TLS at all. */
-static void test_strangers(void)
+static void test_non_tls_input_fails_handshake(void)
 {
     static const struct {
-        const char *says, *hears;
+        const char *input, *expected;
     } cases[] = {
         {"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 400"}, {"\x16\x03\x01\xff\xff\xff\xff\xff", ""}, {"\0", ""}};
     fc_tls_options c = client_options(), s = server_options();
     pair p;
-    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    setup(&p, make_context(&c, NULL, NULL), make_context(&s, &server_id, NULL));
     for (size_t i = 0; i < FC_ARRAY_LEN(cases); i++) {
         int fd = socket(AF_INET, SOCK_STREAM, 0);
         CHECK(connect(fd, (struct sockaddr *)&p.at, sizeof p.at) == 0);
@@ -585,37 +582,37 @@ static void test_strangers(void)
         CHECK(fc_conn_open(&p.b.conn, p.loop, accept4(p.listener, NULL, NULL, SOCK_NONBLOCK), &ops) == 0);
         CHECK(p.server.securer.secure(&p.server.securer, &p.b.conn, NULL, 0) == 0);
         p.b.opened = true;
-        size_t n = cases[i].says[0] ? strlen(cases[i].says) : 1;
-        CHECK(send(fd, cases[i].says, n, MSG_NOSIGNAL) == (ssize_t)n);
+        size_t n = cases[i].input[0] ? strlen(cases[i].input) : 1;
+        CHECK(send(fd, cases[i].input, n, MSG_NOSIGNAL) == (ssize_t)n);
         shutdown(fd, SHUT_WR);
         UNTIL(&p, p.b.err != 0);
-        part(&p);
-        char answer[200] = "";
-        ssize_t got = recv(fd, answer, sizeof answer - 1, 0);
-        CHECK(strncmp(got > 0 ? answer : "", cases[i].hears, strlen(cases[i].hears)) == 0);
+        close_pair(&p);
+        char response[200] = "";
+        ssize_t got = recv(fd, response, sizeof response - 1, 0);
+        CHECK(strncmp(got > 0 ? response : "", cases[i].expected, strlen(cases[i].expected)) == 0);
         close(fd);
     }
     CHECK(fc_tls_slot_stats(&p.server).failed == 3);
     finish(&p);
 }
 
-static void test_bad_settings(void)
+static void test_invalid_settings_report_reason(void)
 {
-    char why[FC_TLS_WHY_MAX];
+    char why[FC_TLS_ERROR_MAX];
     fc_tls_options s = server_options(), c = client_options();
     fc_tls *tls = fc_tls_new(&s, why);
     CHECK(fc_tls_add_certificate(tls, "no", 2, "no", 2, why) == -EINVAL && strstr(why, "certificate cannot be read"));
     CHECK(fc_tls_add_certificate(tls, server_id.cert_pem, strlen(server_id.cert_pem), client_id.key_pem,
                                  strlen(client_id.key_pem), why) == -EINVAL &&
-          strstr(why, "not the certificate's"));
+          strstr(why, "does not match the certificate"));
     fc_tls_unref(tls);
     s.ciphers = "NONSENSE";
     CHECK(fc_tls_new(&s, why) == NULL && strstr(why, "ciphers"));
-    c.authorities = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
-    c.authorities_len = strlen(c.authorities);
+    c.ca_certs = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    c.ca_certs_len = strlen(c.ca_certs);
     CHECK(fc_tls_new(&c, why) == NULL && strstr(why, "trusted"));
-    c.authorities_len = 0;
-    CHECK(fc_tls_new(&c, why) == NULL && strstr(why, "no certificate to trust"));
+    c.ca_certs_len = 0;
+    CHECK(fc_tls_new(&c, why) == NULL && strstr(why, "contains no certificates"));
 }
 
 int main(void)
@@ -625,24 +622,24 @@ int main(void)
     make_identity(&server_id, "server", "DNS:server.test,IP:127.0.0.1", &authority, 36000);
     make_identity(&wild_id, "wild", "DNS:*.wild.test", &authority, 36000);
     make_identity(&client_id, "client", "DNS:client.test", &authority, 36000);
-    make_identity(&stranger_id, "stranger", "DNS:server.test", &other_authority, 36000);
+    make_identity(&untrusted_id, "stranger", "DNS:server.test", &other_authority, 36000);
     make_identity(&expired_id, "expired", "DNS:server.test", &authority, -60);
-    test_bytes();
-    test_pause();
-    test_records_arriving_separately();
+    test_bidirectional_data_arrives_intact();
+    test_paused_reader_applies_backpressure_without_loss();
+    test_buffered_records_are_read_after_resume();
     test_event_keeps_requested_read();
     test_key_updates_do_not_hold_the_loop();
-    test_files();
-    test_ends();
-    test_quiet();
-    test_verification();
-    test_names();
-    test_clients();
-    test_resumption();
-    test_protocols();
-    test_strangers();
-    test_bad_settings();
-    identity *all[] = {&authority, &other_authority, &server_id, &wild_id, &client_id, &stranger_id, &expired_id};
+    test_file_segments_are_sent_and_short_file_fails();
+    test_client_sees_eof_only_after_close_notify();
+    test_session_tickets_do_not_make_connection_readable();
+    test_client_verifies_server_name_expiry_and_issuer();
+    test_sni_selects_exact_or_wildcard_certificate();
+    test_server_verifies_client_certificates();
+    test_session_resumes_only_with_same_ticket_secret();
+    test_alpn_requires_common_protocol();
+    test_non_tls_input_fails_handshake();
+    test_invalid_settings_report_reason();
+    identity *all[] = {&authority, &other_authority, &server_id, &wild_id, &client_id, &untrusted_id, &expired_id};
     for (size_t i = 0; i < FC_ARRAY_LEN(all); i++)
         free_identity(all[i]);
     return check_done("tls");

@@ -262,11 +262,11 @@ static void malformed_frames_close_the_connection(void)
 
 static fc_tls *tls_of(const identity *authority, const identity *leaf, bool server)
 {
-    char why[FC_TLS_WHY_MAX];
+    char why[FC_TLS_ERROR_MAX];
     fc_tls_options options = {.server = server,
                               .verify = FC_TLS_VERIFY_REQUIRED,
                               .authorities = authority->cert_pem,
-                              .authorities_len = strlen(authority->cert_pem)};
+                              .ca_certs_len = strlen(authority->cert_pem)};
     fc_tls *tls = fc_tls_new(&options, why);
     CHECK(tls && fc_tls_add_certificate(tls, leaf->cert_pem, strlen(leaf->cert_pem), leaf->key_pem,
                                         strlen(leaf->key_pem), why) == 0);

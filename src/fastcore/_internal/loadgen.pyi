@@ -1,27 +1,27 @@
 from collections.abc import Callable, Iterable
 from typing import Final, TypedDict, final, type_check_only
 
-__all__ = ["Generator", "Unreachable", "run"]
+__all__ = ["Generator", "UnreachableError", "run"]
 
 SLICE: Final[float]
 QUANTILES: Final[dict[str, float]]
 FAILURES: Final[dict[str, int]]
 
-class Unreachable(Exception): ...
+class UnreachableError(Exception): ...
 
 @type_check_only
 class Report(TypedDict):
     url: str
     options: dict[str, object]
     interrupted: bool  # ended by stop() or Ctrl-C
-    seconds: float  # length of the window: the duration, or until the last answer of a run `requests` ended
+    seconds: float  # length of the window: the duration, or until the last response if `requests` ended the run
     requests: int  # = responses + failed + unfinished
     responses: int
     unfinished: int  # in flight when it was interrupted
     unsent: int  # open loop: due in the window, but no connection was ever free
     failed: int
     errors: dict[str, int]  # connect, reset_before_response, cut_response, timeout, bad_response
-    causes: dict[str, int]  # of connect and bad_response, in words
+    causes: dict[str, int]  # connect and bad_response failures by error message
     statuses: dict[str, int]
     status_classes: dict[str, int]  # 1xx to 5xx
     rate: float  # responses a second that arrived within the window
@@ -29,7 +29,7 @@ class Report(TypedDict):
     bytes_received: int  # whole run
     bytes_sent: int
     latency_us: dict[str, float] | None  # min mean p50 p90 p99 p99.9 max; None without responses
-    connections: dict[str, int]  # opened, closed_idle, connects_failed, unasked
+    connections: dict[str, int]  # opened, closed_idle, connects_failed, unsolicited
     warmup: dict[str, int]  # requests, responses, failed
 
 @final

@@ -1,10 +1,10 @@
-"""Load on one URL from C, every request accounted for (cext/loadgen; fc/loadgen/loadgen.h says what counts as which failure).
+"""An HTTP load generator for one URL. fc/loadgen/loadgen.h defines the failure categories.
 
     report = run("http://127.0.0.1:8080/", connections=64, duration=10, rate=20_000)
     report["rate"], report["latency_us"]["p99"], report["errors"]
 
-Without `rate` each connection sends its next request when the last is answered (closed loop). With it requests are due at
-fixed moments, whatever the server does, and latency counts from those moments (open loop, "coordinated omission" avoided).
+Without `rate`, each connection sends a request as soon as the previous one completes (closed loop). With it, requests
+follow a fixed schedule and latency is measured from the scheduled time (open loop), which avoids coordinated omission.
 """
 
 import os
@@ -19,7 +19,7 @@ from libc.stdint cimport UINT64_MAX, uint16_t, uint32_t, uint64_t
 
 from fastcore.http import LocalProtocolError, ProtocolError, RequestParser
 
-__all__ = ["Generator", "Unreachable", "run"]
+__all__ = ["Generator", "UnreachableError", "run"]
 
 
 cdef extern from "<sys/socket.h>" nogil:
@@ -101,7 +101,7 @@ cdef extern from "fc/loadgen/loadgen.h" nogil:
         uint64_t opened
         uint64_t closed_idle
         uint64_t connects_failed
-        uint64_t unasked
+        uint64_t unsolicited
         const fc_load_counts *warm
         const fc_load_counts *measured
 
@@ -118,7 +118,7 @@ cdef extern from "Python.h":
     int PyErr_CheckSignals() except -1
 
 
-SLICE = 0.1  # seconds in C before Python looks for signals and the time to report progress
+SLICE = 0.1  # Seconds between checks for signals and progress reports.
 QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p99.9": 0.999}
 FAILURES = {
     "connect": FC_LOAD_CONNECT,
@@ -129,27 +129,27 @@ FAILURES = {
 }
 
 
-class Unreachable(Exception):
-    """No connection to the target at all: says the address and why."""
+class UnreachableError(Exception):
+    """The load generator could not connect to the target."""
 
 
 def _target(str url):
-    """Host, port, authority and request target of an http URL. Raises ValueError."""
+    """Split an http URL into host, port, authority and request target. Raises ValueError if it is invalid."""
     parts = urlsplit(url)
     if parts.scheme != "http" or not parts.hostname:
-        raise ValueError(f"{url!r}: write http://host:port/path")
+        raise ValueError(f"URL must have the form http://host:port/path, not {url!r}")
     if parts.username is not None:
-        raise ValueError(f"{url!r}: give credentials as a header")
+        raise ValueError("URL must not contain credentials; use an Authorization header")
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     return parts.hostname, parts.port or 80, parts.netloc, target
 
 
 def _request(str method, str target, str authority, headers, bytes body, bint keepalive):
-    """The bytes of one request. Raises ValueError for whatever our own parser would refuse."""
+    """Encode the request. Raises ValueError if it is not valid HTTP."""
     given = {name.lower() for name, _ in headers}
     for name in ("content-length", "transfer-encoding", "connection"):
         if name in given:
-            raise ValueError(f"the header {name} follows from the other options")
+            raise ValueError(f"header {name} must not be set, because it is derived from other options")
     lines = [f"{method} {target} HTTP/1.1"]
     if "host" not in given:
         lines.append(f"Host: {authority}")
@@ -157,7 +157,7 @@ def _request(str method, str target, str authority, headers, bytes body, bint ke
         lines.append("User-Agent: fastcore-bench")
     for name, value in headers:
         if re.search(r"[\r\n]", name + value):
-            raise ValueError(f"the header {name!r} has a line break")
+            raise ValueError(f"header {name!r} must not contain a line break")
         lines.append(f"{name}: {value}")
     if body or method in ("POST", "PUT", "PATCH"):
         lines.append(f"Content-Length: {len(body)}")
@@ -167,7 +167,7 @@ def _request(str method, str target, str authority, headers, bytes body, bint ke
         head = ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1")
         RequestParser().feed(head)
     except UnicodeEncodeError:
-        raise ValueError("the URL and headers may have Latin-1 characters only") from None
+        raise ValueError("the URL and headers must contain only Latin-1 characters") from None
     except (ProtocolError, LocalProtocolError) as error:
         raise ValueError(f"the request would not be valid HTTP: {error}") from None
     return head + body
@@ -175,24 +175,29 @@ def _request(str method, str target, str authority, headers, bytes body, bint ke
 
 cdef uint64_t _ns(str name, seconds) except? 0:
     if not 0 <= seconds <= 366 * 86400:
-        raise ValueError(f"{name} is {seconds}: seconds from 0 to a year")
+        raise ValueError(f"{name} is {seconds}; it must be between 0 seconds and one year")
     return <uint64_t>(seconds * 1e9)
 
 
 @cython.final
 cdef class Generator:
-    """One load on one URL, run in steps; `run()` is the whole of it in one call.
+    """A load test against one URL, advanced by calls of `step`. The function `run` performs a whole test.
 
-    connections: how many, all opened before the clock starts (keep-alive).
-    duration: seconds of measuring; requests: how many at most. At least one of them.
-    rate: requests a second over all connections; None: as fast as they are answered.
-    keepalive: False makes a connection for each request, and counts connecting in its latency.
-    pipeline: requests in flight on one connection, 1 to 1024.
-    timeout, connect_timeout: seconds for a complete answer, for a connection.
-    warmup: seconds before measuring, reported apart.
+    Args:
+        connections: Number of connections. With keep-alive, all are opened before timing starts.
+        duration: Seconds to measure. Either this or `requests` is required.
+        requests: Maximum number of measured requests.
+        rate: Total requests per second. None sends as fast as the server responds.
+        keepalive: False opens a connection per request and includes connecting in the latency.
+        pipeline: Requests in flight per connection, 1 to 1024.
+        timeout: Seconds to wait for a complete response.
+        connect_timeout: Seconds to wait for a connection.
+        warmup: Seconds to run before measuring; reported separately.
 
-    Raises ValueError for options that make no sense, Unreachable when no connection can be made, OSError when this
-    process may not have the descriptors.
+    Raises:
+        ValueError: An option is invalid.
+        UnreachableError: The target does not accept connections.
+        OSError: The limit on open files is too low.
     """
 
     cdef fc_load *load
@@ -208,15 +213,18 @@ cdef class Generator:
         cdef socklen_t addr_len = sizeof(addr)
         host, port, authority, target = _target(url)
         if duration is None and requests is None:
-            raise ValueError("say how long (duration) or how many (requests)")
+            raise ValueError("either duration or requests is required")
         if duration is not None and duration <= 0 or requests is not None and requests <= 0:
             raise ValueError("duration and requests must be more than 0")
         if rate is not None and not 0 < rate <= 1e7:
-            raise ValueError(f"rate is {rate}: requests a second, up to ten million")
+            raise ValueError(f"rate is {rate}; it must be positive and at most 1e7 requests per second")
         if connections == 0 or not 1 <= pipeline <= FC_LOAD_PIPELINE_MAX:
-            raise ValueError(f"connections from 1, pipeline from 1 to {FC_LOAD_PIPELINE_MAX}")
+            raise ValueError(
+                f"connections must be at least 1 and pipeline between 1 and {FC_LOAD_PIPELINE_MAX}, not "
+                f"{connections} and {pipeline}"
+            )
         if pipeline > 1 and not keepalive:
-            raise ValueError("a connection for each request leaves nothing to pipeline")
+            raise ValueError(f"pipeline must be 1 without keep-alive, not {pipeline}")
         if timeout <= 0 or connect_timeout <= 0:
             raise ValueError("timeouts must be more than 0")
         cdef bytes request = _request(method, target, authority, list(headers), body, keepalive)
@@ -235,13 +243,13 @@ cdef class Generator:
         o.connect_timeout_ns = _ns("connect_timeout", connect_timeout)
         allow_descriptors(connections)
         try:
-            # Tries every address the name has; the load goes to the one that answered.
+            # Try each address of the host. The test uses the first one that accepts.
             probe = socket.create_connection((host, port), connect_timeout)
         except OSError as error:
-            raise Unreachable(f"cannot reach {host}:{port}: {error.strerror or error}") from None
+            raise UnreachableError(f"cannot reach {host}:{port}: {error.strerror or error}") from None
         with probe:
             if getpeername(probe.fileno(), <sockaddr *>&addr, &addr_len) != 0:
-                raise Unreachable(f"{host}:{port} closed the connection at once")
+                raise UnreachableError(f"{host}:{port} closed the connection at once")
             address = probe.getpeername()
         o.addr = <const sockaddr *>&addr
         o.addr_len = addr_len
@@ -260,7 +268,7 @@ cdef class Generator:
         fc_load_free(self.load)
 
     def step(self, double seconds=SLICE):
-        """Run for up to `seconds`; True when the load is over and every request has its outcome."""
+        """Run for up to `seconds`. Returns True once the test has ended and no request is in flight."""
         cdef uint64_t slice_ns = <uint64_t>(seconds * 1e9)
         cdef bint done
         with nogil:
@@ -268,17 +276,17 @@ cdef class Generator:
         return bool(done)
 
     def stop(self):
-        """End now. Requests in flight have no outcome; the report has them as `unfinished`."""
+        """Stop immediately. Requests in flight are reported as `unfinished`."""
         self.interrupted = True
         fc_load_stop(self.load)
 
     def progress(self):
-        """(seconds measured, responses, failures, in flight) so far."""
+        """Return (seconds measured, responses, failures, requests in flight)."""
         cdef fc_load_status st = fc_load_status_now(self.load)
         return (_seconds(&st), st.measured.responses, _failures(st.measured), st.in_flight)
 
     def report(self):
-        """What was measured so far; see the TypedDict Report."""
+        """Return the results so far as a Report."""
         cdef fc_load_status st = fc_load_status_now(self.load)
         cdef const fc_load_counts *m = st.measured
         cdef uint64_t n
@@ -312,7 +320,7 @@ cdef class Generator:
             "latency_us": _latency(m),
             "connections": {
                 "opened": st.opened, "closed_idle": st.closed_idle, "connects_failed": st.connects_failed,
-                "unasked": st.unasked,
+                "unsolicited": st.unsolicited,
             },
             "warmup": {"requests": st.warm.requests, "responses": st.warm.responses, "failed": _failures(st.warm)},
         }
@@ -332,37 +340,40 @@ cdef uint64_t _failures(const fc_load_counts *counts) noexcept:
 cdef _latency(const fc_load_counts *counts):
     if not counts.responses:
         return None
-    found = {"min": counts.latency_min / 1e3, "mean": counts.latency[FC_HIST_SUM] / 1e3 / counts.responses}
+    summary = {"min": counts.latency_min / 1e3, "mean": counts.latency[FC_HIST_SUM] / 1e3 / counts.responses}
     for name, q in QUANTILES.items():
         # a quantile is the upper edge of its bucket, which may lie above the largest value seen
-        found[name] = min(fc_hist_quantile(FC_LOAD_LATENCY, counts.latency, q), counts.latency_max) / 1e3
-    found["max"] = counts.latency_max / 1e3
-    return found
+        summary[name] = min(fc_hist_quantile(FC_LOAD_LATENCY, counts.latency, q), counts.latency_max) / 1e3
+    summary["max"] = counts.latency_max / 1e3
+    return summary
 
 
 def allow_descriptors(connections):
-    """Let this process have so many connections and some files: raises the soft limit as far as the hard one. Raises
-    OSError when that is not enough."""
+    """Raise the soft limit on open files to fit `connections` sockets. Raises OSError if the hard limit is too low."""
     import resource
 
     needed = connections + 64
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and soft < needed:
         if hard != resource.RLIM_INFINITY and hard < needed:
-            raise OSError(f"{connections} connections need {needed} file descriptors, this process may have {hard}")
+            raise OSError(f"{connections} connections need {needed} file descriptors, but the hard limit is {hard}")
         resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
 
 
 def run(url, *, progress=None, **options):
-    """Run a whole load; options as for Generator. `progress(seconds, responses, failures, in_flight)` is called once a
-    second. Ctrl-C ends it, and what was measured is reported. Returns the report."""
+    """Run a load test and return its Report. Ctrl-C ends the test early and returns partial results.
+
+    Args:
+        progress: Called once per second with (seconds, responses, failures, in_flight).
+        **options: Passed to Generator.
+    """
     generator = Generator(url, **options)
-    said = time.monotonic()
+    reported_at = time.monotonic()
     try:
         while not generator.step():
             PyErr_CheckSignals()
-            if progress is not None and time.monotonic() - said >= 1:
-                said = time.monotonic()
+            if progress is not None and time.monotonic() - reported_at >= 1:
+                reported_at = time.monotonic()
                 progress(*generator.progress())
     except KeyboardInterrupt:
         generator.stop()

@@ -1,43 +1,43 @@
 from collections.abc import Callable
 from typing import Final, Literal, TypedDict, type_check_only
 
-from fastcore._internal.loadgen import Unreachable as Unreachable
+from fastcore._internal.loadgen import UnreachableError as UnreachableError
 
-__all__ = ["Unreachable", "run"]
+__all__ = ["UnreachableError", "run"]
 
 SLICE: Final[float]
 QUANTILES: Final[dict[str, float]]
 
 @type_check_only
 class _Reads(TypedDict):
-    answered: int
+    completed: int
     missing: int
     latency_us: dict[str, float] | None
 
 @type_check_only
 class _Writes(TypedDict):
-    answered: int
+    completed: int
     latency_us: dict[str, float] | None
 
 @type_check_only
 class Report(TypedDict):
-    """Reads and writes that were begun in the measured part; the rest is of the whole run.
+    """Load test results. Reads and writes cover the measurement phase; the other counts cover the whole run.
 
     Latency in microseconds: mean, p50, p99, p99.9."""
 
     seconds: float
     rate: float
-    """Answered a second."""
+    """Successful requests per second."""
     reads: _Reads
     writes: _Writes
     failed: int
     errors: dict[str, int]
-    """By the first word of the answer, as in OOM, or what happened: unreachable, closed, timeout."""
+    """Counts by error prefix, such as OOM, or by connection failure: unreachable, closed, timeout, protocol."""
     redirected: int
     """Times MOVED was followed."""
     connections: int
     cpu_seconds: float
-    """What the load itself has cost, in this process."""
+    """CPU time used by the load generator."""
     interrupted: bool
 
 def run(

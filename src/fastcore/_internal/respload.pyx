@@ -1,4 +1,4 @@
-"""Load from C on a server that speaks RESP, or on a cluster (cext/loadgen/resp; fc/loadgen/respload.h says what counts as what).
+"""A load generator for a RESP server or cluster. fc/loadgen/respload.h defines how results are counted.
 
     report = run("127.0.0.1", 6379, clients=64, reads=0.9, duration=10)
     report["rate"], report["reads"]["latency_us"]["p99"], report["errors"]
@@ -11,10 +11,10 @@ import time
 from libc.errno cimport errno
 from libc.stdint cimport uint32_t, uint64_t
 
-from fastcore._internal.loadgen import Unreachable, allow_descriptors
+from fastcore._internal.loadgen import UnreachableError, allow_descriptors
 from fastcore.resp import Reader, ReplyError, RespError, pack_command
 
-__all__ = ["Unreachable", "run"]
+__all__ = ["UnreachableError", "run"]
 
 
 cdef extern from "<sys/socket.h>" nogil:
@@ -58,8 +58,8 @@ cdef extern from "fc/loadgen/respload.h" nogil:
         uint32_t value_bytes
         bint cluster
         bint fill
-        fc_slice greeting
-        uint32_t greetings
+        fc_slice setup_commands
+        uint32_t setup_replies
         uint64_t seed
         uint64_t warmup_ns
         uint64_t duration_ns
@@ -89,7 +89,7 @@ cdef extern from "fc/loadgen/respload.h" nogil:
     fc_respload *fc_respload_new(const fc_respload_options *options)
     void fc_respload_free(fc_respload *load)
     int fc_respload_node(fc_respload *load, const sockaddr *addr, uint32_t addr_len)
-    void fc_respload_place(fc_respload *load, uint32_t first_slot, uint32_t last_slot, int node)
+    void fc_respload_assign_slots(fc_respload *load, uint32_t first_slot, uint32_t last_slot, int node)
     bint fc_respload_run(fc_respload *load, uint64_t slice_ns)
     void fc_respload_stop(fc_respload *load)
     fc_respload_status fc_respload_status_now(const fc_respload *load)
@@ -99,42 +99,42 @@ cdef extern from "Python.h":
     int PyErr_CheckSignals() except -1
 
 
-SLICE = 0.1  # seconds in C before Python looks for signals and the time to report progress
+SLICE = 0.1  # Seconds between checks for signals and progress reports.
 _WAITING = object()
 QUANTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999}
 
 
-cdef int _add(fc_respload *load, object connection) except -1:
+cdef int _add_node(fc_respload *load, object connection) except -1:
     cdef sockaddr_storage addr
     cdef socklen_t addr_len = sizeof(addr)
     if getpeername(connection.fileno(), <sockaddr *>&addr, &addr_len) != 0:
-        raise Unreachable(f"the connection was closed at once: {os.strerror(errno)}")
+        raise UnreachableError(f"the connection was closed at once: {os.strerror(errno)}")
     return max(0, fc_respload_node(load, <sockaddr *>&addr, addr_len))
 
 
-def _ask(connection, *command):
-    """The answer. Raises Unreachable when it is an error, or none."""
+def _execute(connection, *command):
+    """Send a command and return its reply. Raises UnreachableError on an error reply or a connection failure."""
     reader = Reader(encoding="utf-8", errors="replace", notEnoughData=_WAITING)
     try:
         connection.sendall(pack_command(command))
-        while (answer := reader.gets()) is _WAITING:
+        while (reply := reader.gets()) is _WAITING:
             if not (data := connection.recv(65536)):
-                raise Unreachable("the server closed the connection")
+                raise UnreachableError("the server closed the connection")
             reader.feed(data)
     except (OSError, RespError) as error:
-        raise Unreachable(f"no answer to {command[0]}: {error}") from None
-    if isinstance(answer, ReplyError):
-        raise Unreachable(f"the server says to {command[0]}: {answer}")
-    return answer
+        raise UnreachableError(f"no reply to {command[0]}: {error}") from None
+    if isinstance(reply, ReplyError):
+        raise UnreachableError(f"the server rejected {command[0]}: {reply}")
+    return reply
 
 
 cdef _find_nodes(fc_respload *load, first, timeout):
-    """Who has which slots. Of a node that cannot be reached others will tell."""
+    """Load the slot map with CLUSTER SLOTS. Slots of unreachable nodes are resolved later by MOVED replies."""
     host = first.getpeername()[0]
-    for begin, end, master, *_ in _ask(first, "CLUSTER", "SLOTS"):
+    for begin, end, master, *_ in _execute(first, "CLUSTER", "SLOTS"):
         try:
             with socket.create_connection((master[0] or host, master[1]), timeout) as connection:
-                fc_respload_place(load, begin, end, _add(load, connection))
+                fc_respload_assign_slots(load, begin, end, _add_node(load, connection))
         except OSError:
             continue
 
@@ -142,39 +142,54 @@ cdef _find_nodes(fc_respload *load, first, timeout):
 def run(str host not None, int port, *, bint cluster=False, uint32_t clients=64, uint32_t pipeline=1, double reads=0.9,
         uint64_t keys=100_000, uint32_t value_bytes=100, bint fill=True, double duration=10.0, double warmup=0.5,
         double timeout=10.0, str user="", str password="", progress=None):
-    """Run a whole load and return its report (the TypedDict Report).
+    """Run a load test and return its Report. Ctrl-C ends the test early and returns partial results.
 
-    clients: how many, each with `pipeline` requests in flight (1 to 4096), in a cluster over all nodes.
-    reads: the share of GETs, 0 to 1; the rest are SETs. keys: how many different ones, drawn evenly; fill: each is
-    written once before the clock starts. duration, warmup, timeout: seconds.
-    progress(phase, seconds, answered, failed) is called once a second; phase is "fill" or "run". Ctrl-C ends the load,
-    and what was measured is reported.
+    Args:
+        pipeline: Requests in flight per client across all nodes, 1 to 4096.
+        reads: Fraction of requests that are GET, 0 to 1. The rest are SET.
+        keys: Number of distinct keys, chosen uniformly.
+        fill: Whether to write every key once before timing starts.
+        duration: Seconds to measure.
+        warmup: Seconds to run before measuring.
+        timeout: Seconds to wait for a connection or a reply.
+        progress: Called once per second with (phase, seconds, completed, failed); phase is "fill" or "run".
 
-    Raises ValueError for options that make no sense, Unreachable when there is no such server, OSError when this
-    process may not have the descriptors.
+    Raises:
+        ValueError: An option is invalid.
+        UnreachableError: The server cannot be reached or rejects a set-up command.
+        OSError: The limit on open files is too low.
     """
     if not 1 <= pipeline <= FC_RESPLOAD_PIPELINE_MAX or clients == 0:
-        raise ValueError(f"clients from 1, pipeline from 1 to {FC_RESPLOAD_PIPELINE_MAX}")
+        raise ValueError(
+            f"clients must be at least 1 and pipeline between 1 and {FC_RESPLOAD_PIPELINE_MAX}, not {clients} "
+            f"and {pipeline}"
+        )
     if not 0 <= reads <= 1:
-        raise ValueError(f"reads is {reads}: a share from 0 to 1")
+        raise ValueError(f"reads is {reads}; it must be between 0 and 1")
     if not 1 <= keys <= FC_RESPLOAD_KEYS_MAX or value_bytes > FC_RESPLOAD_VALUE_MAX:
-        raise ValueError(f"keys from 1 to {FC_RESPLOAD_KEYS_MAX}, values up to {FC_RESPLOAD_VALUE_MAX} bytes")
+        raise ValueError(
+            f"keys must be between 1 and {FC_RESPLOAD_KEYS_MAX} and value_bytes at most "
+            f"{FC_RESPLOAD_VALUE_MAX}, not {keys} and {value_bytes}"
+        )
     if not 0 < duration <= 1e6 or not 0 <= warmup <= 1e6 or not 0 < timeout <= 1e6:
-        raise ValueError("duration and timeout are seconds, more than 0; warmup may be 0")
+        raise ValueError(
+            "duration and timeout must be positive, warmup at least 0, and all at most 1e6 seconds, not "
+            f"{duration}, {timeout} and {warmup}"
+        )
     login = ("AUTH", *((user,) if user else ()), password) if password else ()
-    cdef bytes greeting = pack_command(login) if login else b""
+    cdef bytes setup_commands = pack_command(login) if login else b""
     cdef fc_respload_options o
     o.clients, o.pipeline, o.reads, o.keys, o.value_bytes = clients, pipeline, reads, keys, value_bytes
     o.cluster, o.fill, o.seed = cluster, fill, time.time_ns()
-    o.greeting = fc_slice(greeting, len(greeting))
-    o.greetings = 1 if login else 0
+    o.setup_commands = fc_slice(setup_commands, len(setup_commands))
+    o.setup_replies = 1 if login else 0
     o.warmup_ns, o.duration_ns = <uint64_t>(warmup * 1e9), <uint64_t>(duration * 1e9)
     o.timeout_ns = <uint64_t>(timeout * 1e9)
     allow_descriptors(clients)
     try:
         first = socket.create_connection((host, port), timeout)
     except OSError as error:
-        raise Unreachable(f"cannot reach {host}:{port}: {error.strerror or error}") from None
+        raise UnreachableError(f"cannot reach {host}:{port}: {error.strerror or error}") from None
     cdef fc_respload *load = fc_respload_new(&o)
     if load is NULL:
         first.close()
@@ -182,9 +197,9 @@ def run(str host not None, int port, *, bint cluster=False, uint32_t clients=64,
     try:
         with first:
             if login:
-                _ask(first, *login)
-            _ask(first, "PING")
-            _add(load, first)
+                _execute(first, *login)
+            _execute(first, "PING")
+            _add_node(load, first)
             if cluster:
                 _find_nodes(load, first, timeout)
         return _run(load, progress)
@@ -196,18 +211,18 @@ cdef _run(fc_respload *load, progress):
     cdef uint64_t slice_ns = <uint64_t>(SLICE * 1e9)
     cdef bint done = False
     cdef fc_respload_status st
-    said, used = time.monotonic(), time.process_time()
+    reported_at, cpu_start = time.monotonic(), time.process_time()
     try:
         while not done:
             with nogil:
                 done = fc_respload_run(load, slice_ns)
             PyErr_CheckSignals()
-            if progress is not None and time.monotonic() - said >= 1:
-                said = time.monotonic()
+            if progress is not None and time.monotonic() - reported_at >= 1:
+                reported_at = time.monotonic()
                 st = fc_respload_status_now(load)
                 filling = st.phase == FC_RESPLOAD_FILL
-                answered = st.filled if filling else st.reads + st.writes
-                progress("fill" if filling else "run", _seconds(&st), answered, st.failed)
+                completed = st.filled if filling else st.reads + st.writes
+                progress("fill" if filling else "run", _seconds(&st), completed, st.failed)
     except KeyboardInterrupt:
         fc_respload_stop(load)
     st = fc_respload_status_now(load)
@@ -215,14 +230,14 @@ cdef _run(fc_respload *load, progress):
     return {
         "seconds": seconds,
         "rate": (st.reads + st.writes) / seconds if seconds else 0.0,
-        "reads": {"answered": st.reads, "missing": st.missing, "latency_us": _latency(st.reads, st.read_latency)},
-        "writes": {"answered": st.writes, "latency_us": _latency(st.writes, st.write_latency)},
+        "reads": {"completed": st.reads, "missing": st.missing, "latency_us": _latency(st.reads, st.read_latency)},
+        "writes": {"completed": st.writes, "latency_us": _latency(st.writes, st.write_latency)},
         "failed": st.failed,
         "errors": {st.errors[i].word.decode("latin-1"): st.errors[i].count
                    for i in range(FC_RESPLOAD_ERRORS_MAX) if st.errors[i].count},
         "redirected": st.redirected,
         "connections": st.connections,
-        "cpu_seconds": time.process_time() - used,
+        "cpu_seconds": time.process_time() - cpu_start,
         "interrupted": not done,
     }
 
@@ -234,7 +249,7 @@ cdef double _seconds(const fc_respload_status *st) noexcept:
 cdef _latency(uint64_t count, const uint64_t *cells):
     if not count:
         return None
-    found = {"mean": cells[FC_HIST_SUM] / 1e3 / count}
+    summary = {"mean": cells[FC_HIST_SUM] / 1e3 / count}
     for name, q in QUANTILES.items():
-        found[name] = fc_hist_quantile(FC_RESPLOAD_LATENCY, cells, q) / 1e3
-    return found
+        summary[name] = fc_hist_quantile(FC_RESPLOAD_LATENCY, cells, q) / 1e3
+    return summary

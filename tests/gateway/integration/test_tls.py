@@ -559,7 +559,7 @@ def test_settings_that_cannot_be_used(place: Place) -> None:
     for tls, said in (
         (f"{{{listen}}}", "required key certificate"),
         (f"{{certificates: [{good}]}}", "at least one address is required"),
-        (f"{{{listen}, certificates: [{swapped}]}}", "the private key is not the certificate's"),
+        (f"{{{listen}, certificates: [{swapped}]}}", "the private key does not match the certificate"),
         (f"{{{listen}, certificates: [{{file: /nowhere, key: /nowhere}}]}}", "/nowhere: No such file"),
         (f"{{{listen}, certificates: [{good}], ciphers: NONSENSE}}", "ciphers"),
         (f"{{{listen}, certificates: [{good}], client_certificates: {{ca_file: /nowhere}}}}", "/nowhere"),

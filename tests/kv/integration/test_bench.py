@@ -28,7 +28,7 @@ def test_one_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
         assert main([*command, "--json", "--pipeline", "4", "--ratio", "3:1", "--value", "20000"]) == OK
         report = json.loads(capsys.readouterr().out)
-        reads, writes = report["reads"]["answered"], report["writes"]["answered"]
+        reads, writes = report["reads"]["completed"], report["writes"]["completed"]
         assert report["rate"] == pytest.approx((reads + writes) / report["seconds"])
         assert reads + writes > 100 and 0.6 < reads / (reads + writes) < 0.9
         assert (
@@ -77,7 +77,7 @@ def test_a_cluster_whose_leader_stops(tmp_path: Path) -> None:
         )
         stopping.join(SECONDS)
         assert report["redirected"] and report["connections"] > 8
-        assert report["reads"]["answered"] + report["writes"]["answered"] > seen[0] + 100
+        assert report["reads"]["completed"] + report["writes"]["completed"] > seen[0] + 100
     finally:
         cluster.stop()
 

@@ -100,7 +100,7 @@ class Client:
 
     def follow(self, slot: int, ring: int, offset: int) -> None: ...
 
-    def leave(self, slot: int) -> None:
+    def unsubscribe(self, slot: int) -> None:
         self._engine.subscribed.discard(slot)
 
     def pause(self) -> None: ...

@@ -1,14 +1,14 @@
 import socket
 
 from fastcore.channels import Channels
-from fastcore.fanout import Client, Fanout, Manner
+from fastcore.fanout import Client, ConnectionOptions, Fanout
 from fastcore.reactor import Reactor
 from fastcore.websocket import Encoder
 from tests.support.leaks.table import operation
 
 REACTOR = Reactor()
 FANOUT = Fanout(REACTOR, Channels(ring=1 << 20, channels=64))
-MANNER = Manner(text=b"{}")
+OPTIONS = ConnectionOptions(text=b"{}")
 ENCODER = Encoder("client")
 
 
@@ -21,7 +21,7 @@ class Session:
     def message(self, data: bytes, binary: bool) -> None:
         self.client.send(data, binary=binary)
 
-    def overtaken(self) -> None:
+    def overrun(self) -> None:
         pass
 
     def closed(self, code: int) -> None:
@@ -31,7 +31,7 @@ class Session:
 def come() -> tuple[Session, socket.socket]:
     ours, theirs = socket.socketpair()
     session = Session()
-    Client(FANOUT, ours, session, MANNER, rest=ENCODER.text("early"))
+    Client(FANOUT, ours, session, OPTIONS, rest=ENCODER.text("early"))
     return session, theirs
 
 
@@ -48,7 +48,7 @@ STAYING, FAR = come()
 
 @operation("a message, its answer, a publication")
 def heard() -> None:
-    where = STAYING.client.enter("news")
+    where = STAYING.client.subscribe("news")
     STAYING.client.follow(where.slot, where.ring, where.offset)
     FAR.send(ENCODER.text("hello"))
     FANOUT.channels.publish("news", b"x")
@@ -57,13 +57,13 @@ def heard() -> None:
     FAR.recv(1000)
     FANOUT.subscribers(where.slot)
     FANOUT.stats()
-    STAYING.client.leave(where.slot)
+    STAYING.client.unsubscribe(where.slot)
 
 
 @operation("a client who comes, subscribes and goes", weight=20)
 def came() -> None:
     session, far = come()
-    where = session.client.enter("news")
+    where = session.client.subscribe("news")
     session.client.follow(where.slot, where.ring)
     FANOUT.channels.publish("news", b"x")
     session.client.pause()

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from fastcore._internal.loadgen import Generator, Unreachable, run
+from fastcore._internal.loadgen import Generator, UnreachableError, run
 from fastcore_services.cli.main import main
 from tests.support.ports import free_ports
 
@@ -22,22 +22,22 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
 OK_CLOSE = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhello"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n"
 
-Answer = Callable[[int, bytes], bytes | None]
+Responder = Callable[[int, bytes], bytes | None]
 
 
 class Server:
-    """Threads that answer request number n (over all connections) with what `answer(n, head)` says.
+    """A threaded server that replies to its n-th request with `respond(n, head)`.
 
-    Bytes are sent; the connection ends after `Connection: close`, after half an answer, and on None (nothing sent).
+    It closes the connection after `Connection: close`, after a truncated response, or if `respond` returns None.
     """
 
-    def __init__(self, answer: Answer):
-        self.answer = answer
+    def __init__(self, respond: Responder):
+        self.respond = respond
         self.listener = socket.create_server(("127.0.0.1", 0), backlog=512)
         self.port: int = self.listener.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}/"
         self.requests: list[bytes] = []
-        self.drops_all = self.answers_once = False
+        self.drops_all = self.responds_once = False
         self._lock = threading.Lock()
         self._threads = [threading.Thread(target=self._accept)]
         self._open: set[socket.socket] = set()
@@ -71,11 +71,11 @@ class Server:
                 with self._lock:
                     self.requests.append(head)
                     n = len(self.requests) - 1
-                reply = self.answer(n, head)
+                reply = self.respond(n, head)
                 if reply is None:
                     return
                 client.sendall(reply)
-                if self.answers_once or b"Connection: close" in reply or not reply.endswith((b"hello", b"\r\n\r\n")):
+                if self.responds_once or b"Connection: close" in reply or not reply.endswith((b"hello", b"\r\n\r\n")):
                     return
         except OSError:
             return
@@ -91,7 +91,7 @@ class Server:
     def hang_up(self) -> None:
         with self._lock:
             for client in self._open:
-                with suppress(OSError):  # the client was first
+                with suppress(OSError):  # The client may have closed already.
                     client.shutdown(socket.SHUT_RDWR)
 
     def stop(self) -> None:
@@ -103,15 +103,15 @@ class Server:
 
 
 @contextmanager
-def serving(answer: Answer) -> Iterator[Server]:
-    server = Server(answer)
+def serving(respond: Responder) -> Iterator[Server]:
+    server = Server(respond)
     try:
         yield server
     finally:
         server.stop()
 
 
-def always(reply: bytes) -> Answer:
+def always(reply: bytes) -> Responder:
     return lambda n, head: reply
 
 
@@ -139,13 +139,13 @@ def test_every_request_is_counted_once(reply: bytes, more: dict) -> None:
         assert 60 <= report["connections"]["opened"] <= 63
     else:
         assert report["connections"]["opened"] == 3
-    if "pipeline" not in more:  # behind an answer with close they are asked again
+    if "pipeline" not in more:  # Requests pipelined after Connection: close are sent again.
         assert len(server.requests) == 60
         assert report["bytes_received"] == 60 * len(reply)
         assert report["bytes_sent"] == sum(len(head) + 4 for head in server.requests)
 
 
-def test_what_is_sent() -> None:
+def test_request_has_configured_method_target_and_headers() -> None:
     with serving(always(OK_CLOSE)) as server:
         run(server.url + "a?b=c", connections=1, requests=1, keepalive=False, headers=[("X-One", "1")])
         run(server.url, connections=1, requests=1, method="POST", headers=[("Host", "other")])
@@ -162,21 +162,21 @@ def test_what_is_sent() -> None:
     assert "Content-Length: 0" in second
 
 
-def test_head_has_no_body() -> None:
+def test_head_response_completes_without_body() -> None:
     with serving(always(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n")) as server:
         report = run(server.url, connections=2, requests=20, method="HEAD")
     assert no_errors(report)
     assert report["responses"] == 20
 
 
-def test_a_body_that_ends_with_the_connection() -> None:
+def test_close_delimited_body_counts_as_response() -> None:
     with serving(always(b"HTTP/1.1 200 OK\r\n\r\nuntil the end")) as server:
         report = run(server.url, connections=2, requests=10)
     assert no_errors(report)
     assert report["responses"] == 10
 
 
-def test_statuses_are_told_apart() -> None:
+def test_responses_are_counted_by_status() -> None:
     codes = [b"200 OK", b"301 Moved", b"404 Not Found", b"503 Busy"]
     reply = [b"HTTP/1.1 " + code + b"\r\nContent-Length: 0\r\n\r\n" for code in codes]
     with serving(lambda n, head: reply[n % 4]) as server:
@@ -186,19 +186,18 @@ def test_statuses_are_told_apart() -> None:
     assert report["failed"] == 0
 
 
-def test_closed_between_requests_is_no_error() -> None:
-    """The answer does not say that the server closes; by the time of the next request it has."""
+def test_idle_close_is_not_a_failure() -> None:
+    """The server closes after each response without sending Connection: close."""
     with serving(always(OK)) as server:
-        server.answers_once = True
+        server.responds_once = True
         report = run(server.url, connections=1, rate=2, requests=4)
     assert no_errors(report)
     assert report["responses"] == 4
     assert report["connections"]["closed_idle"] >= 3
 
 
-def test_an_end_that_nobody_has_noticed_yet_is_no_error() -> None:
-    """The next request becomes due first, then the server closes, and only then the generator gets to run: the loop
-    hears of both at once, of the due time first."""
+def test_idle_close_just_before_write_is_not_a_failure() -> None:
+    """The request timer and the server's FIN arrive in one event batch, with the timer first."""
     with serving(always(OK)) as server:
         generator = Generator(server.url, connections=1, rate=1, requests=2)
         while generator.progress()[1] == 0:
@@ -231,7 +230,9 @@ def pattern(n: int, every: int, other: bytes | None) -> bytes | None:
     ids=["reset", "half a body", "half a head", "half a chunk", "no HTTP"],
 )
 @pytest.mark.parametrize("rate", [None, 2000.0])
-def test_each_failure_has_its_kind(kind: str, other: bytes | None, cause: str | None, rate: float | None) -> None:
+def test_failures_are_counted_by_category(
+    kind: str, other: bytes | None, cause: str | None, rate: float | None
+) -> None:
     with serving(lambda n, head: pattern(n, 10, other)) as server:
         report = run(server.url, connections=2, requests=50, rate=rate)
     expected = {name: 5 if name == kind else 0 for name in report["errors"]}
@@ -241,35 +242,35 @@ def test_each_failure_has_its_kind(kind: str, other: bytes | None, cause: str | 
     assert sum(report["causes"].values()) == (5 if cause else 0)
 
 
-def test_no_answer_in_time() -> None:
+def test_late_response_counts_as_timeout() -> None:
     release = threading.Event()
 
-    def answer(n: int, head: bytes) -> bytes:
+    def respond(n: int, head: bytes) -> bytes:
         if n == 3:
             release.wait(10)
         return OK
 
-    with serving(answer) as server:
+    with serving(respond) as server:
         report = run(server.url, connections=1, requests=10, timeout=1)
         release.set()
     assert report["errors"]["timeout"] == report["failed"] == 1
     assert report["responses"] == 9
 
 
-def test_refused_while_running() -> None:
-    def answer(n: int, head: bytes) -> bytes:
+def test_refused_connection_counts_as_connect_failure() -> None:
+    def respond(n: int, head: bytes) -> bytes:
         if n == 6:
             server.refuse()
         return OK_CLOSE
 
-    with serving(answer) as server:
+    with serving(respond) as server:
         report = run(server.url, connections=1, requests=9, keepalive=False)
     assert report["responses"] == 7
     assert report["errors"]["connect"] == report["failed"] == 2
     assert report["causes"] == {"Connection refused": 2}
 
 
-def test_a_server_that_closes_at_once() -> None:
+def test_close_after_accept_counts_as_reset() -> None:
     with serving(always(OK)) as server:
         server.drops_all = True
         closed = run(server.url, connections=4, requests=8)
@@ -285,7 +286,7 @@ LARGE = bytes(range(256)) * 65536  # more than both socket buffers hold
 
 @contextmanager
 def scripted(*scripts: Callable[[socket.socket], object]) -> Iterator[str]:
-    """The URL of a server with one script for each connection, after the probe. It ends with the last script."""
+    """Yield the URL of a server that runs one script per connection, after the generator's probe connection."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         # Linux can otherwise grow the receive buffer to 32 MB, which would hold all of LARGE.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
@@ -314,7 +315,7 @@ def scripted(*scripts: Callable[[socket.socket], object]) -> Iterator[str]:
 
 
 def read_request(client: socket.socket, body_bytes: int) -> bytes:
-    """One request with a body of that size; returns the body, so a script that ends here keeps the connection."""
+    """Read one request and return its body of `body_bytes`."""
     got = b""
     while b"\r\n\r\n" not in got:
         got += client.recv(1)
@@ -339,8 +340,8 @@ def test_a_large_body_arrives_whole() -> None:
 
 
 @pytest.mark.parametrize("close", [True, False])
-def test_an_early_answer_ends_the_connection_and_is_no_error(close: bool) -> None:
-    """Nobody reads the rest of the body, so a second request behind it would never arrive."""
+def test_response_before_end_of_upload_reconnects_without_failure(close: bool) -> None:
+    """The server does not read the rest of the body, so the connection cannot carry a second request."""
 
     def refuse(client: socket.socket) -> bool:
         client.recv(1000)
@@ -354,19 +355,19 @@ def test_an_early_answer_ends_the_connection_and_is_no_error(close: bool) -> Non
     assert report["bytes_sent"] < 2 * len(LARGE)
 
 
-def test_pipelined_requests_that_were_never_written_are_no_errors() -> None:
-    """Of three, the first is answered, the second partly written when the connection ends, the third not at all."""
+def test_unwritten_pipelined_requests_are_not_failures() -> None:
+    """When the connection ends, the first request is complete, the second partly written and the third unwritten."""
 
-    def answer_one(client: socket.socket) -> None:
+    def respond_once(client: socket.socket) -> None:
         read_request(client, len(LARGE))
         client.sendall(OK)
         client.recv(1)
 
-    def answer(client: socket.socket) -> None:
+    def respond(client: socket.socket) -> None:
         read_request(client, len(LARGE))
         client.sendall(OK_CLOSE)
 
-    with scripted(answer_one, answer) as url:
+    with scripted(respond_once, respond) as url:
         report = run(url, connections=1, requests=3, pipeline=3, method="POST", body=LARGE)
     assert (report["requests"], report["responses"], report["failed"]) == (3, 2, 1)
     assert report["errors"]["reset_before_response"] == 1
@@ -384,8 +385,8 @@ BEHAVIOURS: dict[str, bytes | None] = {
 
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.sampled_from(sorted(BEHAVIOURS)), min_size=1, max_size=12), st.booleans())
-def test_any_order_of_behaviours_is_counted(script: list[str], keepalive: bool) -> None:
-    # a connection that brought nothing is held back for 100 ms, which would make this test slow: answer first
+def test_counts_match_random_sequence_of_server_behaviours(script: list[str], keepalive: bool) -> None:
+    # Precede each step with a success, to avoid the 100 ms back-off after a connection without a response.
     script = [step for pair in zip(["responses"] * len(script), script, strict=True) for step in pair]
     with serving(lambda n, head: BEHAVIOURS[script[n]]) as server:
         report = run(server.url, connections=1, requests=len(script), keepalive=keepalive or len(script) > 8)
@@ -395,14 +396,14 @@ def test_any_order_of_behaviours_is_counted(script: list[str], keepalive: bool) 
     assert len(server.requests) == len(script)
 
 
-def test_the_rate_is_kept() -> None:
+def test_open_loop_keeps_rate_without_drift() -> None:
     arrivals: list[float] = []
 
-    def answer(n: int, head: bytes) -> bytes:
+    def respond(n: int, head: bytes) -> bytes:
         arrivals.append(time.monotonic())
         return OK
 
-    with serving(answer) as server:
+    with serving(respond) as server:
         report = run(server.url, connections=4, rate=400, duration=3)
     assert no_errors(report)
     assert report["requests"] + report["unsent"] == 1200
@@ -413,17 +414,17 @@ def test_the_rate_is_kept() -> None:
     assert abs(min(lateness[half:]) - min(lateness[:half])) < 0.02 * 1.5
 
 
-def test_a_stall_is_felt_by_every_request_it_delays() -> None:
-    """One pause of 0.4 s in a second at 200/s: 80 requests were due in it. A closed loop would see one slow answer."""
+def test_open_loop_avoids_coordinated_omission() -> None:
+    """A 0.4 s stall at 200 requests/s delays 80 requests in an open loop, but only one in a closed loop."""
 
-    def answer(n: int, head: bytes) -> bytes:
+    def respond(n: int, head: bytes) -> bytes:
         if n == 20:
             time.sleep(0.4)
         return OK
 
-    with serving(answer) as server:
+    with serving(respond) as server:
         opened = run(server.url, connections=1, rate=200, requests=200)
-    with serving(answer) as server:
+    with serving(respond) as server:
         closed = run(server.url, connections=1, requests=200)
     assert opened["responses"] == closed["responses"] == 200
     assert opened["latency_us"]["max"] >= 400_000
@@ -432,25 +433,25 @@ def test_a_stall_is_felt_by_every_request_it_delays() -> None:
     assert closed["latency_us"]["p90"] < 200_000
 
 
-def test_quantiles_against_known_delays() -> None:
-    """Of 200 answers 160 take 20 ms, 30 take 60 ms and 10 take 150 ms (and what the machine adds)."""
+def test_latency_quantiles_match_known_delays() -> None:
+    """Of 200 responses, 160 are delayed by 20 ms, 30 by 60 ms and 10 by 150 ms."""
     connections: dict[threading.Thread, list[tuple[float, float]]] = {}
 
-    def answer(n: int, head: bytes) -> bytes:
+    def respond(n: int, head: bytes) -> bytes:
         arrived = time.monotonic()
         time.sleep(0.15 if n % 20 == 0 else 0.06 if n % 20 in (5, 10, 15) else 0.02)
         connections.setdefault(threading.current_thread(), []).append((arrived, time.monotonic()))
         return OK
 
-    with serving(answer) as server:
+    with serving(respond) as server:
         begin = time.monotonic()
         latency = run(server.url, connections=10, requests=200)["latency_us"]
         end = time.monotonic()
-    # A request starts after the previous answer on its connection and ends before the next request arrives.
+    # A request starts after the previous response on its connection and ends before the next request arrives.
     # That gives an upper bound for each latency under any load. A quarter is added for the histogram's rounding.
     bounds = []
     for served in connections.values():
-        starts = [begin, *(answered for _, answered in served[:-1])]
+        starts = [begin, *(responded for _, responded in served[:-1])]
         ends = [*(arrived for arrived, _ in served[1:]), end]
         bounds += [1.25e6 * (last - first) for first, last in zip(starts, ends, strict=True)]
     bounds.sort()
@@ -461,7 +462,7 @@ def test_quantiles_against_known_delays() -> None:
     assert 32_500 <= latency["mean"] < sum(bounds) / 200  # 0.8 * 20 + 0.15 * 60 + 0.05 * 150
 
 
-def test_warm_up_is_reported_apart() -> None:
+def test_warmup_is_reported_separately() -> None:
     with serving(always(OK)) as server:
         report = run(server.url, connections=2, rate=100, warmup=0.2, duration=1)
     assert report["warmup"]["requests"] == report["warmup"]["responses"] == 20
@@ -470,14 +471,14 @@ def test_warm_up_is_reported_apart() -> None:
     assert report["seconds"] == pytest.approx(1)
 
 
-def test_stopping_leaves_what_is_in_flight() -> None:
+def test_stop_reports_in_flight_requests_as_unfinished() -> None:
     release = threading.Event()
 
-    def answer(n: int, head: bytes) -> bytes:
+    def respond(n: int, head: bytes) -> bytes:
         release.wait(10)
         return OK
 
-    with serving(answer) as server:
+    with serving(respond) as server:
         generator = Generator(server.url, connections=3, duration=60)
         while len(server.requests) < 3:
             assert not generator.step(0.01)
@@ -491,11 +492,11 @@ def test_stopping_leaves_what_is_in_flight() -> None:
 
 
 def test_a_rate_that_is_too_high_leaves_requests_unsent() -> None:
-    def answer(n: int, head: bytes) -> bytes:
+    def respond(n: int, head: bytes) -> bytes:
         time.sleep(0.05)
         return OK
 
-    with serving(answer) as server:
+    with serving(respond) as server:
         report = run(server.url, connections=1, rate=100, duration=0.5)
     assert report["requests"] + report["unsent"] == 50
     assert report["unsent"] > 30
@@ -506,9 +507,9 @@ def test_a_rate_that_is_too_high_leaves_requests_unsent() -> None:
     ("options", "message"),
     [
         ({"requests": 0}, "more than 0"),
-        ({}, "how long"),
+        ({}, "duration or requests is required"),
         ({"duration": 1, "rate": 0}, "rate is 0"),
-        ({"duration": 1, "connections": 0}, "connections from 1"),
+        ({"duration": 1, "connections": 0}, "connections must be at least 1"),
         ({"duration": 1, "pipeline": 1025}, "1024"),
         ({"duration": 1, "pipeline": 2, "keepalive": False}, "pipeline"),
         ({"duration": 1, "timeout": 0}, "timeouts"),
@@ -516,28 +517,28 @@ def test_a_rate_that_is_too_high_leaves_requests_unsent() -> None:
         ({"duration": 1, "method": "G T"}, "not be valid HTTP"),
         ({"duration": 1, "headers": [("A", "x\r\nB: y")]}, "line break"),
         ({"duration": 1, "headers": [("Bad Name", "x")]}, "not be valid HTTP"),
-        ({"duration": 1, "headers": [("Content-Length", "3")]}, "follows"),
+        ({"duration": 1, "headers": [("Content-Length", "3")]}, "derived from other options"),
     ],
 )
-def test_options_that_make_no_sense(options: dict, message: str) -> None:
+def test_invalid_options_raise_value_error(options: dict, message: str) -> None:
     with pytest.raises(ValueError, match=message):
         run("http://127.0.0.1:1/", **options)
 
 
 @pytest.mark.parametrize("url", ["https://x/", "x", "http://", "http://u:p@x/"])
-def test_urls_it_cannot_load(url: str) -> None:
-    with pytest.raises(ValueError, match=r"write http|credentials"):
+def test_unsupported_urls_raise_value_error(url: str) -> None:
+    with pytest.raises(ValueError, match=r"must have the form http|credentials"):
         run(url, duration=1)
 
 
-def test_nobody_there() -> None:
+def test_closed_port_raises_unreachable_error() -> None:
     port = free_ports(1)[0]
-    with pytest.raises(Unreachable, match=f"cannot reach 127.0.0.1:{port}: Connection refused"):
+    with pytest.raises(UnreachableError, match=f"cannot reach 127.0.0.1:{port}: Connection refused"):
         run(f"http://127.0.0.1:{port}/", duration=1)
 
 
-class TestCommand:
-    def test_text(self, capsys: pytest.CaptureFixture[str]) -> None:
+class TestBenchCommand:
+    def test_text_output_lists_statuses_and_failures(self, capsys: pytest.CaptureFixture[str]) -> None:
         with serving(lambda n, head: pattern(n, 10, None)) as server:
             assert main(["bench", server.url, "-n", "20", "-c", "1"]) == 1
         out = capsys.readouterr().out
@@ -545,7 +546,7 @@ class TestCommand:
         assert "200: 18" in out
         assert "failed     2  (connection lost before the response: 2)" in out
 
-    def test_json(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_json_flag_prints_report_as_json(self, capsys: pytest.CaptureFixture[str]) -> None:
         with serving(always(OK)) as server:
             assert main(["bench", server.url, "-n", "20", "-c", "2", "--json", "-b", "x", "-H", "A: b"]) == 0
         report = json.loads(capsys.readouterr().out)
@@ -553,24 +554,24 @@ class TestCommand:
         assert server.requests[0].startswith(b"POST / HTTP/1.1\r\n")
         assert b"\r\nA: b\r\n" in server.requests[0]
 
-    def test_answers_that_are_errors_fail_the_command(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_5xx_responses_exit_with_1(self, capsys: pytest.CaptureFixture[str]) -> None:
         with serving(always(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")) as server:
             assert main(["bench", server.url, "-n", "5", "-c", "1"]) == 1
         assert "502: 5" in capsys.readouterr().out
 
-    def test_unreachable_is_69(self, capsys: pytest.CaptureFixture[str]) -> None:
+    def test_unreachable_target_exits_with_69(self, capsys: pytest.CaptureFixture[str]) -> None:
         assert main(["bench", f"http://127.0.0.1:{free_ports(1)[0]}/"]) == 69
         assert "Connection refused" in capsys.readouterr().err
 
-    def test_ctrl_c_prints_what_was_measured(self) -> None:
-        answered = threading.Event()
+    def test_ctrl_c_prints_partial_results(self) -> None:
+        responded = threading.Event()
 
-        def answer(n: int, head: bytes) -> bytes:
-            if n == 1:  # With one connection, the second request shows that the first answer was counted.
-                answered.set()
+        def respond(n: int, head: bytes) -> bytes:
+            if n == 1:  # With one connection, the second request shows that the first response was counted.
+                responded.set()
             return OK
 
-        with serving(answer) as server:
+        with serving(respond) as server:
             command = [
                 sys.executable,
                 "-m",
@@ -585,7 +586,7 @@ class TestCommand:
             ]
             command += ["-c", "1"]
             process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-            assert answered.wait(30)
+            assert responded.wait(30)
             process.send_signal(signal.SIGINT)
             out, _ = process.communicate(timeout=30)
         report = json.loads(out)

@@ -1,4 +1,4 @@
-"""fastcore.fanout: WebSocket clients at the ends of socket pairs, and what their sessions hear."""
+"""Tests of fastcore.fanout, with WebSocket clients on socket pairs."""
 
 import os
 import socket
@@ -11,96 +11,96 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore.channels import Channels
-from fastcore.fanout import NO_PONG, SLOW, Client, Fanout, Manner
+from fastcore.fanout import NO_PONG, SLOW, Client, ConnectionOptions, Fanout
 from fastcore.reactor import Reactor
 from fastcore.websocket import Binary, Close, Deflate, Encoder, FrameParser, Ping, Pong, Text
 from fastcore.websocket.handshake import server_handshake
 
-QUIET = Manner(ping=0)
+QUIET = ConnectionOptions(ping=0)
 REACTOR = Reactor()
 
 
 class Session:
-    """Notes what it hears; `on_message` may do more."""
+    """Records its callbacks. Tests can set `on_message` to react to messages."""
 
     client: Client
 
     def __init__(self) -> None:
-        self.said: list[tuple[bytes, bool]] = []
+        self.messages: list[tuple[bytes, bool]] = []
         self.codes: list[int] = []
-        self.overtakes = 0
+        self.overruns = 0
         self.on_message: Callable[[bytes], object] = lambda data: None
 
     def message(self, data: bytes, binary: bool) -> None:
-        self.said.append((data, binary))
+        self.messages.append((data, binary))
         self.on_message(data)
 
-    def overtaken(self) -> None:
-        self.overtakes += 1
+    def overrun(self) -> None:
+        self.overruns += 1
 
     def closed(self, code: int) -> None:
         self.codes.append(code)
 
 
-class Far:
-    """The client's own end."""
+class Peer:
+    """A fan-out Client together with the remote end of its socket."""
 
-    def __init__(self, fanout: Fanout, manner: Manner = QUIET, deflate: Deflate | None = None, **more: Any):
-        ours, self.sock = socket.socketpair()
+    def __init__(self, fanout: Fanout, options: ConnectionOptions = QUIET, deflate: Deflate | None = None, **more: Any):
+        server_sock, self.sock = socket.socketpair()
         self.sock.setblocking(False)
         self.session = Session()
-        self.client = Client(fanout, ours, self.session, manner, deflate=deflate, **more)
-        assert ours.fileno() == -1
+        self.client = Client(fanout, server_sock, self.session, options, deflate=deflate, **more)
+        assert server_sock.fileno() == -1
         self.encoder = Encoder("client", deflate=deflate)
         self.parser = FrameParser("client", deflate=deflate)
 
     def subscribe(self, channel: str) -> int:
-        where = self.client.enter(channel)
-        self.client.follow(where.slot, where.ring, where.offset)
-        return where.slot
+        position = self.client.subscribe(channel)
+        self.client.follow(position.slot, position.ring, position.offset)
+        return position.slot
 
     def read(self) -> list[Any]:
-        turn()
+        run_loop()
         found: list[Any] = []
         try:
             while data := self.sock.recv(1 << 20):
                 found += self.parser.feed(data)
-                turn()
+                run_loop()
         except BlockingIOError:
             pass
         return found
 
 
-def turn(rounds: int = 100) -> None:
+def run_loop(rounds: int = 100) -> None:
     while rounds and REACTOR.run_once(0):
         rounds -= 1
 
 
-def until(is_so: Callable[[], object]) -> None:
-    late = time.monotonic() + 10
-    while not is_so():
+def until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 10
+    while not condition():
         REACTOR.run_once(0.01)
-        assert time.monotonic() < late, "it did not happen"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
 
 
 @pytest.fixture
 def fanout() -> Iterator[Fanout]:
-    made = Fanout(REACTOR, Channels(ring=1 << 16, channels=64), compress=50)
-    yield made
-    for session in [session for slot in range(64) for session in made.subscribers(slot)]:
+    instance = Fanout(REACTOR, Channels(ring=1 << 16, channels=64), compress=50)
+    yield instance
+    for session in [session for slot in range(64) for session in instance.subscribers(slot)]:
         session.client.close()
-    until(lambda: not made.stats()["clients"])
-    made.close()
+    until(lambda: not instance.stats()["clients"])
+    instance.close()
 
 
-def leave(*clients: Far) -> None:
-    for far in clients:
-        far.sock.close()
-    until(lambda: all(far.session.codes for far in clients))
+def disconnect(*clients: Peer) -> None:
+    for peer in clients:
+        peer.sock.close()
+    until(lambda: all(peer.session.codes for peer in clients))
 
 
 def test_publications_reach_subscribers(fanout: Fanout) -> None:
-    one, other = Far(fanout), Far(fanout)
+    one, other = Peer(fanout), Peer(fanout)
     slot = one.subscribe("news")
     assert other.subscribe("news") == slot
     assert fanout.count(slot) == 2
@@ -109,208 +109,210 @@ def test_publications_reach_subscribers(fanout: Fanout) -> None:
     fanout.channels.publish("news", b"\xff", binary=True)
     fanout.channels.publish("weather", b"rain")
     assert one.read() == other.read() == [Text("text"), Binary(b"\xff")]
-    assert other.client.leave(slot)
-    assert not other.client.leave(slot)
+    assert other.client.unsubscribe(slot)
+    assert not other.client.unsubscribe(slot)
     fanout.channels.publish("news", b"more")
     assert (one.read(), other.read()) == ([Text("more")], [])
     assert not one.client.lagging
-    assert one.client.behind == 0
-    leave(one, other)
+    assert one.client.lag_bytes == 0
+    disconnect(one, other)
     assert one.session.codes == [1006]
     stats = fanout.stats()
     assert (stats["deliveries"], stats["clients"], stats["subscriptions"], stats["topics"]) == (5, 0, 0, 0)
 
 
-def test_messages_and_answers(fanout: Fanout) -> None:
-    far = Far(fanout, rest=Encoder("client").text("early"))
-    far.session.on_message = lambda data: far.client.send(data[::-1])
-    assert far.session.said == []  # `client` is known to its session before it says anything
-    far.sock.send(far.encoder.text("hello") + far.encoder.binary(b"\x00\x01") + far.encoder.ping("p"))
-    assert far.read() == [Text("ylrae"), Text("olleh"), Text("\x01\x00"), Pong(b"p")]
-    assert far.session.said == [(b"early", False), (b"hello", False), (b"\x00\x01", True)]
-    assert far.client.send(bytearray(b"b"), binary=True)
-    assert far.read() == [Binary(b"b")]
-    far.client.pause()
-    far.sock.send(far.encoder.text("later"))
-    turn()
-    assert len(far.session.said) == 3
-    far.client.resume()
-    turn()
-    assert far.session.said[3:] == [(b"later", False)]
-    leave(far)
-    assert not far.client.send(b"x")
-    assert far.client.closing
+def test_session_receives_messages_and_sends_replies(fanout: Fanout) -> None:
+    peer = Peer(fanout, rest=Encoder("client").text("early"))
+    peer.session.on_message = lambda data: peer.client.send(data[::-1])
+    assert peer.session.messages == []  # No message is delivered before the loop runs.
+    peer.sock.send(peer.encoder.text("hello") + peer.encoder.binary(b"\x00\x01") + peer.encoder.ping("p"))
+    assert peer.read() == [Text("ylrae"), Text("olleh"), Text("\x01\x00"), Pong(b"p")]
+    assert peer.session.messages == [(b"early", False), (b"hello", False), (b"\x00\x01", True)]
+    assert peer.client.send(bytearray(b"b"), binary=True)
+    assert peer.read() == [Binary(b"b")]
+    peer.client.pause()
+    peer.sock.send(peer.encoder.text("later"))
+    run_loop()
+    assert len(peer.session.messages) == 3
+    peer.client.resume()
+    run_loop()
+    assert peer.session.messages[3:] == [(b"later", False)]
+    disconnect(peer)
+    assert not peer.client.send(b"x")
+    assert peer.client.closing
     with pytest.raises(ConnectionError):
-        far.client.enter("news")
+        peer.client.subscribe("news")
 
 
 @pytest.mark.parametrize("failure", ["reset", "reply", "publication"])
 def test_messages_of_a_broken_connection_are_delivered_before_it_closes(fanout: Fanout, failure: str) -> None:
-    far, messages = Far(fanout, Manner(ping=0, reads_to_end=True)), [b"%d" % n * 20_000 for n in range(5)]
-    far.subscribe("news")
-    far.session.on_message = lambda _: far.client.pause()
-    far.sock.sendall(b"".join(far.encoder.binary(message) for message in messages))
-    until(lambda: far.session.said)
+    peer, messages = Peer(fanout, ConnectionOptions(ping=0, reads_to_end=True)), [b"%d" % n * 20_000 for n in range(5)]
+    peer.subscribe("news")
+    peer.session.on_message = lambda _: peer.client.pause()
+    peer.sock.sendall(b"".join(peer.encoder.binary(message) for message in messages))
+    until(lambda: peer.session.messages)
     if failure == "reset":
-        far.client.send(b"unread")
-    far.sock.close()
+        peer.client.send(b"unread")
+    peer.sock.close()
     if failure == "reply":
-        far.client.send(b"late")
+        peer.client.send(b"late")
     elif failure == "publication":
         fanout.channels.publish("news", b"late")
-    until(lambda: far.client.closing)
-    assert not far.client.send(b"x") and not fanout.stats()["subscriptions"]
+    until(lambda: peer.client.closing)
+    assert not peer.client.send(b"x") and not fanout.stats()["subscriptions"]
     until(lambda: not REACTOR.run_once(0))  # The loop is idle while the client is paused.
-    until(lambda: far.client.resume() or far.session.codes)
-    assert (far.session.said, far.session.codes) == ([(message, True) for message in messages], [1006])
+    until(lambda: peer.client.resume() or peer.session.codes)
+    assert (peer.session.messages, peer.session.codes) == ([(message, True) for message in messages], [1006])
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])
 def test_incomplete_messages_are_limited_in_total(fanout: Fanout, is_stalled: bool) -> None:
-    manner = Manner(ping=0, write=0.001 if is_stalled else 1000, incomplete=200_000)
-    senders = [Far(fanout, manner, message_max=100_000) for _ in range(3)]
+    options = ConnectionOptions(ping=0, write=0.001 if is_stalled else 1000, incomplete=200_000)
+    senders = [Peer(fanout, options, message_max=100_000) for _ in range(3)]
     frame = senders[0].encoder.binary(b"x" * 100_000)
-    for far in senders:
+    for peer in senders:
         time.sleep(0.005)
-        far.sock.sendall(frame[:80_000])
-        turn()
+        peer.sock.sendall(frame[:80_000])
+        run_loop()
     victim = senders.pop(0 if is_stalled else 2)
     assert [close.code for close in victim.read()] == victim.session.codes == [1013]
     victim.sock.close()
-    for far in senders:
-        far.sock.sendall(frame[80_000:])
-        turn()
-    for far in senders:  # Complete messages no longer count.
-        far.sock.sendall(frame)
-        turn()
-        assert len(far.session.said) == 2
-        leave(far)
+    for peer in senders:
+        peer.sock.sendall(frame[80_000:])
+        run_loop()
+    for peer in senders:  # Complete messages no longer count.
+        peer.sock.sendall(frame)
+        run_loop()
+        assert len(peer.session.messages) == 2
+        disconnect(peer)
 
 
-def test_closing(fanout: Fanout) -> None:
-    far = Far(fanout)
-    far.subscribe("news")
-    far.client.close(4001, "é" * 100)
-    assert far.client.closing
-    assert far.read() == [Close(4001, "é" * 61)]
-    assert far.session.codes == []
-    far.sock.send(far.encoder.close(4001))
-    until(lambda: far.session.codes)
-    assert far.session.codes == [4001]
-    other = Far(fanout)
+def test_close_handshake_reports_code_from_either_side(fanout: Fanout) -> None:
+    peer = Peer(fanout)
+    peer.subscribe("news")
+    peer.client.close(4001, "é" * 100)
+    assert peer.client.closing
+    assert peer.read() == [Close(4001, "é" * 61)]
+    assert peer.session.codes == []
+    peer.sock.send(peer.encoder.close(4001))
+    until(lambda: peer.session.codes)
+    assert peer.session.codes == [4001]
+    other = Peer(fanout)
     other.sock.send(other.encoder.close(3999, "enough"))
     until(lambda: other.session.codes)
     assert other.session.codes == [3999]
     for code in (0, 999, 1005, 1006, 2999, 5000):
-        with pytest.raises(ValueError, match="no code"):
+        with pytest.raises(ValueError, match="not a valid WebSocket close code"):
             other.client.close(code)
-    leave(far, other)
+    disconnect(peer, other)
 
 
-def test_a_session_that_raises(fanout: Fanout, capsys: pytest.CaptureFixture[str]) -> None:
-    far = Far(fanout)
-    far.session.on_message = lambda data: 1 // 0
-    far.sock.send(far.encoder.text("x"))
-    assert far.read() == [Close(1011, "internal error")]
-    leave(far)
+def test_session_exception_closes_with_1011(fanout: Fanout, capsys: pytest.CaptureFixture[str]) -> None:
+    peer = Peer(fanout)
+    peer.session.on_message = lambda data: 1 // 0
+    peer.sock.send(peer.encoder.text("x"))
+    assert peer.read() == [Close(1011, "internal error")]
+    disconnect(peer)
     assert "ZeroDivisionError" in capsys.readouterr().err
 
 
-def test_compression(fanout: Fanout) -> None:
+def test_messages_are_compressed_if_negotiated(fanout: Fanout) -> None:
     headers = [
         ("Host", "a"), ("Upgrade", "websocket"), ("Connection", "Upgrade"), ("Sec-WebSocket-Version", "13"),
         ("Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ=="), ("Sec-WebSocket-Extensions", "permessage-deflate"),
     ]  # fmt: skip
     agreed = server_handshake("GET", headers, deflate=Deflate()).deflate
     assert agreed is not None
-    packing, plain = Far(fanout, deflate=agreed), Far(fanout)
-    for far in (packing, plain):
-        far.subscribe("news")
+    compressing, plain = Peer(fanout, deflate=agreed), Peer(fanout)
+    for peer in (compressing, plain):
+        peer.subscribe("news")
     long = "long " * 1000
     fanout.channels.publish("news", long.encode())
     fanout.channels.publish("news", b"short")
-    assert packing.read() == plain.read() == [Text(long), Text("short")]
-    packing.sock.send(packing.encoder.text(long))
-    packing.client.send(long.encode())
-    turn()
-    assert packing.session.said == [(long.encode(), False)]
-    assert len(packing.sock.recv(10000)) < 200
-    leave(packing, plain)
+    assert compressing.read() == plain.read() == [Text(long), Text("short")]
+    compressing.sock.send(compressing.encoder.text(long))
+    compressing.client.send(long.encode())
+    run_loop()
+    assert compressing.session.messages == [(long.encode(), False)]
+    assert len(compressing.sock.recv(10000)) < 200
+    disconnect(compressing, plain)
 
 
-def test_keeping_alive(fanout: Fanout) -> None:
-    talking = Far(fanout, Manner(ping=0.02, pong=60, text=b"{}"))  # Connected first, so that it is pinged first.
-    silent = Far(fanout, Manner(ping=0.02, pong=0.03))
+def test_unresponsive_and_slow_clients_are_closed(fanout: Fanout) -> None:
+    responsive = Peer(
+        fanout, ConnectionOptions(ping=0.02, pong=60, text=b"{}")
+    )  # Connected first, so that it is pinged first.
+    silent = Peer(fanout, ConnectionOptions(ping=0.02, pong=0.03))
     until(lambda: silent.session.client.closing)
     assert silent.read() == [Ping(b""), Close(NO_PONG, "no pong")]
-    assert talking.read() == [Text("{}")]
-    talking.sock.send(talking.encoder.text("{}"))
-    turn()
-    assert not talking.client.pong()
-    assert talking.session.said == []
-    slow = Far(fanout, Manner(ping=0, write=0.03))
+    assert responsive.read() == [Text("{}")]
+    responsive.sock.send(responsive.encoder.text("{}"))
+    run_loop()
+    assert not responsive.client.pong()
+    assert responsive.session.messages == []
+    slow = Peer(fanout, ConnectionOptions(ping=0, write=0.03))
     while slow.client.send(bytes(100_000)):
         pass
     assert slow.client.closing
-    leave(silent, talking, slow)
+    disconnect(silent, responsive, slow)
     assert silent.session.codes == [NO_PONG]
     assert slow.session.codes == [SLOW]
-    assert (fanout.stats()["silent"], fanout.stats()["slow"]) == (1, 1)
+    assert (fanout.stats()["ping_timeouts"], fanout.stats()["slow"]) == (1, 1)
 
 
-def test_who_does_not_read_is_overtaken(fanout: Fanout) -> None:
-    far = Far(fanout)
-    far.subscribe("news")
+def test_slow_client_is_notified_of_overrun_and_continues(fanout: Fanout) -> None:
+    peer = Peer(fanout)
+    peer.subscribe("news")
     for _ in range(1000):
         fanout.channels.publish("news", bytes(5000), binary=True)
-        turn()
-        if far.client.behind > 60000:
+        run_loop()
+        if peer.client.lag_bytes > 60000:
             break
-    assert far.client.lagging
+    assert peer.client.lagging
     fanout.channels.publish("news", bytes(8000), binary=True)
     fanout.channels.publish("news", bytes(8000), binary=True)
-    assert {len(event.data) for event in far.read()} == {5000}
-    assert far.session.overtakes == 1
-    fanout.channels.publish("news", b"he goes on")
-    assert far.read() == [Text("he goes on")]
-    leave(far)
+    assert {len(event.data) for event in peer.read()} == {5000}
+    assert peer.session.overruns == 1
+    fanout.channels.publish("news", b"after the overrun")
+    assert peer.read() == [Text("after the overrun")]
+    disconnect(peer)
 
 
-def test_gaps_are_told(fanout: Fanout) -> None:
-    far = Far(fanout)
+def test_skipped_offset_calls_on_gap(fanout: Fanout) -> None:
+    peer = Peer(fanout)
     gaps: list[int] = []
     fanout.on_gap = gaps.append
     fanout.channels.move("far", 7, 1)
-    slot = far.subscribe("far")
+    slot = peer.subscribe("far")
     for offset in (8, 9, 11, 12):
         fanout.channels.publish("far", b"%d" % offset, offset=offset, epoch=1)
-    assert far.read() == [Text("8"), Text("9"), Text("11"), Text("12")]
+    assert peer.read() == [Text("8"), Text("9"), Text("11"), Text("12")]
     assert gaps == [slot]
-    leave(far)
+    disconnect(peer)
 
 
-def test_what_processes_tell_each_other(fanout: Fanout) -> None:
-    heard: list[bytes] = []
-    slot = fanout.listen("\0workers", heard.append)
+def test_listener_receives_messages_from_another_process(fanout: Fanout) -> None:
+    received: list[bytes] = []
+    slot = fanout.listen("\0workers", received.append)
     child = os.fork()
     if not child:
         fanout.channels.publish("\0workers", b"from a child")
-        del fanout  # what it shares with us stays as it is
+        del fanout  # This must not affect the parent's fan-out.
         os._exit(0)
     os.waitpid(child, 0)
-    until(lambda: heard)
-    assert heard == [b"from a child"]
+    until(lambda: received)
+    assert received == [b"from a child"]
     fanout.unlisten(slot)
     fanout.unlisten(slot)
     fanout.channels.publish("\0workers", b"x")
-    turn()
-    assert heard == [b"from a child"]
+    run_loop()
+    assert received == [b"from a child"]
     failures: list[str] = []
 
     def close(_: bytes) -> None:
-        with pytest.raises(RuntimeError, match="by a function that it calls"):
+        with pytest.raises(RuntimeError, match="from one of its own callbacks"):
             fanout.close()
-        failures.append("as it should")
+        failures.append("raised")
 
     slot = fanout.listen("\0workers", close)
     fanout.channels.publish("\0workers", b"x")
@@ -318,31 +320,31 @@ def test_what_processes_tell_each_other(fanout: Fanout) -> None:
     fanout.unlisten(slot)
 
 
-def test_bad_input(fanout: Fanout) -> None:
+def test_invalid_arguments_and_use_after_close_raise(fanout: Fanout) -> None:
     for times in ({"ping": -1}, {"pong": 0}, {"write": float("nan")}):
         with pytest.raises(ValueError, match="seconds"):
-            Manner(**times)
+            ConnectionOptions(**times)
     with pytest.raises(ValueError, match="queue is"):
-        Manner(queue=(1 << 30) + 1)
+        ConnectionOptions(queue=(1 << 30) + 1)
     with pytest.raises(ValueError, match="budget is"):
         Fanout(REACTOR, Channels(ring=1 << 16, channels=64), budget=float("nan"))
     with pytest.raises(ValueError, match="have a fan-out"):
         Fanout(REACTOR, fanout.channels)
     for call in (fanout.count, fanout.subscribers):
-        with pytest.raises(ValueError, match="no channel has the number 64"):
+        with pytest.raises(ValueError, match="channel slot 64 is out of range"):
             call(64)
-    far = Far(fanout)
-    with pytest.raises(RuntimeError, match="1 clients are left"):
+    peer = Peer(fanout)
+    with pytest.raises(RuntimeError, match="1 clients are still connected"):
         fanout.close()
     with pytest.raises(RuntimeError, match="already initialised"):
-        far.client.__init__(fanout, far.sock, far.session, QUIET)  # type: ignore[misc]
-    assert not far.client.leave(3)
-    far.client.follow(3, 0)
-    leave(far)
-    gone = socket.socket()
-    gone.close()
+        peer.client.__init__(fanout, peer.sock, peer.session, QUIET)  # type: ignore[misc]
+    assert not peer.client.unsubscribe(3)
+    peer.client.follow(3, 0)
+    disconnect(peer)
+    closed_sock = socket.socket()
+    closed_sock.close()
     with pytest.raises(OSError, match="Bad file descriptor"):
-        Client(fanout, gone, Session(), QUIET)
+        Client(fanout, closed_sock, Session(), QUIET)
     closed = Fanout(REACTOR, Channels(ring=1 << 16, channels=64))
     closed.close()
     closed.close()
@@ -350,7 +352,7 @@ def test_bad_input(fanout: Fanout) -> None:
         closed.stats,
         lambda: closed.count(0),
         lambda: closed.listen("a", print),
-        lambda: Client(closed, gone, Session(), QUIET),
+        lambda: Client(closed, closed_sock, Session(), QUIET),
     ):
         with pytest.raises(RuntimeError, match="the fan-out is closed"):
             call()
@@ -361,30 +363,30 @@ Step = tuple[str, int, int]
 
 @settings(deadline=None, max_examples=60)
 @given(st.lists(st.tuples(st.sampled_from("eepppplr"), st.integers(0, 2), st.integers(0, 2)), max_size=80))
-def test_each_gets_what_he_subscribed_to(steps: list[Step]) -> None:
-    """e: a client enters a channel, l: leaves it; p: a publication; r: everybody reads."""
+def test_clients_receive_exactly_their_subscribed_channels(steps: list[Step]) -> None:
+    """Steps are e (subscribe), l (unsubscribe), p (publish) and r (all clients read)."""
     fanout = Fanout(REACTOR, Channels(ring=1 << 20, channels=64))
-    clients = [Far(fanout) for _ in range(3)]
+    clients = [Peer(fanout) for _ in range(3)]
     slots: list[dict[int, int]] = [{}, {}, {}]
-    due: list[list[Text]] = [[], [], []]
+    expected: list[list[Text]] = [[], [], []]
 
-    def everybody_reads() -> None:
-        assert [far.read() for far in clients] == due
-        for texts in due:
+    def read_all() -> None:
+        assert [peer.read() for peer in clients] == expected
+        for texts in expected:
             texts.clear()
 
-    for number, (what, who, channel) in enumerate(steps):
-        if what == "e" and channel not in slots[who]:
-            slots[who][channel] = clients[who].subscribe(f"c{channel}")
-        elif what == "l" and channel in slots[who]:
-            everybody_reads()  # what is on its way to him when he leaves may come or not
-            assert clients[who].client.leave(slots[who].pop(channel))
-        elif what == "p":
+    for number, (action, index, channel) in enumerate(steps):
+        if action == "e" and channel not in slots[index]:
+            slots[index][channel] = clients[index].subscribe(f"c{channel}")
+        elif action == "l" and channel in slots[index]:
+            read_all()  # Messages in flight during an unsubscribe may or may not arrive.
+            assert clients[index].client.unsubscribe(slots[index].pop(channel))
+        elif action == "p":
             fanout.channels.publish(f"c{channel}", b"%d" % number)
-            for texts, subscribed in zip(due, slots, strict=True):
+            for texts, subscribed in zip(expected, slots, strict=True):
                 texts += [Text(str(number))] if channel in subscribed else []
-        elif what == "r":
-            everybody_reads()
-    everybody_reads()
-    leave(*clients)
+        elif action == "r":
+            read_all()
+    read_all()
+    disconnect(*clients)
     fanout.close()

@@ -1,4 +1,4 @@
-"""What processes tell each other: a process listens to a channel, and stops."""
+"""Tests of Fanout.listen and Fanout.unlisten."""
 
 import gevent
 import gevent.event
@@ -9,34 +9,34 @@ from fastcore.reactor import Reactor
 from fastcore.shm import Region
 
 
-def test_who_stops_listening_hears_no_more_and_may_begin_again() -> None:
+def test_unlisten_stops_delivery_until_next_listen() -> None:
     reactor = Reactor()
     reactor.start()
     channels = Channels(Region(8 << 20), ring=1 << 16, channels=64)
     fanout = Fanout(reactor, channels)
-    heard: list[bytes] = []
-    over = gevent.event.Event()
-    fanout.listen("end", lambda message: over.set())
+    received: list[bytes] = []
+    delivered = gevent.event.Event()
+    fanout.listen("end", lambda message: delivered.set())
 
-    def say(message: bytes) -> None:
-        over.clear()
+    def publish(message: bytes) -> None:
+        delivered.clear()
         channels.publish("room", message)
         channels.publish("end", b"")
-        assert over.wait(10)
+        assert delivered.wait(10)
 
-    def hear_once(message: bytes) -> None:
-        heard.append(message)
+    def receive_once(message: bytes) -> None:
+        received.append(message)
         fanout.unlisten(slot)
 
-    slot = fanout.listen("room", heard.append)
-    say(b"one")
+    slot = fanout.listen("room", received.append)
+    publish(b"one")
     fanout.unlisten(slot)
-    say(b"two")
-    slot = fanout.listen("room", hear_once)
-    say(b"three")
-    say(b"four")
-    fanout.unlisten(slot)  # it does no harm
-    assert heard == [b"one", b"three"]
+    publish(b"two")
+    slot = fanout.listen("room", receive_once)
+    publish(b"three")
+    publish(b"four")
+    fanout.unlisten(slot)  # A second unlisten does nothing.
+    assert received == [b"one", b"three"]
     assert fanout.stats()["topics"] == 1
     fanout.close()
     reactor.stop()

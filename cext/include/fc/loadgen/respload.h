@@ -1,19 +1,16 @@
-/* fc/loadgen/respload.h - load for servers that speak RESP: GETs and SETs of keys drawn at random, to one server or a
- * cluster.
+/* A RESP load generator that sends GET and SET for random keys to a server or cluster. Not thread-safe.
  *
- * Each client has so many requests in flight, and sends the next one when one is answered (closed loop). In a cluster a
- * client has a connection to each node it needs. Who has which slot is told by fc_respload_place, and then by MOVED:
- * the request goes on to where it is sent, and its latency counts from the first attempt.
+ * Each client keeps `pipeline` requests in flight (closed loop) and connects to each node that it needs. The slot map
+ * is initialized by fc_respload_assign_slots and updated by MOVED replies. The latency of a redirected request is
+ * measured from its first attempt.
  *
- * Errors are counted by the first word of the answer, or by what happened to the connection, and never tried again:
- * what became of a write is not known then. The client rests for some milliseconds, so that a server that refuses
- * everything counts as refusing, not as quick.
+ * Errors are counted by the first word of the reply or by the kind of connection failure. They are not retried, because
+ * the outcome of a write is unknown. The client then backs off briefly, so that a server that rejects everything does
+ * not appear fast.
  *
  * Invariants
- *  1. A request belongs to the measured part when it was begun in it. Errors count whenever they happen.
- *  2. After fc_respload_run answered true nothing is in flight and every connection is closed.
- * One generator belongs to one thread.
- */
+ *  1. A request is measured if it starts during the measurement phase. Errors are counted in all phases.
+ *  2. Once fc_respload_run returns true, no request is in flight and all connections are closed. */
 #ifndef FC_LOADGEN_RESPLOAD_H
 #define FC_LOADGEN_RESPLOAD_H
 
@@ -37,12 +34,12 @@ typedef struct fc_respload_options {
     uint64_t keys;     /* 1..FC_RESPLOAD_KEYS_MAX */
     uint32_t value_bytes;
     bool cluster;
-    bool fill;         /* write each key once before the clock starts */
-    fc_slice greeting; /* what each connection says first, and how many answers that has; copied */
-    uint32_t greetings;
+    bool fill;               /* write each key once before the clock starts */
+    fc_slice setup_commands; /* Commands sent first on each connection, such as AUTH; copied. */
+    uint32_t setup_replies;
     uint64_t seed;
     uint64_t warmup_ns, duration_ns;
-    uint64_t timeout_ns; /* for a connection, and for an answer */
+    uint64_t timeout_ns; /* Timeout for connecting and for each reply. */
 } fc_respload_options;
 
 typedef enum fc_respload_phase {
@@ -54,35 +51,37 @@ typedef enum fc_respload_phase {
 } fc_respload_phase;
 
 typedef struct fc_respload_error {
-    char word[FC_RESPLOAD_WORD_MAX]; /* "OOM"; in lower case: what happened to a connection */
+    char word[FC_RESPLOAD_WORD_MAX]; /* An error prefix such as "OOM", or a connection failure in lower case. */
     uint64_t count;
 } fc_respload_error;
 
 typedef struct fc_respload_status {
     fc_respload_phase phase;
-    uint64_t begin_ns, end_ns; /* of the measured part; end_ns moves with the clock until it is over */
-    uint64_t filled;           /* keys written before it */
-    uint64_t reads, writes;    /* answered without an error */
-    uint64_t missing;          /* reads of keys that are not there */
-    uint64_t redirected;       /* MOVED, in the whole run */
+    uint64_t begin_ns, end_ns; /* Measurement window. end_ns is the current time until it has ended. */
+    uint64_t filled;           /* Keys written in the fill phase. */
+    uint64_t reads, writes;    /* Successful requests. */
+    uint64_t missing;          /* Reads of nonexistent keys. */
+    uint64_t redirected;       /* MOVED replies in the whole run. */
     uint64_t connections;      /* established in the whole run */
     uint64_t failed;           /* sum of `errors` */
-    fc_respload_error errors[FC_RESPLOAD_ERRORS_MAX]; /* up to the first without a word; the last one: all others */
-    uint64_t *read_latency, *write_latency;           /* cells of FC_RESPLOAD_LATENCY */
+    /* Unused entries are zero. The last entry collects all further kinds. */
+    fc_respload_error errors[FC_RESPLOAD_ERRORS_MAX];
+    uint64_t *read_latency, *write_latency; /* Histograms with layout FC_RESPLOAD_LATENCY. */
 } fc_respload_status;
 
 typedef struct fc_respload fc_respload;
 
-/* NULL with errno set: EINVAL for options out of their range, ENOMEM, EMFILE. */
+/* Create a generator. Returns NULL and sets errno to EINVAL (invalid options), ENOMEM or EMFILE on failure. */
 fc_respload *fc_respload_new(const fc_respload_options *options);
 void fc_respload_free(fc_respload *load);
-/* The number of the node at this address, which is a new one or not; -1: there are FC_RESPLOAD_NODES_MAX. The first one
- * has all slots until it is said otherwise. REQUIRES: one node before the first run. */
+/* Find or add the node at `addr` and return its index, or -1 if the table is full. The first node initially owns all
+ * slots, and must be added before fc_respload_run. */
 int fc_respload_node(fc_respload *load, const struct sockaddr *addr, uint32_t addr_len);
-void fc_respload_place(fc_respload *load, uint32_t first_slot, uint32_t last_slot, int node);
+/* Route an inclusive range of hash slots to `node`. */
+void fc_respload_assign_slots(fc_respload *load, uint32_t first_slot, uint32_t last_slot, int node);
 /* Run until the load is done or `slice_ns` has passed; true when it is done. */
 bool fc_respload_run(fc_respload *load, uint64_t slice_ns);
-/* End now, whatever is in flight. */
+/* Stop immediately, abandoning requests in flight. */
 void fc_respload_stop(fc_respload *load);
 fc_respload_status fc_respload_status_now(const fc_respload *load);
 

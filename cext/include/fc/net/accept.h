@@ -1,4 +1,4 @@
-/* fc/net/accept.h - accepting connections without using up the process's file descriptors.
+/* Accepting connections without using up the process's file descriptors.
  *
  * The kernel always assigns the lowest free descriptor number, so a limit on the numbers that a kind of connection may
  * hold reserves the higher ones for everything else. This needs no counters, covers all listeners of the process, and
@@ -39,12 +39,12 @@ bool fc_fd_is_free(fc_loop *loop, fc_fd_use use);
 
 /* Let fc_fd_available and fc_accept close the pool's idle descriptors instead of failing. */
 void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool);
-/* May be called after the loop was freed. */
+/* Unregister a pool. May be called after the loop was freed. */
 void fc_fd_pool_remove(fc_fd_pool *pool);
 
 /* Accept one connection as a non-blocking socket with TCP_NODELAY. If it would take a reserved descriptor, reject it
  * with `rejection`. Returns the socket, or:
- *   -ECONNABORTED  this connection was rejected or has gone; more may be waiting
+ *   -ECONNABORTED  this connection was rejected or has closed; more may be waiting
  *   -EAGAIN        none is waiting
  *   another error  such as -EMFILE. The listener stays readable, so the caller must stop watching it for a while. */
 int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection, fc_addr *peer);

@@ -1,24 +1,26 @@
-/* fc/net/conn.h - a non-blocking stream socket on a loop: edge-triggered reading, bounded writing, one deadline.
+/* A non-blocking stream socket on an event loop, with edge-triggered reads, an output queue and one deadline.
  *
- * Reading: `ops->read` runs when bytes may be there. It calls fc_conn_recv until `readable` is false, or pauses. A
- * short read counts as "drained" (the next byte makes a new edge), which saves the recv that would only say EAGAIN.
- * Writing: bytes are queued by reference (fc/net/outq.h) and sent by fc_conn_flush. When the queue grows past
- * `out_high` fc_conn_full() is true and the producer should stop; `ops->drain` runs once the queue has fallen to
- * `out_low`. Deadlines: one per connection, lazily kept. Moving it later only stores a number; the wheel entry stays
- * where it is and is moved on when it fires early. A busy keep-alive connection touches the wheel about once per
- * timeout period. Progress: the kernel reports room only after a third of a send buffer of megabytes has drained, so a
- * slow reader looks idle. Before an owner times a peer out, it must consult fc_conn_progress_ms.
+ * Reading: `ops->read` runs when input may be available. It must call fc_conn_recv until `readable` is false, or pause.
+ * A short read counts as drained, because the next byte triggers a new edge. This saves a recv that would return
+ * EAGAIN.
+ *
+ * Writing: bytes are queued by reference (fc/net/outq.h) and sent by fc_conn_flush. When the queue reaches `out_high`,
+ * fc_conn_full returns true and the producer should stop. `ops->drain` runs once the queue has fallen to `out_low`.
+ *
+ * Deadline: postponing it only stores a number, and the timer is rescheduled when it fires early. A busy keep-alive
+ * connection therefore updates the timer wheel about once per timeout period.
+ *
+ * Progress: the kernel reports writability only after a third of the send buffer (megabytes) has drained, so a slow
+ * reader appears idle. The owner must consult fc_conn_progress_ms before it times out a peer.
+ *
+ * Transports: a transport either wraps the socket (fc/net/tls.h) or replaces it (a stream of fc/net/h2.h). The owner
+ * gets the same callbacks and reads and writes plaintext in every case.
  *
  * Invariants
- *  1. fc_conn is embedded in its owner; the owner's memory stays valid until `ops->closed` has run, which happens at
- * the end of the batch in which fc_conn_close was called, exactly once.
- *  2. After fc_conn_close no other callback runs and nothing more is sent.
- *  3. No callback is invoked from inside fc_conn_write*; fc_conn_flush reports failure by its return value only.
- *
- * Transports: between a connection and its socket may lie one that changes the bytes (fc/net/tls.h), or in place of a
- * socket one that has none (a stream of fc/net/h2.h). Owners see no difference: the same callbacks at the same times,
- * plain bytes in and out.
- */
+ *  1. fc_conn is embedded in its owner, which must stay allocated until `ops->closed` has run. That happens exactly
+ *     once, at the end of the event batch in which fc_conn_close was called.
+ *  2. After fc_conn_close, no other callback runs and nothing more is sent.
+ *  3. fc_conn_write* invokes no callback, and fc_conn_flush reports failure only through its return value. */
 #ifndef FC_NET_CONN_H
 #define FC_NET_CONN_H
 
@@ -28,77 +30,79 @@
 typedef struct fc_conn fc_conn;
 typedef struct fc_transport fc_transport;
 
-/* What a transport does for its connection. It clears c->writable and c->readable where the socket has no room, or
- * nothing more. */
+/* Operations of a transport. It must clear c->writable when the socket is full and c->readable when it is drained. */
 typedef struct fc_transport_ops {
-    int (*connect)(fc_conn *c); /* its own greeting, on an outgoing connection that stands: 0 done, -EAGAIN, -errno */
-    bool (*pull)(fc_conn *c);   /* something happened to the socket: is there anything for fc_conn_recv to answer? */
-    ssize_t (*recv)(fc_conn *c, void *p, size_t n); /* as fc_conn_recv; 0 only for an end the peer has vouched for */
-    int (*send)(fc_conn *c);                        /* what is queued; as fc_outq_send */
-    int (*finish)(fc_conn *c); /* tell the peer that nothing more comes: 0, or -EAGAIN: no room yet */
+    /* Advance the handshake of an outgoing connection. Returns 0 when done, -EAGAIN or another -errno. */
+    int (*connect)(fc_conn *c);
+    bool (*pull)(fc_conn *c); /* Handle a socket event. Returns whether fc_conn_recv has anything to report. */
+    ssize_t (*recv)(fc_conn *c, void *p, size_t n); /* Like fc_conn_recv. Returns 0 only after a clean shutdown. */
+    int (*send)(fc_conn *c);                        /* Send the output queue, like fc_outq_send. */
+    int (*finish)(fc_conn *c); /* Signal the end of output. Returns 0, or -EAGAIN if the socket is full. */
     void (*free)(fc_conn *c);
-    const char *(*trouble)(const fc_conn *c); /* why it failed, for people; static text or NULL */
-    fc_slice (*certificate)(fc_conn *c);      /* of the peer, verified, in DER; empty without one */
-    fc_slice (*protocol)(fc_conn *c);         /* agreed on by ALPN; empty: none */
-    bool (*handshaking)(const fc_conn *c);    /* its handshake is unfinished; only for a transport over a socket */
-    uint64_t (*progress)(fc_conn *c);         /* fc_conn_progress_ms; only for a transport without a socket */
-    void (*attach)(fc_conn *c);               /* it has moved to `c`; only for a transport over a socket */
+    const char *(*error_text)(const fc_conn *c); /* Return a static description of the failure, or NULL. */
+    fc_slice (*certificate)(fc_conn *c);         /* Return the peer's verified certificate (DER); empty if none. */
+    fc_slice (*protocol)(fc_conn *c);            /* Return the protocol negotiated by ALPN; empty if none. */
+    /* Return whether the handshake is unfinished. Only for transports over a socket. */
+    bool (*handshaking)(const fc_conn *c);
+    uint64_t (*progress)(fc_conn *c); /* Implement fc_conn_progress_ms. Only for transports without a socket. */
+    void (*attach)(fc_conn *c);       /* Rebind the transport to `c`. Only for transports over a socket. */
 } fc_transport_ops;
 
 struct fc_transport {
-    const fc_transport_ops *ops; /* what it needs follows */
+    const fc_transport_ops *ops; /* Implementations append their own state. */
 };
 
-/* Who puts a transport under connections. */
+/* A factory that installs a secure transport on connections. */
 typedef struct fc_securer fc_securer;
 struct fc_securer {
-    /* Under a connection that was accepted (name NULL) or is being made, to a peer that must prove to be `name`;
-     * `place` tells peers apart. Before any event of the connection. 0 or -errno. */
-    int (*secure)(fc_securer *self, fc_conn *c, const char *name, uint64_t place);
+    /* Install the transport before the connection's first event. `name` is the server name to verify, or NULL for an
+     * accepted connection. `peer_key` identifies the server for session resumption. Returns 0 or -errno. */
+    int (*secure)(fc_securer *self, fc_conn *c, const char *name, uint64_t peer_key);
 };
 
 typedef struct fc_conn_ops {
-    void (*read)(fc_conn *c);            /* readable, and not paused */
-    void (*drain)(fc_conn *c);           /* the queue fell to out_low after having been over out_high */
-    void (*sent)(fc_conn *c);            /* the queue ran empty after a flush that had been cut short */
+    void (*read)(fc_conn *c);            /* The connection is readable and not paused. */
+    void (*drain)(fc_conn *c);           /* The output queue fell to out_low after reaching out_high. */
+    void (*sent)(fc_conn *c);            /* The output queue became empty after a partial write. */
     void (*connected)(fc_conn *c);       /* an outgoing connection is established */
     void (*timeout)(fc_conn *c);         /* the deadline passed */
-    void (*broken)(fc_conn *c, int err); /* reset, or sending failed: -errno; the owner closes */
-    void (*closed)(fc_conn *c);          /* the memory may go */
+    void (*broken)(fc_conn *c, int err); /* Reset or failed write (`err` is -errno). The owner must close. */
+    void (*closed)(fc_conn *c);          /* The owner may now free the connection. */
 } fc_conn_ops;
 
 struct fc_conn {
     fc_io io;
     fc_loop *loop;
     const fc_conn_ops *ops;
-    uint64_t deadline_ms;                /* 0: none */
+    uint64_t deadline_ms;                /* 0 if there is no deadline. */
     uint64_t progress_ms, progress_mark; /* state of fc_conn_progress_ms */
     uint64_t
         received_ms; /* when a transport last received bytes, which may not be readable yet (part of a TLS record) */
     fc_timer timer;
-    fc_task task; /* continued reading, or the final `closed` */
+    fc_task task; /* Runs a deferred ops->read or the final ops->closed. */
     uint32_t out_high, out_low;
     bool readable, writable;
-    bool peer_closed; /* FIN seen by the kernel; bytes may still wait before it */
-    bool reset;       /* the kernel reports an error; a paused owner hears of it through `broken` */
-    bool paused, connecting, over_high, cut_short, aborting, dead;
+    bool peer_closed; /* The kernel received a FIN; unread input may precede it. */
+    bool reset;       /* The kernel reported an error. A paused owner is notified by ops->broken. */
+    bool paused, connecting, over_high, write_blocked, aborting, dead;
     bool graced;             /* the expired deadline has been postponed once, because the loop was stalled */
-    bool greeting;           /* connected, and the transport is not yet */
-    bool finishing;          /* the FIN waits until the transport has said that nothing more comes */
-    fc_transport *transport; /* NULL: none */
+    bool handshaking;        /* The transport's handshake is in progress on an outgoing connection. */
+    bool finishing;          /* The FIN is delayed until the transport has sent its shutdown message. */
+    fc_transport *transport; /* NULL for a plain socket. */
     fc_outq out;
 };
 
-/* Take a connected socket (non-blocking). 0 or -errno; on failure the descriptor stays the caller's. */
+/* Take ownership of a connected non-blocking socket. Returns 0, or -errno if the caller still owns it. */
 int fc_conn_open(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops);
-/* Begin a connection to addr. 0 (ops->connected or ops->broken follows) or -errno. */
+/* Start connecting to `addr`. Returns -errno, or 0 if ops->connected or ops->broken will follow. */
 struct sockaddr;
 int fc_conn_connect(fc_conn *c, fc_loop *loop, const struct sockaddr *addr, uint32_t addr_len, const fc_conn_ops *ops);
-/* A connection over a transport that needs no socket; connecting: an outgoing one, whose transport->ops->connect says
- * when it stands. The transport belongs to it from now on, and tells what happens with fc_conn_event. */
+/* Open a connection over a transport that has no socket, and take ownership of the transport, which reports events with
+ * fc_conn_event. If `connecting`, the connection is established once transport->ops->connect returns 0. */
 void fc_conn_open_over(fc_conn *c, fc_loop *loop, fc_transport *transport, bool connecting, const fc_conn_ops *ops);
-/* EPOLL* bits, as a socket would have them. Never from inside a function of the transport. */
+/* Deliver EPOLL* events to the connection. Must not be called from within a transport operation. */
 void fc_conn_event(fc_conn *c, uint32_t events);
+/* Close the connection and discard queued output. Idempotent; ops->closed follows. */
 void fc_conn_close(fc_conn *c);
 /* Close the connection but return its descriptor, and its transport (or NULL) in *transport. The caller must pass that
  * to fc_conn_attach or fc_transport_free. REQUIRES: a socket, and nothing queued. */
@@ -106,34 +110,36 @@ int fc_conn_release(fc_conn *c, fc_transport **transport);
 /* Continue a released transport on a connection that was just opened on the same descriptor. */
 void fc_conn_attach(fc_conn *c, fc_transport *transport);
 void fc_transport_free(fc_transport *transport);
-/* Close so that the peer sees a reset (RFC 9112 9.6 warns of what is lost: meant for peers that broke the rules). */
+/* Close with a TCP reset. The peer may lose unread data (RFC 9112 9.6), so use this only after errors. */
 void fc_conn_abort(fc_conn *c);
 
-/* recv(2) into p. > 0 bytes; 0 the peer has closed; -EAGAIN nothing there; another -errno. */
+/* Receive up to `n` bytes. Returns their number, 0 at EOF, -EAGAIN if there is no input, or another -errno. */
 ssize_t fc_conn_recv(fc_conn *c, void *p, size_t n);
 void fc_conn_pause(fc_conn *c);
-void fc_conn_resume(fc_conn *c); /* ops->read runs at the end of the batch when bytes are waiting */
-void fc_conn_again(fc_conn *c);  /* from ops->read: more is there, but others first */
+void fc_conn_resume(fc_conn *c);        /* Resume reading. Pending input is read at the end of the event batch. */
+void fc_conn_schedule_read(fc_conn *c); /* Yield to other connections and schedule another call of ops->read. */
 
-/* Queue bytes. 0 or -ENOMEM. */
+/* Queue bytes without copying. Takes a reference to `buf`, which is NULL for static data. Returns 0 or -ENOMEM. */
 static inline int fc_conn_write(fc_conn *c, fc_buf *buf, const char *p, size_t n)
 {
     return fc_outq_push(&c->out, buf, p, n);
 }
-/* Queue a copy of bytes that will not stay. */
+/* Queue a copy of the bytes. Returns 0 or -ENOMEM. */
 int fc_conn_write_copy(fc_conn *c, const char *p, size_t n);
-/* Send what is queued. 0 (sent, or waiting for the socket) or -errno: the connection is broken. */
+/* Send as much of the queue as the socket accepts. Returns 0, or -errno if the connection is broken. */
 int fc_conn_flush(fc_conn *c);
-/* For who keeps his bytes elsewhere: send from there, without the queue. How many were taken, 0 while the queue has any
- * or the socket is full, or -errno. When less than n, ops->sent runs as soon as there is room again and nothing queued;
- * not for a queue that the owner has yet to flush. With a transport, up to 16 KB of the bytes taken may stay queued. */
+/* Send directly from the caller's memory, bypassing the queue. Returns the number of bytes accepted (0 if the queue is
+ * not empty or the socket is full), or -errno. After a short send, ops->sent runs once the socket is writable and the
+ * queue is empty, unless the owner has yet to flush the queue. With a transport, up to 16 KB of the accepted bytes may
+ * stay queued. */
 ssize_t fc_conn_send(fc_conn *c, const char *p, size_t n);
 static inline bool fc_conn_full(const fc_conn *c) { return c->out.bytes >= c->out_high; }
+/* Half-close the connection: shut down the transport, if any, then send a FIN. */
 void fc_conn_shutdown_write(fc_conn *c);
-/* Why its transport failed; NULL: it did not, or nobody knows. */
-static inline const char *fc_conn_trouble(const fc_conn *c)
+/* Return a description of the transport's failure, or NULL if it has not failed or the cause is unknown. */
+static inline const char *fc_conn_error_text(const fc_conn *c)
 {
-    return c->transport ? c->transport->ops->trouble(c) : NULL;
+    return c->transport ? c->transport->ops->error_text(c) : NULL;
 }
 
 /* Return the loop time at which the peer last accepted output, or 0 if it never has. Makes system calls, so it is meant
@@ -142,7 +148,7 @@ uint64_t fc_conn_progress_ms(fc_conn *c);
 /* Return the number of bytes that wait for the peer, in the queue and in the kernel. Makes a system call. */
 size_t fc_conn_backlog(const fc_conn *c);
 
-/* Deadline at an absolute loop time; 0 clears it. */
+/* Set the deadline to an absolute loop time. 0 clears it. */
 void fc_conn_deadline(fc_conn *c, uint64_t at_ms);
 
 #endif

@@ -1,23 +1,23 @@
-/* fc/net/loop.h - the reactor: one epoll set that another loop can watch as a plain file descriptor.
+/* An epoll event loop that can be nested in another loop through a single file descriptor.
  *
- * fc_loop_fd() is readable whenever there is something to do, timers and finished jobs included (they arrive through a
- * timerfd and an eventfd in the same set). gevent's hub or an asyncio loop watches that one descriptor and calls
- * fc_loop_run with a budget; what is left makes the descriptor fire again after other greenlets ran. Measured: nesting
- * costs under 10 % of a bare epoll loop. A loop can also run by itself (timeout_ms > 0), as the C tests do.
+ * fc_loop_fd is readable whenever there is work, including timers (a timerfd) and completed jobs (an eventfd). gevent
+ * or asyncio watches it and calls fc_loop_run with a time budget. Remaining work keeps the descriptor readable, so
+ * other greenlets run in between. The measured overhead of nesting is under 10%. The loop can also run standalone, with
+ * timeout_ms > 0.
  *
- * Connections are edge-triggered and registered once for everything (EPOLLIN|EPOLLOUT|EPOLLRDHUP|EPOLLET): a proxied
- * request costs no epoll_ctl. Listeners are level-triggered.
+ * Connections are edge-triggered and registered once for all events, so a proxied request needs no epoll_ctl. Listeners
+ * are level-triggered.
  *
  * Invariants
- *  1. A loop belongs to the thread and process that made it; make it after fork (epoll sets are shared by fork).
- *     Only fc_loop_post may be called from other threads.
- *  2. Callbacks may close any descriptor and free any object through fc_loop_later; memory an fc_io lives in stays
- * valid until the current batch of events is over, because later events of the batch may point at it.
- *  3. A callback may switch away to another greenlet (the stack below it is kept), but fc_loop_run is never re-entered.
- *  4. now_ns is refreshed after every event, job and task. Code that runs for an unbounded time within one callback
- * (Python does), or that is called from outside the loop, must call fc_loop_touch before it uses the loop again.
+ *  1. A loop belongs to the thread and process that created it. Create it after fork, which shares epoll sets. Only
+ *     fc_loop_post may be called from other threads.
+ *  2. Callbacks may close any descriptor, but must free an fc_io through fc_loop_later, because later events of the
+ *     same batch may refer to it.
+ *  3. A callback may switch to another greenlet, but fc_loop_run is never re-entered.
+ *  4. now_ns is refreshed after every event, job and task. Code that runs for an unbounded time in one callback (such
+ *     as Python code), or outside the loop, must call fc_loop_touch before it uses the loop again.
  *  5. Timers expire as of the last epoll_wait, so input that arrived during a slow callback is seen before they fire.
- */
+ *     */
 #ifndef FC_NET_LOOP_H
 #define FC_NET_LOOP_H
 
@@ -39,15 +39,14 @@ struct fc_io {
     int fd;
 };
 
-/* Something to do at the end of the current batch, before the loop looks at the kernel again. Embedded; queued at most
- * once at a time. */
+/* A callback deferred to the end of the current event batch. Embedded in its owner; queued at most once at a time. */
 struct fc_task {
     fc_task *next;
     void (*fn)(fc_loop *loop, fc_task *task);
     bool queued;
 };
 
-/* Work finished elsewhere: a C thread fills its job and posts it; `done` runs on the loop. */
+/* A completion that another thread posts with fc_loop_post. `done` runs on the loop's thread. */
 struct fc_job {
     fc_job *next;
     void (*done)(fc_loop *loop, fc_job *job);
@@ -61,7 +60,7 @@ typedef struct fc_loop_stats {
     uint64_t budget_exhausted;
     uint64_t rejected;      /* connections closed because of a connection or descriptor limit (fc/net/accept.h) */
     uint64_t accept_errors; /* failed calls of accept(2) */
-    int accept_errno;       /* the error of the last one */
+    int accept_errno;       /* errno of the last failed accept(2). */
     uint64_t fd_shortages;  /* Times that no descriptor was available for an upstream connection. */
 } fc_loop_stats;
 
@@ -79,7 +78,7 @@ struct fc_loop {
     uint64_t armed_ms;  /* when timer_fd fires; UINT64_MAX when disarmed */
     fc_wheel wheel;
     fc_bufpool *bufs;
-    fc_timer trim; /* gives unused buffer memory back */
+    fc_timer trim; /* Periodically releases unused buffer memory. */
     fc_task *tasks, **tasks_end;
     fc_io timer_io, wake_io;
     pthread_mutex_t jobs_lock;
@@ -90,28 +89,28 @@ struct fc_loop {
     fc_loop_stats stats;
 };
 
-/* buf_bytes_max bounds all buffers in flight of this loop. NULL with errno set on failure. */
+/* Create a loop whose buffer pool holds at most `buf_bytes_max` bytes. Returns NULL and sets errno on failure. */
 fc_loop *fc_loop_new(size_t buf_bytes_max);
-/* REQUIRES: no watched descriptor, timer or task is left. */
+/* Free the loop. No watched descriptor, timer or task may remain. */
 void fc_loop_free(fc_loop *loop);
 static inline int fc_loop_fd(const fc_loop *loop) { return loop->epoll_fd; }
 static inline uint64_t fc_loop_now_ms(const fc_loop *loop) { return loop->now_ns / FC_NS_PER_MS; }
 
-/* Handle what is ready. Waits up to timeout_ms for the first event (0 inside another loop), then goes on with fresh
- * batches while there are events and less than budget_ns has passed. Returns the number of events and timers handled.
- */
+/* Wait up to `timeout_ms` (0 when nested) for the first event, then process events until none is left or `budget_ns`
+ * has elapsed. Returns the number of events and timers handled. */
 int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns);
 
-/* Refresh now_ns. See invariant 4. */
+/* Refresh the cached clock, now_ns. Required after long-running code and when called from outside the loop. */
 void fc_loop_touch(fc_loop *loop);
 
-int fc_loop_watch(fc_loop *loop, fc_io *io, uint32_t events); /* 0, or -errno */
+int fc_loop_watch(fc_loop *loop, fc_io *io, uint32_t events); /* Returns 0 or -errno. */
 int fc_loop_rewatch(fc_loop *loop, fc_io *io, uint32_t events);
 void fc_loop_unwatch(fc_loop *loop, fc_io *io); /* does not close the descriptor */
 
+/* Run `task` at the end of the current event batch. Does nothing if it is already queued. */
 void fc_loop_later(fc_loop *loop, fc_task *task);
 
-/* Any thread: queue a finished job and wake the loop. */
+/* Queue a completed job and wake the loop. Thread-safe. */
 void fc_loop_post(fc_loop *loop, fc_job *job);
 
 /* Arm the kernel timer for the wheel's next deadline; fc_loop_run does it when it ends. */

@@ -1,27 +1,27 @@
-/* fc/net/tls.h - TLS 1.2 and 1.3 by OpenSSL, as a transport under fc_conn.
+/* TLS 1.2 and 1.3 as a transport for fc_conn, based on OpenSSL.
  *
- * An fc_tls is what one side of connections has in common: certificates, whom to trust, versions. It is never changed
- * once connections use it; new certificates are a new fc_tls in the same slot, and connections that stand keep theirs.
+ * An fc_tls is a client or server context: certificates, trusted CAs and protocol versions. It is immutable once in
+ * use. To rotate certificates, put a new context in the slot; established connections keep the old one.
  *
- *     slot.tls = fc_tls_new(&options, why)              a listener or an upstream holds &slot.securer
- *     fc_tls_add_certificate(slot.tls, ...)             servers: the first is the default, others by their names (SNI)
- *     fc_tls_slot_set(&slot, another)                   from now on
+ *     tls = fc_tls_new(&options, why);
+ *     fc_tls_add_certificate(tls, ...);
+ *     fc_tls_slot_set(&slot, tls);      // A listener or an upstream holds &slot.securer.
  *
  * Invariants
- *  1. A server's stream ends only with close_notify: without it, fc_conn_recv reports an error. A client may also end
- * its stream with a bare FIN. We send close_notify only after complete output.
- *  2. What reads for the peer's alerts, tickets and key updates is not told to the owner: an idle connection becomes
- *     readable when there are bytes for its owner, or an end.
- *  3. A peer that must prove its name and does not gets no byte of ours but the handshake's.
- *  4. Neither side renegotiates, and nothing is compressed.
- * Belongs to its loop; OpenSSL itself may be used from several threads with different fc_tls.
- */
+ *  1. If a server closes without close_notify, fc_conn_recv reports an error. A client may close with a bare FIN.
+ *     close_notify is sent only after all output.
+ *  2. Session tickets and key updates are invisible to the owner. A connection becomes readable only for application
+ *     data, EOF or an error.
+ *  3. No application data is sent to a peer that fails verification.
+ *  4. Renegotiation and compression are disabled.
+ *
+ * A context must be used only on its loop's thread. Different threads may use different contexts. */
 #ifndef FC_NET_TLS_H
 #define FC_NET_TLS_H
 
 #include "fc/net/conn.h"
 
-#define FC_TLS_WHY_MAX 256u
+#define FC_TLS_ERROR_MAX 256u
 #define FC_TLS_SECRET_BYTES 32u
 
 typedef struct fc_tls fc_tls;
@@ -30,47 +30,47 @@ typedef enum fc_tls_verify { FC_TLS_VERIFY_NONE, FC_TLS_VERIFY_OPTIONAL, FC_TLS_
 
 typedef struct fc_tls_options {
     bool server;
-    bool tls13_only;     /* otherwise 1.2, too */
-    const char *ciphers; /* of TLS 1.2, OpenSSL's names; NULL: forward secrecy with AEAD only */
-    const char *alpn;    /* protocols to speak, each behind a byte with its length; NULL: none is negotiated */
+    bool tls13_only;     /* If false, TLS 1.2 is also allowed. */
+    const char *ciphers; /* OpenSSL cipher list for TLS 1.2. NULL allows only forward-secret AEAD suites. */
+    const char *alpn;    /* Length-prefixed ALPN protocol names; NULL disables ALPN. */
     uint32_t alpn_len;
-    fc_tls_verify verify;    /* of clients; servers are verified unless NONE */
-    const char *authorities; /* PEM: who may have signed the peer's certificate; NULL: those the system trusts */
-    size_t authorities_len;
-    uint32_t depth; /* certificates between the peer's and a trusted one; 0: 8 */
-    /* Servers: sessions are resumed by tickets under keys derived from this and the time, so that workers who share it
-     * take each other's. NULL: no tickets. */
-    const unsigned char *ticket_secret; /* FC_TLS_SECRET_BYTES */
-    uint32_t ticket_hours;              /* a key makes tickets for so long, and takes them twice so long; 0: 12 */
+    fc_tls_verify verify; /* Peer verification. In a client context, OPTIONAL is the same as REQUIRED. */
+    const char *ca_certs; /* Trusted CA certificates (PEM); NULL uses the system's trust store. */
+    size_t ca_certs_len;
+    uint32_t depth; /* Maximum number of intermediate certificates; 0 means 8. */
+    /* Servers: secret from which session ticket keys are derived. Workers that share it resume each other's sessions.
+     * NULL disables tickets. */
+    const unsigned char *ticket_secret; /* FC_TLS_SECRET_BYTES long. */
+    uint32_t ticket_hours;              /* Key rotation period; 0 means 12. A key is accepted for two periods. */
 } fc_tls_options;
 
 typedef struct fc_tls_stats {
     uint64_t handshakes, resumed, failed;
 } fc_tls_stats;
 
-/* NULL, and *why says why. */
-fc_tls *fc_tls_new(const fc_tls_options *options, char why[FC_TLS_WHY_MAX]);
-/* A certificate with its chain, and its key, in PEM. Servers: every name it is for leads to it; the first one added
- * stands for all others. Clients: what they show. 0 or -EINVAL, and *why says why. */
+/* Create a context. On failure, returns NULL and writes a message to `why`. */
+fc_tls *fc_tls_new(const fc_tls_options *options, char why[FC_TLS_ERROR_MAX]);
+/* Add a certificate chain and its private key (PEM). A server selects a certificate by SNI and defaults to the first. A
+ * client presents it for mutual TLS. Returns 0, or -EINVAL with a message in `why`. */
 int fc_tls_add_certificate(fc_tls *tls, const char *chain, size_t chain_len, const char *key, size_t key_len,
-                           char why[FC_TLS_WHY_MAX]);
-/* When the first certificate of the text ends, in seconds since 1970; -1: it cannot be read. */
-int64_t fc_tls_certificate_end(const char *pem, size_t n);
+                           char why[FC_TLS_ERROR_MAX]);
+/* Return the expiry time of the first certificate in `pem` as Unix seconds, or -1 if it cannot be parsed. */
+int64_t fc_tls_certificate_expiry(const char *pem, size_t n);
 fc_tls *fc_tls_ref(fc_tls *tls);
 void fc_tls_unref(fc_tls *tls);
 
-/* Where the fc_tls in force is found. */
+/* Holds the active TLS context, so that it can be replaced at run time. */
 typedef struct fc_tls_slot {
     fc_securer securer;
     fc_tls *tls;
-    const char *name;  /* clients: the name every peer must prove, instead of its own; NULL: its own */
-    fc_tls_stats past; /* of those that were here before */
+    const char *name;  /* Clients: server name to verify instead of each connection's own, or NULL. */
+    fc_tls_stats past; /* Totals of the contexts that were replaced. */
 } fc_tls_slot;
 
 void fc_tls_slot_init(fc_tls_slot *slot);
-/* Takes the caller's reference; NULL: nobody is accepted. */
+/* Replace the active context, taking over the caller's reference. With NULL, new connections fail. */
 void fc_tls_slot_set(fc_tls_slot *slot, fc_tls *tls);
-/* Of all that were in the slot. */
+/* Return the totals of the active context and all previous ones. */
 fc_tls_stats fc_tls_slot_stats(const fc_tls_slot *slot);
 
 #endif

@@ -25,13 +25,13 @@ FANOUT_COUNTERS = {
     "bytes": ("sent_bytes", "Bytes delivered to subscribers"),
     "messages": ("received_messages", "WebSocket messages received from clients"),
     "lagged": ("client_lag_events", "Times that a client started lagging because its socket buffer was full"),
-    "overtaken": (
+    "overrun": (
         "client_overruns",
         "Times that the ring buffer overwrote messages before a slow client received them",
     ),
     "slow": ("slow_client_disconnects", "Clients disconnected because they stopped reading"),
-    "silent": ("ping_timeouts", "Clients disconnected because they did not reply to a ping"),
-    "lost": ("worker_overruns", "Times that the ring buffer overwrote messages before a worker read them"),
+    "ping_timeouts": ("ping_timeouts", "Clients disconnected because they did not reply to a ping"),
+    "process_overruns": ("worker_overruns", "Times that the ring buffer overwrote messages before a worker read them"),
 }
 FANOUT_GAUGES = {
     "clients": ("clients", "Open WebSocket connections"),

@@ -31,7 +31,7 @@ ERROR_LABELS = {
 CONNECTION_LABELS = {
     "closed_idle": "closed by the server between requests",
     "connects_failed": "attempts failed with no request pending",
-    "unasked": "closed after unsolicited data",
+    "unsolicited": "closed after unsolicited data",
 }
 
 
@@ -131,7 +131,7 @@ def run(arguments: argparse.Namespace) -> int:
         )
     except ValueError as error:
         raise CommandError(str(error), USAGE) from None
-    except loadgen.Unreachable as error:
+    except loadgen.UnreachableError as error:
         raise CommandError(str(error), UNAVAILABLE) from None
     except OSError as error:
         raise CommandError(str(error)) from None

@@ -87,7 +87,7 @@ def run(arguments: argparse.Namespace) -> int:
         )
     except (ValueError, OverflowError) as error:
         raise CommandError(str(error), USAGE) from None
-    except respload.Unreachable as error:
+    except respload.UnreachableError as error:
         raise CommandError(str(error), UNAVAILABLE) from None
     except OSError as error:
         raise CommandError(str(error)) from None
@@ -115,7 +115,7 @@ def format_report(report: "Report", cluster: bool) -> str:
     for name, part in (("reads", report["reads"]), ("writes", report["writes"])):
         if latency := part["latency_us"]:
             quantiles = "  ".join(f"{quantile} {readable_us(us)}" for quantile, us in latency.items())
-            lines.append(f"  {name:<11}{part['answered']}  {quantiles}")
+            lines.append(f"  {name:<11}{part['completed']}  {quantiles}")
     if report["reads"]["missing"]:
         lines.append(f"  missing    {report['reads']['missing']} reads found no key")
     errors = "; ".join(f"{word}: {count}" for word, count in report["errors"].items())

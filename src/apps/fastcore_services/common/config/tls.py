@@ -96,10 +96,10 @@ class Tls(Section):
         clients = self.client_auth()
         return {
             "certificates": [(read(item.file), read(item.key)) for item in self.all_certificates()],
-            "minimum": self.minimum_version,
+            "minimum_version": self.minimum_version,
             "ciphers": self.ciphers,
             "client_certificates": "off" if clients is None else "required" if clients.required else "optional",
-            "client_authorities": read(clients.ca_file) if clients else None,
+            "client_ca_certs": read(clients.ca_file) if clients else None,
             "depth": clients.depth if clients else 8,
             "ticket_hours": self.ticket_hours,
         }

@@ -37,9 +37,9 @@ class PeerTlsWatcher(TlsWatcher):
 
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
         self.outgoing.replace(
-            arguments["client_authorities"],
+            arguments["client_ca_certs"],
             name=self._peer_name,
             certificate=arguments["certificates"][0],
-            minimum=settings.minimum_version,
+            minimum_version=settings.minimum_version,
             ciphers=settings.ciphers,
         )

@@ -201,7 +201,7 @@ class Editor:
         """Disconnect the editor after a delivery gap. It reconnects and syncs the missing updates."""
         self.disconnect(codes.MISSED)
 
-    def overtaken(self) -> None:
+    def overrun(self) -> None:
         self.disconnect(codes.SLOW)
 
     def disconnect(self, close_reason: CloseReason) -> None:

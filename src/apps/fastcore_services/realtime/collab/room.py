@@ -60,7 +60,7 @@ class Room:
 
     def enter(self, editor: "Editor") -> None:
         """Subscribe an editor to the room's updates. Its initial sync may repeat some of them, which is harmless."""
-        cursor = editor.client.enter(self._channel)
+        cursor = editor.client.subscribe(self._channel)
         editor.client.follow(cursor.slot, cursor.ring)
         self.editors.add(editor)
 

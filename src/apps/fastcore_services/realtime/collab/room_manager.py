@@ -10,7 +10,7 @@ from typing import Any
 import gevent
 
 from fastcore.channels import ChannelsError
-from fastcore.fanout import Client, Manner
+from fastcore.fanout import Client, ConnectionOptions
 from fastcore_services.common.runtime import background
 from fastcore_services.realtime.collab.authorizer import EXPIRED_REASON, AccessDeniedError, Authorizer
 from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, DocumentCache
@@ -43,7 +43,7 @@ class RejectedSession:
     def message(self, data: bytes, is_binary: bool) -> None:
         """Ignore messages that the rejected client sends before it sees the close frame."""
 
-    def overtaken(self) -> None:
+    def overrun(self) -> None:
         """Do nothing: a rejected client has no subscriptions."""
 
     def closed(self, code: int) -> None:
@@ -62,7 +62,9 @@ class RoomManager:
         self.inbox_bytes = 0
         """Total size of the inboxes of all editors."""
         queue = INITIAL_SYNC_BYTES + DELETION_HEADROOM * settings.limits.document
-        self._connection_options = Manner(**node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True)
+        self._connection_options = ConnectionOptions(
+            **node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True
+        )
         node.fanout.listen(AWARENESS_QUERY_CHANNEL, self._on_awareness_query)
         node.register_command("collab_remove", self._remove)
         node.register_command("collab_disconnect", self._disconnect)

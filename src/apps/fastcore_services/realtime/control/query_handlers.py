@@ -53,7 +53,7 @@ class QueryHandlers:
             "user": session.user,
             "worker": self._node.name,
             "channels": len(session.subscriptions),
-            "behind_bytes": session.client.behind,
+            "behind_bytes": session.client.lag_bytes,
         }
 
     def _describe_client(self, details: Details) -> dict[str, Any] | None:

@@ -86,7 +86,7 @@ class ControlCommands:
             "process": {"cpu": round(usage.ru_utime + usage.ru_stime, 3), "rss": usage.ru_maxrss * 1024},
             "deliveries": stats["deliveries"],
             "lagging": stats["lagging"],
-            "slow": stats["slow"] + stats["overtaken"],
+            "slow": stats["slow"] + stats["overrun"],
         }
 
 

@@ -16,7 +16,7 @@ import gevent
 import gevent.event
 import msgspec
 
-from fastcore.fanout import Fanout, Manner
+from fastcore.fanout import ConnectionOptions, Fanout
 from fastcore.limiter import RateLimiter
 from fastcore_services.common.runtime import background
 from fastcore_services.realtime.config.settings import Realtime
@@ -55,8 +55,8 @@ class Node:
         self.name = f"{socket.gethostname()}-{os.getpid()}"
         self.rules = Rules(settings)
         self.timeouts = {name: getattr(settings.timeouts, name) / 1000 for name in ("ping", "pong", "write")}
-        self.connection_options = Manner(**self.timeouts, text=b"{}")
-        self.ping_frame_options = Manner(**self.timeouts)
+        self.connection_options = ConnectionOptions(**self.timeouts, text=b"{}")
+        self.ping_frame_options = ConnectionOptions(**self.timeouts)
         """Connection options for clients that request WebSocket Ping frames instead of JSON pings."""
         self.ping = math.ceil(self.timeouts["ping"])
         self.tokens = TokenVerifier(settings.tokens) if settings.tokens else None

@@ -276,7 +276,7 @@ class Session:
         """Handle a gap in the channel in `slot`. A positioned subscription must receive nothing after the gap."""
         for subscription in self.subscriptions.values():
             if subscription.slot == slot and subscription.is_positioned:
-                self.client.leave(slot)
+                self.client.unsubscribe(slot)
         self.submit(self._resubscribe_after_gap, slot)  # Also covers a subscription that is still being created.
 
     def _resubscribe_after_gap(self, slot: int) -> None:
@@ -293,7 +293,7 @@ class Session:
         else:
             subscription_handlers.end(self, subscription, codes.INSUFFICIENT_STATE)
 
-    def overtaken(self) -> None:
+    def overrun(self) -> None:
         """Handle a ring buffer overrun by each channel's `slow` policy. `disconnect` in any channel takes
         precedence.
         """
@@ -304,7 +304,7 @@ class Session:
             if subscription.options.slow == "recover":
                 self._force_resubscribe(subscription)
             else:
-                self.client.leave(subscription.slot)  # Stop delivery until `skip_to_latest` has run.
+                self.client.unsubscribe(subscription.slot)  # Stop delivery until `skip_to_latest` has run.
                 self.submit(subscription_handlers.skip_to_latest, self, subscription)
 
     def expire(self, now: float) -> None:

@@ -251,9 +251,9 @@ def _selected(session: "Session", channel: str) -> list[Subscription]:
 
 
 def _stop_delivery(session: "Session", subscription: Subscription) -> None:
-    session.client.leave(subscription.slot)
+    session.client.unsubscribe(subscription.slot)
     if subscription.joins is not None:
-        session.client.leave(subscription.joins)
+        session.client.unsubscribe(subscription.joins)
 
 
 def _end(session: "Session", subscription: Subscription, close_reason: CloseReason) -> None:

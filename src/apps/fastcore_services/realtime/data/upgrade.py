@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from fastcore.fanout import Client, Fanout, Manner
+from fastcore.fanout import Client, ConnectionOptions, Fanout
 from fastcore.limiter import RateLimiter
 from fastcore.websocket.handshake import Deflate, HandshakeError, server_handshake
 from fastcore_services.realtime.config.settings import Realtime
@@ -40,7 +40,7 @@ class UpgradeHandler:
         self,
         environ: dict[str, Any],
         session: Any,
-        connection_options: Manner,
+        connection_options: ConnectionOptions,
         *,
         protocols: Sequence[str] = (),
         message_max: int = 0,

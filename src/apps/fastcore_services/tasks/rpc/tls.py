@@ -23,7 +23,7 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
         arguments = tls.context_settings()
         ServerContext(**arguments)  # Rejects a half-finished renewal, such as a new certificate with the old key.
         pairs = [(key, chain) for chain, key in arguments["certificates"]]
-        return grpc.ssl_server_certificate_configuration(pairs, arguments["client_authorities"])
+        return grpc.ssl_server_certificate_configuration(pairs, arguments["client_ca_certs"])
 
     used = list(map(file_version, tls.files()))
 

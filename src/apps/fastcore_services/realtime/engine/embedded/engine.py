@@ -124,7 +124,7 @@ class EmbeddedEngine:
         self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
     ) -> Cursor:
         try:
-            head = client.enter(channel)
+            head = client.subscribe(channel)
         except (ChannelsError, TimeoutError) as error:
             raise EngineError(str(error)) from None
         position = Position(head.offset, epoch_text(head.epoch)) if options.history_size else Position()
@@ -138,7 +138,7 @@ class EmbeddedEngine:
         return self._channels.entries(channel, epoch, since.offset + 1, position.offset)
 
     def unsubscribe(self, client: Client, slot: int, channel: str) -> None:
-        client.leave(slot)
+        client.unsubscribe(slot)
 
     # --- history ---
 

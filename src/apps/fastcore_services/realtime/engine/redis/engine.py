@@ -122,7 +122,7 @@ class RedisEngine:
         is_numbered = bool(options.history_size)
         topic = self._topics.open(channel, options.history_ttl if is_numbered else 0)
         try:
-            head = client.enter(topic.name)
+            head = client.subscribe(topic.name)
         except ChannelsError as error:
             raise EngineError(str(error)) from None
         position = Position(topic.offset, epoch_text(topic.epoch)) if is_numbered else Position()
@@ -131,7 +131,7 @@ class RedisEngine:
         try:
             position, missed = self._missed(channel, options, position, since, limit)
         except EngineError:
-            client.leave(head.slot)
+            client.unsubscribe(head.slot)
             raise
         return Cursor(head.slot, head.ring, position, missed)
 
@@ -153,7 +153,7 @@ class RedisEngine:
         return current, missed if is_complete else None
 
     def unsubscribe(self, client: Client, slot: int, channel: str) -> None:
-        client.leave(slot)  # The Redis subscription is dropped later, once the topic has been idle for a while.
+        client.unsubscribe(slot)  # The Redis subscription is dropped later, once the topic has been idle for a while.
 
     # --- history ---
 
