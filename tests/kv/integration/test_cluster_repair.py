@@ -81,7 +81,7 @@ def test_cluster_of_one_is_repaired_in_place(start: Start) -> None:
     node = cluster.nodes[1]
     node.stop()
     flip_byte(node.data, "*.wal", b"value-15-")
-    assert "no majority without this node" in kv_command("repair", "-c", node.file, "--replace").stdout
+    assert "no quorum without this node" in kv_command("repair", "-c", node.file, "--replace").stdout
     assert "Done." in follow_advice(failed_start(node)).stdout
     node.start()
     assert read_values(cluster) == {key: value for key, value in VALUES.items() if key != "key15"}
@@ -267,7 +267,7 @@ def test_new_cluster_names_the_groups_that_the_survivor_lacks(start: Start) -> N
 
     (survivor.data / "wal.state").write_bytes(b"damaged")
     refused = follow_advice(failed_start(survivor))
-    assert refused.returncode == 1 and "no majority without this node" in refused.stdout
+    assert refused.returncode == 1 and "no quorum without this node" in refused.stdout
     before = contents(survivor.data)
     refused = follow_advice(refused.stdout)
     assert refused.returncode == 1 and "--merge DIR" in refused.stdout and contents(survivor.data) == before
@@ -331,7 +331,7 @@ def test_one_of_two_replicas_is_not_replaced(start: Start, tmp_path: Path) -> No
     cluster.stop()
     before = contents(bad.data)
     refused = kv_command("repair", "-c", bad.file, "--replace")
-    assert refused.returncode == 1 and "no majority without this node" in refused.stdout
+    assert refused.returncode == 1 and "no quorum without this node" in refused.stdout
     assert "move this directory away" in refused.stdout and contents(bad.data) == before
     assert kv_command("repair", "-c", good.file, "--force-new-cluster").returncode == 0
     bad.data.rename(tmp_path / "moved")

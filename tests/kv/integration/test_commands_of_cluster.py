@@ -69,7 +69,7 @@ def test_a_node_is_removed(live: Live, control: str, capsys: Any) -> None:
     assert "there is no node 9" in capsys.readouterr().err
     assert run("remove", "--control", control, "node3:6380") == 0
     told = capsys.readouterr()
-    assert "Node 3 is no part" in told.out and "groups left" in told.err
+    assert "Node 3 has been removed" in told.out and "groups left" in told.err
     live.wait(lambda: set(live.nodes[1].agent.cluster.nodes) == {1, 2})
     assert run("remove", "--control", control, "2") == 1
     assert "2 nodes are needed for 2 replicas" in capsys.readouterr().err
