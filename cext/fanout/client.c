@@ -202,7 +202,7 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
     }
     size_t n = reason.n < FC_WS_REASON_MAX ? reason.n : FC_WS_REASON_MAX;
     if (n < reason.n)
-        n -= fc_utf8_cut(reason.p, n);
+        n -= fc_utf8_incomplete_tail(reason.p, n);
     frame[0] = (char)(FC_WS_FIN | FC_WS_CLOSE);
     frame[1] = (char)(code == FC_WS_NO_CODE ? 0 : n + 2);
     frame[2] = (char)(code >> 8);
@@ -284,7 +284,7 @@ static size_t feed(fc_client *c, char *p, size_t n)
     fc_ws_event ev;
     size_t at = 0, used;
     while (!c->conn.dead && !c->conn.paused) {
-        fc_ws_answer result = fc_ws_read(&c->reader, p + at, n - at, &used, &ev);
+        fc_ws_result result = fc_ws_read(&c->reader, p + at, n - at, &used, &ev);
         at += used;
         if (result == FC_WS_DATA) {
             on_message(c, &ev);
@@ -339,7 +339,7 @@ static void on_read(fc_conn *conn)
             break;
         }
         size_t used = feed(c, input, (size_t)n);
-        if (c->pinged && !fc_ws_between(&c->reader.parser)) /* The pong has to wait for the end of this message. */
+        if (c->pinged && !fc_ws_at_boundary(&c->reader.parser)) /* The pong has to wait for the end of this message. */
             c->ping_at_ms = now_ms(c) + c->policy->pong_ms;
         if (!conn->dead && !keep_rest(c, input + used, (size_t)n - used))
             fc_conn_abort(conn);

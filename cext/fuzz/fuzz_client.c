@@ -76,7 +76,7 @@ static void parse_expected(const fc_deflate_params *deflate, const char *p, size
     memcpy(copy, p, n);
     fc_ws_reader_init(&r, &o, deflate, 0);
     known = seen = 0;
-    for (fc_ws_answer result; (result = fc_ws_read(&r, copy + at, n - at, &used, &ev)) > 0 && known < MESSAGES_MAX;) {
+    for (fc_ws_result result; (result = fc_ws_read(&r, copy + at, n - at, &used, &ev)) > 0 && known < MESSAGES_MAX;) {
         at += used;
         if (result == FC_WS_DATA)
             expected[known++] = fingerprint(ev.opcode, ev.p, ev.n);

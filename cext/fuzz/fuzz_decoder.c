@@ -1,22 +1,23 @@
-/* Whatever comes as gzip or br: in pieces and in one, with little room and with much, the same bytes, and whole in both
- * or in neither (libbrotli may find the same fault while it looks ahead, or still wait for the next byte). */
+/* Checks that gzip and br output and success do not depend on buffer sizes. The kind of failure may differ, because
+ * libbrotli can detect corruption early or wait for more input. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "fc/proto/decoder.h"
 
-#define MADE_MAX (1u << 18)
+#define OUTPUT_MAX (1u << 18)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* 0: it is whole; -EBADMSG; 1: stopped at MADE_MAX; 2: something is missing. Pieces are copies, so that a byte read
- * behind them is found. */
-static int run(fc_coding coding, const char *p, size_t n, size_t step, size_t room_each, char *made, size_t *made_len)
+/* Returns 0 if complete, 1 at the output limit, 2 if truncated, or -EBADMSG. Input pieces are copied so that ASan
+ * detects out-of-bounds reads. */
+static int run(fc_coding coding, const char *p, size_t n, size_t step, size_t output_step, char *output,
+               size_t *output_len)
 {
     fc_decoder *d = fc_decoder_new(coding);
     int rc = 0;
-    *made_len = 0;
+    *output_len = 0;
     for (size_t at = 0, piece; at < n && rc == 0; at += piece) {
         piece = n - at < step ? n - at : step;
         char *copy = malloc(piece);
@@ -24,14 +25,15 @@ static int run(fc_coding coding, const char *p, size_t n, size_t step, size_t ro
         const char *from = copy;
         size_t left = piece;
         do {
-            size_t room = room_each < MADE_MAX - *made_len ? room_each : MADE_MAX - *made_len, before = room;
-            char *out = made + *made_len;
-            if (!room)
+            size_t capacity = output_step < OUTPUT_MAX - *output_len ? output_step : OUTPUT_MAX - *output_len,
+                   before = capacity;
+            char *out = output + *output_len;
+            if (!capacity)
                 break;
-            rc = fc_decoder_step(d, &from, &left, &out, &room);
-            *made_len += before - room;
-            if (rc == 1 && left == piece && before == room)
-                abort(); /* nothing moved */
+            rc = fc_decoder_step(d, &from, &left, &out, &capacity);
+            *output_len += before - capacity;
+            if (rc == 1 && left == piece && before == capacity)
+                abort(); /* No progress. */
         } while (rc == 1);
         if (rc == 0 && left)
             abort();
@@ -43,16 +45,16 @@ static int run(fc_coding coding, const char *p, size_t n, size_t step, size_t ro
     return rc;
 }
 
-/* Byte 0: the coding; byte 1: the size of pieces; byte 2: of the room. */
+/* Byte 0 selects the coding, byte 1 the input size and byte 2 the output size per step. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    static char a[MADE_MAX], b[MADE_MAX];
+    static char a[OUTPUT_MAX], b[OUTPUT_MAX];
     if (size < 4 || size > 8192)
         return 0;
     fc_coding coding = data[0] & 1 ? FC_CODING_BR : FC_CODING_GZIP;
     const char *p = (const char *)data + 3;
     size_t n = size - 3, a_len, b_len;
-    int whole = run(coding, p, n, n, MADE_MAX, a, &a_len);
+    int whole = run(coding, p, n, n, OUTPUT_MAX, a, &a_len);
     int pieces = run(coding, p, n, 1u + data[1], 1u + 16u * data[2], b, &b_len);
     if (whole != 1 && pieces != 1 && ((whole == 0) != (pieces == 0) || (whole == 0 && a_len != b_len)))
         abort();

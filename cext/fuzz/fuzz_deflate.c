@@ -1,5 +1,5 @@
-/* What is compressed comes back, however it is cut; and no input makes more than it may: the same error, and no byte
- * over the bound, in pieces and whole (with the largest window: see invariant 2 of fc/proto/deflate.h). */
+/* Checks that compression round-trips, and that inflating arbitrary input respects the output limit and does not depend
+ * on how it is split. The latter needs the largest window; see invariant 2 in fc/proto/deflate.h. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -11,48 +11,48 @@ static void round_trip(const fc_deflate_options *options, const char *p, size_t 
 {
     fc_deflater *d = fc_deflater_new(options);
     fc_inflater *z = fc_inflater_new(options->bits, options->takeover);
-    fc_grow made, back;
-    fc_grow_init(&made, 1 << 24);
-    fc_grow_init(&back, 2 * n);
-    for (int message = 0; message < 2; message++) { /* the second may refer to the first */
-        made.len = 0;
+    fc_grow compressed, inflated;
+    fc_grow_init(&compressed, 1 << 24);
+    fc_grow_init(&inflated, 2 * n);
+    for (int message = 0; message < 2; message++) { /* The second message may reference the first. */
+        compressed.len = 0;
         for (size_t at = 0, piece; at < n; at += piece) {
             piece = n - at < step ? n - at : step;
-            if (fc_deflater_run(d, p + at, piece, at + piece == n, &made) != FC_DEFLATE_OK)
+            if (fc_deflater_run(d, p + at, piece, at + piece == n, &compressed) != FC_DEFLATE_OK)
                 abort();
         }
-        for (size_t at = 0, piece; at < made.len; at += piece) {
-            piece = made.len - at < step ? made.len - at : step;
-            if (fc_inflater_run(z, made.p + at, piece, at + piece == made.len, &back) != FC_DEFLATE_OK)
+        for (size_t at = 0, piece; at < compressed.len; at += piece) {
+            piece = compressed.len - at < step ? compressed.len - at : step;
+            if (fc_inflater_run(z, compressed.p + at, piece, at + piece == compressed.len, &inflated) != FC_DEFLATE_OK)
                 abort();
         }
-        if (back.len != n * (size_t)(message + 1) || memcmp(back.p + back.len - n, p, n) != 0)
+        if (inflated.len != n * (size_t)(message + 1) || memcmp(inflated.p + inflated.len - n, p, n) != 0)
             abort();
     }
-    fc_grow_reset(&made, 0);
-    fc_grow_reset(&back, 0);
+    fc_grow_reset(&compressed, 0);
+    fc_grow_reset(&inflated, 0);
     fc_deflater_free(d);
     fc_inflater_free(z);
 }
 
-static fc_deflate_answer expand(const char *p, size_t n, size_t step, fc_grow *out)
+static fc_deflate_result expand(const char *p, size_t n, size_t step, fc_grow *out)
 {
     fc_inflater *z = fc_inflater_new(15, false);
-    fc_deflate_answer answer = FC_DEFLATE_OK;
-    for (size_t at = 0, piece; at < n && answer == FC_DEFLATE_OK; at += piece) {
+    fc_deflate_result result = FC_DEFLATE_OK;
+    for (size_t at = 0, piece; at < n && result == FC_DEFLATE_OK; at += piece) {
         piece = n - at < step ? n - at : step;
         char *copy = malloc(piece);
         memcpy(copy, p + at, piece);
-        answer = fc_inflater_run(z, copy, piece, at + piece == n, out);
+        result = fc_inflater_run(z, copy, piece, at + piece == n, out);
         free(copy);
     }
     if (out->len > out->max || out->cap > out->max)
         abort();
     fc_inflater_free(z);
-    return answer;
+    return result;
 }
 
-/* Byte 0: bits and takeover; byte 1: the size of the pieces; byte 2: level, and the bound on what is expanded. */
+/* Byte 0 selects window bits and takeover, byte 1 the piece size, and byte 2 the level and output limit. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size < 4 || size > 8192)

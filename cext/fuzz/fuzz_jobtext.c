@@ -1,5 +1,5 @@
-/* What a value is does not depend on what lies behind it, and of a plain job every part lies in its text and is a value
- * or a list of members by itself. */
+/* Checks that scanning a JSON value does not depend on trailing input, and that each slice of a parsed job is valid
+ * JSON. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -14,7 +14,7 @@ static void must(bool holds)
         abort();
 }
 
-/* Members without their braces, once more with them. */
+/* Checks that the members form a valid object when wrapped in braces. */
 static void check_members(fc_slice members)
 {
     char *text = malloc(members.n + 2);
@@ -41,11 +41,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         must(number || (fc_json_value(value.p, end, &again) == end && again.n == value.n));
     }
     fc_jobtext job;
-    const char *p = fc_json_blanks(text, text + size), *behind = fc_jobtext_read(p, text + size, &job);
-    must(behind == NULL || behind == end);
-    if (behind != NULL) {
+    const char *p = fc_json_skip_space(text, text + size), *after = fc_jobtext_read(p, text + size, &job);
+    must(after == NULL || after == end);
+    if (after != NULL) {
         check_members(job.before);
-        check_members(job.behind);
+        check_members(job.after);
         check_members(job.custom);
         char *packed = malloc(fc_jobtext_packed_max(&job));
         must(packed != NULL && fc_jobtext_pack(&job, (uint64_t)size << 30, packed) <= fc_jobtext_packed_max(&job));

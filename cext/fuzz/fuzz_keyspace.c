@@ -1,5 +1,4 @@
-/* Whatever is loaded as a copy of a keyspace is refused, or is a keyspace: all of it can be read and changed, and a
- * copy of it loads again. */
+/* Checks that any snapshot that loads yields a keyspace that can be read, modified, snapshotted and reloaded. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,7 +9,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void run(fc_keyspace *k, const fc_slice *args, uint32_t n, fc_resp_out *out)
 {
-    const fc_call call = {.now_ms = 1, .chance = 5, .index = UINT64_MAX};
+    const fc_call call = {.now_ms = 1, .seed = 5, .index = UINT64_MAX};
     out->n = 0;
     fc_keyspace_run(k, fc_command_find(args[0]), args, n, &call, out);
     if (out->failed)
@@ -18,12 +17,12 @@ static void run(fc_keyspace *k, const fc_slice *args, uint32_t n, fc_resp_out *o
 }
 
 /* Reads a key as each type, then changes it. */
-static void use(fc_keyspace *k, fc_slice key, fc_resp_out *out)
+static void exercise_key(fc_keyspace *k, fc_slice key, fc_resp_out *out)
 {
-    static const char *const ONE[] = {"get", "smembers", "hgetall", "ttl", "memory usage", "object encoding"};
-    for (size_t i = 0; i < FC_ARRAY_LEN(ONE); i++) {
-        const char *blank = strchr(ONE[i], ' ');
-        const fc_slice words[] = {{ONE[i], blank ? (size_t)(blank - ONE[i]) : strlen(ONE[i])},
+    static const char *const READS[] = {"get", "smembers", "hgetall", "ttl", "memory usage", "object encoding"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(READS); i++) {
+        const char *blank = strchr(READS[i], ' ');
+        const fc_slice words[] = {{READS[i], blank ? (size_t)(blank - READS[i]) : strlen(READS[i])},
                                   blank ? (fc_slice){blank + 1, strlen(blank + 1)} : key,
                                   key};
         run(k, words, blank ? 3 : 2, out);
@@ -40,14 +39,14 @@ static void use(fc_keyspace *k, fc_slice key, fc_resp_out *out)
     run(k, (fc_slice[]){{"zpopmax", 7}, key}, 2, out);
 }
 
-static void copy(fc_keyspace *k, fc_grow *out)
+static void write_snapshot(fc_keyspace *k, fc_grow *out)
 {
     out->len = 0;
-    if (fc_keyspace_copy_begin(k) != 0)
+    if (fc_keyspace_snapshot_begin(k) != 0)
         abort();
-    while (fc_keyspace_copy_next(k, 1000, out) == 1)
+    while (fc_keyspace_snapshot_next(k, 1000, out) == 1)
         ;
-    fc_keyspace_copy_end(k);
+    fc_keyspace_snapshot_end(k);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
@@ -60,10 +59,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         fc_grow first, second;
         fc_grow_init(&first, 1 << 28);
         fc_grow_init(&second, 1 << 28);
-        copy(k, &first);
+        write_snapshot(k, &first);
         if (fc_keyspace_load(again, first.p, first.len, &used) != 0)
             abort();
-        copy(again, &second);
+        write_snapshot(again, &second);
         if (fc_keyspace_stats_of(k).keys != fc_keyspace_stats_of(again).keys || first.len != second.len)
             abort();
         run(k, (fc_slice[]){{"keys", 4}, {"*", 1}}, 2, &out);
@@ -71,7 +70,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         out = fc_resp_out_growing(1 << 28, 3);
         for (char *at = memchr(keys.p, '\n', keys.n) + 1, *end = keys.p + keys.n; at < end;) {
             size_t n = strtoull(at + 1, &at, 10);
-            use(k, (fc_slice){at + 2, n}, &out);
+            exercise_key(k, (fc_slice){at + 2, n}, &out);
             at += 2 + n + 2;
         }
         fc_resp_out_free(&keys);

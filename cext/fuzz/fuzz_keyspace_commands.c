@@ -1,5 +1,5 @@
-/* Whatever a client asks, a keyspace gives exactly one sound reply, in either protocol, and another keyspace has as
- * many keys after it. A line is a command, its words have blanks between them. */
+/* Checks that each command yields exactly one well-formed reply in RESP2 and RESP3, and that two keyspaces with
+ * different seeds keep the same key count. Each input line is a space-separated command. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,13 +22,13 @@ static void check_reply(const fc_resp_out *out)
         at += used;
     } while (status == FC_RESP_FULL);
     if (status != FC_RESP_DONE || at != out->n) {
-        fprintf(stderr, "not one reply: %.*s\n", (int)(out->n < 500 ? out->n : 500), out->p);
+        fprintf(stderr, "expected exactly one reply: %.*s\n", (int)(out->n < 500 ? out->n : 500), out->p);
         abort();
     }
     fc_resp_free(&parser);
 }
 
-/* Half a gigabyte of zeros is a right answer, and takes too long here. */
+/* Detects SETRANGE with a huge offset, which is valid but too slow for fuzzing. */
 static bool is_huge(const fc_slice *words, uint32_t n)
 {
     return n > 2 && words[0].n == 8 && (words[0].p[3] | 32) == 'r' && words[2].n > 6;
@@ -54,7 +54,7 @@ static void run(fc_keyspace *k, fc_slice line, uint64_t number, fc_resp_out *out
     for (int i = 0; i < found; i++)
         if (keys[i] >= n)
             abort();
-    const fc_call call = {.now_ms = 1000 + number * 10, .chance = number * 0x9E3779B97F4A7C15ull, .index = number};
+    const fc_call call = {.now_ms = 1000 + number * 10, .seed = number * 0x9E3779B97F4A7C15ull, .index = number};
     out->n = 0;
     if (fc_keyspace_run(k, c, words, n, &call, out) == 0)
         check_reply(out);

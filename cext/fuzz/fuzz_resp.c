@@ -1,6 +1,5 @@
-/* Replies. (1) Cut independence: status, error and its place, and what was read are the same however the input is cut,
- * with strings whole or in parts and any number of tokens at a time. (2) Round trip: values written again by
- * fc_resp_out in protocol 3 and read again are the same. */
+/* Fuzzes the reply parser. Results must not depend on input splits, partial strings or the size of the token array, and
+ * parsed values must round-trip through the RESP3 writer. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -18,19 +17,19 @@ typedef struct outcome {
     fc_resp_status status;
     uint8_t error;
     uint64_t error_at;
-    size_t used;      /* behind the last complete value */
-    fc_resp_out kept; /* the complete values, written again */
+    size_t used;         /* End offset of the last complete value. */
+    fc_resp_out encoded; /* The complete values, re-encoded. */
 } outcome;
 
 static const fc_resp_limits LIMITS = {
     .blob_max = 300, .elements_max = 40, .line_max = 60, .depth_max = 12, .parts_min = UINT64_MAX};
 
-/* The stack a reader of tokens needs: what kind of end a streamed aggregate has, and the type of a streamed string. */
+/* Re-encodes tokens, tracking open aggregates and the current streamed string. */
 typedef struct writer {
     fc_resp_out out;
     bool streamed[32];
     size_t depth;
-    char text[1024]; /* of a string in parts */
+    char text[1024]; /* Accumulated string parts. */
     size_t text_n;
     uint8_t text_type;
 } writer;
@@ -115,32 +114,32 @@ static void write_token(writer *w, const fc_resp_token *t)
     w->depth -= t->closes;
 }
 
-static void read_all(const char *text, size_t n, size_t step, size_t room, uint64_t parts_min, outcome *o)
+static void read_all(const char *text, size_t n, size_t step, size_t capacity, uint64_t parts_min, outcome *o)
 {
     fc_resp_limits limits = LIMITS;
     fc_resp_parser r;
     fc_resp_token tokens[8];
     writer w = {.out = fc_resp_out_growing(1 << 20, 3)};
-    size_t consumed = 0, kept_n = 0;
+    size_t consumed = 0, encoded_n = 0;
     limits.parts_min = parts_min;
     fc_resp_init(&r, &limits);
     *o = (outcome){.status = FC_RESP_MORE};
-    for (size_t shown = 0; shown < n && o->status >= FC_RESP_MORE;) {
-        shown = n - shown < step ? n : shown + step;
-        char *p = malloc(shown - consumed); /* its own block, so that a byte too far is seen */
-        memcpy(p, text + consumed, shown - consumed);
-        size_t at = 0, have = shown - consumed;
+    for (size_t available = 0; available < n && o->status >= FC_RESP_MORE;) {
+        available = n - available < step ? n : available + step;
+        char *p = malloc(available - consumed); /* An exact-size copy lets ASan detect overreads. */
+        memcpy(p, text + consumed, available - consumed);
+        size_t at = 0, have = available - consumed;
         do {
             size_t used, count;
-            o->status = fc_resp_read(&r, p + at, have - at, &used, tokens, room, &count);
-            REQUIRE(used <= have - at && count <= room && (o->status != FC_RESP_FULL || count == room));
+            o->status = fc_resp_read(&r, p + at, have - at, &used, tokens, capacity, &count);
+            REQUIRE(used <= have - at && count <= capacity && (o->status != FC_RESP_FULL || count == capacity));
             for (size_t i = 0; i < count; i++)
                 write_token(&w, &tokens[i]);
             at += used;
             if (o->status == FC_RESP_DONE) {
-                REQUIRE(w.depth == 0 && !fc_resp_inside(&r) && !w.out.failed);
+                REQUIRE(w.depth == 0 && !fc_resp_in_progress(&r) && !w.out.failed);
                 o->used = consumed + at;
-                kept_n = w.out.n;
+                encoded_n = w.out.n;
             }
         } while (o->status > FC_RESP_MORE);
         REQUIRE(o->status != FC_RESP_MORE || at == have || r.need > have - at);
@@ -149,18 +148,19 @@ static void read_all(const char *text, size_t n, size_t step, size_t room, uint6
     }
     o->error = r.error;
     o->error_at = r.error_at;
-    w.out.n = kept_n;
-    o->kept = w.out;
+    w.out.n = encoded_n;
+    o->encoded = w.out;
     fc_resp_free(&r);
 }
 
-static void same(const outcome *a, const outcome *b)
+static void require_same(const outcome *a, const outcome *b)
 {
     REQUIRE(a->status == b->status && a->error == b->error && a->error_at == b->error_at && a->used == b->used);
-    REQUIRE(a->kept.n == b->kept.n && (a->kept.n == 0 || memcmp(a->kept.p, b->kept.p, a->kept.n) == 0));
+    REQUIRE(a->encoded.n == b->encoded.n &&
+            (a->encoded.n == 0 || memcmp(a->encoded.p, b->encoded.p, a->encoded.n) == 0));
 }
 
-/* Byte 0 chooses the size of the pieces, byte 1 the number of tokens and what strings come in parts. */
+/* Byte 0 selects the piece size, and byte 1 the token count and parts_min. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size < 3 || size > 4096)
@@ -170,14 +170,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     size_t n = size - 2;
     read_all(text, n, n, 8, UINT64_MAX, &whole);
     read_all(text, n, 1 + data[0] % 23, 1 + data[1] % 8, data[1] & 64 ? UINT64_MAX : data[1] >> 4, &pieces);
-    same(&whole, &pieces);
-    if (whole.kept.n) {
-        read_all(whole.kept.p, whole.kept.n, 1 + data[0] % 23, 8, 3, &again);
-        REQUIRE(again.status == FC_RESP_MORE && again.used == whole.kept.n && again.kept.n == whole.kept.n);
-        REQUIRE(memcmp(again.kept.p, whole.kept.p, whole.kept.n) == 0);
-        fc_resp_out_free(&again.kept);
+    require_same(&whole, &pieces);
+    if (whole.encoded.n) {
+        read_all(whole.encoded.p, whole.encoded.n, 1 + data[0] % 23, 8, 3, &again);
+        REQUIRE(again.status == FC_RESP_MORE && again.used == whole.encoded.n && again.encoded.n == whole.encoded.n);
+        REQUIRE(memcmp(again.encoded.p, whole.encoded.p, whole.encoded.n) == 0);
+        fc_resp_out_free(&again.encoded);
     }
-    fc_resp_out_free(&whole.kept);
-    fc_resp_out_free(&pieces.kept);
+    fc_resp_out_free(&whole.encoded);
+    fc_resp_out_free(&pieces.encoded);
     return 0;
 }

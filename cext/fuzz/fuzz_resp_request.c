@@ -1,5 +1,5 @@
-/* Requests: lengths, arguments, errors and their place do not depend on how the input was cut; and what fc_resp_request
- * reads from an array of blobs is what fc_resp_read reads, where both take it. */
+/* Fuzzes the request parser. Results must not depend on how the input is split, and must agree with the reply
+ * parser. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -21,7 +21,7 @@ typedef struct outcome {
 
 static const fc_resp_request_limits LIMITS = {.args_max = 60, .bulk_max = 500, .bytes_max = 2000, .inline_max = 300};
 
-/* An array of blobs is read by the other parser as well. */
+/* Checks that the reply parser finds the same arguments in a multibulk request. */
 static void compare(const fc_resp_request *r, const char *p, size_t n)
 {
     fc_resp_limits limits = FC_RESP_LIMITS;
@@ -42,9 +42,9 @@ static void read_all(const char *text, size_t n, size_t step, outcome *o)
     fc_resp_request_init(&r, &LIMITS);
     o->error = FC_RESP_OK;
     o->error_at = o->used = o->n = o->requests = 0;
-    for (size_t shown = 0; shown < n && r.error == FC_RESP_OK;) {
-        shown = n - shown < step ? n : shown + step;
-        size_t have = shown - o->used, at = 0;
+    for (size_t available = 0; available < n && r.error == FC_RESP_OK;) {
+        available = n - available < step ? n : available + step;
+        size_t have = available - o->used, at = 0;
         char *p = malloc(have);
         memcpy(p, text + o->used, have);
         int64_t used;

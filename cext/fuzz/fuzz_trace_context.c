@@ -1,5 +1,4 @@
-/* Any value of traceparent: in bounds, and what is taken comes back as the same bytes but for version and unknown
- * flags. */
+/* Checks that an accepted traceparent round-trips, apart from its version and unknown flags. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -11,7 +10,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static const fc_trace nothing;
     fc_trace trace = {0};
-    char *value = malloc(size + 1); /* of exactly this size, so that a byte too many is seen */
+    char *value = malloc(size + 1); /* A heap copy lets ASan detect out-of-bounds reads. */
     if (!value)
         return 0;
     memcpy(value, data, size);

@@ -1,5 +1,5 @@
-/* Messages, control frames, the error and its place do not depend on how a stream is cut, nor on whether it is read as
- * messages or as pieces, with and without permessage-deflate. */
+/* Checks that messages, control frames and errors do not depend on input splits or on the reading mode, with and
+ * without permessage-deflate. */
 #include "test/proto/ws_log.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

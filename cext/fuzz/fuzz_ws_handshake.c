@@ -1,4 +1,5 @@
-/* Whatever a client offers, what our server answers is an answer that the same client accepts and understands alike. */
+/* Checks that arbitrary extension offers are parsed safely, and that our client and server negotiate the same
+ * parameters. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -8,7 +9,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static const char name[] = "Sec-WebSocket-Extensions";
 
-/* Bytes 0-2: the server's policy; the rest is the offer. When the offer was one of ours, the client must agree. */
+/* Bytes 0-2 select the server's and the client's parameters. The rest is a raw header value. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size < 4)
@@ -34,13 +35,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     size_t n = fc_ws_deflate_offer(&client, text);
     fc_ws_handshake_init(&h, &server);
     fc_ws_handshake_field(&h, name, sizeof name - 1, text, n);
-    if (n > sizeof text || h.refusal != FC_WS_AGREED || !h.has_deflate)
+    if (n > sizeof text || h.refusal != FC_WS_HANDSHAKE_OK || !h.has_deflate)
         abort();
-    n = fc_ws_deflate_answer(&h, text);
+    n = fc_ws_deflate_response(&h, text);
     fc_ws_handshake_init(&c, &client);
     fc_ws_handshake_field(&c, name, sizeof name - 1, text, n);
-    /* Without client_max_window_bits in the answer a client keeps to its own bound, a server must expect 15. */
-    if (c.refusal != FC_WS_AGREED || !c.has_deflate ||
+    /* If the response omits client_max_window_bits, the client keeps its own limit and the server assumes 15. */
+    if (c.refusal != FC_WS_HANDSHAKE_OK || !c.has_deflate ||
         c.deflate.server_no_context_takeover != h.deflate.server_no_context_takeover ||
         c.deflate.client_no_context_takeover != h.deflate.client_no_context_takeover ||
         c.deflate.server_max_window_bits != h.deflate.server_max_window_bits ||

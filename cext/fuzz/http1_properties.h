@@ -1,5 +1,4 @@
-/* http1_properties.h - what must hold for any bytes given to a head parser; shared by the two head fuzzers.
- * `parse` is called with the input, a length and the length at the last look. */
+/* Invariants of the HTTP head parsers, shared by the request and response fuzzers. */
 #ifndef FC_FUZZ_HTTP1_PROPERTIES_H
 #define FC_FUZZ_HTTP1_PROPERTIES_H
 
@@ -23,8 +22,8 @@ typedef struct parsed {
 
 typedef int parse_fn(const char *buf, size_t len, size_t last_len, const fc_http1_limits *limits, fc_http1_head *head);
 
-/* The input is copied to a heap block of exactly its length each time, so that ASan sees any byte too far. */
-static parsed look(parse_fn *parse, const char *text, size_t len, size_t last, const fc_http1_limits *limits)
+/* Parses an exactly sized heap copy, so that ASan detects out-of-bounds reads. */
+static parsed parse_copy(parse_fn *parse, const char *text, size_t len, size_t last, const fc_http1_limits *limits)
 {
     parsed out;
     char *copy = malloc(len ? len : 1);
@@ -61,7 +60,7 @@ static bool has_control(const char *text, fc_span span)
     return false;
 }
 
-static void require_sound(const parsed *p, const char *text, bool folds)
+static void require_valid(const parsed *p, const char *text, bool folds)
 {
     size_t end = (size_t)p->result;
     const fc_span spans[] = {p->head.method, p->head.target,    p->head.path,
@@ -94,27 +93,27 @@ static void check_head(parse_fn *parse, const uint8_t *data, size_t size)
     fc_http1_limits plain = limits;
     plain.flags |= FC_HTTP1_NO_SIMD;
 
-    const parsed whole = look(parse, text, len, 0, &limits);
-    const parsed slow = look(parse, text, len, 0, &plain);
+    const parsed whole = parse_copy(parse, text, len, 0, &limits);
+    const parsed slow = parse_copy(parse, text, len, 0, &plain);
     require_same(&whole, &slow);
     if (whole.result > 0) {
-        require_sound(&whole, text, limits.flags & FC_HTTP1_LENIENT_OBS_FOLD);
+        require_valid(&whole, text, limits.flags & FC_HTTP1_LENIENT_OBS_FOLD);
         REQUIRE((size_t)whole.result <= len && (size_t)whole.result <= limits.head_bytes_max);
     }
     if (whole.result == FC_HTTP1_ERROR)
         REQUIRE(whole.head.error != FC_HTTP1_OK && whole.head.error_at <= len);
 
-    /* Prefixes: undecided until decided, then always the same. Steps keep long inputs cheap. */
+    /* Each prefix must be partial or yield the same result as the whole input. Long inputs are sampled. */
     const size_t step = 1 + len / 64;
     bool dripped = false;
     for (size_t n = step; n <= len; n += step) {
-        const parsed prefix = look(parse, text, n, 0, &limits);
+        const parsed prefix = parse_copy(parse, text, n, 0, &limits);
         if (prefix.result != FC_HTTP1_PARTIAL)
             require_same(&prefix, &whole);
         else
             REQUIRE(whole.result <= 0 || n < (size_t)whole.result);
         if (!dripped) {
-            const parsed drip = look(parse, text, n, n - step, &limits);
+            const parsed drip = parse_copy(parse, text, n, n - step, &limits);
             if (drip.result != FC_HTTP1_PARTIAL) {
                 require_same(&drip, &whole);
                 dripped = true;

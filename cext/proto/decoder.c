@@ -7,7 +7,7 @@
 
 struct fc_decoder {
     fc_coding coding;
-    bool ended; /* at the end of a member, or of the whole */
+    bool ended; /* At the end of a gzip member or of the stream. */
     z_stream gzip;
     BrotliDecoderState *br;
 };
@@ -36,13 +36,12 @@ void fc_decoder_free(fc_decoder *d)
     free(d);
 }
 
-/* inflate() puts out what it holds even when all input has been taken: a call that finds room left and nothing to put
- * there is the one that says so, by Z_BUF_ERROR. */
-static int step_gzip(fc_decoder *d, const char **p, size_t *n, char **out, size_t *room)
+/* inflate() can have pending output after consuming all input, so loop until Z_BUF_ERROR signals no progress. */
+static int step_gzip(fc_decoder *d, const char **p, size_t *n, char **out, size_t *capacity)
 {
     z_stream *z = &d->gzip;
     int rc = Z_OK;
-    while (*room && rc != Z_BUF_ERROR) {
+    while (*capacity && rc != Z_BUF_ERROR) {
         if (d->ended && *n == 0)
             return 0;
         if (d->ended && inflateReset(z) != Z_OK) /* another member begins */
@@ -50,26 +49,26 @@ static int step_gzip(fc_decoder *d, const char **p, size_t *n, char **out, size_
         z->next_in = (Bytef *)(uintptr_t)*p;
         z->avail_in = (uInt)*n;
         z->next_out = (Bytef *)*out;
-        z->avail_out = (uInt)*room;
+        z->avail_out = (uInt)*capacity;
         rc = inflate(z, Z_NO_FLUSH);
         *p += *n - z->avail_in;
         *n = z->avail_in;
-        *out += *room - z->avail_out;
-        *room = z->avail_out;
+        *out += *capacity - z->avail_out;
+        *capacity = z->avail_out;
         d->ended = rc == Z_STREAM_END;
         if (rc != Z_OK && rc != Z_STREAM_END && rc != Z_BUF_ERROR)
             return rc == Z_MEM_ERROR ? -ENOMEM : -EBADMSG;
     }
-    return *room == 0;
+    return *capacity == 0;
 }
 
-static int step_br(fc_decoder *d, const char **p, size_t *n, char **out, size_t *room)
+static int step_br(fc_decoder *d, const char **p, size_t *n, char **out, size_t *capacity)
 {
     if (d->ended)
         return *n ? -EBADMSG : 0;
     const uint8_t *in = (const uint8_t *)*p;
     uint8_t *to = (uint8_t *)*out;
-    BrotliDecoderResult rc = BrotliDecoderDecompressStream(d->br, n, &in, room, &to, NULL);
+    BrotliDecoderResult rc = BrotliDecoderDecompressStream(d->br, n, &in, capacity, &to, NULL);
     *p = (const char *)in;
     *out = (char *)to;
     switch (rc) {
@@ -86,9 +85,9 @@ static int step_br(fc_decoder *d, const char **p, size_t *n, char **out, size_t 
     return -EBADMSG;
 }
 
-int fc_decoder_step(fc_decoder *d, const char **p, size_t *n, char **out, size_t *room)
+int fc_decoder_step(fc_decoder *d, const char **p, size_t *n, char **out, size_t *capacity)
 {
-    return d->coding == FC_CODING_GZIP ? step_gzip(d, p, n, out, room) : step_br(d, p, n, out, room);
+    return d->coding == FC_CODING_GZIP ? step_gzip(d, p, n, out, capacity) : step_br(d, p, n, out, capacity);
 }
 
 bool fc_decoder_ended(const fc_decoder *d) { return d->ended; }

@@ -29,7 +29,8 @@ fc_encoder *fc_encoder_new(fc_coding coding, int level)
             return e;
     } else if ((e->br = BrotliEncoderCreateInstance(NULL, NULL, NULL))) {
         BrotliEncoderSetParameter(e->br, BROTLI_PARAM_QUALITY, (uint32_t)level);
-        BrotliEncoderSetParameter(e->br, BROTLI_PARAM_LGWIN, 18); /* 256 KB: a web page, and a bound on memory */
+        /* A 256 KB window fits a web page and bounds memory. */
+        BrotliEncoderSetParameter(e->br, BROTLI_PARAM_LGWIN, 18);
         return e;
     }
     free(e);
@@ -47,42 +48,41 @@ void fc_encoder_free(fc_encoder *e)
     free(e);
 }
 
-static bool step_gzip(fc_encoder *e, const char **p, size_t *n, char **out, size_t *room, fc_encode_op op)
+static bool step_gzip(fc_encoder *e, const char **p, size_t *n, char **out, size_t *capacity, fc_encode_op op)
 {
     static const int flush[] = {Z_NO_FLUSH, Z_SYNC_FLUSH, Z_FINISH};
     z_stream *z = &e->gzip;
     z->next_in = (Bytef *)(uintptr_t)*p;
     z->avail_in = (uInt)*n;
     z->next_out = (Bytef *)*out;
-    z->avail_out = (uInt)*room;
+    z->avail_out = (uInt)*capacity;
     int rc = deflate(z, flush[op]);
     *p += *n - z->avail_in;
     *n = z->avail_in;
-    *out += *room - z->avail_out;
-    *room = z->avail_out;
-    /* Room that was used up may have been just enough: one more call finds out, and puts nothing out. */
-    return op == FC_ENCODE_END ? rc != Z_STREAM_END : *n > 0 || *room == 0;
+    *out += *capacity - z->avail_out;
+    *capacity = z->avail_out;
+    /* A full output buffer may or may not mean more output, so request another call. */
+    return op == FC_ENCODE_END ? rc != Z_STREAM_END : *n > 0 || *capacity == 0;
 }
 
-static bool step_br(fc_encoder *e, const char **p, size_t *n, char **out, size_t *room, fc_encode_op op)
+static bool step_br(fc_encoder *e, const char **p, size_t *n, char **out, size_t *capacity, fc_encode_op op)
 {
     static const BrotliEncoderOperation ops[] = {BROTLI_OPERATION_PROCESS, BROTLI_OPERATION_FLUSH,
                                                  BROTLI_OPERATION_FINISH};
     const uint8_t *in = (const uint8_t *)*p;
     uint8_t *to = (uint8_t *)*out;
-    BrotliEncoderCompressStream(e->br, ops[op], n, &in, room, &to, NULL);
+    BrotliEncoderCompressStream(e->br, ops[op], n, &in, capacity, &to, NULL);
     *p = (const char *)in;
     *out = (char *)to;
     return *n > 0 || BrotliEncoderHasMoreOutput(e->br) || (op == FC_ENCODE_END && !BrotliEncoderIsFinished(e->br));
 }
 
-bool fc_encoder_step(fc_encoder *e, const char **p, size_t *n, char **out, size_t *room, fc_encode_op op)
+bool fc_encoder_step(fc_encoder *e, const char **p, size_t *n, char **out, size_t *capacity, fc_encode_op op)
 {
-    return e->coding == FC_CODING_GZIP ? step_gzip(e, p, n, out, room, op) : step_br(e, p, n, out, room, op);
+    return e->coding == FC_CODING_GZIP ? step_gzip(e, p, n, out, capacity, op) : step_br(e, p, n, out, capacity, op);
 }
 
-/* --- what a client takes -------------------------------------------------------------------------------------------
- */
+/* --- Accept-Encoding ---------------------------------------------------------------------------------------------- */
 
 static bool is_space(char c) { return c == ' ' || c == '\t'; }
 
@@ -97,7 +97,7 @@ static fc_slice trimmed(const char *p, const char *end)
 
 static bool named(fc_slice s, const char *name) { return s.n == strlen(name) && strncasecmp(s.p, name, s.n) == 0; }
 
-/* "q=0.5" to thousandths (RFC 9110 12.4.2); -1: it cannot be read. */
+/* Parses a weight such as "q=0.5" into thousandths (RFC 9110 12.4.2). Returns -1 if it is malformed. */
 static int weight_of(fc_slice s)
 {
     if (s.n < 3 || (s.p[0] | 0x20) != 'q' || s.p[1] != '=' || s.n > 7 || (s.p[2] != '0' && s.p[2] != '1') ||
@@ -131,7 +131,7 @@ static void read_member(fc_accept_coding *a, const char *p, const char *end)
     if (coding == FC_CODING_COUNT)
         return;
     a->q[coding] = (uint16_t)q;
-    a->said[coding] = true;
+    a->listed[coding] = true;
 }
 
 void fc_accept_coding_read(fc_accept_coding *a, fc_slice value)
@@ -148,12 +148,12 @@ void fc_accept_coding_read(fc_accept_coding *a, fc_slice value)
 fc_coding fc_accept_coding_best(const fc_accept_coding *a, uint32_t allowed)
 {
     fc_coding best = FC_CODING_IDENTITY;
-    /* Identity is always acceptable unless refused; it has no preference unless it is named. */
-    uint16_t best_q = a->said[FC_CODING_IDENTITY] ? a->q[FC_CODING_IDENTITY] : 0;
+    /* Identity is the fallback. It competes with other codings only if the client lists it. */
+    uint16_t best_q = a->listed[FC_CODING_IDENTITY] ? a->q[FC_CODING_IDENTITY] : 0;
     for (fc_coding coding = FC_CODING_GZIP; coding < FC_CODING_COUNT; coding++) {
-        uint16_t q = a->said[coding] ? a->q[coding] : a->has_rest ? a->rest : 0;
+        uint16_t q = a->listed[coding] ? a->q[coding] : a->has_rest ? a->rest : 0;
         if (a->any && (allowed & 1u << coding) && q && q >= best_q &&
-            (best != FC_CODING_IDENTITY || q > best_q || !a->said[0]))
+            (best != FC_CODING_IDENTITY || q > best_q || !a->listed[0]))
             best = coding, best_q = q;
     }
     return best;

@@ -5,45 +5,48 @@
 #include "fc/base/bytes.h"
 #include "fc/proto/json.h"
 
-/* As in fastcore_services/tasks/core/job.py. */
+/* These values must match fastcore_services/tasks/core/job.py. */
 #define PRIORITY 128
 #define RETRIES 25
 #define RETRIES_MAX 1000000
 #define RESERVE_SECONDS 1800u
-#define RESERVE_LEAST 60u
-#define RESERVE_MOST 86400u
+#define RESERVE_MIN 60u
+#define RESERVE_MAX 86400u
 
-typedef enum { JID, JOBTYPE, ARGS, QUEUE, RETRY, RESERVE_FOR, CUSTOM, UNUSUAL, USERS } member;
+typedef enum { JID, JOBTYPE, ARGS, QUEUE, RETRY, RESERVE_FOR, CUSTOM, SLOW_PATH, USER_DEFINED } member;
 
-static bool is(fc_slice name, const char *word) { return name.n == strlen(word) && memcmp(name.p, word, name.n) == 0; }
+static bool equals(fc_slice name, const char *word)
+{
+    return name.n == strlen(word) && memcmp(name.p, word, name.n) == 0;
+}
 
 static member member_of(fc_slice name)
 {
-    if (is(name, "jid"))
+    if (equals(name, "jid"))
         return JID;
-    if (is(name, "args"))
+    if (equals(name, "args"))
         return ARGS;
-    if (is(name, "jobtype"))
+    if (equals(name, "jobtype"))
         return JOBTYPE;
-    if (is(name, "queue"))
+    if (equals(name, "queue"))
         return QUEUE;
-    if (is(name, "custom"))
+    if (equals(name, "custom"))
         return CUSTOM;
-    if (is(name, "retry"))
+    if (equals(name, "retry"))
         return RETRY;
-    if (is(name, "reserve_for"))
+    if (equals(name, "reserve_for"))
         return RESERVE_FOR;
-    /* An escape may hide any name. */
-    if (is(name, "at") || is(name, "created_at") || is(name, "enqueued_at") || is(name, "failure") ||
-        is(name, "state") || memchr(name.p, '\\', name.n) != NULL)
-        return UNUSUAL;
-    return USERS;
+    /* An escaped name could spell a reserved one. */
+    if (equals(name, "at") || equals(name, "created_at") || equals(name, "enqueued_at") || equals(name, "failure") ||
+        equals(name, "state") || memchr(name.p, '\\', name.n) != NULL)
+        return SLOW_PATH;
+    return USER_DEFINED;
 }
 
-/* What `custom` may have in it and still be nobody's business but its user's. `priority` is read. */
+/* Reads `priority` from `custom`. Returns false if `custom` has any other key that the broker interprets. */
 static bool read_custom(fc_slice text, fc_jobtext *job)
 {
-    static const char *const asked[] = {
+    static const char *const reserved[] = {
         "expires_at", "unique_for", "unique_until",  "unique_key",       "backoff",
         "limit",      "track",      "then",          "takes_result",     "fencing_token",
         "bid",        "dedupe_for", "enqueue_token", "enqueue_token_ttl"};
@@ -56,12 +59,12 @@ static bool read_custom(fc_slice text, fc_jobtext *job)
         p = fc_json_member(p, end, first, &name, &value);
         if (value.p == NULL)
             break;
-        for (size_t i = 0; i < FC_ARRAY_LEN(asked); i++)
-            if (is(name, asked[i]))
+        for (size_t i = 0; i < FC_ARRAY_LEN(reserved); i++)
+            if (equals(name, reserved[i]))
                 return false;
         if (memchr(name.p, '\\', name.n) != NULL)
             return false;
-        if (is(name, "priority")) {
+        if (equals(name, "priority")) {
             unsigned number = 0;
             for (size_t i = 0; i < value.n; i++) {
                 if (value.p[i] < '0' || value.p[i] > '9' || value.n > 3)
@@ -74,15 +77,15 @@ static bool read_custom(fc_slice text, fc_jobtext *job)
             job->priority = (uint8_t)number;
         }
     }
-    p = fc_json_blanks(text.p + 1, end - 1);
+    p = fc_json_skip_space(text.p + 1, end - 1);
     const char *last = end - 1;
-    while (last > p && fc_json_blanks(last - 1, last) == last)
+    while (last > p && fc_json_skip_space(last - 1, last) == last)
         last--;
     job->custom = (fc_slice){p, (size_t)(last - p)};
     return true;
 }
 
-/* A string's text between its quotes: 1 to 255 bytes of printable ASCII, no escapes. */
+/* Parses a JSON string of 1 to 255 printable ASCII bytes without escapes. */
 static bool read_name(fc_slice text, fc_slice *name)
 {
     if (text.n < 3 || text.n > FC_JOBTEXT_NAME_MAX + 2 || text.p[0] != '"')
@@ -94,7 +97,7 @@ static bool read_name(fc_slice text, fc_slice *name)
     return true;
 }
 
-/* A whole number of at most 9 digits, with a sign perhaps. */
+/* Parses an optionally negative integer of at most 9 digits. */
 static bool read_number(fc_slice text, int32_t *number)
 {
     size_t sign = text.p[0] == '-';
@@ -128,26 +131,26 @@ static bool read_member(member which, fc_slice value, fc_jobtext *job)
         if (!read_number(value, &number) || number < 0)
             return false;
         if (number > 0)
-            job->reserve_seconds = (uint32_t)number < RESERVE_LEAST  ? RESERVE_LEAST
-                                   : (uint32_t)number > RESERVE_MOST ? RESERVE_MOST
-                                                                     : (uint32_t)number;
+            job->reserve_seconds = (uint32_t)number < RESERVE_MIN   ? RESERVE_MIN
+                                   : (uint32_t)number > RESERVE_MAX ? RESERVE_MAX
+                                                                    : (uint32_t)number;
         return true;
     case CUSTOM:
         return read_custom(value, job);
-    case USERS:
+    case USER_DEFINED:
         return true;
     default:
         return false;
     }
 }
 
-/* Members without the blanks and the comma at an end that was cut. */
+/* Trims whitespace and commas from both ends of a run of members. */
 static fc_slice trimmed(const char *p, const char *end)
 {
-    p = fc_json_blanks(p, end);
+    p = fc_json_skip_space(p, end);
     if (p < end && *p == ',')
-        p = fc_json_blanks(p + 1, end);
-    while (end > p && (fc_json_blanks(end - 1, end) == end || end[-1] == ','))
+        p = fc_json_skip_space(p + 1, end);
+    while (end > p && (fc_json_skip_space(end - 1, end) == end || end[-1] == ','))
         end--;
     return (fc_slice){p, (size_t)(end - p)};
 }
@@ -158,7 +161,7 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
         .queue = {"default", 7}, .priority = PRIORITY, .retry = RETRIES, .reserve_seconds = RESERVE_SECONDS};
     if (p == end || *p != '{')
         return NULL;
-    const char *begin = ++p, *custom = NULL, *behind = NULL;
+    const char *begin = ++p, *custom = NULL, *after = NULL;
     unsigned seen = 0;
     for (bool first = true;; first = false) {
         fc_slice name, value;
@@ -169,27 +172,27 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
         if (value.p == NULL)
             break;
         member which = member_of(name);
-        /* Of a name that comes twice parsers take the first, the last or none. */
-        if (!read_member(which, value, job) || (which != USERS && seen >> which & 1))
+        /* Duplicate names take the slow path, because parsers disagree about them. */
+        if (!read_member(which, value, job) || (which != USER_DEFINED && seen >> which & 1))
             return NULL;
         seen |= 1u << which;
         if (which == CUSTOM) {
             custom = before;
-            behind = p;
+            after = p;
         }
     }
     const unsigned needed = 1u << JID | 1u << JOBTYPE | 1u << ARGS;
     if ((seen & needed) != needed)
         return NULL;
     job->before = trimmed(begin, custom == NULL ? p - 1 : custom);
-    job->behind = custom == NULL ? (fc_slice){p, 0} : trimmed(behind, p - 1);
+    job->after = custom == NULL ? (fc_slice){p, 0} : trimmed(after, p - 1);
     return p;
 }
 
 /* --- msgpack -------------------------------------------------------------------------------------------------------
  */
 
-#define MEMBERS 11 /* of the array; those behind have defaults */
+#define MEMBERS 11 /* Length of the array. Later Job fields take their defaults. */
 
 static char *put_big(char *out, uint8_t head, uint64_t value, size_t bytes)
 {
@@ -201,7 +204,7 @@ static char *put_big(char *out, uint8_t head, uint64_t value, size_t bytes)
 
 static char *put_number(char *out, int64_t value)
 {
-    if (value < 0) /* -1 */
+    if (value < 0) /* The only negative value is -1. */
         *out++ = (char)value;
     else if (value < 128)
         *out++ = (char)value;
@@ -236,13 +239,13 @@ static char *put_binary_head(char *out, size_t n)
 
 size_t fc_jobtext_packed_max(const fc_jobtext *job)
 {
-    return 128 + job->jid.n + job->jobtype.n + job->queue.n + job->before.n + job->behind.n + job->custom.n;
+    return 128 + job->jid.n + job->jobtype.n + job->queue.n + job->before.n + job->after.n + job->custom.n;
 }
 
 size_t fc_jobtext_pack(const fc_jobtext *job, uint64_t now, char *out)
 {
     char *p = out;
-    bool joined = job->before.n > 0 && job->behind.n > 0;
+    bool joined = job->before.n > 0 && job->after.n > 0;
     *p++ = (char)(0x90 | MEMBERS);
     p = put_text(p, job->jid);
     p = put_text(p, job->jobtype);
@@ -253,11 +256,11 @@ size_t fc_jobtext_pack(const fc_jobtext *job, uint64_t now, char *out)
     p = put_number(p, job->reserve_seconds);
     p = put_number(p, (int64_t)now);
     p = put_number(p, (int64_t)now);
-    p = put_binary_head(p, job->before.n + joined + job->behind.n);
+    p = put_binary_head(p, job->before.n + joined + job->after.n);
     p = put_bytes(p, job->before.p, job->before.n);
     if (joined)
         *p++ = ',';
-    p = put_bytes(p, job->behind.p, job->behind.n);
+    p = put_bytes(p, job->after.p, job->after.n);
     p = put_binary_head(p, job->custom.n);
     p = put_bytes(p, job->custom.p, job->custom.n);
     return (size_t)(p - out);

@@ -18,7 +18,7 @@ static int hex4(const char *p)
     return value;
 }
 
-/* From behind the backslash. */
+/* Scans an escape sequence, starting after the backslash. */
 static const char *escape(const char *p, const char *end)
 {
     if (p == end)
@@ -35,7 +35,7 @@ static const char *escape(const char *p, const char *end)
     return low >= 0xdc00 && low < 0xe000 ? p + 6 : NULL;
 }
 
-/* From behind the opening quote to behind the closing one. */
+/* Scans a string from after its opening quote, and returns its end. */
 static const char *string(const char *p, const char *end)
 {
     while (p < end) {
@@ -58,7 +58,7 @@ static const char *digits(const char *p, const char *end)
     return p > begin ? p : NULL;
 }
 
-/* With an exponent of two digits at most, so much text is less than 1.8e308, the largest double. */
+/* A number of this length with a two-digit exponent cannot overflow a double. */
 #define PLAIN_NUMBER_MAX 200
 
 static const char *number(const char *p, const char *end)
@@ -105,30 +105,30 @@ static const char *scalar(const char *p, const char *end)
     }
 }
 
-/* A member's name and colon, to where its value begins. */
+/* Scans a member's name and the colon after it. */
 static const char *name_of(const char *p, const char *end, fc_slice *name)
 {
-    p = fc_json_blanks(p, end);
+    p = fc_json_skip_space(p, end);
     if (p == end || *p != '"')
         return NULL;
     const char *begin = p + 1;
     if ((p = string(begin, end)) == NULL)
         return NULL;
     *name = (fc_slice){begin, (size_t)(p - 1 - begin)};
-    p = fc_json_blanks(p, end);
+    p = fc_json_skip_space(p, end);
     return p < end && *p == ':' ? p + 1 : NULL;
 }
 
-/* Not recursive, so that a stranger's brackets cost no stack: a bit for each open one says which kind it is. */
+/* The scan is iterative, so that untrusted nesting cannot overflow the stack. One bit per level marks objects. */
 const char *fc_json_value(const char *p, const char *end, fc_slice *value)
 {
     uint64_t objects[FC_JSON_DEPTH_MAX / 64];
     unsigned depth = 0;
     fc_slice name;
-    const char *begin = p = fc_json_blanks(p, end);
+    const char *begin = p = fc_json_skip_space(p, end);
     for (;;) {
         /* A value begins. */
-        p = fc_json_blanks(p, end);
+        p = fc_json_skip_space(p, end);
         if (p == end)
             return NULL;
         if (*p == '{' || *p == '[') {
@@ -139,7 +139,7 @@ const char *fc_json_value(const char *p, const char *end, fc_slice *value)
             objects[depth / 64] =
                 object ? (depth % 64 ? objects[depth / 64] : 0) | bit : (depth % 64 ? objects[depth / 64] : 0) & ~bit;
             depth++;
-            p = fc_json_blanks(p + 1, end);
+            p = fc_json_skip_space(p + 1, end);
             if (p == end)
                 return NULL;
             if (*p != (object ? '}' : ']')) {
@@ -152,14 +152,14 @@ const char *fc_json_value(const char *p, const char *end, fc_slice *value)
         } else if ((p = scalar(p, end)) == NULL) {
             return NULL;
         }
-        /* It has ended, and perhaps what it was in. */
+        /* A value has ended. Close any containers that end here. */
         for (;; depth--, p++) {
             if (depth == 0) {
                 *value = (fc_slice){begin, (size_t)(p - begin)};
                 return p;
             }
             bool object = objects[(depth - 1) / 64] >> (depth - 1) % 64 & 1;
-            p = fc_json_blanks(p, end);
+            p = fc_json_skip_space(p, end);
             if (p == end)
                 return NULL;
             if (*p == ',') {
@@ -174,16 +174,16 @@ const char *fc_json_value(const char *p, const char *end, fc_slice *value)
     }
 }
 
-/* To where the next one begins; *value.p is NULL and what is returned lies behind the bracket when there is none. */
+/* Advances to the next item. At the end of the container, consumes the bracket and sets value->p to NULL. */
 static const char *next_of(const char *p, const char *end, bool first, char close, fc_slice *value)
 {
     *value = (fc_slice){NULL, 0};
-    p = fc_json_blanks(p, end);
+    p = fc_json_skip_space(p, end);
     if (p == end)
         return NULL;
     if (*p == close)
         return p + 1;
-    value->p = p; /* there is one */
+    value->p = p; /* Non-NULL means that an item follows. */
     if (first)
         return p;
     return *p == ',' ? p + 1 : NULL;

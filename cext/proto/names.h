@@ -1,4 +1,4 @@
-/* names.h - comparing a name with a known one, any letter case. Private to cext/proto. */
+/* Case-insensitive comparison with known header names. Private to cext/proto. */
 #ifndef FC_NAMES_H
 #define FC_NAMES_H
 
@@ -30,8 +30,8 @@ static inline uint64_t fc_name_differs4(const char *p, const char *name)
     return fc_name_differs(a, b);
 }
 
-/* Is p[0..len) the lower-case `name` of the same length (at most 24)? Overlapping words cover any length from 4 without
- * a loop and without touching a byte outside either string. */
+/* Returns whether p[0..len) equals the lower-case `name`, ignoring case; len must be at most 24. Overlapping loads
+ * avoid both a loop and out-of-bounds reads. */
 static inline bool fc_name_same(const char *p, const char *name, size_t len)
 {
     if (len >= 8) {

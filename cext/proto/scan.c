@@ -7,9 +7,9 @@
 #define FC_SCAN_X86 1
 #endif
 
-/* One row per 16 bytes. FC_BYTE_PATH is pchar and '/' (RFC 3986 3.3) and FC_BYTE_QUERY adds '?', both with the bytes
- * that the URL Standard leaves unescaped there and every browser therefore sends: [ ] | in a path, also \ ^ ` { } in a
- * query. Nobody who follows either of the two sends '#', '"', '<' or '>'. */
+/* One row per 16 bytes. FC_BYTE_PATH is pchar and '/' (RFC 3986 3.3), and FC_BYTE_QUERY adds '?'. Both include the
+ * bytes that browsers leave unescaped under the URL Standard: [ ] | in a path, and also \ ^ ` { } in a query. Neither
+ * standard allows '#', '"', '<' or '>'. */
 const uint8_t fc_byte_class[256] = {
     0x01, 0x01, 0x01,
     0x01, 0x01, 0x01,
@@ -59,7 +59,7 @@ const uint8_t fc_byte_class[256] = {
 fc_scan_level fc_scan_best(void)
 {
 #if FC_SCAN_X86
-    /* VBMI2 is not used: it marks the processors (Ice Lake, Zen 4 and later) whose clock does not drop for 512 bits. */
+    /* VBMI2 is tested only to identify CPUs that do not downclock for AVX-512 (Ice Lake, Zen 4 and later). */
     if (__builtin_cpu_supports("avx512bw") && __builtin_cpu_supports("avx512vbmi2"))
         return FC_SCAN_AVX512;
     if (__builtin_cpu_supports("avx2"))
@@ -83,9 +83,9 @@ static void block_plain(const char *p, uint64_t *ctl, uint64_t *nontoken)
 
 #if FC_SCAN_X86
 
-/* A set of ASCII bytes as pshufb wants it: entry l has bit h set when byte h*16+l is a member. Looking up the low
- * nibble gives the candidates, bit h of HIGH selects one; a byte over 0x7F has its top bit set, so pshufb answers 0: no
- * member. (The technique: Mula & Lemire.) test_scan.c checks each against fc_byte_class. */
+/* ASCII sets as pshufb tables (Mula and Lemire): entry l has bit h set if byte h*16+l is a member. The low nibble
+ * selects the entry and the high nibble the bit. pshufb returns 0 for bytes above 0x7F, so they are never members.
+ * test_scan.c checks each set against fc_byte_class. */
 #define FC_SET_CTL 3, 3, 3, 3, 3, 3, 3, 3, 3, 2, 3, 3, 3, 3, 3, 0x83
 #define FC_SET_TOKEN 0xe8, 0xfc, 0xf8, 0xfc, 0xfc, 0xfc, 0xfc, 0xfc, 0xf8, 0xf8, 0xf4, 0x54, 0xd0, 0x54, 0xf4, 0x70
 #define FC_SET_PATH 0xb8, 0xfc, 0xf8, 0xf8, 0xfc, 0xfc, 0xfc, 0xfc, 0xfc, 0xfc, 0xfc, 0x7c, 0xd4, 0x7c, 0xd4, 0x74
@@ -107,7 +107,7 @@ FC_TARGET_SSE42 static inline __m128i load_set_sse(const uint8_t *set)
     return _mm_loadu_si128((const __m128i *)(const void *)set);
 }
 
-/* One bit for each byte of x, by its high nibble. */
+/* Maps each byte of x to the bit for its high nibble. */
 FC_TARGET_SSE42 static inline __m128i high_sse(__m128i x)
 {
     return _mm_shuffle_epi8(load_set_sse(set_high), _mm_and_si128(_mm_srli_epi16(x, 4), _mm_set1_epi8(15)));
@@ -239,7 +239,7 @@ void fc_scan_fill(fc_scan *scan, size_t at)
     if (whole < FC_SCAN_BLOCKS) {
         size_t rest = left - whole * 64;
         uint64_t *ctl = scan->ctl + whole, *nontoken = scan->nontoken + whole;
-        if (scan->len >= 64) { /* the last 64 bytes of the buffer, shifted: no copy */
+        if (scan->len >= 64) { /* Rescan the last 64 bytes and shift the result, to avoid a copy. */
             scan_blocks(scan->buf + scan->len - 64, 1, ctl, nontoken, scan->level);
             *ctl = rest ? *ctl >> (64 - rest) : 0;
             *nontoken = rest ? *nontoken >> (64 - rest) : 0;

@@ -1,22 +1,19 @@
-/* scan.h - where the next interesting byte is, found 64 bytes at a time. Private to cext/proto.
+/* SIMD search for delimiters in HTTP heads. Private to cext/proto.
  *
- * A head is read in two stages (Langdale & Lemire, "Parsing gigabytes of JSON per second", 2019): stage one turns a
- * window of the buffer into two bitmaps, one bit a byte; stage two, the parser, is plain C that asks for the next set
- * bit. So the vector code is in one place, is entered once per window and not once per field, and the parser exists
- * once.
+ * Parsing has two stages (Langdale and Lemire, "Parsing gigabytes of JSON per second", 2019). The first converts a
+ * window of the buffer to two bitmaps with one bit per byte. The second is a scalar parser that searches for set bits.
+ * The vector code thus runs once per window, and all SIMD levels share one parser.
  *
- *   ctl       a byte no field value may hold: 0x00-0x1F except HT, and DEL. Ends a line, or spoils it.
- *   nontoken  a byte that is not a tchar (RFC 9110 5.6.2). Ends a method or a field name, or spoils it.
+ *     ctl        bytes not allowed in a field value: 0x00-0x1F except HT, and DEL
+ *     nontoken   bytes that are not a tchar (RFC 9110 5.6.2)
  *
- * Invariants
- *   1. No byte outside buf[0..len) is read: the last, partial block is copied to the stack first.
- *   2. Position len counts as set in both bitmaps, so a search always ends and "not found" is == len.
- *   3. All levels give equal answers; the tests and fuzzers compare them.
+ * Invariants:
+ *  1. No byte outside buf[0..len) is read.
+ *  2. Position len is set in both bitmaps, so an unsuccessful search returns len.
+ *  3. All SIMD levels produce the same results.
  *
- * The window is 512 bytes: large enough that a browser's request needs two fills, small enough that a 100-byte request
- * at the front of a full 16 KB buffer does not pay for what follows it. A search may start anywhere: one that starts
- * outside the window moves it.
- */
+ * The 512-byte window covers a browser request in two fills, yet wastes little on a short request in a full buffer. A
+ * search outside the window moves it. */
 #ifndef FC_SCAN_H
 #define FC_SCAN_H
 
@@ -26,7 +23,7 @@
 
 typedef enum fc_scan_level { FC_SCAN_PLAIN, FC_SCAN_SSE42, FC_SCAN_AVX2, FC_SCAN_AVX512 } fc_scan_level;
 
-/* The best level this processor has. */
+/* Returns the fastest SIMD level that the CPU supports. */
 fc_scan_level fc_scan_best(void);
 
 #define FC_SCAN_BLOCKS 8
@@ -71,16 +68,16 @@ static inline size_t fc_scan_search(fc_scan *scan, const uint64_t *bits, size_t 
     }
 }
 
-/* First position at or after `at` with such a byte, or len. */
+/* These functions return the first control or non-token byte at or after `at`, or len. */
 static inline size_t fc_scan_ctl(fc_scan *scan, size_t at) { return fc_scan_search(scan, scan->ctl, at); }
 
 static inline size_t fc_scan_nontoken(fc_scan *scan, size_t at) { return fc_scan_search(scan, scan->nontoken, at); }
 
-/* --- classes of bytes ------------------------------------------------------------------------------------------- */
+/* --- classes of bytes --------------------------------------------------------------------------------------------- */
 #define FC_BYTE_CTL 0x01u
 #define FC_BYTE_TOKEN 0x02u
 #define FC_BYTE_PATH 0x04u    /* in a request target before '?' */
-#define FC_BYTE_QUERY 0x08u   /* after it */
+#define FC_BYTE_QUERY 0x08u   /* in a request target after '?' */
 #define FC_BYTE_REGNAME 0x10u /* in a reg-name (RFC 3986 3.2.2), '%' excluded */
 #define FC_BYTE_RAW 0x20u     /* in a target under FC_HTTP1_LENIENT_TARGET_BYTES */
 

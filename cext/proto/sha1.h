@@ -1,5 +1,4 @@
-/* sha1.h - SHA-1 (RFC 3174) of a short string. Private to cext/proto: RFC 6455 needs it, as a checksum and not as a
- * secret, and nothing else here may use it. */
+/* SHA-1 (RFC 3174) of a short string, only for the WebSocket handshake. It must not be used for security. */
 #ifndef FC_SHA1_H
 #define FC_SHA1_H
 

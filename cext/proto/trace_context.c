@@ -1,4 +1,4 @@
-/* The W3C Trace Context field; the form is in fc/proto/trace.h. */
+/* The W3C traceparent header. fc/proto/trace.h describes the format. */
 #include "fc/proto/trace.h"
 
 #include <string.h>
@@ -7,11 +7,12 @@ static const char DIGITS[] = "0123456789abcdef";
 
 static int digit(char c)
 {
-    return c >= '0' && c <= '9' ? c - '0' : c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1; /* upper case is none: 3.2.2.3 */
+    /* Upper case is invalid (3.2.2.3). */
+    return c >= '0' && c <= '9' ? c - '0' : c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
 }
 
-/* `n` bytes from 2n digits; false for anything else, and for zeros alone. */
-static bool bytes(const char *p, uint8_t *out, size_t n)
+/* Decodes 2n hex digits. Returns false if they are invalid or all zero. */
+static bool decode_nonzero_hex(const char *p, uint8_t *out, size_t n)
 {
     uint8_t any = 0;
     for (size_t i = 0; i < n; i++) {
@@ -30,16 +31,16 @@ bool fc_traceparent_read(fc_trace *trace, fc_slice value)
     const char *p = value.p;
     if (value.n < FC_TRACEPARENT_LEN || p[2] != '-' || p[35] != '-' || p[52] != '-')
         return false;
-    bool later = bytes(p, version, 1); /* 00 is zeros alone */
+    bool later = decode_nonzero_hex(p, version, 1); /* False for version 00. */
     if (!later && memcmp(p, "00", 2) != 0)
         return false;
     if (later && version[0] == 0xFF)
         return false;
-    /* What a later version has behind this begins with a dash; version 00 has nothing. */
+    /* Only later versions may append fields, after a dash. */
     if (value.n > FC_TRACEPARENT_LEN && (!later || p[FC_TRACEPARENT_LEN] != '-'))
         return false;
-    if (!bytes(p + 3, id, 16) || !bytes(p + 36, parent, 8) ||
-        (!bytes(p + 53, flags, 1) && memcmp(p + 53, "00", 2) != 0))
+    if (!decode_nonzero_hex(p + 3, id, 16) || !decode_nonzero_hex(p + 36, parent, 8) ||
+        (!decode_nonzero_hex(p + 53, flags, 1) && memcmp(p + 53, "00", 2) != 0))
         return false;
     memcpy(trace->id, id, sizeof id);
     trace->parent = 0;

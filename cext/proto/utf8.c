@@ -10,16 +10,16 @@
 enum {
     ACCEPT = 0,
     REJECT = 6,
-    TAIL1 = 12, /* one more 80..BF */
+    TAIL1 = 12, /* Expects one more byte in 80..BF. */
     TAIL2 = 18,
     TAIL3 = 24,
-    AFTER_E0 = 30, /* A0..BF, then one: else overlong */
-    AFTER_ED = 36, /* 80..9F, then one: else a surrogate */
-    AFTER_F0 = 42, /* 90..BF, then two: else overlong */
-    AFTER_F4 = 48, /* 80..8F, then two: else over U+10FFFF */
+    AFTER_E0 = 30, /* Expects A0..BF, to exclude overlong forms. */
+    AFTER_ED = 36, /* Expects 80..9F, to exclude surrogates. */
+    AFTER_F0 = 42, /* Expects 90..BF, to exclude overlong forms. */
+    AFTER_F4 = 48, /* Expects 80..8F, to stay within U+10FFFF. */
 };
 
-/* Where each state goes on this byte; REJECT stays. */
+/* Packs the transitions of all states for one input byte. REJECT is absorbing. */
 #define ROW(accept, tail1, tail2, tail3, e0, ed, f0, f4)                                      \
     ((uint64_t)(accept) << ACCEPT | (uint64_t)REJECT << REJECT | (uint64_t)(tail1) << TAIL1 | \
      (uint64_t)(tail2) << TAIL2 | (uint64_t)(tail3) << TAIL3 | (uint64_t)(e0) << AFTER_E0 |   \
@@ -75,9 +75,9 @@ size_t fc_utf8_ascii(const char *p, size_t n)
     return at;
 }
 
-size_t fc_utf8_check(fc_utf8 *kept, const char *p, size_t n)
+size_t fc_utf8_check(fc_utf8 *saved_state, const char *p, size_t n)
 {
-    uint64_t state = *kept;
+    uint64_t state = *saved_state;
     size_t at = 0;
     while (at < n) {
         if ((state & 63) == ACCEPT && !(p[at] & 0x80)) {
@@ -85,7 +85,7 @@ size_t fc_utf8_check(fc_utf8 *kept, const char *p, size_t n)
             if (at == n)
                 break;
         }
-        /* The error state stays, so it is looked for once in a while and then found again byte by byte. */
+        /* REJECT is absorbing, so check once per block and rescan the block to locate the error. */
         size_t end = n - at < STEP ? n : at + STEP;
         uint64_t before = state;
         for (size_t i = at; i < end; i++)
@@ -93,16 +93,16 @@ size_t fc_utf8_check(fc_utf8 *kept, const char *p, size_t n)
         if ((state & 63) == REJECT) {
             for (state = before; (state = step(state, p[at])), (state & 63) != REJECT; at++)
                 ;
-            *kept = REJECT;
+            *saved_state = REJECT;
             return at;
         }
         at = end;
     }
-    *kept = (fc_utf8)(state & 63);
+    *saved_state = (fc_utf8)(state & 63);
     return n;
 }
 
-size_t fc_utf8_cut(const char *p, size_t n)
+size_t fc_utf8_incomplete_tail(const char *p, size_t n)
 {
     for (size_t back = 1; back <= 3 && back <= n; back++) {
         uint8_t c = (uint8_t)p[n - back];

@@ -86,8 +86,8 @@ void exchange_trace_end(fc_exchange *ex)
     s->client = ex->sends ? ex->trace.client : 0;
     s->start_ns = wall - (now - req->started_ns);
     s->end_ns = wall;
-    s->asked_ns = ex->leased_ns ? wall - (now - ex->leased_ns) : 0;
-    s->answered_ns = ex->first_byte_ns ? wall - (now - ex->first_byte_ns) : 0;
+    s->upstream_start_ns = ex->leased_ns ? wall - (now - ex->leased_ns) : 0;
+    s->upstream_response_ns = ex->first_byte_ns ? wall - (now - ex->first_byte_ns) : 0;
     s->sent_bytes = req->bytes_out;
     s->status = ex->response_started ? ex->status : 0;
     s->tries = ex->sends < 255 ? (uint8_t)ex->sends : 255;

@@ -35,7 +35,7 @@ static void measure(const char *name, fc_keyspace *k, const char *command, uint3
         for (uint64_t j = 0; warm && i % TOGETHER == 0 && j < TOGETHER; j++)
             next[j] = (fc_slice){keys[(i + j) % n], 16};
         if (warm && i % TOGETHER == 0)
-            fc_keyspace_warm(k, next, TOGETHER);
+            fc_keyspace_prefetch(k, next, TOGETHER);
         args[1].p = keys[i];
         call.index++;
         out.n = 0;

@@ -28,7 +28,7 @@ cdef extern from "fc/kv/keyspace.h" nogil:
         uint64_t memory_max
         uint64_t seed[2]
     ctypedef struct fc_call:
-        uint64_t now_ms, chance, index
+        uint64_t now_ms, seed, index
         bint waited
     ctypedef struct fc_command:
         const char *name
@@ -47,11 +47,11 @@ cdef extern from "fc/kv/keyspace.h" nogil:
     uint64_t fc_keyspace_index(const fc_keyspace *k)
     fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
     uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
-    int fc_keyspace_copy_begin(fc_keyspace *k)
-    int fc_keyspace_copy_next(fc_keyspace *k, size_t bytes, fc_grow *out)
+    int fc_keyspace_snapshot_begin(fc_keyspace *k)
+    int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out)
     int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
     bint fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
-    void fc_keyspace_copy_end(fc_keyspace *k)
+    void fc_keyspace_snapshot_end(fc_keyspace *k)
     int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used)
 
 

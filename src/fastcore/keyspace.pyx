@@ -86,7 +86,7 @@ cdef class Keyspace:
         cdef fc_call call
         memset(&call, 0, sizeof(call))
         call.now_ms = max(self.now_ms, time.time_ns() // 1_000_000) if now is None else now
-        call.chance = int.from_bytes(os.urandom(8), "little") if chance is None else chance
+        call.seed = int.from_bytes(os.urandom(8), "little") if chance is None else chance
         call.index = fc_keyspace_index(self.k) + 1 if index is None else index
         cdef fc_slice *args = <fc_slice *>malloc(argc * sizeof(fc_slice))
         if args == NULL:
@@ -124,7 +124,7 @@ cdef class Keyspace:
     def copy(self, *, size_t piece_bytes=65536):
         """Pieces of about so many bytes that make the same keyspace again, as it is when the first is asked for;
         commands may go on between them. One copy at a time: else RuntimeError."""
-        if self.copying or fc_keyspace_copy_begin(self.k) < 0:
+        if self.copying or fc_keyspace_snapshot_begin(self.k) < 0:
             raise RuntimeError("there is a copy under way")
         self.copying = True
         try:
@@ -133,7 +133,7 @@ cdef class Keyspace:
                 more, piece = self.next_piece(piece_bytes)
                 yield piece
         finally:
-            fc_keyspace_copy_end(self.k)
+            fc_keyspace_snapshot_end(self.k)
             self.copying = False
 
     def checksum(self, uint64_t now, *, size_t step_bytes=65536):
@@ -150,14 +150,14 @@ cdef class Keyspace:
             while fc_keyspace_checksum_next(self.k, step_bytes or <size_t>1, &result):
                 yield None
         finally:
-            fc_keyspace_copy_end(self.k)
+            fc_keyspace_snapshot_end(self.k)
             self.copying = False
         yield result
 
     cdef tuple next_piece(self, size_t piece_bytes):
         cdef fc_grow piece
         fc_grow_init(&piece, REPLY_MAX)
-        cdef int more = fc_keyspace_copy_next(self.k, piece_bytes, &piece)
+        cdef int more = fc_keyspace_snapshot_next(self.k, piece_bytes, &piece)
         try:
             if more < 0:
                 raise MemoryError("no memory for a piece of the copy")

@@ -35,7 +35,7 @@ int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
 void kvs_checksum_cancel(shard *sh)
 {
     if (sh->checksum.running_index)
-        fc_keyspace_copy_end(sh->keyspace);
+        fc_keyspace_snapshot_end(sh->keyspace);
     sh->checksum.running_index = 0;
 }
 

@@ -1,6 +1,5 @@
-/* HSCAN, SSCAN, ZSCAN. A small collection comes at once; of a table, the cursor is the number of members, counted in
- * their order, that are yet to come, and they come from the last to the first: members.h tells why that misses none.
- * Copies share this order, so a scan may go on at another one. */
+/* HSCAN, SSCAN and ZSCAN. A packed collection is returned in one call. A table is scanned from its last index down
+ * (member_table.h explains why), and the cursor is the number of members left. Cursors are valid on all replicas. */
 #include "commands.h"
 #include "fc/base/glob.h"
 #include "kv/keyspace/dict.h"
@@ -10,7 +9,7 @@
 typedef struct scan {
     scan_options options;
     kv_type type;
-    uint64_t said;
+    uint64_t reply_count;
     fc_resp_out *out;
 } scan;
 
@@ -19,87 +18,88 @@ static bool is_wanted(const scan *s, fc_slice name)
     return s->options.all || fc_glob(s->options.pattern, name, false);
 }
 
-static void say_dict_item(scan *s, dict_item item)
+static void reply_dict_item(scan *s, dict_item item)
 {
     if (!is_wanted(s, item.name))
         return;
-    say_text(s->out, item.name);
+    ks_reply_text(s->out, item.name);
     if (s->type == KV_HASH)
-        say_text(s->out, item.value);
-    s->said += 1 + (s->type == KV_HASH);
+        ks_reply_text(s->out, item.value);
+    s->reply_count += 1 + (s->type == KV_HASH);
 }
 
-static void say_zset_item(scan *s, zset_item item)
+static void reply_zset_item(scan *s, zset_item item)
 {
     if (!is_wanted(s, item.name))
         return;
     char score[FC_RESP_DOUBLE_MAX];
-    say_text(s->out, item.name);
+    ks_reply_text(s->out, item.name);
     fc_resp_put_blob(s->out, score, fc_resp_format_double(score, item.score));
-    s->said += 2;
+    s->reply_count += 2;
 }
 
-static void say_pack(scan *s, const void *value)
+static void reply_pack(scan *s, const void *value)
 {
     dict_item pair;
     zset_item scored;
     if (s->type == KV_ZSET)
-        for (zset_walk w = zset_from(value, 0, false); zset_next(&w, &scored);)
-            say_zset_item(s, scored);
+        for (zset_iter w = zset_from(value, 0, false); zset_next(&w, &scored);)
+            reply_zset_item(s, scored);
     else
-        for (dict_walk w = {0}; dict_next(value, &w, &pair);)
-            say_dict_item(s, pair);
+        for (dict_iter w = {0}; dict_next(value, &w, &pair);)
+            reply_dict_item(s, pair);
 }
 
 static int scan_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                         kv_type type)
 {
     uint64_t cursor;
-    if (!read_cursor(args[2], &cursor, out))
+    if (!ks_read_cursor(args[2], &cursor, out))
         return 0;
-    const entry *e = find(k, args[1], call);
+    const entry *e = ks_find(k, args[1], call);
     if (e == NULL || entry_type(e) != type) {
         if (e)
-            say_wrong_type(out);
+            ks_reply_wrong_type(out);
         else
-            say_scanned(out, 0, 0);
+            ks_reply_scanned(out, 0, 0);
         return 0;
     }
-    fc_resp_out members = fc_resp_out_growing(SIZE_MAX / 2, out->protocol); /* how many there are stands before them */
+    /* Buffered because the count must be written first. */
+    fc_resp_out members = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
     scan s = {.type = type, .out = &members};
-    if (!read_scan_options(args, argc, 3, false, &s.options, out))
+    if (!ks_read_scan_options(args, argc, 3, false, &s.options, out))
         return 0;
 
     const void *value = entry_value(e);
     bool packed = type == KV_ZSET ? ((const zset *)value)->pack != NULL : ((const dict *)value)->pack != NULL;
-    uint64_t n = collection_count(type, value), from = packed ? 0 : cursor == 0 || cursor > n ? n : cursor;
+    uint64_t n = ks_collection_count(type, value), from = packed ? 0 : cursor == 0 || cursor > n ? n : cursor;
     uint64_t to = from > s.options.count ? from - s.options.count : 0;
     if (packed)
-        say_pack(&s, value);
+        reply_pack(&s, value);
     for (uint64_t i = from; i-- > to;)
         if (type == KV_ZSET)
-            say_zset_item(&s, zset_member(value, (uint32_t)i));
+            reply_zset_item(&s, zset_member(value, (uint32_t)i));
         else
-            say_dict_item(&s, dict_at(value, (uint32_t)i));
+            reply_dict_item(&s, dict_at(value, (uint32_t)i));
 
-    say_scanned(out, to, s.said);
+    ks_reply_scanned(out, to, s.reply_count);
     fc_resp_put_raw(out, members.p, members.n);
     out->failed |= members.failed;
     fc_resp_out_free(&members);
     return 0;
 }
 
-int hscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_hscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return scan_members(k, args, argc, call, out, KV_HASH);
 }
 
-int sscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_sscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return scan_members(k, args, argc, call, out, KV_SET);
 }
 
-int zscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zscan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return scan_members(k, args, argc, call, out, KV_ZSET);
 }

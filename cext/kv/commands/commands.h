@@ -1,6 +1,5 @@
-/* commands.h - what the files of collections' commands share: functions that lie elsewhere than the table they are in,
- * and arguments that several commands have.
- */
+/* Declarations shared by the collection commands: handlers that are defined apart from their command table, and
+ * argument parsers. */
 #ifndef FC_KV_COMMANDS_COMMANDS_H
 #define FC_KV_COMMANDS_COMMANDS_H
 
@@ -8,46 +7,50 @@
 
 typedef int command_run(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
 
-/* draw.c */
-command_run hrandfield, srandmember, zrandmember;
-/* members_scan.c */
-command_run hscan, sscan, zscan;
+/* random_member.c */
+command_run ks_cmd_hrandfield, ks_cmd_srandmember, ks_cmd_zrandmember;
+/* collection_scan.c */
+command_run ks_cmd_hscan, ks_cmd_sscan, ks_cmd_zscan;
 /* set_algebra.c */
-command_run sinter, sunion, sdiff, sinterstore, sunionstore, sdiffstore, sintercard;
+command_run ks_cmd_sinter, ks_cmd_sunion, ks_cmd_sdiff, ks_cmd_sinterstore, ks_cmd_sunionstore, ks_cmd_sdiffstore,
+    ks_cmd_sintercard;
 /* zset_algebra.c */
-command_run zinter, zunion, zdiff, zinterstore, zunionstore, zdiffstore, zintercard;
+command_run ks_cmd_zinter, ks_cmd_zunion, ks_cmd_zdiff, ks_cmd_zinterstore, ks_cmd_zunionstore, ks_cmd_zdiffstore,
+    ks_cmd_zintercard;
 /* zset_range.c */
-command_run zrange, zrevrange, zrangebyscore, zrevrangebyscore, zrangebylex, zrevrangebylex, zrangestore, zcount,
-    zlexcount, zremrangebyrank, zremrangebyscore, zremrangebylex;
+command_run ks_cmd_zrange, ks_cmd_zrevrange, ks_cmd_zrangebyscore, ks_cmd_zrevrangebyscore, ks_cmd_zrangebylex,
+    ks_cmd_zrevrangebylex, ks_cmd_zrangestore, ks_cmd_zcount, ks_cmd_zlexcount, ks_cmd_zremrangebyrank,
+    ks_cmd_zremrangebyscore, ks_cmd_zremrangebylex;
 /* zset_pop.c */
-command_run zpopmin, zpopmax, zmpop, bzpopmin, bzpopmax, bzmpop;
+command_run ks_cmd_zpopmin, ks_cmd_zpopmax, ks_cmd_zmpop, ks_cmd_bzpopmin, ks_cmd_bzpopmax, ks_cmd_bzmpop;
 /* list_pop.c */
-command_run lpop, rpop, lmpop, lmove, rpoplpush, blpop, brpop, blmpop, blmove, brpoplpush;
+command_run ks_cmd_lpop, ks_cmd_rpop, ks_cmd_lmpop, ks_cmd_lmove, ks_cmd_rpoplpush, ks_cmd_blpop, ks_cmd_brpop,
+    ks_cmd_blmpop, ks_cmd_blmove, ks_cmd_brpoplpush;
 
-/* All of these answer what is wrong themselves, and return false then. */
+/* On invalid input, the following parsers write an error reply and return false. */
 
-/* An integer of at least `least`; whatever else it is, `otherwise` is the error. */
-bool read_at_least(fc_slice text, int64_t least, const char *otherwise, int64_t *v, fc_resp_out *out);
-/* A count whose sign has a meaning. */
-bool read_signed_count(fc_slice text, int64_t *v, fc_resp_out *out);
-/* Seconds to wait. They are the server's to count: a command only refuses what is none. */
-bool check_timeout(fc_slice text, fc_resp_out *out);
+/* Parses an integer of at least `min`. `error` is the reply to any other input. */
+bool ks_read_at_least(fc_slice text, int64_t min, const char *error, int64_t *v, fc_resp_out *out);
+/* Parses a count that may be negative. Rejects INT64_MIN, which cannot be negated. */
+bool ks_read_signed_count(fc_slice text, int64_t *v, fc_resp_out *out);
+/* Validates a blocking timeout in seconds. The server enforces the timeout. */
+bool ks_check_timeout(fc_slice text, fc_resp_out *out);
 
-/* "numkeys key [key ...] WHERE [COUNT n]" of LMPOP and ZMPOP, from args[at] on. WHERE is one of two words. */
+/* The arguments of LMPOP and ZMPOP: numkeys key [key ...] direction [COUNT n]. */
 typedef struct pop_request {
     const fc_slice *keys;
     uint32_t key_n;
-    bool second; /* the second word */
+    bool second; /* The direction is RIGHT or MAX. */
     int64_t count;
 } pop_request;
-bool read_pop_request(const fc_slice *args, uint32_t argc, uint32_t at, const char *first, const char *second,
-                      pop_request *r, fc_resp_out *out);
+bool ks_read_pop_request(const fc_slice *args, uint32_t argc, uint32_t at, const char *first, const char *second,
+                         pop_request *r, fc_resp_out *out);
 
-/* Members of a sorted set: the head of n of them, then each. With scores they are pairs in protocol 3, and one row in
- * 2. */
-void say_scored_head(uint64_t n, bool scores, fc_resp_out *out);
-void say_scored(fc_slice name, double score, bool scores, fc_resp_out *out);
+/* These functions write the array header and the members of a sorted set reply. With scores, RESP3 uses nested pairs
+ * and RESP2 a flat array. */
+void ks_reply_scored_head(uint64_t n, bool scores, fc_resp_out *out);
+void ks_reply_scored(fc_slice name, double score, bool scores, fc_resp_out *out);
 
-static inline void say_text(fc_resp_out *out, fc_slice text) { fc_resp_put_blob(out, text.p, text.n); }
+static inline void ks_reply_text(fc_resp_out *out, fc_slice text) { fc_resp_put_blob(out, text.p, text.n); }
 
 #endif

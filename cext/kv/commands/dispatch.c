@@ -1,4 +1,4 @@
-/* Commands by name. The tables of all files become one hash table before anything runs, and never change after that. */
+/* Command lookup. At load time, all command tables are merged into one immutable hash table. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -6,10 +6,10 @@
 #include "kv/keyspace/internal.h"
 
 #define SLOTS 1024u        /* a power of two, several times the number of commands */
-#define NAME_MAX_BYTES 16u /* those in the middle of a longer one would not be looked at */
+#define NAME_MAX_BYTES 16u /* Lookup compares only the first and last 8 bytes of a name. */
 
 typedef struct name {
-    uint64_t first, last; /* bytes, which overlap in most names */
+    uint64_t first, last; /* Leading and trailing bytes of the name; they may overlap. */
     size_t n;
 } name;
 
@@ -19,17 +19,16 @@ typedef struct slot {
 } slot;
 
 static const fc_command *const TABLES[] = {
-    string_commands, string_part_commands, number_commands, lcs_commands,    key_commands,
-    expire_commands, scan_commands,        order_commands,  sort_commands,   hash_commands,
-    list_commands,   set_commands,         zset_commands,   stream_commands,
+    ks_string_commands, ks_string_range_commands, ks_number_commands,   ks_lcs_commands,    ks_key_commands,
+    ks_expire_commands, ks_scan_commands,         ks_keyrange_commands, ks_sort_commands,   ks_hash_commands,
+    ks_list_commands,   ks_set_commands,          ks_zset_commands,     ks_stream_commands,
 };
 static slot by_name[SLOTS];
-static const fc_command *in_order[SLOTS];
-static char *wrong_counts[SLOTS]; /* by place in by_name */
+static const fc_command *sorted_commands[SLOTS];
+static char *arity_errors[SLOTS]; /* Indexed like by_name. */
 static uint32_t command_count;
 
-/* In lower case by a bit that letters lack only in upper case. (Underscores lose theirs, and nobody will notice that
- * DEL counts as one.) */
+/* Folds case by setting bit 0x20 of each byte. This also equates '_' with 0x7F, which is harmless. */
 static inline name read_name(fc_slice text)
 {
     const uint64_t lower = 0x2020202020202020ull;
@@ -49,7 +48,7 @@ static inline name read_name(fc_slice text)
     return name;
 }
 
-static inline uint32_t place_of(name name)
+static inline uint32_t find_slot(name name)
 {
     uint64_t hash = (name.first ^ name.last * 31) * 0x9E3779B97F4A7C15ull;
     uint32_t i = (uint32_t)(hash >> 40) % SLOTS;
@@ -65,75 +64,75 @@ static int compare(const void *a, const void *b)
     return strcmp((*(const fc_command *const *)a)->name, (*(const fc_command *const *)b)->name);
 }
 
-__attribute__((constructor)) static void gather(void)
+__attribute__((constructor)) static void register_commands(void)
 {
     static char texts[32768];
     size_t used = 0;
     for (size_t t = 0; t < FC_ARRAY_LEN(TABLES); t++)
         for (const fc_command *c = TABLES[t]; c->name != NULL; c++) {
             name name = read_name((fc_slice){c->name, strlen(c->name)});
-            uint32_t i = place_of(name);
+            uint32_t i = find_slot(name);
             if (name.n > NAME_MAX_BYTES || by_name[i].command != NULL || command_count == SLOTS / 2)
                 abort();
             by_name[i] = (slot){name, c};
-            in_order[command_count++] = c;
-            wrong_counts[i] = texts + used;
+            sorted_commands[command_count++] = c;
+            arity_errors[i] = texts + used;
             used += 1 + (size_t)snprintf(texts + used, sizeof texts - used,
                                          "ERR wrong number of arguments for '%s' command", c->name);
             if (used > sizeof texts)
                 abort();
         }
-    qsort(in_order, command_count, sizeof *in_order, compare);
+    qsort(sorted_commands, command_count, sizeof *sorted_commands, compare);
 }
 
 const fc_command *fc_command_find(fc_slice name)
 {
-    return name.n <= NAME_MAX_BYTES ? by_name[place_of(read_name(name))].command : NULL;
+    return name.n <= NAME_MAX_BYTES ? by_name[find_slot(read_name(name))].command : NULL;
 }
 
 const fc_command *const *fc_commands(uint32_t *count)
 {
     *count = command_count;
-    return in_order;
+    return sorted_commands;
 }
 
 const char *fc_command_check(const fc_command *c, uint32_t argc)
 {
     if (FC_LIKELY(c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity))
         return NULL;
-    return wrong_counts[place_of(read_name((fc_slice){c->name, strlen(c->name)}))];
+    return arity_errors[find_slot(read_name((fc_slice){c->name, strlen(c->name)}))];
 }
 
-/* A number of keys at args[at], and the keys behind it. */
-static int counted(const fc_slice *args, uint32_t argc, uint32_t at, uint32_t *first)
+/* Parses numkeys at args[at] and stores the index of the first key. Returns the count, or -1 if it is invalid. */
+static int read_numkeys(const fc_slice *args, uint32_t argc, uint32_t at, uint32_t *first)
 {
     int64_t n;
     *first = at + 1;
-    return at < argc && read_integer(args[at], &n) && n > 0 && n < argc - at ? (int)n : -1;
+    return at < argc && ks_read_integer(args[at], &n) && n > 0 && n < argc - at ? (int)n : -1;
 }
 
-int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t room)
+int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
 {
     uint32_t n = 0;
     if (c->first_key > 0) {
         uint32_t last = c->last_key >= 0 ? (uint32_t)c->last_key : argc + (uint32_t)c->last_key;
-        for (uint32_t i = (uint32_t)c->first_key; i <= last && i < argc && n < room; i += (uint32_t)c->key_step)
+        for (uint32_t i = (uint32_t)c->first_key; i <= last && i < argc && n < capacity; i += (uint32_t)c->key_step)
             at[n++] = i;
     }
     if (c->count_at > 0) {
         uint32_t first;
-        int more = counted(args, argc, (uint32_t)c->count_at, &first);
+        int more = read_numkeys(args, argc, (uint32_t)c->count_at, &first);
         if (more < 0)
             return -1;
-        for (int i = 0; i < more && n < room; i++)
+        for (int i = 0; i < more && n < capacity; i++)
             at[n++] = first + (uint32_t)i;
     }
-    for (uint32_t i = 2; c->key_behind != NULL && i + 1 < argc && n < room; i++)
-        if (is_word(args[i], c->key_behind))
+    for (uint32_t i = 2; c->key_keyword != NULL && i + 1 < argc && n < capacity; i++)
+        if (ks_is_word(args[i], c->key_keyword))
             at[n++] = ++i;
-    for (uint32_t i = 1; c->keys_behind != NULL && i < argc; i++)
-        if (is_word(args[i], c->keys_behind)) {
-            for (uint32_t more = (argc - i - 1) / 2; more > 0 && n < room; more--)
+    for (uint32_t i = 1; c->keys_keyword != NULL && i < argc; i++)
+        if (ks_is_word(args[i], c->keys_keyword)) {
+            for (uint32_t more = (argc - i - 1) / 2; more > 0 && n < capacity; more--)
                 at[n++] = ++i;
             break;
         }

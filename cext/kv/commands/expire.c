@@ -1,28 +1,28 @@
-/* When keys end: EXPIRE and its kin, TTL and its kin. */
+/* Key expiry: the EXPIRE and TTL command families. */
 #include "expire.h"
 
-bool read_expiry(fc_slice text, time_unit unit, bool from_now, const char *command, const fc_call *call, int64_t *at_ms,
-                 fc_resp_out *out)
+bool ks_read_expiry(fc_slice text, time_unit unit, bool from_now, const char *command, const fc_call *call,
+                    int64_t *at_ms, fc_resp_out *out)
 {
     int64_t v;
-    if (!read_integer(text, &v)) {
-        say_not_integer(out);
+    if (!ks_read_integer(text, &v)) {
+        ks_reply_not_integer(out);
         return false;
     }
     if (__builtin_mul_overflow(v, (int64_t)unit, &v) ||
         (from_now && __builtin_add_overflow(v, (int64_t)call->now_ms, &v))) {
-        say_bad_expiry(out, command);
+        ks_reply_bad_expiry(out, command);
         return false;
     }
     *at_ms = v;
     return true;
 }
 
-void say_bad_expiry(fc_resp_out *out, const char *command)
+void ks_reply_bad_expiry(fc_resp_out *out, const char *command)
 {
     char text[96];
     snprintf(text, sizeof text, "ERR invalid expire time in '%s' command", command);
-    say_error(out, text);
+    ks_reply_error(out, text);
 }
 
 /* --- EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT ------------------------------------------------------------------------- */
@@ -36,23 +36,23 @@ static bool read_conditions(const fc_slice *args, uint32_t argc, unsigned *condi
     for (uint32_t i = 3; i < argc; i++) {
         unsigned one = 0;
         for (unsigned w = 0; w < FC_ARRAY_LEN(WORDS); w++)
-            if (is_word(args[i], WORDS[w]))
+            if (ks_is_word(args[i], WORDS[w]))
                 one = 1u << w;
         if (one == 0) {
             char text[160];
             int shown = (int)(args[i].n < 128 ? args[i].n : 128);
             snprintf(text, sizeof text, "ERR Unsupported option %.*s", shown, args[i].p);
-            say_error(out, text);
+            ks_reply_error(out, text);
             return false;
         }
         found |= one;
     }
     if (found & NX && found & (XX | GT | LT)) {
-        say_error(out, "ERR NX and XX, GT or LT options at the same time are not compatible");
+        ks_reply_error(out, "ERR NX and XX, GT or LT options at the same time are not compatible");
         return false;
     }
     if (found & GT && found & LT) {
-        say_error(out, "ERR GT and LT options at the same time are not compatible");
+        ks_reply_error(out, "ERR GT and LT options at the same time are not compatible");
         return false;
     }
     *conditions = found;
@@ -64,17 +64,19 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 {
     unsigned conditions;
     int64_t at;
-    if (!read_conditions(args, argc, &conditions, out) || !read_expiry(args[2], unit, from_now, name, call, &at, out))
+    if (!read_conditions(args, argc, &conditions, out) ||
+        !ks_read_expiry(args[2], unit, from_now, name, call, &at, out))
         return 0;
-    entry *e = find(k, args[1], call);
-    int64_t now = e != NULL ? (int64_t)entry_expires(e) : 0; /* 0 is for ever: later than any time */
-    bool refused = e == NULL || (conditions & NX && now != 0) || (conditions & XX && now == 0) ||
-                   (conditions & GT && (now == 0 || at <= now)) || (conditions & LT && now != 0 && at >= now);
+    entry *e = ks_find(k, args[1], call);
+    int64_t current = e != NULL ? (int64_t)entry_expires(e) : 0; /* 0 means no TTL, which compares as infinite. */
+    bool refused = e == NULL || (conditions & NX && current != 0) || (conditions & XX && current == 0) ||
+                   (conditions & GT && (current == 0 || at <= current)) ||
+                   (conditions & LT && current != 0 && at >= current);
     if (!refused && at <= (int64_t)call->now_ms) {
-        drop(k, e, call);
+        ks_delete(k, e, call);
     } else if (!refused) {
-        will_change(k, e);
-        changed(k, set_expiry(k, e, (uint64_t)at), 0, call);
+        ks_before_change(k, e);
+        ks_after_change(k, ks_set_expiry(k, e, (uint64_t)at), 0, call);
     }
     fc_resp_put_integer(out, !refused);
     return 0;
@@ -94,22 +96,22 @@ EXPIRE_COMMAND(pexpireat, MILLISECONDS, false)
 static int persist(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find(k, args[1], call);
-    bool had = e != NULL && entry_expires(e) != 0;
-    if (had) {
-        will_change(k, e);
-        changed(k, set_expiry(k, e, 0), 0, call);
+    entry *e = ks_find(k, args[1], call);
+    bool had_ttl = e != NULL && entry_expires(e) != 0;
+    if (had_ttl) {
+        ks_before_change(k, e);
+        ks_after_change(k, ks_set_expiry(k, e, 0), 0, call);
     }
-    fc_resp_put_integer(out, had);
+    fc_resp_put_integer(out, had_ttl);
     return 0;
 }
 
 /* --- TTL, PTTL, EXPIRETIME, PEXPIRETIME --------------------------------------------------------------------------- */
 
-static int say_time(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, time_unit unit,
-                    bool from_now)
+static int reply_time(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, time_unit unit,
+                      bool from_now)
 {
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     if (e == NULL || entry_expires(e) == 0) {
         fc_resp_put_integer(out, e == NULL ? -2 : -1);
         return 0;
@@ -123,7 +125,7 @@ static int say_time(fc_keyspace *k, const fc_slice *args, const fc_call *call, f
     static int name(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) \
     {                                                                                                           \
         (void)argc;                                                                                             \
-        return say_time(k, args, call, out, unit, from_now);                                                    \
+        return reply_time(k, args, call, out, unit, from_now);                                                  \
     }
 
 TIME_COMMAND(ttl, SECONDS, true)
@@ -134,69 +136,69 @@ TIME_COMMAND(pexpiretime, MILLISECONDS, false)
 #define WRITES .flags = FC_COMMAND_WRITES, ONE_KEY, .group = "generic"
 #define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "generic"
 
-const fc_command expire_commands[] = {
+const fc_command ks_expire_commands[] = {
     {.name = "expire",
      .arity = -3,
      WRITES,
      .run = expire,
      .since = "1.0.0",
      .syntax = "key seconds [NX|XX|GT|LT]",
-     .summary = "Let a key end in so many seconds"},
+     .summary = "Set a key's time to live in seconds"},
     {.name = "expireat",
      .arity = -3,
      WRITES,
      .run = expireat,
      .since = "1.2.0",
      .syntax = "key unix-time-seconds [NX|XX|GT|LT]",
-     .summary = "Let a key end at a time in seconds since 1970"},
+     .summary = "Set a key's expiry as a Unix time in seconds"},
     {.name = "expiretime",
      .arity = 2,
      READS,
      .run = expiretime,
      .since = "7.0.0",
      .syntax = "key",
-     .summary = "When a key ends, in seconds since 1970"},
+     .summary = "Get a key's expiry as a Unix time in seconds"},
     {.name = "persist",
      .arity = 2,
      WRITES,
      .run = persist,
      .since = "2.2.0",
      .syntax = "key",
-     .summary = "Let a key stay for ever"},
+     .summary = "Remove a key's expiry"},
     {.name = "pexpire",
      .arity = -3,
      WRITES,
      .run = pexpire,
      .since = "2.6.0",
      .syntax = "key milliseconds [NX|XX|GT|LT]",
-     .summary = "Let a key end in so many milliseconds"},
+     .summary = "Set a key's time to live in milliseconds"},
     {.name = "pexpireat",
      .arity = -3,
      WRITES,
      .run = pexpireat,
      .since = "2.6.0",
      .syntax = "key unix-time-milliseconds [NX|XX|GT|LT]",
-     .summary = "Let a key end at a time in milliseconds since 1970"},
+     .summary = "Set a key's expiry as a Unix time in milliseconds"},
     {.name = "pexpiretime",
      .arity = 2,
      READS,
      .run = pexpiretime,
      .since = "7.0.0",
      .syntax = "key",
-     .summary = "When a key ends, in milliseconds since 1970"},
+     .summary = "Get a key's expiry as a Unix time in milliseconds"},
     {.name = "pttl",
      .arity = 2,
      READS,
      .run = pttl,
      .since = "2.6.0",
      .syntax = "key",
-     .summary = "Milliseconds until a key ends"},
+     .summary = "Get a key's time to live in milliseconds"},
     {.name = "ttl",
      .arity = 2,
      READS,
      .run = ttl,
      .since = "1.0.0",
      .syntax = "key",
-     .summary = "Seconds until a key ends"},
+     .summary = "Get a key's time to live in seconds"},
     {0},
 };

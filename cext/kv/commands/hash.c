@@ -1,4 +1,4 @@
-/* Commands of hashes. What they share with sets lies in dict.c, drawing and scanning in draw.c and members_scan.c. */
+/* Hash commands. HRANDFIELD is in random_member.c and HSCAN in collection_scan.c. */
 #include <math.h>
 #include <string.h>
 
@@ -7,10 +7,10 @@
 #include "kv/keyspace/edit.h"
 
 static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                   const char *wrong_count, bool counts)
+                   const char *arity_error, bool return_count)
 {
     if (argc % 2) {
-        say_error(out, wrong_count);
+        ks_reply_error(out, arity_error);
         return 0;
     }
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
@@ -20,10 +20,10 @@ static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     for (uint32_t i = 2; i < argc; i += 2)
         added += dict_put(x.value, args[i], args[i + 1]);
     edit_end(&x, true);
-    if (counts)
+    if (return_count)
         fc_resp_put_integer(out, added);
     else
-        say_ok(out);
+        ks_reply_ok(out);
     return 0;
 }
 
@@ -43,17 +43,17 @@ static int hsetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;
-    bool there = dict_find(x.value, args[2], NULL);
-    if (!there)
+    bool exists = dict_find(x.value, args[2], NULL);
+    if (!exists)
         dict_put(x.value, args[2], args[3]);
-    edit_end(&x, !there);
-    fc_resp_put_integer(out, !there);
+    edit_end(&x, !exists);
+    fc_resp_put_integer(out, !exists);
     return 0;
 }
 
 static int hdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    edit x = edit_found(k, args[1], KV_HASH, call, out, say_zero);
+    edit x = edit_existing(k, args[1], KV_HASH, call, out, ks_reply_zero);
     if (x.value == NULL)
         return 0;
     int64_t removed = 0;
@@ -64,32 +64,32 @@ static int hdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     return 0;
 }
 
-/* --- numbers */
+/* --- numbers ------------------------------------------------------------------------------------------------------ */
 
 static int hincrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     int64_t by, v = 0;
-    if (!read_integer(args[3], &by)) {
-        say_not_integer(out);
+    if (!ks_read_integer(args[3], &by)) {
+        ks_reply_not_integer(out);
         return 0;
     }
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;
     fc_slice old;
-    bool there = dict_find(x.value, args[2], &old), right = false;
-    if (there && !read_integer(old, &v)) {
-        say_error(out, "ERR hash value is not an integer");
+    bool exists = dict_find(x.value, args[2], &old), ok = false;
+    if (exists && !ks_read_integer(old, &v)) {
+        ks_reply_error(out, "ERR hash value is not an integer");
     } else if (__builtin_add_overflow(v, by, &v)) {
-        say_error(out, "ERR increment or decrement would overflow");
+        ks_reply_error(out, "ERR increment or decrement would overflow");
     } else {
         char text[FC_RESP_INTEGER_MAX];
         dict_put(x.value, args[2], (fc_slice){text, fc_resp_format_integer(text, v)});
         fc_resp_put_integer(out, v);
-        right = true;
+        ok = true;
     }
-    edit_end(&x, right);
+    edit_end(&x, ok);
     return 0;
 }
 
@@ -97,44 +97,44 @@ static int hincrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, con
 {
     (void)argc;
     long double by, v = 0;
-    if (!read_long_double(args[3], &by)) {
-        say_not_float(out);
+    if (!ks_read_long_double(args[3], &by)) {
+        ks_reply_not_float(out);
         return 0;
     }
     if (isinf(by)) {
-        say_error(out, "ERR value is NaN or Infinity");
+        ks_reply_error(out, "ERR value is NaN or Infinity");
         return 0;
     }
     edit x = edit_begin(k, args[1], KV_HASH, call, out);
     if (x.value == NULL)
         return 0;
     fc_slice old;
-    bool there = dict_find(x.value, args[2], &old), right = false;
-    if (there && !read_long_double(old, &v)) {
-        say_error(out, "ERR hash value is not a float");
+    bool exists = dict_find(x.value, args[2], &old), ok = false;
+    if (exists && !ks_read_long_double(old, &v)) {
+        ks_reply_error(out, "ERR hash value is not a float");
     } else if (!isfinite(v + by)) {
-        say_error(out, "ERR increment would produce NaN or Infinity");
+        ks_reply_error(out, "ERR increment would produce NaN or Infinity");
     } else {
         char text[LONG_DOUBLE_MAX];
-        size_t n = write_long_double(text, v + by);
+        size_t n = ks_write_long_double(text, v + by);
         dict_put(x.value, args[2], (fc_slice){text, n});
         fc_resp_put_blob(out, text, n);
-        right = true;
+        ok = true;
     }
-    edit_end(&x, right);
+    edit_end(&x, ok);
     return 0;
 }
 
-/* --- reading */
+/* --- reading ------------------------------------------------------------------------------------------------------ */
 
 static const dict *read_hash(fc_keyspace *k, fc_slice key, const fc_call *call, fc_resp_out *out,
                              void (*absent)(fc_resp_out *out))
 {
-    entry *e = find_typed(k, key, KV_HASH, call, out, absent);
+    entry *e = ks_find_typed(k, key, KV_HASH, call, out, absent);
     return e ? entry_value(e) : NULL;
 }
 
-static void say_value(const dict *d, fc_slice field, fc_resp_out *out)
+static void reply_value(const dict *d, fc_slice field, fc_resp_out *out)
 {
     fc_slice value;
     if (d && dict_find(d, field, &value))
@@ -146,29 +146,29 @@ static void say_value(const dict *d, fc_slice field, fc_resp_out *out)
 static int hget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    const dict *d = read_hash(k, args[1], call, out, say_null);
+    const dict *d = read_hash(k, args[1], call, out, ks_reply_null);
     if (d)
-        say_value(d, args[2], out);
+        reply_value(d, args[2], out);
     return 0;
 }
 
 static int hmget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     if (e && entry_type(e) != KV_HASH) {
-        say_wrong_type(out);
+        ks_reply_wrong_type(out);
         return 0;
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
     for (uint32_t i = 2; i < argc; i++)
-        say_value(e ? entry_value(e) : NULL, args[i], out);
+        reply_value(e ? entry_value(e) : NULL, args[i], out);
     return 0;
 }
 
 static int hlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    const dict *d = read_hash(k, args[1], call, out, say_zero);
+    const dict *d = read_hash(k, args[1], call, out, ks_reply_zero);
     if (d)
         fc_resp_put_integer(out, dict_count(d));
     return 0;
@@ -177,7 +177,7 @@ static int hlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 static int hstrlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    const dict *d = read_hash(k, args[1], call, out, say_zero);
+    const dict *d = read_hash(k, args[1], call, out, ks_reply_zero);
     fc_slice value = {0};
     if (d) {
         dict_find(d, args[2], &value);
@@ -189,21 +189,21 @@ static int hstrlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 static int hexists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    const dict *d = read_hash(k, args[1], call, out, say_zero);
+    const dict *d = read_hash(k, args[1], call, out, ks_reply_zero);
     if (d)
         fc_resp_put_integer(out, dict_find(d, args[2], NULL));
     return 0;
 }
 
-static void say_empty_map(fc_resp_out *out) { fc_resp_put_aggregate(out, FC_RESP_MAP, 0); }
+static void reply_empty_map(fc_resp_out *out) { fc_resp_put_aggregate(out, FC_RESP_MAP, 0); }
 
-static int say_all(const dict *d, char type, bool names, bool values, fc_resp_out *out)
+static int reply_all(const dict *d, char type, bool names, bool values, fc_resp_out *out)
 {
     if (d == NULL)
         return 0;
     fc_resp_put_aggregate(out, type, dict_count(d));
     dict_item item;
-    for (dict_walk w = {0}; dict_next(d, &w, &item);) {
+    for (dict_iter w = {0}; dict_next(d, &w, &item);) {
         if (names)
             fc_resp_put_blob(out, item.name.p, item.name.n);
         if (values)
@@ -215,69 +215,72 @@ static int say_all(const dict *d, char type, bool names, bool values, fc_resp_ou
 static int hgetall(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    return say_all(read_hash(k, args[1], call, out, say_empty_map), FC_RESP_MAP, true, true, out);
+    return reply_all(read_hash(k, args[1], call, out, reply_empty_map), FC_RESP_MAP, true, true, out);
 }
 
 static int hkeys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    return say_all(read_hash(k, args[1], call, out, say_empty_array), FC_RESP_ARRAY, true, false, out);
+    return reply_all(read_hash(k, args[1], call, out, ks_reply_empty_array), FC_RESP_ARRAY, true, false, out);
 }
 
 static int hvals(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    return say_all(read_hash(k, args[1], call, out, say_empty_array), FC_RESP_ARRAY, false, true, out);
+    return reply_all(read_hash(k, args[1], call, out, ks_reply_empty_array), FC_RESP_ARRAY, false, true, out);
 }
 
-/* --- for entry.c */
+/* --- collection_ops ----------------------------------------------------------------------------------------------- */
 
 static void *read_dict(const char *p, size_t n, const fc_hash_key *key) { return dict_read(p, n, true, key); }
 static void *clone_dict(const void *d) { return dict_clone(d); }
 static const char *encoding(const void *d) { return ((const dict *)d)->pack ? "listpack" : "hashtable"; }
 
-const collection_ops hash_ops = {
+const collection_ops ks_hash_ops = {
     .free = dict_free,
     .bytes = dict_bytes,
     .clone = clone_dict,
     .track = dict_track,
     .write = dict_write,
-    .picture_begin = dict_picture_begin,
-    .picture_write = dict_picture_write,
-    .picture_end = dict_picture_end,
+    .view_begin = dict_view_begin,
+    .view_write = dict_view_write,
+    .view_end = dict_view_end,
     .read = read_dict,
     .encoding = encoding,
 };
 
 #define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "hash"
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, .group = "hash"
-#define TAKES .flags = FC_COMMAND_WRITES, ONE_KEY, .group = "hash"
+#define WRITES .flags = FC_COMMAND_WRITES, ONE_KEY, .group = "hash"
 
-const fc_command hash_commands[] = {
+const fc_command ks_hash_commands[] = {
     {"hset", -4, GROWS, .run = hset, .since = "2.0.0", .syntax = "key (field value)...",
      .summary = "Set fields of a hash"},
     {"hsetnx", 4, GROWS, .run = hsetnx, .since = "2.0.0", .syntax = "key field value",
-     .summary = "Set a field that is not there yet"},
+     .summary = "Set a hash field if it does not exist"},
     {"hmset", -4, GROWS, .run = hmset, .since = "2.0.0", .syntax = "key (field value)...",
-     .summary = "Set fields of a hash; HSET counts them"},
-    {"hget", 3, READS, .run = hget, .since = "2.0.0", .syntax = "key field", .summary = "The value of a field"},
+     .summary = "Set fields of a hash (superseded by HSET)"},
+    {"hget", 3, READS, .run = hget, .since = "2.0.0", .syntax = "key field",
+     .summary = "Get the value of a hash field"},
     {"hmget", -3, READS, .run = hmget, .since = "2.0.0", .syntax = "key field...",
-     .summary = "The values of several fields"},
-    {"hdel", -3, TAKES, .run = hdel, .since = "2.0.0", .syntax = "key field...", .summary = "Remove fields"},
-    {"hlen", 2, READS, .run = hlen, .since = "2.0.0", .syntax = "key", .summary = "Number of fields"},
+     .summary = "Get the values of several hash fields"},
+    {"hdel", -3, WRITES, .run = hdel, .since = "2.0.0", .syntax = "key field...", .summary = "Remove fields"},
+    {"hlen", 2, READS, .run = hlen, .since = "2.0.0", .syntax = "key", .summary = "Get the number of fields in a hash"},
     {"hstrlen", 3, READS, .run = hstrlen, .since = "3.2.0", .syntax = "key field",
-     .summary = "Length of a field's value in bytes"},
-    {"hexists", 3, READS, .run = hexists, .since = "2.0.0", .syntax = "key field", .summary = "Is there such a field?"},
-    {"hgetall", 2, READS, .run = hgetall, .since = "2.0.0", .syntax = "key", .summary = "All fields with their values"},
-    {"hkeys", 2, READS, .run = hkeys, .since = "2.0.0", .syntax = "key", .summary = "All fields"},
-    {"hvals", 2, READS, .run = hvals, .since = "2.0.0", .syntax = "key", .summary = "The values of all fields"},
+     .summary = "Get the length of a hash field's value in bytes"},
+    {"hexists", 3, READS, .run = hexists, .since = "2.0.0", .syntax = "key field",
+     .summary = "Check whether a hash field exists"},
+    {"hgetall", 2, READS, .run = hgetall, .since = "2.0.0", .syntax = "key",
+     .summary = "Get all fields and values of a hash"},
+    {"hkeys", 2, READS, .run = hkeys, .since = "2.0.0", .syntax = "key", .summary = "Get all field names of a hash"},
+    {"hvals", 2, READS, .run = hvals, .since = "2.0.0", .syntax = "key", .summary = "Get all values of a hash"},
     {"hincrby", 4, GROWS, .run = hincrby, .since = "2.0.0", .syntax = "key field increment",
      .summary = "Add an integer to a field's value"},
     {"hincrbyfloat", 4, GROWS, .run = hincrbyfloat, .since = "2.6.0", .syntax = "key field increment",
      .summary = "Add a number to a field's value"},
-    {"hrandfield", -2, READS, .run = hrandfield, .since = "6.2.0", .syntax = "key [count [WITHVALUES]]",
-     .summary = "Fields chosen at random"},
-    {"hscan", -3, READS, .run = hscan, .since = "2.8.0", .syntax = "key cursor [MATCH pattern] [COUNT count]",
-     .summary = "Walk over fields and values step by step"},
+    {"hrandfield", -2, READS, .run = ks_cmd_hrandfield, .since = "6.2.0", .syntax = "key [count [WITHVALUES]]",
+     .summary = "Get random fields of a hash"},
+    {"hscan", -3, READS, .run = ks_cmd_hscan, .since = "2.8.0", .syntax = "key cursor [MATCH pattern] [COUNT count]",
+     .summary = "Iterate over the fields and values of a hash"},
     {0},
 };

@@ -1,88 +1,87 @@
-/* KEYRANGE: keys in order of their bytes, which Redis does not have.
+/* KEYRANGE, a fastcore extension that returns keys in lexicographic order.
  *
- * It costs nothing until somebody asks. The first time all keys are looked at, as KEYS does; from then on
- * fc_keyspace_sweep puts them into an ordered list bit by bit, and once that is whole a range costs what it returns.
- * Until nobody has asked for FORGOTTEN_MS, each key takes some 70 bytes more, and a new or deleted one about a
- * microsecond. */
+ * The first call scans all keys, like KEYS. fc_keyspace_sweep then builds a sorted index incrementally; once it is
+ * complete, the cost of a range is proportional to its result. The index costs about 70 bytes per key and a microsecond
+ * per insert or delete. It is dropped after INDEX_IDLE_MS without use. */
 #include <stdlib.h>
 
 #include "kv/keyspace/entry.h"
 
-#define FORGOTTEN_MS (3600 * 1000u)
-#define AT_ONCE 64u /* keys put into the list between two looks at the clock */
+#define INDEX_IDLE_MS (3600 * 1000u)
+#define BUILD_BATCH 64u /* Keys indexed between checks of the time budget. */
 
-/* --- the list ----------------------------------------------------------------------------------------------------- */
+/* --- sorted index ------------------------------------------------------------------------------------------------- */
 
-static inline bool has(const order *o, const entry *e) { return o->whole || reversed(e->hash) < o->at; }
+static inline bool is_indexed(const key_index *o, const entry *e) { return o->complete || reversed(e->hash) < o->at; }
 
 static void put(fc_keyspace *k, const entry *e)
 {
-    int error = fc_skiplist_put(&k->order.list, entry_key(e), (fc_slice){NULL, 0});
-    if (error < 0 && error != FC_SKIPLIST_ESIZE) { /* keys that are too long for it are in no range */
-        order_end(k);
-        k->order.hopeless = true;
+    int error = fc_skiplist_put(&k->key_index.list, entry_key(e), (fc_slice){NULL, 0});
+    if (error < 0 && error != FC_SKIPLIST_ESIZE) { /* Keys that are too long for the index are never returned. */
+        ks_index_drop(k);
+        k->key_index.failed = true;
     }
 }
 
-void order_add(fc_keyspace *k, const entry *e)
+void ks_index_add(fc_keyspace *k, const entry *e)
 {
-    if (has(&k->order, e))
+    if (is_indexed(&k->key_index, e))
         put(k, e);
 }
 
-void order_remove(fc_keyspace *k, const entry *e)
+void ks_index_remove(fc_keyspace *k, const entry *e)
 {
-    if (has(&k->order, e))
-        fc_skiplist_remove(&k->order.list, entry_key(e), NULL);
+    if (is_indexed(&k->key_index, e))
+        fc_skiplist_remove(&k->key_index.list, entry_key(e), NULL);
 }
 
-void order_end(fc_keyspace *k)
+void ks_index_drop(fc_keyspace *k)
 {
-    if (k->order.on)
-        fc_skiplist_close(&k->order.list);
-    k->order = (order){.hopeless = k->order.hopeless};
+    if (k->key_index.on)
+        fc_skiplist_close(&k->key_index.list);
+    k->key_index = (key_index){.failed = k->key_index.failed};
 }
 
 static void begin(fc_keyspace *k)
 {
-    k->order.on =
-        !k->order.hopeless && fc_skiplist_open(&k->order.list, FC_SKIPLIST_MIN_BYTES, FC_SKIPLIST_MAX_BYTES) == 0;
+    k->key_index.on =
+        !k->key_index.failed && fc_skiplist_open(&k->key_index.list, FC_SKIPLIST_MIN_BYTES, FC_SKIPLIST_MAX_BYTES) == 0;
 }
 
-void order_flush(fc_keyspace *k)
+void ks_index_flush(fc_keyspace *k)
 {
-    uint64_t asked_ms = k->order.asked_ms;
-    order_end(k);
+    uint64_t last_used_ms = k->key_index.last_used_ms;
+    ks_index_drop(k);
     begin(k);
-    k->order.asked_ms = asked_ms;
-    k->order.whole = k->order.on;
+    k->key_index.last_used_ms = last_used_ms;
+    k->key_index.complete = k->key_index.on;
 }
 
-bool order_go_on(fc_keyspace *k)
+bool ks_index_build_step(fc_keyspace *k)
 {
-    if (k->order.on && k->now_ms > k->order.asked_ms + FORGOTTEN_MS)
-        order_end(k);
-    for (uint32_t n = 0; n < AT_ONCE && k->order.on && !k->order.whole; n++) {
+    if (k->key_index.on && k->now_ms > k->key_index.last_used_ms + INDEX_IDLE_MS)
+        ks_index_drop(k);
+    for (uint32_t n = 0; n < BUILD_BATCH && k->key_index.on && !k->key_index.complete; n++) {
         uint64_t next;
-        for (const bucket *b = bucket_at_position(&k->t, k->order.at, &next); b != NULL; b = b->next)
-            for (uint32_t i = 0; i < b->used && k->order.on; i++, n++)
+        for (const bucket *b = bucket_at_position(&k->t, k->key_index.at, &next); b != NULL; b = b->next)
+            for (uint32_t i = 0; i < b->used && k->key_index.on; i++, n++)
                 put(k, b->slot[i]);
-        k->order.at = next;
-        k->order.whole = next == 0;
+        k->key_index.at = next;
+        k->key_index.complete = next == 0;
     }
-    return k->order.on && !k->order.whole;
+    return k->key_index.on && !k->key_index.complete;
 }
 
 /* --- ranges ------------------------------------------------------------------------------------------------------- */
 
-typedef struct end {
+typedef struct key_bound {
     fc_slice key;
-    bool any;      /* "-" or "+" */
-    bool excluded; /* "(" */
-} end;
+    bool unbounded; /* "-" or "+" */
+    bool excluded;  /* "(" */
+} key_bound;
 
 typedef struct range {
-    end low, high;
+    key_bound low, high;
     bool backwards, values;
     uint64_t limit;
 } range;
@@ -95,47 +94,49 @@ static int compare(fc_slice a, fc_slice b)
 
 static bool is_inside(const range *r, fc_slice key)
 {
-    int low = r->low.any ? 1 : compare(key, r->low.key), high = r->high.any ? -1 : compare(key, r->high.key);
+    int low = r->low.unbounded ? 1 : compare(key, r->low.key),
+        high = r->high.unbounded ? -1 : compare(key, r->high.key);
     return (low > 0 || (low == 0 && !r->low.excluded)) && (high < 0 || (high == 0 && !r->high.excluded));
 }
 
-/* Whole: from the list. */
-static void walk(const fc_keyspace *k, const range *r, uint64_t now_ms, found *f)
+/* Collects a range from the complete index. */
+static void collect_from_index(const fc_keyspace *k, const range *r, uint64_t now_ms, entry_array *f)
 {
     static const fc_skiplist_op BEGINS[2][3] = {{FC_SKIPLIST_GE, FC_SKIPLIST_GT, FC_SKIPLIST_FIRST},
                                                 {FC_SKIPLIST_LE, FC_SKIPLIST_LT, FC_SKIPLIST_LAST}};
-    const end *from = r->backwards ? &r->high : &r->low;
+    const key_bound *from = r->backwards ? &r->high : &r->low;
     fc_skiplist_cursor c;
-    bool more = fc_skiplist_seek(&k->order.list, from->key, BEGINS[r->backwards][from->any ? 2 : from->excluded], &c);
+    bool more =
+        fc_skiplist_seek(&k->key_index.list, from->key, BEGINS[r->backwards][from->unbounded ? 2 : from->excluded], &c);
     while (more && f->n < r->limit && is_inside(r, c.item.key)) {
-        entry *e = peek(k, c.item.key, now_ms);
+        entry *e = ks_peek(k, c.item.key, now_ms);
         if (e != NULL)
-            found_add(f, e);
-        more = (r->backwards ? fc_skiplist_prev : fc_skiplist_next)(&k->order.list, &c);
+            entry_array_add(f, e);
+        more = (r->backwards ? fc_skiplist_prev : fc_skiplist_next)(&k->key_index.list, &c);
     }
 }
 
-static int upwards(const void *a, const void *b)
+static int compare_ascending(const void *a, const void *b)
 {
     return compare(entry_key(*(entry *const *)a), entry_key(*(entry *const *)b));
 }
 
-static int downwards(const void *a, const void *b) { return upwards(b, a); }
+static int compare_descending(const void *a, const void *b) { return compare_ascending(b, a); }
 
-/* Not whole yet: from the table. When there are far more than wanted, the last ones in order go. */
-static void gather(const fc_keyspace *k, const range *r, uint64_t now_ms, found *f)
+/* Collects a range by scanning the table. Candidates are sorted and truncated whenever they far exceed the limit. */
+static void collect_from_table(const fc_keyspace *k, const range *r, uint64_t now_ms, entry_array *f)
 {
-    int (*order)(const void *, const void *) = r->backwards ? downwards : upwards;
-    const entry *last = NULL; /* what lies behind it is not wanted */
+    int (*order)(const void *, const void *) = r->backwards ? compare_descending : compare_ascending;
+    const entry *last = NULL; /* Keys after this one are beyond the limit. */
     uint64_t at = 0;
     do
         for (const bucket *b = bucket_at_position(&k->t, at, &at); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++) {
                 entry *e = b->slot[i];
-                if (e->key_n > FC_SKIPLIST_KEY_MAX || is_over(e, now_ms) || !is_inside(r, entry_key(e)) ||
+                if (e->key_n > FC_SKIPLIST_KEY_MAX || is_expired(e, now_ms) || !is_inside(r, entry_key(e)) ||
                     (last != NULL && order(&e, &last) > 0))
                     continue;
-                found_add(f, e);
+                entry_array_add(f, e);
                 if (f->n / 2 > r->limit + 100) {
                     qsort(f->at, f->n, sizeof(entry *), order);
                     f->n = r->limit;
@@ -150,11 +151,11 @@ static void gather(const fc_keyspace *k, const range *r, uint64_t now_ms, found 
 
 /* --- the command -------------------------------------------------------------------------------------------------- */
 
-/* As ZRANGE BYLEX has them. */
-static bool read_end(fc_slice text, end *e)
+/* Parses a bound in ZRANGE BYLEX syntax. */
+static bool read_bound(fc_slice text, key_bound *e)
 {
-    *e = (end){.any = text.n == 1 && (text.p[0] == '-' || text.p[0] == '+')};
-    if (e->any)
+    *e = (key_bound){.unbounded = text.n == 1 && (text.p[0] == '-' || text.p[0] == '+')};
+    if (e->unbounded)
         return true;
     if (text.n == 0 || (text.p[0] != '[' && text.p[0] != '('))
         return false;
@@ -168,47 +169,47 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, fc_resp_ou
     int64_t limit;
     *r = (range){.limit = UINT64_MAX / 4};
     for (uint32_t i = 3; i < argc; i++) {
-        if (is_word(args[i], "rev")) {
+        if (ks_is_word(args[i], "rev")) {
             r->backwards = true;
-        } else if (is_word(args[i], "withvalues")) {
+        } else if (ks_is_word(args[i], "withvalues")) {
             r->values = true;
-        } else if (is_word(args[i], "limit") && i + 1 < argc) {
-            if (!read_integer(args[++i], &limit) || limit < 0) {
-                say_error(out, "ERR limit is out of range, must be positive");
+        } else if (ks_is_word(args[i], "limit") && i + 1 < argc) {
+            if (!ks_read_integer(args[++i], &limit) || limit < 0) {
+                ks_reply_error(out, "ERR limit is out of range, must be positive");
                 return false;
             }
             r->limit = (uint64_t)limit;
         } else {
-            say_syntax(out);
+            ks_reply_syntax(out);
             return false;
         }
     }
-    bool good = read_end(args[r->backwards ? 2 : 1], &r->low) && read_end(args[r->backwards ? 1 : 2], &r->high);
-    if (!good)
-        say_error(out, "ERR min or max not valid string range item");
-    return good;
+    bool ok = read_bound(args[r->backwards ? 2 : 1], &r->low) && read_bound(args[r->backwards ? 1 : 2], &r->high);
+    if (!ok)
+        ks_reply_error(out, "ERR min or max not valid string range item");
+    return ok;
 }
 
-/* Nothing lies before "-" or behind "+". */
+/* A range is empty if its lower bound is "+" or its upper bound is "-". */
 static bool is_empty(const range *r, const fc_slice *args)
 {
     const fc_slice low = args[r->backwards ? 2 : 1], high = args[r->backwards ? 1 : 2];
-    return (r->low.any && low.p[0] == '+') || (r->high.any && high.p[0] == '-');
+    return (r->low.unbounded && low.p[0] == '+') || (r->high.unbounded && high.p[0] == '-');
 }
 
 static int keyrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     range r;
-    found f = {0};
+    entry_array f = {0};
     uint64_t now_ms = clock_of(k, call);
     if (!read_range(args, argc, &r, out))
         return 0;
-    if (!k->order.on)
+    if (!k->key_index.on)
         begin(k);
-    k->order.asked_ms = now_ms;
+    k->key_index.last_used_ms = now_ms;
     if (!is_empty(&r, args))
-        (k->order.whole ? walk : gather)(k, &r, now_ms, &f);
-    bool pairs = r.values && out->protocol == 3; /* as ZRANGE WITHSCORES */
+        (k->key_index.complete ? collect_from_index : collect_from_table)(k, &r, now_ms, &f);
+    bool pairs = r.values && out->protocol == 3; /* Same reply layout as ZRANGE WITHSCORES. */
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, f.n << (r.values && !pairs));
     for (size_t i = 0; i < f.n; i++) {
         if (pairs)
@@ -217,13 +218,13 @@ static int keyrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
         if (r.values && f.at[i]->type == KV_STRING)
             fc_resp_put_blob(out, string_of(f.at[i]).p, string_of(f.at[i]).n);
         else if (r.values)
-            say_null(out);
+            ks_reply_null(out);
     }
     free(f.at);
     return 0;
 }
 
-const fc_command order_commands[] = {
+const fc_command ks_keyrange_commands[] = {
     {.name = "keyrange",
      .arity = -3,
      .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
@@ -231,6 +232,6 @@ const fc_command order_commands[] = {
      .group = "generic",
      .since = "fastcore",
      .syntax = "from to [REV] [WITHVALUES] [LIMIT count]",
-     .summary = "Keys between two, in order, and their strings"},
+     .summary = "Get a lexicographic range of keys, optionally with their string values"},
     {0},
 };

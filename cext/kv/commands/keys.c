@@ -1,4 +1,4 @@
-/* Commands on keys of any type, and on all of them. */
+/* Generic key commands and commands on the whole keyspace. */
 #include <stdio.h>
 
 #include "kv/keyspace/entry.h"
@@ -7,9 +7,9 @@ static int del(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 {
     int64_t n = 0;
     for (uint32_t i = 1; i < argc; i++) {
-        entry *e = find(k, args[i], call);
+        entry *e = ks_find(k, args[i], call);
         if (e != NULL) {
-            drop(k, e, call);
+            ks_delete(k, e, call);
             n++;
         }
     }
@@ -21,7 +21,7 @@ static int exists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     int64_t n = 0;
     for (uint32_t i = 1; i < argc; i++)
-        n += find(k, args[i], call) != NULL;
+        n += ks_find(k, args[i], call) != NULL;
     fc_resp_put_integer(out, n);
     return 0;
 }
@@ -29,8 +29,8 @@ static int exists(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int type(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find(k, args[1], call);
-    const char *name = e != NULL ? type_name(e->type) : "none";
+    entry *e = ks_find(k, args[1], call);
+    const char *name = e != NULL ? ks_type_name(e->type) : "none";
     fc_resp_put_simple(out, name, strlen(name));
     return 0;
 }
@@ -39,23 +39,23 @@ static int type(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 
 static int rename_by(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, bool only_new)
 {
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     if (e == NULL) {
-        say_error(out, "ERR no such key");
+        ks_reply_error(out, "ERR no such key");
         return 0;
     }
-    entry *there = find(k, args[2], call);
+    entry *target = ks_find(k, args[2], call);
     if (only_new)
-        fc_resp_put_integer(out, there == NULL);
+        fc_resp_put_integer(out, target == NULL);
     else
-        say_ok(out);
-    if (there == e || (only_new && there != NULL))
+        ks_reply_ok(out);
+    if (target == e || (only_new && target != NULL))
         return 0;
-    if (there != NULL)
-        drop(k, there, call);
-    e = rename_entry(k, e, args[2], call);
+    if (target != NULL)
+        ks_delete(k, target, call);
+    e = ks_rename_entry(k, e, args[2], call);
     if (e->type == KV_LIST || e->type == KV_ZSET || e->type == KV_STREAM)
-        note_ready(k, entry_key(e));
+        ks_signal_ready(k, entry_key(e));
     return 0;
 }
 
@@ -76,47 +76,47 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     bool replace = false;
     for (uint32_t i = 3; i < argc; i++) {
         int64_t db;
-        if (is_word(args[i], "replace")) {
+        if (ks_is_word(args[i], "replace")) {
             replace = true;
-        } else if (i + 1 < argc && is_word(args[i], "db")) {
-            if (!read_integer(args[++i], &db)) {
-                say_not_integer(out);
+        } else if (i + 1 < argc && ks_is_word(args[i], "db")) {
+            if (!ks_read_integer(args[++i], &db)) {
+                ks_reply_not_integer(out);
                 return 0;
             }
             if (db != 0) {
-                say_error(out, db == (int32_t)db
-                                   ? "ERR DB index is out of range"
-                                   : "ERR value is out of range, value must between -2147483648 and 2147483647");
+                ks_reply_error(out, db == (int32_t)db
+                                        ? "ERR DB index is out of range"
+                                        : "ERR value is out of range, value must between -2147483648 and 2147483647");
                 return 0;
             }
         } else {
-            say_syntax(out);
+            ks_reply_syntax(out);
             return 0;
         }
     }
     if (args[1].n == args[2].n && memcmp(args[1].p, args[2].p, args[1].n) == 0) {
-        say_error(out, "ERR source and destination objects are the same");
+        ks_reply_error(out, "ERR source and destination objects are the same");
         return 0;
     }
-    entry *e = find(k, args[1], call), *there = e != NULL ? find(k, args[2], call) : NULL;
-    bool copies = e != NULL && (there == NULL || replace);
-    if (copies && !reserve_memory(k, entry_bytes(e), call, out))
+    entry *e = ks_find(k, args[1], call), *target = e != NULL ? ks_find(k, args[2], call) : NULL;
+    bool can_copy = e != NULL && (target == NULL || replace);
+    if (can_copy && !ks_reserve_memory(k, entry_bytes(e), call, out))
         return 0;
-    if (copies) {
-        if (there != NULL)
-            drop(k, there, call);
-        e = copy_entry(k, e, args[2], call);
+    if (can_copy) {
+        if (target != NULL)
+            ks_delete(k, target, call);
+        e = ks_copy_entry(k, e, args[2], call);
         if (e->type == KV_LIST || e->type == KV_ZSET || e->type == KV_STREAM)
-            note_ready(k, entry_key(e));
+            ks_signal_ready(k, entry_key(e));
     }
-    fc_resp_put_integer(out, copies);
+    fc_resp_put_integer(out, can_copy);
     return 0;
 }
 
 /* --- OBJECT, MEMORY ----------------------------------------------------------------------------------------------- */
 
-/* A subcommand that there is not, or with too few or too many arguments. */
-static void say_no_subcommand(fc_resp_out *out, const char *command, fc_slice name, const char *known)
+/* Replies with an arity error for the subcommand `known`, or with an unknown-subcommand error if that is NULL. */
+static void reply_no_subcommand(fc_resp_out *out, const char *command, fc_slice name, const char *known)
 {
     char text[256];
     if (known != NULL)
@@ -124,19 +124,19 @@ static void say_no_subcommand(fc_resp_out *out, const char *command, fc_slice na
     else
         snprintf(text, sizeof text, "ERR unknown subcommand '%.*s'. Try %s HELP.", (int)(name.n < 128 ? name.n : 128),
                  name.p, strcmp(command, "object") == 0 ? "OBJECT" : "MEMORY");
-    say_error(out, text);
+    ks_reply_error(out, text);
 }
 
-/* As Redis would have it, since tests and operators look: our own strings are all of one kind. */
+/* Reports the encoding that Redis would use for a string, because client test suites and tools check it. */
 static const char *encoding_of(const entry *e)
 {
     int64_t number;
     if (e->type != KV_STRING)
-        return ops_of(e->type)->encoding(e->value);
+        return ks_ops_of(e->type)->encoding(e->value);
     fc_slice s = string_of(e);
     if (e->flags & EDITED)
         return "raw";
-    return read_integer(s, &number) ? "int" : s.n <= 44 ? "embstr" : "raw";
+    return ks_read_integer(s, &number) ? "int" : s.n <= 44 ? "embstr" : "raw";
 }
 
 static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
@@ -144,47 +144,49 @@ static int object(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     static const char *const NAMES[] = {"encoding", "refcount", "idletime", "freq"};
     const char *name = NULL;
     for (size_t i = 0; i < FC_ARRAY_LEN(NAMES); i++)
-        if (is_word(args[1], NAMES[i]))
+        if (ks_is_word(args[1], NAMES[i]))
             name = NAMES[i];
     if (name == NULL || argc != 3) {
-        say_no_subcommand(out, "object", args[1], name);
+        reply_no_subcommand(out, "object", args[1], name);
         return 0;
     }
-    entry *e = find(k, args[2], call);
+    entry *e = ks_find(k, args[2], call);
     if (e == NULL)
-        say_null(out);
+        ks_reply_null(out);
     else if (name == NAMES[0])
         fc_resp_put_blob(out, encoding_of(e), strlen(encoding_of(e)));
     else if (name == NAMES[1])
         fc_resp_put_integer(out, 1);
     else
-        say_error(out, "ERR nothing is evicted here, so how often and how lately a key is used is not tracked");
+        ks_reply_error(
+            out,
+            "ERR OBJECT IDLETIME and OBJECT FREQ are not supported: keys are never evicted, so access is not tracked");
     return 0;
 }
 
 static int memory(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     int64_t samples;
-    bool usage = is_word(args[1], "usage");
+    bool usage = ks_is_word(args[1], "usage");
     if (!usage || argc < 3) {
-        say_no_subcommand(out, "memory", args[1], usage ? "usage" : NULL);
+        reply_no_subcommand(out, "memory", args[1], usage ? "usage" : NULL);
         return 0;
     }
-    if (argc > 3 && (argc != 5 || !is_word(args[3], "samples"))) {
-        say_syntax(out);
+    if (argc > 3 && (argc != 5 || !ks_is_word(args[3], "samples"))) {
+        ks_reply_syntax(out);
         return 0;
     }
-    if (argc == 5 && !read_integer(args[4], &samples)) {
-        say_not_integer(out);
+    if (argc == 5 && !ks_read_integer(args[4], &samples)) {
+        ks_reply_not_integer(out);
         return 0;
     }
     if (argc == 5 && samples < 0) {
-        say_syntax(out);
+        ks_reply_syntax(out);
         return 0;
     }
-    entry *e = find(k, args[2], call);
+    entry *e = ks_find(k, args[2], call);
     if (e == NULL)
-        say_null(out);
+        ks_reply_null(out);
     else
         fc_resp_put_integer(out, (int64_t)entry_bytes(e));
     return 0;
@@ -199,16 +201,16 @@ static int dbsize(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
     return 0;
 }
 
-/* ASYNC and SYNC are the same: the keys are gone at once, their memory bit by bit. */
+/* ASYNC and SYNC are equivalent: keys disappear immediately and their memory is freed lazily. */
 static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)call;
-    if (argc > 2 || (argc == 2 && !is_word(args[1], "async") && !is_word(args[1], "sync"))) {
-        say_syntax(out);
+    if (argc > 2 || (argc == 2 && !ks_is_word(args[1], "async") && !ks_is_word(args[1], "sync"))) {
+        ks_reply_syntax(out);
         return 0;
     }
-    flush_all(k);
-    say_ok(out);
+    ks_flush_all(k);
+    ks_reply_ok(out);
     return 0;
 }
 
@@ -216,7 +218,7 @@ static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 #define WRITES .flags = FC_COMMAND_WRITES, .group = "generic"
 #define TWO_KEYS .first_key = 1, .last_key = 2, .key_step = 1
 
-const fc_command key_commands[] = {
+const fc_command ks_key_commands[] = {
     {.name = "copy",
      .arity = -3,
      .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY,
@@ -225,14 +227,14 @@ const fc_command key_commands[] = {
      .run = copy,
      .since = "6.2.0",
      .syntax = "source destination [DB destination-db] [REPLACE]",
-     .summary = "Another key with the same value"},
+     .summary = "Copy a value to another key"},
     {.name = "dbsize",
      .arity = 1,
      .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
      .group = "server",
      .run = dbsize,
      .since = "1.0.0",
-     .summary = "How many keys there are"},
+     .summary = "Get the number of keys"},
     {.name = "del",
      .arity = -2,
      WRITES,
@@ -248,7 +250,7 @@ const fc_command key_commands[] = {
      .run = exists,
      .since = "1.0.0",
      .syntax = "key...",
-     .summary = "How many of the keys exist"},
+     .summary = "Count the given keys that exist"},
     {.name = "flushall",
      .arity = -1,
      .flags = FC_COMMAND_WRITES | FC_COMMAND_ALL,
@@ -275,7 +277,7 @@ const fc_command key_commands[] = {
      .run = memory,
      .since = "4.0.0",
      .syntax = "USAGE key [SAMPLES count]",
-     .summary = "How much memory a key takes"},
+     .summary = "Estimate a key's memory usage in bytes"},
     {.name = "object",
      .arity = -3,
      READS,
@@ -284,7 +286,7 @@ const fc_command key_commands[] = {
      .key_step = 1,
      .run = object,
      .since = "2.2.3",
-     .summary = "How a value is kept"},
+     .summary = "Inspect the internal encoding of a value"},
     {.name = "rename",
      .arity = 3,
      WRITES,
@@ -292,7 +294,7 @@ const fc_command key_commands[] = {
      .run = rename_,
      .since = "1.0.0",
      .syntax = "key newkey",
-     .summary = "Give a key another name, in place of what had it"},
+     .summary = "Rename a key, overwriting the destination"},
     {.name = "renamenx",
      .arity = 3,
      WRITES,
@@ -300,7 +302,7 @@ const fc_command key_commands[] = {
      .run = renamenx,
      .since = "1.0.0",
      .syntax = "key newkey",
-     .summary = "Give a key another name that is free"},
+     .summary = "Rename a key if the destination does not exist"},
     {.name = "touch",
      .arity = -2,
      READS,
@@ -308,7 +310,7 @@ const fc_command key_commands[] = {
      .run = exists,
      .since = "3.2.1",
      .syntax = "key...",
-     .summary = "How many of the keys exist"},
+     .summary = "Count the given keys that exist"},
     {.name = "type",
      .arity = 2,
      READS,
@@ -316,7 +318,7 @@ const fc_command key_commands[] = {
      .run = type,
      .since = "1.0.0",
      .syntax = "key",
-     .summary = "The type of a key's value"},
+     .summary = "Get the type of a key's value"},
     {.name = "unlink",
      .arity = -2,
      WRITES,
@@ -324,6 +326,6 @@ const fc_command key_commands[] = {
      .run = del,
      .since = "4.0.0",
      .syntax = "key...",
-     .summary = "Delete keys (as DEL does, which waits for no memory either)"},
+     .summary = "Delete keys (same as DEL; both free memory lazily)"},
     {0},
 };

@@ -1,36 +1,36 @@
-/* LCS: the longest common subsequence of two strings, by the table of all their beginnings (Wagner and Fischer 1974).
- * The table is why the strings are bounded together: some 11 KB each. */
+/* LCS: the longest common subsequence of two strings, by dynamic programming (Wagner and Fischer 1974). The table size
+ * limits the product of the lengths, which allows about 11 KB each. */
 #include <stdlib.h>
 
 #include "kv/keyspace/entry.h"
 
 typedef struct options {
-    bool length, places, lengths;
-    int64_t least; /* bytes of a match that is told */
+    bool length, indexes, lengths;
+    int64_t min_length; /* Minimum length of a reported match (MINMATCHLEN). */
 } options;
 
 static bool read_options(const fc_slice *args, uint32_t argc, options *o, fc_resp_out *out)
 {
     for (uint32_t i = 3; i < argc; i++) {
-        if (is_word(args[i], "len")) {
+        if (ks_is_word(args[i], "len")) {
             o->length = true;
-        } else if (is_word(args[i], "idx")) {
-            o->places = true;
-        } else if (is_word(args[i], "withmatchlen")) {
+        } else if (ks_is_word(args[i], "idx")) {
+            o->indexes = true;
+        } else if (ks_is_word(args[i], "withmatchlen")) {
             o->lengths = true;
-        } else if (is_word(args[i], "minmatchlen") && i + 1 < argc) {
-            if (!read_integer(args[++i], &o->least)) {
-                say_not_integer(out);
+        } else if (ks_is_word(args[i], "minmatchlen") && i + 1 < argc) {
+            if (!ks_read_integer(args[++i], &o->min_length)) {
+                ks_reply_not_integer(out);
                 return false;
             }
         } else {
-            say_syntax(out);
+            ks_reply_syntax(out);
             return false;
         }
     }
-    if (o->length && o->places)
-        say_error(out, "ERR If you want both the length and indexes, please just use IDX.");
-    return !(o->length && o->places);
+    if (o->length && o->indexes)
+        ks_reply_error(out, "ERR If you want both the length and indexes, please just use IDX.");
+    return !(o->length && o->indexes);
 }
 
 /* table[i * (b.n + 1) + j]: the length for the first i bytes of a and the first j of b. */
@@ -47,30 +47,30 @@ static uint32_t *compare(fc_slice a, fc_slice b)
 }
 
 typedef struct match {
-    size_t a, b, n; /* n bytes from there on */
+    size_t a, b, n; /* Offsets in both strings, and the length. */
 } match;
 
-static void say_range(fc_resp_out *out, size_t from, size_t n)
+static void reply_range(fc_resp_out *out, size_t from, size_t n)
 {
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
     fc_resp_put_integer(out, (int64_t)from);
     fc_resp_put_integer(out, (int64_t)(from + n - 1));
 }
 
-static void say_places(const match *matches, size_t count, uint32_t length, const options *o, fc_resp_out *out)
+static void reply_matches(const match *matches, size_t count, uint32_t length, const options *o, fc_resp_out *out)
 {
-    size_t told = 0;
+    size_t reported = 0;
     for (size_t i = 0; i < count; i++)
-        told += (int64_t)matches[i].n >= o->least;
+        reported += (int64_t)matches[i].n >= o->min_length;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
     fc_resp_put_blob(out, "matches", 7);
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, told);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, reported);
     for (size_t i = 0; i < count; i++) {
-        if ((int64_t)matches[i].n < o->least)
+        if ((int64_t)matches[i].n < o->min_length)
             continue;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, o->lengths ? 3 : 2);
-        say_range(out, matches[i].a, matches[i].n);
-        say_range(out, matches[i].b, matches[i].n);
+        reply_range(out, matches[i].a, matches[i].n);
+        reply_range(out, matches[i].b, matches[i].n);
         if (o->lengths)
             fc_resp_put_integer(out, (int64_t)matches[i].n);
     }
@@ -78,14 +78,13 @@ static void say_places(const match *matches, size_t count, uint32_t length, cons
     fc_resp_put_integer(out, length);
 }
 
-/* Back from the end of the table; matches come last first, as Redis tells them. Of two ways that are equally long it
- * takes Redis', too. */
-static void walk(const uint32_t *table, fc_slice a, fc_slice b, const options *o, fc_resp_out *out)
+/* Backtracks through the table and replies. The order of matches (last first) and tie-breaking follow Redis. */
+static void backtrack(const uint32_t *table, fc_slice a, fc_slice b, const options *o, fc_resp_out *out)
 {
     size_t row = b.n + 1, i = a.n, j = b.n, count = 0;
     uint32_t length = table[i * row + j], left = length;
-    char *common = take_memory(length + 1);
-    match *matches = take_memory((length + 1) * sizeof *matches);
+    char *common = ks_malloc(length + 1);
+    match *matches = ks_malloc((length + 1) * sizeof *matches);
     while (left > 0) {
         if (a.p[i - 1] != b.p[j - 1]) {
             if (table[(i - 1) * row + j] > table[i * row + j - 1])
@@ -101,8 +100,8 @@ static void walk(const uint32_t *table, fc_slice a, fc_slice b, const options *o
         else
             matches[count++] = (match){i, j, 1};
     }
-    if (o->places)
-        say_places(matches, count, length, o, out);
+    if (o->indexes)
+        reply_matches(matches, count, length, o, out);
     else
         fc_resp_put_blob(out, common, length);
     free(common);
@@ -112,9 +111,9 @@ static void walk(const uint32_t *table, fc_slice a, fc_slice b, const options *o
 static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     options o = {0};
-    entry *a = find(k, args[1], call), *b = find(k, args[2], call);
+    entry *a = ks_find(k, args[1], call), *b = ks_find(k, args[2], call);
     if ((a != NULL && a->type != KV_STRING) || (b != NULL && b->type != KV_STRING)) {
-        say_error(out, "ERR The specified keys must contain string values");
+        ks_reply_error(out, "ERR The specified keys must contain string values");
         return 0;
     }
     if (!read_options(args, argc, &o, out))
@@ -125,16 +124,16 @@ static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     if ((one.n + 1) * (two.n + 1) * sizeof *table <= FC_STRING_MAX)
         table = compare(one, two);
     if (table == NULL)
-        say_error(out, "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
+        ks_reply_error(out, "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
     else if (o.length)
         fc_resp_put_integer(out, table[one.n * (two.n + 1) + two.n]);
     else
-        walk(table, one, two, &o, out);
+        backtrack(table, one, two, &o, out);
     free(table);
     return 0;
 }
 
-const fc_command lcs_commands[] = {
+const fc_command ks_lcs_commands[] = {
     {.name = "lcs",
      .arity = -3,
      .flags = FC_COMMAND_READS,
@@ -145,6 +144,6 @@ const fc_command lcs_commands[] = {
      .group = "string",
      .since = "7.0.0",
      .syntax = "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
-     .summary = "The longest common subsequence of two strings"},
+     .summary = "Find the longest common subsequence of two strings"},
     {0},
 };

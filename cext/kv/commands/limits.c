@@ -6,24 +6,24 @@
 
 #include "kv/keyspace/entry.h"
 
-#define REPEATED_BYTES_MAX (256u << 20) /* that a command may scan because it names a key more than once */
+#define REPEATED_BYTES_MAX (256u << 20) /* Maximum bytes that a command may rescan because of repeated keys. */
 
-bool exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
+bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit)
 {
     if (limit == 0 || k->t.bytes + extra <= limit)
         return false;
-    remove_expired(k, UINT64_MAX);
+    ks_remove_expired(k, UINT64_MAX);
     return k->t.bytes + extra > limit;
 }
 
-bool reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out)
+bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out)
 {
-    if (bytes > 0 && exceeds_limit(k, bytes, call->memory.hard)) {
-        say_error(out, "OOM command not allowed because its result would not fit in the server's memory");
+    if (bytes > 0 && ks_exceeds_limit(k, bytes, call->memory.hard)) {
+        ks_reply_error(out, "OOM command not allowed because its result would not fit in the server's memory");
         return false;
     }
     /* Deleted values are freed lazily and count against no limit, so freeing must keep pace with allocation. */
-    for (uint64_t rounds = bytes / 1024; rounds > 0 && give_back(k, 64); rounds--)
+    for (uint64_t rounds = bytes / 1024; rounds > 0 && ks_lazy_free_step(k, 64); rounds--)
         ;
     return true;
 }
@@ -34,15 +34,15 @@ static int by_address(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-static uint64_t size_of(const entry *e) { return e != NULL ? ops_of(e->type)->bytes(e->value) : 0; }
+static uint64_t size_of(const entry *e) { return e != NULL ? ks_ops_of(e->type)->bytes(e->value) : 0; }
 
-bool measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
-                     fc_resp_out *out)
+bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
+                        fc_resp_out *out)
 {
-    uintptr_t *entries = take_memory(n * sizeof *entries);
+    uintptr_t *entries = ks_malloc(n * sizeof *entries);
     uint64_t repeated = 0;
     for (uint32_t i = 0; i < n; i++)
-        entries[i] = (uintptr_t)peek(k, keys[i], call->now_ms);
+        entries[i] = (uintptr_t)ks_peek(k, keys[i], call->now_ms);
     *sizes = (source_sizes){.first = size_of((const entry *)entries[0]), .smallest = UINT64_MAX};
     qsort(entries, n, sizeof *entries, by_address);
     for (uint32_t i = 0; i < n; i++) {
@@ -53,22 +53,22 @@ bool measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_
     free(entries);
     if (repeated <= REPEATED_BYTES_MAX + sizes->distinct)
         return true;
-    say_error(out, "ERR too many repetitions of large input keys; each key should be named only once");
+    ks_reply_error(out, "ERR too many repetitions of large input keys; each key should be named only once");
     return false;
 }
 
 uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
-    uint32_t *at = take_memory(argc * sizeof *at);
+    uint32_t *at = ks_malloc(argc * sizeof *at);
     uint64_t bytes = 0;
     int64_t offset;
     for (int i = 0, n = fc_command_keys(c, args, argc, at, argc); i < n; i++) {
-        const entry *e = peek(k, args[at[i]], 0);
+        const entry *e = ks_peek(k, args[at[i]], 0);
         bytes += e != NULL ? entry_bytes(e) : 0;
     }
     free(at);
     if (strcmp(c->name, "setrange") != 0)
         return bytes;
-    bool grows = read_integer(args[2], &offset) && offset > (int64_t)bytes && offset <= FC_STRING_MAX;
+    bool grows = ks_read_integer(args[2], &offset) && offset > (int64_t)bytes && offset <= FC_STRING_MAX;
     return grows ? (uint64_t)offset - bytes : 0;
 }

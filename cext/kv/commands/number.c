@@ -1,21 +1,21 @@
-/* Strings that are numbers. */
+/* The INCR and DECR command family. */
 #include <math.h>
 
 #include "kv/keyspace/entry.h"
 
 static int add_to(fc_keyspace *k, const fc_slice *args, int64_t by, const fc_call *call, fc_resp_out *out)
 {
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     int64_t v = 0;
     if (e != NULL && e->type != KV_STRING) {
-        say_wrong_type(out);
-    } else if (e != NULL && !read_integer(string_of(e), &v)) {
-        say_not_integer(out);
+        ks_reply_wrong_type(out);
+    } else if (e != NULL && !ks_read_integer(string_of(e), &v)) {
+        ks_reply_not_integer(out);
     } else if (__builtin_add_overflow(v, by, &v)) {
-        say_error(out, "ERR increment or decrement would overflow");
+        ks_reply_error(out, "ERR increment or decrement would overflow");
     } else {
         char text[FC_RESP_INTEGER_MAX];
-        put_string(k, args[1], e, (fc_slice){text, fc_resp_format_integer(text, v)}, true, call);
+        ks_put_string(k, args[1], e, (fc_slice){text, fc_resp_format_integer(text, v)}, true, call);
         fc_resp_put_integer(out, v);
     }
     return 0;
@@ -37,9 +37,9 @@ static int incrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     (void)argc;
     int64_t by;
-    if (read_integer(args[2], &by))
+    if (ks_read_integer(args[2], &by))
         return add_to(k, args, by, call, out);
-    say_not_integer(out);
+    ks_reply_not_integer(out);
     return 0;
 }
 
@@ -47,10 +47,10 @@ static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 {
     (void)argc;
     int64_t by;
-    if (!read_integer(args[2], &by))
-        say_not_integer(out);
+    if (!ks_read_integer(args[2], &by))
+        ks_reply_not_integer(out);
     else if (by == INT64_MIN)
-        say_error(out, "ERR decrement would overflow");
+        ks_reply_error(out, "ERR decrement would overflow");
     else
         return add_to(k, args, -by, call, out);
     return 0;
@@ -59,18 +59,18 @@ static int decrby(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     long double v = 0, by;
     if (e != NULL && e->type != KV_STRING) {
-        say_wrong_type(out);
-    } else if ((e != NULL && !read_long_double(string_of(e), &v)) || !read_long_double(args[2], &by)) {
-        say_not_float(out);
+        ks_reply_wrong_type(out);
+    } else if ((e != NULL && !ks_read_long_double(string_of(e), &v)) || !ks_read_long_double(args[2], &by)) {
+        ks_reply_not_float(out);
     } else if (v += by, !isfinite(v)) {
-        say_error(out, "ERR increment would produce NaN or Infinity");
+        ks_reply_error(out, "ERR increment would produce NaN or Infinity");
     } else {
         char text[LONG_DOUBLE_MAX];
-        size_t n = write_long_double(text, v);
-        put_string(k, args[1], e, (fc_slice){text, n}, true, call);
+        size_t n = ks_write_long_double(text, v);
+        ks_put_string(k, args[1], e, (fc_slice){text, n}, true, call);
         fc_resp_put_blob(out, text, n);
     }
     return 0;
@@ -78,7 +78,7 @@ static int incrbyfloat(fc_keyspace *k, const fc_slice *args, uint32_t argc, cons
 
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, .group = "string"
 
-const fc_command number_commands[] = {
+const fc_command ks_number_commands[] = {
     {.name = "decr",
      .arity = 2,
      GROWS,
@@ -86,7 +86,7 @@ const fc_command number_commands[] = {
      .run = decr,
      .since = "1.0.0",
      .syntax = "key",
-     .summary = "Take one from a number"},
+     .summary = "Decrement an integer value by one"},
     {.name = "decrby",
      .arity = 3,
      GROWS,
@@ -94,7 +94,7 @@ const fc_command number_commands[] = {
      .run = decrby,
      .since = "1.0.0",
      .syntax = "key decrement",
-     .summary = "Take from a number"},
+     .summary = "Decrement an integer value by a given amount"},
     {.name = "incr",
      .arity = 2,
      GROWS,
@@ -102,7 +102,7 @@ const fc_command number_commands[] = {
      .run = incr,
      .since = "1.0.0",
      .syntax = "key",
-     .summary = "Add one to a number"},
+     .summary = "Increment an integer value by one"},
     {.name = "incrby",
      .arity = 3,
      GROWS,
@@ -110,7 +110,7 @@ const fc_command number_commands[] = {
      .run = incrby,
      .since = "1.0.0",
      .syntax = "key increment",
-     .summary = "Add to a number"},
+     .summary = "Increment an integer value by a given amount"},
     {.name = "incrbyfloat",
      .arity = 3,
      GROWS,
@@ -118,6 +118,6 @@ const fc_command number_commands[] = {
      .run = incrbyfloat,
      .since = "2.6.0",
      .syntax = "key increment",
-     .summary = "Add to a number with decimals"},
+     .summary = "Increment a floating-point value by a given amount"},
     {0},
 };

@@ -1,4 +1,5 @@
-/* HRANDFIELD, SRANDMEMBER, ZRANDMEMBER. They choose places in an order that all copies share, by call->chance. */
+/* HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. They derive member indexes from the call's random seed, so all replicas
+ * choose alike. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -7,111 +8,110 @@
 #include "kv/keyspace/edit.h"
 #include "kv/keyspace/zset.h"
 
-typedef struct drawing {
+typedef struct sampler {
     kv_type type;
     const void *value;
-    bool both; /* with values or scores */
+    bool with_values; /* WITHVALUES or WITHSCORES was given. */
     fc_resp_out *out;
-} drawing;
+} sampler;
 
-static void say_member(const drawing *d, uint32_t index)
+static void reply_member(const sampler *d, uint32_t index)
 {
     if (d->type == KV_ZSET) {
         zset_item item = zset_member(d->value, index);
-        say_scored(item.name, item.score, d->both, d->out);
+        ks_reply_scored(item.name, item.score, d->with_values, d->out);
         return;
     }
     dict_item item = dict_at(d->value, index);
-    if (d->both && d->out->protocol > 2)
+    if (d->with_values && d->out->protocol > 2)
         fc_resp_put_aggregate(d->out, FC_RESP_ARRAY, 2);
-    say_text(d->out, item.name);
-    if (d->both)
-        say_text(d->out, item.value);
+    ks_reply_text(d->out, item.name);
+    if (d->with_values)
+        ks_reply_text(d->out, item.value);
 }
 
-/* `wanted` of n different places, each choice equally likely (Floyd, in Bentley's Programming Pearls, CACM 30.9):
- * place i of the last ones, or one at or before it; that one was taken already, then i itself. Time follows `wanted`,
- * not n. */
-static void say_different(const drawing *d, uint32_t n, uint32_t wanted, uint64_t chance)
+/* Samples `wanted` distinct indexes out of n uniformly, in O(wanted) time (Floyd's algorithm; Bentley, Programming
+ * Pearls, CACM 30.9). */
+static void reply_distinct(const sampler *d, uint32_t n, uint32_t wanted, uint64_t rng)
 {
-    uint32_t mask = UINT32_MAX >> __builtin_clz(2 * wanted | 1), *taken = take_memory((mask + 1ull) * sizeof *taken);
-    memset(taken, 0, (mask + 1ull) * sizeof *taken); /* places + 1, by their own value */
+    uint32_t mask = UINT32_MAX >> __builtin_clz(2 * wanted | 1), *taken = ks_malloc((mask + 1ull) * sizeof *taken);
+    memset(taken, 0, (mask + 1ull) * sizeof *taken); /* A hash set of index + 1; 0 marks an empty slot. */
     for (uint32_t i = n - wanted; i < n; i++) {
-        uint32_t place = (uint32_t)(fc_hash_next(&chance) % (i + 1ull));
-        for (uint32_t at = place & mask; taken[at]; at = (at + 1) & mask)
-            if (taken[at] == place + 1) {
-                place = i;
+        uint32_t index = (uint32_t)(fc_hash_next(&rng) % (i + 1ull));
+        for (uint32_t at = index & mask; taken[at]; at = (at + 1) & mask)
+            if (taken[at] == index + 1) {
+                index = i;
                 break;
             }
-        uint32_t at = place & mask;
+        uint32_t at = index & mask;
         while (taken[at])
             at = (at + 1) & mask;
-        taken[at] = place + 1;
-        say_member(d, place);
+        taken[at] = index + 1;
+        reply_member(d, index);
     }
     free(taken);
 }
 
-static void say_drawn(const drawing *d, int64_t count, uint64_t chance)
+static void reply_sample(const sampler *d, int64_t count, uint64_t rng)
 {
-    uint32_t n = (uint32_t)collection_count(d->type, d->value);
+    uint32_t n = (uint32_t)ks_collection_count(d->type, d->value);
     if (count < 0) {
-        say_scored_head((uint64_t)-count, d->both, d->out);
+        ks_reply_scored_head((uint64_t)-count, d->with_values, d->out);
         for (; count < 0 && !d->out->failed; count++)
-            say_member(d, (uint32_t)(fc_hash_next(&chance) % n));
+            reply_member(d, (uint32_t)(fc_hash_next(&rng) % n));
         return;
     }
-    say_scored_head(count < n ? (uint64_t)count : n, d->both, d->out);
+    ks_reply_scored_head(count < n ? (uint64_t)count : n, d->with_values, d->out);
     if (count < n / 2) {
-        say_different(d, n, (uint32_t)count, chance);
+        reply_distinct(d, n, (uint32_t)count, rng);
         return;
     }
-    /* Most of them: each in its turn, as likely as it takes to have them all at the end (Knuth 3.4.2 S). */
+    /* Large samples use selection sampling (Knuth 3.4.2, Algorithm S). */
     for (uint32_t i = 0, left = count < n ? (uint32_t)count : n; left > 0; i++)
-        if (fc_hash_next(&chance) % (n - i) < left) {
-            say_member(d, i);
+        if (fc_hash_next(&rng) % (n - i) < left) {
+            reply_member(d, i);
             left--;
         }
 }
 
-/* key [count [WITHVALUES]]; `with`: that word, or NULL. */
-static int draw(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                kv_type type, const char *with)
+/* Handles `key [count [option]]`, where `with` names the option, or is NULL if the command has none. */
+static int random_members(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                          kv_type type, const char *with)
 {
     int64_t count = 0;
-    drawing d = {.type = type, .both = argc > 3, .out = out};
-    if (argc > 2 && (with || argc == 3) && !read_signed_count(args[2], &count, out))
+    sampler d = {.type = type, .with_values = argc > 3, .out = out};
+    if (argc > 2 && (with || argc == 3) && !ks_read_signed_count(args[2], &count, out))
         return 0;
-    if (argc > (with ? 4 : 3) || (d.both && !is_word(args[3], with))) {
-        say_syntax(out);
-        return 0;
-    }
-    if (d.both && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2)) {
-        say_error(out, "ERR value is out of range");
+    if (argc > (with ? 4 : 3) || (d.with_values && !ks_is_word(args[3], with))) {
+        ks_reply_syntax(out);
         return 0;
     }
-    const entry *e = find_typed(k, args[1], type, call, out, argc > 2 ? say_empty_array : say_null);
+    if (d.with_values && (count < -(INT64_MAX / 2) || count > INT64_MAX / 2)) {
+        ks_reply_error(out, "ERR value is out of range");
+        return 0;
+    }
+    const entry *e = ks_find_typed(k, args[1], type, call, out, argc > 2 ? ks_reply_empty_array : ks_reply_null);
     if (e == NULL)
         return 0;
     d.value = entry_value(e);
     if (argc > 2)
-        say_drawn(&d, count, call->chance);
+        reply_sample(&d, count, call->seed);
     else
-        say_member(&d, (uint32_t)(fc_hash_mix(call->chance) % collection_count(type, d.value)));
+        reply_member(&d, (uint32_t)(fc_hash_mix(call->seed) % ks_collection_count(type, d.value)));
     return 0;
 }
 
-int hrandfield(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_hrandfield(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return draw(k, args, argc, call, out, KV_HASH, "withvalues");
+    return random_members(k, args, argc, call, out, KV_HASH, "withvalues");
 }
 
-int srandmember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_srandmember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return draw(k, args, argc, call, out, KV_SET, NULL);
+    return random_members(k, args, argc, call, out, KV_SET, NULL);
 }
 
-int zrandmember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zrandmember(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return draw(k, args, argc, call, out, KV_ZSET, "withscores");
+    return random_members(k, args, argc, call, out, KV_ZSET, "withscores");
 }

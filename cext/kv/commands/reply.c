@@ -1,4 +1,4 @@
-/* Arguments and answers as Redis words them: clients compare the texts. */
+/* Number parsing and common replies. Error texts must match Redis exactly, because clients compare them. */
 #include <errno.h>
 #include <langinfo.h>
 #include <locale.h>
@@ -10,7 +10,7 @@
 
 #include "kv/keyspace/internal.h"
 
-bool read_integer(fc_slice text, int64_t *v)
+bool ks_read_integer(fc_slice text, int64_t *v)
 {
     size_t at = text.n > 0 && text.p[0] == '-', begin = at;
     uint64_t n = 0;
@@ -20,7 +20,7 @@ bool read_integer(fc_slice text, int64_t *v)
         unsigned digit = (unsigned)(uint8_t)text.p[at] - '0';
         if (digit > 9)
             return false;
-        n = n * 10 + digit; /* 19 digits fit */
+        n = n * 10 + digit; /* 19 digits cannot overflow. */
     }
     if (n > (uint64_t)INT64_MAX + begin)
         return false;
@@ -28,7 +28,8 @@ bool read_integer(fc_slice text, int64_t *v)
     return true;
 }
 
-/* The longest number strtod and strtold are asked to read: Redis' own bound for long doubles. */
+/* Copies a number into a NUL-terminated buffer. Rejects empty input, leading whitespace and input beyond Redis' length
+ * limit. */
 static bool terminated(fc_slice text, char out[LONG_DOUBLE_MAX])
 {
     if (text.n == 0 || text.n >= LONG_DOUBLE_MAX || strchr(" \t\n\v\f\r", text.p[0]))
@@ -38,18 +39,18 @@ static bool terminated(fc_slice text, char out[LONG_DOUBLE_MAX])
     return true;
 }
 
-/* The decimal point must be the one of "C", whatever the process uses. NULL: it is. */
+/* Returns the "C" locale, or NULL if the current locale already uses '.' as its decimal point. */
 static locale_t other_locale(void)
 {
     const char *point = nl_langinfo(RADIXCHAR);
     return point[0] == '.' && point[1] == '\0' ? NULL : newlocale(LC_ALL_MASK, "C", NULL);
 }
 
-bool read_double(fc_slice text, double *v)
+bool ks_read_double(fc_slice text, double *v)
 {
     int64_t whole;
     char copy[LONG_DOUBLE_MAX], *end;
-    if (text.n <= 15 && read_integer(text, &whole)) {
+    if (text.n <= 15 && ks_read_integer(text, &whole)) {
         *v = (double)whole;
         return true;
     }
@@ -61,10 +62,10 @@ bool read_double(fc_slice text, double *v)
     return end == copy + text.n && !isnan(*v) && !(errno == ERANGE && (isinf(*v) || *v == 0));
 }
 
-bool read_lenient_double(fc_slice text, double *v)
+bool ks_read_lenient_double(fc_slice text, double *v)
 {
     char copy[LONG_DOUBLE_MAX], *end;
-    if (read_double(text, v))
+    if (ks_read_double(text, v))
         return true;
     if (text.n >= sizeof copy)
         return false;
@@ -75,7 +76,7 @@ bool read_lenient_double(fc_slice text, double *v)
     return end == copy + text.n && !isnan(*v);
 }
 
-bool read_long_double(fc_slice text, long double *v)
+bool ks_read_long_double(fc_slice text, long double *v)
 {
     char copy[LONG_DOUBLE_MAX], *end;
     if (!terminated(text, copy))
@@ -86,8 +87,8 @@ bool read_long_double(fc_slice text, long double *v)
     return end == copy + text.n && !isnan(*v) && !(errno == ERANGE && (isinf(*v) || *v == 0));
 }
 
-/* 17 decimals without the zeros at their end. */
-size_t write_long_double(char out[LONG_DOUBLE_MAX], long double v)
+/* Formats with 17 decimal places and strips trailing zeros. */
+size_t ks_write_long_double(char out[LONG_DOUBLE_MAX], long double v)
 {
     locale_t c = other_locale(), before = c != NULL ? uselocale(c) : NULL;
     size_t n = (size_t)snprintf(out, LONG_DOUBLE_MAX, "%.17Lf", v);
@@ -101,13 +102,13 @@ size_t write_long_double(char out[LONG_DOUBLE_MAX], long double v)
     return n;
 }
 
-bool is_word(fc_slice text, const char *word)
+bool ks_is_word(fc_slice text, const char *word)
 {
     return strlen(word) == text.n && strncasecmp(text.p, word, text.n) == 0;
 }
 
-/* Some quote an argument at their end, and Redis leaves out a line end there (elsewhere it becomes blanks). */
-void say_error(fc_resp_out *out, const char *text)
+/* Strips trailing newlines, as Redis does when an error ends with a quoted argument. Other newlines become spaces. */
+void ks_reply_error(fc_resp_out *out, const char *text)
 {
     size_t n = strlen(text);
     while (n > 0 && (text[n - 1] == '\r' || text[n - 1] == '\n'))
@@ -115,14 +116,14 @@ void say_error(fc_resp_out *out, const char *text)
     fc_resp_put_error(out, text, n);
 }
 
-void say_ok(fc_resp_out *out) { fc_resp_put_raw(out, "+OK\r\n", 5); }
-void say_wrong_type(fc_resp_out *out)
+void ks_reply_ok(fc_resp_out *out) { fc_resp_put_raw(out, "+OK\r\n", 5); }
+void ks_reply_wrong_type(fc_resp_out *out)
 {
-    say_error(out, "WRONGTYPE Operation against a key holding the wrong kind of value");
+    ks_reply_error(out, "WRONGTYPE Operation against a key holding the wrong kind of value");
 }
-void say_not_integer(fc_resp_out *out) { say_error(out, "ERR value is not an integer or out of range"); }
-void say_not_float(fc_resp_out *out) { say_error(out, "ERR value is not a valid float"); }
-void say_syntax(fc_resp_out *out) { say_error(out, "ERR syntax error"); }
-void say_null(fc_resp_out *out) { fc_resp_put_null(out); }
-void say_zero(fc_resp_out *out) { fc_resp_put_raw(out, ":0\r\n", 4); }
-void say_empty_array(fc_resp_out *out) { fc_resp_put_raw(out, "*0\r\n", 4); }
+void ks_reply_not_integer(fc_resp_out *out) { ks_reply_error(out, "ERR value is not an integer or out of range"); }
+void ks_reply_not_float(fc_resp_out *out) { ks_reply_error(out, "ERR value is not a valid float"); }
+void ks_reply_syntax(fc_resp_out *out) { ks_reply_error(out, "ERR syntax error"); }
+void ks_reply_null(fc_resp_out *out) { fc_resp_put_null(out); }
+void ks_reply_zero(fc_resp_out *out) { fc_resp_put_raw(out, ":0\r\n", 4); }
+void ks_reply_empty_array(fc_resp_out *out) { fc_resp_put_raw(out, "*0\r\n", 4); }

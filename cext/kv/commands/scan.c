@@ -1,4 +1,4 @@
-/* Walks through the table (table.h says why a position is enough to go on from), and patterns. */
+/* SCAN, KEYS and RANDOMKEY. table.h explains why cursors survive resizing. */
 #include <stdlib.h>
 
 #include "fc/base/glob.h"
@@ -6,53 +6,54 @@
 
 /* --- options ------------------------------------------------------------------------------------------------------ */
 
-bool read_cursor(fc_slice text, uint64_t *cursor, fc_resp_out *out)
+bool ks_read_cursor(fc_slice text, uint64_t *cursor, fc_resp_out *out)
 {
     uint64_t v = 0;
-    bool negative = text.n > 0 && text.p[0] == '-'; /* from a client that keeps cursors in signed integers */
-    bool good = text.n > negative;
-    for (size_t i = negative; i < text.n && good; i++) {
+    bool negative = text.n > 0 && text.p[0] == '-'; /* Some clients store cursors in signed integers. */
+    bool ok = text.n > negative;
+    for (size_t i = negative; i < text.n && ok; i++) {
         unsigned digit = (unsigned)(uint8_t)text.p[i] - '0';
-        good = digit <= 9 && !__builtin_mul_overflow(v, 10u, &v) && !__builtin_add_overflow(v, digit, &v);
+        ok = digit <= 9 && !__builtin_mul_overflow(v, 10u, &v) && !__builtin_add_overflow(v, digit, &v);
     }
-    if (!good)
-        say_error(out, "ERR invalid cursor");
+    if (!ok)
+        ks_reply_error(out, "ERR invalid cursor");
     *cursor = negative ? 0 - v : v;
-    return good;
+    return ok;
 }
 
-bool read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool types, scan_options *o, fc_resp_out *out)
+bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool types, scan_options *o,
+                          fc_resp_out *out)
 {
     *o = (scan_options){.all = true, .count = 10};
     for (; at < argc; at += 2) {
         int64_t count;
-        if (at + 1 < argc && is_word(args[at], "count")) {
-            if (!read_integer(args[at + 1], &count)) {
-                say_not_integer(out);
+        if (at + 1 < argc && ks_is_word(args[at], "count")) {
+            if (!ks_read_integer(args[at + 1], &count)) {
+                ks_reply_not_integer(out);
                 return false;
             }
             if (count < 1)
                 break;
             o->count = (uint64_t)count;
-        } else if (at + 1 < argc && is_word(args[at], "match")) {
+        } else if (at + 1 < argc && ks_is_word(args[at], "match")) {
             o->pattern = args[at + 1];
             o->all = o->pattern.n == 1 && o->pattern.p[0] == '*';
-        } else if (at + 1 < argc && types && is_word(args[at], "type")) {
+        } else if (at + 1 < argc && types && ks_is_word(args[at], "type")) {
             o->type = args[at + 1];
         } else {
             break;
         }
     }
     if (at < argc)
-        say_syntax(out);
+        ks_reply_syntax(out);
     return at >= argc;
 }
 
-void say_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items)
+void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items)
 {
     char digits[FC_RESP_INTEGER_MAX];
     size_t n = 0;
-    do /* backwards: cursors of 64 bits are no int64_t */
+    do /* Formatted by hand because a cursor may exceed INT64_MAX. */
         digits[sizeof digits - ++n] = (char)('0' + cursor % 10);
     while (cursor /= 10);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
@@ -62,22 +63,22 @@ void say_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items)
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
-static void say_keys(const found *f, fc_resp_out *out)
+static void reply_keys(const entry_array *f, fc_resp_out *out)
 {
     for (size_t i = 0; i < f->n; i++)
         fc_resp_put_blob(out, f->at[i]->bytes, f->at[i]->key_n);
 }
 
-/* Adds what a bucket has that fits, and returns how many keys it has at all. */
-static uint64_t look_through(const bucket *b, const scan_options *o, uint64_t now_ms, found *f)
+/* Collects a bucket's matching keys and returns the number of keys examined. */
+static uint64_t scan_bucket(const bucket *b, const scan_options *o, uint64_t now_ms, entry_array *f)
 {
     uint64_t seen = 0;
     for (; b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++, seen++) {
             entry *e = b->slot[i];
-            if (!is_over(e, now_ms) && (o->type.n == 0 || is_word(o->type, type_name(e->type))) &&
+            if (!is_expired(e, now_ms) && (o->type.n == 0 || ks_is_word(o->type, ks_type_name(e->type))) &&
                 (o->all || fc_glob(o->pattern, entry_key(e), false)))
-                found_add(f, e);
+                entry_array_add(f, e);
         }
     return seen;
 }
@@ -86,16 +87,16 @@ static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 {
     uint64_t cursor, now_ms = clock_of(k, call);
     scan_options o;
-    if (!read_cursor(args[1], &cursor, out) || !read_scan_options(args, argc, 2, true, &o, out))
+    if (!ks_read_cursor(args[1], &cursor, out) || !ks_read_scan_options(args, argc, 2, true, &o, out))
         return 0;
-    found f = {0};
+    entry_array f = {0};
     uint64_t at = reversed(cursor), seen = 0;
     do {
-        uint64_t n = look_through(bucket_at_position(&k->t, at, &at), &o, now_ms, &f);
-        seen += n > 0 ? n : 1; /* an empty bucket is work, too */
+        uint64_t n = scan_bucket(bucket_at_position(&k->t, at, &at), &o, now_ms, &f);
+        seen += n > 0 ? n : 1; /* An empty bucket also counts towards COUNT. */
     } while (at != 0 && seen < o.count);
-    say_scanned(out, reversed(at), f.n);
-    say_keys(&f, out);
+    ks_reply_scanned(out, reversed(at), f.n);
+    reply_keys(&f, out);
     free(f.at);
     return 0;
 }
@@ -104,13 +105,13 @@ static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 {
     (void)argc;
     scan_options o = {.all = args[1].n == 1 && args[1].p[0] == '*', .pattern = args[1]};
-    found f = {0};
+    entry_array f = {0};
     uint64_t at = 0, now_ms = clock_of(k, call);
     do
-        look_through(bucket_at_position(&k->t, at, &at), &o, now_ms, &f);
+        scan_bucket(bucket_at_position(&k->t, at, &at), &o, now_ms, &f);
     while (at != 0);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, f.n);
-    say_keys(&f, out);
+    reply_keys(&f, out);
     free(f.at);
     return 0;
 }
@@ -119,19 +120,19 @@ static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 {
     (void)args, (void)argc;
     const scan_options any = {.all = true};
-    found f = {0};
-    uint64_t at = fc_hash_mix(call->chance), now_ms = clock_of(k, call), left = k->t.buckets + 1;
+    entry_array f = {0};
+    uint64_t at = fc_hash_mix(call->seed), now_ms = clock_of(k, call), left = k->t.buckets + 1;
     while (f.n == 0 && left-- > 0)
-        look_through(bucket_at_position(&k->t, at, &at), &any, now_ms, &f);
+        scan_bucket(bucket_at_position(&k->t, at, &at), &any, now_ms, &f);
     if (f.n > 0)
-        fc_resp_put_blob(out, f.at[call->chance % f.n]->bytes, f.at[call->chance % f.n]->key_n);
+        fc_resp_put_blob(out, f.at[call->seed % f.n]->bytes, f.at[call->seed % f.n]->key_n);
     else
-        say_null(out);
+        ks_reply_null(out);
     free(f.at);
     return 0;
 }
 
-const fc_command scan_commands[] = {
+const fc_command ks_scan_commands[] = {
     {.name = "keys",
      .arity = 2,
      .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
@@ -139,14 +140,14 @@ const fc_command scan_commands[] = {
      .group = "generic",
      .since = "1.0.0",
      .syntax = "pattern",
-     .summary = "All keys that match a pattern"},
+     .summary = "Get all keys that match a pattern"},
     {.name = "randomkey",
      .arity = 1,
      .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
      .run = randomkey,
      .group = "generic",
      .since = "1.0.0",
-     .summary = "One of the keys, by chance"},
+     .summary = "Get a random key"},
     {.name = "scan",
      .arity = -2,
      .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
@@ -154,6 +155,6 @@ const fc_command scan_commands[] = {
      .group = "generic",
      .since = "2.8.0",
      .syntax = "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-     .summary = "Some of the keys, and where to go on"},
+     .summary = "Iterate over the keys with a cursor"},
     {0},
 };

@@ -1,4 +1,4 @@
-/* SORT: items of a list, set or sorted set by their own value, or by that of keys made from it. */
+/* SORT and SORT_RO: sort a list, set or sorted set by its elements or by external keys. */
 #include <math.h>
 #include <stdlib.h>
 
@@ -14,9 +14,9 @@
 
 typedef struct item {
     fc_slice text;
-    fc_slice weight; /* with BY: p is NULL when there is none */
+    fc_slice weight; /* Sort key; p is NULL if the BY lookup found nothing. */
     double number;
-    size_t at; /* in the collection: decides between equals, so that all copies store the same */
+    size_t at; /* Original index. It breaks ties, so that all replicas store the same result. */
 } item;
 
 typedef struct request {
@@ -24,62 +24,62 @@ typedef struct request {
     fc_slice by, store; /* p is NULL when not given */
     uint32_t argc, gets;
     int64_t offset, count;
-    bool alpha, descending, as_it_is;
+    bool alpha, descending, no_sort;
 } request;
 
 static bool has_star(fc_slice pattern) { return memchr(pattern.p, '*', pattern.n) != NULL; }
 
-/* GET patterns stay where they are: next_get finds them. */
+/* Parses the options. GET patterns are only counted; next_get reads them from `args` later. */
 static bool read_request(const fc_slice *args, uint32_t argc, bool stores, request *r, fc_resp_out *out)
 {
     *r = (request){.args = args, .argc = argc, .count = -1};
     for (uint32_t i = 2; i < argc; i++) {
         uint32_t left = argc - i - 1;
-        if (is_word(args[i], "asc")) {
+        if (ks_is_word(args[i], "asc")) {
             r->descending = false;
-        } else if (is_word(args[i], "desc")) {
+        } else if (ks_is_word(args[i], "desc")) {
             r->descending = true;
-        } else if (is_word(args[i], "alpha")) {
+        } else if (ks_is_word(args[i], "alpha")) {
             r->alpha = true;
-        } else if (is_word(args[i], "limit") && left >= 2) {
-            if (!read_integer(args[i + 1], &r->offset) || !read_integer(args[i + 2], &r->count)) {
-                say_not_integer(out);
+        } else if (ks_is_word(args[i], "limit") && left >= 2) {
+            if (!ks_read_integer(args[i + 1], &r->offset) || !ks_read_integer(args[i + 2], &r->count)) {
+                ks_reply_not_integer(out);
                 return false;
             }
             i += 2;
-        } else if (is_word(args[i], "store") && stores && left >= 1) {
+        } else if (ks_is_word(args[i], "store") && stores && left >= 1) {
             r->store = args[++i];
-        } else if (is_word(args[i], "by") && left >= 1) {
+        } else if (ks_is_word(args[i], "by") && left >= 1) {
             r->by = args[++i];
-            r->as_it_is = !has_star(r->by);
-        } else if (is_word(args[i], "get") && left >= 1) {
+            r->no_sort = !has_star(r->by);
+        } else if (ks_is_word(args[i], "get") && left >= 1) {
             r->gets++;
             i++;
         } else {
-            say_syntax(out);
+            ks_reply_syntax(out);
             return false;
         }
     }
     return true;
 }
 
-/* The next GET behind args[*at]. REQUIRES: there is one. */
+/* Returns the next GET pattern at or after args[*at], which must exist, and advances *at. */
 static fc_slice next_get(const request *r, uint32_t *at)
 {
     for (;; ++*at) {
-        if (is_word(r->args[*at], "limit"))
+        if (ks_is_word(r->args[*at], "limit"))
             *at += 2;
-        else if (is_word(r->args[*at], "store") || is_word(r->args[*at], "by"))
+        else if (ks_is_word(r->args[*at], "store") || ks_is_word(r->args[*at], "by"))
             ++*at;
-        else if (is_word(r->args[*at], "get"))
+        else if (ks_is_word(r->args[*at], "get"))
             return r->args[(*at += 2) - 1];
     }
 }
 
 /* --- values of other keys ----------------------------------------------------------------------------------------- */
 
-/* "weight_*" with the item for the star: the string there. "user:*->age": the field of that hash. p is NULL when there
- * is no such value. Valid as long as the keyspace is left alone. */
+/* Substitutes `text` for the '*' in a pattern and returns that string ("weight_*") or hash field ("user:*->age"). p is
+ * NULL if it is missing. The result is valid until the next write. */
 static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const fc_call *call)
 {
     if (pattern.n == 1 && pattern.p[0] == '#')
@@ -93,12 +93,12 @@ static fc_slice look_up(fc_keyspace *k, fc_slice pattern, fc_slice text, const f
         field = (fc_slice){arrow + 2, (size_t)(end - arrow - 2)};
         end = arrow;
     }
-    size_t before = (size_t)(star - pattern.p), behind = (size_t)(end - star - 1);
-    char *name = take_memory(before + text.n + behind + 1);
+    size_t before = (size_t)(star - pattern.p), after = (size_t)(end - star - 1);
+    char *name = ks_malloc(before + text.n + after + 1);
     memcpy(name, pattern.p, before);
     memcpy(name + before, text.p, text.n);
-    memcpy(name + before + text.n, star + 1, behind);
-    const entry *e = peek(k, (fc_slice){name, before + text.n + behind}, call->now_ms);
+    memcpy(name + before + text.n, star + 1, after);
+    const entry *e = ks_peek(k, (fc_slice){name, before + text.n + after}, call->now_ms);
     free(name);
     if (e != NULL && field.p == NULL && e->type == KV_STRING)
         return string_of(e);
@@ -124,7 +124,7 @@ static int by_number(const void *x, const void *y)
     return order ? order : in_order(a, b);
 }
 
-/* What has no weight comes first. */
+/* Items without a weight sort first. */
 static int by_weight(const void *x, const void *y)
 {
     const item *a = x, *b = y;
@@ -133,7 +133,7 @@ static int by_weight(const void *x, const void *y)
     return order ? order : in_order(a, b);
 }
 
-static void turn_round(item *items, size_t n)
+static void reverse_items(item *items, size_t n)
 {
     for (size_t i = 0; i < n / 2; i++) {
         item other = items[i];
@@ -142,18 +142,18 @@ static void turn_round(item *items, size_t n)
     }
 }
 
-/* False: some weight is no number. */
-static bool arrange(fc_keyspace *k, const request *r, item *items, size_t n, const fc_call *call)
+/* Looks up the weights and sorts the items. Returns false if a numeric sort finds a non-numeric weight. */
+static bool sort_by_weights(fc_keyspace *k, const request *r, item *items, size_t n, const fc_call *call)
 {
     for (size_t i = 0; i < n; i++) {
         items[i].weight = r->by.p != NULL ? look_up(k, r->by, items[i].text, call) : items[i].text;
-        if (!r->alpha && items[i].weight.n > 0 && !read_double(items[i].weight, &items[i].number))
+        if (!r->alpha && items[i].weight.n > 0 && !ks_read_double(items[i].weight, &items[i].number))
             return false;
     }
     if (n > 0)
         qsort(items, n, sizeof *items, r->alpha ? by_weight : by_number);
     if (r->descending)
-        turn_round(items, n);
+        reverse_items(items, n);
     return true;
 }
 
@@ -162,44 +162,44 @@ static bool arrange(fc_keyspace *k, const request *r, item *items, size_t n, con
 static item *items_of(const entry *e, size_t *count)
 {
     size_t n = 0;
-    *count = collection_count(e->type, e->value);
-    item *items = take_memory((*count + 1) * sizeof *items);
+    *count = ks_collection_count(e->type, e->value);
+    item *items = ks_malloc((*count + 1) * sizeof *items);
     dict_item member;
     zset_item scored;
     if (e->type == KV_LIST)
-        for (list_place at = list_seek(e->value, 0); n < *count; at = list_after(e->value, at))
+        for (list_pos at = list_seek(e->value, 0); n < *count; at = list_after(e->value, at))
             items[n++].text = list_get(e->value, at);
     else if (e->type == KV_SET)
-        for (dict_walk w = {0}; dict_next(e->value, &w, &member);)
+        for (dict_iter w = {0}; dict_next(e->value, &w, &member);)
             items[n++].text = member.name;
     else
-        for (zset_walk w = zset_from(e->value, 0, false); zset_next(&w, &scored);)
+        for (zset_iter w = zset_from(e->value, 0, false); zset_next(&w, &scored);)
             items[n++].text = scored.name;
     for (size_t i = 0; i < n; i++)
         items[i] = (item){.text = items[i].text, .at = i};
     return items;
 }
 
-/* What is answered of one item: itself, or what each GET finds. `say` gets NULL for what is not there. */
-static void answer(fc_keyspace *k, const request *r, const item *i, const fc_call *call, void (*say)(void *, fc_slice),
-                   void *ctx)
+/* Emits the item itself, or the result of each GET pattern. A missing value is emitted as a NULL slice. */
+static void emit_item(fc_keyspace *k, const request *r, const item *i, const fc_call *call,
+                      void (*emit)(void *, fc_slice), void *ctx)
 {
     uint32_t at = 2;
     if (r->gets == 0)
-        say(ctx, i->text);
+        emit(ctx, i->text);
     for (uint32_t n = 0; n < r->gets; n++)
-        say(ctx, look_up(k, next_get(r, &at), i->text, call));
+        emit(ctx, look_up(k, next_get(r, &at), i->text, call));
 }
 
-static void say_to_client(void *out, fc_slice text)
+static void emit_to_client(void *out, fc_slice text)
 {
     if (text.p != NULL)
         fc_resp_put_blob(out, text.p, text.n);
     else
-        say_null(out);
+        ks_reply_null(out);
 }
 
-static void say_to_list(void *l, fc_slice text) { list_push(l, true, text.p != NULL ? text : (fc_slice){"", 0}); }
+static void emit_to_list(void *l, fc_slice text) { list_push(l, true, text.p != NULL ? text : (fc_slice){"", 0}); }
 
 static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += LOOKUP_BYTES + text.n; }
 
@@ -215,7 +215,7 @@ static uint64_t pattern_cost(fc_keyspace *k, fc_slice pattern, const item *items
 static bool check_cost(uint64_t cost, fc_resp_out *out)
 {
     if (cost > PATTERN_BYTES_MAX)
-        say_error(out, "ERR the BY and GET patterns of SORT must not refer to more than 1 GB of data");
+        ks_reply_error(out, "ERR the BY and GET patterns of SORT must not refer to more than 1 GB of data");
     return cost <= PATTERN_BYTES_MAX;
 }
 
@@ -232,20 +232,20 @@ static bool check_result(fc_keyspace *k, const request *r, const item *items, si
     if (!check_cost(cost, out))
         return false;
     for (size_t i = 0; r->store.p != NULL && i < count; i++)
-        answer(k, r, &items[i], call, add_size, &bytes);
-    return reserve_memory(k, bytes, call, out);
+        emit_item(k, r, &items[i], call, add_size, &bytes);
+    return ks_reserve_memory(k, bytes, call, out);
 }
 
 static void store(fc_keyspace *k, fc_slice key, list *l, const fc_call *call)
 {
-    entry *there = find(k, key, call);
-    if (there != NULL)
-        drop(k, there, call);
+    entry *existing = ks_find(k, key, call);
+    if (existing != NULL)
+        ks_delete(k, existing, call);
     if (l->count > 0) {
-        add_collection(k, key, KV_LIST, l, call);
-        note_ready(k, key);
+        ks_add_collection(k, key, KV_LIST, l, call);
+        ks_signal_ready(k, key);
     } else {
-        list_ops.free(l, 1);
+        ks_list_ops.free(l, 1);
     }
 }
 
@@ -255,32 +255,33 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     request r;
     if (!read_request(args, argc, stores, &r, out))
         return 0;
-    const entry *e = find(k, args[1], call);
+    const entry *e = ks_find(k, args[1], call);
     if (e != NULL && e->type != KV_LIST && e->type != KV_SET && e->type != KV_ZSET) {
-        say_wrong_type(out);
+        ks_reply_wrong_type(out);
         return 0;
     }
-    if (r.as_it_is && r.store.p != NULL && e != NULL && e->type == KV_SET) { /* as Redis, whose sets have no order */
-        r.as_it_is = false;
+    /* Redis sorts a set alphabetically here, to make the stored result deterministic. */
+    if (r.no_sort && r.store.p != NULL && e != NULL && e->type == KV_SET) {
+        r.no_sort = false;
         r.alpha = true;
         r.by.p = NULL;
     }
     size_t n = 0;
     item *items = e != NULL ? items_of(e, &n) : NULL;
-    if (r.as_it_is && r.descending)
-        turn_round(items, n);
-    if (!r.as_it_is && r.by.p != NULL && !check_cost(pattern_cost(k, r.by, items, n, call), out)) {
+    if (r.no_sort && r.descending)
+        reverse_items(items, n);
+    if (!r.no_sort && r.by.p != NULL && !check_cost(pattern_cost(k, r.by, items, n, call), out)) {
         free(items);
         return 0;
     }
-    if (!r.as_it_is && !arrange(k, &r, items, n, call)) {
-        say_error(out, "ERR One or more scores can't be converted into double");
+    if (!r.no_sort && !sort_by_weights(k, &r, items, n, call)) {
+        ks_reply_error(out, "ERR One or more scores can't be converted into double");
         free(items);
         return 0;
     }
     size_t from = r.offset < 0 ? 0 : (uint64_t)r.offset < n ? (size_t)r.offset : n;
     size_t count = r.count < 0 || (uint64_t)r.count > n - from ? n - from : (size_t)r.count;
-    uint64_t answers = count * (r.gets > 0 ? r.gets : 1);
+    uint64_t result_count = count * (r.gets > 0 ? r.gets : 1);
     if (count > 0 && !check_result(k, &r, items + from, count, call, out)) {
         free(items);
         return 0;
@@ -288,13 +289,13 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     if (r.store.p != NULL) {
         list *l = list_new();
         for (size_t i = 0; i < count; i++)
-            answer(k, &r, &items[from + i], call, say_to_list, l);
+            emit_item(k, &r, &items[from + i], call, emit_to_list, l);
         store(k, r.store, l, call);
-        fc_resp_put_integer(out, (int64_t)answers);
+        fc_resp_put_integer(out, (int64_t)result_count);
     } else {
-        fc_resp_put_aggregate(out, FC_RESP_ARRAY, answers);
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, result_count);
         for (size_t i = 0; i < count; i++)
-            answer(k, &r, &items[from + i], call, say_to_client, out);
+            emit_item(k, &r, &items[from + i], call, emit_to_client, out);
     }
     free(items);
     return 0;
@@ -310,7 +311,7 @@ static int sort_ro(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
     return sort_items(k, args, argc, call, out, false);
 }
 
-const fc_command sort_commands[] = {
+const fc_command ks_sort_commands[] = {
     {.name = "sort",
      .arity = -2,
      .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY,
@@ -318,9 +319,9 @@ const fc_command sort_commands[] = {
      .run = sort,
      .group = "generic",
      .since = "1.0.0",
-     .key_behind = "store",
+     .key_keyword = "store",
      .syntax = "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]",
-     .summary = "Items of a list, set or sorted set in order, answered or stored"},
+     .summary = "Sort a list, set or sorted set, optionally storing the result"},
     {.name = "sort_ro",
      .arity = -2,
      .flags = FC_COMMAND_READS,
@@ -329,6 +330,6 @@ const fc_command sort_commands[] = {
      .group = "generic",
      .since = "7.0.0",
      .syntax = "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA]",
-     .summary = "Items of a list, set or sorted set in order"},
+     .summary = "Read-only version of SORT"},
     {0},
 };

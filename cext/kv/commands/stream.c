@@ -1,4 +1,4 @@
-/* Commands of streams. There are no groups of consumers. */
+/* Stream commands. Consumer groups are not supported. */
 #include "kv/keyspace/stream.h"
 #include "commands.h"
 #include "kv/keyspace/edit.h"
@@ -15,7 +15,8 @@ static bool read_number(const char *p, const char *end, uint64_t *v)
     return p < end;
 }
 
-/* "5-1"; "5" has the `seq` that id came with. any_seq: "5-*" is one, too, and *any_seq says so; NULL: it is wrong. */
+/* Parses "5-1", or "5", which leaves id->seq unchanged. If `any_seq` is not NULL, also accepts "5-*" and reports it
+ * there. */
 static bool read_id(fc_slice text, stream_id *id, bool *any_seq)
 {
     const char *end = text.p + text.n, *dash = memchr(text.p, '-', text.n);
@@ -30,12 +31,12 @@ static bool read_exact_id(fc_slice text, stream_id *id, bool *any_seq, fc_resp_o
     *id = STREAM_ID_MIN;
     if (read_id(text, id, any_seq))
         return true;
-    say_error(out, "ERR Invalid stream ID specified as stream command argument");
+    ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
     return false;
 }
 
-/* An end of a range: "-", "+", "5", "5-1", and "(5-1" without it. */
-static bool read_edge(fc_slice text, bool upper, stream_id *id, fc_resp_out *out)
+/* Parses a range bound: "-", "+", "5", "5-1", or the exclusive form "(5-1". */
+static bool read_bound(fc_slice text, bool upper, stream_id *id, fc_resp_out *out)
 {
     bool open = text.n > 0 && text.p[0] == '(';
     if (text.n == 1 && (text.p[0] == '-' || text.p[0] == '+')) {
@@ -44,22 +45,22 @@ static bool read_edge(fc_slice text, bool upper, stream_id *id, fc_resp_out *out
     }
     *id = upper ? STREAM_ID_MAX : STREAM_ID_MIN;
     if (!read_id((fc_slice){text.p + open, text.n - open}, id, NULL)) {
-        say_error(out, "ERR Invalid stream ID specified as stream command argument");
+        ks_reply_error(out, "ERR Invalid stream ID specified as stream command argument");
         return false;
     }
-    if (!open || (upper ? stream_id_down(id) : stream_id_up(id)))
+    if (!open || (upper ? stream_id_decrement(id) : stream_id_increment(id)))
         return true;
-    say_error(out, upper ? "ERR invalid end ID for the interval" : "ERR invalid start ID for the interval");
+    ks_reply_error(out, upper ? "ERR invalid end ID for the interval" : "ERR invalid start ID for the interval");
     return false;
 }
 
-/* Negative ones are refused with these words; NULL: they are not. */
+/* Parses an integer. `negative` is the error reply for negative values, or NULL to allow them. */
 static bool read_count(fc_slice text, const char *negative, int64_t *v, fc_resp_out *out)
 {
-    if (!read_integer(text, v))
-        say_not_integer(out);
+    if (!ks_read_integer(text, v))
+        ks_reply_not_integer(out);
     else if (negative && *v < 0)
-        say_error(out, negative);
+        ks_reply_error(out, negative);
     else
         return true;
     return false;
@@ -69,27 +70,28 @@ static bool read_count(fc_slice text, const char *negative, int64_t *v, fc_resp_
 
 typedef struct trim {
     enum { ALL, BY_COUNT, BY_ID } by;
-    bool about, limited; /* "~" allows to do less; it is done anyway, for here it costs no more */
+    bool approximate, limited; /* "~" or LIMIT was given. Trimming is always exact, which costs no more here. */
     int64_t count;
     stream_id id;
 } trim;
 
-/* MAXLEN | MINID [= | ~] threshold, or LIMIT count, at args[*i], which is then the last word. False: answered. */
+/* Parses `MAXLEN|MINID [=|~] threshold` or `LIMIT count` at args[*i], leaving *i on its last argument. Returns false
+ * after an error reply. */
 static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t, fc_resp_out *out)
 {
-    bool by_count = is_word(args[*i], "maxlen");
+    bool by_count = ks_is_word(args[*i], "maxlen");
     int64_t limit;
-    if (is_word(args[*i], "limit")) {
+    if (ks_is_word(args[*i], "limit")) {
         t->limited = true;
         return read_count(args[++*i], "ERR The LIMIT argument must be >= 0.", &limit, out);
     }
     if (t->by != ALL) {
-        say_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
+        ks_reply_error(out, "ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
         return false;
     }
     t->by = by_count ? BY_COUNT : BY_ID;
     bool sign = *i + 2 < argc && args[*i + 1].n == 1 && (args[*i + 1].p[0] == '~' || args[*i + 1].p[0] == '=');
-    t->about = sign && args[*i + 1].p[0] == '~';
+    t->approximate = sign && args[*i + 1].p[0] == '~';
     *i += 1 + sign;
     return by_count ? read_count(args[*i], "ERR The MAXLEN argument must be >= 0.", &t->count, out)
                     : read_exact_id(args[*i], &t->id, NULL, out);
@@ -97,23 +99,24 @@ static bool read_trim(const fc_slice *args, uint32_t argc, uint32_t *i, trim *t,
 
 static bool is_trim(const fc_slice *args, uint32_t argc, uint32_t i)
 {
-    return i + 1 < argc && (is_word(args[i], "maxlen") || is_word(args[i], "minid") || is_word(args[i], "limit"));
+    return i + 1 < argc &&
+           (ks_is_word(args[i], "maxlen") || ks_is_word(args[i], "minid") || ks_is_word(args[i], "limit"));
 }
 
 static bool check_trim(const trim *t, fc_resp_out *out)
 {
-    if (!t->limited || t->about)
+    if (!t->limited || t->approximate)
         return true;
-    say_error(out, t->by == ALL ? "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
-                                : "ERR syntax error, LIMIT cannot be used without the special ~ option");
+    ks_reply_error(out, t->by == ALL ? "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+                                     : "ERR syntax error, LIMIT cannot be used without the special ~ option");
     return false;
 }
 
-/* How many entries are gone. */
+/* Trims the stream and returns the number of entries removed. */
 static uint64_t apply_trim(list *l, const trim *t)
 {
     uint64_t before = stream_count(l);
-    list_place first = list_seek(l, 1);
+    list_pos first = list_seek(l, 1);
     while (
         t->by != ALL && stream_count(l) > 0 &&
         (t->by == BY_COUNT ? stream_count(l) > (uint64_t)t->count : stream_compare(stream_id_at(l, first), t->id) < 0))
@@ -126,7 +129,7 @@ static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     trim t = {0};
     for (uint32_t i = 2; i < argc; i++) {
         if (!is_trim(args, argc, i)) {
-            say_syntax(out);
+            ks_reply_syntax(out);
             return 0;
         }
         if (!read_trim(args, argc, &i, &t, out))
@@ -134,18 +137,18 @@ static int xtrim(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     }
     if (!check_trim(&t, out))
         return 0;
-    edit x = edit_found(k, args[1], KV_STREAM, call, out, say_zero);
+    edit x = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
     if (x.value == NULL)
         return 0;
-    uint64_t gone = apply_trim(x.value, &t);
-    fc_resp_put_integer(out, (int64_t)gone);
-    edit_end(&x, gone > 0);
+    uint64_t removed = apply_trim(x.value, &t);
+    fc_resp_put_integer(out, (int64_t)removed);
+    edit_end(&x, removed > 0);
     return 0;
 }
 
 /* --- adding and removing ------------------------------------------------------------------------------------------ */
 
-/* What "*", "5-*" and "5-1" are for this stream. NULL, or what is wrong. */
+/* Resolves XADD's ID argument ("*", "5-*" or "5-1"). Returns an error message, or NULL on success. */
 static const char *choose_id(const list *l, bool any, bool any_seq, uint64_t now_ms, stream_id *id)
 {
     stream_id last = stream_last(l);
@@ -155,7 +158,7 @@ static const char *choose_id(const list *l, bool any, bool any_seq, uint64_t now
         *id = (stream_id){now_ms, 0};
     } else if (any || (any_seq && id->ms == last.ms && last.seq < UINT64_MAX)) {
         *id = last;
-        stream_id_up(id);
+        stream_id_increment(id);
     }
     return stream_compare(*id, last) > 0
                ? NULL
@@ -165,12 +168,12 @@ static const char *choose_id(const list *l, bool any, bool any_seq, uint64_t now
 static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     trim t = {0};
-    bool only_if_there = false, any, any_seq = false;
+    bool must_exist = false, any, any_seq = false;
     stream_id id = STREAM_ID_MIN;
     uint32_t i = 2;
     for (; i < argc; i++) {
-        if (is_word(args[i], "nomkstream"))
-            only_if_there = true;
+        if (ks_is_word(args[i], "nomkstream"))
+            must_exist = true;
         else if (!is_trim(args, argc, i))
             break;
         else if (!read_trim(args, argc, &i, &t, out))
@@ -180,75 +183,75 @@ static int xadd(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     if ((i < argc && !any && !read_exact_id(args[i], &id, &any_seq, out)) || !check_trim(&t, out))
         return 0;
     if (argc < i + 3 || (argc - i) % 2 == 0) {
-        say_error(out, "ERR wrong number of arguments for 'xadd' command");
+        ks_reply_error(out, "ERR wrong number of arguments for 'xadd' command");
         return 0;
     }
     if (!any && !any_seq && stream_compare(id, STREAM_ID_MIN) == 0) {
-        say_error(out, "ERR The ID specified in XADD must be greater than 0-0");
+        ks_reply_error(out, "ERR The ID specified in XADD must be greater than 0-0");
         return 0;
     }
-    edit x = only_if_there ? edit_found(k, args[1], KV_STREAM, call, out, say_null)
-                           : edit_begin(k, args[1], KV_STREAM, call, out);
+    edit x = must_exist ? edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_null)
+                        : edit_begin(k, args[1], KV_STREAM, call, out);
     if (x.value == NULL)
         return 0;
-    const char *wrong = choose_id(x.value, any, any_seq, call->now_ms, &id); /* never in a new one */
-    if (wrong) {
-        say_error(out, wrong);
+    const char *error = choose_id(x.value, any, any_seq, call->now_ms, &id); /* Cannot fail for a new stream. */
+    if (error) {
+        ks_reply_error(out, error);
     } else {
         char text[STREAM_ID_TEXT_MAX];
         stream_add(x.value, id, args + i + 1, argc - i - 1);
         apply_trim(x.value, &t);
         fc_resp_put_blob(out, text, stream_id_write(text, id));
     }
-    edit_end(&x, !wrong);
-    if (!wrong)
-        note_ready(k, args[1]);
+    edit_end(&x, !error);
+    if (!error)
+        ks_signal_ready(k, args[1]);
     return 0;
 }
 
 static int xdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     stream_id id;
-    int64_t gone = 0;
-    const entry *e = find_typed(k, args[1], KV_STREAM, call, out, say_zero);
+    int64_t removed = 0;
+    const entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_zero);
     if (e == NULL)
         return 0;
     for (uint32_t i = 2; i < argc; i++)
         if (!read_exact_id(args[i], &id, NULL, out))
             return 0;
-    edit x = edit_found(k, args[1], KV_STREAM, call, out, say_zero);
+    edit x = edit_existing(k, args[1], KV_STREAM, call, out, ks_reply_zero);
     for (uint32_t i = 2; i < argc; i++) {
         read_exact_id(args[i], &id, NULL, out);
-        list_place at = stream_seek(x.value, id);
+        list_pos at = stream_seek(x.value, id);
         if (!stream_at_end(x.value, at) && stream_compare(stream_id_at(x.value, at), id) == 0) {
             list_remove(x.value, at);
-            gone++;
+            removed++;
         }
     }
-    fc_resp_put_integer(out, gone);
-    edit_end(&x, gone > 0);
+    fc_resp_put_integer(out, removed);
+    edit_end(&x, removed > 0);
     return 0;
 }
 
 /* --- reading ------------------------------------------------------------------------------------------------------ */
 
-/* The entries from one ID to another, as an array; at most `most`. How many. */
-static uint64_t say_range(const list *l, stream_id from, stream_id to, bool back, uint64_t most, fc_resp_out *out)
+/* Replies with up to `limit` entries with IDs in [from, to], and returns their number. */
+static uint64_t reply_range(const list *l, stream_id from, stream_id to, bool back, uint64_t limit, fc_resp_out *out)
 {
     fc_resp_out entries = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
-    list_place first = stream_seek(l, from), at = first;
+    list_pos first = stream_seek(l, from), at = first;
     uint64_t found = 0;
     if (back) {
         bool empty = stream_compare(from, to) > 0;
-        at = stream_id_up(&to) ? stream_seek(l, to) : list_seek(l, l->count);
-        while (!empty && found < most && (at.pack != first.pack || at.at != first.at)) {
+        at = stream_id_increment(&to) ? stream_seek(l, to) : list_seek(l, l->count);
+        while (!empty && found < limit && (at.pack != first.pack || at.at != first.at)) {
             at = list_before(l, at);
-            stream_say(l, at, &entries);
+            stream_reply(l, at, &entries);
             found++;
         }
     } else {
-        for (; found < most && !stream_at_end(l, at) && stream_compare(stream_id_at(l, at), to) <= 0; found++) {
-            stream_say(l, at, &entries);
+        for (; found < limit && !stream_at_end(l, at) && stream_compare(stream_id_at(l, at), to) <= 0; found++) {
+            stream_reply(l, at, &entries);
             at = list_after(l, at);
         }
     }
@@ -263,21 +266,21 @@ static int range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 {
     stream_id from, to;
     int64_t count = INT64_MAX;
-    if (!read_edge(args[2 + back], false, &from, out) || !read_edge(args[3 - back], true, &to, out))
+    if (!read_bound(args[2 + back], false, &from, out) || !read_bound(args[3 - back], true, &to, out))
         return 0;
     for (uint32_t i = 4; i < argc; i += 2) {
-        if (i + 1 == argc || !is_word(args[i], "count")) {
-            say_syntax(out);
+        if (i + 1 == argc || !ks_is_word(args[i], "count")) {
+            ks_reply_syntax(out);
             return 0;
         }
         if (!read_count(args[i + 1], NULL, &count, out))
             return 0;
     }
-    const entry *e = find_typed(k, args[1], KV_STREAM, call, out, say_empty_array);
+    const entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_empty_array);
     if (e && count <= 0)
         fc_resp_put_null_array(out);
     else if (e)
-        say_range(entry_value(e), from, to, back, (uint64_t)count, out);
+        reply_range(entry_value(e), from, to, back, (uint64_t)count, out);
     return 0;
 }
 
@@ -294,44 +297,44 @@ static int xrevrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 static int xlen(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    const entry *e = find_typed(k, args[1], KV_STREAM, call, out, say_zero);
+    const entry *e = ks_find_typed(k, args[1], KV_STREAM, call, out, ks_reply_zero);
     if (e)
         fc_resp_put_integer(out, (int64_t)stream_count(entry_value(e)));
     return 0;
 }
 
 typedef struct read_request {
-    uint32_t first, keys; /* place of the first key; how many there are, with as many IDs behind them */
+    uint32_t first, keys; /* Index of the first key, and the key count. One ID per key follows. */
     uint64_t count;
     bool blocks;
 } read_request;
 
-/* [COUNT n] [BLOCK milliseconds] STREAMS key ... id ...; the time is the server's to count. False: answered. */
+/* Parses XREAD's arguments; the server enforces the BLOCK timeout. Returns false after an error reply. */
 static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r, fc_resp_out *out)
 {
     *r = (read_request){.count = UINT64_MAX};
     for (uint32_t i = 1; i + 1 < argc; i += 2) {
         int64_t n;
-        if (is_word(args[i], "streams")) {
+        if (ks_is_word(args[i], "streams")) {
             r->first = i + 1;
             r->keys = (argc - r->first) / 2;
             if ((argc - r->first) % 2 == 0)
                 return true;
-            say_error(out, "ERR Unbalanced XREAD list of streams: "
-                           "for each stream key an ID or '$' must be specified.");
+            ks_reply_error(out, "ERR Unbalanced XREAD list of streams: "
+                                "for each stream key an ID or '$' must be specified.");
             return false;
         }
-        if (is_word(args[i], "block")) {
+        if (ks_is_word(args[i], "block")) {
             r->blocks = true;
-            if (!read_integer(args[i + 1], &n)) {
-                say_error(out, "ERR timeout is not an integer or out of range");
+            if (!ks_read_integer(args[i + 1], &n)) {
+                ks_reply_error(out, "ERR timeout is not an integer or out of range");
                 return false;
             }
             if (n < 0) {
-                say_error(out, "ERR timeout is negative");
+                ks_reply_error(out, "ERR timeout is negative");
                 return false;
             }
-        } else if (is_word(args[i], "count")) {
+        } else if (ks_is_word(args[i], "count")) {
             if (!read_count(args[i + 1], NULL, &n, out))
                 return false;
             r->count = n > 0 ? (uint64_t)n : UINT64_MAX;
@@ -339,11 +342,11 @@ static bool read_request_of(const fc_slice *args, uint32_t argc, read_request *r
             break;
         }
     }
-    say_syntax(out);
+    ks_reply_syntax(out);
     return false;
 }
 
-/* "$" is the last one, and nothing is newer than that. */
+/* Maps "$" to the maximum ID, because no existing entry is newer. */
 static bool read_last_seen(fc_slice text, stream_id *id, fc_resp_out *out)
 {
     *id = STREAM_ID_MAX;
@@ -359,21 +362,21 @@ static int xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     fc_resp_out streams = fc_resp_out_growing(SIZE_MAX / 2, out->protocol);
     for (uint32_t i = r.first; i < r.first + r.keys; i++) {
         stream_id from;
-        const entry *e = find(k, args[i], call);
+        const entry *e = ks_find(k, args[i], call);
         bool other = e && entry_type(e) != KV_STREAM;
         if (other && !call->waited)
-            say_wrong_type(out);
+            ks_reply_wrong_type(out);
         if ((other && !call->waited) || !read_last_seen(args[i + r.keys], &from, out)) {
             fc_resp_out_free(&streams);
             return 0;
         }
-        if (!e || other || !stream_id_up(&from) || stream_compare(from, stream_last(entry_value(e))) > 0 ||
+        if (!e || other || !stream_id_increment(&from) || stream_compare(from, stream_last(entry_value(e))) > 0 ||
             stream_at_end(entry_value(e), stream_seek(entry_value(e), from)))
             continue;
         if (out->protocol < 3)
             fc_resp_put_aggregate(&streams, FC_RESP_ARRAY, 2);
-        say_text(&streams, args[i]);
-        say_range(entry_value(e), from, STREAM_ID_MAX, false, r.count, &streams);
+        ks_reply_text(&streams, args[i]);
+        reply_range(entry_value(e), from, STREAM_ID_MAX, false, r.count, &streams);
         found++;
     }
     if (found)
@@ -389,22 +392,23 @@ static int xread(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 #define STREAM .group = "stream", .since = "5.0.0"
 #define READS .flags = FC_COMMAND_READS
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS
-#define TAKES .flags = FC_COMMAND_WRITES
+#define WRITES .flags = FC_COMMAND_WRITES
 
-const fc_command stream_commands[] = {
+const fc_command ks_stream_commands[] = {
     {"xadd", -5, GROWS, ONE_KEY, STREAM, .run = xadd,
      .syntax = "key [NOMKSTREAM] [(MAXLEN|MINID) [=|~] threshold [LIMIT count]] (*|id) (field value)...",
-     .summary = "Add an entry"},
-    {"xdel", -3, TAKES, ONE_KEY, STREAM, .run = xdel, .syntax = "key id...", .summary = "Remove entries by ID"},
-    {"xlen", 2, READS, ONE_KEY, STREAM, .run = xlen, .syntax = "key", .summary = "Number of entries"},
+     .summary = "Append an entry to a stream"},
+    {"xdel", -3, WRITES, ONE_KEY, STREAM, .run = xdel, .syntax = "key id...", .summary = "Remove entries by ID"},
+    {"xlen", 2, READS, ONE_KEY, STREAM, .run = xlen, .syntax = "key",
+     .summary = "Get the number of entries in a stream"},
     {"xrange", -4, READS, ONE_KEY, STREAM, .run = xrange, .syntax = "key start end [COUNT count]",
-     .summary = "Entries between two IDs"},
-    {"xread", -4, .flags = FC_COMMAND_READS | FC_COMMAND_BLOCKS, .keys_behind = "streams", STREAM, .run = xread,
+     .summary = "Get the stream entries in a range of IDs"},
+    {"xread", -4, .flags = FC_COMMAND_READS | FC_COMMAND_BLOCKS, .keys_keyword = "streams", STREAM, .run = xread,
      .syntax = "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
-     .summary = "Entries behind an ID, of any streams"},
+     .summary = "Read entries after the given IDs from one or more streams"},
     {"xrevrange", -4, READS, ONE_KEY, STREAM, .run = xrevrange, .syntax = "key end start [COUNT count]",
-     .summary = "XRANGE backwards"},
-    {"xtrim", -4, TAKES, ONE_KEY, STREAM, .run = xtrim, .syntax = "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
+     .summary = "Get the stream entries in a range of IDs, in reverse order"},
+    {"xtrim", -4, WRITES, ONE_KEY, STREAM, .run = xtrim, .syntax = "key (MAXLEN|MINID) [=|~] threshold [LIMIT count]",
      .summary = "Remove the oldest entries"},
     {0},
 };

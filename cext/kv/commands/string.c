@@ -1,10 +1,9 @@
-/* Strings as a whole and in parts. SET has the options of Redis 7.0 and IFEQ of Valkey 8.1, which sets what has not
- * changed since it was read. */
+/* String commands. SET supports the options of Redis 7.0, and IFEQ (compare-and-set) of Valkey 8.1. */
 #include "expire.h"
 
 static bool is_same(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
 
-static void say_string(const entry *e, fc_resp_out *out)
+static void reply_string(const entry *e, fc_resp_out *out)
 {
     fc_slice s = string_of(e);
     fc_resp_put_blob(out, s.p, s.n);
@@ -13,9 +12,9 @@ static void say_string(const entry *e, fc_resp_out *out)
 static int get(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find_typed(k, args[1], KV_STRING, call, out, say_null);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_null);
     if (e != NULL)
-        say_string(e, out);
+        reply_string(e, out);
     return 0;
 }
 
@@ -40,7 +39,7 @@ static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, 
     } TIME_OPTIONS[] = {
         {"ex", SECONDS, true}, {"px", MILLISECONDS, true}, {"exat", SECONDS, false}, {"pxat", MILLISECONDS, false}};
     for (size_t i = 0; i < FC_ARRAY_LEN(TIME_OPTIONS); i++) {
-        if (!is_word(args[*at], TIME_OPTIONS[i].word))
+        if (!ks_is_word(args[*at], TIME_OPTIONS[i].word))
             continue;
         bool again = o->given & TIMES;
         bool same = o->unit == TIME_OPTIONS[i].unit && o->from_now == TIME_OPTIONS[i].from_now;
@@ -52,7 +51,7 @@ static bool read_time_option(const fc_slice *args, uint32_t argc, uint32_t *at, 
     return false;
 }
 
-/* Those in `allowed`, from args[at] on. */
+/* Parses the expiry options and those in `allowed`, starting at args[at]. */
 static bool read_options(const fc_slice *args, uint32_t argc, uint32_t at, unsigned allowed, options *o,
                          fc_resp_out *out)
 {
@@ -65,12 +64,13 @@ static bool read_options(const fc_slice *args, uint32_t argc, uint32_t at, unsig
     for (; at < argc; at++) {
         unsigned option = 0;
         for (size_t i = 0; i < FC_ARRAY_LEN(OPTIONS); i++)
-            if (OPTIONS[i].option & allowed && !(OPTIONS[i].excludes & o->given) && is_word(args[at], OPTIONS[i].word))
+            if (OPTIONS[i].option & allowed && !(OPTIONS[i].excludes & o->given) &&
+                ks_is_word(args[at], OPTIONS[i].word))
                 option = OPTIONS[i].option;
         if (option == IFEQ && ++at < argc)
             o->expected = args[at];
         if (at == argc || (option == 0 && !read_time_option(args, argc, &at, o))) {
-            say_syntax(out);
+            ks_reply_syntax(out);
             return false;
         }
         o->given |= option;
@@ -78,30 +78,30 @@ static bool read_options(const fc_slice *args, uint32_t argc, uint32_t at, unsig
     return true;
 }
 
-/* The time they give; 0: none. False: answered. */
+/* Stores the requested expiry time in *at_ms, or 0 if there is none. Returns false after an error reply. */
 static bool read_time(const options *o, const char *command, const fc_call *call, int64_t *at_ms, fc_resp_out *out)
 {
     *at_ms = 0;
     if (!(o->given & TIMES))
         return true;
-    if (!read_expiry(o->time, o->unit, o->from_now, command, call, at_ms, out))
+    if (!ks_read_expiry(o->time, o->unit, o->from_now, command, call, at_ms, out))
         return false;
     if (*at_ms > (o->from_now ? (int64_t)call->now_ms : 0))
         return true;
-    say_bad_expiry(out, command);
+    ks_reply_bad_expiry(out, command);
     return false;
 }
 
-/* At once when it is in the past. */
-static void end_at(fc_keyspace *k, entry *e, int64_t at_ms, const fc_call *call)
+/* Sets the expiry time, or deletes the key if that time has passed. */
+static void expire_at(fc_keyspace *k, entry *e, int64_t at_ms, const fc_call *call)
 {
     if (at_ms <= (int64_t)call->now_ms)
-        drop(k, e, call);
+        ks_delete(k, e, call);
     else
-        set_expiry(k, e, (uint64_t)at_ms);
+        ks_set_expiry(k, e, (uint64_t)at_ms);
 }
 
-/* --- SET and its kin ---------------------------------------------------------------------------------------------- */
+/* --- SET and related commands ------------------------------------------------------------------------------------- */
 
 static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
@@ -110,23 +110,23 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     if (argc > 3 && (!read_options(args, argc, 3, NX | XX | IFEQ | GET | KEEPTTL, &o, out) ||
                      !read_time(&o, "set", call, &at_ms, out)))
         return 0;
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     if (e != NULL && e->type != KV_STRING && o.given & (GET | IFEQ)) {
-        say_wrong_type(out);
+        ks_reply_wrong_type(out);
         return 0;
     }
     bool refused = (o.given & NX && e != NULL) || (o.given & XX && e == NULL) ||
                    (o.given & IFEQ && (e == NULL || !is_same(string_of(e), o.expected)));
     if (o.given & GET && e != NULL)
-        say_string(e, out);
+        reply_string(e, out);
     else if (o.given & GET || refused)
-        say_null(out);
+        ks_reply_null(out);
     else
-        say_ok(out);
+        ks_reply_ok(out);
     if (!refused) {
-        e = put_string(k, args[1], e, args[2], o.given & KEEPTTL, call);
+        e = ks_put_string(k, args[1], e, args[2], o.given & KEEPTTL, call);
         if (at_ms != 0)
-            end_at(k, e, at_ms, call);
+            expire_at(k, e, at_ms, call);
     }
     return 0;
 }
@@ -134,60 +134,60 @@ static int set(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 static int setnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    bool free = find(k, args[1], call) == NULL;
-    if (free)
-        put_string(k, args[1], NULL, args[2], false, call);
-    fc_resp_put_integer(out, free);
+    bool absent = ks_find(k, args[1], call) == NULL;
+    if (absent)
+        ks_put_string(k, args[1], NULL, args[2], false, call);
+    fc_resp_put_integer(out, absent);
     return 0;
 }
 
-static int set_for(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, const char *name,
-                   time_unit unit)
+static int set_with_ttl(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, const char *name,
+                        time_unit unit)
 {
     const options o = {.given = TIMES, .time = args[2], .unit = unit, .from_now = true};
     int64_t at_ms;
     if (!read_time(&o, name, call, &at_ms, out))
         return 0;
-    set_expiry(k, put_string(k, args[1], find(k, args[1], call), args[3], false, call), (uint64_t)at_ms);
-    say_ok(out);
+    ks_set_expiry(k, ks_put_string(k, args[1], ks_find(k, args[1], call), args[3], false, call), (uint64_t)at_ms);
+    ks_reply_ok(out);
     return 0;
 }
 
 static int setex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    return set_for(k, args, call, out, "setex", SECONDS);
+    return set_with_ttl(k, args, call, out, "setex", SECONDS);
 }
 
 static int psetex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    return set_for(k, args, call, out, "psetex", MILLISECONDS);
+    return set_with_ttl(k, args, call, out, "psetex", MILLISECONDS);
 }
 
 static int getset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     if (e != NULL && e->type != KV_STRING) {
-        say_wrong_type(out);
+        ks_reply_wrong_type(out);
         return 0;
     }
     if (e != NULL)
-        say_string(e, out);
+        reply_string(e, out);
     else
-        say_null(out);
-    put_string(k, args[1], e, args[2], false, call);
+        ks_reply_null(out);
+    ks_put_string(k, args[1], e, args[2], false, call);
     return 0;
 }
 
 static int getdel(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find_typed(k, args[1], KV_STRING, call, out, say_null);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_null);
     if (e != NULL) {
-        say_string(e, out);
-        drop(k, e, call);
+        reply_string(e, out);
+        ks_delete(k, e, call);
     }
     return 0;
 }
@@ -198,17 +198,17 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     int64_t at_ms;
     if (!read_options(args, argc, 2, PERSIST, &o, out))
         return 0;
-    entry *e = find_typed(k, args[1], KV_STRING, call, out, say_null);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_null);
     if (e == NULL || !read_time(&o, "getex", call, &at_ms, out))
         return 0;
-    say_string(e, out);
+    reply_string(e, out);
     if (at_ms != 0 || (o.given & PERSIST && entry_expires(e) != 0)) {
-        will_change(k, e);
-        changed(k, e, 0, call);
+        ks_before_change(k, e);
+        ks_after_change(k, e, 0, call);
         if (at_ms != 0)
-            end_at(k, e, at_ms, call);
+            expire_at(k, e, at_ms, call);
         else
-            set_expiry(k, e, 0);
+            ks_set_expiry(k, e, 0);
     }
     return 0;
 }
@@ -216,28 +216,28 @@ static int getex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 static int delifeq(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find_typed(k, args[1], KV_STRING, call, out, say_zero);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
     if (e == NULL)
         return 0;
     bool same = is_same(string_of(e), args[2]);
     if (same)
-        drop(k, e, call);
+        ks_delete(k, e, call);
     fc_resp_put_integer(out, same);
     return 0;
 }
 
-/* --- several ------------------------------------------------------------------------------------------------------ */
+/* --- multi-key commands ------------------------------------------------------------------------------------------- */
 
 static int mget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    fc_keyspace_warm(k, args + 1, argc - 1);
+    fc_keyspace_prefetch(k, args + 1, argc - 1);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 1);
     for (uint32_t i = 1; i < argc; i++) {
-        entry *e = find(k, args[i], call);
+        entry *e = ks_find(k, args[i], call);
         if (e != NULL && e->type == KV_STRING)
-            say_string(e, out);
+            reply_string(e, out);
         else
-            say_null(out);
+            ks_reply_null(out);
     }
     return 0;
 }
@@ -245,32 +245,32 @@ static int mget(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 static void set_pairs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
     for (uint32_t i = 1; i < argc; i += 2)
-        put_string(k, args[i], find(k, args[i], call), args[i + 1], false, call);
+        ks_put_string(k, args[i], ks_find(k, args[i], call), args[i + 1], false, call);
 }
 
 static int mset(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     if (argc % 2 == 0) {
-        say_error(out, "ERR wrong number of arguments for 'mset' command");
+        ks_reply_error(out, "ERR wrong number of arguments for 'mset' command");
         return 0;
     }
     set_pairs(k, args, argc, call);
-    say_ok(out);
+    ks_reply_ok(out);
     return 0;
 }
 
 static int msetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     if (argc % 2 == 0) {
-        say_error(out, "ERR wrong number of arguments for 'msetnx' command");
+        ks_reply_error(out, "ERR wrong number of arguments for 'msetnx' command");
         return 0;
     }
-    bool free = true;
-    for (uint32_t i = 1; i < argc && free; i += 2)
-        free = find(k, args[i], call) == NULL;
-    if (free)
+    bool absent = true;
+    for (uint32_t i = 1; i < argc && absent; i += 2)
+        absent = ks_find(k, args[i], call) == NULL;
+    if (absent)
         set_pairs(k, args, argc, call);
-    fc_resp_put_integer(out, free);
+    fc_resp_put_integer(out, absent);
     return 0;
 }
 
@@ -279,7 +279,7 @@ static int msetnx(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, .group = "string"
 #define PAIRS .first_key = 1, .last_key = -1, .key_step = 2
 
-const fc_command string_commands[] = {
+const fc_command ks_string_commands[] = {
     {.name = "delifeq",
      .arity = 3,
      WRITES,
@@ -287,7 +287,7 @@ const fc_command string_commands[] = {
      .run = delifeq,
      .since = "fastcore",
      .syntax = "key value",
-     .summary = "Delete a key if its string is this one (as in Valkey 9)"},
+     .summary = "Delete a key if it holds the given string (as in Valkey 9)"},
     {.name = "get",
      .arity = 2,
      READS,
@@ -295,7 +295,7 @@ const fc_command string_commands[] = {
      .run = get,
      .since = "1.0.0",
      .syntax = "key",
-     .summary = "The string of a key"},
+     .summary = "Get the string value of a key"},
     {.name = "getdel",
      .arity = 2,
      WRITES,
@@ -303,7 +303,7 @@ const fc_command string_commands[] = {
      .run = getdel,
      .since = "6.2.0",
      .syntax = "key",
-     .summary = "The string of a key, which is deleted"},
+     .summary = "Get a string value and delete its key"},
     {.name = "getex",
      .arity = -2,
      WRITES,
@@ -311,7 +311,7 @@ const fc_command string_commands[] = {
      .run = getex,
      .since = "6.2.0",
      .syntax = "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
-     .summary = "The string of a key, and set when the key ends"},
+     .summary = "Get a string value and optionally set its expiry"},
     {.name = "getset",
      .arity = 3,
      GROWS,
@@ -319,7 +319,7 @@ const fc_command string_commands[] = {
      .run = getset,
      .since = "1.0.0",
      .syntax = "key value",
-     .summary = "Set a string; the one there was before"},
+     .summary = "Set a string value and return the previous one"},
     {.name = "mget",
      .arity = -2,
      READS,
@@ -327,7 +327,7 @@ const fc_command string_commands[] = {
      .run = mget,
      .since = "1.0.0",
      .syntax = "key...",
-     .summary = "The strings of several keys"},
+     .summary = "Get the string values of several keys"},
     {.name = "mset",
      .arity = -3,
      GROWS,
@@ -351,7 +351,7 @@ const fc_command string_commands[] = {
      .run = psetex,
      .since = "2.6.0",
      .syntax = "key milliseconds value",
-     .summary = "Set a string that ends in so many milliseconds"},
+     .summary = "Set a string value with a time to live in milliseconds"},
     {.name = "set",
      .arity = -3,
      GROWS,
@@ -360,7 +360,7 @@ const fc_command string_commands[] = {
      .since = "1.0.0",
      .syntax = "key value [NX|XX|IFEQ comparison-value] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|"
                "PXAT unix-time-milliseconds|KEEPTTL]",
-     .summary = "Set the string of a key"},
+     .summary = "Set the string value of a key"},
     {.name = "setex",
      .arity = 4,
      GROWS,
@@ -368,7 +368,7 @@ const fc_command string_commands[] = {
      .run = setex,
      .since = "2.0.0",
      .syntax = "key seconds value",
-     .summary = "Set a string that ends in so many seconds"},
+     .summary = "Set a string value with a time to live in seconds"},
     {.name = "setnx",
      .arity = 3,
      GROWS,

@@ -1,10 +1,10 @@
-/* Strings in parts. */
+/* Substring commands: STRLEN, APPEND, SETRANGE and GETRANGE. */
 #include "kv/keyspace/entry.h"
 
 static int strlen_(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find_typed(k, args[1], KV_STRING, call, out, say_zero);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, ks_reply_zero);
     if (e != NULL)
         fc_resp_put_integer(out, (int64_t)string_of(e).n);
     return 0;
@@ -13,26 +13,26 @@ static int strlen_(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 static bool fits(uint64_t n, fc_resp_out *out)
 {
     if (n > FC_STRING_MAX)
-        say_error(out, "ERR string exceeds maximum allowed size (proto-max-bulk-len)");
+        ks_reply_error(out, "ERR string exceeds maximum allowed size (proto-max-bulk-len)");
     return n <= FC_STRING_MAX;
 }
 
 static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     if (e != NULL && e->type != KV_STRING) {
-        say_wrong_type(out);
+        ks_reply_wrong_type(out);
         return 0;
     }
-    size_t had = e != NULL ? string_of(e).n : 0;
-    if (!fits(had + args[2].n, out))
+    size_t old_len = e != NULL ? string_of(e).n : 0;
+    if (!fits(old_len + args[2].n, out))
         return 0;
     if (e == NULL)
-        put_string(k, args[1], NULL, args[2], false, call);
+        ks_put_string(k, args[1], NULL, args[2], false, call);
     else
-        overwrite_string(k, args[1], e, had, args[2], call);
-    fc_resp_put_integer(out, (int64_t)(had + args[2].n));
+        ks_overwrite_string(k, args[1], e, old_len, args[2], call);
+    fc_resp_put_integer(out, (int64_t)(old_len + args[2].n));
     return 0;
 }
 
@@ -40,42 +40,42 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 {
     (void)argc;
     int64_t offset;
-    if (!read_integer(args[2], &offset)) {
-        say_not_integer(out);
+    if (!ks_read_integer(args[2], &offset)) {
+        ks_reply_not_integer(out);
         return 0;
     }
     if (offset < 0) {
-        say_error(out, "ERR offset is out of range");
+        ks_reply_error(out, "ERR offset is out of range");
         return 0;
     }
-    entry *e = find(k, args[1], call);
+    entry *e = ks_find(k, args[1], call);
     if (e != NULL && e->type != KV_STRING) {
-        say_wrong_type(out);
+        ks_reply_wrong_type(out);
         return 0;
     }
-    size_t had = e != NULL ? string_of(e).n : 0;
+    size_t old_len = e != NULL ? string_of(e).n : 0;
     if (args[3].n == 0) {
-        fc_resp_put_integer(out, (int64_t)had);
+        fc_resp_put_integer(out, (int64_t)old_len);
         return 0;
     }
     uint64_t end = (uint64_t)offset + args[3].n; /* no overflow: both are below 2**63 */
-    if (!fits(end, out) || (end > had && !reserve_memory(k, end - had, call, out)))
+    if (!fits(end, out) || (end > old_len && !ks_reserve_memory(k, end - old_len, call, out)))
         return 0;
-    fc_resp_put_integer(out, (int64_t)overwrite_string(k, args[1], e, (size_t)offset, args[3], call));
+    fc_resp_put_integer(out, (int64_t)ks_overwrite_string(k, args[1], e, (size_t)offset, args[3], call));
     return 0;
 }
 
-static void say_empty(fc_resp_out *out) { fc_resp_put_blob(out, "", 0); }
+static void reply_empty(fc_resp_out *out) { fc_resp_put_blob(out, "", 0); }
 
 static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     int64_t from, to;
-    if (!read_integer(args[2], &from) || !read_integer(args[3], &to)) {
-        say_not_integer(out);
+    if (!ks_read_integer(args[2], &from) || !ks_read_integer(args[3], &to)) {
+        ks_reply_not_integer(out);
         return 0;
     }
-    entry *e = find_typed(k, args[1], KV_STRING, call, out, say_empty);
+    entry *e = ks_find_typed(k, args[1], KV_STRING, call, out, reply_empty);
     if (e == NULL)
         return 0;
     fc_slice s = string_of(e);
@@ -87,7 +87,7 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     to = to < 0 ? 0 : to;
     to = to < n ? to : n - 1;
     if (backwards || from > to)
-        say_empty(out);
+        reply_empty(out);
     else
         fc_resp_put_blob(out, s.p + from, (size_t)(to - from + 1));
     return 0;
@@ -97,21 +97,21 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, .group = "string"
 #define COSTLY .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, .group = "string"
 
-const fc_command string_part_commands[] = {
+const fc_command ks_string_range_commands[] = {
     {.name = "append",
      .arity = 3,
      GROWS,
      .run = append,
      .since = "2.0.0",
      .syntax = "key value",
-     .summary = "Add to the end of a string"},
+     .summary = "Append to a string"},
     {.name = "getrange",
      .arity = 4,
      READS,
      .run = getrange,
      .since = "2.4.0",
      .syntax = "key start end",
-     .summary = "Part of a string"},
+     .summary = "Get a substring"},
     {.name = "setrange",
      .arity = 4,
      COSTLY,
@@ -125,13 +125,13 @@ const fc_command string_part_commands[] = {
      .run = strlen_,
      .since = "2.2.0",
      .syntax = "key",
-     .summary = "Bytes of a string"},
+     .summary = "Get the length of a string in bytes"},
     {.name = "substr",
      .arity = 4,
      READS,
      .run = getrange,
      .since = "1.0.0",
      .syntax = "key start end",
-     .summary = "Part of a string"},
+     .summary = "Get a substring (alias of GETRANGE)"},
     {0},
 };

@@ -1,5 +1,4 @@
-/* ZINTER, ZUNION, ZDIFF, each also with STORE, and ZINTERCARD, of sorted sets and plain ones: a plain one's members
- * have the score 1. */
+/* ZINTER, ZUNION, ZDIFF, their STORE variants, and ZINTERCARD. Inputs may be plain sets, whose members have score 1. */
 #include <math.h>
 #include <stdlib.h>
 
@@ -10,17 +9,17 @@
 
 typedef struct source {
     const dict *plain;
-    const zset *sorted; /* both NULL: there is no such key */
+    const zset *sorted; /* Both pointers are NULL if the key is missing. */
     double weight;
-    uint32_t place; /* among the arguments */
+    uint32_t index; /* Position among the key arguments. */
 } source;
 
-typedef enum join { SUM, MIN, MAX } join;
+typedef enum aggregate { SUM, MIN, MAX } aggregate;
 
 typedef struct request {
     source *from;
     uint32_t n;
-    join join;
+    aggregate aggregate;
     bool scores; /* WITHSCORES */
     int64_t limit;
     source_sizes sizes;
@@ -37,21 +36,21 @@ static bool find_in(const source *s, fc_slice name, double *score)
     return s->plain ? dict_find(s->plain, name, NULL) : s->sorted && zset_find(s->sorted, name, score);
 }
 
-/* Members of either kind one after the other. */
-typedef struct source_walk {
-    dict_walk plain;
-    zset_walk sorted;
-} source_walk;
+/* An iterator over a set or a sorted set. */
+typedef struct source_iter {
+    dict_iter plain;
+    zset_iter sorted;
+} source_iter;
 
-static source_walk begin(const source *s)
+static source_iter begin(const source *s)
 {
-    source_walk w = {0};
+    source_iter w = {0};
     if (s->sorted)
         w.sorted = zset_from(s->sorted, 0, false);
     return w;
 }
 
-static bool next(const source *s, source_walk *w, zset_item *item)
+static bool next(const source *s, source_iter *w, zset_item *item)
 {
     dict_item plain;
     if (s->sorted)
@@ -62,23 +61,23 @@ static bool next(const source *s, source_walk *w, zset_item *item)
     return true;
 }
 
-/* --- scores: what is no number counts as 0, as in Redis */
+/* --- scores: NaN becomes 0, as in Redis --------------------------------------------------------------------------- */
 
-static double number(double v) { return isnan(v) ? 0 : v; }
+static double nan_to_zero(double v) { return isnan(v) ? 0 : v; }
 
-static double weighted(const source *s, double score) { return number(s->weight * score); }
+static double weighted(const source *s, double score) { return nan_to_zero(s->weight * score); }
 
-static double joined(join by, double a, double b)
+static double aggregate_scores(aggregate by, double a, double b)
 {
-    return by == SUM ? number(a + b) : by == MIN ? (b < a ? b : a) : b > a ? b : a;
+    return by == SUM ? nan_to_zero(a + b) : by == MIN ? (b < a ? b : a) : b > a ? b : a;
 }
 
-/* --- the three */
+/* --- intersection, union and difference --------------------------------------------------------------------------- */
 
-/* Redis adds up scores from the smallest set to the largest, and sums of fractions depend on that. */
+/* Redis adds scores from the smallest set to the largest, and floating-point sums depend on the order. */
 static int smaller_first(const void *a, const void *b)
 {
-    uint32_t x = count_of(a), y = count_of(b), i = ((const source *)a)->place, j = ((const source *)b)->place;
+    uint32_t x = count_of(a), y = count_of(b), i = ((const source *)a)->index, j = ((const source *)b)->index;
     return x != y ? (x > y) - (x < y) : (i > j) - (i < j);
 }
 
@@ -89,7 +88,7 @@ static bool is_in_all(const request *r, zset_item *item)
     for (uint32_t i = 1; i < r->n; i++) {
         if (!find_in(&r->from[i], item->name, &score))
             return false;
-        item->score = joined(r->join, item->score, r->from[i].weight * score);
+        item->score = aggregate_scores(r->aggregate, item->score, r->from[i].weight * score);
     }
     return true;
 }
@@ -98,7 +97,7 @@ static void intersect(zset *to, const request *r)
 {
     zset_item item;
     qsort(r->from, r->n, sizeof *r->from, smaller_first);
-    for (source_walk w = begin(r->from); next(r->from, &w, &item);)
+    for (source_iter w = begin(r->from); next(r->from, &w, &item);)
         if (is_in_all(r, &item))
             zset_put(to, item.name, item.score);
 }
@@ -108,10 +107,10 @@ static void unite(zset *to, const request *r)
     zset_item item;
     qsort(r->from, r->n, sizeof *r->from, smaller_first);
     for (uint32_t i = 0; i < r->n; i++)
-        for (source_walk w = begin(&r->from[i]); next(&r->from[i], &w, &item);) {
+        for (source_iter w = begin(&r->from[i]); next(&r->from[i], &w, &item);) {
             double score = weighted(&r->from[i], item.score), before;
             if (zset_find(to, item.name, &before))
-                score = joined(r->join, before, score);
+                score = aggregate_scores(r->aggregate, before, score);
             zset_put(to, item.name, score);
         }
 }
@@ -129,29 +128,29 @@ static void subtract(zset *to, const request *r)
 {
     zset_item item;
     bool by_removal = subtracts_by_removal(&r->sizes, r->n);
-    for (source_walk w = begin(r->from); next(r->from, &w, &item);)
+    for (source_iter w = begin(r->from); next(r->from, &w, &item);)
         if (by_removal || !is_in_another(r, item.name))
             zset_put(to, item.name, item.score);
     for (uint32_t i = 1; by_removal && i < r->n; i++)
-        for (source_walk w = begin(&r->from[i]); next(&r->from[i], &w, &item);)
+        for (source_iter w = begin(&r->from[i]); next(&r->from[i], &w, &item);)
             zset_remove(to, item.name);
 }
 
-/* --- arguments */
+/* --- arguments ---------------------------------------------------------------------------------------------------- */
 
 typedef enum options { WEIGHTS = 1, SCORES = 2, LIMIT = 4 } options;
 
 static bool find_sources(fc_keyspace *k, const fc_slice *keys, request *r, const fc_call *call, fc_resp_out *out)
 {
     for (uint32_t i = 0; i < r->n; i++) {
-        const entry *e = find(k, keys[i], call);
-        r->from[i] = (source){.weight = 1, .place = i};
+        const entry *e = ks_find(k, keys[i], call);
+        r->from[i] = (source){.weight = 1, .index = i};
         if (e && entry_type(e) == KV_SET) {
             r->from[i].plain = entry_value(e);
         } else if (e && entry_type(e) == KV_ZSET) {
             r->from[i].sorted = entry_value(e);
         } else if (e) {
-            say_wrong_type(out);
+            ks_reply_wrong_type(out);
             return false;
         }
     }
@@ -161,143 +160,143 @@ static bool find_sources(fc_keyspace *k, const fc_slice *keys, request *r, const
 static bool read_weights(const fc_slice *args, request *r, fc_resp_out *out)
 {
     for (uint32_t i = 0; i < r->n; i++)
-        if (!read_double(args[i], &r->from[i].weight)) {
-            say_error(out, "ERR weight value is not a float");
+        if (!ks_read_double(args[i], &r->from[i].weight)) {
+            ks_reply_error(out, "ERR weight value is not a float");
             return false;
         }
     return true;
 }
 
-static bool read_join(fc_slice word, request *r, fc_resp_out *out)
+static bool read_aggregate(fc_slice word, request *r, fc_resp_out *out)
 {
-    r->join = is_word(word, "min") ? MIN : is_word(word, "max") ? MAX : SUM;
-    if (r->join != SUM || is_word(word, "sum"))
+    r->aggregate = ks_is_word(word, "min") ? MIN : ks_is_word(word, "max") ? MAX : SUM;
+    if (r->aggregate != SUM || ks_is_word(word, "sum"))
         return true;
-    say_syntax(out);
+    ks_reply_syntax(out);
     return false;
 }
 
 static bool read_options(const fc_slice *args, uint32_t argc, request *r, options allowed, fc_resp_out *out)
 {
     for (uint32_t i = 0; i < argc;) {
-        uint32_t behind = argc - i - 1;
-        if (allowed & WEIGHTS && behind >= r->n && is_word(args[i], "weights")) {
+        uint32_t remaining = argc - i - 1;
+        if (allowed & WEIGHTS && remaining >= r->n && ks_is_word(args[i], "weights")) {
             if (!read_weights(args + i + 1, r, out))
                 return false;
             i += 1 + r->n;
-        } else if (allowed & WEIGHTS && behind >= 1 && is_word(args[i], "aggregate")) {
-            if (!read_join(args[i + 1], r, out))
+        } else if (allowed & WEIGHTS && remaining >= 1 && ks_is_word(args[i], "aggregate")) {
+            if (!read_aggregate(args[i + 1], r, out))
                 return false;
             i += 2;
-        } else if (allowed & SCORES && is_word(args[i], "withscores")) {
+        } else if (allowed & SCORES && ks_is_word(args[i], "withscores")) {
             r->scores = true;
             i++;
-        } else if (allowed & LIMIT && behind >= 1 && is_word(args[i], "limit")) {
-            if (!read_at_least(args[i + 1], 0, "ERR LIMIT can't be negative", &r->limit, out))
+        } else if (allowed & LIMIT && remaining >= 1 && ks_is_word(args[i], "limit")) {
+            if (!ks_read_at_least(args[i + 1], 0, "ERR LIMIT can't be negative", &r->limit, out))
                 return false;
             i += 2;
         } else {
-            say_syntax(out);
+            ks_reply_syntax(out);
             return false;
         }
     }
     return true;
 }
 
-/* numkeys key [key ...] and options, from args[at] on. r->from is to be freed when true. */
+/* Parses `numkeys key [key ...]` and options, starting at args[at]. On success, the caller must free r->from. */
 static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, uint32_t at, request *r, options allowed,
                          const fc_call *call, fc_resp_out *out, const char *no_keys)
 {
     int64_t n;
     *r = (request){0};
-    if (!read_integer(args[at], &n)) {
-        say_not_integer(out);
+    if (!ks_read_integer(args[at], &n)) {
+        ks_reply_not_integer(out);
         return false;
     }
     if (n < 1 || n > argc - at - 1) {
-        say_error(out, n < 1 ? no_keys : "ERR syntax error");
+        ks_reply_error(out, n < 1 ? no_keys : "ERR syntax error");
         return false;
     }
     r->n = (uint32_t)n;
-    r->from = take_memory(r->n * sizeof *r->from);
+    r->from = ks_malloc(r->n * sizeof *r->from);
     const fc_slice *keys = args + at + 1;
     if (find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out) &&
-        measure_sources(k, keys, r->n, call, &r->sizes, out))
+        ks_measure_sources(k, keys, r->n, call, &r->sizes, out))
         return true;
     free(r->from);
     return false;
 }
 
-/* --- commands */
+/* --- commands ----------------------------------------------------------------------------------------------------- */
 
-typedef void algebra(zset *to, const request *r);
+typedef void set_operation(zset *to, const request *r);
 
 #define NO_KEYS(name) "ERR at least 1 input key is needed for '" name "' command"
 
-static int answer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                  algebra *of, options allowed, const char *no_keys)
+static int reply_result(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                        set_operation *op, options allowed, const char *no_keys)
 {
     request r;
     if (!read_request(k, args, argc, 1, &r, allowed, call, out, no_keys))
         return 0;
-    zset *z = zset_new(hash_key(k));
-    of(z, &r);
-    say_scored_head(zset_count(z), r.scores, out);
+    zset *z = zset_new(ks_hash_key(k));
+    op(z, &r);
+    ks_reply_scored_head(zset_count(z), r.scores, out);
     zset_item item;
-    for (zset_walk w = zset_from(z, 0, false); zset_next(&w, &item);)
-        say_scored(item.name, item.score, r.scores, out);
+    for (zset_iter w = zset_from(z, 0, false); zset_next(&w, &item);)
+        ks_reply_scored(item.name, item.score, r.scores, out);
     zset_free(z, UINT32_MAX);
     free(r.from);
     return 0;
 }
 
 static int store(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
-                 algebra *of, options allowed, const char *no_keys)
+                 set_operation *op, options allowed, const char *no_keys)
 {
     request r;
     if (!read_request(k, args, argc, 2, &r, allowed, call, out, no_keys))
         return 0;
-    uint64_t bytes = of == unite ? r.sizes.distinct : of == subtract ? r.sizes.first : r.sizes.smallest;
-    if (reserve_memory(k, bytes, call, out)) {
-        zset *z = zset_new(hash_key(k));
-        of(z, &r);
-        fc_resp_put_integer(out, (int64_t)store_collection(k, args[1], KV_ZSET, z, call));
+    uint64_t bytes = op == unite ? r.sizes.distinct : op == subtract ? r.sizes.first : r.sizes.smallest;
+    if (ks_reserve_memory(k, bytes, call, out)) {
+        zset *z = zset_new(ks_hash_key(k));
+        op(z, &r);
+        fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, z, call));
     }
     free(r.from);
     return 0;
 }
 
-int zinter(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zinter(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, intersect, WEIGHTS | SCORES, NO_KEYS("zinter"));
+    return reply_result(k, args, argc, call, out, intersect, WEIGHTS | SCORES, NO_KEYS("zinter"));
 }
 
-int zunion(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zunion(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, unite, WEIGHTS | SCORES, NO_KEYS("zunion"));
+    return reply_result(k, args, argc, call, out, unite, WEIGHTS | SCORES, NO_KEYS("zunion"));
 }
 
-int zdiff(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zdiff(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, subtract, SCORES, NO_KEYS("zdiff"));
+    return reply_result(k, args, argc, call, out, subtract, SCORES, NO_KEYS("zdiff"));
 }
 
-int zinterstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zinterstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return store(k, args, argc, call, out, intersect, WEIGHTS, NO_KEYS("zinterstore"));
 }
 
-int zunionstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zunionstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return store(k, args, argc, call, out, unite, WEIGHTS, NO_KEYS("zunionstore"));
 }
 
-int zdiffstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zdiffstore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return store(k, args, argc, call, out, subtract, 0, NO_KEYS("zdiffstore"));
 }
 
-int zintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     request r;
     if (!read_request(k, args, argc, 1, &r, LIMIT, call, out, NO_KEYS("zintercard")))
@@ -305,7 +304,7 @@ int zintercard(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
     int64_t count = 0;
     zset_item item;
     qsort(r.from, r.n, sizeof *r.from, smaller_first);
-    for (source_walk w = begin(r.from); (r.limit == 0 || count < r.limit) && next(r.from, &w, &item);)
+    for (source_iter w = begin(r.from); (r.limit == 0 || count < r.limit) && next(r.from, &w, &item);)
         count += is_in_all(&r, &item);
     free(r.from);
     fc_resp_put_integer(out, count);

@@ -1,20 +1,20 @@
-/* Taking members from the ends of sorted sets, and waiting for some. */
+/* Sorted set pop commands, including their blocking versions. */
 #include "commands.h"
 #include "kv/keyspace/edit.h"
 #include "kv/keyspace/zset.h"
 
-typedef enum shape { ROW, PAIRS } shape; /* member, score, member, score ...; or an array for each */
+typedef enum shape { FLAT, PAIRS } shape; /* Reply layout: a flat array, or [member, score] pairs. */
 
-static void take(edit *x, bool last, uint32_t n, shape as, fc_resp_out *out)
+static void pop_members(edit *x, bool last, uint32_t n, shape layout, fc_resp_out *out)
 {
     zset *z = x->value;
     uint32_t count = zset_count(z);
     zset_item item;
-    zset_walk w = zset_from(z, last ? count - 1 : 0, last);
+    zset_iter w = zset_from(z, last ? count - 1 : 0, last);
     for (uint32_t i = 0; i < n && zset_next(&w, &item); i++) {
-        if (as == PAIRS)
+        if (layout == PAIRS)
             fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
-        say_text(out, item.name);
+        ks_reply_text(out, item.name);
         fc_resp_put_double(out, item.score);
     }
     zset_remove_ranks(z, last ? count - n : 0, last ? count : n);
@@ -23,8 +23,8 @@ static void take(edit *x, bool last, uint32_t n, shape as, fc_resp_out *out)
 
 static uint32_t at_most(const edit *x, int64_t count)
 {
-    uint32_t there = zset_count(x->value);
-    return count < there ? (uint32_t)count : there;
+    uint32_t size = zset_count(x->value);
+    return count < size ? (uint32_t)count : size;
 }
 
 /* key [count] */
@@ -32,75 +32,75 @@ static int pop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 {
     int64_t count = 1;
     if (argc > 3) {
-        say_syntax(out);
+        ks_reply_syntax(out);
         return 0;
     }
-    if (argc == 3 && !read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
+    if (argc == 3 && !ks_read_at_least(args[2], 0, "ERR value is out of range, must be positive", &count, out))
         return 0;
-    edit x = edit_found(k, args[1], KV_ZSET, call, out, say_empty_array);
+    edit x = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_empty_array);
     if (x.value == NULL)
         return 0;
     uint32_t n = at_most(&x, count);
-    shape as = argc == 3 && out->protocol > 2 ? PAIRS : ROW;
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, as == PAIRS ? n : 2ull * n);
-    take(&x, last, n, as, out);
+    shape layout = argc == 3 && out->protocol > 2 ? PAIRS : FLAT;
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, layout == PAIRS ? n : 2ull * n);
+    pop_members(&x, last, n, layout, out);
     return 0;
 }
 
-int zpopmin(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zpopmin(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return pop(k, args, argc, call, out, false);
 }
 
-int zpopmax(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zpopmax(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     return pop(k, args, argc, call, out, true);
 }
 
-/* 1: no key has anything yet. Otherwise the first one that has is answered, and up to `count` pairs in an array, or one
- * member and its score (0). */
+/* Pops from the first non-empty sorted set. Replies with its key and up to `count` pairs, or one member and score if
+ * `count` is 0. Returns 1 without a reply if no set exists. */
 static int pop_first(fc_keyspace *k, const fc_slice *keys, uint32_t n, bool last, int64_t count, const fc_call *call,
                      fc_resp_out *out)
 {
     for (uint32_t i = 0; i < n; i++) {
-        entry *e = find(k, keys[i], call);
+        entry *e = ks_find(k, keys[i], call);
         if (e == NULL || (call->waited && entry_type(e) != KV_ZSET))
             continue;
         edit x = edit_entry(k, e, KV_ZSET, call, out);
         if (x.value == NULL)
             return 0;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, count > 0 ? 2 : 3);
-        say_text(out, keys[i]);
+        ks_reply_text(out, keys[i]);
         if (count > 0)
             fc_resp_put_aggregate(out, FC_RESP_ARRAY, at_most(&x, count));
-        take(&x, last, count > 0 ? at_most(&x, count) : 1, count > 0 ? PAIRS : ROW, out);
+        pop_members(&x, last, count > 0 ? at_most(&x, count) : 1, count > 0 ? PAIRS : FLAT, out);
         return 0;
     }
     return 1;
 }
 
-int bzpopmin(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_bzpopmin(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return check_timeout(args[argc - 1], out) ? pop_first(k, args + 1, argc - 2, false, 0, call, out) : 0;
+    return ks_check_timeout(args[argc - 1], out) ? pop_first(k, args + 1, argc - 2, false, 0, call, out) : 0;
 }
 
-int bzpopmax(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_bzpopmax(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return check_timeout(args[argc - 1], out) ? pop_first(k, args + 1, argc - 2, true, 0, call, out) : 0;
+    return ks_check_timeout(args[argc - 1], out) ? pop_first(k, args + 1, argc - 2, true, 0, call, out) : 0;
 }
 
-int bzmpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_bzmpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     pop_request r;
-    if (!read_pop_request(args, argc, 2, "min", "max", &r, out) || !check_timeout(args[1], out))
+    if (!ks_read_pop_request(args, argc, 2, "min", "max", &r, out) || !ks_check_timeout(args[1], out))
         return 0;
     return pop_first(k, r.keys, r.key_n, r.second, r.count, call, out);
 }
 
-int zmpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zmpop(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     pop_request r;
-    if (read_pop_request(args, argc, 1, "min", "max", &r, out) &&
+    if (ks_read_pop_request(args, argc, 1, "min", "max", &r, out) &&
         pop_first(k, r.keys, r.key_n, r.second, r.count, call, out) == 1)
         fc_resp_put_null_array(out);
     return 0;

@@ -1,59 +1,59 @@
-/* What lies in a range of a sorted set, whether it is one of ranks, of scores or of names: to answer, count, store,
- * remove. All are turned into ranks from .. to - 1 first. */
+/* Sorted set commands that return, count, store or remove a range. Rank, score and lexicographic ranges are all
+ * converted to ranks [from, to) first. */
 #include "commands.h"
 #include "kv/keyspace/edit.h"
 #include "kv/keyspace/zset.h"
 
-#define MEMBER_BYTES 96u /* roughly what a stored member needs besides its name */
+#define MEMBER_BYTES 96u /* Approximate size of a stored member, excluding its name. */
 
 typedef enum kind { ANY, RANKS, SCORES, NAMES } kind;
 
 typedef struct range {
     kind kind;
     int64_t start, stop; /* RANKS */
-    edge min, max;       /* SCORES, NAMES */
+    zset_bound min, max; /* SCORES, NAMES */
     bool reverse;
-    int64_t offset, limit; /* limit negative: all */
+    int64_t offset, limit; /* A negative limit means no limit. */
 } range;
 
-/* --- reading one */
+/* --- parsing of bounds -------------------------------------------------------------------------------------------- */
 
-/* "(" leaves out what equals the edge. */
-static bool read_score(fc_slice text, bool is_max, edge *e)
+/* A leading "(" makes the bound exclusive. */
+static bool read_score(fc_slice text, bool is_max, zset_bound *e)
 {
     bool open = text.n > 0 && text.p[0] == '(';
-    *e = (edge){.by = BY_SCORE, .after = open != is_max};
-    return read_lenient_double((fc_slice){text.p + open, text.n - open}, &e->score);
+    *e = (zset_bound){.by = BY_SCORE, .after = open != is_max};
+    return ks_read_lenient_double((fc_slice){text.p + open, text.n - open}, &e->score);
 }
 
-static bool read_name(fc_slice text, bool is_max, edge *e)
+static bool read_name(fc_slice text, bool is_max, zset_bound *e)
 {
     char first = text.n > 0 ? text.p[0] : '\0';
     if (text.n == 1 && (first == '-' || first == '+')) {
-        *e = (edge){.by = first == '+' ? THE_END : BY_NAME, .name = {text.p, 0}};
+        *e = (zset_bound){.by = first == '+' ? AFTER_ALL : BY_NAME, .name = {text.p, 0}};
         return true;
     }
-    *e = (edge){.by = BY_NAME, .after = (first == '(') != is_max, .name = {text.p + 1, text.n - 1}};
+    *e = (zset_bound){.by = BY_NAME, .after = (first == '(') != is_max, .name = {text.p + 1, text.n - 1}};
     return first == '(' || first == '[';
 }
 
-/* Its two ends; of a reversed one the upper end comes first, but for ranks. */
-static bool read_ends(const fc_slice *args, range *r, fc_resp_out *out)
+/* Parses both bounds. In reversed score and lexicographic ranges, the upper bound comes first. */
+static bool read_bounds(const fc_slice *args, range *r, fc_resp_out *out)
 {
     const fc_slice min = args[r->reverse], max = args[!r->reverse];
-    const char *wrong = NULL;
-    if (r->kind == RANKS && !(read_integer(args[0], &r->start) && read_integer(args[1], &r->stop)))
-        wrong = "ERR value is not an integer or out of range";
+    const char *error = NULL;
+    if (r->kind == RANKS && !(ks_read_integer(args[0], &r->start) && ks_read_integer(args[1], &r->stop)))
+        error = "ERR value is not an integer or out of range";
     else if (r->kind == SCORES && !(read_score(min, false, &r->min) && read_score(max, true, &r->max)))
-        wrong = "ERR min or max is not a float";
+        error = "ERR min or max is not a float";
     else if (r->kind == NAMES && !(read_name(min, false, &r->min) && read_name(max, true, &r->max)))
-        wrong = "ERR min or max not valid string range item";
-    if (wrong)
-        say_error(out, wrong);
-    return wrong == NULL;
+        error = "ERR min or max not valid string range item";
+    if (error)
+        ks_reply_error(out, error);
+    return error == NULL;
 }
 
-/* --- ranks */
+/* --- ranks -------------------------------------------------------------------------------------------------------- */
 
 static void ranks_of(const zset *z, const range *r, uint32_t *from, uint32_t *to)
 {
@@ -64,9 +64,9 @@ static void ranks_of(const zset *z, const range *r, uint32_t *from, uint32_t *to
         first = first < 0 ? 0 : first < n ? first : n;
         end = end < first ? first : end;
         if (r->reverse) {
-            int64_t behind = n - first;
+            int64_t reversed_end = n - first;
             first = n - end;
-            end = behind;
+            end = reversed_end;
         }
     } else {
         first = zset_below(z, &r->min);
@@ -84,37 +84,37 @@ static void ranks_of(const zset *z, const range *r, uint32_t *from, uint32_t *to
     *to = *from + (uint32_t)count;
 }
 
-static zset_walk walk(const zset *z, const range *r, uint32_t from, uint32_t to)
+static zset_iter walk(const zset *z, const range *r, uint32_t from, uint32_t to)
 {
-    zset_walk w = zset_from(z, r->reverse && to > from ? to - 1 : from, r->reverse);
+    zset_iter w = zset_from(z, r->reverse && to > from ? to - 1 : from, r->reverse);
     w.left = to - from;
     return w;
 }
 
-/* --- ZRANGE and its kin */
+/* --- the ZRANGE family -------------------------------------------------------------------------------------------- */
 
-/* args: the key and two ends, then options. What a command's name has decided (kind, direction) is no option any
- * more. */
+/* Parses `key bound bound [options]`. Rejects options that the command name already implies (range kind or
+ * direction). */
 static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool directed, bool *scores, fc_resp_out *out)
 {
     bool kind_is_open = r->kind == ANY, limited = false;
     r->limit = -1;
     for (uint32_t i = 3; i < argc; i++) {
-        if (scores && is_word(args[i], "withscores")) {
+        if (scores && ks_is_word(args[i], "withscores")) {
             *scores = true;
-        } else if (i + 2 < argc && is_word(args[i], "limit")) {
-            if (!read_integer(args[i + 1], &r->offset) || !read_integer(args[i + 2], &r->limit)) {
-                say_not_integer(out);
+        } else if (i + 2 < argc && ks_is_word(args[i], "limit")) {
+            if (!ks_read_integer(args[i + 1], &r->offset) || !ks_read_integer(args[i + 2], &r->limit)) {
+                ks_reply_not_integer(out);
                 return false;
             }
             limited = r->limit != -1;
             i += 2;
-        } else if (!directed && is_word(args[i], "rev")) {
+        } else if (!directed && ks_is_word(args[i], "rev")) {
             r->reverse = directed = true;
-        } else if (kind_is_open && r->kind == ANY && (is_word(args[i], "bylex") || is_word(args[i], "byscore"))) {
-            r->kind = is_word(args[i], "bylex") ? NAMES : SCORES;
+        } else if (kind_is_open && r->kind == ANY && (ks_is_word(args[i], "bylex") || ks_is_word(args[i], "byscore"))) {
+            r->kind = ks_is_word(args[i], "bylex") ? NAMES : SCORES;
         } else {
-            say_syntax(out);
+            ks_reply_syntax(out);
             return false;
         }
     }
@@ -122,72 +122,72 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool direc
         r->kind = RANKS;
     if (r->kind == RANKS) /* Redis accepts and ignores "LIMIT offset -1" here. */
         r->offset = 0;
-    const char *wrong = NULL;
+    const char *error = NULL;
     if (limited && r->kind == RANKS)
-        wrong = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
+        error = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
     else if (scores && *scores && r->kind == NAMES)
-        wrong = "ERR syntax error, WITHSCORES not supported in combination with BYLEX";
-    if (wrong)
-        say_error(out, wrong);
-    return wrong == NULL && read_ends(args + 1, r, out);
+        error = "ERR syntax error, WITHSCORES not supported in combination with BYLEX";
+    if (error)
+        ks_reply_error(out, error);
+    return error == NULL && read_bounds(args + 1, r, out);
 }
 
-static int answer(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out, range r,
-                  bool directed)
+static int reply_range(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
+                       range r, bool directed)
 {
     bool scores = false;
     const entry *e = read_range(args + 1, argc - 1, &r, directed, &scores, out)
-                         ? find_typed(k, args[1], KV_ZSET, call, out, say_empty_array)
+                         ? ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_empty_array)
                          : NULL;
     if (e == NULL)
         return 0;
     uint32_t from, to;
     ranks_of(entry_value(e), &r, &from, &to);
-    say_scored_head(to - from, scores, out);
+    ks_reply_scored_head(to - from, scores, out);
     zset_item item;
-    for (zset_walk w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
-        say_scored(item.name, item.score, scores, out);
+    for (zset_iter w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
+        ks_reply_scored(item.name, item.score, scores, out);
     return 0;
 }
 
-int zrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, (range){0}, false);
+    return reply_range(k, args, argc, call, out, (range){0}, false);
 }
 
-int zrevrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zrevrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, (range){.kind = RANKS, .reverse = true}, true);
+    return reply_range(k, args, argc, call, out, (range){.kind = RANKS, .reverse = true}, true);
 }
 
-int zrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, (range){.kind = SCORES}, true);
+    return reply_range(k, args, argc, call, out, (range){.kind = SCORES}, true);
 }
 
-int zrevrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zrevrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, (range){.kind = SCORES, .reverse = true}, true);
+    return reply_range(k, args, argc, call, out, (range){.kind = SCORES, .reverse = true}, true);
 }
 
-int zrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, (range){.kind = NAMES}, true);
+    return reply_range(k, args, argc, call, out, (range){.kind = NAMES}, true);
 }
 
-int zrevrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zrevrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    return answer(k, args, argc, call, out, (range){.kind = NAMES, .reverse = true}, true);
+    return reply_range(k, args, argc, call, out, (range){.kind = NAMES, .reverse = true}, true);
 }
 
-int zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     range r = {0};
     if (!read_range(args + 2, argc - 2, &r, false, NULL, out))
         return 0;
-    const entry *e = find(k, args[2], call);
+    const entry *e = ks_find(k, args[2], call);
     if (e && entry_type(e) != KV_ZSET) {
-        say_wrong_type(out);
+        ks_reply_wrong_type(out);
         return 0;
     }
     uint32_t from = 0, to = 0;
@@ -195,26 +195,27 @@ int zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     zset_item item;
     if (e) {
         ranks_of(entry_value(e), &r, &from, &to);
-        for (zset_walk w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
+        for (zset_iter w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
             bytes += MEMBER_BYTES + item.name.n;
     }
-    if (!reserve_memory(k, bytes, call, out))
+    if (!ks_reserve_memory(k, bytes, call, out))
         return 0;
-    zset *copy = zset_new(hash_key(k));
+    zset *copy = zset_new(ks_hash_key(k));
     if (e) {
-        for (zset_walk w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
+        for (zset_iter w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
             zset_put(copy, item.name, item.score);
     }
-    fc_resp_put_integer(out, (int64_t)store_collection(k, args[1], KV_ZSET, copy, call));
+    fc_resp_put_integer(out, (int64_t)ks_store_collection(k, args[1], KV_ZSET, copy, call));
     return 0;
 }
 
-/* --- counting and removing */
+/* --- counting and removing ---------------------------------------------------------------------------------------- */
 
 static int count(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, kind by)
 {
     range r = {.kind = by, .limit = -1};
-    const entry *e = read_ends(args + 2, &r, out) ? find_typed(k, args[1], KV_ZSET, call, out, say_zero) : NULL;
+    const entry *e =
+        read_bounds(args + 2, &r, out) ? ks_find_typed(k, args[1], KV_ZSET, call, out, ks_reply_zero) : NULL;
     if (e) {
         uint32_t from, to;
         ranks_of(entry_value(e), &r, &from, &to);
@@ -223,13 +224,13 @@ static int count(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_r
     return 0;
 }
 
-int zcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     return count(k, args, call, out, SCORES);
 }
 
-int zlexcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zlexcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     return count(k, args, call, out, NAMES);
@@ -238,9 +239,9 @@ int zlexcount(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call
 static int remove_range(fc_keyspace *k, const fc_slice *args, const fc_call *call, fc_resp_out *out, kind by)
 {
     range r = {.kind = by, .limit = -1};
-    if (!read_ends(args + 2, &r, out))
+    if (!read_bounds(args + 2, &r, out))
         return 0;
-    edit x = edit_found(k, args[1], KV_ZSET, call, out, say_zero);
+    edit x = edit_existing(k, args[1], KV_ZSET, call, out, ks_reply_zero);
     if (x.value == NULL)
         return 0;
     uint32_t from, to;
@@ -251,19 +252,19 @@ static int remove_range(fc_keyspace *k, const fc_slice *args, const fc_call *cal
     return 0;
 }
 
-int zremrangebyrank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zremrangebyrank(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     return remove_range(k, args, call, out, RANKS);
 }
 
-int zremrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zremrangebyscore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     return remove_range(k, args, call, out, SCORES);
 }
 
-int zremrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+int ks_cmd_zremrangebylex(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)argc;
     return remove_range(k, args, call, out, NAMES);

@@ -1,8 +1,8 @@
 /* A checksum of all keys at one moment, computed in steps while commands continue.
  *
- * It uses the snapshot walk of copy.c, but hashes a key instead of writing it. The result is the sum of one hash per
- * key, so the order of the table does not matter. A key's hash covers its name, type, expiry time and items, but not
- * their encoding. Keys that have expired are left out, whether or not their memory has been freed. */
+ * It uses the snapshot walk of snapshot_write.c, but hashes a key instead of writing it. The result is the sum of one
+ * hash per key, so the order of the table does not matter. A key's hash covers its name, type, expiry time and items,
+ * but not their encoding. Keys that have expired are left out, whether or not their memory has been freed. */
 #include <stdlib.h>
 
 #include "dict.h"
@@ -85,22 +85,22 @@ static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes
 
 static void add_key(fc_keyspace *k, const entry *e)
 {
-    keyspace_checksum *c = &k->copy.checksum;
+    keyspace_checksum *c = &k->snapshot.checksum;
     c->work += KEY_COST + e->key_n;
-    if (is_over(e, c->now_ms))
+    if (is_expired(e, c->now_ms))
         return;
     value_checksum v = {.key = combine(combine(hash_text(entry_key(e)), e->type), entry_expires(e))};
     if (e->type == KV_STRING) {
         v.sum = hash_text(string_of(e));
         c->work += string_of(e).n;
-    } else if (ops_of(e->type)->bytes(e->value) > PICTURE_MIN) {
-        if (!take_picture(k, e))
+    } else if (ks_ops_of(e->type)->bytes(e->value) > VIEW_MIN) {
+        if (!ks_queue_view(k, e))
             fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
-        k->copy.pictures[k->copy.picture_n - 1].checksum = v;
+        k->snapshot.views[k->snapshot.view_n - 1].checksum = v;
         return;
     } else {
         c->scratch.len = 0;
-        if (ops_of(e->type)->write(e->value, &c->scratch) < 0)
+        if (ks_ops_of(e->type)->write(e->value, &c->scratch) < 0)
             fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
         add_serialized(&v, e->type, &c->scratch);
         c->work += c->scratch.len;
@@ -110,39 +110,39 @@ static void add_key(fc_keyspace *k, const entry *e)
 
 static fc_slice hash_of(const entry *e) { return (fc_slice){(const char *)&e->hash, sizeof e->hash}; }
 
-/* A key can be announced repeatedly, and keeps its version if the command then changes nothing. It must count once. */
+/* This hook can run repeatedly for a key whose version does not change. The key must be counted only once. */
 void checksum_before_change(fc_keyspace *k, const entry *e)
 {
-    if (dict_put(k->copy.checksum.counted, hash_of(e), (fc_slice){0}))
+    if (dict_put(k->snapshot.checksum.counted, hash_of(e), (fc_slice){0}))
         add_key(k, e);
 }
 
 static void add_bucket(fc_keyspace *k)
 {
-    keyspace_checksum *c = &k->copy.checksum;
+    keyspace_checksum *c = &k->snapshot.checksum;
     uint64_t next;
     c->work += KEY_COST;
-    for (const bucket *b = bucket_at_position(k->copy.from, k->copy.at, &next); b != NULL; b = b->next)
+    for (const bucket *b = bucket_at_position(k->snapshot.from, k->snapshot.at, &next); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++)
-            if (is_due(k, b->slot[i]) && !dict_find(c->counted, hash_of(b->slot[i]), NULL))
+            if (needs_snapshot(k, b->slot[i]) && !dict_find(c->counted, hash_of(b->slot[i]), NULL))
                 add_key(k, b->slot[i]);
-    k->copy.at = next;
-    k->copy.walked = next == 0;
+    k->snapshot.at = next;
+    k->snapshot.walked = next == 0;
 }
 
 static void add_part(fc_keyspace *k, size_t bytes)
 {
-    keyspace_checksum *c = &k->copy.checksum;
-    picture *p = &k->copy.pictures[0];
+    keyspace_checksum *c = &k->snapshot.checksum;
+    view *p = &k->snapshot.views[0];
     c->scratch.len = 0;
-    int more = ops_of(p->type)->picture_write(p->value, bytes, &c->scratch);
+    int more = ks_ops_of(p->type)->view_write(p->value, bytes, &c->scratch);
     if (more < 0)
         fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
     add_serialized(&p->checksum, p->type, &c->scratch);
     c->work += c->scratch.len;
     if (!more) {
         c->sum += combine(p->checksum.key, p->checksum.sum);
-        end_first_picture(k);
+        ks_end_first_view(k);
     }
 }
 
@@ -150,20 +150,20 @@ static void add_part(fc_keyspace *k, size_t bytes)
 
 int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
 {
-    if (fc_keyspace_copy_begin(k) < 0)
+    if (fc_keyspace_snapshot_begin(k) < 0)
         return -1;
-    k->copy.checksum = (keyspace_checksum){.counted = dict_new(false, &k->key), .now_ms = time_of(k, now_ms)};
-    fc_grow_init(&k->copy.checksum.scratch, SIZE_MAX);
+    k->snapshot.checksum = (keyspace_checksum){.counted = dict_new(false, &k->key), .now_ms = time_of(k, now_ms)};
+    fc_grow_init(&k->snapshot.checksum.scratch, SIZE_MAX);
     return 0;
 }
 
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
 {
-    keyspace_checksum *c = &k->copy.checksum;
-    for (c->work = 0; k->copy.picture_n > 0 || !k->copy.walked;) {
+    keyspace_checksum *c = &k->snapshot.checksum;
+    for (c->work = 0; k->snapshot.view_n > 0 || !k->snapshot.walked;) {
         if (c->work >= bytes)
             return true;
-        if (k->copy.picture_n > 0)
+        if (k->snapshot.view_n > 0)
             add_part(k, bytes);
         else
             add_bucket(k);
@@ -174,7 +174,7 @@ bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
 
 void checksum_end(fc_keyspace *k)
 {
-    free_collection(k, KV_SET, k->copy.checksum.counted);
-    fc_grow_reset(&k->copy.checksum.scratch, 0);
-    k->copy.checksum.counted = NULL;
+    ks_free_collection(k, KV_SET, k->snapshot.checksum.counted);
+    fc_grow_reset(&k->snapshot.checksum.scratch, 0);
+    k->snapshot.checksum.counted = NULL;
 }

@@ -3,7 +3,7 @@
 #include "internal.h"
 #include "undo.h"
 
-/* A name of a table, and behind it the value. */
+/* A table member. `bytes` holds the name, followed by the value. */
 typedef struct pair {
     member member;
     uint32_t value_n;
@@ -14,21 +14,21 @@ typedef struct pair {
 
 static fc_slice value_of(const pair *p) { return (fc_slice){p->bytes + p->member.n, p->value_n}; }
 
-static dict *new_pack(pack *p, bool valued, const fc_hash_key *key)
+static dict *new_pack(pack *p, bool has_values, const fc_hash_key *key)
 {
-    dict *d = take_memory(sizeof *d);
-    *d = (dict){.pack = p, .key = key, .valued = valued};
+    dict *d = ks_malloc(sizeof *d);
+    *d = (dict){.pack = p, .key = key, .has_values = has_values};
     return d;
 }
 
-static dict *new_table(bool valued, const fc_hash_key *key)
+static dict *new_table(bool has_values, const fc_hash_key *key)
 {
-    dict *d = take_memory(sizeof *d);
-    *d = (dict){.table = members_new(key), .valued = valued};
+    dict *d = ks_malloc(sizeof *d);
+    *d = (dict){.table = members_new(key), .has_values = has_values};
     return d;
 }
 
-dict *dict_new(bool valued, const fc_hash_key *key) { return new_pack(pack_new(), valued, key); }
+dict *dict_new(bool has_values, const fc_hash_key *key) { return new_pack(pack_new(), has_values, key); }
 
 bool dict_free(void *value, uint32_t items)
 {
@@ -49,7 +49,7 @@ uint64_t dict_bytes(const void *value)
 
 static pair *pair_new(fc_slice name, fc_slice value)
 {
-    pair *p = take_memory(offsetof(pair, bytes) + name.n + value.n);
+    pair *p = ks_malloc(offsetof(pair, bytes) + name.n + value.n);
     p->member = (member){.n = (uint32_t)name.n, .name = offsetof(pair, bytes)};
     p->value_n = (uint32_t)value.n;
     if (name.n)
@@ -94,21 +94,22 @@ static void add_pair(dict *d, fc_slice name, fc_slice value)
         undo_add((undo_record){undo_add_pair, d->table, NULL, 0}, 0);
 }
 
-static void become_table(dict *d)
+static void convert_to_table(dict *d)
 {
     pack *p = d->pack;
     d->pack = NULL;
     d->table = members_new(d->key);
     for (uint32_t at = p->begin; at < p->end;) {
         fc_slice name = pack_get(p, at, &at), value = {0};
-        if (d->valued)
+        if (d->has_values)
             value = pack_get(p, at, &at);
         add_pair(d, name, value);
     }
     free(p);
 }
 
-/* Where a name lies in the pack, its end when it is not there; *value: the position behind it. */
+/* Returns the offset of `name` in the pack, or the pack's end if it is absent. *value receives the offset after the
+ * name. */
 static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
 {
     const pack *p = d->pack;
@@ -118,7 +119,7 @@ static uint32_t find_packed(const dict *d, fc_slice name, uint32_t *value)
             *value = next;
             return at;
         }
-        if (d->valued)
+        if (d->has_values)
             pack_get(p, next, &next);
     }
     return p->end;
@@ -131,7 +132,7 @@ bool dict_find(const dict *d, fc_slice name, fc_slice *value)
         if (find_packed(d, name, &at) == d->pack->end)
             return false;
         if (value)
-            *value = d->valued ? pack_get(d->pack, at, NULL) : (fc_slice){0};
+            *value = d->has_values ? pack_get(d->pack, at, NULL) : (fc_slice){0};
         return true;
     }
     const pair *p = (pair *)members_find(d->table, name);
@@ -147,7 +148,7 @@ static bool put_in_table(dict *d, fc_slice name, fc_slice value)
         add_pair(d, name, value);
         return true;
     }
-    members_keep(d->table, p->member.at);
+    members_save_for_view(d->table, p->member.at);
     d->table->bytes += value.n - p->value_n;
     if (p->value_n != value.n || FC_UNLIKELY(d->table->tracked)) {
         pair *old = p;
@@ -164,21 +165,21 @@ static bool put_in_table(dict *d, fc_slice name, fc_slice value)
 bool dict_put(dict *d, fc_slice name, fc_slice value)
 {
     if (d->pack && (name.n > DICT_PACK_TEXT || value.n > DICT_PACK_TEXT))
-        become_table(d);
+        convert_to_table(d);
     if (!d->pack)
         return put_in_table(d, name, value);
     uint32_t at;
     if (find_packed(d, name, &at) < d->pack->end) {
-        if (d->valued)
+        if (d->has_values)
             pack_replace(&d->pack, at, value);
         return false;
     }
     if (dict_count(d) == DICT_PACK_COUNT) {
-        become_table(d);
+        convert_to_table(d);
         return put_in_table(d, name, value);
     }
     pack_insert(&d->pack, d->pack->end, name);
-    if (d->valued)
+    if (d->has_values)
         pack_insert(&d->pack, d->pack->end, value);
     return true;
 }
@@ -189,9 +190,9 @@ bool dict_remove(dict *d, fc_slice name)
         uint32_t next, at = find_packed(d, name, &next);
         if (at == d->pack->end)
             return false;
-        if (d->valued)
+        if (d->has_values)
             pack_get(d->pack, next, &next);
-        pack_remove(&d->pack, at, next, 1u + d->valued);
+        pack_remove(&d->pack, at, next, 1u + d->has_values);
         return true;
     }
     pair *p = (pair *)members_find(d->table, name);
@@ -203,15 +204,15 @@ bool dict_remove(dict *d, fc_slice name)
     return true;
 }
 
-bool dict_next(const dict *d, dict_walk *w, dict_item *item)
+bool dict_next(const dict *d, dict_iter *w, dict_item *item)
 {
     if (w->index >= dict_count(d))
         return false;
     if (d->pack) {
-        uint32_t at = w->index ? w->place : d->pack->begin;
+        uint32_t at = w->index ? w->offset : d->pack->begin;
         item->name = pack_get(d->pack, at, &at);
-        item->value = d->valued ? pack_get(d->pack, at, &at) : (fc_slice){0};
-        w->place = at;
+        item->value = d->has_values ? pack_get(d->pack, at, &at) : (fc_slice){0};
+        w->offset = at;
     } else {
         const pair *p = (const pair *)members_at(d->table, w->index);
         *item = (dict_item){member_name(&p->member), value_of(p)};
@@ -223,7 +224,7 @@ bool dict_next(const dict *d, dict_walk *w, dict_item *item)
 dict_item dict_at(const dict *d, uint32_t index)
 {
     dict_item item;
-    dict_walk w = {.index = index, .place = d->pack ? pack_place(d->pack, index << d->valued) : 0};
+    dict_iter w = {.index = index, .offset = d->pack ? pack_offset(d->pack, index << d->has_values) : 0};
     dict_next(d, &w, &item);
     return item;
 }
@@ -231,19 +232,19 @@ dict_item dict_at(const dict *d, uint32_t index)
 dict *dict_clone(const dict *d)
 {
     if (d->pack)
-        return new_pack(pack_clone(d->pack), d->valued, d->key);
-    dict *copy = new_table(d->valued, d->table->key);
+        return new_pack(pack_clone(d->pack), d->has_values, d->key);
+    dict *copy = new_table(d->has_values, d->table->key);
     dict_item item;
-    for (dict_walk w = {0}; dict_next(d, &w, &item);)
+    for (dict_iter w = {0}; dict_next(d, &w, &item);)
         add_pair(copy, item.name, item.value);
     return copy;
 }
 
 static void undo_from_clone(const undo_record *r)
 {
-    dict *d = r->target, *clone = r->old, changed = *d;
+    dict *d = r->target, *clone = r->old, current = *d;
     *d = *clone;
-    *clone = changed;
+    *clone = current;
     dict_free(clone, UINT32_MAX);
 }
 
@@ -257,8 +258,8 @@ void dict_track(void *value)
         members_track(d->table);
 }
 
-/* --- copies: 0 and the pack, or the number of names, and each with its length, and its value. Which of both it is
- * belongs to what copies share: a scan's cursor depends on it. */
+/* Snapshot format: either 0 and the pack, or the member count and the length-prefixed names and values. Snapshots
+ * preserve the encoding because scan cursors depend on it. */
 
 static bool write_name(const member *m, fc_grow *out) { return write_text(out, member_name(m)); }
 static bool write_pair(const member *m, fc_grow *out)
@@ -270,29 +271,29 @@ int dict_write(const void *value, fc_grow *out)
 {
     const dict *d = value;
     bool written = d->pack ? fc_grow_add(out, "\0", 1) && pack_write(d->pack, out)
-                           : members_write(d->table, d->valued ? write_pair : write_name, out);
+                           : members_write(d->table, d->has_values ? write_pair : write_name, out);
     return written ? 0 : -1;
 }
 
-void dict_picture_begin(void *value)
+void dict_view_begin(void *value)
 {
     dict *d = value;
-    members_picture_begin(d->table, d->valued ? write_pair : write_name);
+    members_view_begin(d->table, d->has_values ? write_pair : write_name);
 }
 
-int dict_picture_write(void *value, size_t bytes, fc_grow *out)
+int dict_view_write(void *value, size_t bytes, fc_grow *out)
 {
-    return members_picture_write(((dict *)value)->table, bytes, out);
+    return members_view_write(((dict *)value)->table, bytes, out);
 }
 
-void dict_picture_end(void *value) { members_picture_end(((dict *)value)->table); }
+void dict_view_end(void *value) { members_view_end(((dict *)value)->table); }
 
 static bool read_table(dict *d, const char *p, const char *end, uint32_t count)
 {
     for (; count > 0; count--) {
         fc_slice name, value = {0};
         p = read_text(p, end, &name);
-        if (p && d->valued)
+        if (p && d->has_values)
             p = read_text(p, end, &value);
         if (p == NULL)
             return false;
@@ -301,7 +302,7 @@ static bool read_table(dict *d, const char *p, const char *end, uint32_t count)
     return p == end;
 }
 
-dict *dict_read(const char *p, size_t n, bool valued, const fc_hash_key *key)
+dict *dict_read(const char *p, size_t n, bool has_values, const fc_hash_key *key)
 {
     const char *end = p + n;
     uint32_t count;
@@ -311,8 +312,8 @@ dict *dict_read(const char *p, size_t n, bool valued, const fc_hash_key *key)
     pack *items = count == 0 ? pack_read(&p, end) : NULL;
     if (count == 0 && items == NULL)
         return NULL;
-    dict *d = items ? new_pack(items, valued, key) : new_table(valued, key);
-    if (items ? p == end && items->count > 0 && (!valued || items->count % 2 == 0) : read_table(d, p, end, count))
+    dict *d = items ? new_pack(items, has_values, key) : new_table(has_values, key);
+    if (items ? p == end && items->count > 0 && (!has_values || items->count % 2 == 0) : read_table(d, p, end, count))
         return d;
     dict_free(d, UINT32_MAX);
     return NULL;

@@ -5,7 +5,7 @@
 #include "stream.h"
 #include "zset.h"
 
-void *collection_new(kv_type type, const fc_hash_key *key)
+void *ks_collection_new(kv_type type, const fc_hash_key *key)
 {
     if (type == KV_LIST)
         return list_new();
@@ -14,46 +14,46 @@ void *collection_new(kv_type type, const fc_hash_key *key)
     return type == KV_ZSET ? (void *)zset_new(key) : dict_new(type == KV_HASH, key);
 }
 
-uint64_t collection_count(kv_type type, const void *value)
+uint64_t ks_collection_count(kv_type type, const void *value)
 {
-    if (type == KV_LIST || type == KV_STREAM) /* whose first item is no entry: it stays when it is empty */
+    if (type == KV_LIST || type == KV_STREAM) /* A stream's header item counts, so an empty stream keeps its key. */
         return ((const list *)value)->count;
     return type == KV_ZSET ? zset_count(value) : dict_count(value);
 }
 
-/* Of what nobody has seen: at once. */
-static void give_up(kv_type type, void *value)
+/* Synchronously frees a collection that was never stored under a key. */
+static void discard_collection(kv_type type, void *value)
 {
-    while (!ops_of(type)->free(value, UINT32_MAX))
+    while (!ks_ops_of(type)->free(value, UINT32_MAX))
         ;
 }
 
 static void add(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call)
 {
-    add_collection(k, key, type, value, call);
+    ks_add_collection(k, key, type, value, call);
     if (type == KV_LIST || type == KV_ZSET)
-        note_ready(k, key);
+        ks_signal_ready(k, key);
 }
 
 edit edit_entry(fc_keyspace *k, entry *e, kv_type type, const fc_call *call, fc_resp_out *out)
 {
     if (entry_type(e) != type) {
-        say_wrong_type(out);
+        ks_reply_wrong_type(out);
         return (edit){0};
     }
-    will_change(k, e);
+    ks_before_change(k, e);
     void *value = entry_value(e);
     if (FC_UNLIKELY((e->flags & (BORROWED | TRACKED)) == BORROWED)) {
         e->flags |= TRACKED;
-        ops_of(type)->track(value);
+        ks_ops_of(type)->track(value);
     }
-    return (edit){.k = k, .call = call, .type = type, .e = e, .value = value, .bytes = ops_of(type)->bytes(value)};
+    return (edit){.k = k, .call = call, .type = type, .e = e, .value = value, .bytes = ks_ops_of(type)->bytes(value)};
 }
 
-edit edit_found(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
-                void (*absent)(fc_resp_out *out))
+edit edit_existing(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
+                   void (*absent)(fc_resp_out *out))
 {
-    entry *e = find(k, key, call);
+    entry *e = ks_find(k, key, call);
     if (e)
         return edit_entry(k, e, type, call, out);
     absent(out);
@@ -62,34 +62,34 @@ edit edit_found(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call,
 
 edit edit_begin(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out)
 {
-    entry *e = find(k, key, call);
+    entry *e = ks_find(k, key, call);
     if (e)
         return edit_entry(k, e, type, call, out);
-    return (edit){.k = k, .call = call, .key = key, .type = type, .value = collection_new(type, hash_key(k))};
+    return (edit){.k = k, .call = call, .key = key, .type = type, .value = ks_collection_new(type, ks_hash_key(k))};
 }
 
 void edit_end(edit *x, bool is_changed)
 {
-    bool empty = collection_count(x->type, x->value) == 0;
+    bool empty = ks_collection_count(x->type, x->value) == 0;
     if (x->e == NULL && empty)
-        give_up(x->type, x->value);
+        discard_collection(x->type, x->value);
     else if (x->e == NULL)
         add(x->k, x->key, x->type, x->value, x->call);
     else if (empty)
-        drop(x->k, x->e, x->call);
+        ks_delete(x->k, x->e, x->call);
     else if (is_changed)
-        changed(x->k, x->e, (int64_t)(ops_of(x->type)->bytes(x->value) - x->bytes), x->call);
+        ks_after_change(x->k, x->e, (int64_t)(ks_ops_of(x->type)->bytes(x->value) - x->bytes), x->call);
 }
 
-uint64_t store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call)
+uint64_t ks_store_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call)
 {
-    entry *old = find(k, key, call);
+    entry *old = ks_find(k, key, call);
     if (old)
-        drop(k, old, call);
-    uint64_t count = collection_count(type, value);
+        ks_delete(k, old, call);
+    uint64_t count = ks_collection_count(type, value);
     if (count > 0)
         add(k, key, type, value, call);
     else
-        give_up(type, value);
+        discard_collection(type, value);
     return count;
 }

@@ -1,24 +1,23 @@
-/* entry.h - a keyspace's state and its entries, for the files that look inside them. Those of collections need
- * internal.h alone. */
+/* The keyspace struct and low-level entry operations. Collection code needs only internal.h. */
 #ifndef FC_KV_KEYSPACE_ENTRY_H
 #define FC_KV_KEYSPACE_ENTRY_H
 
 #include "fc/ds/skiplist.h"
 #include "table.h"
 
-/* Keys in order (order.c), from when somebody first asks for a range until nobody has for long. */
-typedef struct order {
-    bool on, whole;
-    bool hopeless; /* it was given up for want of memory */
-    uint64_t at;   /* while it is not whole: it has the keys before this position */
-    uint64_t asked_ms;
+/* The sorted key index for KEYRANGE. It is built on first use and dropped when idle. */
+typedef struct key_index {
+    bool on, complete;
+    bool failed; /* The index was abandoned because memory ran out. */
+    uint64_t at; /* While building, keys before this table position are indexed. */
+    uint64_t last_used_ms;
     fc_skiplist list;
-} order;
+} key_index;
 
-typedef struct dying {
+typedef struct lazy_free {
     void *value;
     kv_type type;
-} dying;
+} lazy_free;
 
 /* The running checksum of one value (checksum.c). */
 typedef struct value_checksum {
@@ -35,18 +34,18 @@ typedef struct keyspace_checksum {
     fc_grow scratch;
 } keyspace_checksum;
 
-/* A large collection that a copy writes bit by bit, as it was when its key's record was made. */
-typedef struct picture {
+/* A point-in-time view of a large collection, which a snapshot serializes incrementally. */
+typedef struct view {
     void *value;
     kv_type type;
-    bool orphaned; /* its key has something else, or is gone: to be freed in the end */
+    bool orphaned; /* The key was overwritten or deleted, so the view must free the value. */
     fc_grow head;
     value_checksum checksum;
-} picture;
+} view;
 
 typedef struct trial {
     bool on;
-    fc_grow log; /* of undo_record */
+    fc_grow log; /* Array of undo_record. */
     uint64_t changes, retained;
     uint64_t now_ms, index, table_bytes; /* The values before the trial, as is `stats`. */
     fc_keyspace_stats stats;
@@ -56,31 +55,31 @@ struct fc_keyspace {
     table t;
     fc_hash_key key;
     fc_keyspace_options options;
-    uint64_t now_ms; /* of the last write: what is over by then may be given back */
-    uint64_t index;  /* of the last write */
-    bool counts;     /* a command that reads is running: hits and misses */
+    uint64_t now_ms;    /* Time of the last write. Keys that have expired by then may be freed. */
+    uint64_t index;     /* Log index of the last write. */
+    bool count_lookups; /* A read command is running, so lookups count as hits or misses. */
     fc_keyspace_stats stats;
     const fc_keyspace_ops *ops;
     void *owner;
-    fc_grow ready; /* keys noted by the command that runs, each behind its length */
-    order order;
+    fc_grow ready; /* Length-prefixed keys that the current command has made ready. */
+    key_index key_index;
     trial trial;
     table *flushed;
-    dying *dying; /* large collections that are given back piece by piece */
-    uint32_t dying_n, dying_room;
+    lazy_free *lazy_free; /* Large collections that are being freed incrementally. */
+    uint32_t lazy_free_n, lazy_free_capacity;
     struct {
         bool on;
         table *from;
-        uint64_t since; /* index: what has a later version was written before it changed, or is new */
-        uint64_t at;    /* position of the walk */
+        uint64_t since; /* Log index of the snapshot. Keys with a later version are new or already serialized. */
+        uint64_t at;    /* Position of the table scan. */
         bool walked;
-        fc_grow changed; /* what has been written because it was about to change, */
-        size_t given;    /* and how much of that has been given out */
-        picture *pictures;
-        uint32_t picture_n, picture_room;
+        fc_grow buffered; /* Records of keys that were serialized just before a change. */
+        size_t emitted;   /* Bytes of those records that have been emitted. */
+        view *views;
+        uint32_t view_n, view_capacity;
         keyspace_checksum checksum;
-    } copy;
-    fc_grow parts;      /* of a large value that is being loaded */
+    } snapshot;
+    fc_grow parts;      /* Accumulated parts of the large value being loaded. */
     bool salvaging;     /* Pieces of the snapshot that is being loaded are missing. */
     bool parts_suspect; /* The next large value may lack some of its parts. */
 };
@@ -89,13 +88,13 @@ static inline fc_timer *entry_timer(const entry *e)
 {
     return (fc_timer *)(void *)((char *)(uintptr_t)e - sizeof(fc_timer));
 }
-/* Bytes before the entry that belong to it. */
+/* Returns the size of the timer allocated before the entry, or 0. */
 static inline size_t entry_head(const entry *e) { return e->flags & HAS_TIMER ? sizeof(fc_timer) : 0; }
 static inline entry *entry_of_timer(fc_timer *t) { return (entry *)(void *)((char *)t + sizeof *t); }
-/* 0: never. */
+/* Returns the expiry time in Unix milliseconds, or 0 if the key has no TTL. */
 static inline uint64_t entry_expires(const entry *e) { return e->flags & EXPIRES ? entry_timer(e)->at : 0; }
 
-/* The time that a command sees: a read may be ahead of the last write, never behind it. */
+/* Returns the time that a command observes, which is never earlier than the last write. */
 static inline uint64_t time_of(const fc_keyspace *k, uint64_t now_ms)
 {
     return now_ms > k->now_ms ? now_ms : k->now_ms;
@@ -105,52 +104,54 @@ static inline uint64_t clock_of(const fc_keyspace *k, const fc_call *call)
 {
     return time_of(k, call->clock_ms > call->now_ms ? call->clock_ms : call->now_ms);
 }
-static inline bool is_over(const entry *e, uint64_t now_ms)
+static inline bool is_expired(const entry *e, uint64_t now_ms)
 {
     return FC_UNLIKELY(e->flags & EXPIRES) && entry_timer(e)->at <= now_ms;
 }
 
-/* --- entry.c */
+/* --- entry.c ------------------------------------------------------------------------------------------------------ */
 
-entry *find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms);
-/* As find, but leaves alone what is over. */
-entry *peek(const fc_keyspace *k, fc_slice key, uint64_t now_ms);
+entry *ks_find_at(fc_keyspace *k, fc_slice key, uint64_t now_ms);
+/* Looks up an unexpired key without removing expired entries or updating statistics. */
+entry *ks_peek(const fc_keyspace *k, fc_slice key, uint64_t now_ms);
 
 static inline fc_slice string_of(const entry *e)
 {
-    return e->flags & FAR ? (fc_slice){e->far->p, e->far->n} : (fc_slice){e->bytes + e->key_n, e->near.n};
+    return e->flags & EXTERNAL ? (fc_slice){e->external->p, e->external->n}
+                               : (fc_slice){e->bytes + e->key_n, e->inlined.n};
 }
-/* The string `key`, old or new, is this one now. `e` is what find said of the key; its time stays when `keep`. Returns
- * the entry, which may have moved. */
-entry *put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool keep, const fc_call *call);
+/* Sets `key` to a string. `e` is its current entry or NULL; `keep` preserves the TTL. Returns the entry, which may have
+ * moved. */
+entry *ks_put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool keep, const fc_call *call);
 /* Overwrites part of a string, which is created or padded with zero bytes if necessary. Returns its new length. */
-size_t overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call);
+size_t ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call);
 
-/* When it is over; 0: never. The entry may move. will_change and changed are the caller's to call. */
-entry *set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms);
+/* Sets the expiry time; 0 removes it. Returns the entry, which may have moved. The caller must call ks_before_change
+ * and ks_after_change. */
+entry *ks_set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms);
 
-/* An entry of its own with the same value and time under another key, which is not there. */
-entry *copy_entry(fc_keyspace *k, const entry *from, fc_slice key, const fc_call *call);
-/* The same entry under another key, which is not there. */
-entry *rename_entry(fc_keyspace *k, entry *e, fc_slice key, const fc_call *call);
+/* Clones an entry's value and expiry under `key`, which must not exist. */
+entry *ks_copy_entry(fc_keyspace *k, const entry *from, fc_slice key, const fc_call *call);
+/* Moves an entry to `key`, which must not exist. */
+entry *ks_rename_entry(fc_keyspace *k, entry *e, fc_slice key, const fc_call *call);
 
-const collection_ops *ops_of(kv_type type);
-const char *type_name(kv_type type);
+const collection_ops *ks_ops_of(kv_type type);
+const char *ks_type_name(kv_type type);
 uint64_t entry_bytes(const entry *e);
 
-/* Out of the table, and its memory given back. */
-void remove_entry(fc_keyspace *k, entry *e);
-/* The value's alone; a large one goes in the course of time. */
-void free_value(fc_keyspace *k, entry *e);
-void free_collection(fc_keyspace *k, kv_type type, void *value);
+/* Removes the entry from the table and frees it. */
+void ks_remove_entry(fc_keyspace *k, entry *e);
+/* Frees only the entry's value. Large collections are freed lazily. */
+void ks_free_value(fc_keyspace *k, entry *e);
+void ks_free_collection(fc_keyspace *k, kv_type type, void *value);
 
-/* --- copy.c */
+/* --- snapshot_write.c --------------------------------------------------------------------------------------------- */
 
-void copy_before_change(fc_keyspace *k, const entry *e);
-/* Is it still needed for a copy? Then that frees it. */
-bool copy_keeps(fc_keyspace *k, const void *value);
+void ks_snapshot_before_change(fc_keyspace *k, const entry *e);
+/* Returns true if the running snapshot still needs `value`, in which case the snapshot takes ownership of it. */
+bool ks_snapshot_adopt(fc_keyspace *k, const void *value);
 
-/* --- undo.c. REQUIRES: k->trial.on. */
+/* --- undo.c. REQUIRES: k->trial.on. ------------------------------------------------------------------------------- */
 
 void trial_entry_added(fc_keyspace *k, entry *e);
 void trial_before_change(fc_keyspace *k, entry *e);
@@ -159,40 +160,41 @@ void trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n);
 /* Takes ownership of the table. */
 void trial_table_flushed(fc_keyspace *k, table *old);
 
-/* --- sweep.c */
+/* --- sweep.c ------------------------------------------------------------------------------------------------------ */
 
-void flush_all(fc_keyspace *k);
+void ks_flush_all(fc_keyspace *k);
 /* Remove up to `limit` keys that have expired by the keyspace's time, and return their number. */
-uint64_t remove_expired(fc_keyspace *k, uint64_t limit);
-/* Some of what is gone already: of collections first, then of tables. False: there is nothing left. */
-bool give_back(fc_keyspace *k, uint32_t items);
+uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit);
+/* Frees about `items` lazily deleted items, from collections first and then from flushed tables. Returns false if there
+ * was nothing to free. */
+bool ks_lazy_free_step(fc_keyspace *k, uint32_t items);
 
-/* --- limits.c */
+/* --- limits.c ----------------------------------------------------------------------------------------------------- */
 
 /* Return whether the unexpired keys and `extra` more bytes exceed `limit`; false if the limit is 0. */
-bool exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit);
+bool ks_exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit);
 
-/* --- order.c */
+/* --- keyrange.c --------------------------------------------------------------------------------------------------- */
 
-void order_add(fc_keyspace *k, const entry *e);
-void order_remove(fc_keyspace *k, const entry *e);
-void order_flush(fc_keyspace *k);
-void order_end(fc_keyspace *k);
-/* Some more of the keys that were there before it. False: there is nothing to do. */
-bool order_go_on(fc_keyspace *k);
+void ks_index_add(fc_keyspace *k, const entry *e);
+void ks_index_remove(fc_keyspace *k, const entry *e);
+void ks_index_flush(fc_keyspace *k);
+void ks_index_drop(fc_keyspace *k);
+/* Adds a batch of existing keys to the sorted index. Returns true if more remain. */
+bool ks_index_build_step(fc_keyspace *k);
 
-/* --- entries gathered to be answered, since their number stands before them */
+/* Collects entries for a reply, because the array length must be written first. */
 
-typedef struct found {
+typedef struct entry_array {
     entry **at;
-    size_t n, room;
-} found;
+    size_t n, capacity;
+} entry_array;
 
-static inline void found_add(found *f, entry *e)
+static inline void entry_array_add(entry_array *f, entry *e)
 {
-    if (f->n == f->room) {
-        f->room = f->room ? f->room * 2 : 16;
-        f->at = resize_memory(f->at, f->room * sizeof(entry *));
+    if (f->n == f->capacity) {
+        f->capacity = f->capacity ? f->capacity * 2 : 16;
+        f->at = ks_realloc(f->at, f->capacity * sizeof(entry *));
     }
     f->at[f->n++] = e;
 }

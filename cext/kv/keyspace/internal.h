@@ -1,129 +1,132 @@
-/* internal.h - what the files of a keyspace share. table.c finds entries, entry.c changes them, keyspace.c runs
- * commands; those lie by the type they are about: string.c, hash.c, list.c, set.c, zset.c, stream.c, keys.c (of any
- * type). Each of these files ends with the table of its commands. */
+/* Declarations shared by the keyspace and the commands in kv/commands. table.c finds entries, entry.c modifies them,
+ * and keyspace.c executes commands. */
 #ifndef FC_KV_KEYSPACE_INTERNAL_H
 #define FC_KV_KEYSPACE_INTERNAL_H
 
 #include "fc/base/hash.h"
 #include "fc/kv/keyspace.h"
 
-/* Memory for what a keyspace holds. There is no NULL: a copy that could not do what the log has decided would differ
- * from the others from then on, so it ends (abort), as Redis does. memory_max is what keeps it from coming to that. */
-void *take_memory(size_t n);
-void *resize_memory(void *p, size_t n);
+/* These allocators abort on failure, as in Redis: a replica that could not apply a committed write would diverge.
+ * memory_max is meant to prevent this. */
+void *ks_malloc(size_t n);
+void *ks_realloc(void *p, size_t n);
 
 typedef enum kv_type { KV_STRING, KV_LIST, KV_SET, KV_ZSET, KV_HASH, KV_STREAM, KV_TYPES } kv_type;
 
-/* What is known of a key. The key's bytes, and those of a short string, follow. */
+/* A key's metadata, followed in memory by the key and, for a short string, the value. */
 typedef struct entry entry;
 
-/* --- entry.c. `call` tells the time, and whose change it is */
+/* --- entry.c. `call` supplies the time and the log index. --------------------------------------------------------- */
 
 fc_slice entry_key(const entry *e);
 kv_type entry_type(const entry *e);
-void *entry_value(const entry *e); /* of collections: theirs to define */
-/* NULL: no such key, or its time is over. Entries stay where they are until their own key is dropped or changed by
- * another file's function: look again after those. To be called before add_collection, too. */
-entry *find(fc_keyspace *k, fc_slice key, const fc_call *call);
-/* As find, but answers `absent` or WRONGTYPE itself. NULL: answered. */
-entry *find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
-                  void (*absent)(fc_resp_out *out));
-/* A new collection under a key that is not there. */
-entry *add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call);
-void drop(fc_keyspace *k, entry *e, const fc_call *call);
-/* Right before its value is changed (a copy may be under way), and after, with what it grew by. */
-void will_change(fc_keyspace *k, entry *e);
-void changed(fc_keyspace *k, entry *e, int64_t bytes, const fc_call *call);
-/* It has something that somebody may wait for: fc_keyspace_ops.ready follows the command. */
-void note_ready(fc_keyspace *k, fc_slice key);
-/* Secret, and maybe another one in each process: no change may depend on it. Lives as long as k. */
-const fc_hash_key *hash_key(const fc_keyspace *k);
+void *entry_value(const entry *e); /* Only for collections. */
+/* Returns the key's entry, or NULL if it is missing or expired. Deleting the key or changing its string or TTL
+ * invalidates the pointer. Must be called before ks_add_collection, to remove an expired entry. */
+entry *ks_find(fc_keyspace *k, fc_slice key, const fc_call *call);
+/* Returns the key's entry if it has the given type. Otherwise replies with `absent` or WRONGTYPE and returns NULL. */
+entry *ks_find_typed(fc_keyspace *k, fc_slice key, kv_type type, const fc_call *call, fc_resp_out *out,
+                     void (*absent)(fc_resp_out *out));
+/* Stores a collection under `key`, which must not exist. */
+entry *ks_add_collection(fc_keyspace *k, fc_slice key, kv_type type, void *value, const fc_call *call);
+void ks_delete(fc_keyspace *k, entry *e, const fc_call *call);
+/* Call these around each change to a value, so that snapshots and trials can save it. `bytes` is the change in size. */
+void ks_before_change(fc_keyspace *k, entry *e);
+void ks_after_change(fc_keyspace *k, entry *e, int64_t bytes, const fc_call *call);
+/* Schedules fc_keyspace_ops.ready for `key` after the current command. */
+void ks_signal_ready(fc_keyspace *k, fc_slice key);
+/* Returns the secret hash key, which `k` owns. It may differ between replicas, so no write may depend on it. */
+const fc_hash_key *ks_hash_key(const fc_keyspace *k);
 
 /* --- limits.c: bounds on what one command may cost. Both return false after they have replied with an error. */
 
 /* Check that the command may allocate `bytes`, which its arguments do not bound. Unexpired entries stay in place. */
-bool reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out);
+bool ks_reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out);
 
 /* The sizes of the collections that a command combines. Missing keys count as empty. */
 typedef struct source_sizes {
-    uint64_t distinct; /* of all sources, counting a repeated key once */
+    uint64_t distinct; /* Total size in bytes, counting a repeated key once. */
     uint64_t first, smallest;
 } source_sizes;
 /* Measure the sources, and check that repeated keys do not multiply the work. REQUIRES: no key holds a string. */
-bool measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
-                     fc_resp_out *out);
+bool ks_measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
+                        fc_resp_out *out);
 /* Return whether a difference of `n` sources is cheaper to compute by copying the first and removing the others. */
 static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)
 {
     return sizes->first / 16 > sizes->distinct / n;
 }
 
-/* --- what collections give to entry.c, one set for each type */
+/* --- operations that each collection type implements -------------------------------------------------------------- */
 
-#define PICTURE_MIN (1u << 16) /* no pack of DICT_PACK_COUNT or ZSET_PACK_COUNT is as large */
+#define VIEW_MIN (1u << 16) /* Larger than any packed dict or sorted set. */
 
 typedef struct collection_ops {
-    /* Gives back up to `items` of its items, the value itself with the last one. False: call again, now or later. */
+    /* Frees up to `items` items, and the collection after the last one. Returns false if another call is needed. */
     bool (*free)(void *value, uint32_t items);
-    uint64_t (*bytes)(const void *value); /* by what is in it alone, so that all copies agree on when memory is full */
-    void *(*clone)(const void *value);    /* COPY */
-    void (*track)(void *value);           /* Makes changes reversible until the trial is rolled back (undo.h). */
-    int (*write)(const void *value, fc_grow *out); /* copies; 0, or negative: no room in out */
-    /* A picture: the same bytes, added piece by piece while the value changes. Of those beyond PICTURE_MIN bytes; one
-     * at a time, and free is false until it ends. 1: there is more; 0: that was all; negative: no room in out. */
-    void (*picture_begin)(void *value);
-    int (*picture_write)(void *value, size_t bytes, fc_grow *out);
-    void (*picture_end)(void *value);
-    void *(*read)(const char *p, size_t n, const fc_hash_key *key); /* NULL: damaged */
+    /* Returns a size that depends only on the contents, so that replicas agree on memory use. */
+    uint64_t (*bytes)(const void *value);
+    void *(*clone)(const void *value); /* Implements COPY. */
+    void (*track)(void *value);        /* Makes changes reversible until the trial is rolled back (undo.h). */
+    int (*write)(const void *value, fc_grow *out); /* Serializes the value. Returns 0, or -1 if `out` cannot grow. */
+    /* A view produces the same bytes as `write`, but incrementally while the value changes. It is used for values over
+     * VIEW_MIN bytes. A value has at most one view, and `free` returns false until it ends. view_write returns 1
+     * if more remains, 0 when done, or -1 if `out` cannot grow. */
+    void (*view_begin)(void *value);
+    int (*view_write)(void *value, size_t bytes, fc_grow *out);
+    void (*view_end)(void *value);
+    void *(*read)(const char *p, size_t n, const fc_hash_key *key); /* Returns NULL if the data is corrupt. */
     const char *(*encoding)(const void *value);                     /* OBJECT ENCODING */
 } collection_ops;
 
-extern const collection_ops list_ops, set_ops, zset_ops, hash_ops, stream_ops;
+extern const collection_ops ks_list_ops, ks_set_ops, ks_zset_ops, ks_hash_ops, ks_stream_ops;
 
-/* --- arguments and answers, as Redis words them (answers.c) */
+/* --- Redis-compatible argument parsing and replies (reply.c) ------------------------------------------------------ */
 
-bool read_integer(fc_slice text, int64_t *v); /* false: "value is not an integer or out of range" is for the caller */
-bool read_double(fc_slice text, double *v);
-/* Like read_double, but also accepts an empty string, leading spaces, overflow and underflow, as Redis does in ranges.
+bool ks_read_integer(fc_slice text, int64_t *v); /* On failure, the caller writes the error reply. */
+bool ks_read_double(fc_slice text, double *v);
+/* Like ks_read_double, but also accepts an empty string, leading spaces, overflow and underflow, as Redis does in
+ * ranges.
  */
-bool read_lenient_double(fc_slice text, double *v);
-bool is_word(fc_slice text, const char *word); /* in any case */
-void say_ok(fc_resp_out *out);
-void say_wrong_type(fc_resp_out *out);
-void say_not_integer(fc_resp_out *out);
-void say_not_float(fc_resp_out *out);
-void say_syntax(fc_resp_out *out);
-void say_null(fc_resp_out *out);
-void say_zero(fc_resp_out *out);
-void say_empty_array(fc_resp_out *out);
-void say_error(fc_resp_out *out, const char *text); /* "ERR ..." */
+bool ks_read_lenient_double(fc_slice text, double *v);
+bool ks_is_word(fc_slice text, const char *word); /* Case-insensitive. */
+void ks_reply_ok(fc_resp_out *out);
+void ks_reply_wrong_type(fc_resp_out *out);
+void ks_reply_not_integer(fc_resp_out *out);
+void ks_reply_not_float(fc_resp_out *out);
+void ks_reply_syntax(fc_resp_out *out);
+void ks_reply_null(fc_resp_out *out);
+void ks_reply_zero(fc_resp_out *out);
+void ks_reply_empty_array(fc_resp_out *out);
+void ks_reply_error(fc_resp_out *out, const char *text); /* `text` includes the error code, such as "ERR". */
 
-/* Of INCRBYFLOAT and HINCRBYFLOAT. */
-bool read_long_double(fc_slice text, long double *v);
+/* Parsing and formatting for INCRBYFLOAT and HINCRBYFLOAT. */
+bool ks_read_long_double(fc_slice text, long double *v);
 #define LONG_DOUBLE_MAX 5120u
-size_t write_long_double(char out[LONG_DOUBLE_MAX], long double v);
+size_t ks_write_long_double(char out[LONG_DOUBLE_MAX], long double v);
 
-/* --- scan.c: SCAN, and what HSCAN, SSCAN and ZSCAN share with it */
+/* --- scan.c: helpers shared by SCAN, HSCAN, SSCAN and ZSCAN ------------------------------------------------------- */
 
-/* False: answered with "invalid cursor". */
-bool read_cursor(fc_slice text, uint64_t *cursor, fc_resp_out *out);
+/* Parses a scan cursor. On failure, replies with "invalid cursor" and returns false. */
+bool ks_read_cursor(fc_slice text, uint64_t *cursor, fc_resp_out *out);
 typedef struct scan_options {
-    bool all; /* there is no pattern, or only "*" */
+    bool all; /* The pattern is absent or "*". */
     fc_slice pattern;
-    uint64_t count; /* items to look at; 10 */
-    fc_slice type;  /* of SCAN alone; n: 0: any */
+    uint64_t count; /* Number of items to examine; 10 by default. */
+    fc_slice type;  /* SCAN's TYPE filter; empty matches all types. */
 } scan_options;
-/* [MATCH pattern] [COUNT n], and [TYPE t] where `types`, from args[at] on. False: answered with what is wrong. */
-bool read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool types, scan_options *o, fc_resp_out *out);
-/* The next cursor and the head of an array of so many items, which follow. */
-void say_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items);
+/* Parses MATCH, COUNT and, if `types` is set, TYPE, starting at args[at]. Returns false after an error reply. */
+bool ks_read_scan_options(const fc_slice *args, uint32_t argc, uint32_t at, bool types, scan_options *o,
+                          fc_resp_out *out);
+/* Writes the next cursor and the header of an array of `items` elements. */
+void ks_reply_scanned(fc_resp_out *out, uint64_t cursor, uint64_t items);
 
-/* --- commands of each file, ended by one without a name */
+/* --- command tables, each terminated by an entry with a NULL name ------------------------------------------------- */
 
 #define ONE_KEY .first_key = 1, .last_key = 1, .key_step = 1
 #define ALL_KEYS .first_key = 1, .last_key = -1, .key_step = 1
-extern const fc_command string_commands[], string_part_commands[], number_commands[], lcs_commands[], key_commands[],
-    expire_commands[], scan_commands[], order_commands[], sort_commands[], hash_commands[], list_commands[],
-    set_commands[], zset_commands[], stream_commands[];
+extern const fc_command ks_string_commands[], ks_string_range_commands[], ks_number_commands[], ks_lcs_commands[],
+    ks_key_commands[], ks_expire_commands[], ks_scan_commands[], ks_keyrange_commands[], ks_sort_commands[],
+    ks_hash_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[], ks_stream_commands[];
 
 #endif

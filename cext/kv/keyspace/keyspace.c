@@ -3,11 +3,11 @@
 #include "entry.h"
 #include "stream.h"
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
 {
-    fc_keyspace *k = take_memory(sizeof *k);
+    fc_keyspace *k = ks_malloc(sizeof *k);
     memset(k, 0, sizeof *k);
     k->options = *options;
     k->key = (fc_hash_key){options->seed[0], options->seed[1]};
@@ -23,16 +23,16 @@ void fc_keyspace_free(fc_keyspace *k)
     if (k == NULL)
         return;
     fc_keyspace_trial_rollback(k);
-    fc_keyspace_copy_end(k);
-    order_end(k);
-    flush_all(k);
-    while (give_back(k, UINT32_MAX / 2))
+    fc_keyspace_snapshot_end(k);
+    ks_index_drop(k);
+    ks_flush_all(k);
+    while (ks_lazy_free_step(k, UINT32_MAX / 2))
         ;
     table_drop_last(&k->t);
     fc_grow_reset(&k->ready, 0);
     fc_grow_reset(&k->parts, 0);
     fc_grow_reset(&k->trial.log, 0);
-    free(k->dying);
+    free(k->lazy_free);
     free(k);
 }
 
@@ -44,7 +44,7 @@ void fc_keyspace_listen(fc_keyspace *k, const fc_keyspace_ops *ops, void *owner)
 
 static uint64_t bytes_of(const fc_keyspace *k)
 {
-    return k->t.bytes + (k->order.on ? fc_skiplist_bytes(&k->order.list) : 0);
+    return k->t.bytes + (k->key_index.on ? fc_skiplist_bytes(&k->key_index.list) : 0);
 }
 
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
@@ -58,10 +58,10 @@ fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
     return s;
 }
 
-/* --- running ------------------------------------------------------------------------------------------------------ */
+/* --- command execution -------------------------------------------------------------------------------------------- */
 
-/* Keys are told after the command, and from a copy: who hears may run commands. */
-static void tell_ready(fc_keyspace *k)
+/* Detaches the list of ready keys before notifying the owner, because the callback may execute commands. */
+static void notify_ready(fc_keyspace *k)
 {
     fc_grow ready = k->ready;
     fc_grow_init(&k->ready, SIZE_MAX);
@@ -81,27 +81,27 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
         if (call->now_ms != k->now_ms)
             fc_keyspace_set_time(k, call->now_ms);
         k->index = call->index;
-        if (FC_UNLIKELY(k->dying_n > 0 || k->flushed != NULL))
-            give_back(k, 16);
+        if (FC_UNLIKELY(k->lazy_free_n > 0 || k->flushed != NULL))
+            ks_lazy_free_step(k, 16);
         if (FC_UNLIKELY(k->t.bytes > call->memory.soft) && (c->flags & FC_COMMAND_GROWS) && !call->waited &&
-            exceeds_limit(k, 0, call->memory.soft)) {
-            say_error(out, FC_KEYSPACE_FULL);
+            ks_exceeds_limit(k, 0, call->memory.soft)) {
+            ks_reply_error(out, FC_KEYSPACE_FULL);
             return 0;
         }
     }
-    k->counts = c->flags & FC_COMMAND_READS;
+    k->count_lookups = c->flags & FC_COMMAND_READS;
     int waits = c->run(k, args, argc, call, out);
-    k->counts = false;
+    k->count_lookups = false;
     if (FC_UNLIKELY(k->ready.len > 0))
-        tell_ready(k);
+        notify_ready(k);
     return waits;
 }
 
 int fc_keyspace_get(fc_keyspace *k, fc_slice key, uint64_t now_ms, fc_slice *value)
 {
-    k->counts = true;
-    entry *e = find_at(k, key, now_ms);
-    k->counts = false;
+    k->count_lookups = true;
+    entry *e = ks_find_at(k, key, now_ms);
+    k->count_lookups = false;
     *value = (fc_slice){NULL, 0};
     if (e == NULL)
         return 0;
@@ -113,13 +113,13 @@ int fc_keyspace_get(fc_keyspace *k, fc_slice key, uint64_t now_ms, fc_slice *val
 
 bool fc_keyspace_full(const fc_keyspace *k) { return k->options.memory_max && bytes_of(k) > k->options.memory_max; }
 
-void fc_keyspace_warm(const fc_keyspace *k, const fc_slice *keys, uint32_t count)
+void fc_keyspace_prefetch(const fc_keyspace *k, const fc_slice *keys, uint32_t count)
 {
     uint64_t hashes[16];
     for (uint32_t done = 0, n; done < count; done += n) {
         for (n = 0; n < FC_ARRAY_LEN(hashes) && done + n < count; n++)
             hashes[n] = fc_hash(&k->key, keys[done + n].p, keys[done + n].n);
-        table_fetch(&k->t, hashes, n);
+        table_prefetch(&k->t, hashes, n);
     }
 }
 
@@ -127,20 +127,20 @@ uint64_t fc_keyspace_index(const fc_keyspace *k) { return k->index; }
 
 uint64_t fc_keyspace_version(fc_keyspace *k, fc_slice key, uint64_t now_ms)
 {
-    entry *e = find_at(k, key, now_ms);
+    entry *e = ks_find_at(k, key, now_ms);
     return e != NULL ? e->version : 0;
 }
 
-/* Commands are grouped by the type they are about. */
-bool fc_keyspace_suits(fc_keyspace *k, const fc_command *c, fc_slice key, uint64_t now_ms)
+/* A command's group names the type that it operates on. */
+bool fc_keyspace_type_matches(fc_keyspace *k, const fc_command *c, fc_slice key, uint64_t now_ms)
 {
-    const entry *e = find_at(k, key, now_ms);
-    return e != NULL && strcmp(c->group, e->type == KV_ZSET ? "sorted-set" : type_name(e->type)) == 0;
+    const entry *e = ks_find_at(k, key, now_ms);
+    return e != NULL && strcmp(c->group, e->type == KV_ZSET ? "sorted-set" : ks_type_name(e->type)) == 0;
 }
 
 size_t fc_keyspace_last_id(fc_keyspace *k, fc_slice key, uint64_t now_ms, char out[FC_STREAM_ID_TEXT_MAX])
 {
-    const entry *e = find_at(k, key, now_ms);
+    const entry *e = ks_find_at(k, key, now_ms);
     return stream_id_write(out, e != NULL && e->type == KV_STREAM ? stream_last(e->value) : STREAM_ID_MIN);
 }
 
@@ -150,7 +150,7 @@ void fc_keyspace_each_key(fc_keyspace *k, uint64_t now_ms, bool (*each)(void *ct
     do
         for (const bucket *b = bucket_at_position(&k->t, at, &at); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++)
-                if (!is_over(b->slot[i], time_of(k, now_ms)) && !each(ctx, entry_key(b->slot[i])))
+                if (!is_expired(b->slot[i], time_of(k, now_ms)) && !each(ctx, entry_key(b->slot[i])))
                     return;
     while (at != 0);
 }

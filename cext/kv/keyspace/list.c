@@ -3,24 +3,25 @@
 #include "stream.h"
 #include "undo.h"
 
-/* --- the array of packs */
+/* --- the array of packs ------------------------------------------------------------------------------------------- */
 
 static pack **pack_at(const list *l, uint32_t i) { return &l->packs[l->first + i]; }
 
-/* Packs from one on are moved by one, to make room for one or to close its gap; the shorter way. */
+/* Inserts a pack at index i, shifting the shorter side of the array. */
 static void link_pack(list *l, uint32_t i, pack *p)
 {
-    if (l->first == 0 || l->first + l->used == l->room) {
-        uint32_t room = l->used < l->room / 2 ? l->room : 2 * l->room + 1, first = (room - l->used) / 2;
+    if (l->first == 0 || l->first + l->used == l->capacity) {
+        uint32_t capacity = l->used < l->capacity / 2 ? l->capacity : 2 * l->capacity + 1,
+                 first = (capacity - l->used) / 2;
         pack **packs = l->packs;
-        if (room > l->room)
-            l->packs = take_memory(room * sizeof *packs);
+        if (capacity > l->capacity)
+            l->packs = ks_malloc(capacity * sizeof *packs);
         if (l->used)
             memmove(l->packs + first, packs + l->first, l->used * sizeof *packs);
-        if (room > l->room)
+        if (capacity > l->capacity)
             free(packs);
         l->first = first;
-        l->room = room;
+        l->capacity = capacity;
     }
     pack **at = pack_at(l, i);
     if (i < l->used / 2) {
@@ -70,8 +71,8 @@ static void add_pack(list *l, uint32_t i, pack *p)
     }
 }
 
-/* One of two owners does not need it any more. */
-static void leave_pack(pack *p)
+/* Releases one reference to a pack, which the list may share with a snapshot view. */
+static void release_pack(pack *p)
 {
     if (p->shared)
         p->shared = false;
@@ -84,13 +85,13 @@ static pack **own_pack(list *l, uint32_t i)
 {
     pack **at = pack_at(l, i);
     if (FC_UNLIKELY(l->tracked) && !(*at)->scratch) {
-        undo_add((undo_record){undo_own_pack, l, *at, i}, (*at)->room);
+        undo_add((undo_record){undo_own_pack, l, *at, i}, (*at)->capacity);
         *at = pack_clone(*at);
         (*at)->scratch = true;
     } else if ((*at)->shared) {
-        pack *mine = pack_clone(*at);
-        leave_pack(*at);
-        *at = mine;
+        pack *clone = pack_clone(*at);
+        release_pack(*at);
+        *at = clone;
     }
     return at;
 }
@@ -101,17 +102,17 @@ static void drop_pack(list *l, uint32_t i)
     l->bytes -= pack_used(p);
     l->count -= p->count;
     if (FC_UNLIKELY(l->tracked))
-        undo_add((undo_record){undo_drop_pack, l, p, i}, p->room);
+        undo_add((undo_record){undo_drop_pack, l, p, i}, p->capacity);
     else
-        leave_pack(p);
+        release_pack(p);
     unlink_pack(l, i);
 }
 
-/* --- items */
+/* --- items -------------------------------------------------------------------------------------------------------- */
 
 list *list_new(void)
 {
-    list *l = take_memory(sizeof *l);
+    list *l = ks_malloc(sizeof *l);
     *l = (list){0};
     return l;
 }
@@ -130,19 +131,19 @@ static void remove_from(list *l, uint32_t i, uint32_t from, uint32_t to, uint32_
     pack_remove(own_pack(l, i), from, to, count);
 }
 
-static bool has_room(const list *l, uint32_t i, fc_slice text)
+static bool fits_in_pack(const list *l, uint32_t i, fc_slice text)
 {
     return pack_used(*pack_at(l, i)) + pack_cost(text.n) <= LIST_PACK;
 }
 
-/* Between packs i - 1 and i: into one of them, or one of its own. */
+/* Inserts an item between packs i - 1 and i: into either one if it fits, otherwise into a new pack. */
 static void insert_between(list *l, uint32_t i, fc_slice text)
 {
-    if (i > 0 && has_room(l, i - 1, text)) {
+    if (i > 0 && fits_in_pack(l, i - 1, text)) {
         insert_in(l, i - 1, (*pack_at(l, i - 1))->end, text);
         return;
     }
-    if (i == l->used || !has_room(l, i, text))
+    if (i == l->used || !fits_in_pack(l, i, text))
         add_pack(l, i, pack_new());
     insert_in(l, i, (*pack_at(l, i))->begin, text);
 }
@@ -158,19 +159,19 @@ fc_slice list_end(const list *l, bool back)
 void list_drop_end(list *l, bool back)
 {
     const pack *p = *pack_at(l, back ? l->used - 1 : 0);
-    list_remove(l, (list_place){back ? l->used - 1 : 0, back ? pack_before(p, p->end) : p->begin});
+    list_remove(l, (list_pos){back ? l->used - 1 : 0, back ? pack_before(p, p->end) : p->begin});
 }
 
 void list_trim(list *l, uint64_t from, uint64_t to)
 {
-    for (uint64_t behind = l->count - to; behind > 0;) {
+    for (uint64_t excess = l->count - to; excess > 0;) {
         pack *p = *pack_at(l, l->used - 1);
-        if (p->count <= behind) {
-            behind -= p->count;
+        if (p->count <= excess) {
+            excess -= p->count;
             drop_pack(l, l->used - 1);
         } else {
-            remove_from(l, l->used - 1, pack_place(p, p->count - (uint32_t)behind), p->end, (uint32_t)behind);
-            behind = 0;
+            remove_from(l, l->used - 1, pack_offset(p, p->count - (uint32_t)excess), p->end, (uint32_t)excess);
+            excess = 0;
         }
     }
     while (from > 0) {
@@ -179,44 +180,44 @@ void list_trim(list *l, uint64_t from, uint64_t to)
             from -= p->count;
             drop_pack(l, 0);
         } else {
-            remove_from(l, 0, p->begin, pack_place(p, (uint32_t)from), (uint32_t)from);
+            remove_from(l, 0, p->begin, pack_offset(p, (uint32_t)from), (uint32_t)from);
             from = 0;
         }
     }
 }
 
-list_place list_seek(const list *l, uint64_t index)
+list_pos list_seek(const list *l, uint64_t index)
 {
     uint32_t i;
     if (index <= l->count / 2) {
         for (i = 0; index >= (*pack_at(l, i))->count && i + 1 < l->used; i++)
             index -= (*pack_at(l, i))->count;
     } else {
-        uint64_t behind = l->count - index; /* items from there to the end */
-        for (i = l->used - 1; behind > (*pack_at(l, i))->count; i--)
-            behind -= (*pack_at(l, i))->count;
-        index = (*pack_at(l, i))->count - behind;
+        uint64_t from_end = l->count - index; /* Items from `index` to the end. */
+        for (i = l->used - 1; from_end > (*pack_at(l, i))->count; i--)
+            from_end -= (*pack_at(l, i))->count;
+        index = (*pack_at(l, i))->count - from_end;
     }
-    return (list_place){i, pack_place(*pack_at(l, i), (uint32_t)index)};
+    return (list_pos){i, pack_offset(*pack_at(l, i), (uint32_t)index)};
 }
 
-fc_slice list_get(const list *l, list_place where) { return pack_get(*pack_at(l, where.pack), where.at, NULL); }
+fc_slice list_get(const list *l, list_pos where) { return pack_get(*pack_at(l, where.pack), where.at, NULL); }
 
-/* A place at the end of a pack is the beginning of the next one. */
-static list_place settled(const list *l, list_place where)
+/* Converts a position at the end of a pack to the start of the next pack. */
+static list_pos normalize_pos(const list *l, list_pos where)
 {
     if (where.pack + 1 < l->used && where.at == (*pack_at(l, where.pack))->end)
-        return (list_place){where.pack + 1, (*pack_at(l, where.pack + 1))->begin};
+        return (list_pos){where.pack + 1, (*pack_at(l, where.pack + 1))->begin};
     return where;
 }
 
-list_place list_after(const list *l, list_place where)
+list_pos list_after(const list *l, list_pos where)
 {
     pack_get(*pack_at(l, where.pack), where.at, &where.at);
-    return settled(l, where);
+    return normalize_pos(l, where);
 }
 
-list_place list_before(const list *l, list_place where)
+list_pos list_before(const list *l, list_pos where)
 {
     if (where.at == (*pack_at(l, where.pack))->begin) {
         if (where.pack == 0)
@@ -228,24 +229,24 @@ list_place list_before(const list *l, list_place where)
     return where;
 }
 
-void list_insert(list *l, list_place where, fc_slice text)
+void list_insert(list *l, list_pos where, fc_slice text)
 {
-    if (has_room(l, where.pack, text)) {
+    if (fits_in_pack(l, where.pack, text)) {
         insert_in(l, where.pack, where.at, text);
         return;
     }
     pack **p = own_pack(l, where.pack);
-    bool behind = where.at > (*p)->begin;
-    if (behind && where.at < (*p)->end) {
+    bool after = where.at > (*p)->begin;
+    if (after && where.at < (*p)->end) {
         uint32_t index = 0;
         for (uint32_t at = (*p)->begin; at < where.at; index++)
             pack_get(*p, at, &at);
         add_pack(l, where.pack + 1, pack_split(p, where.at, index));
     }
-    insert_between(l, where.pack + behind, text);
+    insert_between(l, where.pack + after, text);
 }
 
-void list_set(list *l, list_place where, fc_slice text)
+void list_set(list *l, list_pos where, fc_slice text)
 {
     fc_slice old = list_get(l, where);
     const pack *p = *pack_at(l, where.pack);
@@ -258,7 +259,7 @@ void list_set(list *l, list_place where, fc_slice text)
     list_insert(l, where, text);
 }
 
-list_place list_remove(list *l, list_place where)
+list_pos list_remove(list *l, list_pos where)
 {
     uint32_t next, before = where.at - (*pack_at(l, where.pack))->begin;
     pack_get(*pack_at(l, where.pack), where.at, &next);
@@ -266,21 +267,21 @@ list_place list_remove(list *l, list_place where)
     const pack *p = *pack_at(l, where.pack);
     where.at = p->begin + before;
     if (p->count > 0)
-        return settled(l, where);
+        return normalize_pos(l, where);
     drop_pack(l, where.pack);
     if (where.pack < l->used)
         where.at = (*pack_at(l, where.pack))->begin;
     else if (l->used > 0)
-        where = (list_place){l->used - 1, (*pack_at(l, l->used - 1))->end};
+        where = (list_pos){l->used - 1, (*pack_at(l, l->used - 1))->end};
     return where;
 }
 
-/* --- for entry.c */
+/* --- collection_ops ----------------------------------------------------------------------------------------------- */
 
 static bool free_list(void *value, uint32_t items)
 {
     list *l = value;
-    if (l->picture)
+    if (l->view)
         return false;
     while (l->used > 0) {
         drop_pack(l, l->used - 1);
@@ -321,7 +322,7 @@ static void undo_track(const undo_record *r)
 static void track_list(void *value)
 {
     list *l = value;
-    undo_add((undo_record){undo_track, l, memcpy(take_memory(sizeof *l), l, sizeof *l), 0}, sizeof *l);
+    undo_add((undo_record){undo_track, l, memcpy(ks_malloc(sizeof *l), l, sizeof *l), 0}, sizeof *l);
     l->tracked = true;
 }
 
@@ -334,42 +335,42 @@ static int write_list(const void *value, fc_grow *out)
     return 0;
 }
 
-/* The packs as they are; the list clones those that it changes. */
-struct list_picture {
+/* The packs at the start of the snapshot. The list copies them on write. */
+struct list_view {
     uint32_t used, at;
     pack *packs[];
 };
 
-static void begin_picture(void *value)
+static void begin_view(void *value)
 {
     list *l = value;
-    l->picture = take_memory(sizeof *l->picture + l->used * sizeof(pack *));
-    l->picture->used = l->used;
-    l->picture->at = 0;
+    l->view = ks_malloc(sizeof *l->view + l->used * sizeof(pack *));
+    l->view->used = l->used;
+    l->view->at = 0;
     for (uint32_t i = 0; i < l->used; i++) {
-        l->picture->packs[i] = *pack_at(l, i);
-        l->picture->packs[i]->shared = true;
+        l->view->packs[i] = *pack_at(l, i);
+        l->view->packs[i]->shared = true;
     }
 }
 
-static int write_picture(void *value, size_t bytes, fc_grow *out)
+static int write_view(void *value, size_t bytes, fc_grow *out)
 {
-    list_picture *p = ((list *)value)->picture;
+    list_view *p = ((list *)value)->view;
     for (size_t begin = out->len; p->at < p->used && out->len - begin < bytes; p->at++) {
         if (!pack_write(p->packs[p->at], out))
             return -1;
-        leave_pack(p->packs[p->at]);
+        release_pack(p->packs[p->at]);
     }
     return p->at < p->used;
 }
 
-static void end_picture(void *value)
+static void end_view(void *value)
 {
     list *l = value;
-    for (; l->picture->at < l->picture->used; l->picture->at++)
-        leave_pack(l->picture->packs[l->picture->at]);
-    free(l->picture);
-    l->picture = NULL;
+    for (; l->view->at < l->view->used; l->view->at++)
+        release_pack(l->view->packs[l->view->at]);
+    free(l->view);
+    l->view = NULL;
 }
 
 static void *read_list(const char *p, size_t n, const fc_hash_key *key)
@@ -407,7 +408,7 @@ static const char *encoding_of_stream(const void *value)
 
 #define LIST_OPS                                                                                              \
     .free = free_list, .bytes = bytes_of_list, .clone = clone_list, .track = track_list, .write = write_list, \
-    .picture_begin = begin_picture, .picture_write = write_picture, .picture_end = end_picture
+    .view_begin = begin_view, .view_write = write_view, .view_end = end_view
 
-const collection_ops list_ops = {LIST_OPS, .read = read_list, .encoding = encoding_of_list};
-const collection_ops stream_ops = {LIST_OPS, .read = stream_read, .encoding = encoding_of_stream};
+const collection_ops ks_list_ops = {LIST_OPS, .read = read_list, .encoding = encoding_of_list};
+const collection_ops ks_stream_ops = {LIST_OPS, .read = stream_read, .encoding = encoding_of_stream};

@@ -1,53 +1,52 @@
-/* list.h - strings in a row: packs of about LIST_PACK bytes, and an array of them.
+/* A list of strings, stored as an array of packs of about LIST_PACK bytes each.
  *
- * Both ends are cheap, and the middle costs a walk over the packs' counts and one in a pack. The array has room
- * before and behind what it holds, as a pack does. A list of chained packs (Redis' quicklist) lost: walking waits for
- * memory at each of them, while the processor fetches the counts of an array's packs side by side.
- */
+ * The array has spare capacity at both ends, so pushes and pops are cheap. Access by index scans the pack counts and
+ * then one pack. A linked list of packs (Redis' quicklist) was slower: its cache misses are serial, while those of an
+ * array overlap. */
 #ifndef FC_KV_KEYSPACE_LIST_H
 #define FC_KV_KEYSPACE_LIST_H
 
 #include "pack.h"
 
-#define LIST_PACK 4096u /* bytes; an item that is longer has a pack of its own */
+#define LIST_PACK 4096u /* Target pack size in bytes. A longer item gets its own pack. */
 
-typedef struct list_picture list_picture;
+typedef struct list_view list_view;
 
 typedef struct list {
     pack **packs;
-    uint32_t first, used, room;
+    uint32_t first, used, capacity;
     bool tracked; /* Changes go to the undo log (undo.h). */
     uint64_t count;
-    uint64_t bytes;        /* of all packs' entries */
-    list_picture *picture; /* NULL: nobody writes one */
+    uint64_t bytes;  /* Total size of the entries in all packs. */
+    list_view *view; /* NULL unless a snapshot is serializing the list. */
 } list;
 
-/* Where an item lies, until the next change. At the end of a list: the position behind its last item. */
-typedef struct list_place {
-    uint32_t pack; /* from the first one used */
+/* The position of an item, or of the end of the list. Valid until the next modification. */
+typedef struct list_pos {
+    uint32_t pack; /* Pack index, relative to list.first. */
     uint32_t at;
-} list_place;
+} list_pos;
 
 list *list_new(void);
 
 void list_push(list *l, bool back, fc_slice text);
-/* An item at an end, and away with it. REQUIRES (all of these): there is one. */
+/* These functions return or remove the first item, or the last if `back` is set. The list must not be empty. */
 fc_slice list_end(const list *l, bool back);
 void list_drop_end(list *l, bool back);
-/* All but the items from .. to - 1. */
+/* Keeps only the items with indexes in [from, to). */
 void list_trim(list *l, uint64_t from, uint64_t to);
 
 /* REQUIRES: index <= l->count. */
-list_place list_seek(const list *l, uint64_t index);
-fc_slice list_get(const list *l, list_place where);
-/* The place behind this item, or before this place; the caller counts. */
-list_place list_after(const list *l, list_place where);
-list_place list_before(const list *l, list_place where);
+list_pos list_seek(const list *l, uint64_t index);
+fc_slice list_get(const list *l, list_pos where);
+/* These functions return the next or previous position. The caller must stay within the list. */
+list_pos list_after(const list *l, list_pos where);
+list_pos list_before(const list *l, list_pos where);
 
-/* Before the item there. */
-void list_insert(list *l, list_place where, fc_slice text);
-void list_set(list *l, list_place where, fc_slice text);
-/* Returns where the item behind it is now. */
-list_place list_remove(list *l, list_place where);
+/* Inserts `text` before the item at `where`. */
+void list_insert(list *l, list_pos where, fc_slice text);
+void list_set(list *l, list_pos where, fc_slice text);
+/* Removes an item and returns the new position of its successor. */
+list_pos list_remove(list *l, list_pos where);
 
 #endif

@@ -8,7 +8,7 @@
 #include "internal.h"
 #include "undo.h"
 
-/* n (not 0) without its highest bit: the bucket that bucket n was part of. */
+/* Returns the bucket that bucket n (n > 0) was split from: n without its highest bit. */
 static uint32_t parent_of(uint32_t n) { return n & ~(1u << (31 - __builtin_clz(n))); }
 
 static uint32_t bucket_of(const members *t, uint32_t hash)
@@ -22,7 +22,7 @@ static uint32_t hash_of(const members *t, fc_slice name) { return (uint32_t)fc_h
 
 members *members_new(const fc_hash_key *key)
 {
-    members *t = take_memory(sizeof *t);
+    members *t = ks_malloc(sizeof *t);
     *t = (members){.key = key};
     return t;
 }
@@ -38,7 +38,7 @@ member *members_find(const members *t, fc_slice name)
     return m;
 }
 
-/* Where the chain of a member's bucket points at it, or ends. */
+/* Returns the link that points to `m` in its bucket's chain, or the chain's final NULL link. */
 static member **link_of(const members *t, uint32_t hash, const member *m)
 {
     member **link = &members_slot(t, bucket_of(t, hash))->chain;
@@ -49,32 +49,33 @@ static member **link_of(const members *t, uint32_t hash, const member *m)
 
 static void grow(members *t)
 {
-    uint32_t pieces = (t->room + MEMBER_SLOTS - 1) / MEMBER_SLOTS;
-    if (t->room < MEMBER_SLOTS) {
-        if (t->room == 0)
-            t->pieces = take_memory(sizeof *t->pieces), t->pieces[0] = NULL;
-        t->room = t->room ? 2 * t->room : 1; /* one long value is enough to make a hash a table */
-        t->pieces[0] = resize_memory(t->pieces[0], t->room * sizeof **t->pieces);
+    uint32_t segments = (t->capacity + MEMBER_SLOTS - 1) / MEMBER_SLOTS;
+    if (t->capacity < MEMBER_SLOTS) {
+        if (t->capacity == 0)
+            t->segments = ks_malloc(sizeof *t->segments), t->segments[0] = NULL;
+        t->capacity = t->capacity ? 2 * t->capacity
+                                  : 1; /* Start small, because a single long value converts a hash to a table. */
+        t->segments[0] = ks_realloc(t->segments[0], t->capacity * sizeof **t->segments);
         return;
     }
-    if ((pieces & (pieces - 1)) == 0)
-        t->pieces = resize_memory(t->pieces, 2 * (size_t)pieces * sizeof *t->pieces);
-    t->pieces[pieces] = take_memory(MEMBER_SLOTS * sizeof **t->pieces);
-    t->room += MEMBER_SLOTS;
+    if ((segments & (segments - 1)) == 0)
+        t->segments = ks_realloc(t->segments, 2 * (size_t)segments * sizeof *t->segments);
+    t->segments[segments] = ks_malloc(MEMBER_SLOTS * sizeof **t->segments);
+    t->capacity += MEMBER_SLOTS;
 }
 
-/* A piece is kept in reserve, so that a member that comes and goes does not take and give one each time. */
+/* Keeps one spare segment, so that alternating inserts and removals do not allocate each time. */
 static void shrink(members *t)
 {
-    if (t->room > MEMBER_SLOTS && t->room - t->count >= 2 * MEMBER_SLOTS) {
-        t->room -= MEMBER_SLOTS;
-        free(t->pieces[t->room / MEMBER_SLOTS]);
+    if (t->capacity > MEMBER_SLOTS && t->capacity - t->count >= 2 * MEMBER_SLOTS) {
+        t->capacity -= MEMBER_SLOTS;
+        free(t->segments[t->capacity / MEMBER_SLOTS]);
     }
 }
 
 void members_add(members *t, member *m)
 {
-    if (t->count == t->room)
+    if (t->count == t->capacity)
         grow(t);
     m->hash = hash_of(t, member_name(m));
     m->at = t->count++;
@@ -101,8 +102,8 @@ void members_add(members *t, member *m)
 
 void members_remove(members *t, member *m)
 {
-    members_keep(t, m->at);
-    members_keep(t, t->count - 1);
+    members_save_for_view(t, m->at);
+    members_save_for_view(t, t->count - 1);
     *link_of(t, m->hash, m) = m->next;
     member_slot *last = members_slot(t, t->count - 1);
     last->member->at = m->at;
@@ -147,7 +148,7 @@ void members_replace(members *t, const member *old, member *m)
     *link_of(t, m->hash, old) = m;
 }
 
-/* --- copies */
+/* --- snapshots ---------------------------------------------------------------------------------------------------- */
 
 static bool write_count(uint32_t count, fc_grow *out)
 {
@@ -163,83 +164,83 @@ bool members_write(const members *t, member_writer *write, fc_grow *out)
     return written;
 }
 
-/* A member as it was, when it has changed since. */
-typedef struct kept {
+/* The serialized old state of a member that changed during a snapshot. */
+typedef struct saved_member {
     size_t n;
     char p[];
-} kept;
+} saved_member;
 
-struct members_picture {
-    uint32_t count; /* of members at that moment */
-    uint32_t at;    /* those before it are written */
+struct members_view {
+    uint32_t count; /* Member count when the view was created. */
+    uint32_t at;    /* Index of the next member to write. */
     member_writer *write;
-    kept **pieces[]; /* by place at that moment, as the table's own pieces; NULL: nothing there has changed */
+    saved_member **segments[]; /* Saved members by original index, segmented like the table. NULL means unchanged. */
 };
 
-void members_picture_begin(members *t, member_writer *write)
+void members_view_begin(members *t, member_writer *write)
 {
-    size_t n = sizeof *t->picture + (t->count / MEMBER_SLOTS + 1) * sizeof *t->picture->pieces;
-    t->picture = memset(take_memory(n), 0, n);
-    t->picture->count = t->count;
-    t->picture->write = write;
+    size_t n = sizeof *t->view + (t->count / MEMBER_SLOTS + 1) * sizeof *t->view->segments;
+    t->view = memset(ks_malloc(n), 0, n);
+    t->view->count = t->count;
+    t->view->write = write;
 }
 
-void members_keep(members *t, uint32_t at)
+void members_save_for_view(members *t, uint32_t at)
 {
-    members_picture *p = t->picture;
+    members_view *p = t->view;
     if (p == NULL || at < p->at || at >= p->count)
         return;
-    kept ***piece = &p->pieces[at / MEMBER_SLOTS];
-    if (*piece == NULL) {
-        *piece = take_memory(MEMBER_SLOTS * sizeof **piece);
-        memset(*piece, 0, MEMBER_SLOTS * sizeof **piece);
+    saved_member ***segment = &p->segments[at / MEMBER_SLOTS];
+    if (*segment == NULL) {
+        *segment = ks_malloc(MEMBER_SLOTS * sizeof **segment);
+        memset(*segment, 0, MEMBER_SLOTS * sizeof **segment);
     }
-    kept **k = &(*piece)[at % MEMBER_SLOTS];
+    saved_member **k = &(*segment)[at % MEMBER_SLOTS];
     if (*k != NULL)
         return;
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX);
     if (!p->write(members_at(t, at), &text))
         fc_out_of_memory(0);
-    *k = take_memory(sizeof **k + text.len);
+    *k = ks_malloc(sizeof **k + text.len);
     (*k)->n = text.len;
     memcpy((*k)->p, text.p, text.len);
     fc_grow_reset(&text, 0);
 }
 
-int members_picture_write(members *t, size_t bytes, fc_grow *out)
+int members_view_write(members *t, size_t bytes, fc_grow *out)
 {
-    members_picture *p = t->picture;
+    members_view *p = t->view;
     size_t begin = out->len;
     if (p->at == 0 && !write_count(p->count, out))
         return -1;
     do {
-        kept **piece = p->pieces[p->at / MEMBER_SLOTS], *k = piece ? piece[p->at % MEMBER_SLOTS] : NULL;
+        saved_member **segment = p->segments[p->at / MEMBER_SLOTS], *k = segment ? segment[p->at % MEMBER_SLOTS] : NULL;
         if (!(k ? fc_grow_add(out, k->p, k->n) : p->write(members_at(t, p->at), out)))
             return -1;
         if (k) {
             free(k);
-            piece[p->at % MEMBER_SLOTS] = NULL;
+            segment[p->at % MEMBER_SLOTS] = NULL;
         }
     } while (++p->at < p->count && out->len - begin < bytes);
     return p->at < p->count;
 }
 
-void members_picture_end(members *t)
+void members_view_end(members *t)
 {
-    members_picture *p = t->picture;
+    members_view *p = t->view;
     for (uint32_t i = 0; p && i <= p->count / MEMBER_SLOTS; i++) {
-        for (uint32_t at = 0; p->pieces[i] && at < MEMBER_SLOTS; at++)
-            free(p->pieces[i][at]);
-        free(p->pieces[i]);
+        for (uint32_t at = 0; p->segments[i] && at < MEMBER_SLOTS; at++)
+            free(p->segments[i][at]);
+        free(p->segments[i]);
     }
     free(p);
-    t->picture = NULL;
+    t->view = NULL;
 }
 
 bool members_free(members *t, uint32_t items)
 {
-    if (t->picture)
+    if (t->view)
         return false;
     while (t->count > 0) {
         free(members_at(t, --t->count));
@@ -247,9 +248,9 @@ bool members_free(members *t, uint32_t items)
         if (--items == 0)
             return false;
     }
-    for (uint32_t i = 0; i < t->room; i += MEMBER_SLOTS)
-        free(t->pieces[i / MEMBER_SLOTS]);
-    free(t->pieces);
+    for (uint32_t i = 0; i < t->capacity; i += MEMBER_SLOTS)
+        free(t->segments[i / MEMBER_SLOTS]);
+    free(t->segments);
     free(t);
     return true;
 }

@@ -3,7 +3,7 @@
 #include "fc/base/event.h"
 #include "internal.h"
 
-void *take_memory(size_t n)
+void *ks_malloc(size_t n)
 {
     void *p = malloc(n);
     if (FC_UNLIKELY(p == NULL))
@@ -11,7 +11,7 @@ void *take_memory(size_t n)
     return p;
 }
 
-void *resize_memory(void *p, size_t n)
+void *ks_realloc(void *p, size_t n)
 {
     p = realloc(p, n);
     if (FC_UNLIKELY(p == NULL))

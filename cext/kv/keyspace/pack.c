@@ -6,20 +6,20 @@
 #define CAPACITY_MAX ((1u << 30) - 24) /* The largest item has FC_STRING_MAX bytes and a pack of its own. */
 
 /* Rounds the capacity up to malloc's size classes (16k - 8 bytes). */
-static pack *alloc_pack(uint32_t room)
+static pack *alloc_pack(uint32_t capacity)
 {
-    room = (room + 7) / 16 * 16 + 8;
-    pack *p = take_memory(sizeof *p + room);
-    *p = (pack){.room = room};
+    capacity = (capacity + 7) / 16 * 16 + 8;
+    pack *p = ks_malloc(sizeof *p + capacity);
+    *p = (pack){.capacity = capacity};
     return p;
 }
 
 pack *pack_new(void) { return alloc_pack(CAPACITY_MIN); }
 
 /* Copies `p` into a new pack of the given capacity, leaving `before` free bytes at the front. */
-static pack *copy_resized(const pack *p, uint32_t room, uint32_t before)
+static pack *copy_resized(const pack *p, uint32_t capacity, uint32_t before)
 {
-    pack *q = alloc_pack(room);
+    pack *q = alloc_pack(capacity);
     q->count = p->count;
     q->scratch = p->scratch;
     q->begin = before;
@@ -28,7 +28,7 @@ static pack *copy_resized(const pack *p, uint32_t room, uint32_t before)
     return q;
 }
 
-pack *pack_clone(const pack *p) { return copy_resized(p, p->room, p->begin); }
+pack *pack_clone(const pack *p) { return copy_resized(p, p->capacity, p->begin); }
 
 static uint32_t length_of(uint64_t v)
 {
@@ -57,7 +57,7 @@ uint32_t pack_before(const pack *p, uint32_t at)
     return at - size;
 }
 
-uint32_t pack_place(const pack *p, uint32_t index)
+uint32_t pack_offset(const pack *p, uint32_t index)
 {
     uint32_t at;
     if (index <= p->count / 2)
@@ -76,16 +76,16 @@ static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
     pack *p = *where;
     uint32_t used = pack_used(p), offset = at - p->begin;
     bool front = offset == 0 && p->count > 0;
-    if (front ? p->begin < n : p->room - p->end < n) {
-        uint32_t room = p->room;
-        if (room - used < n) {
+    if (front ? p->begin < n : p->capacity - p->end < n) {
+        uint32_t capacity = p->capacity;
+        if (capacity - used < n) {
             uint64_t wanted = (uint64_t)used + n + (used + n) / 4;
-            room = wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted;
-            *where = copy_resized(p, room, front ? room - used : 0);
+            capacity = wanted > CAPACITY_MAX ? CAPACITY_MAX : (uint32_t)wanted;
+            *where = copy_resized(p, capacity, front ? capacity - used : 0);
             free(p);
             p = *where;
         } else {
-            uint32_t begin = front ? room - used : 0;
+            uint32_t begin = front ? capacity - used : 0;
             memmove(p->bytes + begin, p->bytes + p->begin, used);
             p->begin = begin;
             p->end = begin + used;
@@ -129,8 +129,8 @@ void pack_remove(pack **where, uint32_t from, uint32_t to, uint32_t count)
         p->end -= to - from;
     }
     p->count -= count;
-    if (p->room > 4 * CAPACITY_MIN && pack_used(p) < p->room / 4) {
-        *where = copy_resized(p, p->room / 2, 0);
+    if (p->capacity > 4 * CAPACITY_MIN && pack_used(p) < p->capacity / 4) {
+        *where = copy_resized(p, p->capacity / 2, 0);
         free(p);
     }
 }
@@ -159,7 +159,7 @@ bool pack_write(const pack *p, fc_grow *out)
 }
 
 /* Returns whether the pack consists of exactly `count` well-formed entries. */
-static bool is_sound(const pack *p)
+static bool is_valid(const pack *p)
 {
     uint32_t at = p->begin, count = 0;
     for (; at < p->end; count++) {
@@ -188,7 +188,7 @@ pack *pack_read(const char **from, const char *end)
     memcpy(p->bytes, at, n);
     p->count = count;
     p->end = n;
-    if (!is_sound(p)) {
+    if (!is_valid(p)) {
         free(p);
         return NULL;
     }

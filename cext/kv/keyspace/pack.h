@@ -12,7 +12,7 @@
 typedef struct pack {
     uint32_t count;
     uint32_t begin, end; /* Range of bytes[] that the entries occupy. */
-    uint32_t room : 30;
+    uint32_t capacity : 30;
     uint32_t scratch : 1; /* A trial created it, so it may change without an undo record (undo.h). */
     uint32_t shared : 1;  /* A snapshot view also references the pack, so it must not change. */
     char bytes[];
@@ -46,7 +46,7 @@ static inline fc_slice pack_get(const pack *p, uint32_t at, uint32_t *next)
 /* Returns the offset of the entry that ends at `at`. REQUIRES: at > p->begin. */
 uint32_t pack_before(const pack *p, uint32_t at);
 /* Returns the offset of entry `index`, or p->end if index == p->count. */
-uint32_t pack_place(const pack *p, uint32_t index);
+uint32_t pack_offset(const pack *p, uint32_t index);
 
 /* Inserts an entry at offset `at`. `text` must not point into the pack. */
 void pack_insert(pack **p, uint32_t at, fc_slice text);

@@ -6,27 +6,27 @@
 
 static int compare_names(fc_slice a, fc_slice b)
 {
-    int order = memcmp(a.p, b.p, a.n < b.n ? a.n : b.n);
-    return order ? order : (a.n > b.n) - (a.n < b.n);
+    int cmp = memcmp(a.p, b.p, a.n < b.n ? a.n : b.n);
+    return cmp ? cmp : (a.n > b.n) - (a.n < b.n);
 }
 
-bool is_before(double score, fc_slice name, const edge *e)
+bool ranks_is_before(double score, fc_slice name, const zset_bound *e)
 {
-    if (e->by == THE_END)
+    if (e->by == AFTER_ALL)
         return true;
     if (e->by != BY_NAME && score != e->score)
         return score < e->score;
-    int order = e->by == BY_SCORE ? 0 : compare_names(name, e->name);
-    return order < 0 || (order == 0 && e->after);
+    int cmp = e->by == BY_SCORE ? 0 : compare_names(name, e->name);
+    return cmp < 0 || (cmp == 0 && e->after);
 }
 
 ranked *ranked_new(ranks *r, double score, fc_slice name)
 {
     uint32_t height = 1;
-    for (uint64_t chance = fc_hash_next(&r->chance); height < RANKS_HEIGHT && (chance & 3) == 0; chance >>= 2)
+    for (uint64_t rng = fc_hash_next(&r->rng); height < RANKS_HEIGHT && (rng & 3) == 0; rng >>= 2)
         height++;
     uint32_t names = (uint32_t)(offsetof(ranked, links) + height * sizeof(ranked_link));
-    ranked *m = take_memory(names + name.n);
+    ranked *m = ks_malloc(names + name.n);
     m->member = (member){.n = (uint32_t)name.n, .name = names};
     m->score = score;
     m->height = height;
@@ -35,50 +35,50 @@ ranked *ranked_new(ranks *r, double score, fc_slice name)
     return m;
 }
 
-/* The last links before an edge on each level, and how many members are before what each of them starts from. */
+/* The search path to a bound: on each level, the last link before the bound and the rank at which that link starts. */
 typedef struct path {
     ranked_link *links[RANKS_HEIGHT];
     uint32_t ranks[RANKS_HEIGHT];
     ranked *before;
 } path;
 
-static path path_to(ranks *r, const edge *e)
+static path path_to(ranks *r, const zset_bound *e)
 {
-    path way = {0};
+    path search = {0};
     ranked_link *links = r->head;
     uint32_t rank = 0;
     for (uint32_t level = RANKS_HEIGHT; level-- > 0;) {
-        for (ranked *m; (m = links[level].next) && is_before(m->score, member_name(&m->member), e);) {
-            rank += links[level].passes;
+        for (ranked *m; (m = links[level].next) && ranks_is_before(m->score, member_name(&m->member), e);) {
+            rank += links[level].span;
             links = m->links;
-            way.before = m;
+            search.before = m;
         }
-        way.links[level] = &links[level];
-        way.ranks[level] = rank;
+        search.links[level] = &links[level];
+        search.ranks[level] = rank;
     }
-    return way;
+    return search;
 }
 
-static edge edge_at(const ranked *m)
+static zset_bound bound_at(const ranked *m)
 {
-    return (edge){.by = BY_BOTH, .score = m->score, .name = member_name(&m->member)};
+    return (zset_bound){.by = BY_BOTH, .score = m->score, .name = member_name(&m->member)};
 }
 
 void ranks_add(ranks *r, ranked *m)
 {
-    edge e = edge_at(m);
-    path way = path_to(r, &e);
+    zset_bound e = bound_at(m);
+    path search = path_to(r, &e);
     for (uint32_t level = 0; level < RANKS_HEIGHT; level++) {
-        ranked_link *link = way.links[level];
-        uint32_t passes = way.ranks[0] - way.ranks[level]; /* members between the link's start and the new one */
+        ranked_link *link = search.links[level];
+        uint32_t span = search.ranks[0] - search.ranks[level]; /* members between the link's start and the new one */
         if (level >= m->height) {
-            link->passes++;
+            link->span++;
             continue;
         }
-        m->links[level] = (ranked_link){link->next, link->passes - passes};
-        *link = (ranked_link){m, passes + 1};
+        m->links[level] = (ranked_link){link->next, link->span - span};
+        *link = (ranked_link){m, span + 1};
     }
-    m->before = way.before;
+    m->before = search.before;
     if (m->links[0].next)
         m->links[0].next->before = m;
     else
@@ -87,14 +87,14 @@ void ranks_add(ranks *r, ranked *m)
 
 void ranks_remove(ranks *r, ranked *m)
 {
-    edge e = edge_at(m);
-    path way = path_to(r, &e);
+    zset_bound e = bound_at(m);
+    path search = path_to(r, &e);
     for (uint32_t level = 0; level < RANKS_HEIGHT; level++) {
-        ranked_link *link = way.links[level];
+        ranked_link *link = search.links[level];
         if (level < m->height)
-            *link = (ranked_link){m->links[level].next, link->passes + m->links[level].passes - 1};
+            *link = (ranked_link){m->links[level].next, link->span + m->links[level].span - 1};
         else
-            link->passes--;
+            link->span--;
     }
     if (m->links[0].next)
         m->links[0].next->before = m->before;
@@ -102,7 +102,7 @@ void ranks_remove(ranks *r, ranked *m)
         r->last = m->before;
 }
 
-uint32_t ranks_below(const ranks *r, const edge *e) { return path_to((ranks *)(uintptr_t)r, e).ranks[0]; }
+uint32_t ranks_below(const ranks *r, const zset_bound *e) { return path_to((ranks *)(uintptr_t)r, e).ranks[0]; }
 
 ranked *ranks_at(const ranks *r, uint32_t rank)
 {
@@ -110,8 +110,8 @@ ranked *ranks_at(const ranks *r, uint32_t rank)
     ranked *m = NULL;
     uint32_t left = rank + 1;
     for (uint32_t level = RANKS_HEIGHT; level-- > 0;)
-        while (links[level].next && links[level].passes <= left) {
-            left -= links[level].passes;
+        while (links[level].next && links[level].span <= left) {
+            left -= links[level].span;
             m = links[level].next;
             links = m->links;
         }

@@ -1,9 +1,7 @@
-/* ranks.h - members by score, then by name, each of whose place in the order can be told and found: a skip list (Pugh
- * 1990) whose links know how many members they pass.
+/* A skip list (Pugh 1990) ordered by score, then name. Links store their span, which allows lookups by rank.
  *
- * fc/ds/skiplist.h serves what many processes read: it has memory of its own for each list, one mapping at least, and a
- * bound on a key's length. Here are many lists, and members that a table (members.h) has already.
- */
+ * fc/ds/skiplist.h does not fit here: it needs a memory mapping per list and limits the key length. A keyspace has many
+ * sorted sets, whose nodes also belong to a member table. */
 #ifndef FC_KV_KEYSPACE_RANK_LIST_H
 #define FC_KV_KEYSPACE_RANK_LIST_H
 
@@ -15,11 +13,11 @@ typedef struct ranked ranked;
 
 typedef struct ranked_link {
     ranked *next;
-    uint32_t passes; /* how much larger the rank of `next` is, if there is one */
+    uint32_t span; /* Rank distance to `next`, unless that is NULL. */
 } ranked_link;
 
 struct ranked {
-    member member; /* the name lies behind the links */
+    member member; /* The name is stored after the links. */
     double score;
     ranked *before;
     uint32_t height;
@@ -29,28 +27,27 @@ struct ranked {
 typedef struct ranks {
     ranked_link head[RANKS_HEIGHT];
     ranked *last;
-    uint64_t chance; /* begins with a secret: who knows the heights can make a list that is slow */
+    uint64_t rng; /* Seeded with a secret, because an attacker could exploit predictable node heights. */
 } ranks;
 
-/* What a range begins or ends with. Of members in order those before an edge are counted: `after` tells whether what
- * equals it is before it, too. */
-typedef struct edge {
-    enum { BY_SCORE, BY_NAME, BY_BOTH, THE_END } by; /* THE_END: everything is before it */
+/* A range bound. If `after` is set, members equal to the bound sort before it. */
+typedef struct zset_bound {
+    enum { BY_SCORE, BY_NAME, BY_BOTH, AFTER_ALL } by; /* AFTER_ALL sorts after all members. */
     bool after;
     double score;
     fc_slice name;
-} edge;
+} zset_bound;
 
-/* Is a member with this score and name before the edge? */
-bool is_before(double score, fc_slice name, const edge *e);
+/* Returns whether a member with this score and name sorts before the bound. */
+bool ranks_is_before(double score, fc_slice name, const zset_bound *e);
 
-/* A member of no table yet. */
+/* Allocates an unlinked node with a random height. */
 ranked *ranked_new(ranks *r, double score, fc_slice name);
 
 void ranks_add(ranks *r, ranked *m);
 void ranks_remove(ranks *r, ranked *m);
-/* How many are before the edge. */
-uint32_t ranks_below(const ranks *r, const edge *e);
+/* Returns the number of members before the bound. */
+uint32_t ranks_below(const ranks *r, const zset_bound *e);
 ranked *ranks_at(const ranks *r, uint32_t rank);
 
 #endif

@@ -1,34 +1,33 @@
-/* copy.h - what copies are made of (copy.c writes them, load.c reads them).
+/* The keyspace snapshot format. The first byte of each record is its kind:
  *
- *     record   kind, and then
- *     'K'      the beginning: format, now_ms, index
- *     'P'      a part of a large value: 8 bytes of length, bytes
- *     0 ...    a key, by its type: flags, version, [when it ends], length of key, key, 8 bytes of length, value
+ *     'K'      header: format, now_ms, index
+ *     'P'      part of a large value: 8-byte length, bytes
+ *     0 ...    key of that kv_type: flags, version, [expiry], key length, key, 8-byte length, value
  *
- * Numbers are varints but for lengths that are known only when all is written. The value of a key that is IN_PARTS is
- * what the parts since the last such key make together. There are no checksums: who stores or sends a copy has them. */
+ * Numbers are varints, except for lengths that are filled in afterwards. The value of a key with SNAPSHOT_IN_PARTS is
+ * the concatenation of the parts since the previous such key. Checksums are left to the storage or transport layer. */
 #ifndef FC_KV_KEYSPACE_SNAPSHOT_H
 #define FC_KV_KEYSPACE_SNAPSHOT_H
 
 #include "entry.h"
 #include "fc/base/varint.h"
 
-#define COPY_BEGINNING 'K'
-#define COPY_FORMAT 1
-#define COPY_PART 'P'
-#define COPY_IN_PARTS 128u /* a flag beside those of entries */
+#define SNAPSHOT_HEADER 'K'
+#define SNAPSHOT_FORMAT 1
+#define SNAPSHOT_PART 'P'
+#define SNAPSHOT_IN_PARTS 128u /* Shares a byte with entry.flags. */
 
-/* Is it in the copy, and not written yet? */
-static inline bool is_due(const fc_keyspace *k, const entry *e)
+/* Returns whether the entry belongs in the snapshot and has not been written yet. */
+static inline bool needs_snapshot(const fc_keyspace *k, const entry *e)
 {
-    return e->version <= k->copy.since && reversed(e->hash) >= k->copy.at;
+    return e->version <= k->snapshot.since && reversed(e->hash) >= k->snapshot.at;
 }
 
 /* Queues a large collection in its current state. False: out of memory. */
-bool take_picture(fc_keyspace *k, const entry *e);
-void end_first_picture(fc_keyspace *k);
+bool ks_queue_view(fc_keyspace *k, const entry *e);
+void ks_end_first_view(fc_keyspace *k);
 
-/* checksum.c, which shares the walk. */
+/* Hooks of checksum.c, which reuses the snapshot's table scan. */
 void checksum_before_change(fc_keyspace *k, const entry *e);
 void checksum_end(fc_keyspace *k);
 

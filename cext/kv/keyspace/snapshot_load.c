@@ -1,8 +1,8 @@
-/* Makes a keyspace of a copy, which may be damaged. */
+/* Loads and validates a keyspace snapshot. */
 #include "fc/base/event.h"
 #include "snapshot.h"
 
-#define AHEAD 16u
+#define PREFETCH_COUNT 16u
 
 typedef struct record {
     uint8_t type, flags;
@@ -23,10 +23,10 @@ static const char *read_long_slice(const char *p, const char *end, fc_slice *s)
     return p != NULL && end - p >= 8 ? read_slice(p + 8, end, fc_get64(p), s) : NULL;
 }
 
-/* How far the log had come, and what time it was there. */
-static const char *load_beginning(fc_keyspace *k, const char *p, const char *end)
+/* Reads the snapshot's time and log index. */
+static const char *load_header(fc_keyspace *k, const char *p, const char *end)
 {
-    if (end - p < 2 || p[1] != COPY_FORMAT)
+    if (end - p < 2 || p[1] != SNAPSHOT_FORMAT)
         return NULL;
     p = fc_get_varint(p + 2, end, &k->now_ms);
     return p != NULL ? fc_get_varint(p, end, &k->index) : NULL;
@@ -57,11 +57,11 @@ static const char *read_record(const char *p, const char *end, record *r)
     return read_long_slice(read_slice(p, end, n, &r->key), end, &r->value);
 }
 
-/* No version is ahead of the log, whose end the copy begins with. */
-static bool is_sound(const fc_keyspace *k, const record *r)
+/* Validates a record. Its version must not exceed the log index in the snapshot header. */
+static bool is_valid(const fc_keyspace *k, const record *r)
 {
-    bool in_parts = r->flags & COPY_IN_PARTS;
-    return r->version <= k->index && r->type < KV_TYPES && !(r->flags & ~(EXPIRES | EDITED | COPY_IN_PARTS)) &&
+    bool in_parts = r->flags & SNAPSHOT_IN_PARTS;
+    return r->version <= k->index && r->type < KV_TYPES && !(r->flags & ~(EXPIRES | EDITED | SNAPSHOT_IN_PARTS)) &&
            !(r->flags & EXPIRES) == (r->expires == 0) && r->key.n <= FC_STRING_MAX &&
            (r->type != KV_STRING || (r->value.n <= FC_STRING_MAX && !in_parts)) && in_parts <= (k->parts.len > 0);
 }
@@ -69,20 +69,20 @@ static bool is_sound(const fc_keyspace *k, const record *r)
 static bool load_key(fc_keyspace *k, const record *r)
 {
     const fc_call call = {.index = r->version};
-    entry *e = find(k, r->key, &call);
+    entry *e = ks_find(k, r->key, &call);
     if (e != NULL)
-        return true; /* written before a change that then did not take place, and again by the walk */
+        return true; /* A duplicate: the key was saved for a change that did not happen, and then scanned. */
     if (r->type == KV_STRING) {
-        e = put_string(k, r->key, NULL, r->value, false, &call);
+        e = ks_put_string(k, r->key, NULL, r->value, false, &call);
         e->flags |= r->flags & EDITED;
     } else {
-        void *value = ops_of(r->type)->read(r->value.p, r->value.n, &k->key);
+        void *value = ks_ops_of(r->type)->read(r->value.p, r->value.n, &k->key);
         if (value == NULL)
             return false;
-        e = add_collection(k, r->key, r->type, value, &call);
+        e = ks_add_collection(k, r->key, r->type, value, &call);
     }
     if (r->expires)
-        set_expiry(k, e, r->expires);
+        ks_set_expiry(k, e, r->expires);
     return true;
 }
 
@@ -91,7 +91,7 @@ static bool load_key(fc_keyspace *k, const record *r)
 static void load_suspect(fc_keyspace *k, record *r)
 {
     r->value = (fc_slice){k->parts.p, k->parts.len};
-    if (is_sound(k, r) && r->type != KV_LIST && r->type != KV_STREAM)
+    if (is_valid(k, r) && r->type != KV_LIST && r->type != KV_STREAM)
         load_key(k, r);
     fc_grow_reset(&k->parts, 0);
     k->parts_suspect = false;
@@ -108,54 +108,54 @@ static const char *load_record(fc_keyspace *k, const char *p, const char *end)
     record r;
     p = read_record(p, end, &r);
     if (p != NULL && FC_UNLIKELY(k->salvaging)) {
-        k->index = r.version > k->index ? r.version : k->index; /* The first piece has the index. */
-        if (r.flags & COPY_IN_PARTS && k->parts_suspect) {
+        k->index = r.version > k->index ? r.version : k->index; /* The header with the log index may have been lost. */
+        if (r.flags & SNAPSHOT_IN_PARTS && k->parts_suspect) {
             load_suspect(k, &r);
             return p;
         }
     }
-    if (p == NULL || !is_sound(k, &r))
+    if (p == NULL || !is_valid(k, &r))
         return NULL;
-    if (r.flags & COPY_IN_PARTS)
+    if (r.flags & SNAPSHOT_IN_PARTS)
         r.value = (fc_slice){k->parts.p, k->parts.len};
-    bool good = load_key(k, &r);
-    if (r.flags & COPY_IN_PARTS)
+    bool ok = load_key(k, &r);
+    if (r.flags & SNAPSHOT_IN_PARTS)
         fc_grow_reset(&k->parts, 0);
-    return good ? p : NULL;
+    return ok ? p : NULL;
 }
 
-/* Has the keys of some records from p on fetched: each would wait for memory by itself. The byte behind them. */
-static const char *look_ahead(const fc_keyspace *k, const char *p, const char *end)
+/* Prefetches the keys of the next records so that their cache misses overlap. Returns the end of those records. */
+static const char *prefetch_records(const fc_keyspace *k, const char *p, const char *end)
 {
-    fc_slice keys[AHEAD];
+    fc_slice keys[PREFETCH_COUNT];
     uint32_t count = 0;
     record r;
-    while (count < AHEAD && p < end && (uint8_t)*p < KV_TYPES) {
+    while (count < PREFETCH_COUNT && p < end && (uint8_t)*p < KV_TYPES) {
         const char *next = read_record(p, end, &r);
         if (next == NULL)
             break;
         keys[count++] = r.key;
         p = next;
     }
-    fc_keyspace_warm(k, keys, count);
+    fc_keyspace_prefetch(k, keys, count);
     return p;
 }
 
-void fc_keyspace_expect(fc_keyspace *k, uint64_t keys)
+void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys)
 {
     if (k->t.keys == 0)
-        table_expect(&k->t, keys);
+        table_reserve(&k->t, keys);
 }
 
 int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used)
 {
-    const char *at = p, *end = p + n, *ahead = p;
+    const char *at = p, *end = p + n, *prefetched = p;
     for (*used = 0; *used < n; *used = (size_t)(at - p)) {
-        if (at >= ahead)
-            ahead = look_ahead(k, at, end);
-        at = *at == COPY_BEGINNING ? load_beginning(k, at, end)
-             : *at == COPY_PART    ? load_part(k, at, end)
-                                   : load_record(k, at, end);
+        if (at >= prefetched)
+            prefetched = prefetch_records(k, at, end);
+        at = *at == SNAPSHOT_HEADER ? load_header(k, at, end)
+             : *at == SNAPSHOT_PART ? load_part(k, at, end)
+                                    : load_record(k, at, end);
         if (at == NULL)
             return -1;
     }

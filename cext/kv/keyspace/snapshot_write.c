@@ -35,7 +35,7 @@ static bool write_whole(const entry *e, fc_grow *out)
     bool written = write_head(e, 0, out) && fc_grow_add(out, "\0\0\0\0\0\0\0", 8);
     value = out->len;
     written = written && (e->type == KV_STRING ? fc_grow_add(out, string_of(e).p, string_of(e).n)
-                                               : ops_of(e->type)->write(e->value, out) >= 0);
+                                               : ks_ops_of(e->type)->write(e->value, out) >= 0);
     if (written)
         fc_put64(out->p + value - 8, out->len - value);
     else
@@ -43,76 +43,76 @@ static bool write_whole(const entry *e, fc_grow *out)
     return written;
 }
 
-/* --- views of large collections */
+/* --- views of large collections ----------------------------------------------------------------------------------- */
 
-static picture *picture_of(const fc_keyspace *k, const void *value)
+static view *view_of(const fc_keyspace *k, const void *value)
 {
-    for (uint32_t i = 0; i < k->copy.picture_n; i++)
-        if (k->copy.pictures[i].value == value)
-            return &k->copy.pictures[i];
+    for (uint32_t i = 0; i < k->snapshot.view_n; i++)
+        if (k->snapshot.views[i].value == value)
+            return &k->snapshot.views[i];
     return NULL;
 }
 
-bool take_picture(fc_keyspace *k, const entry *e)
+bool ks_queue_view(fc_keyspace *k, const entry *e)
 {
-    if (picture_of(k, e->value) != NULL)
+    if (view_of(k, e->value) != NULL)
         return true;
-    if (k->copy.picture_n == k->copy.picture_room) {
-        k->copy.picture_room = k->copy.picture_room ? 2 * k->copy.picture_room : 4;
-        k->copy.pictures = resize_memory(k->copy.pictures, k->copy.picture_room * sizeof(picture));
+    if (k->snapshot.view_n == k->snapshot.view_capacity) {
+        k->snapshot.view_capacity = k->snapshot.view_capacity ? 2 * k->snapshot.view_capacity : 4;
+        k->snapshot.views = ks_realloc(k->snapshot.views, k->snapshot.view_capacity * sizeof(view));
     }
-    picture *p = &k->copy.pictures[k->copy.picture_n];
-    *p = (picture){.value = e->value, .type = e->type};
+    view *p = &k->snapshot.views[k->snapshot.view_n];
+    *p = (view){.value = e->value, .type = e->type};
     fc_grow_init(&p->head, SIZE_MAX);
-    if (!write_head(e, COPY_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8))
+    if (!write_head(e, SNAPSHOT_IN_PARTS, &p->head) || !fc_grow_add(&p->head, "\0\0\0\0\0\0\0", 8))
         return false;
-    k->copy.picture_n++;
-    ops_of(p->type)->picture_begin(p->value);
+    k->snapshot.view_n++;
+    ks_ops_of(p->type)->view_begin(p->value);
     return true;
 }
 
-bool copy_keeps(fc_keyspace *k, const void *value)
+bool ks_snapshot_adopt(fc_keyspace *k, const void *value)
 {
-    picture *p = k->copy.on ? picture_of(k, value) : NULL;
+    view *p = k->snapshot.on ? view_of(k, value) : NULL;
     if (p != NULL)
         p->orphaned = true;
     return p != NULL;
 }
 
-void end_first_picture(fc_keyspace *k)
+void ks_end_first_view(fc_keyspace *k)
 {
-    picture first = k->copy.pictures[0];
-    memmove(k->copy.pictures, k->copy.pictures + 1, --k->copy.picture_n * sizeof first);
-    ops_of(first.type)->picture_end(first.value);
+    view first = k->snapshot.views[0];
+    memmove(k->snapshot.views, k->snapshot.views + 1, --k->snapshot.view_n * sizeof first);
+    ks_ops_of(first.type)->view_end(first.value);
     if (first.orphaned)
-        free_collection(k, first.type, first.value);
+        ks_free_collection(k, first.type, first.value);
     fc_grow_reset(&first.head, 0);
 }
 
 static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 {
-    const picture *p = &k->copy.pictures[0];
+    const view *p = &k->snapshot.views[0];
     size_t begin = out->len;
     if (!fc_grow_add(out, "P\0\0\0\0\0\0\0", 9))
         return false;
-    int more = ops_of(p->type)->picture_write(p->value, bytes, out);
+    int more = ks_ops_of(p->type)->view_write(p->value, bytes, out);
     fc_put64(out->p + begin + 1, out->len - begin - 9);
     if (more == 0) {
         more = fc_grow_add(out, p->head.p, p->head.len) ? 0 : -1;
-        end_first_picture(k);
+        ks_end_first_view(k);
     }
     return more >= 0;
 }
 
-/* --- table scan */
+/* --- table scan --------------------------------------------------------------------------------------------------- */
 
 static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 {
     /* A command can call the before-change hook again after an edit. Only the first state belongs in the snapshot. */
-    if (e->type != KV_STRING && collection_count(e->type, e->value) == 0)
+    if (e->type != KV_STRING && ks_collection_count(e->type, e->value) == 0)
         return true;
-    bool large = e->type != KV_STRING && (ops_of(e->type)->bytes(e->value) > PICTURE_MIN || picture_of(k, e->value));
-    return large ? take_picture(k, e) : write_whole(e, out);
+    bool large = e->type != KV_STRING && (ks_ops_of(e->type)->bytes(e->value) > VIEW_MIN || view_of(k, e->value));
+    return large ? ks_queue_view(k, e) : write_whole(e, out);
 }
 
 /* Writes the pending entries of the next bucket. If the table has shrunk, part of the bucket may have been written
@@ -120,23 +120,23 @@ static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 static bool write_next_bucket(fc_keyspace *k, fc_grow *out)
 {
     uint64_t next;
-    for (const bucket *b = bucket_at_position(k->copy.from, k->copy.at, &next); b != NULL; b = b->next)
+    for (const bucket *b = bucket_at_position(k->snapshot.from, k->snapshot.at, &next); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++)
-            if (is_due(k, b->slot[i]) && !write_entry(k, b->slot[i], out))
+            if (needs_snapshot(k, b->slot[i]) && !write_entry(k, b->slot[i], out))
                 return false;
-    k->copy.at = next;
-    k->copy.walked = next == 0;
+    k->snapshot.at = next;
+    k->snapshot.walked = next == 0;
     return true;
 }
 
 /* Buffered records are length-prefixed so that they can be emitted one at a time. */
-void copy_before_change(fc_keyspace *k, const entry *e)
+void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
 {
-    fc_grow *buffered = &k->copy.buffered;
+    fc_grow *buffered = &k->snapshot.buffered;
     size_t begin = buffered->len;
-    if (k->copy.walked || !is_due(k, e))
+    if (k->snapshot.walked || !needs_snapshot(k, e))
         return;
-    if (k->copy.checksum.counted) {
+    if (k->snapshot.checksum.counted) {
         checksum_before_change(k, e);
         return;
     }
@@ -147,68 +147,68 @@ void copy_before_change(fc_keyspace *k, const entry *e)
 
 static bool emit_buffered(fc_keyspace *k, fc_grow *out)
 {
-    fc_grow *buffered = &k->copy.buffered;
-    size_t n = fc_get64(buffered->p + k->copy.given);
-    if (!fc_grow_add(out, buffered->p + k->copy.given + 8, n))
+    fc_grow *buffered = &k->snapshot.buffered;
+    size_t n = fc_get64(buffered->p + k->snapshot.emitted);
+    if (!fc_grow_add(out, buffered->p + k->snapshot.emitted + 8, n))
         return false;
-    k->copy.given += 8 + n;
-    if (k->copy.given == buffered->len) {
+    k->snapshot.emitted += 8 + n;
+    if (k->snapshot.emitted == buffered->len) {
         fc_grow_reset(buffered, 1u << 16);
-        k->copy.given = 0;
+        k->snapshot.emitted = 0;
     }
     return true;
 }
 
-/* --- public interface */
+/* --- public interface --------------------------------------------------------------------------------------------- */
 
-int fc_keyspace_copy_begin(fc_keyspace *k)
+int fc_keyspace_snapshot_begin(fc_keyspace *k)
 {
-    if (k->copy.on || k->trial.on)
+    if (k->snapshot.on || k->trial.on)
         return -1;
-    memset(&k->copy, 0, sizeof k->copy);
-    k->copy.on = true;
-    k->copy.from = &k->t;
-    k->copy.since = k->index;
-    fc_grow_init(&k->copy.buffered, SIZE_MAX);
+    memset(&k->snapshot, 0, sizeof k->snapshot);
+    k->snapshot.on = true;
+    k->snapshot.from = &k->t;
+    k->snapshot.since = k->index;
+    fc_grow_init(&k->snapshot.buffered, SIZE_MAX);
     char head[8 + NUMBERS_MAX], *p = head + 8;
-    *p++ = COPY_BEGINNING;
-    *p++ = COPY_FORMAT;
+    *p++ = SNAPSHOT_HEADER;
+    *p++ = SNAPSHOT_FORMAT;
     p = fc_put_varint(p, k->now_ms);
     p = fc_put_varint(p, k->index);
     fc_put64(head, (uint64_t)(p - head - 8));
-    if (!fc_grow_add(&k->copy.buffered, head, (size_t)(p - head)))
+    if (!fc_grow_add(&k->snapshot.buffered, head, (size_t)(p - head)))
         fc_out_of_memory(0);
     return 0;
 }
 
 static bool has_more(const fc_keyspace *k)
 {
-    return k->copy.buffered.len > 0 || k->copy.picture_n > 0 || !k->copy.walked;
+    return k->snapshot.buffered.len > 0 || k->snapshot.view_n > 0 || !k->snapshot.walked;
 }
 
-int fc_keyspace_copy_next(fc_keyspace *k, size_t bytes, fc_grow *out)
+int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out)
 {
     size_t end = out->len + bytes;
-    bool good = true;
-    while (good && has_more(k) && out->len < end) {
-        if (k->copy.buffered.len > 0)
-            good = emit_buffered(k, out);
-        else if (k->copy.picture_n > 0)
-            good = write_part(k, end - out->len, out);
+    bool ok = true;
+    while (ok && has_more(k) && out->len < end) {
+        if (k->snapshot.buffered.len > 0)
+            ok = emit_buffered(k, out);
+        else if (k->snapshot.view_n > 0)
+            ok = write_part(k, end - out->len, out);
         else
-            good = write_next_bucket(k, out);
+            ok = write_next_bucket(k, out);
     }
-    return good ? has_more(k) : -1;
+    return ok ? has_more(k) : -1;
 }
 
-void fc_keyspace_copy_end(fc_keyspace *k)
+void fc_keyspace_snapshot_end(fc_keyspace *k)
 {
-    while (k->copy.picture_n > 0)
-        end_first_picture(k);
-    if (k->copy.checksum.counted)
+    while (k->snapshot.view_n > 0)
+        ks_end_first_view(k);
+    if (k->snapshot.checksum.counted)
         checksum_end(k);
-    free(k->copy.pictures);
-    fc_grow_reset(&k->copy.buffered, 0);
-    k->copy.pictures = NULL;
-    k->copy.on = false;
+    free(k->snapshot.views);
+    fc_grow_reset(&k->snapshot.buffered, 0);
+    k->snapshot.views = NULL;
+    k->snapshot.on = false;
 }

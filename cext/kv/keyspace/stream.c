@@ -3,7 +3,7 @@
 
 #define ID_BYTES 16u
 
-bool stream_id_up(stream_id *id)
+bool stream_id_increment(stream_id *id)
 {
     if (id->seq == UINT64_MAX && id->ms == UINT64_MAX)
         return false;
@@ -12,7 +12,7 @@ bool stream_id_up(stream_id *id)
     return true;
 }
 
-bool stream_id_down(stream_id *id)
+bool stream_id_decrement(stream_id *id)
 {
     if (id->seq == 0 && id->ms == 0)
         return false;
@@ -40,7 +40,7 @@ size_t stream_id_write(char out[STREAM_ID_TEXT_MAX], stream_id id)
     return n + write_number(out + n, id.seq);
 }
 
-/* --- items: an ID; of entries also the number of texts, and those ------------------------------------------------- */
+/* --- item format: the ID and, for an entry, a string count and the strings ---------------------------------------- */
 
 static stream_id id_of(fc_slice item) { return (stream_id){fc_get64(item.p), fc_get64(item.p + 8)}; }
 
@@ -66,17 +66,17 @@ void stream_add(list *l, stream_id id, const fc_slice *texts, uint32_t count)
     fc_grow item;
     fc_grow_init(&item, SIZE_MAX);
     put_id(head, id);
-    bool made = fc_grow_add(&item, head, (size_t)(fc_put_varint(head + ID_BYTES, count) - head));
+    bool ok = fc_grow_add(&item, head, (size_t)(fc_put_varint(head + ID_BYTES, count) - head));
     for (uint32_t i = 0; i < count; i++)
-        made = made && write_text(&item, texts[i]);
-    if (!made)
+        ok = ok && write_text(&item, texts[i]);
+    if (!ok)
         fc_out_of_memory(0);
     list_set(l, list_seek(l, 0), (fc_slice){head, ID_BYTES});
     list_push(l, true, (fc_slice){item.p, item.len});
     fc_grow_reset(&item, 0);
 }
 
-static bool is_sound(fc_slice item)
+static bool is_valid(fc_slice item)
 {
     uint64_t count;
     const char *end = item.p + item.n, *p = item.n > ID_BYTES ? fc_get_varint(item.p + ID_BYTES, end, &count) : NULL;
@@ -86,14 +86,14 @@ static bool is_sound(fc_slice item)
     return p == end;
 }
 
-/* Its items are as they were written, IDs grow, and the last one given is no smaller. */
+/* Checks that all items are well-formed and that IDs increase without exceeding the stream's last ID. */
 static bool is_stream(const list *l)
 {
     stream_id before = STREAM_ID_MIN;
     if (list_end(l, false).n != ID_BYTES)
         return false;
-    for (list_place at = list_after(l, list_seek(l, 0)); !stream_at_end(l, at); at = list_after(l, at)) {
-        if (!is_sound(list_get(l, at)) || stream_compare(before, stream_id_at(l, at)) >= 0)
+    for (list_pos at = list_after(l, list_seek(l, 0)); !stream_at_end(l, at); at = list_after(l, at)) {
+        if (!is_valid(list_get(l, at)) || stream_compare(before, stream_id_at(l, at)) >= 0)
             return false;
         before = stream_id_at(l, at);
     }
@@ -102,27 +102,28 @@ static bool is_stream(const list *l)
 
 void *stream_read(const char *p, size_t n, const fc_hash_key *key)
 {
-    list *l = list_ops.read(p, n, key);
+    list *l = ks_list_ops.read(p, n, key);
     if (l == NULL || is_stream(l))
         return l;
-    while (!list_ops.free(l, UINT32_MAX))
+    while (!ks_list_ops.free(l, UINT32_MAX))
         ;
     return NULL;
 }
 
-/* --- places ------------------------------------------------------------------------------------------------------- */
+/* --- positions ---------------------------------------------------------------------------------------------------- */
 
 static const pack *pack_of(const list *l, uint32_t i) { return l->packs[l->first + i]; }
 
-bool stream_at_end(const list *l, list_place where)
+bool stream_at_end(const list *l, list_pos where)
 {
     return where.pack + 1 >= l->used && where.at == pack_of(l, l->used - 1)->end;
 }
 
-stream_id stream_id_at(const list *l, list_place where) { return id_of(list_get(l, where)); }
+stream_id stream_id_at(const list *l, list_pos where) { return id_of(list_get(l, where)); }
 
-/* The pack is the last one that begins with a smaller ID; the first begins with no entry. */
-list_place stream_seek(const list *l, stream_id id)
+/* Binary-searches for the last pack that starts with a smaller ID. Pack 0 starts with the header item and is never
+ * compared. */
+list_pos stream_seek(const list *l, stream_id id)
 {
     uint32_t low = 0, high = l->used - 1;
     while (low < high) {
@@ -132,7 +133,7 @@ list_place stream_seek(const list *l, stream_id id)
         else
             high = middle - 1;
     }
-    list_place at = {low, pack_of(l, low)->begin};
+    list_pos at = {low, pack_of(l, low)->begin};
     if (low == 0)
         at = list_after(l, at);
     while (!stream_at_end(l, at) && stream_compare(stream_id_at(l, at), id) < 0)
@@ -140,7 +141,7 @@ list_place stream_seek(const list *l, stream_id id)
     return at;
 }
 
-void stream_say(const list *l, list_place where, fc_resp_out *out)
+void stream_reply(const list *l, list_pos where, fc_resp_out *out)
 {
     fc_slice item = list_get(l, where), text = {NULL, 0};
     const char *end = item.p + item.n;

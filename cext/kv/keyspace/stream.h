@@ -1,8 +1,7 @@
-/* stream.h - entries in the order of their IDs, which only grow.
+/* A stream: entries ordered by strictly increasing IDs.
  *
- * A stream is a list (list.h): its first item is the last ID that was given, so that none is given twice, and each
- * further item is an entry. So a stream that has lost all its entries is still there, as in Redis.
- */
+ * It is stored as a list (list.h) whose first item holds the last assigned ID, so that IDs are never reused. Each
+ * further item is an entry. As in Redis, a stream without entries still exists. */
 #ifndef FC_KV_KEYSPACE_STREAM_H
 #define FC_KV_KEYSPACE_STREAM_H
 
@@ -21,9 +20,9 @@ static inline int stream_compare(stream_id a, stream_id b)
 {
     return a.ms != b.ms ? (a.ms > b.ms) - (a.ms < b.ms) : (a.seq > b.seq) - (a.seq < b.seq);
 }
-/* The next one, or the one before. False: there is none. */
-bool stream_id_up(stream_id *id);
-bool stream_id_down(stream_id *id);
+/* These functions increment or decrement an ID. They return false on overflow. */
+bool stream_id_increment(stream_id *id);
+bool stream_id_decrement(stream_id *id);
 size_t stream_id_write(char out[STREAM_ID_TEXT_MAX], stream_id id);
 
 list *stream_new(void);
@@ -31,14 +30,14 @@ void *stream_read(const char *p, size_t n, const fc_hash_key *key); /* collectio
 static inline uint64_t stream_count(const list *l) { return l->count - 1; }
 stream_id stream_last(const list *l);
 
-/* REQUIRES: id is greater than the last one. `texts`: fields and values by turns. */
+/* Appends an entry. `texts` alternates fields and values. REQUIRES: `id` is greater than the last ID. */
 void stream_add(list *l, stream_id id, const fc_slice *texts, uint32_t count);
 
-/* The first entry with this ID or a greater one; or the end, which is also where a walk by list_after comes to. */
-list_place stream_seek(const list *l, stream_id id);
-bool stream_at_end(const list *l, list_place where);
-stream_id stream_id_at(const list *l, list_place where);
-/* [id, [field, value, ...]] */
-void stream_say(const list *l, list_place where, fc_resp_out *out);
+/* Returns the position of the first entry whose ID is at least `id`, or the end of the list. */
+list_pos stream_seek(const list *l, stream_id id);
+bool stream_at_end(const list *l, list_pos where);
+stream_id stream_id_at(const list *l, list_pos where);
+/* Writes an entry as the reply [id, [field, value, ...]]. */
+void stream_reply(const list *l, list_pos where, fc_resp_out *out);
 
 #endif

@@ -1,5 +1,4 @@
-/* Memory that nothing needs any more: of keys whose time is over, and of large things that are gone already and given
- * back piece by piece. */
+/* Memory reclamation: active expiry, and lazy freeing of large collections and flushed tables. */
 #include <stdlib.h>
 
 #include "entry.h"
@@ -9,22 +8,22 @@ static void free_last(fc_keyspace *k, table *t)
 {
     for (const bucket *b = table_last(t); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++) {
-            free_value(k, b->slot[i]);
+            ks_free_value(k, b->slot[i]);
             free((char *)b->slot[i] - entry_head(b->slot[i]));
         }
     table_drop_last(t);
 }
 
-bool give_back(fc_keyspace *k, uint32_t items)
+bool ks_lazy_free_step(fc_keyspace *k, uint32_t items)
 {
-    if (k->dying_n > 0) {
-        dying *d = &k->dying[k->dying_n - 1];
-        if (ops_of(d->type)->free(d->value, items))
-            k->dying_n--;
+    if (k->lazy_free_n > 0) {
+        lazy_free *d = &k->lazy_free[k->lazy_free_n - 1];
+        if (ks_ops_of(d->type)->free(d->value, items))
+            k->lazy_free_n--;
         return true;
     }
     table **at = &k->flushed;
-    while (*at != NULL && k->copy.on && k->copy.from == *at)
+    while (*at != NULL && k->snapshot.on && k->snapshot.from == *at)
         at = &(*at)->next;
     table *t = *at;
     if (t == NULL)
@@ -38,28 +37,28 @@ bool give_back(fc_keyspace *k, uint32_t items)
     return true;
 }
 
-void flush_all(fc_keyspace *k)
+void ks_flush_all(fc_keyspace *k)
 {
-    table *old = take_memory(sizeof *old);
+    table *old = ks_malloc(sizeof *old);
     *old = k->t;
     if (k->trial.on) {
         trial_table_flushed(k, old);
     } else {
         old->next = k->flushed;
         k->flushed = old;
-        if (k->copy.on && k->copy.from == &k->t)
-            k->copy.from = old;
+        if (k->snapshot.on && k->snapshot.from == &k->t)
+            k->snapshot.from = old;
     }
     table_init(&k->t, old->wheel.now);
-    if (k->order.on)
-        order_flush(k);
+    if (k->key_index.on)
+        ks_index_flush(k);
 }
 
-uint64_t remove_expired(fc_keyspace *k, uint64_t limit)
+uint64_t ks_remove_expired(fc_keyspace *k, uint64_t limit)
 {
     uint64_t n = 0;
     for (fc_timer *t; n < limit && (t = fc_wheel_pop(&k->t.wheel, k->now_ms)) != NULL; n++)
-        remove_entry(k, entry_of_timer(t));
+        ks_remove_entry(k, entry_of_timer(t));
     k->stats.expired += n;
     return n;
 }
@@ -67,7 +66,7 @@ uint64_t remove_expired(fc_keyspace *k, uint64_t limit)
 void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
 {
     if (now_ms < k->now_ms) {
-        remove_expired(k, UINT64_MAX);
+        ks_remove_expired(k, UINT64_MAX);
         fc_wheel_rewind(&k->t.wheel, now_ms);
     }
     k->now_ms = now_ms;
@@ -80,8 +79,8 @@ uint64_t fc_keyspace_next_expiry(const fc_keyspace *k)
 
 bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms)
 {
-    const entry *e = peek(k, key, k->now_ms);
-    return e != NULL && is_over(e, clock_ms);
+    const entry *e = ks_peek(k, key, k->now_ms);
+    return e != NULL && is_expired(e, clock_ms);
 }
 
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
@@ -93,11 +92,11 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
         return 0;
     k->now_ms = time_of(k, now_ms);
     while (more) {
-        uint32_t removed = (uint32_t)remove_expired(k, 64);
+        uint32_t removed = (uint32_t)ks_remove_expired(k, 64);
         n += removed;
         more = removed > 0;
-        more |= give_back(k, 1024);
-        more |= order_go_on(k);
+        more |= ks_lazy_free_step(k, 1024);
+        more |= ks_index_build_step(k);
         more = more && fc_monotonic_ns() < until;
     }
     return n;

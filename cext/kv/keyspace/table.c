@@ -7,11 +7,11 @@
 #include "internal.h"
 
 #define LOAD_MIN 1u
-#define MAP_MIN (1u << 18) /* bytes of a segment that the kernel gives, zeroed page by page as they are used */
+#define MAP_MIN (1u << 18) /* Segments of at least this size use mmap, which zeroes pages on demand. */
 
 /* --- segments ----------------------------------------------------------------------------------------------------- */
 
-static bucket *take_segment(uint32_t i)
+static bucket *alloc_segment(uint32_t i)
 {
     size_t n = sizeof(bucket) << i;
     void *p;
@@ -19,7 +19,7 @@ static bucket *take_segment(uint32_t i)
         p = mmap(NULL, n, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
         if (p == MAP_FAILED)
             fc_out_of_memory(n);
-        madvise(p, n, MADV_HUGEPAGE); /* with small ones each lookup waits for page tables, too */
+        madvise(p, n, MADV_HUGEPAGE); /* Huge pages avoid a TLB miss on each lookup. */
         return p;
     }
     p = aligned_alloc(sizeof(bucket), n);
@@ -28,7 +28,7 @@ static bucket *take_segment(uint32_t i)
     return memset(p, 0, n);
 }
 
-static void give_segment(bucket *p, uint32_t i)
+static void free_segment(bucket *p, uint32_t i)
 {
     size_t n = sizeof(bucket) << i;
     if (n >= MAP_MIN)
@@ -47,7 +47,7 @@ static inline bucket *bucket_at(const table *t, uint64_t i)
     return t->segment[s] + (i + 1 - (UINT64_C(1) << s));
 }
 
-/* The lowest bits of a hash that say which bucket it belongs to: one more for buckets that have split. */
+/* Returns the mask that maps a hash to its bucket. Buckets that have split use one more bit. */
 static inline uint64_t mask_of(const table *t, uint64_t hash)
 {
     uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(t->buckets)), mask = half - 1;
@@ -62,15 +62,15 @@ static void append(bucket *b, entry *e)
 {
     while (b->used == BUCKET_SLOTS) {
         if (b->next == NULL)
-            b->next = memset(take_memory(sizeof *b), 0, sizeof *b);
+            b->next = memset(ks_malloc(sizeof *b), 0, sizeof *b);
         b = b->next;
     }
     b->slot[b->used] = e;
     b->tag[b->used++] = tag_of(e->hash);
 }
 
-/* Empties a bucket and puts what it had where it belongs now. */
-static void spread(table *t, bucket *full)
+/* Empties a bucket and reinserts its entries for the current table size. */
+static void rehash_bucket(table *t, bucket *full)
 {
     bucket old = *full;
     memset(full, 0, sizeof *full);
@@ -86,8 +86,8 @@ static void spread(table *t, bucket *full)
     }
 }
 
-/* Splits come in order: what the next one looks at is on its way while some more keys are added. */
-static void fetch_next_split(const table *t)
+/* Prefetches the entries of the bucket that will split next. */
+static void prefetch_next_split(const table *t)
 {
     uint64_t i = t->buckets, half = UINT64_C(1) << (63 - __builtin_clzll(i));
     const bucket *b = bucket_at(t, i - half);
@@ -99,18 +99,18 @@ static uint64_t add_bucket(table *t)
 {
     uint32_t s = segment_of(t->buckets);
     if (t->segment[s] == NULL)
-        t->segment[s] = take_segment(s);
+        t->segment[s] = alloc_segment(s);
     return t->buckets++;
 }
 
 static void grow(table *t)
 {
     uint64_t i = add_bucket(t), half = UINT64_C(1) << (63 - __builtin_clzll(i));
-    spread(t, bucket_at(t, i - half));
-    fetch_next_split(t);
+    rehash_bucket(t, bucket_at(t, i - half));
+    prefetch_next_split(t);
 }
 
-void table_expect(table *t, uint64_t keys)
+void table_reserve(table *t, uint64_t keys)
 {
     while (t->buckets * LOAD_MAX < keys)
         add_bucket(t);
@@ -119,10 +119,10 @@ void table_expect(table *t, uint64_t keys)
 static void shrink(table *t)
 {
     uint64_t i = --t->buckets;
-    spread(t, bucket_at(t, i));
+    rehash_bucket(t, bucket_at(t, i));
     uint32_t s = segment_of(i);
     if (i + 1 == UINT64_C(1) << s) {
-        give_segment(t->segment[s], s);
+        free_segment(t->segment[s], s);
         t->segment[s] = NULL;
     }
 }
@@ -133,13 +133,13 @@ void table_init(table *t, uint64_t now_ms)
     fc_wheel_init(&t->wheel, now_ms);
     t->next = NULL;
     t->buckets = 1;
-    t->segment[0] = take_segment(0);
+    t->segment[0] = alloc_segment(0);
 }
 
 bucket *bucket_at_position(const table *t, uint64_t position, uint64_t *next)
 {
     uint64_t hash = reversed(position), mask = mask_of(t, hash);
-    *next = reversed(hash | ~mask) + 1; /* all places that begin with these bits are the bucket's */
+    *next = reversed(hash | ~mask) + 1; /* The bucket covers all positions with this bit prefix. */
     return bucket_at(t, hash & mask);
 }
 
@@ -156,7 +156,7 @@ entry *table_find(const table *t, uint64_t hash, fc_slice key)
     for (const bucket *b = home_of(t, hash); b != NULL; b = b->next) {
         uint64_t tags;
         memcpy(&tags, b->tag, sizeof tags);
-        /* A byte that is 0 after this is the tag; those behind it may seem so too, and are looked at in vain. */
+        /* Matching tags become zero bytes. Bytes after a match can be false positives, which is_key rejects. */
         uint64_t x = tags ^ wanted, hits = (x - 0x0101010101010101ull) & ~x & 0x8080808080808080ull;
         for (hits &= (UINT64_C(1) << (8 * b->used)) - 1; hits; hits &= hits - 1) {
             entry *e = b->slot[__builtin_ctzll(hits) / 8];
@@ -167,7 +167,7 @@ entry *table_find(const table *t, uint64_t hash, fc_slice key)
     return NULL;
 }
 
-void table_fetch(const table *t, const uint64_t *hashes, uint32_t n)
+void table_prefetch(const table *t, const uint64_t *hashes, uint32_t n)
 {
     for (uint32_t i = 0; i < n; i++)
         __builtin_prefetch(home_of(t, hashes[i]));
@@ -189,18 +189,18 @@ entry **table_slot(const table *t, const entry *e)
 
 void table_remove(table *t, const entry *e)
 {
-    bucket *b = home_of(t, e->hash), *before = NULL, *has = NULL;
+    bucket *b = home_of(t, e->hash), *before = NULL, *owner = NULL;
     uint32_t at = 0;
     for (;; before = b, b = b->next) {
-        for (uint32_t i = 0; has == NULL && i < b->used; i++)
+        for (uint32_t i = 0; owner == NULL && i < b->used; i++)
             if (b->slot[i] == e)
-                has = b, at = i;
+                owner = b, at = i;
         if (b->next == NULL)
             break;
     }
-    uint32_t last = --b->used; /* fills the gap */
-    has->slot[at] = b->slot[last];
-    has->tag[at] = b->tag[last];
+    uint32_t last = --b->used; /* The last entry fills the gap. */
+    owner->slot[at] = b->slot[last];
+    owner->tag[at] = b->tag[last];
     if (last == 0 && before != NULL) {
         before->next = NULL;
         free(b);
@@ -218,7 +218,7 @@ void table_add(table *t, entry *e)
         grow(t);
 }
 
-/* --- taking apart ------------------------------------------------------------------------------------------------- */
+/* --- destruction -------------------------------------------------------------------------------------------------- */
 
 bucket *table_last(const table *t) { return bucket_at(t, t->buckets - 1); }
 
@@ -231,5 +231,5 @@ void table_drop_last(table *t)
         free(b);
     }
     if (i + 1 == UINT64_C(1) << s)
-        give_segment(t->segment[s], s);
+        free_segment(t->segment[s], s);
 }

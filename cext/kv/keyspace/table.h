@@ -1,14 +1,12 @@
-/* table.h - entries by their keys.
+/* The main hash table, which maps keys to entries.
  *
- * Linear hashing (Litwin 1980): each key that makes the table too full splits one bucket, so growing never stops
- * anybody, and never needs two tables. A bucket is a cache line with six entries and a byte of each one's hash, so a
- * lookup waits for memory twice: for the bucket, and for the entry that is the right one in all but one of 256 cases.
+ * It uses linear hashing (Litwin 1980): an insert that exceeds the load factor splits one bucket, so growth needs no
+ * pause and no second table. A bucket is one cache line with six entries and a one-byte hash tag for each. A lookup
+ * thus costs two cache misses, for the bucket and the entry; a tag matches falsely in 1 of 256 cases.
  *
- * Places in the table are those of the hash read from its lowest bit on. A bucket has all keys of an interval there,
- * whatever the size of the table, and splits into its halves. So a position is all that a walk must remember while the
- * table grows and shrinks under it (the cursor of SCAN, a copy): it meets each key that stays exactly once or, after
- * shrinking, twice.
- */
+ * A key's position is its bit-reversed hash. At any table size, a bucket covers an interval of positions, and a split
+ * halves it. A scan (SCAN or a snapshot) therefore needs only a position as its cursor. It visits each key that exists
+ * throughout exactly once, or possibly twice if the table shrinks. */
 #ifndef FC_KV_KEYSPACE_TABLE_H
 #define FC_KV_KEYSPACE_TABLE_H
 
@@ -19,31 +17,31 @@
 
 enum { /* entry.flags */
        EXPIRES = 1,
-       HAS_TIMER = 2, /* there is room for one before the entry, whether it EXPIRES or not */
-       FAR = 4,       /* a string in memory of its own: `far` */
-       EDITED = 8, /* a string that APPEND or SETRANGE has touched: Redis calls its encoding "raw", and clients look */
+       HAS_TIMER = 2, /* A timer is allocated before the entry, even if EXPIRES is clear. */
+       EXTERNAL = 4,  /* The string has its own allocation. */
+       EDITED = 8,    /* Modified by APPEND or SETRANGE, so OBJECT ENCODING reports "raw", as in Redis. */
        /* Only during a trial (undo.h): */
        SAVED = 16,    /* The undo log can restore this key. */
        BORROWED = 32, /* The value belongs to a saved entry and must not be freed. */
        TRACKED = 64,  /* The borrowed collection records its changes. */
 };
 
-/* A string too long to be moved with its entry. */
-typedef struct far_string {
-    size_t n, room;
+/* A string that is too long to be stored inline in its entry. */
+typedef struct external_string {
+    size_t n, capacity;
     char p[];
-} far_string;
+} external_string;
 
-#define NEAR_MAX 4096u
+#define INLINE_MAX 4096u
 
 struct entry {
     uint64_t version, hash;
     union {
         void *value; /* collections */
-        far_string *far;
+        external_string *external;
         struct {
-            uint32_t n, room;
-        } near; /* a string behind the key */
+            uint32_t n, capacity;
+        } inlined; /* A string stored directly after the key. */
     };
     uint32_t key_n;
     uint8_t type, flags;
@@ -55,39 +53,39 @@ struct entry {
 typedef struct bucket bucket;
 struct bucket {
     entry *slot[BUCKET_SLOTS];
-    bucket *next; /* when six were not enough */
+    bucket *next; /* Overflow bucket. */
     uint8_t tag[7], used;
 };
 
 typedef struct table table;
 struct table {
-    bucket *segment[48]; /* the i-th has 2**i buckets: none ever moves */
+    bucket *segment[48]; /* Segment i has 2**i buckets, so buckets never move. */
     uint64_t buckets, keys;
     uint64_t bytes;
-    fc_wheel wheel; /* of entries that expire, by milliseconds */
-    table *next;    /* of those that are given back */
+    fc_wheel wheel; /* Expiry timers, in milliseconds. */
+    table *next;    /* Next flushed table that is waiting to be freed. */
 };
 
-#define LOAD_MAX 4u /* keys a bucket on average: one in ten needs a second */
+#define LOAD_MAX 4u /* Maximum average keys per bucket; one bucket in ten then overflows. */
 
 void table_init(table *t, uint64_t now_ms);
 entry *table_find(const table *t, uint64_t hash, fc_slice key);
-/* Has the processor fetch what finding these needs. At most 16. */
-void table_fetch(const table *t, const uint64_t *hashes, uint32_t n);
-/* REQUIRES: no entry there has its key. */
+/* Prefetches the buckets and entries for up to 16 hashes. */
+void table_prefetch(const table *t, const uint64_t *hashes, uint32_t n);
+/* Inserts an entry. Its key must not be in the table. */
 void table_add(table *t, entry *e);
 void table_remove(table *t, const entry *e);
-/* Buckets for so many keys. REQUIRES: the table has none. */
-void table_expect(table *t, uint64_t keys);
-/* Where the table has an entry, so that another may take its place. */
+/* Allocates buckets for `keys` keys. The table must be empty. */
+void table_reserve(table *t, uint64_t keys);
+/* Returns the slot that points to `e`, so that the caller can replace the entry. */
 entry **table_slot(const table *t, const entry *e);
 
-/* To take a table apart: its last bucket, whose entries are the caller's now, and away with it.
- * REQUIRES: t->buckets. */
+/* Incremental destruction: the caller frees the entries of table_last, then calls table_drop_last. REQUIRES: t->buckets
+ * > 0. */
 bucket *table_last(const table *t);
 void table_drop_last(table *t);
 
-/* --- positions */
+/* --- positions ---------------------------------------------------------------------------------------------------- */
 
 static inline uint64_t reversed(uint64_t v)
 {
@@ -96,7 +94,7 @@ static inline uint64_t reversed(uint64_t v)
     v = (v >> 4 & 0x0F0F0F0F0F0F0F0Full) | (v & 0x0F0F0F0F0F0F0F0Full) << 4;
     return __builtin_bswap64(v);
 }
-/* The bucket at a position, and the position behind it; 0: that was the last. */
+/* Returns the bucket that covers `position`. *next receives the position of the next bucket, or 0 after the last. */
 bucket *bucket_at_position(const table *t, uint64_t position, uint64_t *next);
 
 #endif

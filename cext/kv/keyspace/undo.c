@@ -6,7 +6,7 @@
 #include "entry.h"
 #include "fc/base/event.h"
 
-#define KEPT_BYTES 65536u /* of the log, between trials */
+#define KEPT_BYTES 65536u /* Undo log capacity retained between trials. */
 
 /* Collections have no pointer to their keyspace. Each hook below sets this before a collection can change. */
 static _Thread_local trial *current;
@@ -24,7 +24,7 @@ static void remove_live_entry(fc_keyspace *k, const entry *saved)
 {
     entry *live = table_find(&k->t, saved->hash, entry_key(saved));
     if (live != NULL)
-        remove_entry(k, live);
+        ks_remove_entry(k, live);
 }
 
 static void undo_creation(const undo_record *r)
@@ -39,8 +39,8 @@ static void undo_change(const undo_record *r)
     entry *e = r->old;
     remove_live_entry(k, e);
     table_add(&k->t, e);
-    if (k->order.on)
-        order_add(k, e);
+    if (k->key_index.on)
+        ks_index_add(k, e);
     if (e->flags & EXPIRES)
         fc_wheel_add(&k->t.wheel, entry_timer(e), r->number);
 }
@@ -50,7 +50,7 @@ void trial_entry_added(fc_keyspace *k, entry *e)
     size_t size = offsetof(entry, bytes) + e->key_n;
     current = &k->trial;
     current->changes++;
-    undo_add((undo_record){undo_creation, k, memcpy(take_memory(size), e, size), 0}, size);
+    undo_add((undo_record){undo_creation, k, memcpy(ks_malloc(size), e, size), 0}, size);
     e->flags |= SAVED;
 }
 
@@ -60,11 +60,11 @@ void trial_before_change(fc_keyspace *k, entry *e)
     current->changes++;
     if (e->flags & SAVED)
         return;
-    bool near = e->type == KV_STRING && !(e->flags & FAR);
-    size_t head = entry_head(e), size = offsetof(entry, bytes) + e->key_n + (near ? e->near.room : 0);
-    char *saved = memset(take_memory(head + size), 0, head);
+    bool inlined = e->type == KV_STRING && !(e->flags & EXTERNAL);
+    size_t head = entry_head(e), size = offsetof(entry, bytes) + e->key_n + (inlined ? e->inlined.capacity : 0);
+    char *saved = memset(ks_malloc(head + size), 0, head);
     undo_add((undo_record){undo_change, k, memcpy(saved + head, e, size), entry_expires(e)}, head + size);
-    e->flags |= near ? SAVED : SAVED | BORROWED;
+    e->flags |= inlined ? SAVED : SAVED | BORROWED;
 }
 
 /* --- long strings ------------------------------------------------------------------------------------------------- */
@@ -75,26 +75,23 @@ static void undo_bytes(const undo_record *r)
     free(r->old);
 }
 
-static void save_bytes(void *p, size_t n)
-{
-    undo_add((undo_record){undo_bytes, p, memcpy(take_memory(n), p, n), n}, n);
-}
+static void save_bytes(void *p, size_t n) { undo_add((undo_record){undo_bytes, p, memcpy(ks_malloc(n), p, n), n}, n); }
 
 void trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n)
 {
     trial_before_change(k, e);
     if (!(e->flags & BORROWED))
         return;
-    far_string *far = e->far;
-    if (offset + n > far->room) { /* It is about to be reallocated, so continue with a copy. */
-        e->far = memcpy(take_memory(sizeof *far + far->n), far, sizeof *far + far->n);
-        e->far->room = far->n;
+    external_string *external = e->external;
+    if (offset + n > external->capacity) { /* It is about to be reallocated, so continue with a copy. */
+        e->external = memcpy(ks_malloc(sizeof *external + external->n), external, sizeof *external + external->n);
+        e->external->capacity = external->n;
         e->flags &= (uint8_t)~BORROWED;
         return;
     }
-    save_bytes(&far->n, sizeof far->n);
-    if (offset < far->n && n > 0)
-        save_bytes(far->p + offset, n < far->n - offset ? n : far->n - offset);
+    save_bytes(&external->n, sizeof external->n);
+    if (offset < external->n && n > 0)
+        save_bytes(external->p + offset, n < external->n - offset ? n : external->n - offset);
 }
 
 /* --- FLUSHALL ----------------------------------------------------------------------------------------------------- */
@@ -108,7 +105,7 @@ static void undo_flush(const undo_record *r)
     k->t = *(table *)r->old;
     free(r->old);
     fc_wheel_rewind(&k->t.wheel, k->trial.now_ms);
-    order_end(k);
+    ks_index_drop(k);
 }
 
 void trial_table_flushed(fc_keyspace *k, table *old)

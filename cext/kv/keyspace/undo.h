@@ -1,4 +1,4 @@
-/* undo.h - the undo log of a trial (fc_keyspace_trial_begin).
+/* The undo log of a trial (fc_keyspace_trial_begin).
  *
  * The first change to a key saves its entry. The live entry then borrows the saved entry's value, which is never freed
  * during the trial. If a command edits that value in place, the collection records how to reverse each step. Values

@@ -7,7 +7,7 @@
 
 zset *zset_new(const fc_hash_key *key)
 {
-    zset *z = take_memory(sizeof *z);
+    zset *z = ks_malloc(sizeof *z);
     *z = (zset){.pack = pack_new(), .key = key};
     return z;
 }
@@ -31,7 +31,7 @@ uint64_t zset_bytes(const void *value)
            (z->pack ? sizeof *z->pack + pack_used(z->pack) : sizeof *z->table + sizeof *z->ranks + z->table->bytes);
 }
 
-/* --- packed: entries are in order */
+/* --- pack encoding (sorted entries) ------------------------------------------------------------------------------- */
 
 static zset_item packed_item(const pack *p, uint32_t at, uint32_t *next)
 {
@@ -54,12 +54,12 @@ static bool find_packed(const pack *p, fc_slice name, uint32_t *at, uint32_t *ne
     return false;
 }
 
-static uint32_t packed_below(const pack *p, const edge *e, uint32_t *place)
+static uint32_t packed_below(const pack *p, const zset_bound *e, uint32_t *offset)
 {
     uint32_t count = 0, next;
-    for (*place = p->begin; *place < p->end; *place = next, count++) {
-        zset_item item = packed_item(p, *place, &next);
-        if (!is_before(item.score, item.name, e))
+    for (*offset = p->begin; *offset < p->end; *offset = next, count++) {
+        zset_item item = packed_item(p, *offset, &next);
+        if (!ranks_is_before(item.score, item.name, e))
             break;
     }
     return count;
@@ -71,14 +71,14 @@ static void put_packed(zset *z, fc_slice name, double score)
     memcpy(text, &score, sizeof score);
     if (name.n)
         memcpy(text + sizeof score, name.p, name.n);
-    uint32_t place;
-    packed_below(z->pack, &(edge){.by = BY_BOTH, .score = score, .name = name}, &place);
-    pack_insert(&z->pack, place, (fc_slice){text, sizeof score + name.n});
+    uint32_t offset;
+    packed_below(z->pack, &(zset_bound){.by = BY_BOTH, .score = score, .name = name}, &offset);
+    pack_insert(&z->pack, offset, (fc_slice){text, sizeof score + name.n});
 }
 
-/* --- in a table */
+/* --- table and skip list encoding --------------------------------------------------------------------------------- */
 
-/* Its links are not counted: how many there are is this process's chance. */
+/* The size ignores the node's height, which is random and differs between replicas. */
 static uint64_t cost_of(fc_slice name) { return sizeof(ranked) + sizeof(ranked_link) + name.n + sizeof(member_slot); }
 
 static void set_score(zset *z, ranked *m, double score)
@@ -139,13 +139,13 @@ static void remove_ranked(zset *z, ranked *m)
         free(m);
 }
 
-static void become_table(zset *z)
+static void convert_to_table(zset *z)
 {
     pack *p = z->pack;
     z->pack = NULL;
     z->table = members_new(z->key);
-    z->ranks = take_memory(sizeof *z->ranks);
-    *z->ranks = (ranks){.chance = z->table->key->k0};
+    z->ranks = ks_malloc(sizeof *z->ranks);
+    *z->ranks = (ranks){.rng = z->table->key->k0};
     for (uint32_t at = p->begin; at < p->end;) {
         zset_item item = packed_item(p, at, &at);
         add_ranked(z, item.name, item.score);
@@ -153,7 +153,7 @@ static void become_table(zset *z)
     free(p);
 }
 
-/* --- both */
+/* --- operations on either encoding -------------------------------------------------------------------------------- */
 
 bool zset_find(const zset *z, fc_slice name, double *score)
 {
@@ -177,13 +177,13 @@ void zset_put(zset *z, fc_slice name, double score)
             put_packed(z, name, score);
             return;
         }
-        become_table(z);
+        convert_to_table(z);
     }
     ranked *m = (ranked *)members_find(z->table, name);
     if (m == NULL) {
         add_ranked(z, name, score);
     } else if (m->score != score) {
-        members_keep(z->table, m->member.at);
+        members_save_for_view(z->table, m->member.at);
         if (FC_UNLIKELY(z->table->tracked))
             save_score(z, m);
         set_score(z, m, score);
@@ -210,7 +210,7 @@ void zset_remove_ranks(zset *z, uint32_t from, uint32_t to)
     if (from >= to)
         return;
     if (z->pack) {
-        pack_remove(&z->pack, pack_place(z->pack, from), pack_place(z->pack, to), to - from);
+        pack_remove(&z->pack, pack_offset(z->pack, from), pack_offset(z->pack, to), to - from);
         return;
     }
     ranked *m = ranks_at(z->ranks, from);
@@ -221,33 +221,33 @@ void zset_remove_ranks(zset *z, uint32_t from, uint32_t to)
     }
 }
 
-uint32_t zset_below(const zset *z, const edge *e)
+uint32_t zset_below(const zset *z, const zset_bound *e)
 {
-    uint32_t place;
-    return z->pack ? packed_below(z->pack, e, &place) : ranks_below(z->ranks, e);
+    uint32_t offset;
+    return z->pack ? packed_below(z->pack, e, &offset) : ranks_below(z->ranks, e);
 }
 
-zset_walk zset_from(const zset *z, uint32_t rank, bool reverse)
+zset_iter zset_from(const zset *z, uint32_t rank, bool reverse)
 {
     uint32_t count = zset_count(z);
-    zset_walk w = {.z = z, .reverse = reverse, .left = rank >= count ? 0 : reverse ? rank + 1 : count - rank};
+    zset_iter w = {.z = z, .reverse = reverse, .left = rank >= count ? 0 : reverse ? rank + 1 : count - rank};
     if (w.left > 0 && z->pack)
-        w.place = pack_place(z->pack, rank);
+        w.offset = pack_offset(z->pack, rank);
     else if (w.left > 0)
         w.at = ranks_at(z->ranks, rank);
     return w;
 }
 
-bool zset_next(zset_walk *w, zset_item *item)
+bool zset_next(zset_iter *w, zset_item *item)
 {
     if (w->left == 0)
         return false;
     w->left--;
     if (w->z->pack) {
         uint32_t next;
-        *item = packed_item(w->z->pack, w->place, &next);
+        *item = packed_item(w->z->pack, w->offset, &next);
         if (w->left > 0)
-            w->place = w->reverse ? pack_before(w->z->pack, w->place) : next;
+            w->offset = w->reverse ? pack_before(w->z->pack, w->offset) : next;
     } else {
         *item = (zset_item){member_name(&w->at->member), w->at->score};
         w->at = w->reverse ? w->at->before : w->at->links[0].next;
@@ -258,12 +258,12 @@ bool zset_next(zset_walk *w, zset_item *item)
 zset_item zset_member(const zset *z, uint32_t index)
 {
     if (z->pack)
-        return packed_item(z->pack, pack_place(z->pack, index), NULL);
+        return packed_item(z->pack, pack_offset(z->pack, index), NULL);
     const ranked *m = (const ranked *)members_at(z->table, index);
     return (zset_item){member_name(&m->member), m->score};
 }
 
-/* --- for entry.c */
+/* --- collection_ops ----------------------------------------------------------------------------------------------- */
 
 static void *zset_clone(const void *value)
 {
@@ -274,7 +274,7 @@ static void *zset_clone(const void *value)
         copy->pack = pack_clone(z->pack);
         return copy;
     }
-    become_table(copy);
+    convert_to_table(copy);
     for (uint32_t i = 0; i < z->table->count; i++) {
         zset_item item = zset_member(z, i);
         add_ranked(copy, item.name, item.score);
@@ -284,9 +284,9 @@ static void *zset_clone(const void *value)
 
 static void undo_from_clone(const undo_record *r)
 {
-    zset *z = r->target, *clone = r->old, changed = *z;
+    zset *z = r->target, *clone = r->old, current = *z;
     *z = *clone;
-    *clone = changed;
+    *clone = current;
     zset_free(clone, UINT32_MAX);
 }
 
@@ -300,7 +300,7 @@ static void zset_track(void *value)
         members_track(z->table);
 }
 
-/* 0 and the pack, or the number of members, and each one's score and name, in the order in which they came. */
+/* Snapshot format: either 0 and the pack, or the member count and each score and name in table order. */
 static bool write_ranked(const member *m, fc_grow *out)
 {
     double score = ((const ranked *)m)->score;
@@ -315,14 +315,14 @@ static int zset_write(const void *value, fc_grow *out)
     return written ? 0 : -1;
 }
 
-static void begin_picture(void *value) { members_picture_begin(((zset *)value)->table, write_ranked); }
-static int write_picture(void *value, size_t bytes, fc_grow *out)
+static void begin_view(void *value) { members_view_begin(((zset *)value)->table, write_ranked); }
+static int write_view(void *value, size_t bytes, fc_grow *out)
 {
-    return members_picture_write(((zset *)value)->table, bytes, out);
+    return members_view_write(((zset *)value)->table, bytes, out);
 }
-static void end_picture(void *value) { members_picture_end(((zset *)value)->table); }
+static void end_view(void *value) { members_view_end(((zset *)value)->table); }
 
-/* A name that is there twice would be in the table twice, and the skip list would take one for the other. */
+/* Rejects duplicate names, which would corrupt the skip list after conversion to a table. */
 static bool read_packed(zset *z, const char *p, const char *end)
 {
     pack *items = pack_read(&p, end);
@@ -334,8 +334,8 @@ static bool read_packed(zset *z, const char *p, const char *end)
         if (pack_get(items, at, &next).n < sizeof(double))
             return false;
         zset_item item = packed_item(items, at, &next);
-        uint32_t first, behind;
-        find_packed(items, item.name, &first, &behind, NULL);
+        uint32_t first, first_end;
+        find_packed(items, item.name, &first, &first_end, NULL);
         if (first != at || isnan(item.score))
             return false;
     }
@@ -344,7 +344,7 @@ static bool read_packed(zset *z, const char *p, const char *end)
 
 static bool read_table(zset *z, const char *p, const char *end, uint32_t count)
 {
-    become_table(z);
+    convert_to_table(z);
     for (; count > 0; count--) {
         double score;
         fc_slice name;
@@ -375,15 +375,15 @@ static void *zset_read(const char *p, size_t n, const fc_hash_key *key)
 
 static const char *encoding_of_zset(const void *value) { return ((const zset *)value)->pack ? "listpack" : "skiplist"; }
 
-const collection_ops zset_ops = {
+const collection_ops ks_zset_ops = {
     .free = zset_free,
     .bytes = zset_bytes,
     .clone = zset_clone,
     .track = zset_track,
     .write = zset_write,
-    .picture_begin = begin_picture,
-    .picture_write = write_picture,
-    .picture_end = end_picture,
+    .view_begin = begin_view,
+    .view_write = write_view,
+    .view_end = end_view,
     .read = zset_read,
     .encoding = encoding_of_zset,
 };

@@ -77,7 +77,7 @@ void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *a
     uint64_t memory_max = x->s->settings.script_memory_bytes;
     call.memory = x->memory;
     if (!writes)
-        call.chance = fc_hash_next(&x->s->rng);
+        call.seed = fc_hash_next(&x->s->rng);
     else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s)) /* The log would refuse the whole batch. */
         x->stop = KV_DISK_FULL;
     else if (memory_max && before.bytes - x->memory_before > (int64_t)memory_max)
@@ -339,9 +339,9 @@ static void end_trial(scripts *x)
     s->scripting = NULL;
     x->stop = NULL;
     x->was_suspended = false;
-    if (x->out.room > RETAINED_BYTES)
+    if (x->out.capacity > RETAINED_BYTES)
         fc_resp_out_free(&x->out);
-    if (x->reply.room > RETAINED_BYTES)
+    if (x->reply.capacity > RETAINED_BYTES)
         fc_resp_out_free(&x->reply);
 }
 

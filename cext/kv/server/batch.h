@@ -75,7 +75,7 @@ bool kvs_batch_add_limits(batch *b, const shard *sh);
 /* The call for the command at offset `at` of an entry. Each command has its own seed, the same on all replicas. */
 static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
 {
-    return (fc_call){.now_ms = fc_get64(entry), .chance = fc_hash_mix(fc_get64(entry + 8) + at), .index = index};
+    return (fc_call){.now_ms = fc_get64(entry), .seed = fc_hash_mix(fc_get64(entry + 8) + at), .index = index};
 }
 
 /* Copies an item of another batch, with its bytes up to `end`. False: out of memory. */

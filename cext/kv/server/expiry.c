@@ -38,7 +38,7 @@ fc_call kvs_shard_call(shard *sh)
     server *s = sh->s;
     return (fc_call){.now_ms = kvs_shard_read_time(sh),
                      .clock_ms = kvs_clock_ms(s),
-                     .chance = fc_hash_next(&s->rng),
+                     .seed = fc_hash_next(&s->rng),
                      .index = sh->applied};
 }
 

@@ -47,7 +47,7 @@ size_t kvs_prefetch_requests(const server *s, const char *p, size_t n)
         count += keys[count].p != NULL;
         at = next;
     }
-    fc_keyspace_warm(s->standalone->keyspace, keys, count);
+    fc_keyspace_prefetch(s->standalone->keyspace, keys, count);
     return (size_t)(at - p);
 }
 
@@ -72,6 +72,6 @@ const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end)
         count++;
         p = at;
     }
-    fc_keyspace_warm(sh->keyspace, keys, count);
+    fc_keyspace_prefetch(sh->keyspace, keys, count);
     return p;
 }

@@ -390,7 +390,7 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     s->bytes_peak = bytes > s->bytes_peak ? bytes : s->bytes_peak;
     s->commands_per_second = (s->stats.commands - s->commands_before) * 1000 / HOUSEKEEPING_MS;
     s->commands_before = s->stats.commands;
-    if (s->out.room > OUT_RETAINED_BYTES)
+    if (s->out.capacity > OUT_RETAINED_BYTES)
         fc_resp_out_free(&s->out);
     start_next_snapshot(s);
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + HOUSEKEEPING_MS);

@@ -35,7 +35,7 @@ int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_keyspace_command_fn command, void 
         return more;
     if (fc_keyspace_load(c->keyspace, c->reader.block.p, c->reader.block.len, &used) < 0)
         return -EILSEQ;
-    fc_keyspace_unload(c->keyspace, command, owner);
+    fc_keyspace_export(c->keyspace, command, owner);
     return 1;
 }
 

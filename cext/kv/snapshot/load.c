@@ -18,7 +18,7 @@ static int load_blocks(snapshot_reader *r, fc_keyspace *k)
 {
     int more;
     if (r->header.keys < (uint64_t)fc_file_size(r->file) / RECORD_MIN)
-        fc_keyspace_expect(k, r->header.keys);
+        fc_keyspace_reserve(k, r->header.keys);
     while ((more = kvs_snapshot_reader_next(r)) == 1) {
         size_t used;
         if (fc_keyspace_load(k, r->block.p, r->block.len, &used) < 0)

@@ -83,7 +83,7 @@ static void serialize_block(snapshot_writer *w)
     int more = fc_grow_reserve(&w->block, BLOCK_HEADER_BYTES) ? 0 : -ENOMEM;
     if (!more) {
         w->block.len = BLOCK_HEADER_BYTES;
-        more = fc_keyspace_copy_next(w->sh->keyspace, BLOCK_BYTES, &w->block);
+        more = fc_keyspace_snapshot_next(w->sh->keyspace, BLOCK_BYTES, &w->block);
     }
     w->error = more < 0 ? -ENOMEM : 0;
     w->last = !more;
@@ -176,17 +176,17 @@ static void free_writer(snapshot_writer *w)
 static snapshot_writer *new_writer(shard *sh)
 {
     server *s = sh->s;
-    if (s->snapshot_writer || fc_keyspace_copy_begin(sh->keyspace) < 0)
+    if (s->snapshot_writer || fc_keyspace_snapshot_begin(sh->keyspace) < 0)
         return NULL;
     snapshot_writer *w = calloc(1, sizeof *w);
     if (!w) {
-        fc_keyspace_copy_end(sh->keyspace);
+        fc_keyspace_snapshot_end(sh->keyspace);
         return NULL;
     }
     if (s->host &&
         /* The group has applied nothing yet, or its state is being replaced. */
         !fc_raft_group_snapshot_meta(sh->replica.group).index) {
-        fc_keyspace_copy_end(sh->keyspace);
+        fc_keyspace_snapshot_end(sh->keyspace);
         free(w);
         return NULL;
     }
@@ -211,7 +211,7 @@ static int finish_writer(snapshot_writer *w)
     shard *sh = w->sh;
     server *s = sh->s;
     int error = w->error;
-    fc_keyspace_copy_end(sh->keyspace);
+    fc_keyspace_snapshot_end(sh->keyspace);
     s->stats.snapshot_error = error;
     if (!error) {
         sh->snapshot = w->header;
@@ -290,7 +290,7 @@ void kvs_snapshot_cancel(shard *sh)
     __atomic_store_n(&w->cancelled, true, __ATOMIC_RELAXED);
     sem_post(&w->ready);
     pthread_join(w->thread, NULL);
-    fc_keyspace_copy_end(sh->keyspace);
+    fc_keyspace_snapshot_end(sh->keyspace);
     if (!w->job_posted) /* Otherwise on_written frees the writer. */
         free_writer(w);
 }

@@ -1,7 +1,7 @@
 #include "fc/proto/chunked.h"
 
-/* 16 hex digits hold 64 bits; the 64th is refused so that sizes stay positive in signed arithmetic elsewhere. Leading
- * zeros count, or a chunk line could be of any length. */
+/* Sizes are limited to 63 bits, so that they stay positive in signed arithmetic. Leading zeros count as digits, which
+ * bounds the line length. */
 #define SIZE_DIGITS_MAX 16
 
 enum { SIZE, EXT_BLANK, EXT, SIZE_LF, DATA, DATA_CR, DATA_LF, LAST, FAILED };
@@ -16,7 +16,7 @@ static int hex_value(char c)
     return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
 }
 
-/* One byte of a chunk-size: a further digit, or what may follow the last (RFC 9112 7.1.1). */
+/* Handles a chunk-size digit or the byte after the last digit (RFC 9112 7.1.1). Returns the next state. */
 static int size_byte(fc_chunked *d, char c)
 {
     int digit = hex_value(c);
@@ -36,9 +36,8 @@ static int size_byte(fc_chunked *d, char c)
     return c == ' ' || c == '\t' ? EXT_BLANK : FAILED;
 }
 
-/* Any byte but a control character may stand in an extension: they are dropped, so what they mean is of no interest,
- * only that everybody agrees where the line ends. Blanks before the first ';' are BWS and must have a ';' after them.
- */
+/* Extensions are discarded, so only control characters, which could make the line ending ambiguous, are rejected.
+ * Whitespace after the size (BWS) must be followed by ';'. */
 static int ext_byte(fc_chunked *d, char c)
 {
     if (d->state == EXT && c == '\r')

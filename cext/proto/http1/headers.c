@@ -1,4 +1,4 @@
-/* The names the data plane treats in some special way, and nothing else about them. */
+/* Lookup tables for known header names and methods. */
 #include "fc/proto/http1.h"
 
 #include <string.h>
@@ -73,7 +73,7 @@ static const struct {
     [FC_METHOD_PATCH] = {"PATCH", 5},     [FC_METHOD_QUERY] = {"QUERY", 5},
 };
 
-/* Methods are case-sensitive (RFC 9110 9.1). GET is by far the most frequent and is met first. */
+/* Methods are case-sensitive (RFC 9110 9.1). GET is the most frequent, so it is tested first. */
 fc_http_method fc_http_method_id(const char *name, size_t len)
 {
     for (unsigned id = FC_METHOD_GET; id < FC_METHOD_COUNT; id++)

@@ -1,4 +1,4 @@
-/* Message heads: start line, field lines, verdict. Special fields are in http1_rules.c, targets in http1_target.c. */
+/* Parses the start line and header lines. rules.c validates special headers, and target.c the request target. */
 #include "fc/proto/http1.h"
 
 #include <string.h>
@@ -16,8 +16,8 @@ typedef struct parser {
 
 static bool is_blank(char c) { return c == ' ' || c == '\t'; }
 
-/* `eol` is the first control byte of a line. Position after the line's end; or PARTIAL; or an error, which is `other`
- * when the byte has nothing to do with line ends. */
+/* Consumes the line ending at `eol`, the line's first control byte. Returns the next offset, PARTIAL or ERROR. The
+ * error is `other` if that byte is neither CR nor LF. */
 static inline int line_end(parser *p, size_t eol, fc_http1_error other)
 {
     if (eol == p->n)
@@ -36,7 +36,7 @@ static inline int line_end(parser *p, size_t eol, fc_http1_error other)
     return fc_http1_fail(p->head, FC_HTTP1_BAD_LINE_END, eol);
 }
 
-/* Position after "HTTP/1.0" or "HTTP/1.1" at `at`; PARTIAL or ERROR. */
+/* Parses "HTTP/1.0" or "HTTP/1.1". Returns the next offset, PARTIAL or ERROR. */
 static int parse_version(parser *p, size_t at)
 {
     static const char form[] = "HTTP/d.d";
@@ -55,7 +55,7 @@ static int parse_version(parser *p, size_t at)
     return fc_http1_fail(p->head, FC_HTTP1_UNSUPPORTED_VERSION, at + 5);
 }
 
-/* The end of the target at `at`; *query_at is where its first '?' stands, or that end. */
+/* Returns the end of the request target. *query_at receives the offset of its first '?', or the end. */
 static size_t target_end(parser *p, size_t at, size_t *query_at)
 {
     bool raw = p->rules.flags & FC_HTTP1_LENIENT_TARGET_BYTES;
@@ -148,8 +148,8 @@ static int parse_status_line(parser *p)
     return line_end(p, eol, FC_HTTP1_BAD_REASON);
 }
 
-/* Under FC_HTTP1_LENIENT_OBS_FOLD: as long as the line after *eol continues this one, blank out the line end between
- * them (RFC 9112 5.2). Doing it in place keeps values contiguous, and a second look at the same bytes sees spaces. */
+/* Replaces obs-fold line breaks with spaces (RFC 9112 5.2). Editing in place keeps values contiguous and is safe to
+ * reparse. */
 static int unfold(parser *p, size_t *eol, int next)
 {
     while (next > 0) {
@@ -164,17 +164,17 @@ static int unfold(parser *p, size_t *eol, int next)
     return next;
 }
 
-/* What parse_fields does with a line that is not simply name ":" value CR LF: the end of the section (eol is then the
- * line's begin), something to be lenient about, something to wait for, or an error. */
-typedef struct odd_line {
+/* The result of the slow path of parse_fields, which handles incomplete, invalid and leniently accepted lines. For the
+ * final empty line, `eol` is the start of the line. */
+typedef struct slow_line {
     size_t colon, eol;
-    int next; /* after the line end; or PARTIAL or ERROR */
-} odd_line;
+    int next; /* Offset of the next line, PARTIAL or ERROR. */
+} slow_line;
 
-static __attribute__((noinline, cold)) odd_line parse_odd_line(parser *p, size_t at, size_t name_end, size_t eol)
+static __attribute__((noinline, cold)) slow_line parse_line_slow(parser *p, size_t at, size_t name_end, size_t eol)
 {
     fc_http1_head *head = p->head;
-    odd_line line = {name_end, eol, FC_HTTP1_PARTIAL};
+    slow_line line = {name_end, eol, FC_HTTP1_PARTIAL};
     if (name_end == p->n)
         return line;
     if (name_end == at && (p->buf[at] == '\r' || p->buf[at] == '\n')) {
@@ -201,23 +201,23 @@ static __attribute__((noinline, cold)) odd_line parse_odd_line(parser *p, size_t
     return line;
 }
 
-/* Field lines from `at` up to and including the empty line: its end, PARTIAL or ERROR. */
+/* Parses header lines through the empty line. Returns the end offset, PARTIAL or ERROR. */
 static int parse_fields(parser *p, size_t at)
 {
     const char *const buf = p->buf;
     const uint32_t special = p->rules.special;
-    /* A line is simple if it ends before this; where the next line may continue this one, none is. */
+    /* Lines that end by this offset may take the fast path. Allowing obs-fold disables it. */
     const size_t simple_end = p->rules.flags & FC_HTTP1_LENIENT_OBS_FOLD ? 0 : p->n;
     fc_http1_head *const head = p->head;
     fc_http1_field *field = head->fields, *const fields_end = field + head->fields_max;
     for (;;) {
-        /* Both searches start at the line, so that neither waits for the other. A control byte within the name is also
-         * not of a token, so eol is the end of the value whenever there is a colon before it. */
+        /* Both searches start at the beginning of the line, to avoid a data dependency. Control bytes are also
+         * non-token bytes, so if the name ends in a colon, eol is the end of the value. */
         const size_t name_end = fc_scan_nontoken(&p->scan, at);
         size_t eol = fc_scan_ctl(&p->scan, at), colon = name_end, next = eol + 2;
         if (FC_UNLIKELY(next > simple_end || memcmp(buf + eol, "\r\n", 2) != 0 || buf[colon] != ':' || name_end == at ||
                         field == fields_end)) {
-            const odd_line line = parse_odd_line(p, at, name_end, eol);
+            const slow_line line = parse_line_slow(p, at, name_end, eol);
             if (line.next < 0 || line.eol == at)
                 return line.next;
             colon = line.colon;
@@ -240,12 +240,12 @@ static int parse_fields(parser *p, size_t at)
     }
 }
 
-/* Prepare for another look at a head; false when there is nothing new to see: without a line feed among the bytes added
- * since the last look the head cannot have become complete. A head that fills its limit is always looked at. */
+/* Prepares a parse. Returns false if it can be skipped, because no line feed has arrived since the last call and the
+ * size limit has not been reached. */
 static bool parser_init(parser *p, const char *buf, size_t len, size_t last_len, const fc_http1_limits *limits,
                         uint32_t special, fc_http1_head *head)
 {
-    /* Two pieces, because gcc clears more than 64 bytes at once with `rep stos`, which costs 6 ns more. */
+    /* Two memsets, because gcc clears more than 64 bytes with `rep stos`, which costs 6 ns more. */
     char *out = (char *)&head->fields_len;
     memset(out, 0, 48);
     memset(out + 48, 0, sizeof *head - offsetof(fc_http1_head, fields_len) - 48);
@@ -260,7 +260,7 @@ static bool parser_init(parser *p, const char *buf, size_t len, size_t last_len,
     return true;
 }
 
-/* A head that is still partial when the limit is full will never fit. */
+/* A head that is still incomplete at the size limit is too large. */
 static int parser_result(parser *p, int result, const fc_http1_limits *limits)
 {
     if (result == FC_HTTP1_PARTIAL && p->n == limits->head_bytes_max)

@@ -14,8 +14,8 @@ static bool is_blank(char c) { return c == ' ' || c == '\t'; }
 #define SAME_TOKEN(member, literal) \
     ((member).n == sizeof(literal) - 1 && fc_name_same((member).p, literal, sizeof(literal) - 1))
 
-/* The next member of a comma-separated list, without blanks around it; possibly empty. *at is 0 before the first and
- * stands after the comma, or at n + 1 when the list is done. */
+/* Reads the next trimmed, possibly empty member of a comma-separated list. Start with *at = 0. Returns false at the
+ * end. */
 static bool list_next(const char *p, size_t n, size_t *at, fc_slice *member)
 {
     if (*at > n)
@@ -78,8 +78,7 @@ static int apply_length(fc_http1_rules *rules, fc_slice value, size_t off, fc_ht
     return 0;
 }
 
-/* Exactly one "chunked" passes (RFC 9112 6.1, 6.3). What is left is sorted into requests that frame wrongly (400) and
- * well-formed lists of codings we do not have (501). */
+/* Accepts only a single "chunked" (RFC 9112 6.1, 6.3). Other values are malformed (400) or unsupported (501). */
 static int apply_coding(fc_slice value, size_t off, fc_http1_head *head)
 {
     if (SAME_TOKEN(value, "chunked"))
@@ -170,7 +169,7 @@ int fc_http1_rules_apply(fc_http1_rules *rules, const char *buf, const fc_http1_
         if (head->minor >= 1)
             result = apply_expect(value, off, head);
         break;
-    default: /* Upgrade: that it is there is all that counts here */
+    default: /* Upgrade: only its presence matters. */
         break;
     }
     rules->seen |= FC_FIELD_BIT(field->id);
@@ -180,7 +179,7 @@ int fc_http1_rules_apply(fc_http1_rules *rules, const char *buf, const fc_http1_
     return result;
 }
 
-static void judge_connection(const fc_http1_rules *rules, fc_http1_head *head)
+static void resolve_connection(const fc_http1_rules *rules, fc_http1_head *head)
 {
     head->keep_alive = !rules->close && (head->minor >= 1 || rules->persist);
     /* RFC 9110 7.8: Upgrade in a 1.0 message is ignored, and counts only if Connection names it. */
@@ -189,12 +188,12 @@ static void judge_connection(const fc_http1_rules *rules, fc_http1_head *head)
 
 int fc_http1_rules_request(const fc_http1_rules *rules, fc_http1_head *head)
 {
-    judge_connection(rules, head);
+    resolve_connection(rules, head);
     if (head->target_form == FC_TARGET_ORIGIN || head->target_form == FC_TARGET_ASTERISK)
         head->authority = rules->host;
     if (head->minor >= 1 && !(rules->flags & FC_HTTP1_LENIENT_MISSING_HOST)) {
-        /* RFC 9112 3.2 demands a Host field, which may be empty where the target URI has no authority. An http URI with
-         * an empty host is invalid (RFC 9110 4.2.1), so empty passes only beside a target that brings its own. */
+        /* RFC 9112 3.2 requires a Host header. An http URI must have a host (RFC 9110 4.2.1), so the header may be
+         * empty only if the target has an authority. */
         if (!(rules->seen & FC_FIELD_BIT(FC_FIELD_HOST)))
             return fc_http1_fail(head, FC_HTTP1_BAD_HOST, 0);
         if (head->authority.len == 0)
@@ -202,7 +201,8 @@ int fc_http1_rules_request(const fc_http1_rules *rules, fc_http1_head *head)
     }
     bool chunked = rules->seen & FC_FIELD_BIT(FC_FIELD_TRANSFER_ENCODING);
     if (head->method_id == FC_METHOD_CONNECT) {
-        /* RFC 9110 9.3.6: it has no content, so what follows is either a body (h11) or the tunnel (llhttp). */
+        /* CONNECT has no content (RFC 9110 9.3.6). Parsers disagree on whether a declared body is a body (h11) or
+         * tunnel data (llhttp). */
         if (chunked)
             return fc_http1_fail(head, FC_HTTP1_BAD_CODING, 0);
         if (head->content_length > 0)
@@ -218,13 +218,12 @@ int fc_http1_rules_request(const fc_http1_rules *rules, fc_http1_head *head)
 int fc_http1_rules_response(const fc_http1_rules *rules, fc_http_method request_method, fc_http1_head *head)
 {
     bool chunked = rules->seen & FC_FIELD_BIT(FC_FIELD_TRANSFER_ENCODING);
-    judge_connection(rules, head);
-    if (head->status == 101 && !head->has_upgrade) /* RFC 9110 7.8: to what? */
+    resolve_connection(rules, head);
+    if (head->status == 101 && !head->has_upgrade) /* A 101 must name the new protocol (RFC 9110 7.8). */
         return fc_http1_fail(head, FC_HTTP1_BAD_STATUS, 0);
     if (head->status < 200 || head->status == 204) {
-        /* RFC 9112 6.3 rule 1 ends these at the empty line, RFC 9110 8.6 and RFC 9112 6.1 forbid the fields: a peer
-         * that believes the field and one that believes the status would disagree. A length of 0 says the same as the
-         * status. */
+        /* These responses have no body (RFC 9112 6.3) and must not have framing headers (RFC 9110 8.6, RFC 9112 6.1),
+         * which peers could interpret differently. A length of 0 is unambiguous. */
         if (chunked)
             return fc_http1_fail(head, FC_HTTP1_BAD_CODING, 0);
         if (head->content_length > 0)

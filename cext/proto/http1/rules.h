@@ -1,8 +1,7 @@
-/* http1_rules.h - what the special fields of one head mean together. Private to cext/proto.
+/* Validation of framing, connection and Host headers. Private to cext/proto.
  *
- * The parser shows each special field to fc_http1_rules_apply as soon as its line is complete, then asks for the
- * verdict. Errors are found in the order of the bytes, so that a head gives the same error however it was split.
- */
+ * The parser calls fc_http1_rules_apply as each special header completes, and runs the final checks after the last one.
+ * Errors are detected in byte order, so they do not depend on how the input is split. */
 #ifndef FC_PROTO_HTTP1_RULES_H
 #define FC_PROTO_HTTP1_RULES_H
 
@@ -14,14 +13,14 @@
      FC_FIELD_BIT(FC_FIELD_CONNECTION) | FC_FIELD_BIT(FC_FIELD_UPGRADE))
 #define FC_RULES_REQUEST \
     (FC_RULES_RESPONSE | FC_FIELD_BIT(FC_FIELD_HOST) | FC_FIELD_BIT(FC_FIELD_TE) | FC_FIELD_BIT(FC_FIELD_EXPECT))
-_Static_assert(FC_FIELD_COUNT <= 32, "a field id is a bit in a 32-bit word");
+_Static_assert(FC_FIELD_COUNT <= 32, "header IDs must fit in a 32-bit mask");
 
 typedef struct fc_http1_rules {
     uint32_t flags;   /* FC_HTTP1_LENIENT_* */
-    uint32_t special; /* fields to be shown: FC_RULES_REQUEST, FC_RULES_RESPONSE, or 0 for trailers */
-    uint32_t seen;    /* fields met so far, of the special ones */
+    uint32_t special; /* Headers to validate: FC_RULES_REQUEST, FC_RULES_RESPONSE, or 0 for trailers. */
+    uint32_t seen;    /* Special headers seen so far. */
     fc_span host;
-    bool close, persist, upgrade; /* named by Connection */
+    bool close, persist, upgrade; /* Options listed in Connection. */
 } fc_http1_rules;
 
 static inline int fc_http1_fail(fc_http1_head *head, fc_http1_error error, size_t at)
@@ -31,19 +30,21 @@ static inline int fc_http1_fail(fc_http1_head *head, fc_http1_error error, size_
     return FC_HTTP1_ERROR;
 }
 
-/* 0 or FC_HTTP1_ERROR. Only for fields whose bit is in rules->special. */
+/* Validates one header whose bit is set in rules->special. Returns 0 or FC_HTTP1_ERROR. */
 int fc_http1_rules_apply(fc_http1_rules *rules, const char *buf, const fc_http1_field *field, fc_http1_head *head);
 
-/* After the last field: framing, connection, Host. 0 or FC_HTTP1_ERROR. */
+/* These functions determine framing, keep-alive and authority after the last header. They return 0 or
+ * FC_HTTP1_ERROR. */
 int fc_http1_rules_request(const fc_http1_rules *rules, fc_http1_head *head);
 int fc_http1_rules_response(const fc_http1_rules *rules, fc_http_method request_method, fc_http1_head *head);
 
-/* The form and parts of the request target; query_at is where its '?' stands, or its end. 0 or FC_HTTP1_ERROR. */
+/* Splits the request target into its components. `query_at` is the offset of '?', or the target's end. Returns 0 or
+ * FC_HTTP1_ERROR. */
 int fc_http1_target_split(const char *buf, uint32_t query_at, fc_http1_head *head);
 
-/* FC_AUTHORITY_OK, or where p[0..n) stops being a host[:port]. An empty host is
- * an error at 0 (RFC 9110 4.2.1); `connect` also demands a port other than 0 (RFC 9110 9.3.6). */
 #define FC_AUTHORITY_OK SIZE_MAX
+/* Validates host[:port]. Returns FC_AUTHORITY_OK or the offset of the error. The host must not be empty (RFC 9110
+ * 4.2.1), and `connect` requires a nonzero port (9.3.6). */
 size_t fc_http1_authority_check(const char *p, size_t n, bool connect);
 
 #endif

@@ -21,9 +21,9 @@ static size_t port_check(const char *p, size_t at, size_t n, bool connect)
     return connect && port == 0 ? first : FC_AUTHORITY_OK;
 }
 
-/* '%' is refused although reg-name has pct-encoded: no resolver uses it, and whether "%65xample" is "example" is a
- * thing two implementations answer differently. So are IPvFuture and zone identifiers, which nobody sends. Control
- * characters have been refused before, so no NUL can cut an address short. */
+/* Percent-encoded hosts are rejected although RFC 3986 allows them, because implementations disagree about decoding
+ * them. IPvFuture and zone IDs are rejected too. The caller has excluded control characters, so a NUL cannot truncate
+ * the address. */
 size_t fc_http1_authority_check(const char *p, size_t n, bool connect)
 {
     size_t at = 0;

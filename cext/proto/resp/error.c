@@ -2,7 +2,7 @@
 
 static const char *const TEXTS[FC_RESP_ERROR_COUNT] = {
     [FC_RESP_OK] = "no error",
-    [FC_RESP_BAD_TYPE] = "no type begins with this byte here",
+    [FC_RESP_BAD_TYPE] = "unexpected type byte",
     [FC_RESP_BAD_LINE_END] = "CR LF expected",
     [FC_RESP_LINE_TOO_LONG] = "line too long",
     [FC_RESP_BAD_INTEGER] = "bad integer",

@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* The rules are those of Redis' sdssplitargs: words between blanks; "..." with \n \r \t \b \a \xHH and \ before
- * anything else; '...' with \' alone; a closing quote ends its word, an opening one may stand inside it. */
+/* Splits inline commands like Redis' sdssplitargs. Double quotes support \n \r \t \b \a \xHH and a backslash before any
+ * other byte; single quotes support only \'. A quote may open inside a word, but a closing quote must end it. */
 
 static bool is_blank(char c) { return c == ' ' || (c >= '\t' && c <= '\r'); }
 
@@ -16,7 +16,7 @@ static int hex_value(char c)
     return lower >= 'a' && lower <= 'f' ? lower - 'a' + 10 : -1;
 }
 
-/* The escape behind the backslash at p[0..n): its byte, and how many bytes it takes. */
+/* Decodes the escape sequence that starts with the backslash at p[0]. Returns its length. */
 static size_t unescape(const char *p, size_t n, char *byte)
 {
     static const char names[] = "nrtba", bytes[] = "\n\r\t\b\a";
@@ -29,8 +29,8 @@ static size_t unescape(const char *p, size_t n, char *byte)
     return 2;
 }
 
-/* The quoted text whose opening quote is p[0] to *out; bytes it takes with both quotes, or 0: it is not closed, or a
- * word goes on behind it. */
+/* Unquotes the string at p[0] into *out. Returns the bytes consumed, or 0 if the closing quote is missing or does not
+ * end the word. */
 static size_t quoted(const char *p, size_t n, char **out)
 {
     char quote = p[0];
@@ -51,7 +51,7 @@ static bool bad_quotes(fc_resp_request *request)
     return false;
 }
 
-/* Words with quotes lose them, so they are copied; what comes out is never longer. */
+/* Unquoting needs a copy of the line. The result is never longer than the input. */
 static bool split_quoted(fc_resp_request *request, const char *p, size_t n)
 {
     request->text = malloc(n);

@@ -19,7 +19,8 @@ static size_t skip_digits(const char *p, size_t n, size_t at)
     return at;
 }
 
-/* [-]digits[.digits][(e|E)[+|-]digits]: what strtod takes besides (blanks, hexadecimal, "infinity") is not RESP. */
+/* Matches [-]digits[.digits][(e|E)[+|-]digits]. strtod also accepts whitespace, hex and "infinity", which RESP does
+ * not. */
 static bool is_decimal(const char *p, size_t n)
 {
     size_t at = n > 0 && p[0] == '-', begin = at;
@@ -75,10 +76,10 @@ static const uint64_t FIVES[] = {
     7450580596923828125ull,
 };
 
-/* The double nearest to w / 10**decimals, decimals at most 27: w / 5**decimals is one division of 128 by 64 bits, whose
- * remainder says which way to round; the powers of two go into the exponent. Nothing in this range is subnormal. strtod
- * takes three times as long. */
-static double divided(uint64_t w, unsigned decimals)
+/* Returns the double nearest to w / 10**decimals, for decimals <= 27, three times faster than strtod. It divides by
+ * 5**decimals in 128 bits, rounds by the remainder, and moves the powers of two into the exponent. No result is
+ * subnormal. */
+static double scale_decimal(uint64_t w, unsigned decimals)
 {
     if (w == 0)
         return 0.0;
@@ -88,16 +89,16 @@ static double divided(uint64_t w, unsigned decimals)
     uint64_t quotient = (uint64_t)(numerator / five);
     bool inexact = (unsigned __int128)quotient * five != numerator;
     int extra = (quotient >> 63 ? 64 : 63) - 53;
-    uint64_t kept = quotient >> extra, rest = quotient & ((UINT64_C(1) << extra) - 1);
+    uint64_t mantissa = quotient >> extra, rest = quotient & ((UINT64_C(1) << extra) - 1);
     uint64_t half = UINT64_C(1) << (extra - 1);
-    kept += rest > half || (rest == half && (inexact || (kept & 1)));
+    mantissa += rest > half || (rest == half && (inexact || (mantissa & 1)));
     uint64_t power = (uint64_t)(1023 + extra - shift - (int)decimals) << 52;
     double scale;
     memcpy(&scale, &power, sizeof scale);
-    return (double)kept * scale;
+    return (double)mantissa * scale;
 }
 
-/* [-]digits[.digits], few enough for divided(): what servers write for scores and times. */
+/* Fast path for short numbers of the form [-]digits[.digits], such as scores and timestamps. */
 static bool short_decimal(const char *p, size_t n, double *out)
 {
     size_t begin = p[0] == '-', at = begin, point = n;
@@ -115,13 +116,13 @@ static bool short_decimal(const char *p, size_t n, double *out)
             return false;
         }
     }
-    double v = divided(digits, point < n ? (unsigned)(n - point - 1) : 0);
+    double v = scale_decimal(digits, point < n ? (unsigned)(n - point - 1) : 0);
     *out = begin ? -v : v;
     return n > begin;
 }
 
-/* strtod and printf write the decimal point of the process' locale, so that it must be "C" for them here. Asking for
- * the point first costs nothing; newlocale 150 ns. (The C library's "C" is a constant: there is nothing to free.) */
+/* strtod and printf use the locale's decimal point. Checking it first avoids newlocale (150 ns). The "C" locale object
+ * is static and need not be freed. */
 static bool point_is_dot(void)
 {
     const char *point = nl_langinfo(RADIXCHAR);

@@ -1,4 +1,4 @@
-/* resp_number.h - the numbers of fc/proto/resp.h, read from bytes. Private to cext/proto. */
+/* Parsing of RESP numbers. Private to cext/proto. */
 #ifndef FC_PROTO_RESP_NUMBER_H
 #define FC_PROTO_RESP_NUMBER_H
 
@@ -8,7 +8,7 @@
 
 typedef enum fc_resp_step { FC_STEP_ERROR = -1, FC_STEP_MORE = 0, FC_STEP_OK = 1 } fc_resp_step;
 
-/* Two bytes that are there: one comparison in place of two. */
+/* Tests for CRLF with one comparison. Two bytes must be readable. */
 static inline bool fc_resp_is_crlf(const char *p)
 {
     uint16_t two, crlf;
@@ -17,7 +17,7 @@ static inline bool fc_resp_is_crlf(const char *p)
     return two == crlf;
 }
 
-/* CR LF at p[*at..n); *at goes behind it, after an error it is the offending byte. */
+/* Consumes CRLF at p[*at]. On error, *at is the offset of the invalid byte. */
 static inline fc_resp_step fc_resp_crlf(const char *p, size_t n, size_t *at)
 {
     if (FC_LIKELY(n - *at >= 2 && fc_resp_is_crlf(p + *at))) {
@@ -34,7 +34,8 @@ static inline fc_resp_step fc_resp_crlf(const char *p, size_t n, size_t *at)
     return FC_STEP_ERROR;
 }
 
-/* Digits and CR LF at p[*at..n): "0" or no zero in front, at most UINT64_MAX. *at as above; FC_STEP_MORE leaves it. */
+/* Parses a uint64_t without leading zeros, followed by CRLF. *at moves past them or to the invalid byte; FC_STEP_MORE
+ * leaves it unchanged. */
 static inline fc_resp_step fc_resp_digits(const char *p, size_t n, size_t *at, uint64_t *out)
 {
     size_t i = *at;
@@ -43,8 +44,8 @@ static inline fc_resp_step fc_resp_digits(const char *p, size_t n, size_t *at, u
         unsigned digit = (unsigned)(uint8_t)p[i] - '0';
         if (digit > 9)
             break;
-        bool zero_in_front = v == 0 && i > *at;
-        if (FC_UNLIKELY(zero_in_front || __builtin_mul_overflow(v, 10u, &v) || __builtin_add_overflow(v, digit, &v))) {
+        bool leading_zero = v == 0 && i > *at;
+        if (FC_UNLIKELY(leading_zero || __builtin_mul_overflow(v, 10u, &v) || __builtin_add_overflow(v, digit, &v))) {
             *at = i;
             return FC_STEP_ERROR;
         }
@@ -58,7 +59,7 @@ static inline fc_resp_step fc_resp_digits(const char *p, size_t n, size_t *at, u
     return step;
 }
 
-/* The same with a minus sign allowed; no "-0". */
+/* Parses an int64_t like fc_resp_digits. Rejects "-0". */
 static inline fc_resp_step fc_resp_integer(const char *p, size_t n, size_t *at, int64_t *out)
 {
     size_t i = *at;
@@ -82,7 +83,7 @@ static inline fc_resp_step fc_resp_integer(const char *p, size_t n, size_t *at, 
     return step;
 }
 
-/* p[0..n) is followed by CR. False: not a double, or not a finite one where digits are written. */
+/* Parses a double, which must be followed by CR. Returns false if it is malformed or overflows. */
 bool fc_resp_double(const char *p, size_t n, double *out);
 bool fc_resp_big_number(const char *p, size_t n);
 

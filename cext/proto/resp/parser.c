@@ -3,37 +3,37 @@
 
 #include "number.h"
 
-/* Where the parser stands between two tokens. A blob that arrives whole never leaves VALUE. */
+/* Parser states between tokens. A fully buffered blob is parsed without leaving VALUE. */
 enum { VALUE = 0, PART, CHUNK, CHUNK_PART };
 /* PART: inside a blob that comes in parts; CHUNK: in a streamed string, before ";<length>"; CHUNK_PART: inside a chunk.
  * Inside, blob_left == 0 means that CR LF is next. */
 
-/* What a look at the next bytes found. */
+/* The result of one parsing step. */
 typedef enum outcome {
     FAILED = FC_STEP_ERROR,
     WAITING = FC_STEP_MORE,
-    TOKEN = FC_STEP_OK, /* after which the value goes on */
+    TOKEN = FC_STEP_OK, /* a token that does not complete a value */
     WHOLE,              /* a token that completes a value */
-    NO_TOKEN,           /* bytes that are no token of their own */
+    NO_TOKEN,           /* framing bytes that produce no token */
 } outcome;
 
 typedef enum fc_resp_step step;
 
 void fc_resp_init(fc_resp_parser *r, const fc_resp_limits *limits)
 {
-    *r = (fc_resp_parser){.limits = *limits, .levels = r->few, .room = FC_RESP_LEVELS_INLINE};
+    *r = (fc_resp_parser){.limits = *limits, .levels = r->inline_storage, .capacity = FC_RESP_LEVELS_INLINE};
 }
 
 void fc_resp_free(fc_resp_parser *r)
 {
-    if (r->levels != r->few)
+    if (r->levels != r->inline_storage)
         free(r->levels);
-    r->levels = r->few;
-    r->room = FC_RESP_LEVELS_INLINE;
+    r->levels = r->inline_storage;
+    r->capacity = FC_RESP_LEVELS_INLINE;
     r->depth = 0;
 }
 
-/* at: from the start of the buffer; r->offset grows only at the end of fc_resp_read. */
+/* `at` is relative to the current buffer, because r->offset advances only at the end of fc_resp_read. */
 static step fail(fc_resp_parser *r, fc_resp_error error, size_t at)
 {
     r->error = (uint8_t)error;
@@ -49,8 +49,9 @@ static inline step more(fc_resp_parser *r, size_t need)
 
 /* --- the stack ---------------------------------------------------------------------------------------------------- */
 
-/* A value is complete: count it in what it is an element of, and so on outwards. True: nothing is open any more. */
-static inline bool ended(fc_resp_parser *r, fc_resp_token *t)
+/* Counts a completed value in its parent and closes the aggregates that it completes. Returns true if the top-level
+ * value is complete. */
+static inline bool complete_value(fc_resp_parser *r, fc_resp_token *t)
 {
     while (r->depth > 0) {
         fc_resp_level *top = &r->levels[r->depth - 1];
@@ -75,15 +76,15 @@ static step push(fc_resp_parser *r, size_t at, uint8_t type, bool streamed, uint
 {
     if (r->depth >= r->limits.depth_max)
         return fail(r, FC_RESP_TOO_DEEP, at);
-    if (r->depth == r->room) {
-        fc_resp_level *old = r->levels == r->few ? NULL : r->levels;
-        fc_resp_level *levels = realloc(old, 2 * (size_t)r->room * sizeof *levels);
+    if (r->depth == r->capacity) {
+        fc_resp_level *old = r->levels == r->inline_storage ? NULL : r->levels;
+        fc_resp_level *levels = realloc(old, 2 * (size_t)r->capacity * sizeof *levels);
         if (!levels)
             return fail(r, FC_RESP_NO_MEMORY, at);
         if (!old)
-            memcpy(levels, r->few, sizeof r->few);
+            memcpy(levels, r->inline_storage, sizeof r->inline_storage);
         r->levels = levels;
-        r->room *= 2;
+        r->capacity *= 2;
     }
     r->levels[r->depth++] = (fc_resp_level){.left = left, .type = type, .streamed = streamed};
     return FC_STEP_OK;
@@ -91,9 +92,9 @@ static step push(fc_resp_parser *r, size_t at, uint8_t type, bool streamed, uint
 
 /* --- types -------------------------------------------------------------------------------------------------------- */
 
-/* Each takes the value whose type byte is p[*at], fills *t, and moves *at behind it. */
+/* Each of these functions parses the value whose type byte is p[*at] into *t, and advances *at. */
 
-/* The text between the type byte and CR LF; *end is the CR. */
+/* Finds the end of the line and stores the offset of its CR in *end. */
 static step line(fc_resp_parser *r, const char *p, size_t n, size_t at, size_t *end)
 {
     size_t begin = at + 1, i = r->seen ? at + r->seen : begin;
@@ -172,10 +173,9 @@ static step fixed(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_res
     }
 }
 
-enum { COUNTED, STREAMED, NOTHING };
+enum { COUNTED, STREAMED, NULL_LENGTH };
 
-/* What follows the type byte of strings and aggregates: a count, '?', or the -1 that is a null in protocol 2. *at goes
- * behind the line. */
+/* Parses the length line of a string or aggregate: a count, '?' (streamed) or -1 (RESP2 null). */
 static step length(fc_resp_parser *r, const char *p, size_t n, size_t *at, uint64_t *count, int *kind)
 {
     char type = p[*at];
@@ -193,7 +193,7 @@ static step length(fc_resp_parser *r, const char *p, size_t n, size_t *at, uint6
         end++;
         found = fc_resp_crlf(p, n, &end);
     } else {
-        *kind = NOTHING;
+        *kind = NULL_LENGTH;
         if (type != FC_RESP_BLOB && type != FC_RESP_ARRAY)
             return fail(r, FC_RESP_BAD_LENGTH, end);
         if (++end == n)
@@ -218,9 +218,9 @@ static step null(fc_resp_token *t)
     return FC_STEP_OK;
 }
 
-/* A blob of which the buffer has data[0..have) and not all: wait, or begin to hand it out in parts. */
-static step blob_begun(fc_resp_parser *r, size_t head, const char *data, size_t have, uint64_t count, size_t *at,
-                       fc_resp_token *t)
+/* Handles a blob of which only `have` bytes are buffered: waits for more, or starts delivering it in parts. */
+static step partial_blob(fc_resp_parser *r, size_t head, const char *data, size_t have, uint64_t count, size_t *at,
+                         fc_resp_token *t)
 {
     if (have > count && data[count] != '\r')
         return fail(r, FC_RESP_BAD_LINE_END, *at + head + (size_t)count);
@@ -236,7 +236,8 @@ static step blob_begun(fc_resp_parser *r, size_t head, const char *data, size_t 
     return FC_STEP_OK;
 }
 
-/* What nearly every blob is: up to four digits of length, and all there. Anything else is for blob(), mistakes too. */
+/* Fast path for a fully buffered blob with at most four length digits. blob() handles all other cases, including
+ * errors. */
 static inline bool quick_blob(const fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     size_t i = *at + 1, count = 0, digits = 0;
@@ -261,13 +262,13 @@ static step blob(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp
     step found = length(r, p, n, &data, &count, &kind);
     if (found != FC_STEP_OK)
         return found;
-    if (kind == NOTHING) {
+    if (kind == NULL_LENGTH) {
         *at = data;
         return null(t);
     }
     if (kind == STREAMED) {
         t->streamed = true;
-        r->blob_room = r->limits.blob_max;
+        r->blob_allowance = r->limits.blob_max;
         r->state = CHUNK;
         *at = data;
         return FC_STEP_OK;
@@ -278,7 +279,7 @@ static step blob(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp
     if (t->type == FC_RESP_VERBATIM && (count < 4 || (have >= 4 && p[data + 3] != ':')))
         return fail(r, FC_RESP_BAD_VERBATIM, count < 4 ? *at + 1 : data + 3);
     if (have < count || have - count < 2)
-        return blob_begun(r, data - *at, p + data, have, count, at, t);
+        return partial_blob(r, data - *at, p + data, have, count, at, t);
     size_t end = data + (size_t)count;
     t->text = (fc_slice){p + data, (size_t)count};
     if (fc_resp_crlf(p, n, &end) != FC_STEP_OK)
@@ -296,7 +297,7 @@ static step aggregate(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc
     step found = length(r, p, n, &end, &count, &kind);
     if (found != FC_STEP_OK)
         return found;
-    if (kind == NOTHING) {
+    if (kind == NULL_LENGTH) {
         *at = end;
         return null(t);
     }
@@ -338,14 +339,14 @@ static step stream_end(fc_resp_parser *r, const char *p, size_t n, size_t *at, f
     }
 }
 
-/* A streamed aggregate has what it may have, and another element begins. */
+/* Returns whether another element would make a streamed aggregate exceed its limit. */
 static inline bool overfull(const fc_resp_parser *r, uint8_t type)
 {
     const fc_resp_level *top = &r->levels[r->depth - 1];
     return top->streamed && top->left == 1 && type != FC_RESP_END && type != FC_RESP_ATTRIBUTE;
 }
 
-/* One value, or the head of one. */
+/* Parses a value, or the header of an aggregate or streamed string. */
 static inline outcome value(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     step found;
@@ -398,7 +399,8 @@ static inline outcome value(fc_resp_parser *r, const char *p, size_t n, size_t *
     return whole ? WHOLE : TOKEN;
 }
 
-/* A string that is an element, not the last, of an aggregate with a count: most of what is read. False: not such. */
+/* Fast path for the most common token: a blob that is a non-final element of a counted aggregate. Returns false if it
+ * does not apply. */
 static inline bool inner_blob(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     if (r->depth == 0 || *at == n || p[*at] != FC_RESP_BLOB || r->state != VALUE)
@@ -437,16 +439,16 @@ static outcome chunk(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_
     default:
         break;
     }
-    if (count > r->blob_room)
+    if (count > r->blob_allowance)
         return (outcome)fail(r, FC_RESP_BLOB_TOO_LONG, *at + 1);
     *at = end;
-    r->blob_room -= count;
+    r->blob_allowance -= count;
     r->blob_left = count;
     r->state = count ? CHUNK_PART : VALUE;
     return count ? NO_TOKEN : part_token(t, p + end, 0, WHOLE);
 }
 
-/* What is there of a blob or chunk, or its end. */
+/* Emits the buffered bytes of the current blob or chunk, or consumes its final CRLF. */
 static outcome part(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_resp_token *t)
 {
     size_t begin = *at, end = begin;
@@ -471,12 +473,12 @@ static outcome part(fc_resp_parser *r, const char *p, size_t n, size_t *at, fc_r
 }
 
 fc_resp_status fc_resp_read(fc_resp_parser *r, const char *p, size_t n, size_t *used, fc_resp_token *tokens,
-                            size_t room, size_t *count)
+                            size_t capacity, size_t *count)
 {
     size_t at = 0, filled = 0;
     outcome found = r->error ? FAILED : TOKEN;
     bool complete = false;
-    while (found > WAITING && filled < room && !complete) {
+    while (found > WAITING && filled < capacity && !complete) {
         fc_resp_token *t = &tokens[filled];
         if (inner_blob(r, p, n, &at, t))
             found = TOKEN;
@@ -487,7 +489,7 @@ fc_resp_status fc_resp_read(fc_resp_parser *r, const char *p, size_t n, size_t *
         else
             found = r->state == CHUNK ? chunk(r, p, n, &at, t) : part(r, p, n, &at, t);
         filled += found == TOKEN || found == WHOLE;
-        complete = found == WHOLE && ended(r, t);
+        complete = found == WHOLE && complete_value(r, t);
     }
     r->offset += at;
     *used = at;

@@ -4,25 +4,26 @@
 #include "inline.h"
 #include "number.h"
 
-/* FRESH until something of a request is read that need not be read again. */
+/* The state stays FRESH until the parser has progress to resume from. */
 enum { FRESH = 0, LINE, ARGUMENT, PAYLOAD };
 
 void fc_resp_request_init(fc_resp_request *request, const fc_resp_request_limits *limits)
 {
-    *request = (fc_resp_request){.limits = *limits, .args = request->few, .room = FC_RESP_ARGS_INLINE, .need = 1};
+    *request = (fc_resp_request){
+        .limits = *limits, .args = request->inline_storage, .capacity = FC_RESP_ARGS_INLINE, .need = 1};
 }
 
-static void give_back(fc_resp_request *request)
+static void free_args(fc_resp_request *request)
 {
-    if (request->args != request->few)
+    if (request->args != request->inline_storage)
         free(request->args);
-    request->args = request->few;
-    request->room = FC_RESP_ARGS_INLINE;
+    request->args = request->inline_storage;
+    request->capacity = FC_RESP_ARGS_INLINE;
 }
 
 void fc_resp_request_free(fc_resp_request *request)
 {
-    give_back(request);
+    free_args(request);
     free(request->text);
     request->text = NULL;
 }
@@ -43,22 +44,22 @@ static int64_t more(fc_resp_request *request, size_t at, size_t need)
 
 static bool grow(fc_resp_request *request)
 {
-    fc_span *old = request->args == request->few ? NULL : request->args;
-    fc_span *args = realloc(old, 2 * (size_t)request->room * sizeof *args);
+    fc_span *old = request->args == request->inline_storage ? NULL : request->args;
+    fc_span *args = realloc(old, 2 * (size_t)request->capacity * sizeof *args);
     if (!args) {
         request->error = FC_RESP_NO_MEMORY;
         return false;
     }
     if (!old)
-        memcpy(args, request->few, sizeof request->few);
+        memcpy(args, request->inline_storage, sizeof request->inline_storage);
     request->args = args;
-    request->room *= 2;
+    request->capacity *= 2;
     return true;
 }
 
 static inline bool push(fc_resp_request *request, size_t off, size_t len)
 {
-    if (FC_UNLIKELY(request->argc == request->room) && !grow(request))
+    if (FC_UNLIKELY(request->argc == request->capacity) && !grow(request))
         return false;
     request->args[request->argc++] = (fc_span){(uint32_t)off, (uint32_t)len};
     return true;
@@ -73,7 +74,7 @@ bool fc_resp_request_push(fc_resp_request *request, size_t off, size_t len)
     return push(request, off, len);
 }
 
-/* A line up to LF; CR before it is dropped, so that netcat users need not send it. */
+/* Parses a line that ends in LF. The CR is optional, for netcat users. */
 static int64_t inline_command(fc_resp_request *request, const char *p, size_t n)
 {
     size_t max = request->limits.inline_max;
@@ -95,7 +96,7 @@ static int64_t inline_command(fc_resp_request *request, const char *p, size_t n)
     return (int64_t)len + 1;
 }
 
-/* "*<count>\r\n". Redis answers nothing to a count of 0 or -1, so these are requests without arguments. */
+/* Parses "*<count>\r\n". Redis ignores counts of 0 and -1, so they yield a request without arguments. */
 static int64_t header(fc_resp_request *request, const char *p, size_t n, size_t *at)
 {
     uint64_t count = 0;
@@ -119,7 +120,7 @@ static int64_t header(fc_resp_request *request, const char *p, size_t n, size_t 
     return 1;
 }
 
-/* What is left of a previous, complete request. */
+/* Clears the state of the previous request. */
 static inline void begin(fc_resp_request *request)
 {
     request->argc = 0;
@@ -127,8 +128,8 @@ static inline void begin(fc_resp_request *request)
         free(request->text);
         request->text = NULL;
     }
-    if (FC_UNLIKELY(request->room > FC_RESP_ARGS_KEPT))
-        give_back(request);
+    if (FC_UNLIKELY(request->capacity > FC_RESP_ARGS_KEPT))
+        free_args(request);
 }
 
 int64_t fc_resp_request_parse(fc_resp_request *request, const char *p, size_t n)

@@ -3,8 +3,8 @@
 
 #include "fc/proto/resp.h"
 
-/* A first growth that holds most replies. */
-#define ROOM_MIN 512u
+/* The initial capacity fits most replies. */
+#define CAPACITY_MIN 512u
 #define HEAD_MAX (1u + FC_RESP_INTEGER_MAX + 2u) /* type byte, number, CR LF */
 
 fc_resp_out fc_resp_out_growing(size_t max, uint8_t protocol)
@@ -12,9 +12,9 @@ fc_resp_out fc_resp_out_growing(size_t max, uint8_t protocol)
     return (fc_resp_out){.max = max, .protocol = protocol};
 }
 
-fc_resp_out fc_resp_out_fixed(char *space, size_t room, uint8_t protocol)
+fc_resp_out fc_resp_out_fixed(char *space, size_t capacity, uint8_t protocol)
 {
-    return (fc_resp_out){.p = space, .room = room, .protocol = protocol};
+    return (fc_resp_out){.p = space, .capacity = capacity, .protocol = protocol};
 }
 
 void fc_resp_out_free(fc_resp_out *out)
@@ -30,22 +30,22 @@ static bool grow(fc_resp_out *out, size_t n)
         out->failed = true;
         return false;
     }
-    size_t room = out->room ? out->room : ROOM_MIN;
-    while (room < out->n + n)
-        room = room > out->max / 2 ? out->max : room * 2;
-    char *p = realloc(out->p, room);
+    size_t capacity = out->capacity ? out->capacity : CAPACITY_MIN;
+    while (capacity < out->n + n)
+        capacity = capacity > out->max / 2 ? out->max : capacity * 2;
+    char *p = realloc(out->p, capacity);
     if (!p) {
         out->failed = true;
         return false;
     }
     out->p = p;
-    out->room = room;
+    out->capacity = capacity;
     return true;
 }
 
 bool fc_resp_reserve(fc_resp_out *out, size_t n)
 {
-    return FC_LIKELY(out->room - out->n >= n && !out->failed) || grow(out, n);
+    return FC_LIKELY(out->capacity - out->n >= n && !out->failed) || grow(out, n);
 }
 
 static char *put_bytes(char *to, const char *p, size_t n)

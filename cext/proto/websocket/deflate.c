@@ -35,21 +35,22 @@ void fc_inflater_free(fc_inflater *z)
     free(z);
 }
 
-/* Where output goes next: into free room, made if the bound allows, else into *extra, which must stay unwritten. */
+/* Points zlib at free space in `out`, growing it if allowed. At the size limit, points it at *extra to detect
+ * overflow. */
 static bool output(z_stream *strm, fc_grow *out, Bytef *extra)
 {
     if (out->len == out->cap && out->cap < out->max && !fc_grow_reserve(out, 1))
         return false;
-    size_t room = out->cap - out->len;
-    strm->next_out = room ? (Bytef *)out->p + out->len : extra;
-    strm->avail_out = room == 0 ? 1 : room < PIECE_MAX ? (uInt)room : (uInt)PIECE_MAX;
+    size_t capacity = out->cap - out->len;
+    strm->next_out = capacity ? (Bytef *)out->p + out->len : extra;
+    strm->avail_out = capacity == 0 ? 1 : capacity < PIECE_MAX ? (uInt)capacity : (uInt)PIECE_MAX;
     return true;
 }
 
-static fc_deflate_answer expand(fc_inflater *z, const char *p, size_t n, fc_grow *out)
+static fc_deflate_result expand(fc_inflater *z, const char *p, size_t n, fc_grow *out)
 {
     z_stream *strm = &z->strm;
-    strm->next_in = (Bytef *)(uintptr_t)p; /* zlib does not write there */
+    strm->next_in = (Bytef *)(uintptr_t)p; /* zlib does not modify its input. */
     strm->avail_in = (uInt)n;
     for (;;) {
         Bytef extra;
@@ -62,8 +63,8 @@ static fc_deflate_answer expand(fc_inflater *z, const char *p, size_t n, fc_grow
             return FC_DEFLATE_BIG;
         out->len += full ? 0 : (size_t)(strm->next_out - begin);
         if (rc == Z_STREAM_END) {
-            /* Behind a final block comes another stream with the same window: inflateResetKeep leaves the window where
-             * it is. (Copying it out and in again by the documented calls makes 64 KB of work out of two octets.) */
+            /* More data may follow a final block and use the same window, which inflateResetKeep preserves. The
+             * documented API would copy 64 KB for each two-byte block. */
             if (inflateResetKeep(strm) != Z_OK)
                 return FC_DEFLATE_BAD;
             z->boundary = true;
@@ -82,24 +83,24 @@ static fc_deflate_answer expand(fc_inflater *z, const char *p, size_t n, fc_grow
     }
 }
 
-fc_deflate_answer fc_inflater_run(fc_inflater *z, const char *p, size_t n, bool last, fc_grow *out)
+fc_deflate_result fc_inflater_run(fc_inflater *z, const char *p, size_t n, bool last, fc_grow *out)
 {
-    fc_deflate_answer answer = FC_DEFLATE_OK;
+    fc_deflate_result result = FC_DEFLATE_OK;
     if (!z->live && n > 0) {
         int rc = inflateInit2(&z->strm, -(int)z->bits);
         if (rc != Z_OK)
             return FC_DEFLATE_NOMEM;
         z->live = true;
     }
-    for (size_t at = 0, piece; at < n && answer == FC_DEFLATE_OK; at += piece) {
+    for (size_t at = 0, piece; at < n && result == FC_DEFLATE_OK; at += piece) {
         piece = n - at < PIECE_MAX ? n - at : PIECE_MAX;
-        answer = expand(z, p + at, piece, out);
+        result = expand(z, p + at, piece, out);
     }
-    if (!last || answer != FC_DEFLATE_OK)
-        return answer;
+    if (!last || result != FC_DEFLATE_OK)
+        return result;
     if (!z->boundary) {
-        answer = expand(z, tail, sizeof tail, out);
-        if (answer == FC_DEFLATE_OK && !z->boundary)
+        result = expand(z, tail, sizeof tail, out);
+        if (result == FC_DEFLATE_OK && !z->boundary)
             return FC_DEFLATE_BAD;
     }
     if (!z->takeover && z->live) {
@@ -107,7 +108,7 @@ fc_deflate_answer fc_inflater_run(fc_inflater *z, const char *p, size_t n, bool 
         z->strm = (z_stream){0};
         z->live = false;
     }
-    return answer;
+    return result;
 }
 
 struct fc_deflater {
@@ -127,7 +128,7 @@ fc_deflater *fc_deflater_new(const fc_deflate_options *o)
     return z;
 }
 
-void fc_deflater_forget(fc_deflater *z)
+void fc_deflater_reset(fc_deflater *z)
 {
     if (z->live && z->options.keep_memory) {
         deflateReset(&z->strm);
@@ -145,29 +146,30 @@ void fc_deflater_free(fc_deflater *z)
     free(z);
 }
 
-static fc_deflate_answer compress_piece(fc_deflater *z, const char *p, size_t n, int flush, fc_grow *out)
+static fc_deflate_result compress_piece(fc_deflater *z, const char *p, size_t n, int flush, fc_grow *out)
 {
     z_stream *strm = &z->strm;
     strm->next_in = (Bytef *)(uintptr_t)p;
     strm->avail_in = (uInt)n;
-    /* More than six bytes, or zlib repeats the marker of a flush that just fits; the rest for what was pending. */
+    /* zlib repeats the flush marker unless more than six bytes are spare. The rest of the margin is for pending
+     * output. */
     size_t want = deflateBound(strm, n) + 32;
     do {
         if (!fc_grow_reserve(out, want))
             return out->max - out->len < want ? FC_DEFLATE_BIG : FC_DEFLATE_NOMEM;
-        size_t room = out->cap - out->len < PIECE_MAX ? out->cap - out->len : PIECE_MAX;
+        size_t capacity = out->cap - out->len < PIECE_MAX ? out->cap - out->len : PIECE_MAX;
         strm->next_out = (Bytef *)out->p + out->len;
-        strm->avail_out = (uInt)room;
+        strm->avail_out = (uInt)capacity;
         int rc = deflate(strm, flush);
-        if (rc != Z_OK && rc != Z_BUF_ERROR) /* the latter: nothing was left to flush */
+        if (rc != Z_OK && rc != Z_BUF_ERROR) /* Z_BUF_ERROR means that there was nothing to flush. */
             return FC_DEFLATE_BAD;
-        out->len += room - strm->avail_out;
+        out->len += capacity - strm->avail_out;
         want = 64;
     } while (strm->avail_out == 0);
     return FC_DEFLATE_OK;
 }
 
-fc_deflate_answer fc_deflater_run(fc_deflater *z, const char *p, size_t n, bool last, fc_grow *out)
+fc_deflate_result fc_deflater_run(fc_deflater *z, const char *p, size_t n, bool last, fc_grow *out)
 {
     if (!z->live) {
         int bits = z->options.bits > 9 ? z->options.bits : 9;
@@ -179,19 +181,20 @@ fc_deflate_answer fc_deflater_run(fc_deflater *z, const char *p, size_t n, bool 
     size_t begin = out->len, at = 0, piece;
     do {
         piece = n - at < PIECE_MAX ? n - at : PIECE_MAX;
-        fc_deflate_answer answer = compress_piece(z, p + at, piece, at + piece == n ? Z_SYNC_FLUSH : Z_NO_FLUSH, out);
-        if (answer != FC_DEFLATE_OK)
-            return answer;
+        fc_deflate_result result = compress_piece(z, p + at, piece, at + piece == n ? Z_SYNC_FLUSH : Z_NO_FLUSH, out);
+        if (result != FC_DEFLATE_OK)
+            return result;
         at += piece;
     } while (at < n);
     if (!last)
         return FC_DEFLATE_OK;
     if (out->len > begin) {
         out->len -= sizeof tail;
-    } else if (!fc_grow_add(out, tail, 1)) { /* zlib does not flush twice: an empty block without tail (7.2.3.6) */
+    } else if (!fc_grow_add(out, tail, 1)) {
+        /* zlib emits nothing for a repeated flush, so add an empty block (RFC 7692 7.2.3.6). */
         return FC_DEFLATE_BIG;
     }
     if (!z->options.takeover)
-        fc_deflater_forget(z);
+        fc_deflater_reset(z);
     return FC_DEFLATE_OK;
 }

@@ -19,14 +19,14 @@ static const struct {
     {"client_max_window_bits", 22, CLIENT_BITS},
 };
 
-/* One permessage-deflate as it stands in a field. */
-typedef struct mention {
+/* The parameters of one permessage-deflate offer or response. */
+typedef struct extension_params {
     uint8_t has;
     uint8_t server_bits, client_bits; /* 0: without a value */
     bool acceptable;
-} mention;
+} extension_params;
 
-static void blanks(const char **p, const char *end)
+static void skip_whitespace(const char **p, const char *end)
 {
     while (*p < end && (**p == ' ' || **p == '\t'))
         ++*p;
@@ -50,7 +50,7 @@ bool fc_ws_token(const char *p, size_t n)
 
 bool fc_ws_list_token(const char **p, const char *end, fc_slice *out, bool *bad)
 {
-    for (blanks(p, end); *p < end && **p == ','; blanks(p, end))
+    for (skip_whitespace(p, end); *p < end && **p == ','; skip_whitespace(p, end))
         ++*p;
     if (*p == end)
         return false;
@@ -58,20 +58,20 @@ bool fc_ws_list_token(const char **p, const char *end, fc_slice *out, bool *bad)
         *bad = true;
         return false;
     }
-    blanks(p, end);
+    skip_whitespace(p, end);
     return true;
 }
 
-/* A value is a token, or one in quotes (RFC 6455 9.1); unescaped to value[0..*n), cut off at `room`: nothing so long is
- * known. */
-static bool value(const char **p, const char *end, char *out, size_t room, size_t *n)
+/* Parses a token or quoted token (RFC 6455 9.1) into out[0..*n). It is truncated to `capacity`, which exceeds all valid
+ * values. */
+static bool value(const char **p, const char *end, char *out, size_t capacity, size_t *n)
 {
     *n = 0;
     if (*p < end && **p != '"') {
         fc_slice plain;
         if (!token(p, end, &plain))
             return false;
-        *n = plain.n < room ? plain.n : room;
+        *n = plain.n < capacity ? plain.n : capacity;
         memcpy(out, plain.p, *n);
         return true;
     }
@@ -80,7 +80,7 @@ static bool value(const char **p, const char *end, char *out, size_t room, size_
             return false;
         if (!fc_byte_is(**p, FC_BYTE_TOKEN))
             return false;
-        if (*n < room)
+        if (*n < capacity)
             out[(*n)++] = **p;
     }
     return *n > 0 && *p < end && *(*p)++ == '"';
@@ -94,7 +94,7 @@ static uint8_t window_bits(const char *p, size_t n)
     return n == 2 && p[0] == '1' && p[1] >= '0' && p[1] <= '5' ? (uint8_t)(10 + p[1] - '0') : 0;
 }
 
-static void add_param(mention *m, fc_slice name, bool has_value, const char *text, size_t n)
+static void add_param(extension_params *m, fc_slice name, bool has_value, const char *text, size_t n)
 {
     uint8_t bit = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(params); i++)
@@ -102,7 +102,7 @@ static void add_param(mention *m, fc_slice name, bool has_value, const char *tex
             bit = params[i].bit;
     uint8_t bits = has_value ? window_bits(text, n) : 0;
     if (bit == 0 || m->has & bit)
-        m->acceptable = false; /* unknown, or twice */
+        m->acceptable = false; /* Unknown or repeated parameter. */
     else if (bit & (SERVER_NO_TAKEOVER | CLIENT_NO_TAKEOVER) ? has_value : has_value && bits == 0)
         m->acceptable = false;
     else if (bit == SERVER_BITS && !has_value)
@@ -114,53 +114,53 @@ static void add_param(mention *m, fc_slice name, bool has_value, const char *tex
         m->client_bits = bits;
 }
 
-/* The parameters behind a name, up to the ',' or the end. */
-static bool read_params(const char **p, const char *end, mention *m)
+/* Parses an extension's parameters, up to the next ',' or the end. */
+static bool read_params(const char **p, const char *end, extension_params *m)
 {
-    *m = (mention){.acceptable = true};
+    *m = (extension_params){.acceptable = true};
     while (*p < end && **p == ';') {
         fc_slice name;
         char text[8];
         size_t n = 0;
         ++*p;
-        blanks(p, end);
+        skip_whitespace(p, end);
         if (!token(p, end, &name))
             return false;
-        blanks(p, end);
+        skip_whitespace(p, end);
         bool has_value = *p < end && **p == '=';
         if (has_value) {
             ++*p;
-            blanks(p, end);
+            skip_whitespace(p, end);
             if (*p == end || !value(p, end, text, sizeof text, &n))
                 return false;
-            blanks(p, end);
+            skip_whitespace(p, end);
         }
         add_param(m, name, has_value, text, n);
     }
     return *p == end || **p == ',';
 }
 
-static uint8_t least(uint8_t a, uint8_t b) { return a < b ? a : b; }
+static uint8_t min_bits(uint8_t a, uint8_t b) { return a < b ? a : b; }
 
-/* What a server makes of an offer. It may ask for less than was offered, except that the client's window can only be
- * bounded when the client said that it can do that (RFC 7692 7.1.2.2). */
-static void accept_offer(fc_ws_handshake *h, const mention *m)
+/* Combines an offer with the server's limits. The client's window may be limited only if it offered
+ * client_max_window_bits (RFC 7692 7.1.2.2). */
+static void accept_offer(fc_ws_handshake *h, const extension_params *m)
 {
     const fc_deflate_params *own = h->options->deflate;
     h->has_deflate = true;
     h->deflate.server_no_context_takeover = own->server_no_context_takeover || m->has & SERVER_NO_TAKEOVER;
     h->deflate.client_no_context_takeover = own->client_no_context_takeover || m->has & CLIENT_NO_TAKEOVER;
     h->deflate.server_max_window_bits =
-        m->has & SERVER_BITS ? least(m->server_bits, own->server_max_window_bits) : own->server_max_window_bits;
-    h->answer_client_bits = (m->has & CLIENT_BITS) != 0;
+        m->has & SERVER_BITS ? min_bits(m->server_bits, own->server_max_window_bits) : own->server_max_window_bits;
+    h->client_bits_offered = (m->has & CLIENT_BITS) != 0;
     h->deflate.client_max_window_bits = FC_DEFLATE_BITS_MAX;
     if (m->has & CLIENT_BITS)
         h->deflate.client_max_window_bits =
-            least(m->client_bits ? m->client_bits : FC_DEFLATE_BITS_MAX, own->client_max_window_bits);
+            min_bits(m->client_bits ? m->client_bits : FC_DEFLATE_BITS_MAX, own->client_max_window_bits);
 }
 
-/* What a client makes of the answer: each thing it asked for must be there, nothing it cannot do may be. */
-static bool accept_answer(fc_ws_handshake *h, const mention *m)
+/* Applies the server's response on the client. Returns false if it is incompatible with the offer. */
+static bool accept_response(fc_ws_handshake *h, const extension_params *m)
 {
     const fc_deflate_params *own = h->options->deflate;
     bool offered_bits = own->client_max_window_bits < FC_DEFLATE_BITS_MAX || h->options->any_client_bits;
@@ -182,11 +182,11 @@ static bool accept_answer(fc_ws_handshake *h, const mention *m)
     return true;
 }
 
-fc_ws_refusal fc_ws_extensions_read(fc_ws_handshake *h, const char *p, size_t n)
+fc_ws_handshake_error fc_ws_extensions_read(fc_ws_handshake *h, const char *p, size_t n)
 {
     const char *end = p + n;
     fc_slice name;
-    mention m;
+    extension_params m;
     bool bad = false, any = false;
     while (fc_ws_list_token(&p, end, &name, &bad)) {
         any = true;
@@ -194,13 +194,13 @@ fc_ws_refusal fc_ws_extensions_read(fc_ws_handshake *h, const char *p, size_t n)
             return FC_WS_BAD_EXTENSIONS;
         bool deflate = name.n == sizeof NAME - 1 && memcmp(name.p, NAME, name.n) == 0;
         if (h->options->accept) {
-            if (!deflate || h->options->deflate == NULL || !accept_answer(h, &m))
+            if (!deflate || h->options->deflate == NULL || !accept_response(h, &m))
                 return FC_WS_BAD_EXTENSIONS;
         } else if (deflate && h->options->deflate && m.acceptable && !h->has_deflate) {
             accept_offer(h, &m);
         }
     }
-    return bad || !any ? FC_WS_BAD_EXTENSIONS : FC_WS_AGREED;
+    return bad || !any ? FC_WS_BAD_EXTENSIONS : FC_WS_HANDSHAKE_OK;
 }
 
 static size_t add(char *out, size_t at, const char *text)
@@ -231,10 +231,10 @@ static size_t write_params(const fc_deflate_params *d, char *out)
     return at;
 }
 
-size_t fc_ws_deflate_answer(const fc_ws_handshake *h, char *out)
+size_t fc_ws_deflate_response(const fc_ws_handshake *h, char *out)
 {
     size_t at = write_params(&h->deflate, out);
-    if (h->answer_client_bits && h->deflate.client_max_window_bits < FC_DEFLATE_BITS_MAX)
+    if (h->client_bits_offered && h->deflate.client_max_window_bits < FC_DEFLATE_BITS_MAX)
         at = add_bits(out, at, "; client_max_window_bits=", h->deflate.client_max_window_bits);
     return at;
 }

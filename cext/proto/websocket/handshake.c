@@ -59,7 +59,7 @@ static bool equal(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p
 
 /* Subprotocol names are case-sensitive (RFC 6455 11.3.4). A server treats an empty list as no offer: the grammar
  * forbids it, but centrifuge-python before 0.7 sends one. */
-static fc_ws_refusal read_protocols(fc_ws_handshake *h, const char *p, size_t n)
+static fc_ws_handshake_error read_protocols(fc_ws_handshake *h, const char *p, size_t n)
 {
     const char *end = p + n;
     fc_slice name;
@@ -68,7 +68,7 @@ static fc_ws_refusal read_protocols(fc_ws_handshake *h, const char *p, size_t n)
         if (p < end && *p != ',')
             return FC_WS_BAD_PROTOCOLS;
         if (any && h->options->accept)
-            return FC_WS_BAD_PROTOCOLS; /* a server answers one */
+            return FC_WS_BAD_PROTOCOLS; /* A server must select a single subprotocol. */
         any = true;
         for (size_t i = 0; i < h->options->protocols_len && h->protocol.p == NULL; i++)
             if (equal(name, h->options->protocols[i])) {
@@ -78,7 +78,7 @@ static fc_ws_refusal read_protocols(fc_ws_handshake *h, const char *p, size_t n)
     }
     if (bad || (h->options->accept && !known))
         return FC_WS_BAD_PROTOCOLS;
-    return FC_WS_AGREED;
+    return FC_WS_HANDSHAKE_OK;
 }
 
 static bool named(const char *name, size_t n, const char *lower)
@@ -88,7 +88,7 @@ static bool named(const char *name, size_t n, const char *lower)
 
 void fc_ws_handshake_field(fc_ws_handshake *h, const char *name, size_t name_len, const char *p, size_t n)
 {
-    fc_ws_refusal why = FC_WS_AGREED;
+    fc_ws_handshake_error error = FC_WS_HANDSHAKE_OK;
     if (named(name, name_len, "upgrade")) {
         h->upgrade |= fc_http_list_has(p, n, "websocket", 9);
     } else if (named(name, name_len, "connection")) {
@@ -104,15 +104,15 @@ void fc_ws_handshake_field(fc_ws_handshake *h, const char *name, size_t name_len
         h->key = (fc_slice){p, n};
     } else if (named(name, name_len, "sec-websocket-protocol")) {
         count(&h->protocols);
-        why = h->options->accept && h->protocols > 1 ? FC_WS_BAD_PROTOCOLS : read_protocols(h, p, n);
+        error = h->options->accept && h->protocols > 1 ? FC_WS_BAD_PROTOCOLS : read_protocols(h, p, n);
     } else if (named(name, name_len, "sec-websocket-extensions")) {
-        why = fc_ws_extensions_read(h, p, n);
+        error = fc_ws_extensions_read(h, p, n);
     }
-    if (why != FC_WS_AGREED && h->refusal == FC_WS_AGREED)
-        h->refusal = (uint8_t)why;
+    if (error != FC_WS_HANDSHAKE_OK && h->refusal == FC_WS_HANDSHAKE_OK)
+        h->refusal = (uint8_t)error;
 }
 
-fc_ws_refusal fc_ws_server_verdict(const fc_ws_handshake *h, bool is_get, unsigned minor)
+fc_ws_handshake_error fc_ws_validate_request(const fc_ws_handshake *h, bool is_get, unsigned minor)
 {
     if (!is_get)
         return FC_WS_NOT_GET;
@@ -124,10 +124,10 @@ fc_ws_refusal fc_ws_server_verdict(const fc_ws_handshake *h, bool is_get, unsign
         return FC_WS_BAD_VERSION;
     if (h->keys != 1 || !fc_ws_key_valid(h->key.p, h->key.n))
         return FC_WS_BAD_KEY;
-    return (fc_ws_refusal)h->refusal;
+    return (fc_ws_handshake_error)h->refusal;
 }
 
-fc_ws_refusal fc_ws_client_verdict(const fc_ws_handshake *h, unsigned status)
+fc_ws_handshake_error fc_ws_validate_response(const fc_ws_handshake *h, unsigned status)
 {
     if (status != 101)
         return FC_WS_BAD_STATUS;
@@ -135,28 +135,29 @@ fc_ws_refusal fc_ws_client_verdict(const fc_ws_handshake *h, unsigned status)
         return FC_WS_NO_UPGRADE;
     if (h->accepts != 1 || !equal(h->key, (fc_slice){h->options->accept, FC_WS_ACCEPT_SIZE}))
         return FC_WS_BAD_ACCEPT;
-    return (fc_ws_refusal)h->refusal;
+    return (fc_ws_handshake_error)h->refusal;
 }
 
 static const struct {
     const char *name, *text;
     uint16_t status;
-} refusals[] = {
-    [FC_WS_AGREED] = {"ok", "agreed", 101},
-    [FC_WS_NOT_GET] = {"not_get", "the method is not GET", 405},
-    [FC_WS_OLD_HTTP] = {"old_http", "the version is below HTTP/1.1", 400},
-    [FC_WS_NO_UPGRADE] = {"no_upgrade", "Upgrade and Connection do not ask for websocket", 426},
-    [FC_WS_BAD_VERSION] = {"bad_version", "Sec-WebSocket-Version is not 13", 426},
-    [FC_WS_BAD_KEY] = {"bad_key", "Sec-WebSocket-Key is not 16 bytes in base64, once", 400},
-    [FC_WS_BAD_PROTOCOLS] = {"bad_protocols", "Sec-WebSocket-Protocol is malformed or names what was not offered", 400},
-    [FC_WS_BAD_EXTENSIONS] = {"bad_extensions", "Sec-WebSocket-Extensions is malformed or not what was offered", 400},
-    [FC_WS_BAD_STATUS] = {"bad_status", "the status is not 101", 502},
-    [FC_WS_BAD_ACCEPT] = {"bad_accept", "Sec-WebSocket-Accept does not belong to the key", 502},
+} errors[] = {
+    [FC_WS_HANDSHAKE_OK] = {"ok", "agreed", 101},
+    [FC_WS_NOT_GET] = {"not_get", "the handshake method must be GET", 405},
+    [FC_WS_OLD_HTTP] = {"old_http", "the handshake requires HTTP/1.1", 400},
+    [FC_WS_NO_UPGRADE] = {"no_upgrade", "the handshake requires Upgrade: websocket and Connection: upgrade", 426},
+    [FC_WS_BAD_VERSION] = {"bad_version", "Sec-WebSocket-Version must be 13", 426},
+    [FC_WS_BAD_KEY] = {"bad_key", "Sec-WebSocket-Key must appear once and contain 16 bytes in base64", 400},
+    [FC_WS_BAD_PROTOCOLS] = {"bad_protocols", "Sec-WebSocket-Protocol is malformed or does not match the offer", 400},
+    [FC_WS_BAD_EXTENSIONS] = {"bad_extensions", "Sec-WebSocket-Extensions is malformed or does not match the offer",
+                              400},
+    [FC_WS_BAD_STATUS] = {"bad_status", "the handshake response status must be 101", 502},
+    [FC_WS_BAD_ACCEPT] = {"bad_accept", "Sec-WebSocket-Accept does not match Sec-WebSocket-Key", 502},
 };
-_Static_assert(FC_ARRAY_LEN(refusals) == FC_WS_REFUSAL_COUNT, "each refusal has its row");
+_Static_assert(FC_ARRAY_LEN(errors) == FC_WS_HANDSHAKE_ERROR_COUNT, "every handshake error must have a table entry");
 
-const char *fc_ws_refusal_name(fc_ws_refusal why) { return refusals[why].name; }
+const char *fc_ws_handshake_error_name(fc_ws_handshake_error error) { return errors[error].name; }
 
-const char *fc_ws_refusal_text(fc_ws_refusal why) { return refusals[why].text; }
+const char *fc_ws_handshake_error_text(fc_ws_handshake_error error) { return errors[error].text; }
 
-uint16_t fc_ws_refusal_status(fc_ws_refusal why) { return refusals[why].status; }
+uint16_t fc_ws_handshake_error_status(fc_ws_handshake_error error) { return errors[error].status; }

@@ -10,7 +10,7 @@
 fc_mask_level fc_mask_best(void)
 {
 #if FC_MASK_X86
-    /* VBMI2 is not used: it marks the processors whose clock does not drop for 512 bits (see scan.c). */
+    /* VBMI2 is tested only to identify CPUs that do not downclock for AVX-512. */
     if (__builtin_cpu_supports("avx512bw") && __builtin_cpu_supports("avx512vbmi2"))
         return FC_MASK_AVX512;
     if (__builtin_cpu_supports("avx2"))
@@ -21,8 +21,8 @@ fc_mask_level fc_mask_best(void)
 #endif
 }
 
-/* Fewer bytes than a vector, and everything at the plain level. */
-static inline void words(char *dst, const char *src, size_t n, uint32_t key)
+/* Scalar masking, for FC_MASK_PLAIN and for tails shorter than a vector. */
+static inline void mask_scalar(char *dst, const char *src, size_t n, uint32_t key)
 {
     uint64_t key8 = (uint64_t)key << 32 | key, word;
     uint32_t half;
@@ -46,7 +46,7 @@ static inline void words(char *dst, const char *src, size_t n, uint32_t key)
 
 #if FC_MASK_X86
 
-/* Every vector is a multiple of four bytes long, so the key never has to turn between them. */
+/* Vector sizes are multiples of four, so the key needs no rotation. */
 static void mask_sse2(char *dst, const char *src, size_t n, uint32_t key)
 {
     const __m128i keys = _mm_set1_epi32((int)key);
@@ -55,7 +55,7 @@ static void mask_sse2(char *dst, const char *src, size_t n, uint32_t key)
         __m128i x = _mm_loadu_si128((const __m128i *)(const void *)(src + at));
         _mm_storeu_si128((__m128i *)(void *)(dst + at), _mm_xor_si128(x, keys));
     }
-    words(dst + at, src + at, n - at, key);
+    mask_scalar(dst + at, src + at, n - at, key);
 }
 
 __attribute__((target("avx2"))) static inline void one_avx2(char *dst, const char *src, __m256i keys)
@@ -79,7 +79,7 @@ __attribute__((target("avx2"))) static void mask_avx2(char *dst, const char *src
     mask_sse2(dst + at, src + at, n - at, key);
 }
 
-/* The rest is one more vector under a bit mask: bytes whose bit is clear are neither read nor written. */
+/* The tail uses a masked load and store, which do not touch bytes past the end. */
 __attribute__((target("avx512f,avx512bw"))) static void mask_avx512(char *dst, const char *src, size_t n, uint32_t key)
 {
     const __m512i keys = _mm512_set1_epi32((int)key);
@@ -113,5 +113,5 @@ void fc_mask(char *dst, const char *src, size_t n, uint32_t key, fc_mask_level l
 #else
     (void)level;
 #endif
-    words(dst, src, n, key);
+    mask_scalar(dst, src, n, key);
 }

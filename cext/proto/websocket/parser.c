@@ -22,7 +22,7 @@ void fc_ws_parser_init(fc_ws_parser *w, const fc_ws_options *options)
     };
 }
 
-fc_ws_answer fc_ws_fail(fc_ws_parser *w, fc_ws_error error, uint64_t at)
+fc_ws_result fc_ws_fail(fc_ws_parser *w, fc_ws_error error, uint64_t at)
 {
     w->state = FAILED;
     w->error = (uint8_t)error;
@@ -32,7 +32,7 @@ fc_ws_answer fc_ws_fail(fc_ws_parser *w, fc_ws_error error, uint64_t at)
 
 bool fc_ws_closed(const fc_ws_parser *w) { return w->state == CLOSED; }
 
-bool fc_ws_between(const fc_ws_parser *w) { return w->state == HEAD && w->head_len == 0 && w->message == 0; }
+bool fc_ws_at_boundary(const fc_ws_parser *w) { return w->state == HEAD && w->head_len == 0 && w->message == 0; }
 
 static fc_ws_error check_byte0(const fc_ws_parser *w, uint8_t byte)
 {
@@ -80,7 +80,7 @@ static fc_ws_error check_bounds(const fc_ws_parser *w, uint8_t byte0, uint64_t n
     return n > w->message_max - before ? FC_WS_MESSAGE_TOO_BIG : FC_WS_OK;
 }
 
-/* Everything a head says, in w. */
+/* Updates the parser's state from a complete frame header. */
 static void begin_frame(fc_ws_parser *w, uint8_t byte0, uint64_t n, uint32_t key)
 {
     w->opcode = byte0 & 0xf;
@@ -103,9 +103,9 @@ static void begin_frame(fc_ws_parser *w, uint8_t byte0, uint64_t n, uint32_t key
     w->message_bytes += n;
 }
 
-/* The head h[0..n), perhaps not complete: its size once it is, 0 before, -1 when it is wrong as far as it goes. Bytes
- * are judged in their order, so that the verdict is the same however they come. */
-static int look(fc_ws_parser *w, const uint8_t *h, size_t n)
+/* Parses a frame header. Returns its size, 0 if it is incomplete, or -1 if it is invalid. Bytes are validated in order,
+ * so the error does not depend on how the input is split. */
+static int parse_header(fc_ws_parser *w, const uint8_t *h, size_t n)
 {
     fc_ws_error error;
     if (n < 1)
@@ -140,8 +140,8 @@ static int look(fc_ws_parser *w, const uint8_t *h, size_t n)
     return (int)size;
 }
 
-/* How many bytes of a head are wanted next, to know more of it. */
-static size_t wanted(const fc_ws_parser *w)
+/* Returns the header size that the bytes received so far imply. */
+static size_t header_size(const fc_ws_parser *w)
 {
     if (w->head_len < 2)
         return 2;
@@ -149,12 +149,12 @@ static size_t wanted(const fc_ws_parser *w)
     return 2u + (length == LENGTH_16 ? 2 : length == LENGTH_64 ? 8 : 0) + (w->head[1] & MASK_BIT ? 4 : 0);
 }
 
-/* Bytes of p[0..n) used for a head; it is complete when the state has changed. */
+/* Consumes header bytes and returns their number. The state changes once the header is complete. */
 static size_t feed_head(fc_ws_parser *w, const char *p, size_t n)
 {
     if (FC_LIKELY(w->head_len == 0)) {
         w->frame_at = w->at;
-        int size = look(w, (const uint8_t *)p, n);
+        int size = parse_header(w, (const uint8_t *)p, n);
         if (FC_LIKELY(size > 0))
             return (size_t)size;
         if (size < 0)
@@ -162,18 +162,18 @@ static size_t feed_head(fc_ws_parser *w, const char *p, size_t n)
     }
     size_t at = 0;
     while (at < n && w->state == HEAD) {
-        size_t take = wanted(w) - w->head_len;
+        size_t take = header_size(w) - w->head_len;
         if (take > n - at)
             take = n - at;
         memcpy(w->head + w->head_len, p + at, take);
         w->head_len = (uint8_t)(w->head_len + take);
         at += take;
-        look(w, w->head, w->head_len);
+        parse_header(w, w->head, w->head_len);
     }
     return at;
 }
 
-static fc_ws_answer finish_control(fc_ws_parser *w, fc_ws_event *ev)
+static fc_ws_result finish_control(fc_ws_parser *w, fc_ws_event *ev)
 {
     *ev = (fc_ws_event){.p = w->control,
                         .n = w->control_len,
@@ -203,7 +203,7 @@ static fc_ws_answer finish_control(fc_ws_parser *w, fc_ws_event *ev)
     return FC_WS_CONTROL;
 }
 
-static fc_ws_answer piece(fc_ws_parser *w, const char *p, size_t n, fc_ws_event *ev)
+static fc_ws_result emit_data(fc_ws_parser *w, const char *p, size_t n, fc_ws_event *ev)
 {
     w->left -= n;
     bool ends = w->left == 0;
@@ -219,7 +219,7 @@ static fc_ws_answer piece(fc_ws_parser *w, const char *p, size_t n, fc_ws_event 
                         .compressed = w->compressed};
     w->fresh = false;
     w->at += n;
-    w->key = fc_mask_turn(w->key, n);
+    w->key = fc_mask_rotate(w->key, n);
     if (ends) {
         w->state = HEAD;
         if (w->fin)
@@ -228,7 +228,7 @@ static fc_ws_answer piece(fc_ws_parser *w, const char *p, size_t n, fc_ws_event 
     return FC_WS_DATA;
 }
 
-fc_ws_answer fc_ws_next(fc_ws_parser *w, const char *p, size_t n, size_t *used, fc_ws_event *ev)
+fc_ws_result fc_ws_next(fc_ws_parser *w, const char *p, size_t n, size_t *used, fc_ws_event *ev)
 {
     size_t at = 0, take;
     *used = 0;
@@ -245,11 +245,11 @@ fc_ws_answer fc_ws_next(fc_ws_parser *w, const char *p, size_t n, size_t *used, 
         case PAYLOAD:
             take = n - at < w->left ? n - at : (size_t)w->left;
             *used = at + take;
-            return take > 0 || w->left == 0 ? piece(w, p + at, take, ev) : FC_WS_MORE;
+            return take > 0 || w->left == 0 ? emit_data(w, p + at, take, ev) : FC_WS_MORE;
         case CONTROL:
             take = n - at < w->left ? n - at : (size_t)w->left;
             fc_mask(w->control + w->control_len, p + at, take, w->key, FC_MASK_PLAIN);
-            w->key = fc_mask_turn(w->key, take);
+            w->key = fc_mask_rotate(w->key, take);
             w->control_len = (uint8_t)(w->control_len + take);
             w->left -= take;
             w->at += take;
@@ -266,9 +266,9 @@ fc_ws_answer fc_ws_next(fc_ws_parser *w, const char *p, size_t n, size_t *used, 
     }
 }
 
-bool fc_ws_take(fc_ws_parser *w, const fc_ws_event *ev, char *dst)
+bool fc_ws_unmask(fc_ws_parser *w, const fc_ws_event *ev, char *dst)
 {
-    if (ev->n > 0) { /* else dst may be NULL */
+    if (ev->n > 0) { /* dst may be NULL for an empty event. */
         if (ev->key)
             fc_mask(dst, ev->p, ev->n, ev->key, (fc_mask_level)w->level);
         else if (dst != ev->p)

@@ -1,7 +1,6 @@
 #include "fc/proto/ws_reader.h"
 
-/* Unmasked at a time on its way into the inflater: stays in the first-level cache. A multiple of four, so that the key
- * need not turn. */
+/* Bytes unmasked per inflater call. It fits the L1 cache and is a multiple of four, so the key needs no rotation. */
 #define CHUNK 4096
 
 void fc_ws_reader_init(fc_ws_reader *r, const fc_ws_options *options, const fc_deflate_params *deflate,
@@ -28,39 +27,39 @@ void fc_ws_reader_free(fc_ws_reader *r)
 
 void fc_ws_reader_clear(fc_ws_reader *r)
 {
-    r->given += r->text.len;
+    r->delivered += r->text.len;
     fc_grow_reset(&r->text, r->keep_max);
 }
 
-static fc_deflate_answer inflate_piece(fc_ws_reader *r, const fc_ws_event *ev)
+static fc_deflate_result inflate_piece(fc_ws_reader *r, const fc_ws_event *ev)
 {
     if (r->inflater == NULL && (r->inflater = fc_inflater_new(r->bits, r->takeover)) == NULL)
         return FC_DEFLATE_NOMEM;
     char chunk[CHUNK];
-    fc_deflate_answer answer = FC_DEFLATE_OK;
+    fc_deflate_result result = FC_DEFLATE_OK;
     size_t at = 0;
     do {
         size_t n = ev->n - at < CHUNK ? ev->n - at : CHUNK;
         fc_mask(chunk, ev->p + at, n, ev->key, (fc_mask_level)r->parser.level);
         at += n;
-        answer = fc_inflater_run(r->inflater, chunk, n, ev->last && at == ev->n, &r->text);
-    } while (at < ev->n && answer == FC_DEFLATE_OK);
-    return answer;
+        result = fc_inflater_run(r->inflater, chunk, n, ev->last && at == ev->n, &r->text);
+    } while (at < ev->n && result == FC_DEFLATE_OK);
+    return result;
 }
 
 static bool gather_compressed(fc_ws_reader *r, const fc_ws_event *ev)
 {
     fc_ws_parser *w = &r->parser;
     size_t begin = r->text.len;
-    fc_deflate_answer answer = inflate_piece(r, ev);
-    /* Text first: what came out before the expansion failed is judged as it would have been in smaller pieces. */
+    fc_deflate_result result = inflate_piece(r, ev);
+    /* Validate UTF-8 before reporting an inflate error, so that the error does not depend on how the input is split. */
     size_t n = r->text.len - begin;
     fc_ws_error error = FC_WS_OK;
     if (ev->opcode == FC_WS_TEXT && n > 0 && fc_utf8_check(&w->utf8, r->text.p + begin, n) < n)
         error = FC_WS_BAD_TEXT;
-    else if (answer != FC_DEFLATE_OK)
-        error = answer == FC_DEFLATE_BAD   ? FC_WS_BAD_DEFLATE
-                : answer == FC_DEFLATE_BIG ? FC_WS_MESSAGE_TOO_BIG
+    else if (result != FC_DEFLATE_OK)
+        error = result == FC_DEFLATE_BAD   ? FC_WS_BAD_DEFLATE
+                : result == FC_DEFLATE_BIG ? FC_WS_MESSAGE_TOO_BIG
                                            : FC_WS_NO_MEMORY;
     else if (ev->opcode == FC_WS_TEXT && ev->last && !fc_utf8_complete(w->utf8))
         error = FC_WS_BAD_TEXT;
@@ -72,9 +71,9 @@ static bool gather_compressed(fc_ws_reader *r, const fc_ws_event *ev)
 bool fc_ws_gather(fc_ws_reader *r, const fc_ws_event *ev)
 {
     if (ev->first)
-        r->given = 0;
+        r->delivered = 0;
     if (r->text.len == 0) {
-        r->text.max = r->parser.message_max < SIZE_MAX ? (size_t)r->parser.message_max - r->given : SIZE_MAX;
+        r->text.max = r->parser.message_max < SIZE_MAX ? (size_t)r->parser.message_max - r->delivered : SIZE_MAX;
         if (r->text.cap > r->text.max)
             fc_grow_reset(&r->text, 0);
     }
@@ -84,13 +83,13 @@ bool fc_ws_gather(fc_ws_reader *r, const fc_ws_event *ev)
         fc_ws_fail(&r->parser, FC_WS_NO_MEMORY, ev->frame_at);
         return false;
     }
-    if (!fc_ws_take(&r->parser, ev, r->text.p ? r->text.p + r->text.len : NULL))
+    if (!fc_ws_unmask(&r->parser, ev, r->text.p ? r->text.p + r->text.len : NULL))
         return false;
     r->text.len += ev->n;
     return true;
 }
 
-fc_ws_answer fc_ws_read(fc_ws_reader *r, char *p, size_t n, size_t *used, fc_ws_event *ev)
+fc_ws_result fc_ws_read(fc_ws_reader *r, char *p, size_t n, size_t *used, fc_ws_event *ev)
 {
     size_t at = 0, step;
     if (r->done) {
@@ -98,13 +97,13 @@ fc_ws_answer fc_ws_read(fc_ws_reader *r, char *p, size_t n, size_t *used, fc_ws_
         fc_ws_reader_clear(r);
     }
     for (;;) {
-        fc_ws_answer answer = fc_ws_next(&r->parser, p + at, n - at, &step, ev);
+        fc_ws_result result = fc_ws_next(&r->parser, p + at, n - at, &step, ev);
         at += step;
         *used = at;
-        if (answer != FC_WS_DATA)
-            return answer;
+        if (result != FC_WS_DATA)
+            return result;
         if (ev->first && ev->last && !ev->compressed)
-            return fc_ws_take(&r->parser, ev, (char *)(uintptr_t)ev->p) ? FC_WS_DATA : FC_WS_ERROR;
+            return fc_ws_unmask(&r->parser, ev, (char *)(uintptr_t)ev->p) ? FC_WS_DATA : FC_WS_ERROR;
         if (!fc_ws_gather(r, ev))
             return FC_WS_ERROR;
         if (ev->last) {

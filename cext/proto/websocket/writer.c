@@ -31,7 +31,7 @@ int fc_ws_key_next(fc_ws_keys *keys, uint32_t *key)
 {
     if (keys->left == 0) {
         size_t got = 0;
-        while (got < sizeof keys->keys) { /* a signal may cut it short while the pool is not ready */
+        while (got < sizeof keys->keys) { /* A signal can interrupt getrandom. */
             ssize_t n = getrandom((char *)keys->keys + got, sizeof keys->keys - got, 0);
             if (n < 0 && errno != EINTR)
                 return -errno;
@@ -40,7 +40,7 @@ int fc_ws_key_next(fc_ws_keys *keys, uint32_t *key)
         keys->left = FC_ARRAY_LEN(keys->keys);
     }
     *key = keys->keys[--keys->left];
-    keys->keys[keys->left] = 0; /* a key is used once, and not found in memory afterwards */
+    keys->keys[keys->left] = 0; /* Erase the used key. */
     return 0;
 }
 
@@ -49,25 +49,25 @@ static const struct {
     uint16_t code;
 } errors[] = {
     [FC_WS_OK] = {"ok", "no error", 1000},
-    [FC_WS_BAD_RSV] = {"bad_rsv", "a reserved bit is set that no extension uses here", 1002},
-    [FC_WS_BAD_OPCODE] = {"bad_opcode", "the opcode is reserved", 1002},
-    [FC_WS_CONTROL_FRAGMENTED] = {"control_fragmented", "a control frame is fragmented", 1002},
-    [FC_WS_CONTROL_TOO_LONG] = {"control_too_long", "a control frame has more than 125 bytes", 1002},
-    [FC_WS_NOT_MASKED] = {"not_masked", "a client's frame is not masked", 1002},
-    [FC_WS_MASKED] = {"masked", "a server's frame is masked", 1002},
-    [FC_WS_BAD_LENGTH] = {"bad_length", "the length is not in its shortest form, or has its highest bit set", 1002},
-    [FC_WS_NO_START] = {"no_start", "a continuation without a message to continue", 1002},
-    [FC_WS_NO_END] = {"no_end", "a new message inside a fragmented one", 1002},
-    [FC_WS_BAD_CLOSE_LENGTH] = {"bad_close_length", "the payload of a Close frame is one byte", 1002},
-    [FC_WS_BAD_CLOSE_CODE] = {"bad_close_code", "the close code may not be sent", 1002},
+    [FC_WS_BAD_RSV] = {"bad_rsv", "a reserved bit is set without a negotiated extension", 1002},
+    [FC_WS_BAD_OPCODE] = {"bad_opcode", "the frame uses a reserved opcode", 1002},
+    [FC_WS_CONTROL_FRAGMENTED] = {"control_fragmented", "control frames must not be fragmented", 1002},
+    [FC_WS_CONTROL_TOO_LONG] = {"control_too_long", "a control frame payload must not exceed 125 bytes", 1002},
+    [FC_WS_NOT_MASKED] = {"not_masked", "client frames must be masked", 1002},
+    [FC_WS_MASKED] = {"masked", "server frames must not be masked", 1002},
+    [FC_WS_BAD_LENGTH] = {"bad_length", "the payload length must be minimally encoded and below 2^63", 1002},
+    [FC_WS_NO_START] = {"no_start", "received a continuation frame outside a fragmented message", 1002},
+    [FC_WS_NO_END] = {"no_end", "received a new message before the fragmented message ended", 1002},
+    [FC_WS_BAD_CLOSE_LENGTH] = {"bad_close_length", "a Close payload must be empty or at least 2 bytes long", 1002},
+    [FC_WS_BAD_CLOSE_CODE] = {"bad_close_code", "the close code is invalid or reserved", 1002},
     [FC_WS_BAD_REASON] = {"bad_reason", "the close reason is not UTF-8", 1007},
     [FC_WS_BAD_TEXT] = {"bad_text", "text is not UTF-8", 1007},
-    [FC_WS_BAD_DEFLATE] = {"bad_deflate", "compressed data cannot be expanded", 1007},
-    [FC_WS_FRAME_TOO_BIG] = {"frame_too_big", "a frame is over its limit", 1009},
-    [FC_WS_MESSAGE_TOO_BIG] = {"message_too_big", "a message is over its limit", 1009},
+    [FC_WS_BAD_DEFLATE] = {"bad_deflate", "the message cannot be decompressed", 1007},
+    [FC_WS_FRAME_TOO_BIG] = {"frame_too_big", "the frame exceeds the size limit", 1009},
+    [FC_WS_MESSAGE_TOO_BIG] = {"message_too_big", "the message exceeds the size limit", 1009},
     [FC_WS_NO_MEMORY] = {"no_memory", "out of memory", 1011},
 };
-_Static_assert(FC_ARRAY_LEN(errors) == FC_WS_ERROR_COUNT, "each error has its row");
+_Static_assert(FC_ARRAY_LEN(errors) == FC_WS_ERROR_COUNT, "every error must have a table entry");
 
 const char *fc_ws_error_name(fc_ws_error error) { return errors[error].name; }
 

@@ -98,7 +98,7 @@ static inline ssize_t remote_read(peer *p, size_t n, void (*got)(peer *p, const 
     static char input[1 << 16];
     size_t used, at = 0;
     fc_ws_event ev;
-    fc_ws_answer result;
+    fc_ws_result result;
     ssize_t len = recv(p->remote_fd, input, n < sizeof input ? n : sizeof input, 0);
     if (len <= 0)
         return len < 0 && errno == EAGAIN ? 0 : -1;

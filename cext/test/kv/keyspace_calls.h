@@ -1,4 +1,4 @@
-/* keyspace_calls.h - commands as text: says("set key value", "+OK\r\n"). */
+/* Test helpers that run commands given as text: replies_with(&c, "set key value", "+OK\r\n"). */
 #ifndef FC_TEST_KV_KEYSPACE_CALLS_H
 #define FC_TEST_KV_KEYSPACE_CALLS_H
 
@@ -13,7 +13,7 @@
 
 typedef struct calls {
     fc_keyspace *k;
-    fc_call call; /* index: of the last one */
+    fc_call call; /* call.index is that of the last command. */
     fc_resp_out out;
     int waits;
 } calls;
@@ -34,9 +34,9 @@ static inline void calls_free(calls *c)
 static inline const char *run_words(calls *c, const fc_slice *args, uint32_t n)
 {
     const fc_command *command = fc_command_find(args[0]);
-    const char *wrong = command != NULL ? fc_command_check(command, n) : "no such command";
-    if (wrong != NULL)
-        return wrong;
+    const char *error = command != NULL ? fc_command_check(command, n) : "no such command";
+    if (error != NULL)
+        return error;
     c->call.index++;
     c->out.n = 0;
     c->waits = fc_keyspace_run(c->k, command, args, n, &c->call, &c->out);
@@ -44,7 +44,7 @@ static inline const char *run_words(calls *c, const fc_slice *args, uint32_t n)
     return c->out.p;
 }
 
-/* Words with a blank between them. The reply as it goes over the wire. */
+/* Runs a space-separated command and returns its raw RESP reply. */
 static inline const char *run(calls *c, const char *text)
 {
     fc_slice args[16];
@@ -57,12 +57,12 @@ static inline const char *run(calls *c, const char *text)
     return "too many words";
 }
 
-static inline bool says(calls *c, const char *text, const char *reply)
+static inline bool replies_with(calls *c, const char *text, const char *reply)
 {
-    const char *said = run(c, text);
-    if (strcmp(said, reply) != 0)
-        fprintf(stderr, "%s: %s", text, said);
-    return strcmp(said, reply) == 0;
+    const char *actual = run(c, text);
+    if (strcmp(actual, reply) != 0)
+        fprintf(stderr, "%s: %s", text, actual);
+    return strcmp(actual, reply) == 0;
 }
 
 #endif

@@ -1,4 +1,4 @@
-/* kv_names.h - names for tests of collections: of many lengths, and the same for the same number. */
+/* Deterministic member names of varying length for collection tests. */
 #ifndef FC_TEST_KV_KV_NAMES_H
 #define FC_TEST_KV_KV_NAMES_H
 
@@ -6,11 +6,11 @@
 
 #include "fc/base/hash.h"
 
-static uint64_t chance = 1;
+static uint64_t rng = 1;
 
-static inline uint32_t draw(uint32_t n) { return (uint32_t)(fc_hash_next(&chance) % n); }
+static inline uint32_t random_below(uint32_t n) { return (uint32_t)(fc_hash_next(&rng) % n); }
 
-/* The number in decimal, and one in eight has up to `tail` bytes behind it. */
+/* Formats the number in decimal. One number in eight gets up to `tail` bytes of padding. */
 static inline fc_slice text_of(uint32_t number, uint32_t tail, char *space)
 {
     int n = sprintf(space, "%u", number);

@@ -1,4 +1,4 @@
-/* Keys that end, and versions. */
+/* Tests key expiry and versions. */
 #include "keyspace_calls.h"
 
 static uint64_t version(calls *c, const char *key)
@@ -6,25 +6,25 @@ static uint64_t version(calls *c, const char *key)
     return fc_keyspace_version(c->k, (fc_slice){key, strlen(key)}, c->call.now_ms);
 }
 
-/* A read may be ahead of the log: it sees the key gone, and a write stamped earlier still finds it. */
-static void test_reads_ahead(void)
+/* A read whose clock is ahead sees the key as expired, but a write with an earlier timestamp must still find it. */
+static void test_read_with_later_clock_does_not_delete_key(void)
 {
     calls c = calls_new(1);
     run(&c, "set k 1 px 100");
     c.call.now_ms += 100;
-    CHECK(says(&c, "get k", "$-1\r\n") && says(&c, "exists k", ":0\r\n") && says(&c, "ttl k", ":-2\r\n"));
-    CHECK(says(&c, "keys *", "*0\r\n") && says(&c, "scan 0", "*2\r\n$1\r\n0\r\n*0\r\n"));
-    CHECK(says(&c, "randomkey", "$-1\r\n"));
+    CHECK(replies_with(&c, "get k", "$-1\r\n") && replies_with(&c, "exists k", ":0\r\n") &&
+          replies_with(&c, "ttl k", ":-2\r\n"));
+    CHECK(replies_with(&c, "keys *", "*0\r\n") && replies_with(&c, "scan 0", "*2\r\n$1\r\n0\r\n*0\r\n"));
+    CHECK(replies_with(&c, "randomkey", "$-1\r\n"));
     CHECK(version(&c, "k") == 0);
     c.call.now_ms -= 1;
-    CHECK(says(&c, "incr k", ":2\r\n") && says(&c, "pttl k", ":1\r\n"));
+    CHECK(replies_with(&c, "incr k", ":2\r\n") && replies_with(&c, "pttl k", ":1\r\n"));
     c.call.now_ms += 1;
-    CHECK(says(&c, "incr k", ":1\r\n") && says(&c, "ttl k", ":-1\r\n"));
+    CHECK(replies_with(&c, "incr k", ":1\r\n") && replies_with(&c, "ttl k", ":-1\r\n"));
     calls_free(&c);
 }
 
-/* Sweeping gives memory back and changes nothing else, as often as it may come. */
-static void test_sweep(void)
+static void test_sweep_removes_only_expired_keys(void)
 {
     calls c = calls_new(2);
     char text[64];
@@ -38,19 +38,18 @@ static void test_sweep(void)
         CHECK(fc_keyspace_stats_of(c.k).keys == 5000 - 5 * (uint64_t)ms);
         c.call.now_ms = BEGIN_MS + (uint64_t)ms;
         snprintf(text, sizeof text, "exists k%d k%d", ms - 1, ms);
-        CHECK(says(&c, text, ms < 1000 ? ":1\r\n" : ":0\r\n"));
+        CHECK(replies_with(&c, text, ms < 1000 ? ":1\r\n" : ":0\r\n"));
     }
     CHECK(fc_keyspace_stats_of(c.k).expired == 5000 && fc_keyspace_stats_of(c.k).bytes == 0);
     calls_free(&c);
 }
 
-/* The same version is the same value. */
-static void test_versions(void)
+static void test_version_changes_only_when_key_is_modified(void)
 {
     static const char *const CHANGES[] = {"set k 2",      "append k x",     "expire k 100", "persist k", "incr k",
                                           "getex k ex 9", "rename j k",     "del k",        "copy j k",  "rpush k a",
                                           "set k 1 ex 1", "setrange k 0 a", "lpop k",       "getdel k",  "flushall"};
-    static const char *const OTHERS[] = {"get k",   "set k 3 nx", "set k 3 ifeq 9", "expire k 100 xx",
+    static const char *const NO_OPS[] = {"get k",   "set k 3 nx", "set k 3 ifeq 9", "expire k 100 xx",
                                          "getex k", "del i",      "renamenx j k",   "copy j k",
                                          "type k",  "lpop k",     "setrange k 0 "};
     for (size_t i = 0; i < FC_ARRAY_LEN(CHANGES); i++) {
@@ -68,11 +67,11 @@ static void test_versions(void)
         CHECK(version(&c, "k") == 0 || version(&c, "k") == c.call.index);
         calls_free(&c);
     }
-    for (size_t i = 0; i < FC_ARRAY_LEN(OTHERS); i++) {
+    for (size_t i = 0; i < FC_ARRAY_LEN(NO_OPS); i++) {
         calls c = calls_new(4);
         run(&c, "set k 1");
         run(&c, "set j 1");
-        run(&c, OTHERS[i]);
+        run(&c, NO_OPS[i]);
         CHECK(version(&c, "k") == 1);
         calls_free(&c);
     }
@@ -80,8 +79,8 @@ static void test_versions(void)
 
 int main(void)
 {
-    test_reads_ahead();
-    test_sweep();
-    test_versions();
-    return check_done("keyspace_time");
+    test_read_with_later_clock_does_not_delete_key();
+    test_sweep_removes_only_expired_keys();
+    test_version_changes_only_when_key_is_modified();
+    return check_done("keyspace_expiry");
 }

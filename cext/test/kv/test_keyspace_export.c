@@ -1,7 +1,7 @@
-/* Copies taken apart into commands: another store that carries them out has the same keys. */
+/* Checks that replaying the commands exported from a snapshot recreates all keys. */
 #include "keyspace_calls.h"
 
-static const char *const MADE[] = {
+static const char *const SETUP[] = {
     "set plain value",        "set empty {}",     "append edited more",  "set ends x px 5000",
     "rpush list a b c a",     "sadd set a b c",   "sadd numbers 1 2 3",  "hset hash f 1 g 2",
     "zadd zset 1.5 a -inf b", "zadd zset 3 c",    "xadd stream 5-1 f v", "xadd stream 5-2 f v g w",
@@ -69,31 +69,31 @@ static void run_many(calls *c, const char *format, int count)
 
 static void fill(calls *c)
 {
-    for (size_t i = 0; i < FC_ARRAY_LEN(MADE); i++)
-        run(c, MADE[i]);
+    for (size_t i = 0; i < FC_ARRAY_LEN(SETUP); i++)
+        run(c, SETUP[i]);
     run_many(c, "rpush large item:%d", 20000);
     run_many(c, "sadd many member:%d", 20000);
     run_many(c, "zadd scores %d.25 m%d", 10000);
     run(c, "setrange long 3000000 end");
 }
 
-/* As a backup's files come: piece by piece, each loaded and taken out again. */
+/* Loads and exports one snapshot chunk at a time, as a restore from backup does. */
 static void copy_by_commands(calls *from, replay *to)
 {
-    fc_keyspace *between = fc_keyspace_new(&(fc_keyspace_options){0});
+    fc_keyspace *staging = fc_keyspace_new(&(fc_keyspace_options){0});
     fc_grow piece;
     size_t used;
     fc_grow_init(&piece, SIZE_MAX);
-    CHECK(fc_keyspace_copy_begin(from->k) == 0);
+    CHECK(fc_keyspace_snapshot_begin(from->k) == 0);
     for (int more = 1; more == 1;) {
         piece.len = 0;
-        more = fc_keyspace_copy_next(from->k, 10000, &piece);
-        CHECK(fc_keyspace_load(between, piece.p, piece.len, &used) == 0);
-        fc_keyspace_unload(between, on_command, to);
-        CHECK(fc_keyspace_stats_of(between).keys == 0);
+        more = fc_keyspace_snapshot_next(from->k, 10000, &piece);
+        CHECK(fc_keyspace_load(staging, piece.p, piece.len, &used) == 0);
+        fc_keyspace_export(staging, on_command, to);
+        CHECK(fc_keyspace_stats_of(staging).keys == 0);
     }
-    fc_keyspace_copy_end(from->k);
-    fc_keyspace_free(between);
+    fc_keyspace_snapshot_end(from->k);
+    fc_keyspace_free(staging);
     free(piece.p);
 }
 
@@ -103,15 +103,15 @@ int main(void)
     replay r = {.to = &to};
     fill(&from);
     copy_by_commands(&from, &r);
-    copy_by_commands(&from, &r); /* begun again after an interruption */
+    copy_by_commands(&from, &r); /* A repeated import must be idempotent. */
     CHECK(r.longest < (1u << 20) + 100);
     to.call.now_ms = from.call.now_ms;
     for (size_t i = 0; i < FC_ARRAY_LEN(READS); i++) {
         char *wanted = strdup(run(&from, READS[i]));
-        CHECK(says(&to, READS[i], wanted));
+        CHECK(replies_with(&to, READS[i], wanted));
         free(wanted);
     }
     calls_free(&from);
     calls_free(&to);
-    return check_done("keyspace_unload");
+    return check_done("keyspace_export");
 }

@@ -1,4 +1,4 @@
-/* KEYRANGE against a sorted array, before the ordered list is begun, while it is made, and when it is whole. */
+/* Compares KEYRANGE with an array model before, during and after the sorted index is built. */
 #include "keyspace_calls.h"
 
 #define KEYS 3000
@@ -39,10 +39,10 @@ static void check_range(calls *c, uint64_t *state)
     snprintf(text, sizeof text, "keyrange %s %s limit %d%s", back ? high : low, back ? low : high, limit,
              back ? " rev" : "");
     snprintf(reply, sizeof reply, "*%d\r\n%s", n, expected);
-    CHECK(says(c, text, reply));
+    CHECK(replies_with(c, text, reply));
 }
 
-static void test_ranges(void)
+static void test_random_key_ranges_match_model(void)
 {
     calls c = calls_new(1);
     uint64_t state = 5, before = 0;
@@ -52,45 +52,45 @@ static void test_ranges(void)
         if (step == 1000)
             before = fc_keyspace_stats_of(c.k).bytes;
         if (step > 1000)
-            fc_keyspace_sweep(c.k, c.call.now_ms, 0); /* a little of the list each time */
+            fc_keyspace_sweep(c.k, c.call.now_ms, 0); /* Builds one batch of the index. */
         if (step == 2000) {
             CHECK(fc_keyspace_stats_of(c.k).bytes > before + 10000);
-            CHECK(says(&c, "flushall", "+OK\r\n") && says(&c, "keyrange - +", "*0\r\n"));
+            CHECK(replies_with(&c, "flushall", "+OK\r\n") && replies_with(&c, "keyrange - +", "*0\r\n"));
             memset(model, 0, sizeof model);
         }
     }
-    c.call.now_ms += 3600 * 1000 + 1; /* forgotten */
+    c.call.now_ms += 3600 * 1000 + 1; /* The idle index is dropped. */
     fc_keyspace_sweep(c.k, c.call.now_ms, 0);
     run(&c, "flushall");
     CHECK(fc_keyspace_stats_of(c.k).bytes == 0);
     calls_free(&c);
 }
 
-static void test_words(void)
+static void test_keyrange_options_work_with_and_without_index(void)
 {
     calls c = calls_new(2);
     run(&c, "mset user:1 a user:2 b users c");
     run(&c, "rpush user:3 x");
-    for (int whole = 0; whole < 2; whole++) {
-        CHECK(says(&c, "keyrange [user: (user; withvalues",
-                   "*6\r\n$6\r\nuser:1\r\n$1\r\na\r\n$6\r\nuser:2\r\n$1\r\nb\r\n$6\r\nuser:3\r\n$-1\r\n"));
+    for (int indexed = 0; indexed < 2; indexed++) {
+        CHECK(replies_with(&c, "keyrange [user: (user; withvalues",
+                           "*6\r\n$6\r\nuser:1\r\n$1\r\na\r\n$6\r\nuser:2\r\n$1\r\nb\r\n$6\r\nuser:3\r\n$-1\r\n"));
         c.out.protocol = 3;
-        CHECK(says(&c, "keyrange + - REV limit 1 WITHVALUES", "*1\r\n*2\r\n$5\r\nusers\r\n$1\r\nc\r\n"));
+        CHECK(replies_with(&c, "keyrange + - REV limit 1 WITHVALUES", "*1\r\n*2\r\n$5\r\nusers\r\n$1\r\nc\r\n"));
         c.out.protocol = 2;
-        CHECK(says(&c, "keyrange + -", "*0\r\n") && says(&c, "keyrange - + limit 0", "*0\r\n"));
-        CHECK(says(&c, "keyrange a +", "-ERR min or max not valid string range item\r\n"));
-        CHECK(says(&c, "keyrange - + limit", "-ERR syntax error\r\n"));
+        CHECK(replies_with(&c, "keyrange + -", "*0\r\n") && replies_with(&c, "keyrange - + limit 0", "*0\r\n"));
+        CHECK(replies_with(&c, "keyrange a +", "-ERR min or max not valid string range item\r\n"));
+        CHECK(replies_with(&c, "keyrange - + limit", "-ERR syntax error\r\n"));
         fc_keyspace_sweep(c.k, c.call.now_ms, 1000000);
     }
     run(&c, "pexpire user:1 5");
     c.call.now_ms += 5;
-    CHECK(says(&c, "keyrange - + limit 1", "*1\r\n$6\r\nuser:2\r\n"));
+    CHECK(replies_with(&c, "keyrange - + limit 1", "*1\r\n$6\r\nuser:2\r\n"));
     calls_free(&c);
 }
 
 int main(void)
 {
-    test_ranges();
-    test_words();
-    return check_done("keyspace_order");
+    test_random_key_ranges_match_model();
+    test_keyrange_options_work_with_and_without_index();
+    return check_done("keyspace_keyrange");
 }

@@ -1,11 +1,11 @@
-/* SCAN while the table grows and shrinks: who stays is met, and who is not there is not. */
+/* Checks that SCAN returns every key that exists throughout, while the table grows and shrinks. */
 #include "keyspace_calls.h"
 
-#define STAY 500
-#define COME 20000
+#define STABLE_KEYS 500
+#define TRANSIENT_KEYS 20000
 
-/* Marks what one call of SCAN has found, and returns the next cursor. */
-static uint64_t scan(calls *c, uint64_t cursor, int *stay, int *twice)
+/* Runs one SCAN, counts the returned keys, and returns the next cursor. */
+static uint64_t scan(calls *c, uint64_t cursor, int *seen, int *duplicates)
 {
     char text[64];
     snprintf(text, sizeof text, "scan %llu count 20", (unsigned long long)cursor);
@@ -13,73 +13,73 @@ static uint64_t scan(calls *c, uint64_t cursor, int *stay, int *twice)
     cursor = strtoull(strchr(at, '\n') + 1, &at, 10);
     while ((at = strstr(at, "\r\nstay:")) != NULL) {
         int i = atoi(at += 7);
-        CHECK(i >= 0 && i < STAY);
-        *twice += stay[i]++ > 0;
+        CHECK(i >= 0 && i < STABLE_KEYS);
+        *duplicates += seen[i]++ > 0;
     }
     return cursor;
 }
 
-static void change(calls *c, bool more, int *have)
+static void change(calls *c, bool more, int *transient)
 {
     char text[64];
-    for (int i = 0; i < 300 && (more ? *have < COME : *have > 0); i++) {
-        snprintf(text, sizeof text, more ? "set come:%d 1" : "del come:%d", more ? (*have)++ : --*have);
+    for (int i = 0; i < 300 && (more ? *transient < TRANSIENT_KEYS : *transient > 0); i++) {
+        snprintf(text, sizeof text, more ? "set come:%d 1" : "del come:%d", more ? (*transient)++ : --*transient);
         run(c, text);
     }
 }
 
-/* way: 0: nothing changes, 1: it grows, 2: it shrinks, 3: back and forth */
-static void test_while(int way)
+/* `mode` is 0 for a constant table, 1 for growth, 2 for shrinking, and 3 for both in turn. */
+static void test_scan_finds_all_stable_keys_during_resize(int mode)
 {
     for (uint64_t seed = 1; seed < 20; seed++) {
         calls c = calls_new(seed);
-        int stay[STAY] = {0}, twice = 0, have = 0;
+        int seen[STABLE_KEYS] = {0}, duplicates = 0, transient = 0;
         char text[64];
-        for (int i = 0; i < STAY; i++) {
+        for (int i = 0; i < STABLE_KEYS; i++) {
             snprintf(text, sizeof text, "set stay:%d 1", i);
             run(&c, text);
         }
-        while (way >= 2 && have < COME / 4)
-            change(&c, true, &have);
+        while (mode >= 2 && transient < TRANSIENT_KEYS / 4)
+            change(&c, true, &transient);
         uint64_t cursor = 0, calls_made = 0;
         do {
-            cursor = scan(&c, cursor, stay, &twice);
-            if (way > 0)
-                change(&c, way == 1 || (way == 3 && calls_made / 8 % 2), &have);
+            cursor = scan(&c, cursor, seen, &duplicates);
+            if (mode > 0)
+                change(&c, mode == 1 || (mode == 3 && calls_made / 8 % 2), &transient);
             calls_made++;
         } while (cursor != 0);
-        for (int i = 0; i < STAY; i++)
-            CHECK(stay[i] > 0);
-        CHECK(way >= 2 || twice == 0); /* only a table that shrinks shows some again */
-        CHECK(twice < STAY);
+        for (int i = 0; i < STABLE_KEYS; i++)
+            CHECK(seen[i] > 0);
+        CHECK(mode >= 2 || duplicates == 0); /* Only shrinking may cause duplicates. */
+        CHECK(duplicates < STABLE_KEYS);
         calls_free(&c);
     }
 }
 
-/* With the same seed, another copy of another size goes on where the first stopped. */
-static void test_elsewhere(void)
+/* The replicas share a hash seed but have different table sizes. */
+static void test_scan_cursor_is_valid_on_another_replica(void)
 {
     calls c[2] = {calls_new(7), calls_new(7)};
-    int stay[STAY] = {0}, twice = 0, have = 0;
+    int seen[STABLE_KEYS] = {0}, duplicates = 0, transient = 0;
     char text[64];
-    for (int i = 0; i < STAY; i++)
+    for (int i = 0; i < STABLE_KEYS; i++)
         for (int j = 0; j < 2; j++) {
             snprintf(text, sizeof text, "set stay:%d 1", i);
             run(&c[j], text);
         }
-    while (have < 5000)
-        change(&c[1], true, &have);
+    while (transient < 5000)
+        change(&c[1], true, &transient);
     uint64_t cursor = 0, n = 0;
     do
-        cursor = scan(&c[n++ % 2], cursor, stay, &twice);
+        cursor = scan(&c[n++ % 2], cursor, seen, &duplicates);
     while (cursor != 0);
-    for (int i = 0; i < STAY; i++)
-        CHECK(stay[i] > 0);
+    for (int i = 0; i < STABLE_KEYS; i++)
+        CHECK(seen[i] > 0);
     calls_free(&c[0]);
     calls_free(&c[1]);
 }
 
-static void test_patterns(void)
+static void test_keys_matches_glob_patterns(void)
 {
     static const struct {
         const char *pattern, *text;
@@ -111,9 +111,9 @@ static void test_patterns(void)
 
 int main(void)
 {
-    for (int way = 0; way < 4; way++)
-        test_while(way);
-    test_elsewhere();
-    test_patterns();
+    for (int mode = 0; mode < 4; mode++)
+        test_scan_finds_all_stable_keys_during_resize(mode);
+    test_scan_cursor_is_valid_on_another_replica();
+    test_keys_matches_glob_patterns();
     return check_done("keyspace_scan");
 }

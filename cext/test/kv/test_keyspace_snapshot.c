@@ -1,5 +1,5 @@
-/* A copy is what the keyspace was when it was begun, whatever happens until it is complete. The same commands on two
- * keyspaces with different seeds: one stops there and tells what the copy must be, the other goes on. */
+/* Checks that a snapshot captures the state at its start. Two keyspaces receive the same commands until then; one keeps
+ * changing, and the other serves as the reference. */
 #include "keyspace_calls.h"
 
 #define KEYS 3000
@@ -21,19 +21,19 @@ static void random_command(uint64_t *state, char text[128])
         snprintf(text, 128, WORDS[(r >> 20) % FC_ARRAY_LEN(WORDS)], key, (int)(r >> 32) % KEYS);
 }
 
-/* Both get the same; `follows` only up to the moment of the copy. */
-static void go_on(calls *goes, calls *follows, uint64_t *state, int n)
+/* Runs n random commands on `live` and, unless it is NULL, on `mirror`. */
+static void run_random_commands(calls *live, calls *mirror, uint64_t *state, int n)
 {
-    char text[128], said[4096];
+    char text[128], actual[4096];
     while (n-- > 0) {
         random_command(state, text);
-        goes->call.now_ms += *state % 4 == 0;
-        goes->call.chance = *state;
-        snprintf(said, sizeof said, "%s", run(goes, text));
-        if (follows != NULL) {
-            follows->call = goes->call;
-            follows->call.index--;
-            CHECK(says(follows, text, said));
+        live->call.now_ms += *state % 4 == 0;
+        live->call.seed = *state;
+        snprintf(actual, sizeof actual, "%s", run(live, text));
+        if (mirror != NULL) {
+            mirror->call = live->call;
+            mirror->call.index--;
+            CHECK(replies_with(mirror, text, actual));
         }
     }
 }
@@ -44,7 +44,7 @@ static const char *const READS[] = {
 
 static void compare(calls *a, calls *b)
 {
-    char text[128], said[4096];
+    char text[128], actual[4096];
     CHECK(fc_keyspace_index(a->k) == fc_keyspace_index(b->k));
     b->call = a->call;
     for (int i = 0; i < KEYS; i++) {
@@ -53,30 +53,31 @@ static void compare(calls *a, calls *b)
         CHECK(fc_keyspace_version(a->k, name, a->call.now_ms) == fc_keyspace_version(b->k, name, b->call.now_ms));
         for (size_t r = 0; r < FC_ARRAY_LEN(READS); r++) {
             snprintf(text, sizeof text, READS[r], key);
-            snprintf(said, sizeof said, "%s", run(a, text));
-            CHECK(says(b, text, said));
+            snprintf(actual, sizeof actual, "%s", run(a, text));
+            CHECK(replies_with(b, text, actual));
         }
     }
 }
 
-/* Collections too large to be written at once: what they have is too much for `said`, so they have some keys alone. */
+/* Commands for collections that are written in parts. They use separate keys because their contents exceed the buffer
+ * in compare(). */
 static const char *const LARGE[] = {"rpush large:list %d %d", "sadd large:set %d %d", "hset large:hash %d %d",
                                     "zadd large:zset %d %d",  "lpop large:list",      "srem large:set %d",
                                     "hdel large:hash %d",     "zrem large:zset %d",   "lset large:list 7 x%d",
                                     "hincrby large:hash %d 1"};
 
-static void change_large(calls *goes, calls *follows, uint64_t *state, int n)
+static void change_large(calls *live, calls *mirror, uint64_t *state, int n)
 {
     char text[128];
     while (n-- > 0) {
         uint64_t r = fc_hash_next(state);
         const char *command = LARGE[(r >> 40) % (n % 3 ? 4 : FC_ARRAY_LEN(LARGE))];
         snprintf(text, sizeof text, command, (int)(r % 9000), (int)(r >> 20) % 9000);
-        run(goes, text);
-        if (follows != NULL) {
-            follows->call = goes->call;
-            follows->call.index--;
-            run(follows, text);
+        run(live, text);
+        if (mirror != NULL) {
+            mirror->call = live->call;
+            mirror->call.index--;
+            run(mirror, text);
         }
     }
 }
@@ -87,76 +88,77 @@ static void compare_large(calls *a, calls *b)
                                       "zrange large:zset 0 -1 withscores",
                                       "exists large:list large:set large:hash large:zset"};
     for (size_t i = 0; i < FC_ARRAY_LEN(ALL); i++) {
-        char *said = strdup(run(a, ALL[i]));
-        CHECK(strcmp(run(b, ALL[i]), said) == 0 && (i == 4 || strlen(said) > 100000));
-        free(said);
+        char *actual = strdup(run(a, ALL[i]));
+        CHECK(strcmp(run(b, ALL[i]), actual) == 0 && (i == 4 || strlen(actual) > 100000));
+        free(actual);
     }
 }
 
-static void test_large(uint64_t seed, int busy, size_t piece_bytes, const char *in_the_middle)
+static void test_snapshot_of_large_collections_ignores_later_writes(uint64_t seed, int busy, size_t piece_bytes,
+                                                                    const char *in_the_middle)
 {
-    calls goes = calls_new(seed), stays = calls_new(seed), loaded = calls_new(seed);
+    calls live = calls_new(seed), reference = calls_new(seed), loaded = calls_new(seed);
     uint64_t state = seed, pieces = 0;
-    change_large(&goes, &stays, &state, 50000);
+    change_large(&live, &reference, &state, 50000);
     fc_grow piece;
     fc_grow_init(&piece, 1 << 24);
-    CHECK(fc_keyspace_copy_begin(goes.k) == 0);
+    CHECK(fc_keyspace_snapshot_begin(live.k) == 0);
     for (int more = 1; more == 1; pieces++) {
         size_t used;
-        change_large(&goes, NULL, &state, busy);
+        change_large(&live, NULL, &state, busy);
         if (pieces == 5)
-            run(&goes, in_the_middle);
+            run(&live, in_the_middle);
         piece.len = 0;
-        more = fc_keyspace_copy_next(goes.k, piece_bytes, &piece);
+        more = fc_keyspace_snapshot_next(live.k, piece_bytes, &piece);
         CHECK(more >= 0 && piece.len < piece_bytes + 70000);
         CHECK(fc_keyspace_load(loaded.k, piece.p, piece.len, &used) == 0 && used == piece.len);
     }
     CHECK(pieces > 10);
-    fc_keyspace_copy_end(goes.k);
-    loaded.call = stays.call;
-    compare_large(&stays, &loaded);
-    change_large(&stays, &loaded, &state, 5000);
-    compare_large(&stays, &loaded);
+    fc_keyspace_snapshot_end(live.k);
+    loaded.call = reference.call;
+    compare_large(&reference, &loaded);
+    change_large(&reference, &loaded, &state, 5000);
+    compare_large(&reference, &loaded);
     fc_grow_reset(&piece, 0);
-    calls_free(&goes);
-    calls_free(&stays);
+    calls_free(&live);
+    calls_free(&reference);
     calls_free(&loaded);
 }
 
-/* busy: commands between two pieces. */
-static void test_copy(uint64_t seed, int busy, size_t piece_bytes, bool flushes)
+/* `busy` is the number of commands between snapshot chunks. */
+static void test_snapshot_ignores_later_writes(uint64_t seed, int busy, size_t piece_bytes, bool flushes)
 {
-    calls goes = calls_new(seed), stays = calls_new(seed + 100), loaded = calls_new(seed + 200);
+    calls live = calls_new(seed), reference = calls_new(seed + 100), loaded = calls_new(seed + 200);
     uint64_t state = seed;
-    go_on(&goes, &stays, &state, 30000);
+    run_random_commands(&live, &reference, &state, 30000);
     fc_grow piece;
     fc_grow_init(&piece, 1 << 24);
-    CHECK(fc_keyspace_copy_begin(goes.k) == 0 && fc_keyspace_copy_begin(goes.k) == -1);
+    CHECK(fc_keyspace_snapshot_begin(live.k) == 0 && fc_keyspace_snapshot_begin(live.k) == -1);
     int more = 1;
     for (int n = 0; more == 1; n++) {
         size_t used;
-        go_on(&goes, NULL, &state, busy);
+        run_random_commands(&live, NULL, &state, busy);
         if (flushes && n == 3)
-            run(&goes, "flushall");
+            run(&live, "flushall");
         if (n % 4 == 0)
-            fc_keyspace_sweep(goes.k, goes.call.now_ms, 100000);
+            fc_keyspace_sweep(live.k, live.call.now_ms, 100000);
         piece.len = 0;
-        more = fc_keyspace_copy_next(goes.k, piece_bytes, &piece);
+        more = fc_keyspace_snapshot_next(live.k, piece_bytes, &piece);
         CHECK(more >= 0 && piece.len < piece_bytes + 60000);
         CHECK(fc_keyspace_load(loaded.k, piece.p, piece.len, &used) == 0 && used == piece.len);
     }
-    fc_keyspace_copy_end(goes.k);
-    compare(&stays, &loaded);
-    go_on(&stays, &loaded, &state, 5000); /* and both go on in the same way */
-    compare(&stays, &loaded);
+    fc_keyspace_snapshot_end(live.k);
+    compare(&reference, &loaded);
+    run_random_commands(&reference, &loaded, &state, 5000); /* Both must also behave alike afterwards. */
+    compare(&reference, &loaded);
     fc_grow_reset(&piece, 0);
-    calls_free(&goes);
-    calls_free(&stays);
+    calls_free(&live);
+    calls_free(&reference);
     calls_free(&loaded);
 }
 
-/* The key is announced twice: before the edit, and again, empty, when it is removed. */
-static void large_collection_emptied_by_one_command(void)
+/* The before-change hook runs twice: before the edit, and again when the empty key is removed. */
+static void test_snapshot_keeps_large_collection_emptied_by_one_command(void)
 {
     calls c = calls_new(1), loaded = calls_new(2);
     char text[64];
@@ -167,12 +169,12 @@ static void large_collection_emptied_by_one_command(void)
         snprintf(text, sizeof text, "zadd z 1 member-%d", i);
         run(&c, text);
     }
-    CHECK(fc_keyspace_copy_begin(c.k) == 0);
-    CHECK(says(&c, "zremrangebyrank z 0 -1", ":5000\r\n"));
-    while (fc_keyspace_copy_next(c.k, 4096, &snapshot) == 1)
+    CHECK(fc_keyspace_snapshot_begin(c.k) == 0);
+    CHECK(replies_with(&c, "zremrangebyrank z 0 -1", ":5000\r\n"));
+    while (fc_keyspace_snapshot_next(c.k, 4096, &snapshot) == 1)
         ;
     CHECK(fc_keyspace_load(loaded.k, snapshot.p, snapshot.len, &used) == 0);
-    CHECK(says(&loaded, "zcard z", ":5000\r\n"));
+    CHECK(replies_with(&loaded, "zcard z", ":5000\r\n"));
     free(snapshot.p);
     calls_free(&c);
     calls_free(&loaded);
@@ -180,15 +182,16 @@ static void large_collection_emptied_by_one_command(void)
 
 int main(void)
 {
-    large_collection_emptied_by_one_command();
-    test_copy(1, 0, 1 << 20, false);
-    test_copy(2, 50, 500, false);
-    test_copy(3, 500, 2000, false);
-    test_copy(4, 100, 1000, true);
-    test_copy(5, 3000, 5000, true);
-    test_large(1, 0, 10000, "ping");
-    test_large(2, 300, 10000, "flushall");
-    test_large(3, 300, 10000, "del large:list large:set large:hash large:zset");
-    test_large(4, 300, 10000, "rename large:list large:set");
-    return check_done("keyspace_copy");
+    test_snapshot_keeps_large_collection_emptied_by_one_command();
+    test_snapshot_ignores_later_writes(1, 0, 1 << 20, false);
+    test_snapshot_ignores_later_writes(2, 50, 500, false);
+    test_snapshot_ignores_later_writes(3, 500, 2000, false);
+    test_snapshot_ignores_later_writes(4, 100, 1000, true);
+    test_snapshot_ignores_later_writes(5, 3000, 5000, true);
+    test_snapshot_of_large_collections_ignores_later_writes(1, 0, 10000, "ping");
+    test_snapshot_of_large_collections_ignores_later_writes(2, 300, 10000, "flushall");
+    test_snapshot_of_large_collections_ignores_later_writes(3, 300, 10000,
+                                                            "del large:list large:set large:hash large:zset");
+    test_snapshot_of_large_collections_ignores_later_writes(4, 300, 10000, "rename large:list large:set");
+    return check_done("keyspace_snapshot");
 }

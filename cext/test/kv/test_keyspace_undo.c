@@ -3,7 +3,7 @@
 #include "keyspace_calls.h"
 #include "kv/keyspace/entry.h"
 
-#define KEYS 4u /* of each type */
+#define KEYS 4u /* Keys per type. */
 #define ROUNDS 2500
 #define TRIAL_MAX 24u
 
@@ -96,7 +96,7 @@ static void serialize(const entry *e, fc_grow *out)
     if (e->type == KV_STRING)
         CHECK(fc_grow_add(out, string_of(e).p, string_of(e).n));
     else
-        CHECK(ops_of(e->type)->write(e->value, out) == 0);
+        CHECK(ks_ops_of(e->type)->write(e->value, out) == 0);
 }
 
 static void compare(fc_keyspace *a, fc_keyspace *b, uint32_t one_in)
@@ -108,7 +108,7 @@ static void compare(fc_keyspace *a, fc_keyspace *b, uint32_t one_in)
     CHECK(a->index == b->index && a->now_ms == b->now_ms && a->stats.expired == b->stats.expired);
     for (uint32_t i = 0; i < KEYS * (sizeof TYPES - 1); i++) {
         char name[2] = {TYPES[i / KEYS], (char)('0' + i % KEYS)};
-        const entry *e = peek(a, (fc_slice){name, 2}, 0), *f = peek(b, (fc_slice){name, 2}, 0);
+        const entry *e = ks_peek(a, (fc_slice){name, 2}, 0), *f = ks_peek(b, (fc_slice){name, 2}, 0);
         CHECK(!e == !f);
         if (!e || !f)
             continue;
@@ -136,15 +136,15 @@ static fc_keyspace *load(fc_grow *snapshot)
 /* The snapshot of `tried` advances a little per round. The other one was completed when both began. */
 static void advance_snapshot(calls *tried, calls *plain, fc_grow snapshots[2])
 {
-    if (fc_keyspace_copy_begin(tried->k) == 0) {
-        CHECK(fc_keyspace_copy_begin(plain->k) == 0);
-        while (fc_keyspace_copy_next(plain->k, 1 << 20, &snapshots[1]) == 1)
+    if (fc_keyspace_snapshot_begin(tried->k) == 0) {
+        CHECK(fc_keyspace_snapshot_begin(plain->k) == 0);
+        while (fc_keyspace_snapshot_next(plain->k, 1 << 20, &snapshots[1]) == 1)
             ;
-        fc_keyspace_copy_end(plain->k);
+        fc_keyspace_snapshot_end(plain->k);
     }
-    if (fc_keyspace_copy_next(tried->k, 16384, &snapshots[0]) == 1)
+    if (fc_keyspace_snapshot_next(tried->k, 16384, &snapshots[0]) == 1)
         return;
-    fc_keyspace_copy_end(tried->k);
+    fc_keyspace_snapshot_end(tried->k);
     fc_keyspace *a = load(&snapshots[0]), *b = load(&snapshots[1]);
     compare(a, b, 1);
     fc_keyspace_free(a);
@@ -164,7 +164,7 @@ static void run_round(calls *tried, calls *plain)
     uint32_t count = 1 + below(TRIAL_MAX);
     bool commits = below(2);
     plain->call.now_ms += below(20);
-    plain->call.chance = fc_hash_next(&rng);
+    plain->call.seed = fc_hash_next(&rng);
     tried->call = plain->call;
     if (!commits && below(4) == 0) { /* The memory limit makes commands remove all expired keys. */
         tried->call.now_ms += (uint64_t)below(6000) - 1000;
@@ -177,7 +177,7 @@ static void run_round(calls *tried, calls *plain)
                texts[i]);
         replies[i] = reply_hash(tried, texts[i]);
     }
-    CHECK(fc_keyspace_sweep(tried->k, UINT64_MAX / 2, 1000000) == 0 && fc_keyspace_copy_begin(tried->k) < 0);
+    CHECK(fc_keyspace_sweep(tried->k, UINT64_MAX / 2, 1000000) == 0 && fc_keyspace_snapshot_begin(tried->k) < 0);
     CHECK(fc_keyspace_stats_of(tried->k).keys == fc_keyspace_stats_of(plain->k).keys);
     fc_keyspace_trial_rollback(tried->k);
     compare(tried->k, plain->k, 16);
@@ -230,5 +230,5 @@ int main(void)
     free(snapshots[0].p);
     free(snapshots[1].p);
     test_undo_log_is_small();
-    return check_done("keyspace_trial");
+    return check_done("keyspace_undo");
 }

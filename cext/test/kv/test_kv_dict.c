@@ -1,9 +1,8 @@
-/* Sets and hashes against an array of numbers: what is there, with which value, and in which order, in two processes'
- * worth of hashes at once. */
+/* Compares the contents and order of sets and hashes with an array model, under two different hash seeds. */
 #include <stdlib.h>
 #include <string.h>
 
-#include "keyspace_dump.h"
+#include "keyspace_view_check.h"
 #include "kv/keyspace/dict.h"
 #include "kv/keyspace/internal.h"
 #include "kv_names.h"
@@ -15,10 +14,10 @@ static const fc_hash_key keys[2] = {{1, 2}, {3, 4}};
 
 static struct {
     uint32_t order[NAMES], count;
-    uint32_t value[NAMES]; /* 0: not there */
+    uint32_t value[NAMES]; /* 0 if absent. */
 } model;
 
-static void forget(uint32_t name, bool packed)
+static void model_remove(uint32_t name, bool packed)
 {
     uint32_t i = 0;
     while (model.order[i] != name)
@@ -37,66 +36,66 @@ static void compare(const dict *d, uint32_t tail)
     CHECK(dict_count(d) == model.count);
     dict_item item;
     uint32_t i = 0;
-    for (dict_walk w = {0}; dict_next(d, &w, &item); i++) {
+    for (dict_iter w = {0}; dict_next(d, &w, &item); i++) {
         CHECK(same(item.name, text_of(model.order[i], tail, name)));
-        CHECK(!d->valued || same(item.value, text_of(model.value[model.order[i]], tail, value)));
+        CHECK(!d->has_values || same(item.value, text_of(model.value[model.order[i]], tail, value)));
     }
     CHECK(i == model.count);
     for (uint32_t k = 0; k < 20 && model.count > 0; k++) {
-        i = draw(model.count);
+        i = random_below(model.count);
         CHECK(same(dict_at(d, i).name, text_of(model.order[i], tail, name)));
     }
 }
 
-/* Through a copy's bytes, and with another hash. */
+/* Serializes and frees `d`, and returns the deserialized dict. */
 static dict *reread(dict *d, const fc_hash_key *key)
 {
     fc_grow out;
     fc_grow_init(&out, 1u << 28);
     CHECK(dict_write(d, &out) == 0);
-    dict *again = dict_read(out.p, out.len, d->valued, key);
+    dict *again = dict_read(out.p, out.len, d->has_values, key);
     CHECK(again && dict_bytes(again) == dict_bytes(d));
-    CHECK(dict_read(out.p, out.len - 1, d->valued, key) == NULL);
+    CHECK(dict_read(out.p, out.len - 1, d->has_values, key) == NULL);
     free(out.p);
     while (!dict_free(d, 100))
         ;
     return again;
 }
 
-static void against_model(bool valued, uint32_t names, uint32_t tail, uint32_t steps)
+static void test_random_dict_operations_match_model(bool has_values, uint32_t names, uint32_t tail, uint32_t steps)
 {
     char name_space[400], value_space[400];
-    dict *d[2] = {dict_new(valued, &keys[0]), dict_new(valued, &keys[1])};
-    const collection_ops *ops = valued ? &hash_ops : &set_ops;
-    kv_picture picture = {0};
+    dict *d[2] = {dict_new(has_values, &keys[0]), dict_new(has_values, &keys[1])};
+    const collection_ops *ops = has_values ? &ks_hash_ops : &ks_set_ops;
+    view_check view = {0};
     memset(&model, 0, sizeof model);
     for (uint32_t step = 0; step < steps; step++) {
-        uint32_t number = draw(names), value = valued ? 1 + draw(100) : 1;
+        uint32_t number = random_below(names), value = has_values ? 1 + random_below(100) : 1;
         fc_slice name = text_of(number, tail, name_space);
-        bool shrinking = step / (2 * names) % 2, packed = d[0]->pack != NULL, there = model.value[number] > 0;
-        if (draw(4) == 0 ? !shrinking : shrinking) {
+        bool shrinking = step / (2 * names) % 2, packed = d[0]->pack != NULL, exists = model.value[number] > 0;
+        if (random_below(4) == 0 ? !shrinking : shrinking) {
             for (int i = 0; i < 2; i++)
-                CHECK(dict_remove(d[i], name) == there);
-            if (there)
-                forget(number, packed);
+                CHECK(dict_remove(d[i], name) == exists);
+            if (exists)
+                model_remove(number, packed);
         } else {
             for (int i = 0; i < 2; i++)
-                CHECK(dict_put(d[i], name, valued ? text_of(value, tail, value_space) : (fc_slice){0}) == !there);
-            if (!there)
+                CHECK(dict_put(d[i], name, has_values ? text_of(value, tail, value_space) : (fc_slice){0}) == !exists);
+            if (!exists)
                 model.order[model.count++] = number;
             model.value[number] = value;
         }
         fc_slice found;
-        number = draw(names);
-        there = dict_find(d[0], text_of(number, tail, name_space), &found);
-        CHECK(there == (model.value[number] > 0));
-        CHECK(!there || !valued || same(found, text_of(model.value[number], tail, value_space)));
+        number = random_below(names);
+        exists = dict_find(d[0], text_of(number, tail, name_space), &found);
+        CHECK(exists == (model.value[number] > 0));
+        CHECK(!exists || !has_values || same(found, text_of(model.value[number], tail, value_space)));
         CHECK(dict_bytes(d[0]) == dict_bytes(d[1]));
-        if (!picture.on && d[0]->pack == NULL && model.count > 0)
-            picture_begin(&picture, ops, d[0]);
-        picture_go_on(&picture, ops, d[0], draw(100));
-        if (draw(steps / 20) == 0 && model.count > 0) {
-            picture_go_on(&picture, ops, d[0], SIZE_MAX);
+        if (!view.on && d[0]->pack == NULL && model.count > 0)
+            view_begin(&view, ops, d[0]);
+        view_advance(&view, ops, d[0], random_below(100));
+        if (random_below(steps / 20) == 0 && model.count > 0) {
+            view_advance(&view, ops, d[0], SIZE_MAX);
             compare(d[0], tail);
             compare(d[1], tail);
             dict *copy = dict_clone(d[0]);
@@ -107,14 +106,13 @@ static void against_model(bool valued, uint32_t names, uint32_t tail, uint32_t s
         }
     }
     compare(d[0], tail);
-    picture_go_on(&picture, ops, d[0], SIZE_MAX);
+    view_advance(&view, ops, d[0], SIZE_MAX);
     for (int i = 0; i < 2; i++)
         while (!dict_free(d[i], 7))
             ;
 }
 
-/* Every member that is there all the time is found by a walk from the end while others come and go. */
-static void scanned(void)
+static void test_backward_scan_finds_all_stable_members(void)
 {
     char space[400];
     dict *d = dict_new(false, &keys[0]);
@@ -129,7 +127,7 @@ static void scanned(void)
         for (size_t i = 0; i < name.n; i++)
             number = number * 10 + (uint32_t)(name.p[i] - '0');
         seen[number] = true;
-        number = draw(NAMES / 2) * 2 + 1; /* odd ones come and go */
+        number = random_below(NAMES / 2) * 2 + 1; /* Odd members are added and removed during the scan. */
         if (!dict_remove(d, text_of(number, 0, space)))
             dict_put(d, text_of(number, 0, space), (fc_slice){0});
     }
@@ -140,11 +138,11 @@ static void scanned(void)
 
 int main(void)
 {
-    against_model(false, 60, 0, 20000);
-    against_model(true, 60, 40, 20000);
-    against_model(true, 300, 0, 20000);
-    against_model(false, NAMES, 0, 60000);
-    against_model(true, NAMES, 300, 60000);
-    scanned();
+    test_random_dict_operations_match_model(false, 60, 0, 20000);
+    test_random_dict_operations_match_model(true, 60, 40, 20000);
+    test_random_dict_operations_match_model(true, 300, 0, 20000);
+    test_random_dict_operations_match_model(false, NAMES, 0, 60000);
+    test_random_dict_operations_match_model(true, NAMES, 300, 60000);
+    test_backward_scan_finds_all_stable_members();
     return check_done("kv_dict");
 }

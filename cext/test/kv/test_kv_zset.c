@@ -1,9 +1,9 @@
-/* A sorted set against a sorted array: scores, ranks, edges of ranges, walks both ways, ranges removed. */
+/* Compares a sorted set's scores, ranks, bounds, iteration and range removal with a sorted array. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "keyspace_dump.h"
+#include "keyspace_view_check.h"
 #include "kv/keyspace/internal.h"
 #include "kv/keyspace/zset.h"
 #include "kv_names.h"
@@ -20,9 +20,9 @@ typedef struct scored {
 static scored model[NAMES];
 static uint32_t count;
 
-static bool below(const scored *m, const edge *e)
+static bool below(const scored *m, const zset_bound *e)
 {
-    if (e->by == THE_END)
+    if (e->by == AFTER_ALL)
         return true;
     int name = e->by == BY_SCORE ? 0 : strncmp(m->name, e->name.p, e->name.n);
     if (name == 0 && e->by != BY_SCORE)
@@ -32,7 +32,7 @@ static bool below(const scored *m, const edge *e)
     return order < 0 || (order == 0 && e->after);
 }
 
-static uint32_t rank_in_model(const edge *e)
+static uint32_t rank_in_model(const zset_bound *e)
 {
     uint32_t rank = 0;
     while (rank < count && below(&model[rank], e))
@@ -40,7 +40,7 @@ static uint32_t rank_in_model(const edge *e)
     return rank;
 }
 
-static bool forget(fc_slice name)
+static bool model_remove(fc_slice name)
 {
     for (uint32_t i = 0; i < count; i++)
         if (same((fc_slice){model[i].name, strlen(model[i].name)}, name)) {
@@ -54,12 +54,12 @@ static void compare(const zset *z)
 {
     zset_item item;
     CHECK(zset_count(z) == count);
-    uint32_t from = count ? draw(count) : 0, i = from;
-    for (zset_walk w = zset_from(z, from, false); zset_next(&w, &item); i++)
+    uint32_t from = count ? random_below(count) : 0, i = from;
+    for (zset_iter w = zset_from(z, from, false); zset_next(&w, &item); i++)
         CHECK(item.score == model[i].score && same(item.name, (fc_slice){model[i].name, strlen(model[i].name)}));
     CHECK(i == count);
     i = from + 1;
-    for (zset_walk w = zset_from(z, from, true); zset_next(&w, &item); i--) {
+    for (zset_iter w = zset_from(z, from, true); zset_next(&w, &item); i--) {
         const scored *m = &model[i - 1];
         CHECK(item.score == m->score && same(item.name, (fc_slice){m->name, strlen(m->name)}));
     }
@@ -70,71 +70,72 @@ static zset *reread(zset *z)
 {
     fc_grow out;
     fc_grow_init(&out, 1u << 28);
-    CHECK(zset_ops.write(z, &out) == 0);
-    zset *again = zset_ops.read(out.p, out.len, &key);
-    CHECK(again && zset_ops.bytes(again) == zset_ops.bytes(z));
-    CHECK(zset_ops.read(out.p, out.len - 1, &key) == NULL);
+    CHECK(ks_zset_ops.write(z, &out) == 0);
+    zset *again = ks_zset_ops.read(out.p, out.len, &key);
+    CHECK(again && ks_zset_ops.bytes(again) == ks_zset_ops.bytes(z));
+    CHECK(ks_zset_ops.read(out.p, out.len - 1, &key) == NULL);
     for (uint32_t i = 0; i < count; i++)
         CHECK(same(zset_member(again, i).name, zset_member(z, i).name));
     free(out.p);
-    while (!zset_ops.free(z, 100))
+    while (!ks_zset_ops.free(z, 100))
         ;
     return again;
 }
 
-static void against_model(uint32_t names, uint32_t scores, uint32_t steps)
+static void test_random_zset_operations_match_model(uint32_t names, uint32_t scores, uint32_t steps)
 {
     char space[16];
     zset *z = zset_new(&key);
-    kv_picture picture = {0};
+    view_check view = {0};
     count = 0;
     for (uint32_t step = 0; step < steps; step++) {
         bool shrinking = step / (2 * names) % 2;
-        fc_slice name = text_of(draw(names), 0, space);
-        double score = draw(scores) / 2.0 - 5;
-        if (draw(4) == 0 ? !shrinking : shrinking) {
-            CHECK(zset_remove(z, name) == forget(name));
+        fc_slice name = text_of(random_below(names), 0, space);
+        double score = random_below(scores) / 2.0 - 5;
+        if (random_below(4) == 0 ? !shrinking : shrinking) {
+            CHECK(zset_remove(z, name) == model_remove(name));
         } else {
-            forget(name);
+            model_remove(name);
             zset_put(z, name, score);
-            uint32_t rank = rank_in_model(&(edge){.by = BY_BOTH, .score = score, .name = name});
+            uint32_t rank = rank_in_model(&(zset_bound){.by = BY_BOTH, .score = score, .name = name});
             memmove(model + rank + 1, model + rank, (count++ - rank) * sizeof *model);
             model[rank].score = score;
             sprintf(model[rank].name, "%.*s", (int)name.n, name.p);
             double found;
             CHECK(zset_find(z, name, &found) && found == score);
         }
-        name = text_of(draw(names), 0, space);
-        edge e = {.by = draw(4), .after = draw(2), .score = draw(scores) / 2.0 - 5, .name = name};
+        name = text_of(random_below(names), 0, space);
+        zset_bound e = {
+            .by = random_below(4), .after = random_below(2), .score = random_below(scores) / 2.0 - 5, .name = name};
         if (e.by != BY_NAME || scores == 1)
             CHECK(zset_below(z, &e) == rank_in_model(&e));
-        if (!picture.on && z->pack == NULL && count > 0)
-            picture_begin(&picture, &zset_ops, z);
-        picture_go_on(&picture, &zset_ops, z, draw(100));
-        if (draw(steps / 50) == 0 && count > 0) {
-            uint32_t from = draw(count), to = from + draw(1 + (count - from) / 4);
+        if (!view.on && z->pack == NULL && count > 0)
+            view_begin(&view, &ks_zset_ops, z);
+        view_advance(&view, &ks_zset_ops, z, random_below(100));
+        if (random_below(steps / 50) == 0 && count > 0) {
+            uint32_t from = random_below(count), to = from + random_below(1 + (count - from) / 4);
             zset_remove_ranks(z, from, to);
             memmove(model + from, model + to, (count - to) * sizeof *model);
             count -= to - from;
             compare(z);
-            zset *copy = zset_ops.clone(z);
+            zset *copy = ks_zset_ops.clone(z);
             compare(copy);
-            zset_ops.free(copy, UINT32_MAX);
-            picture_go_on(&picture, &zset_ops, z, SIZE_MAX);
+            ks_zset_ops.free(copy, UINT32_MAX);
+            view_advance(&view, &ks_zset_ops, z, SIZE_MAX);
             z = count ? reread(z) : z;
         }
     }
     compare(z);
-    picture_go_on(&picture, &zset_ops, z, SIZE_MAX);
-    while (!zset_ops.free(z, 7))
+    view_advance(&view, &ks_zset_ops, z, SIZE_MAX);
+    while (!ks_zset_ops.free(z, 7))
         ;
 }
 
 int main(void)
 {
-    against_model(60, 20, 20000);
-    against_model(60, 1, 20000);
-    against_model(NAMES, 1, 20000);
-    against_model(NAMES, 100, 30000);
+    test_random_zset_operations_match_model(60, 20, 20000);
+    test_random_zset_operations_match_model(60, 1, 20000);
+    test_random_zset_operations_match_model(NAMES, 1, 20000);
+    test_random_zset_operations_match_model(NAMES, 100, 30000);
     return check_done("kv_zset");
 }

@@ -3,9 +3,9 @@
 #include "test/support/check.h"
 #include "test/support/guard_page.h"
 
-/* What a whole coding decodes to, when given in pieces of `step` bytes (each at the end of the address space). */
+/* The result of decoding a body in pieces of `step` bytes, each placed before a guard page. */
 typedef struct decoded {
-    fc_chunk answer;
+    fc_chunk result;
     size_t used, len;
     char data[4096];
 } decoded;
@@ -14,7 +14,7 @@ static void decode(const guard *g, const char *text, size_t n, size_t step, uint
 {
     fc_chunked d;
     fc_chunked_init(&d, ext_max);
-    out->answer = FC_CHUNK_MORE;
+    out->result = FC_CHUNK_MORE;
     out->used = out->len = 0;
     for (size_t begin = 0; begin < n; begin += step) {
         size_t piece = n - begin < step ? n - begin : step, at = 0;
@@ -22,36 +22,36 @@ static void decode(const guard *g, const char *text, size_t n, size_t step, uint
         do {
             size_t used;
             fc_slice data;
-            out->answer = fc_chunked_next(&d, p + at, piece - at, &used, &data);
+            out->result = fc_chunked_next(&d, p + at, piece - at, &used, &data);
             CHECK(used <= piece - at);
-            CHECK((out->answer == FC_CHUNK_DATA) == (data.n > 0));
-            if (out->answer == FC_CHUNK_DATA) {
+            CHECK((out->result == FC_CHUNK_DATA) == (data.n > 0));
+            if (out->result == FC_CHUNK_DATA) {
                 CHECK(data.p >= p + at && data.p + data.n == p + at + used);
                 memcpy(out->data + out->len, data.p, data.n);
                 out->len += data.n;
             }
             at += used;
             out->used += used;
-        } while (out->answer == FC_CHUNK_DATA);
-        if (out->answer != FC_CHUNK_MORE)
+        } while (out->result == FC_CHUNK_DATA);
+        if (out->result != FC_CHUNK_MORE)
             return;
         CHECK(at == piece);
     }
 }
 
-static void expect(const guard *g, const char *text, fc_chunk answer, size_t used, const char *data)
+static void expect(const guard *g, const char *text, fc_chunk result, size_t used, const char *data)
 {
     size_t n = strlen(text);
     static decoded out;
     for (size_t step = 1; step <= n; step++) {
         decode(g, text, n, step, FC_CHUNK_EXT_MAX, &out);
-        CHECK(out.answer == answer);
+        CHECK(out.result == result);
         CHECK(out.used == used);
         CHECK(out.len == strlen(data) && memcmp(out.data, data, out.len) == 0);
     }
 }
 
-static void test_good(const guard *g)
+static void test_valid_bodies_decode_at_any_split(const guard *g)
 {
     expect(g, "0\r\n\r\n", FC_CHUNK_LAST, 3, "");
     expect(g, "5\r\nhello\r\n0\r\n\r\n", FC_CHUNK_LAST, 13, "hello");
@@ -63,7 +63,7 @@ static void test_good(const guard *g)
     expect(g, "0000000000000001\r\na", FC_CHUNK_MORE, 19, "a");
 }
 
-static void test_bad(const guard *g)
+static void test_malformed_bodies_report_error_offset(const guard *g)
 {
     expect(g, "\r\n", FC_CHUNK_ERROR, 0, "");
     expect(g, ";a\r\n", FC_CHUNK_ERROR, 0, "");
@@ -92,21 +92,21 @@ static void test_bad(const guard *g)
     expect(g, "00000000000000001\r\n", FC_CHUNK_ERROR, 16, "");
 }
 
-static void test_extension_bound(const guard *g)
+static void test_extension_over_limit_is_rejected(const guard *g)
 {
     static decoded out;
     const char *text = "1;abcdefgh\r\nx\r\n1;abcdefgh\r\ny\r\n0\r\n";
     decode(g, text, strlen(text), 1000, 8, &out);
-    CHECK(out.answer == FC_CHUNK_LAST && out.len == 2);
+    CHECK(out.result == FC_CHUNK_LAST && out.len == 2);
     decode(g, text, strlen(text), 1000, 7, &out);
-    CHECK(out.answer == FC_CHUNK_ERROR && out.used == 9);
+    CHECK(out.result == FC_CHUNK_ERROR && out.used == 9);
     decode(g, "1;\r\nx", 5, 1000, 0, &out);
-    CHECK(out.answer == FC_CHUNK_MORE && out.len == 1);
+    CHECK(out.result == FC_CHUNK_MORE && out.len == 1);
     decode(g, "1;a\r\nx", 6, 1000, 0, &out);
-    CHECK(out.answer == FC_CHUNK_ERROR);
+    CHECK(out.result == FC_CHUNK_ERROR);
 }
 
-static void test_ends_stay(void)
+static void test_decoder_consumes_nothing_after_end_or_error(void)
 {
     fc_chunked d;
     size_t used;
@@ -119,7 +119,7 @@ static void test_ends_stay(void)
     CHECK(fc_chunked_next(&d, "0\r\n", 3, &used, &data) == FC_CHUNK_ERROR && used == 0);
 }
 
-static void test_head(const guard *g)
+static void test_chunk_size_is_written_in_hex(const guard *g)
 {
     static const uint64_t sizes[] = {0,         1, 9, 10, 15, 16, 255, 256, 4096, 65535, 1u << 31, (uint64_t)INT64_MAX,
                                      UINT64_MAX};
@@ -134,11 +134,11 @@ static void test_head(const guard *g)
 int main(void)
 {
     guard g = guard_make(4096);
-    test_good(&g);
-    test_bad(&g);
-    test_extension_bound(&g);
-    test_ends_stay();
-    test_head(&g);
+    test_valid_bodies_decode_at_any_split(&g);
+    test_malformed_bodies_report_error_offset(&g);
+    test_extension_over_limit_is_rejected(&g);
+    test_decoder_consumes_nothing_after_end_or_error();
+    test_chunk_size_is_written_in_hex(&g);
     guard_free(&g);
     return check_done("test_chunked");
 }

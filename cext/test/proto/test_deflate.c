@@ -3,66 +3,67 @@
 #include "test/support/check.h"
 #include "test/support/guard_page.h"
 
-static fc_grow made, back;
+static fc_grow compressed, inflated;
 
-static void fresh(size_t max)
+static void reset_buffers(size_t max)
 {
-    fc_grow_reset(&made, 0);
-    fc_grow_reset(&back, 0);
-    fc_grow_init(&made, SIZE_MAX / 2);
-    fc_grow_init(&back, max);
+    fc_grow_reset(&compressed, 0);
+    fc_grow_reset(&inflated, 0);
+    fc_grow_init(&compressed, SIZE_MAX / 2);
+    fc_grow_init(&inflated, max);
 }
 
-static fc_deflate_answer expand(const char *p, size_t n, size_t step, size_t max)
+static fc_deflate_result expand(const char *p, size_t n, size_t step, size_t max)
 {
     fc_inflater *z = fc_inflater_new(15, true);
-    fc_deflate_answer answer = FC_DEFLATE_OK;
-    fresh(max);
+    fc_deflate_result result = FC_DEFLATE_OK;
+    reset_buffers(max);
     size_t at = 0;
     do {
         size_t piece = n - at < step ? n - at : step;
-        answer = fc_inflater_run(z, p + at, piece, at + piece == n, &back);
+        result = fc_inflater_run(z, p + at, piece, at + piece == n, &inflated);
         at += piece;
-    } while (at < n && answer == FC_DEFLATE_OK);
+    } while (at < n && result == FC_DEFLATE_OK);
     fc_inflater_free(z);
-    return answer;
+    return result;
 }
 
-static void expect(const char *p, size_t n, fc_deflate_answer answer, const char *text)
+static void expect(const char *p, size_t n, fc_deflate_result result, const char *text)
 {
     guard g = guard_make(n + 1);
     const char *end = guard_put(&g, p, n);
     for (size_t step = 1; step <= n + 1; step++) {
-        CHECK(expand(end, n, step, 1000) == answer);
-        const char *got = back.p ? back.p : "";
-        CHECK(answer != FC_DEFLATE_OK || (back.len == strlen(text) && memcmp(got, text, back.len) == 0));
+        CHECK(expand(end, n, step, 1000) == result);
+        const char *got = inflated.p ? inflated.p : "";
+        CHECK(result != FC_DEFLATE_OK || (inflated.len == strlen(text) && memcmp(got, text, inflated.len) == 0));
     }
     guard_free(&g);
 }
 
 #define BYTES(literal) literal, sizeof(literal) - 1
 
-/* RFC 7692 7.2.3, and messages that are not quite what it says. */
-static void test_examples(void)
+/* The examples of RFC 7692 7.2.3, and valid and invalid variations. */
+static void test_rfc_examples_inflate_and_corrupt_data_fails(void)
 {
     expect(BYTES("\xf2\x48\xcd\xc9\xc9\x07\x00"), FC_DEFLATE_OK, "Hello");
     expect(BYTES("\x00\x05\x00\xfa\xff\x48\x65\x6c\x6c\x6f\x00"), FC_DEFLATE_OK, "Hello"); /* stored */
     expect(BYTES("\xf3\x48\xcd\xc9\xc9\x07\x00\x00"), FC_DEFLATE_OK, "Hello");             /* BFINAL */
     expect(BYTES("\xf2\x48\x05\x00\x00\x00\xff\xff\xca\xc9\xc9\x07\x00"), FC_DEFLATE_OK, "Hello");
     expect(BYTES("\xf3\x48\xcd\xc9\xc9\x07\x00\xf3\x48\xcd\xc9\xc9\x07\x00\x00"), FC_DEFLATE_OK, "HelloHello");
-    expect(BYTES("\xf3\x48\xcd\xc9\xc9\x07\x00\xf2\x00\x11\x00\x00"), FC_DEFLATE_OK, "HelloHello"); /* one window */
+    /* The window survives BFINAL. */
+    expect(BYTES("\xf3\x48\xcd\xc9\xc9\x07\x00\xf2\x00\x11\x00\x00"), FC_DEFLATE_OK, "HelloHello");
     expect(BYTES("\x00"), FC_DEFLATE_OK, "");
     expect("", 0, FC_DEFLATE_OK, "");
-    expect(BYTES("\xf2\x48\xcd\xc9\xc9\x07\x00\x00\x00\xff\xff"), FC_DEFLATE_OK, "Hello"); /* its tail not removed */
+    expect(BYTES("\xf2\x48\xcd\xc9\xc9\x07\x00\x00\x00\xff\xff"), FC_DEFLATE_OK, "Hello"); /* Tail not removed. */
     expect(BYTES("\xf3\x48\xcd\xc9\xc9\x07\x00"), FC_DEFLATE_OK, "Hello");
-    expect(BYTES("\xf2\x48\xcd\xc9\xc9"), FC_DEFLATE_BAD, ""); /* cut off */
+    expect(BYTES("\xf2\x48\xcd\xc9\xc9"), FC_DEFLATE_BAD, ""); /* Truncated. */
     expect(BYTES("\x00\x05\x00\xfa\xff\x48\x65"), FC_DEFLATE_BAD, "");
-    expect(BYTES("\x00\x05\x00\xfa\xfe\x48\x65\x6c\x6c\x6f\x00"), FC_DEFLATE_BAD, ""); /* length and complement */
+    expect(BYTES("\x00\x05\x00\xfa\xfe\x48\x65\x6c\x6c\x6f\x00"), FC_DEFLATE_BAD, ""); /* LEN and NLEN disagree. */
     expect(BYTES("\x06\x00"), FC_DEFLATE_BAD, "");                                     /* block type 3 */
-    expect(BYTES("\x02\x02\x00"), FC_DEFLATE_BAD, ""); /* reaches before the beginning */
+    expect(BYTES("\x02\x02\x00"), FC_DEFLATE_BAD, ""); /* Back-reference before the start. */
 }
 
-/* Text that has matches far and near. */
+/* Generates text with short- and long-distance repetitions. */
 static void fill(char *p, size_t n, unsigned seed)
 {
     for (size_t i = 0; i < n; i++) {
@@ -82,22 +83,22 @@ static void round_trips(uint8_t bits, bool takeover, uint8_t mem_level, int8_t l
     for (unsigned i = 0; i < FC_ARRAY_LEN(sizes); i++) {
         size_t n = sizes[i];
         fill(text, n, i);
-        fresh(sizeof text);
-        size_t half = i % 2 ? n / 2 : n; /* as fragments, the second of them perhaps empty */
-        CHECK(fc_deflater_run(d, text, half, i % 2 == 0, &made) == FC_DEFLATE_OK);
+        reset_buffers(sizeof text);
+        size_t half = i % 2 ? n / 2 : n; /* Odd messages have two fragments; the second may be empty. */
+        CHECK(fc_deflater_run(d, text, half, i % 2 == 0, &compressed) == FC_DEFLATE_OK);
         if (i % 2)
-            CHECK(fc_deflater_run(d, text + half, i % 4 == 1 ? n - half : 0, true, &made) == FC_DEFLATE_OK);
+            CHECK(fc_deflater_run(d, text + half, i % 4 == 1 ? n - half : 0, true, &compressed) == FC_DEFLATE_OK);
         size_t sent = i % 4 == 3 ? half : n;
-        CHECK(fc_inflater_run(z, made.p, made.len, true, &back) == FC_DEFLATE_OK);
-        CHECK(back.len == sent && memcmp(back.p ? back.p : "", text, sent) == 0);
+        CHECK(fc_inflater_run(z, compressed.p, compressed.len, true, &inflated) == FC_DEFLATE_OK);
+        CHECK(inflated.len == sent && memcmp(inflated.p ? inflated.p : "", text, sent) == 0);
         if (i == 6)
-            fc_deflater_forget(d);
+            fc_deflater_reset(d);
     }
     fc_deflater_free(d);
     fc_inflater_free(z);
 }
 
-static void test_round_trips(void)
+static void test_messages_round_trip_with_all_window_sizes(void)
 {
     for (uint8_t bits = 8; bits <= 15; bits++)
         for (int8_t level = 0; level <= 9; level = (int8_t)(level + 3)) {
@@ -106,47 +107,47 @@ static void test_round_trips(void)
         }
 }
 
-static void test_takeover(void)
+static void test_context_takeover_shrinks_repeated_message(void)
 {
     static char text[2000];
     fc_deflate_options options = FC_DEFLATE_OPTIONS;
     fc_deflater *d = fc_deflater_new(&options);
     fill(text, sizeof text, 1);
-    fresh(0);
-    CHECK(fc_deflater_run(d, text, sizeof text, true, &made) == FC_DEFLATE_OK);
-    size_t first = made.len;
-    CHECK(fc_deflater_run(d, text, sizeof text, true, &made) == FC_DEFLATE_OK);
-    CHECK(made.len - first < first / 10);
-    size_t second = made.len;
-    fc_deflater_forget(d);
-    CHECK(fc_deflater_run(d, text, sizeof text, true, &made) == FC_DEFLATE_OK);
-    CHECK(made.len - second == first);
+    reset_buffers(0);
+    CHECK(fc_deflater_run(d, text, sizeof text, true, &compressed) == FC_DEFLATE_OK);
+    size_t first = compressed.len;
+    CHECK(fc_deflater_run(d, text, sizeof text, true, &compressed) == FC_DEFLATE_OK);
+    CHECK(compressed.len - first < first / 10);
+    size_t second = compressed.len;
+    fc_deflater_reset(d);
+    CHECK(fc_deflater_run(d, text, sizeof text, true, &compressed) == FC_DEFLATE_OK);
+    CHECK(compressed.len - second == first);
     fc_deflater_free(d);
 }
 
-/* 10 MB of zeros in 10 KB: refused at the bound, with no more memory than it. */
-static void test_bomb(void)
+/* 10 KB that inflate to 10 MB must fail without allocating more than the limit. */
+static void test_decompression_bomb_stops_at_limit(void)
 {
     static char zeros[1 << 20];
     fc_deflate_options options = FC_DEFLATE_OPTIONS;
     fc_deflater *d = fc_deflater_new(&options);
-    fresh(0);
+    reset_buffers(0);
     for (int i = 0; i < 10; i++)
-        CHECK(fc_deflater_run(d, zeros, sizeof zeros, i == 9, &made) == FC_DEFLATE_OK);
+        CHECK(fc_deflater_run(d, zeros, sizeof zeros, i == 9, &compressed) == FC_DEFLATE_OK);
     fc_deflater_free(d);
-    CHECK(made.len < 20000);
-    fc_grow bomb = made;
-    made = (fc_grow){0};
+    CHECK(compressed.len < 20000);
+    fc_grow bomb = compressed;
+    compressed = (fc_grow){0};
     for (size_t max = 0; max < 70000; max = max * 3 + 1) {
         CHECK(expand(bomb.p, bomb.len, bomb.len, max) == FC_DEFLATE_BIG);
-        CHECK(back.cap <= max && back.len == max);
-        CHECK(expand(bomb.p, bomb.len, 7, max) == FC_DEFLATE_BIG && back.len == max);
+        CHECK(inflated.cap <= max && inflated.len == max);
+        CHECK(expand(bomb.p, bomb.len, 7, max) == FC_DEFLATE_BIG && inflated.len == max);
     }
-    CHECK(expand(bomb.p, bomb.len, 1000, 10 * sizeof zeros) == FC_DEFLATE_OK && back.len == 10 * sizeof zeros);
+    CHECK(expand(bomb.p, bomb.len, 1000, 10 * sizeof zeros) == FC_DEFLATE_OK && inflated.len == 10 * sizeof zeros);
     free(bomb.p);
 }
 
-static void test_options(void)
+static void test_out_of_range_options_are_rejected(void)
 {
     fc_deflate_options options = FC_DEFLATE_OPTIONS;
     options.bits = 7;
@@ -168,11 +169,11 @@ static void test_options(void)
 
 int main(void)
 {
-    test_examples();
-    test_round_trips();
-    test_takeover();
-    test_bomb();
-    test_options();
-    fresh(0);
+    test_rfc_examples_inflate_and_corrupt_data_fails();
+    test_messages_round_trip_with_all_window_sizes();
+    test_context_takeover_shrinks_repeated_message();
+    test_decompression_bomb_stops_at_limit();
+    test_out_of_range_options_are_rejected();
+    reset_buffers(0);
     return check_done("test_deflate");
 }

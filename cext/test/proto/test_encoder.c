@@ -1,4 +1,4 @@
-/* Content codings: whatever is put in comes out of others' decoders, in pieces of any size; and what clients take. */
+/* Tests the encoders against the zlib and Brotli decoders, and Accept-Encoding negotiation. */
 #include <brotli/decode.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,36 +9,37 @@
 
 #define SIZE 300000u
 
-static char input[SIZE], coded[2 * SIZE], back[SIZE + 1];
-static uint32_t dice = 1;
+static char input[SIZE], coded[2 * SIZE], output[SIZE + 1];
+static uint32_t rng = 1;
 
-static uint32_t roll(uint32_t n)
+static uint32_t random_below(uint32_t n)
 {
-    dice = dice * 1664525u + 1013904223u;
-    return (dice >> 8) % n;
+    rng = rng * 1664525u + 1013904223u;
+    return (rng >> 8) % n;
 }
 
 static size_t decoded(fc_coding coding, size_t n)
 {
     if (coding == FC_CODING_BR) {
-        size_t len = sizeof back;
-        CHECK(BrotliDecoderDecompress(n, (uint8_t *)coded, &len, (uint8_t *)back) == BROTLI_DECODER_RESULT_SUCCESS);
+        size_t len = sizeof output;
+        CHECK(BrotliDecoderDecompress(n, (uint8_t *)coded, &len, (uint8_t *)output) == BROTLI_DECODER_RESULT_SUCCESS);
         return len;
     }
-    z_stream z = {.next_in = (Bytef *)coded, .avail_in = (uInt)n, .next_out = (Bytef *)back, .avail_out = sizeof back};
+    z_stream z = {
+        .next_in = (Bytef *)coded, .avail_in = (uInt)n, .next_out = (Bytef *)output, .avail_out = sizeof output};
     CHECK(inflateInit2(&z, 15 + 16) == Z_OK);
     CHECK(inflate(&z, Z_FINISH) == Z_STREAM_END && z.avail_in == 0);
     inflateEnd(&z);
-    return sizeof back - z.avail_out;
+    return sizeof output - z.avail_out;
 }
 
 static size_t encode(fc_encoder *e, const char *p, size_t n, size_t at, fc_encode_op op)
 {
     for (;;) {
-        size_t room = 1 + roll(roll(4) ? 5000 : 20), before = room;
+        size_t capacity = 1 + random_below(random_below(4) ? 5000 : 20), before = capacity;
         char *out = coded + at;
-        bool more = fc_encoder_step(e, &p, &n, &out, &room, op);
-        at += before - room;
+        bool more = fc_encoder_step(e, &p, &n, &out, &capacity, op);
+        at += before - capacity;
         CHECK(at + 6000 < sizeof coded);
         if (!more)
             break;
@@ -47,47 +48,47 @@ static size_t encode(fc_encoder *e, const char *p, size_t n, size_t at, fc_encod
     return at;
 }
 
-static void test_round_trips(fc_coding coding, int level)
+static void test_reference_decoders_restore_encoded_input(fc_coding coding, int level)
 {
     for (unsigned round = 0; round < 30; round++) {
-        size_t size = roll(3) ? roll(SIZE) : roll(100), at = 0;
+        size_t size = random_below(3) ? random_below(SIZE) : random_below(100), at = 0;
         for (size_t i = 0; i < size; i++)
-            input[i] = (char)(round % 3 ? 'a' + roll(4) : roll(256));
+            input[i] = (char)(round % 3 ? 'a' + random_below(4) : random_below(256));
         fc_encoder *e = fc_encoder_new(coding, level);
         for (size_t done = 0, n; done < size; done += n) {
-            n = 1 + roll(30000);
+            n = 1 + random_below(30000);
             n = n < size - done ? n : size - done;
-            at = encode(e, input + done, n, at, roll(3) ? FC_ENCODE_MORE : FC_ENCODE_FLUSH);
+            at = encode(e, input + done, n, at, random_below(3) ? FC_ENCODE_MORE : FC_ENCODE_FLUSH);
         }
         at = encode(e, NULL, 0, at, FC_ENCODE_END);
         fc_encoder_free(e);
-        CHECK(decoded(coding, at) == size && memcmp(back, input, size) == 0);
+        CHECK(decoded(coding, at) == size && memcmp(output, input, size) == 0);
     }
 }
 
-/* What has been flushed can be read though more will come. */
-static void test_flushed(void)
+static void test_flushed_output_is_decodable_before_end(void)
 {
     fc_encoder *e = fc_encoder_new(FC_CODING_GZIP, 6);
     size_t at = encode(e, "hello", 5, 0, FC_ENCODE_FLUSH);
-    z_stream z = {.next_in = (Bytef *)coded, .avail_in = (uInt)at, .next_out = (Bytef *)back, .avail_out = sizeof back};
+    z_stream z = {
+        .next_in = (Bytef *)coded, .avail_in = (uInt)at, .next_out = (Bytef *)output, .avail_out = sizeof output};
     CHECK(inflateInit2(&z, 15 + 16) == Z_OK);
-    CHECK(inflate(&z, Z_SYNC_FLUSH) == Z_OK && z.total_out == 5 && memcmp(back, "hello", 5) == 0);
+    CHECK(inflate(&z, Z_SYNC_FLUSH) == Z_OK && z.total_out == 5 && memcmp(output, "hello", 5) == 0);
     inflateEnd(&z);
     fc_encoder_free(e);
     e = fc_encoder_new(FC_CODING_BR, 4);
     at = encode(e, "hello", 5, 0, FC_ENCODE_FLUSH);
     BrotliDecoderState *d = BrotliDecoderCreateInstance(NULL, NULL, NULL);
-    size_t in = at, room = sizeof back;
+    size_t in = at, capacity = sizeof output;
     const uint8_t *from = (uint8_t *)coded;
-    uint8_t *to = (uint8_t *)back;
-    CHECK(BrotliDecoderDecompressStream(d, &in, &from, &room, &to, NULL) == BROTLI_DECODER_RESULT_NEEDS_MORE_INPUT);
-    CHECK(sizeof back - room == 5 && memcmp(back, "hello", 5) == 0);
+    uint8_t *to = (uint8_t *)output;
+    CHECK(BrotliDecoderDecompressStream(d, &in, &from, &capacity, &to, NULL) == BROTLI_DECODER_RESULT_NEEDS_MORE_INPUT);
+    CHECK(sizeof output - capacity == 5 && memcmp(output, "hello", 5) == 0);
     BrotliDecoderDestroyInstance(d);
     fc_encoder_free(e);
 }
 
-static void test_choice(void)
+static void test_accept_encoding_selects_preferred_coding(void)
 {
     enum { BOTH = 1u << FC_CODING_GZIP | 1u << FC_CODING_BR, GZIP = 1u << FC_CODING_GZIP };
     static const struct {
@@ -137,11 +138,11 @@ static void test_choice(void)
 
 int main(void)
 {
-    test_round_trips(FC_CODING_GZIP, 1);
-    test_round_trips(FC_CODING_GZIP, 6);
-    test_round_trips(FC_CODING_BR, 0);
-    test_round_trips(FC_CODING_BR, 4);
-    test_flushed();
-    test_choice();
+    test_reference_decoders_restore_encoded_input(FC_CODING_GZIP, 1);
+    test_reference_decoders_restore_encoded_input(FC_CODING_GZIP, 6);
+    test_reference_decoders_restore_encoded_input(FC_CODING_BR, 0);
+    test_reference_decoders_restore_encoded_input(FC_CODING_BR, 4);
+    test_flushed_output_is_decodable_before_end();
+    test_accept_encoding_selects_preferred_coding();
     return check_done("encoder");
 }

@@ -9,32 +9,32 @@ static const char *read_text(const char *text, fc_jobtext *job)
     return fc_jobtext_read(text, text + strlen(text), job);
 }
 
-static bool is(fc_slice slice, const char *text)
+static bool equals(fc_slice slice, const char *text)
 {
     return slice.n == strlen(text) && memcmp(slice.p, text, slice.n) == 0;
 }
 
-static void test_plain(void)
+static void test_simple_job_is_parsed_with_defaults(void)
 {
     fc_jobtext job;
     const char *text = "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[1]} ,";
     CHECK(read_text(text, &job) == text + strlen(text) - 2);
-    CHECK(is(job.jid, "a") && is(job.jobtype, "t") && is(job.queue, "default"));
-    CHECK(is(job.before, "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[1]") && job.behind.n == 0 && job.custom.n == 0);
+    CHECK(equals(job.jid, "a") && equals(job.jobtype, "t") && equals(job.queue, "default"));
+    CHECK(equals(job.before, "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[1]") && job.after.n == 0 && job.custom.n == 0);
     CHECK(job.priority == 128 && job.retry == 25 && job.reserve_seconds == 1800);
 
     text = "{ \"custom\" : { \"mine\":[1] , \"priority\":7 } , "
            "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\","
            "\"reserve_for\":5 }";
     CHECK(read_text(text, &job) != NULL);
-    CHECK(is(job.custom, "\"mine\":[1] , \"priority\":7") && job.before.n == 0);
-    CHECK(
-        is(job.behind, "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\",\"reserve_for\":5"));
-    CHECK(job.priority == 7 && job.retry == -1 && job.reserve_seconds == 60 && is(job.queue, "q"));
+    CHECK(equals(job.custom, "\"mine\":[1] , \"priority\":7") && job.before.n == 0);
+    CHECK(equals(job.after,
+                 "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\",\"reserve_for\":5"));
+    CHECK(job.priority == 7 && job.retry == -1 && job.reserve_seconds == 60 && equals(job.queue, "q"));
 }
 
-/* Each is a job for Python to read, or to refuse. */
-static void test_others(void)
+/* These jobs must be left to the Python parser. */
+static void test_invalid_or_complex_job_is_declined(void)
 {
     static const char *const others[] = {
         "",
@@ -67,7 +67,7 @@ static void test_others(void)
     }
 }
 
-static void test_packed(void)
+static void test_job_packs_to_expected_msgpack(void)
 {
     fc_jobtext job;
     char out[512];
@@ -84,8 +84,8 @@ static void test_packed(void)
 
 int main(void)
 {
-    test_plain();
-    test_others();
-    test_packed();
+    test_simple_job_is_parsed_with_defaults();
+    test_invalid_or_complex_job_is_declined();
+    test_job_packs_to_expected_msgpack();
     return check_done("jobtext");
 }

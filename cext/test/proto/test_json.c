@@ -5,20 +5,20 @@
 #include "test/support/check.h"
 #include "test/support/guard_page.h"
 
-/* Whether a text, put at the end of the address space, is one value and nothing else. */
+/* Returns whether the text, placed before a guard page, is exactly one JSON value. */
 static bool is_value(const guard *g, const char *text)
 {
     size_t n = strlen(text);
     const char *p = guard_put(g, text, n);
     fc_slice value = {NULL, 0};
-    const char *behind = fc_json_value(p, p + n, &value);
-    if (behind == NULL)
+    const char *after = fc_json_value(p, p + n, &value);
+    if (after == NULL)
         return false;
-    CHECK(value.p >= p && value.p + value.n == behind && behind <= p + n);
-    return behind == p + n;
+    CHECK(value.p >= p && value.p + value.n == after && after <= p + n);
+    return after == p + n;
 }
 
-static void test_values(const guard *g)
+static void test_only_valid_json_is_accepted(const guard *g)
 {
     static const char *const good[] = {
         "null",
@@ -96,7 +96,7 @@ static void test_values(const guard *g)
         CHECK(!is_value(g, bad[i]));
 }
 
-static void test_long_numbers(const guard *g)
+static void test_number_over_200_digits_is_rejected(const guard *g)
 {
     static char text[202];
     memset(text, '9', sizeof text - 1);
@@ -105,7 +105,7 @@ static void test_long_numbers(const guard *g)
     CHECK(is_value(g, text));
 }
 
-static void test_depth(const guard *g)
+static void test_nesting_over_limit_is_rejected(const guard *g)
 {
     static char text[4 * FC_JSON_DEPTH_MAX + 8];
     for (unsigned depth = FC_JSON_DEPTH_MAX - 1; depth <= FC_JSON_DEPTH_MAX + 1; depth++) {
@@ -119,7 +119,7 @@ static void test_depth(const guard *g)
     }
 }
 
-static void test_walks(void)
+static void test_iteration_yields_members_and_elements_in_order(void)
 {
     const char *text = "{ \"a\" : 1 , \"b\\n\":[ 2 , \"x\" ]}tail", *end = text + strlen(text);
     fc_slice name, value, element;
@@ -143,10 +143,10 @@ static void test_walks(void)
 int main(void)
 {
     guard g = guard_make(4 * FC_JSON_DEPTH_MAX + 8);
-    test_values(&g);
-    test_long_numbers(&g);
-    test_depth(&g);
-    test_walks();
+    test_only_valid_json_is_accepted(&g);
+    test_number_over_200_digits_is_rejected(&g);
+    test_nesting_over_limit_is_rejected(&g);
+    test_iteration_yields_members_and_elements_in_order();
     guard_free(&g);
     return check_done("json");
 }

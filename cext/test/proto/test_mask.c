@@ -3,7 +3,7 @@
 #include "test/support/check.h"
 #include "test/support/guard_page.h"
 
-/* RFC 6455 5.3, byte by byte. */
+/* A byte-by-byte reference implementation of RFC 6455 5.3. */
 static void model(char *dst, const char *src, size_t n, uint32_t key, size_t phase)
 {
     const uint8_t *bytes = (const uint8_t *)&key;
@@ -11,18 +11,18 @@ static void model(char *dst, const char *src, size_t n, uint32_t key, size_t pha
         dst[i] = (char)((uint8_t)src[i] ^ bytes[(phase + i) % 4]);
 }
 
-/* Every level, length and alignment: the right bytes, at both ends of what may be touched. */
-static void test_levels(void)
+/* Also checks that the bytes next to the buffer are untouched. */
+static void test_all_simd_levels_match_reference(void)
 {
-    enum { MOST = 400 };
-    guard from = guard_make(MOST), to = guard_make(MOST);
-    char source[MOST], want[MOST];
+    enum { MAX_LEN = 400 };
+    guard from = guard_make(MAX_LEN), to = guard_make(MAX_LEN);
+    char source[MAX_LEN], want[MAX_LEN];
     uint32_t key;
     memcpy(&key, "\x12\x00\xfe\x80", 4);
-    for (unsigned i = 0; i < MOST; i++)
+    for (unsigned i = 0; i < MAX_LEN; i++)
         source[i] = (char)(i * 37 + i / 7);
     for (fc_mask_level level = FC_MASK_PLAIN; level <= fc_mask_best(); level++)
-        for (size_t n = 0; n <= MOST; n++) {
+        for (size_t n = 0; n <= MAX_LEN; n++) {
             char *src = guard_put(&from, source, n), *dst = to.base + to.capacity - n;
             char before = dst[-1];
             memset(dst, 0, n);
@@ -31,7 +31,7 @@ static void test_levels(void)
             CHECK(memcmp(dst, want, n) == 0 && dst[-1] == before);
             fc_mask(src, src, n, key, level);
             CHECK(memcmp(src, want, n) == 0);
-            if (n < MOST) { /* one byte off in both, with a byte behind that stays */
+            if (n < MAX_LEN) { /* A misaligned buffer, followed by a sentinel byte. */
                 char *at = from.base + 1;
                 memcpy(at, source, n);
                 at[n] = 'x';
@@ -43,7 +43,7 @@ static void test_levels(void)
     guard_free(&to);
 }
 
-static void test_turning(void)
+static void test_rotated_key_resumes_masking_at_any_offset(void)
 {
     char source[64], whole[64], pieces[64];
     uint32_t key;
@@ -52,15 +52,15 @@ static void test_turning(void)
     model(whole, source, sizeof source, key, 0);
     for (size_t cut = 0; cut <= sizeof source; cut++) {
         fc_mask(pieces, source, cut, key, fc_mask_best());
-        fc_mask(pieces + cut, source + cut, sizeof source - cut, fc_mask_turn(key, cut), fc_mask_best());
+        fc_mask(pieces + cut, source + cut, sizeof source - cut, fc_mask_rotate(key, cut), fc_mask_best());
         CHECK(memcmp(whole, pieces, sizeof source) == 0);
     }
-    CHECK(fc_mask_turn(key, (1ull << 40) + 4) == key);
+    CHECK(fc_mask_rotate(key, (1ull << 40) + 4) == key);
 }
 
 int main(void)
 {
-    test_levels();
-    test_turning();
+    test_all_simd_levels_match_reference();
+    test_rotated_key_resumes_masking_at_any_offset();
     return check_done("test_mask");
 }

@@ -10,16 +10,16 @@
 
 /* --- replies: tokens as text, so that a case is one line ---------------------------------------------------------- */
 
-typedef struct seen {
+typedef struct transcript {
     fc_resp_status status;
     fc_resp_error error;
     uint64_t error_at, used;
     char text[8192]; /* tokens, strings in parts joined */
     size_t n;
-} seen;
+} transcript;
 
-static void say(seen *s, const char *format, ...) __attribute__((format(printf, 2, 3)));
-static void say(seen *s, const char *format, ...)
+static void append(transcript *s, const char *format, ...) __attribute__((format(printf, 2, 3)));
+static void append(transcript *s, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
@@ -29,18 +29,17 @@ static void say(seen *s, const char *format, ...)
         abort();
 }
 
-/* One character for the type, what it holds, ')' for each aggregate it closes. A string in parts looks like a whole
- * one. */
-static void say_token(seen *s, const fc_resp_token *t)
+/* Formats a token as its type byte, its contents, and a ')' per closed aggregate. Parts of a string are joined. */
+static void append_token(transcript *s, const fc_resp_token *t)
 {
     int n = (int)t->text.n;
     switch (t->type) {
     case FC_RESP_INTEGER:
     case FC_RESP_BOOLEAN:
-        say(s, "%c%" PRId64 " ", t->type, t->integer);
+        append(s, "%c%" PRId64 " ", t->type, t->integer);
         break;
     case FC_RESP_DOUBLE:
-        say(s, ",%.17g ", t->real);
+        append(s, ",%.17g ", t->real);
         break;
     case FC_RESP_ARRAY:
     case FC_RESP_MAP:
@@ -48,71 +47,71 @@ static void say_token(seen *s, const fc_resp_token *t)
     case FC_RESP_PUSH:
     case FC_RESP_ATTRIBUTE:
         if (t->streamed)
-            say(s, "%c?", t->type);
+            append(s, "%c?", t->type);
         else
-            say(s, "%c%" PRIu64, t->type, t->count);
-        say(s, "(");
+            append(s, "%c%" PRIu64, t->type, t->count);
+        append(s, "(");
         break;
     case FC_RESP_NULL:
-        say(s, "_ ");
+        append(s, "_ ");
         break;
     case FC_RESP_END:
         break;
     case FC_RESP_PART:
-        say(s, n ? "%.*s" : "' ", n, t->text.p);
+        append(s, n ? "%.*s" : "' ", n, t->text.p);
         break;
     default:
-        say(s, t->streamed ? "%c'%.*s" : "%c'%.*s' ", t->type, n, t->text.p);
+        append(s, t->streamed ? "%c'%.*s" : "%c'%.*s' ", t->type, n, t->text.p);
     }
     for (uint32_t i = 0; i < t->closes; i++)
-        say(s, ") ");
+        append(s, ") ");
 }
 
-/* Read values until the input ends, in pieces of `step`, `room` tokens at a time, each look right before a forbidden
- * page. */
-static void read_all(const guard *g, const char *text, size_t n, size_t step, size_t room, const fc_resp_limits *limits,
-                     seen *s)
+/* Parses all input in pieces of `step` bytes, each placed before a guard page, with `capacity` tokens per call. */
+static void read_all(const guard *g, const char *text, size_t n, size_t step, size_t capacity,
+                     const fc_resp_limits *limits, transcript *s)
 {
     fc_resp_parser r;
     fc_resp_token tokens[16];
-    size_t kept = 0, shown = 0;
+    size_t consumed = 0, available = 0;
     fc_resp_init(&r, limits);
-    *s = (seen){.status = FC_RESP_MORE};
-    while (shown < n && s->status >= FC_RESP_MORE) {
-        shown = n - shown < step ? n : shown + step;
+    *s = (transcript){.status = FC_RESP_MORE};
+    while (available < n && s->status >= FC_RESP_MORE) {
+        available = n - available < step ? n : available + step;
         do {
             size_t used, count;
-            const char *p = guard_put(g, text + kept, shown - kept);
-            s->status = fc_resp_read(&r, p, shown - kept, &used, tokens, room, &count);
-            CHECK(used <= shown - kept && count <= room);
+            const char *p = guard_put(g, text + consumed, available - consumed);
+            s->status = fc_resp_read(&r, p, available - consumed, &used, tokens, capacity, &count);
+            CHECK(used <= available - consumed && count <= capacity);
             for (size_t i = 0; i < count; i++) {
                 if (tokens[i].text.n)
                     CHECK(tokens[i].text.p >= p && tokens[i].text.p + tokens[i].text.n <= p + used);
-                say_token(s, &tokens[i]);
+                append_token(s, &tokens[i]);
             }
-            kept += used;
+            consumed += used;
             if (s->status == FC_RESP_DONE)
-                say(s, "/ ");
-            if (s->status == FC_RESP_MORE && kept < shown)
-                CHECK(r.need > shown - kept);
+                append(s, "/ ");
+            if (s->status == FC_RESP_MORE && consumed < available)
+                CHECK(r.need > available - consumed);
         } while (s->status > FC_RESP_MORE);
     }
-    CHECK(r.offset == kept);
-    s->used = kept;
+    CHECK(r.offset == consumed);
+    s->used = consumed;
     s->error = (fc_resp_error)r.error;
     s->error_at = r.error_at;
     if (s->status == FC_RESP_FAILED) {
         size_t used, count;
-        CHECK(fc_resp_read(&r, "+OK\r\n", 5, &used, tokens, room, &count) == FC_RESP_FAILED && used == 0 && count == 0);
+        CHECK(fc_resp_read(&r, "+OK\r\n", 5, &used, tokens, capacity, &count) == FC_RESP_FAILED && used == 0 &&
+              count == 0);
     }
     fc_resp_free(&r);
 }
 
 static const fc_resp_limits SMALL = {.blob_max = 100, .elements_max = 6, .line_max = 20, .depth_max = 10};
 
-static void same(const guard *g, const char *text, size_t n, seen *first)
+static void parse_at_all_splits(const guard *g, const char *text, size_t n, transcript *first)
 {
-    static seen s;
+    static transcript s;
     for (int parts = 0; parts < 2; parts++) {
         fc_resp_limits limits = SMALL;
         limits.parts_min = parts ? 0 : UINT64_MAX;
@@ -121,7 +120,7 @@ static void same(const guard *g, const char *text, size_t n, seen *first)
             if (parts == 0 && step == 1)
                 *first = s;
             CHECK(s.status == first->status && s.error == first->error && s.error_at == first->error_at);
-            if (!parts) /* of a blob in parts, some has been told before its end is missed */
+            if (!parts) /* In parts mode, a blob is partly consumed before an error at its end. */
                 CHECK(s.used == first->used);
             if (!parts || (s.status == FC_RESP_MORE && s.used == n))
                 CHECK(strcmp(s.text, first->text) == 0);
@@ -129,151 +128,153 @@ static void same(const guard *g, const char *text, size_t n, seen *first)
     }
 }
 
-static void good(const guard *g, const char *text, const char *tokens)
+static void expect_valid(const guard *g, const char *text, const char *tokens)
 {
-    static seen s;
-    same(g, text, strlen(text), &s);
+    static transcript s;
+    parse_at_all_splits(g, text, strlen(text), &s);
     CHECK(s.status == FC_RESP_MORE && s.used == strlen(text));
     if (strcmp(s.text, tokens) != 0)
         fprintf(stderr, "%s: %s, not %s\n", text, s.text, tokens);
     CHECK(strcmp(s.text, tokens) == 0);
 }
 
-static void bad(const guard *g, const char *text, fc_resp_error error, uint64_t at)
+static void expect_error(const guard *g, const char *text, fc_resp_error error, uint64_t at)
 {
-    static seen s;
-    same(g, text, strlen(text), &s);
+    static transcript s;
+    parse_at_all_splits(g, text, strlen(text), &s);
     if (s.error != error || s.error_at != at)
         fprintf(stderr, "%s: %s at %" PRIu64 "\n", text, fc_resp_error_text(s.error), s.error_at);
     CHECK(s.status == FC_RESP_FAILED && s.error == error && s.error_at == at);
 }
 
-static void test_types(const guard *g)
+static void test_all_reply_types_are_parsed(const guard *g)
 {
-    good(g, "+OK\r\n", "+'OK' / ");
-    good(g, "+\r\n-ERR no\r\n", "+'' / -'ERR no' / ");
-    good(g, ":0\r\n:1\r\n:-1\r\n", ":0 / :1 / :-1 / ");
-    good(g, ":9223372036854775807\r\n:-9223372036854775808\r\n", ":9223372036854775807 / :-9223372036854775808 / ");
-    good(g, "$0\r\n\r\n$3\r\nfoo\r\n$2\r\n\r\n\r\n", "$'' / $'foo' / $'\r\n' / ");
-    good(g, "$-1\r\n*-1\r\n_\r\n", "_ / _ / _ / ");
-    good(g, "#t\r\n#f\r\n", "#1 / #0 / ");
-    good(g, ",1\r\n,-1.5\r\n,1e3\r\n,12E-1\r\n,inf\r\n,-inf\r\n", ",1 / ,-1.5 / ,1000 / ,1.2 / ,inf / ,-inf / ");
-    good(g, "(0\r\n(-12345678901234567\r\n", "('0' / ('-12345678901234567' / ");
-    good(g, "!5\r\nERR x\r\n=7\r\ntxt:abc\r\n=4\r\nmkd:\r\n", "!'ERR x' / ='txt:abc' / ='mkd:' / ");
-    good(g, "*0\r\n%0\r\n~0\r\n>0\r\n", "*0() / %0() / ~0() / >0() / ");
-    good(g, "*2\r\n:1\r\n+a\r\n", "*2(:1 +'a' ) / ");
-    good(g, "*2\r\n$1\r\na\r\n$1\r\nb\r\n", "*2($'a' $'b' ) / ");
-    good(g, "%2\r\n+a\r\n:1\r\n+b\r\n*1\r\n:2\r\n", "%2(+'a' :1 +'b' *1(:2 ) ) / ");
-    good(g, "*2\r\n*1\r\n*0\r\n>1\r\n_\r\n", "*2(*1(*0() ) >1(_ ) ) / ");
+    expect_valid(g, "+OK\r\n", "+'OK' / ");
+    expect_valid(g, "+\r\n-ERR no\r\n", "+'' / -'ERR no' / ");
+    expect_valid(g, ":0\r\n:1\r\n:-1\r\n", ":0 / :1 / :-1 / ");
+    expect_valid(g, ":9223372036854775807\r\n:-9223372036854775808\r\n",
+                 ":9223372036854775807 / :-9223372036854775808 / ");
+    expect_valid(g, "$0\r\n\r\n$3\r\nfoo\r\n$2\r\n\r\n\r\n", "$'' / $'foo' / $'\r\n' / ");
+    expect_valid(g, "$-1\r\n*-1\r\n_\r\n", "_ / _ / _ / ");
+    expect_valid(g, "#t\r\n#f\r\n", "#1 / #0 / ");
+    expect_valid(g, ",1\r\n,-1.5\r\n,1e3\r\n,12E-1\r\n,inf\r\n,-inf\r\n",
+                 ",1 / ,-1.5 / ,1000 / ,1.2 / ,inf / ,-inf / ");
+    expect_valid(g, "(0\r\n(-12345678901234567\r\n", "('0' / ('-12345678901234567' / ");
+    expect_valid(g, "!5\r\nERR x\r\n=7\r\ntxt:abc\r\n=4\r\nmkd:\r\n", "!'ERR x' / ='txt:abc' / ='mkd:' / ");
+    expect_valid(g, "*0\r\n%0\r\n~0\r\n>0\r\n", "*0() / %0() / ~0() / >0() / ");
+    expect_valid(g, "*2\r\n:1\r\n+a\r\n", "*2(:1 +'a' ) / ");
+    expect_valid(g, "*2\r\n$1\r\na\r\n$1\r\nb\r\n", "*2($'a' $'b' ) / ");
+    expect_valid(g, "%2\r\n+a\r\n:1\r\n+b\r\n*1\r\n:2\r\n", "%2(+'a' :1 +'b' *1(:2 ) ) / ");
+    expect_valid(g, "*2\r\n*1\r\n*0\r\n>1\r\n_\r\n", "*2(*1(*0() ) >1(_ ) ) / ");
 }
 
-static void test_attributes(const guard *g)
+static void test_attributes_do_not_count_as_elements(const guard *g)
 {
-    good(g, "|1\r\n+ttl\r\n:5\r\n+v\r\n", "|1(+'ttl' :5 ) +'v' / ");
-    good(g, "|0\r\n+v\r\n", "|0() +'v' / ");
-    good(g, "*1\r\n|1\r\n+a\r\n*1\r\n:1\r\n:7\r\n", "*1(|1(+'a' *1(:1 ) ) :7 ) / ");
-    good(g, "|1\r\n+a\r\n:1\r\n|1\r\n+b\r\n:2\r\n*0\r\n", "|1(+'a' :1 ) |1(+'b' :2 ) *0() / ");
-    good(g, "|1\r\n|1\r\n:1\r\n:2\r\n:3\r\n:4\r\n:5\r\n", "|1(|1(:1 :2 ) :3 :4 ) :5 / ");
-    bad(g, "*?\r\n|1\r\n+a\r\n:1\r\n.\r\n", FC_RESP_BAD_STREAM, 16);
-    bad(g, "*?\r\n|0\r\n.\r\n", FC_RESP_BAD_STREAM, 8);
-    bad(g, "|?\r\n", FC_RESP_BAD_STREAM, 1);
+    expect_valid(g, "|1\r\n+ttl\r\n:5\r\n+v\r\n", "|1(+'ttl' :5 ) +'v' / ");
+    expect_valid(g, "|0\r\n+v\r\n", "|0() +'v' / ");
+    expect_valid(g, "*1\r\n|1\r\n+a\r\n*1\r\n:1\r\n:7\r\n", "*1(|1(+'a' *1(:1 ) ) :7 ) / ");
+    expect_valid(g, "|1\r\n+a\r\n:1\r\n|1\r\n+b\r\n:2\r\n*0\r\n", "|1(+'a' :1 ) |1(+'b' :2 ) *0() / ");
+    expect_valid(g, "|1\r\n|1\r\n:1\r\n:2\r\n:3\r\n:4\r\n:5\r\n", "|1(|1(:1 :2 ) :3 :4 ) :5 / ");
+    expect_error(g, "*?\r\n|1\r\n+a\r\n:1\r\n.\r\n", FC_RESP_BAD_STREAM, 16);
+    expect_error(g, "*?\r\n|0\r\n.\r\n", FC_RESP_BAD_STREAM, 8);
+    expect_error(g, "|?\r\n", FC_RESP_BAD_STREAM, 1);
 }
 
-static void test_streams(const guard *g)
+static void test_streamed_values_are_parsed_and_validated(const guard *g)
 {
-    good(g, "$?\r\n;4\r\nHell\r\n;1\r\no\r\n;0\r\n", "$'Hello' / ");
-    good(g, "$?\r\n;0\r\n", "$'' / ");
-    good(g, "*?\r\n:1\r\n$?\r\n;1\r\na\r\n;0\r\n.\r\n", "*?(:1 $'a' ) / ");
-    good(g, "*1\r\n%?\r\n+a\r\n*?\r\n.\r\n.\r\n", "*1(%?(+'a' *?() ) ) / ");
-    good(g, "~?\r\n.\r\n", "~?() / ");
-    bad(g, "%?\r\n+a\r\n.\r\n", FC_RESP_BAD_STREAM, 8);
-    bad(g, ".\r\n", FC_RESP_BAD_STREAM, 0);
-    bad(g, "*1\r\n.\r\n", FC_RESP_BAD_STREAM, 4);
-    bad(g, "$?\r\n$1\r\na\r\n", FC_RESP_BAD_STREAM, 4);
-    bad(g, "$?\r\n;-1\r\n", FC_RESP_BAD_LENGTH, 5);
-    bad(g, ">?\r\n", FC_RESP_BAD_STREAM, 1);
-    bad(g, "!?\r\n", FC_RESP_BAD_STREAM, 1);
-    bad(g, ";1\r\na\r\n", FC_RESP_BAD_TYPE, 0);
-    bad(g, "*?\r\n.x\n", FC_RESP_BAD_LINE_END, 5);
+    expect_valid(g, "$?\r\n;4\r\nHell\r\n;1\r\no\r\n;0\r\n", "$'Hello' / ");
+    expect_valid(g, "$?\r\n;0\r\n", "$'' / ");
+    expect_valid(g, "*?\r\n:1\r\n$?\r\n;1\r\na\r\n;0\r\n.\r\n", "*?(:1 $'a' ) / ");
+    expect_valid(g, "*1\r\n%?\r\n+a\r\n*?\r\n.\r\n.\r\n", "*1(%?(+'a' *?() ) ) / ");
+    expect_valid(g, "~?\r\n.\r\n", "~?() / ");
+    expect_error(g, "%?\r\n+a\r\n.\r\n", FC_RESP_BAD_STREAM, 8);
+    expect_error(g, ".\r\n", FC_RESP_BAD_STREAM, 0);
+    expect_error(g, "*1\r\n.\r\n", FC_RESP_BAD_STREAM, 4);
+    expect_error(g, "$?\r\n$1\r\na\r\n", FC_RESP_BAD_STREAM, 4);
+    expect_error(g, "$?\r\n;-1\r\n", FC_RESP_BAD_LENGTH, 5);
+    expect_error(g, ">?\r\n", FC_RESP_BAD_STREAM, 1);
+    expect_error(g, "!?\r\n", FC_RESP_BAD_STREAM, 1);
+    expect_error(g, ";1\r\na\r\n", FC_RESP_BAD_TYPE, 0);
+    expect_error(g, "*?\r\n.x\n", FC_RESP_BAD_LINE_END, 5);
 }
 
-static void test_strictness(const guard *g)
+static void test_malformed_reply_reports_error_offset(const guard *g)
 {
-    bad(g, "x", FC_RESP_BAD_TYPE, 0);
-    bad(g, "\r\n", FC_RESP_BAD_TYPE, 0);
-    bad(g, "+O\nK\r\n", FC_RESP_BAD_LINE_END, 2);
-    bad(g, "+O\rK\r\n", FC_RESP_BAD_LINE_END, 3);
-    bad(g, ":+1\r\n", FC_RESP_BAD_INTEGER, 1);
-    bad(g, ":01\r\n", FC_RESP_BAD_INTEGER, 2);
-    bad(g, ":-0\r\n", FC_RESP_BAD_INTEGER, 2);
-    bad(g, ":\r\n", FC_RESP_BAD_INTEGER, 1);
-    bad(g, ":-\r\n", FC_RESP_BAD_INTEGER, 2);
-    bad(g, ": 1\r\n", FC_RESP_BAD_INTEGER, 1);
-    bad(g, ":1 \r\n", FC_RESP_BAD_INTEGER, 2);
-    bad(g, ":1\n", FC_RESP_BAD_INTEGER, 2);
-    bad(g, ":9223372036854775808\r\n", FC_RESP_BAD_INTEGER, 1);
-    bad(g, ":-9223372036854775809\r\n", FC_RESP_BAD_INTEGER, 2);
-    bad(g, ":18446744073709551616\r\n", FC_RESP_BAD_INTEGER, 20);
-    bad(g, "$03\r\nfoo\r\n", FC_RESP_BAD_LENGTH, 2);
-    bad(g, "$+3\r\nfoo\r\n", FC_RESP_BAD_LENGTH, 1);
-    bad(g, "$-2\r\n", FC_RESP_BAD_LENGTH, 2);
-    bad(g, "$-11\r\n", FC_RESP_BAD_LENGTH, 3);
-    bad(g, "$\r\n", FC_RESP_BAD_LENGTH, 1);
-    bad(g, "$3\nfoo\r\n", FC_RESP_BAD_LENGTH, 2);
-    bad(g, "$3\r\nfooX", FC_RESP_BAD_LINE_END, 7);
-    bad(g, "$3\r\nfoo\rX", FC_RESP_BAD_LINE_END, 8);
-    bad(g, "$3\r\nfoo\n\r", FC_RESP_BAD_LINE_END, 7);
-    bad(g, "%-1\r\n", FC_RESP_BAD_LENGTH, 1);
-    bad(g, "~-1\r\n", FC_RESP_BAD_LENGTH, 1);
-    bad(g, "=-1\r\n", FC_RESP_BAD_LENGTH, 1);
-    bad(g, "=3\r\nabc\r\n", FC_RESP_BAD_VERBATIM, 1);
-    bad(g, "=5\r\nabcde\r\n", FC_RESP_BAD_VERBATIM, 7);
-    bad(g, "#T\r\n", FC_RESP_BAD_BOOLEAN, 1);
-    bad(g, "#tt\r\n", FC_RESP_BAD_BOOLEAN, 2);
-    bad(g, "_x\r\n", FC_RESP_BAD_NULL, 1);
-    bad(g, "(\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
-    bad(g, "(-\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
-    bad(g, "(-0\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
-    bad(g, "(00\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
-    bad(g, "(1.0\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
+    expect_error(g, "x", FC_RESP_BAD_TYPE, 0);
+    expect_error(g, "\r\n", FC_RESP_BAD_TYPE, 0);
+    expect_error(g, "+O\nK\r\n", FC_RESP_BAD_LINE_END, 2);
+    expect_error(g, "+O\rK\r\n", FC_RESP_BAD_LINE_END, 3);
+    expect_error(g, ":+1\r\n", FC_RESP_BAD_INTEGER, 1);
+    expect_error(g, ":01\r\n", FC_RESP_BAD_INTEGER, 2);
+    expect_error(g, ":-0\r\n", FC_RESP_BAD_INTEGER, 2);
+    expect_error(g, ":\r\n", FC_RESP_BAD_INTEGER, 1);
+    expect_error(g, ":-\r\n", FC_RESP_BAD_INTEGER, 2);
+    expect_error(g, ": 1\r\n", FC_RESP_BAD_INTEGER, 1);
+    expect_error(g, ":1 \r\n", FC_RESP_BAD_INTEGER, 2);
+    expect_error(g, ":1\n", FC_RESP_BAD_INTEGER, 2);
+    expect_error(g, ":9223372036854775808\r\n", FC_RESP_BAD_INTEGER, 1);
+    expect_error(g, ":-9223372036854775809\r\n", FC_RESP_BAD_INTEGER, 2);
+    expect_error(g, ":18446744073709551616\r\n", FC_RESP_BAD_INTEGER, 20);
+    expect_error(g, "$03\r\nfoo\r\n", FC_RESP_BAD_LENGTH, 2);
+    expect_error(g, "$+3\r\nfoo\r\n", FC_RESP_BAD_LENGTH, 1);
+    expect_error(g, "$-2\r\n", FC_RESP_BAD_LENGTH, 2);
+    expect_error(g, "$-11\r\n", FC_RESP_BAD_LENGTH, 3);
+    expect_error(g, "$\r\n", FC_RESP_BAD_LENGTH, 1);
+    expect_error(g, "$3\nfoo\r\n", FC_RESP_BAD_LENGTH, 2);
+    expect_error(g, "$3\r\nfooX", FC_RESP_BAD_LINE_END, 7);
+    expect_error(g, "$3\r\nfoo\rX", FC_RESP_BAD_LINE_END, 8);
+    expect_error(g, "$3\r\nfoo\n\r", FC_RESP_BAD_LINE_END, 7);
+    expect_error(g, "%-1\r\n", FC_RESP_BAD_LENGTH, 1);
+    expect_error(g, "~-1\r\n", FC_RESP_BAD_LENGTH, 1);
+    expect_error(g, "=-1\r\n", FC_RESP_BAD_LENGTH, 1);
+    expect_error(g, "=3\r\nabc\r\n", FC_RESP_BAD_VERBATIM, 1);
+    expect_error(g, "=5\r\nabcde\r\n", FC_RESP_BAD_VERBATIM, 7);
+    expect_error(g, "#T\r\n", FC_RESP_BAD_BOOLEAN, 1);
+    expect_error(g, "#tt\r\n", FC_RESP_BAD_BOOLEAN, 2);
+    expect_error(g, "_x\r\n", FC_RESP_BAD_NULL, 1);
+    expect_error(g, "(\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
+    expect_error(g, "(-\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
+    expect_error(g, "(-0\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
+    expect_error(g, "(00\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
+    expect_error(g, "(1.0\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
     static const char *const doubles[] = {"",      "-",     "+1",  " 1",  "1 ",   "1.",       ".5",
                                           "1e",    "1e+",   "0x1", "Inf", "+inf", "infinity", "NaN",
                                           "1e999", "1.2.3", "--1", "1,5", "-+1"};
     for (size_t i = 0; i < FC_ARRAY_LEN(doubles); i++) {
         char text[32];
         snprintf(text, sizeof text, ",%s\r\n", doubles[i]);
-        bad(g, text, FC_RESP_BAD_DOUBLE, 1);
+        expect_error(g, text, FC_RESP_BAD_DOUBLE, 1);
     }
 }
 
-static void test_limits(const guard *g)
+static void test_reply_over_limits_is_rejected(const guard *g)
 {
-    good(g, "+12345678901234567890\r\n", "+'12345678901234567890' / ");
-    bad(g, "+123456789012345678901\r\n", FC_RESP_LINE_TOO_LONG, 21);
-    bad(g, "$101\r\n", FC_RESP_BLOB_TOO_LONG, 1);
-    bad(g, "*7\r\n", FC_RESP_TOO_MANY, 1);
-    bad(g, "%7\r\n", FC_RESP_TOO_MANY, 1);
-    bad(g, "*18446744073709551615\r\n", FC_RESP_TOO_MANY, 1);
-    bad(g, "*18446744073709551616\r\n", FC_RESP_BAD_LENGTH, 20);
-    good(g, "*?\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n.\r\n", "*?(_ _ _ _ _ _ ) / ");
-    bad(g, "*?\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n", FC_RESP_TOO_MANY, 22);
-    good(g, "%?\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n.\r\n",
-         "%?(_ _ _ _ _ _ _ _ _ _ _ _ ) / ");
-    bad(g, "$?\r\n;60\r\n123456789012345678901234567890123456789012345678901234567890\r\n;41\r\n",
-        FC_RESP_BLOB_TOO_LONG, 72);
+    expect_valid(g, "+12345678901234567890\r\n", "+'12345678901234567890' / ");
+    expect_error(g, "+123456789012345678901\r\n", FC_RESP_LINE_TOO_LONG, 21);
+    expect_error(g, "$101\r\n", FC_RESP_BLOB_TOO_LONG, 1);
+    expect_error(g, "*7\r\n", FC_RESP_TOO_MANY, 1);
+    expect_error(g, "%7\r\n", FC_RESP_TOO_MANY, 1);
+    expect_error(g, "*18446744073709551615\r\n", FC_RESP_TOO_MANY, 1);
+    expect_error(g, "*18446744073709551616\r\n", FC_RESP_BAD_LENGTH, 20);
+    expect_valid(g, "*?\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n.\r\n", "*?(_ _ _ _ _ _ ) / ");
+    expect_error(g, "*?\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n", FC_RESP_TOO_MANY, 22);
+    expect_valid(g, "%?\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n_\r\n.\r\n",
+                 "%?(_ _ _ _ _ _ _ _ _ _ _ _ ) / ");
+    expect_error(g, "$?\r\n;60\r\n123456789012345678901234567890123456789012345678901234567890\r\n;41\r\n",
+                 FC_RESP_BLOB_TOO_LONG, 72);
     char deep[64] = "";
     for (int i = 0; i < 10; i++)
         strcat(deep, "*1\r\n");
     strcat(deep, "*0\r\n");
-    static seen s;
-    same(g, deep, strlen(deep), &s);
+    static transcript s;
+    parse_at_all_splits(g, deep, strlen(deep), &s);
     CHECK(s.status == FC_RESP_MORE && s.used == strlen(deep));
     memcpy(deep + 40, "*1\r\n", 4);
-    bad(g, deep, FC_RESP_TOO_DEEP, 40);
+    expect_error(g, deep, FC_RESP_TOO_DEEP, 40);
 }
 
-/* Nothing is allocated, and no time spent, for what a length announces. */
-static void test_deep_and_free(void)
+/* Huge declared lengths must not cause allocations. */
+static void test_nested_huge_arrays_fail_at_depth_limit(void)
 {
     fc_resp_limits limits = FC_RESP_LIMITS;
     fc_resp_parser r;
@@ -282,15 +283,14 @@ static void test_deep_and_free(void)
     fc_resp_init(&r, &limits);
     for (uint32_t i = 0; i < limits.depth_max; i++)
         CHECK(fc_resp_read(&r, "*4294967295\r\n", 13, &used, tokens, 4, &count) == FC_RESP_MORE && used == 13);
-    CHECK(r.depth == 1024 && fc_resp_inside(&r));
+    CHECK(r.depth == 1024 && fc_resp_in_progress(&r));
     CHECK(fc_resp_read(&r, "*1\r\n", 4, &used, tokens, 4, &count) == FC_RESP_FAILED && r.error == FC_RESP_TOO_DEEP);
     CHECK(r.error_at == 1024 * 13);
     fc_resp_free(&r);
     fc_resp_free(&r);
 }
 
-/* A blob in parts: what is there comes at once, and one piece is one token. */
-static void test_parts(void)
+static void test_large_blob_is_delivered_in_parts(void)
 {
     fc_resp_limits limits = FC_RESP_LIMITS;
     fc_resp_parser r;
@@ -305,7 +305,8 @@ static void test_parts(void)
     CHECK(fc_resp_read(&r, piece, 20000, &used, tokens, 4, &count) == FC_RESP_MORE && count == 1 && used == 20000);
     memcpy(piece + 9998, "\r\n+a\r\n", 6);
     CHECK(fc_resp_read(&r, piece, 10004, &used, tokens, 4, &count) == FC_RESP_DONE && used == 10000 && count == 2);
-    CHECK(tokens[0].text.n == 9998 && tokens[1].type == FC_RESP_PART && tokens[1].text.n == 0 && !fc_resp_inside(&r));
+    CHECK(tokens[0].text.n == 9998 && tokens[1].type == FC_RESP_PART && tokens[1].text.n == 0 &&
+          !fc_resp_in_progress(&r));
     CHECK(fc_resp_read(&r, "$9\r\nab", 6, &used, tokens, 4, &count) == FC_RESP_MORE && used == 0 && r.need == 15);
     fc_resp_free(&r);
 }
@@ -325,7 +326,7 @@ static double read_double(const char *text)
     return t.real;
 }
 
-static void test_doubles(void)
+static void test_double_parsing_matches_strtod(void)
 {
     static const char *const edges[] = {"0",
                                         "-0",
@@ -353,7 +354,7 @@ static void test_doubles(void)
     char text[64], again[FC_RESP_DOUBLE_MAX + 1];
     for (int i = 0; i < 200000; i++) {
         state ^= state << 13, state ^= state >> 7, state ^= state << 17;
-        if (i % 2) { /* every number of digits and decimals */
+        if (i % 2) { /* Vary the number of digits and decimal places. */
             snprintf(text, sizeof text, "%" PRIu64, state >> (state % 50));
             size_t n = strlen(text), point = n - (state >> 8) % n;
             if (point < n) {
@@ -394,7 +395,7 @@ static void write_everything(fc_resp_out *out)
     fc_resp_put_aggregate(out, FC_RESP_PUSH, 3);
 }
 
-static void test_writing(void)
+static void test_writer_encodes_resp2_and_resp3(void)
 {
     static const char two[] = "+O  K\r\n-ERR a b\r\n:-9223372036854775808\r\n$4\r\na\r\nb\r\n$0\r\n\r\n$-1\r\n"
                               "*-1\r\n$3\r\n0.1\r\n"
@@ -424,13 +425,13 @@ static void test_writing(void)
     fc_resp_out_free(&out);
 }
 
-static void test_bounds_of_writing(const guard *g)
+static void test_writer_fails_without_overflow_when_full(const guard *g)
 {
     char *end = g->base + g->capacity;
-    for (size_t room = 0; room < 400; room++) { /* whatever fits is whole, nothing is written beyond */
-        fc_resp_out out = fc_resp_out_fixed(end - room, room, 3);
+    for (size_t capacity = 0; capacity < 400; capacity++) { /* The guard page catches writes past the buffer. */
+        fc_resp_out out = fc_resp_out_fixed(end - capacity, capacity, 3);
         write_everything(&out);
-        CHECK(out.n <= room && (out.failed || room > 100));
+        CHECK(out.n <= capacity && (out.failed || capacity > 100));
     }
     fc_resp_out out = fc_resp_out_growing(1000, 2);
     static char big[2000];
@@ -439,11 +440,11 @@ static void test_bounds_of_writing(const guard *g)
     fc_resp_put_blob(&out, big, 900);
     CHECK(out.failed && out.n == 908);
     fc_resp_put_integer(&out, 1);
-    CHECK(out.failed && out.n == 908); /* what comes after a gap would be out of step */
+    CHECK(out.failed && out.n == 908); /* Later writes are dropped, because they would corrupt the reply. */
     fc_resp_out_free(&out);
 }
 
-static void test_commands(void)
+static void test_encoded_command_has_predicted_size(void)
 {
     fc_resp_arg args[12] = {{.p = "SET", .n = 3}, {.p = "", .n = 0}};
     for (size_t i = 2; i < 12; i++)
@@ -459,17 +460,17 @@ static void test_commands(void)
 int main(void)
 {
     guard g = guard_make(4096);
-    test_types(&g);
-    test_attributes(&g);
-    test_streams(&g);
-    test_strictness(&g);
-    test_limits(&g);
-    test_deep_and_free();
-    test_parts();
-    test_doubles();
-    test_writing();
-    test_bounds_of_writing(&g);
-    test_commands();
+    test_all_reply_types_are_parsed(&g);
+    test_attributes_do_not_count_as_elements(&g);
+    test_streamed_values_are_parsed_and_validated(&g);
+    test_malformed_reply_reports_error_offset(&g);
+    test_reply_over_limits_is_rejected(&g);
+    test_nested_huge_arrays_fail_at_depth_limit();
+    test_large_blob_is_delivered_in_parts();
+    test_double_parsing_matches_strtod();
+    test_writer_encodes_resp2_and_resp3();
+    test_writer_fails_without_overflow_when_full(&g);
+    test_encoded_command_has_predicted_size();
     guard_free(&g);
     return check_done("test_resp");
 }

@@ -1,4 +1,4 @@
-/* Every scan level against the table of byte classes, byte by byte, at the end of the address space. */
+/* Compares each SIMD level with the byte class table, with the input placed before a guard page. */
 #include "proto/scan.h"
 
 #include "test/support/check.h"
@@ -13,7 +13,7 @@ static size_t slow_search(const char *p, size_t at, size_t n, uint8_t classes, b
     return at;
 }
 
-static void test_classes(void)
+static void test_byte_classes_match_grammar(void)
 {
     static const char tchar[] = "!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     static const char pchar[] = "-._~!$&'()*+,;=:@/%[]|0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -30,8 +30,8 @@ static void test_classes(void)
     }
 }
 
-/* Each byte value at each position of a text that is otherwise quiet for the search. */
-static void test_one_byte(const guard *g, fc_scan_level level)
+/* Places one varying byte at each position of a text that has no other delimiters. */
+static void test_delimiter_is_found_at_every_position(const guard *g, fc_scan_level level)
 {
     char text[100];
     for (size_t n = 1; n <= sizeof text; n += n < 66 ? 1 : 11) {
@@ -52,8 +52,8 @@ static void test_one_byte(const guard *g, fc_scan_level level)
     }
 }
 
-/* Random texts over several windows, searched from left to right and from arbitrary places. */
-static void test_random(const guard *g, fc_scan_level level)
+/* Searches random texts that span several windows, both sequentially and from random offsets. */
+static void test_random_searches_match_reference(const guard *g, fc_scan_level level)
 {
     static char text[2000];
     unsigned seed = 7;
@@ -82,12 +82,12 @@ static void test_random(const guard *g, fc_scan_level level)
 int main(void)
 {
     guard g = guard_make(4096);
-    test_classes();
+    test_byte_classes_match_grammar();
     for (unsigned i = 0; i < FC_ARRAY_LEN(levels); i++) {
         if (levels[i] > fc_scan_best())
             continue;
-        test_one_byte(&g, levels[i]);
-        test_random(&g, levels[i]);
+        test_delimiter_is_found_at_every_position(&g, levels[i]);
+        test_random_searches_match_reference(&g, levels[i]);
     }
     guard_free(&g);
     return check_done("test_scan");

@@ -5,13 +5,13 @@
 
 #define GOOD "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
-static bool reads(const char *text)
+static bool is_accepted(const char *text)
 {
     fc_trace trace = {0};
     return fc_traceparent_read(&trace, (fc_slice){text, strlen(text)});
 }
 
-static void test_there_and_back(void)
+static void test_traceparent_round_trips(void)
 {
     fc_trace trace = {0};
     char out[FC_TRACEPARENT_LEN];
@@ -24,27 +24,27 @@ static void test_there_and_back(void)
     CHECK(memcmp(out, "00-0af7651916cd43dd8448eb211c80319c-0123456789abcdef-00", sizeof out) == 0);
 }
 
-static void test_flags(void)
+static void test_only_lowest_flag_bit_sets_sampled(void)
 {
     fc_trace trace = {0};
     const char *text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
     CHECK(fc_traceparent_read(&trace, (fc_slice){text, strlen(text)}) && !trace.sampled);
-    text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-fe"; /* bits nobody knows yet */
+    text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-fe"; /* Unknown flag bits. */
     CHECK(fc_traceparent_read(&trace, (fc_slice){text, strlen(text)}) && !trace.sampled);
     text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-ff";
     CHECK(fc_traceparent_read(&trace, (fc_slice){text, strlen(text)}) && trace.sampled);
 }
 
-static void test_versions(void)
+static void test_only_future_versions_may_have_extra_fields(void)
 {
-    CHECK(reads("cc-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"));
-    CHECK(reads("01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-what-may-follow"));
-    CHECK(!reads("01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01.what-may-not"));
-    CHECK(!reads("ff-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"));
-    CHECK(!reads(GOOD "-more"));
+    CHECK(is_accepted("cc-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"));
+    CHECK(is_accepted("01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-what-may-follow"));
+    CHECK(!is_accepted("01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01.what-may-not"));
+    CHECK(!is_accepted("ff-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"));
+    CHECK(!is_accepted(GOOD "-more"));
 }
 
-static void test_what_is_none(void)
+static void test_malformed_traceparent_is_rejected(void)
 {
     static const char *const bad[] = {
         "",
@@ -63,14 +63,14 @@ static void test_what_is_none(void)
         (" " GOOD),
     };
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++)
-        CHECK(!reads(bad[i]));
+        CHECK(!is_accepted(bad[i]));
 }
 
 int main(void)
 {
-    test_there_and_back();
-    test_flags();
-    test_versions();
-    test_what_is_none();
+    test_traceparent_round_trips();
+    test_only_lowest_flag_bit_sets_sampled();
+    test_only_future_versions_may_have_extra_fields();
+    test_malformed_traceparent_is_rejected();
     return check_done("test_trace_context");
 }

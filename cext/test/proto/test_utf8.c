@@ -3,8 +3,8 @@
 #include "test/support/check.h"
 #include "test/support/guard_page.h"
 
-/* Table 3-7 of the Unicode Standard: how many bytes of a character at p are possible, and whether it is complete. */
-static size_t possible(const uint8_t *p, size_t n, bool *complete)
+/* Returns the length of the valid prefix of the character at p (Unicode Standard, table 3-7). */
+static size_t valid_prefix(const uint8_t *p, size_t n, bool *complete)
 {
     unsigned low = 0x80, high = 0xbf, tail;
     *complete = false;
@@ -33,13 +33,13 @@ static size_t model(const char *text, size_t n, bool *complete)
     size_t at = 0;
     *complete = true;
     while (at < n && *complete)
-        at += possible(p + at, n - at, complete);
+        at += valid_prefix(p + at, n - at, complete);
     return at;
 }
 
 static const guard *page;
 
-static void same(const char *text, size_t n)
+static void check_against_model(const char *text, size_t n)
 {
     bool complete;
     size_t want = model(text, n, &complete);
@@ -55,15 +55,15 @@ static void same(const char *text, size_t n)
         CHECK(got == want);
     }
     if (want == n) {
-        size_t cut = fc_utf8_cut(p, n);
+        size_t cut = fc_utf8_incomplete_tail(p, n);
         model(text, n - cut, &complete);
         CHECK(cut <= 3 && complete);
         CHECK(cut == 0 || !fc_utf8_complete(state));
     }
 }
 
-/* Every start of a character: two bytes in full, the third and fourth at their edges. */
-static void test_every_lead(void)
+/* Tries all values of the first two bytes, and boundary values of the other two. */
+static void test_all_leading_byte_pairs_match_reference(void)
 {
     static const uint8_t edges[] = {0x00, 0x7f, 0x80, 0x8f, 0x90, 0x9f, 0xa0, 0xbf, 0xc0, 0xff};
     for (unsigned a = 0; a < 256; a++)
@@ -76,8 +76,8 @@ static void test_every_lead(void)
             }
 }
 
-/* An error at each place of a long text, so that each loop meets it; and none. */
-static void test_places(void)
+/* Varies the text length so that every loop of the validator encounters the error. */
+static void test_invalid_byte_is_found_at_every_offset(void)
 {
     static const char *const units[] = {"a", "\xc3\xa9", "\xe2\x82\xac", "\xf0\x9f\x98\x80", "ab\xd0\x96 "};
     static const char *const bad[] = {"\xff", "\xc0\x80", "\xed\xa0\x80", "\xf4\x90", "\xe0\x9f", "\x80", "\xe2\x82"};
@@ -87,16 +87,16 @@ static void test_places(void)
         for (size_t n = 0; n + size + 2 < 200; n += size) {
             for (size_t at = 0; at < n; at += size)
                 memcpy(text + at, units[u], size);
-            same(text, n);
+            check_against_model(text, n);
             const char *end = bad[n % FC_ARRAY_LEN(bad)];
             memcpy(text + n, end, strlen(end));
             memset(text + n + strlen(end), 'z', 40);
-            same(text, n + strlen(end) + (n % 3 ? 40 : 0));
+            check_against_model(text, n + strlen(end) + (n % 3 ? 40 : 0));
         }
     }
 }
 
-static void test_ascii(void)
+static void test_ascii_prefix_ends_at_first_high_byte(void)
 {
     char text[200];
     memset(text, 'a', sizeof text);
@@ -115,9 +115,9 @@ int main(void)
 {
     guard g = guard_make(300);
     page = &g;
-    test_every_lead();
-    test_places();
-    test_ascii();
+    test_all_leading_byte_pairs_match_reference();
+    test_invalid_byte_is_found_at_every_offset();
+    test_ascii_prefix_ends_at_first_high_byte();
     guard_free(&g);
     return check_done("test_utf8");
 }

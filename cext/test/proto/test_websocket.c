@@ -9,14 +9,14 @@
 static fc_ws_options options = {.masking = FC_WS_MASK_EITHER, .frame_max = 70000, .message_max = 70000};
 static const fc_deflate_params *deflate;
 
-/* Reading the stream in every kind of pieces gives `text` (see ws_log.h), then the error at its place. */
+/* Checks that the stream yields the transcript `text` (ws_log.h) and the given error for many split sizes. */
 static void expect(const char *p, size_t n, const char *text, fc_ws_error error, uint64_t at)
 {
     for (size_t step = 1; step <= n; step += step < 20 ? 1 : n / 3)
         for (int stream = 0; stream < 2; stream++) {
             ws_log log;
             ws_log_read(&log, &options, deflate, p, n, step, stream);
-            CHECK((log.answer == FC_WS_ERROR) == (error != FC_WS_OK));
+            CHECK((log.result == FC_WS_ERROR) == (error != FC_WS_OK));
             CHECK(log.error == error && log.error_at == at);
             bool same = log.text.len == strlen(text) && memcmp(log.text.p ? log.text.p : "", text, log.text.len) == 0;
             CHECK(same);
@@ -26,29 +26,29 @@ static void expect(const char *p, size_t n, const char *text, fc_ws_error error,
         }
 }
 
-static void good(const char *p, size_t n, const char *text) { expect(p, n, text, FC_WS_OK, 0); }
+static void expect_valid(const char *p, size_t n, const char *text) { expect(p, n, text, FC_WS_OK, 0); }
 
 /* RFC 6455 5.7. */
-static void test_examples(void)
+static void test_rfc_example_frames_are_parsed(void)
 {
-    good(BYTES("\x81\x05Hello"), "\n1:Hello|");
-    good(BYTES("\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"), "\n1:Hello|");
-    good(BYTES("\x01\x03Hel\x80\x02lo"), "\n1:Hello|");
-    good(BYTES("\x89\x05Hello"), "\n9 0 5:Hello");
-    good(BYTES("\x8a\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"), "\na 0 5:Hello");
-    good(BYTES("\x82\x00\x81\x00\x89\x00"), "\n2:|\n1:|\n9 0 0:");
-    good(BYTES("\x01\x00\x00\x00\x00\x01x\x80\x00"), "\n1:x|");
-    good(BYTES("\x01\x01"
-               "a\x89\x01p\x80\x01z"),
-         "\n9 0 1:p\n1:az|");
-    good(BYTES("\x88\x00"), "\n8 1005 0:");
-    good(BYTES("\x88\x02\x03\xe8"), "\n8 1000 0:");
-    good(BYTES("\x88\x05\x0f\xa0"
-               "bye\x81\x01xgarbage"),
-         "\n8 4000 3:bye"); /* what follows is dropped */
+    expect_valid(BYTES("\x81\x05Hello"), "\n1:Hello|");
+    expect_valid(BYTES("\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"), "\n1:Hello|");
+    expect_valid(BYTES("\x01\x03Hel\x80\x02lo"), "\n1:Hello|");
+    expect_valid(BYTES("\x89\x05Hello"), "\n9 0 5:Hello");
+    expect_valid(BYTES("\x8a\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"), "\na 0 5:Hello");
+    expect_valid(BYTES("\x82\x00\x81\x00\x89\x00"), "\n2:|\n1:|\n9 0 0:");
+    expect_valid(BYTES("\x01\x00\x00\x00\x00\x01x\x80\x00"), "\n1:x|");
+    expect_valid(BYTES("\x01\x01"
+                       "a\x89\x01p\x80\x01z"),
+                 "\n9 0 1:p\n1:az|");
+    expect_valid(BYTES("\x88\x00"), "\n8 1005 0:");
+    expect_valid(BYTES("\x88\x02\x03\xe8"), "\n8 1000 0:");
+    expect_valid(BYTES("\x88\x05\x0f\xa0"
+                       "bye\x81\x01xgarbage"),
+                 "\n8 4000 3:bye"); /* Data after Close is discarded. */
 }
 
-static void test_errors(void)
+static void test_protocol_violation_reports_error_offset(void)
 {
     expect(BYTES("\x81\x01x\xc1"), "\n1:x|", FC_WS_BAD_RSV, 3);
     expect(BYTES("\xa1"), "", FC_WS_BAD_RSV, 0);
@@ -82,8 +82,8 @@ static void test_errors(void)
            "", FC_WS_BAD_TEXT, 6);
 }
 
-/* Text is refused while its frame is still arriving (RFC 6455 8.1; Autobahn 6.4). */
-static void test_fail_fast(void)
+/* See RFC 6455 8.1 and Autobahn case 6.4. */
+static void test_invalid_utf8_fails_before_frame_ends(void)
 {
     fc_ws_parser w;
     fc_ws_event ev;
@@ -94,24 +94,23 @@ static void test_fail_fast(void)
                      BYTES("\x81\x7d"
                            "abc\xf0"),
                      &used, &ev) == FC_WS_DATA &&
-          fc_ws_take(&w, &ev, (char[8]){0}));
-    CHECK(fc_ws_next(&w, "\x80", 1, &used, &ev) == FC_WS_DATA && !fc_ws_take(&w, &ev, &byte));
+          fc_ws_unmask(&w, &ev, (char[8]){0}));
+    CHECK(fc_ws_next(&w, "\x80", 1, &used, &ev) == FC_WS_DATA && !fc_ws_unmask(&w, &ev, &byte));
     CHECK(w.error == FC_WS_BAD_TEXT && w.error_at == 6);
 }
 
-static void test_masking(void)
+static void test_masking_is_enforced_by_role(void)
 {
     options.masking = FC_WS_MASK_REQUIRED;
     expect(BYTES("\x81\x05Hello"), "", FC_WS_NOT_MASKED, 1);
-    good(BYTES("\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"), "\n1:Hello|");
+    expect_valid(BYTES("\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"), "\n1:Hello|");
     options.masking = FC_WS_MASK_FORBIDDEN;
-    good(BYTES("\x81\x05Hello"), "\n1:Hello|");
+    expect_valid(BYTES("\x81\x05Hello"), "\n1:Hello|");
     expect(BYTES("\x81\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"), "", FC_WS_MASKED, 1);
     options.masking = FC_WS_MASK_EITHER;
 }
 
-/* Messages of the sizes where lengths change form, built and read back. */
-static void test_sizes(void)
+static void test_frames_round_trip_at_length_boundaries(void)
 {
     static const size_t sizes[] = {0, 1, 124, 125, 126, 127, 128, 4096, 65535, 65536, 70000};
     static char payload[70000], frame[70014];
@@ -135,52 +134,53 @@ static void test_sizes(void)
         }
 }
 
-static void test_deflate(void)
+static void test_compressed_messages_are_inflated_and_validated(void)
 {
     fc_deflate_params params = FC_DEFLATE_PARAMS;
     deflate = &params;
-    good(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00"), "\n1z:Hello|");
-    good(BYTES("\x41\x03\xf2\x48\xcd\x80\x04\xc9\xc9\x07\x00"), "\n1z:Hello|");
-    good(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00\xc1\x05\xf2\x00\x11\x00\x00"), "\n1z:Hello|\n1z:Hello|");
-    good(BYTES("\x41\x03\xf2\x48\xcd\x89\x02hi\x80\x04\xc9\xc9\x07\x00"), "\n9 0 2:hi\n1z:Hello|");
-    good(BYTES("\xc2\x01\x00\x81\x02hi\xc2\x00"), "\n2z:|\n1:hi|\n2z:|");
+    expect_valid(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00"), "\n1z:Hello|");
+    expect_valid(BYTES("\x41\x03\xf2\x48\xcd\x80\x04\xc9\xc9\x07\x00"), "\n1z:Hello|");
+    expect_valid(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00\xc1\x05\xf2\x00\x11\x00\x00"), "\n1z:Hello|\n1z:Hello|");
+    expect_valid(BYTES("\x41\x03\xf2\x48\xcd\x89\x02hi\x80\x04\xc9\xc9\x07\x00"), "\n9 0 2:hi\n1z:Hello|");
+    expect_valid(BYTES("\xc2\x01\x00\x81\x02hi\xc2\x00"), "\n2z:|\n1:hi|\n2z:|");
     expect(BYTES("\x41\x03\xf2\x48\xcd\xc0\x04"), "", FC_WS_BAD_RSV, 5);
     expect(BYTES("\xc9\x00"), "", FC_WS_BAD_RSV, 0);
     expect(BYTES("\xa1\x00"), "", FC_WS_BAD_RSV, 0);
     expect(BYTES("\x81\x01x\xc2\x02\x06\x00"), "\n1:x|", FC_WS_BAD_DEFLATE, 3);
     expect(BYTES("\xc2\x05\xf2\x48\xcd\xc9\xc9"), "", FC_WS_BAD_DEFLATE, 0);
-    expect(BYTES("\xc1\x07\x00\x01\x00\xfe\xff\xff\x00"), "", FC_WS_BAD_TEXT, 0); /* the one byte FF */
-    good(BYTES("\xc2\x07\x00\x01\x00\xfe\xff\xff\x00"), "\n2z:\xff|");
+    expect(BYTES("\xc1\x07\x00\x01\x00\xfe\xff\xff\x00"), "", FC_WS_BAD_TEXT, 0); /* Inflates to the byte 0xFF. */
+    expect_valid(BYTES("\xc2\x07\x00\x01\x00\xfe\xff\xff\x00"), "\n2z:\xff|");
     expect(BYTES("\xc1\x07\x00\x01\x00\xfe\xff\xc3\x00"), "", FC_WS_BAD_TEXT, 0); /* an unfinished character */
     params.client_no_context_takeover = true;
     expect(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00\xc1\x05\xf2\x00\x11\x00\x00"), "\n1z:Hello|", FC_WS_BAD_DEFLATE,
            9);
     options.message_max = 5;
-    good(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00"), "\n1z:Hello|");
-    good(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00\xc2\x07\xf2\x48\xcd\xc9\xc9\x07\x00"), "\n1z:Hello|\n2z:Hello|");
+    expect_valid(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00"), "\n1z:Hello|");
+    expect_valid(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00\xc2\x07\xf2\x48\xcd\xc9\xc9\x07\x00"),
+                 "\n1z:Hello|\n2z:Hello|");
     options.message_max = 4;
     expect(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00"), "", FC_WS_MESSAGE_TOO_BIG, 0);
     options.message_max = 70000;
     deflate = NULL;
 }
 
-/* A frame that is expanded in several steps, masked: incompressible bytes, more than fit one. */
-static void test_large_compressed(void)
+/* The payload is incompressible, so unmasking and inflating take several chunks. */
+static void test_large_masked_compressed_frame_round_trips(void)
 {
     static char payload[10000], frame[12000];
     fc_deflate_params params = FC_DEFLATE_PARAMS;
     fc_deflate_options settings = FC_DEFLATE_OPTIONS;
     fc_deflater *d = fc_deflater_new(&settings);
-    fc_grow made;
+    fc_grow compressed;
     uint32_t noise = 1, key = 0x80ff1234u;
     for (size_t i = 0; i < sizeof payload; i++) {
         noise = noise * 1103515245u + 12345u;
         payload[i] = (char)(noise >> 16);
     }
-    fc_grow_init(&made, 1 << 20);
-    CHECK(fc_deflater_run(d, payload, sizeof payload, true, &made) == FC_DEFLATE_OK && made.len > 9000);
-    size_t size =
-        fc_ws_frame_write(frame, FC_WS_FIN | FC_WS_RSV1 | FC_WS_BINARY, made.p, made.len, &key, fc_mask_best());
+    fc_grow_init(&compressed, 1 << 20);
+    CHECK(fc_deflater_run(d, payload, sizeof payload, true, &compressed) == FC_DEFLATE_OK && compressed.len > 9000);
+    size_t size = fc_ws_frame_write(frame, FC_WS_FIN | FC_WS_RSV1 | FC_WS_BINARY, compressed.p, compressed.len, &key,
+                                    fc_mask_best());
     for (size_t step = 4000; step < 13000; step += 4001)
         for (int stream = 0; stream < 2; stream++) {
             ws_log log;
@@ -189,12 +189,12 @@ static void test_large_compressed(void)
             CHECK(log.text.len > 4 && memcmp(log.text.p + 4, payload, sizeof payload) == 0);
             fc_grow_reset(&log.text, 0);
         }
-    fc_grow_reset(&made, 0);
+    fc_grow_reset(&compressed, 0);
     fc_deflater_free(d);
 }
 
-/* Whole frames end where memory does, and are pointed at where they lie. */
-static void test_in_place(void)
+/* The frames end at a guard page. */
+static void test_complete_frame_is_unmasked_in_place(void)
 {
     guard g = guard_make(64);
     fc_ws_reader r;
@@ -204,10 +204,10 @@ static void test_in_place(void)
     fc_ws_reader_init(&r, &options, NULL, 0);
     CHECK(fc_ws_read(&r, p, 11, &used, &ev) == FC_WS_DATA && used == 11);
     CHECK(ev.p == p + 6 && ev.n == 5 && memcmp(p + 6, "Hello", 5) == 0);
-    CHECK(r.text.p == NULL && fc_ws_between(&r.parser));
-    CHECK(fc_ws_read(&r, p, 1, &used, &ev) == FC_WS_MORE && used == 1 && !fc_ws_between(&r.parser));
+    CHECK(r.text.p == NULL && fc_ws_at_boundary(&r.parser));
+    CHECK(fc_ws_read(&r, p, 1, &used, &ev) == FC_WS_MORE && used == 1 && !fc_ws_at_boundary(&r.parser));
     fc_ws_reader_free(&r);
-    for (size_t n = 0; n < 14; n++) { /* a head that stops at the end of memory */
+    for (size_t n = 0; n < 14; n++) { /* A truncated header must not cause an out-of-bounds read. */
         static const char head[] = "\x82\xff\x00\x00\x00\x00\x00\x01\x00\x00"
                                    "abcd";
         fc_ws_reader_init(&r, &options, NULL, 0);
@@ -218,8 +218,7 @@ static void test_in_place(void)
     guard_free(&g);
 }
 
-/* A message that was announced and does not come costs nothing; one that has been given costs nothing afterwards. */
-static void test_memory(void)
+static void test_buffer_grows_on_demand_and_is_freed_after_message(void)
 {
     fc_ws_reader r;
     fc_ws_event ev;
@@ -235,7 +234,7 @@ static void test_memory(void)
     fc_ws_reader_free(&r);
 }
 
-static void test_close_codes(void)
+static void test_reserved_close_codes_are_invalid(void)
 {
     for (unsigned code = 0; code <= 66000; code++) {
         bool valid = (code >= 3000 && code < 5000) || (code >= 1000 && code <= 1014 && !(code >= 1004 && code <= 1006));
@@ -243,7 +242,7 @@ static void test_close_codes(void)
     }
 }
 
-static void test_keys(void)
+static void test_masking_keys_are_random_and_erased(void)
 {
     static fc_ws_keys keys;
     uint32_t key, seen[1000];
@@ -252,14 +251,14 @@ static void test_keys(void)
         CHECK(keys.keys[keys.left] == 0);
         seen[i] = key;
     }
-    unsigned equal = 0; /* 1,000 random words: a pair has a chance of 1 in 8,600 */
+    unsigned equal = 0; /* The probability of any collision among 1,000 keys is 1 in 8,600. */
     for (unsigned i = 0; i < FC_ARRAY_LEN(seen); i++)
         for (unsigned j = 0; j < i; j++)
             equal += seen[i] == seen[j];
     CHECK(equal < 3);
 }
 
-static void test_error_rows(void)
+static void test_every_error_has_name_text_and_close_code(void)
 {
     for (int e = 0; e < FC_WS_ERROR_COUNT; e++) {
         CHECK(strlen(fc_ws_error_name((fc_ws_error)e)) > 1 && strlen(fc_ws_error_text((fc_ws_error)e)) > 5);
@@ -269,17 +268,17 @@ static void test_error_rows(void)
 
 int main(void)
 {
-    test_examples();
-    test_errors();
-    test_fail_fast();
-    test_masking();
-    test_sizes();
-    test_deflate();
-    test_large_compressed();
-    test_in_place();
-    test_memory();
-    test_close_codes();
-    test_keys();
-    test_error_rows();
+    test_rfc_example_frames_are_parsed();
+    test_protocol_violation_reports_error_offset();
+    test_invalid_utf8_fails_before_frame_ends();
+    test_masking_is_enforced_by_role();
+    test_frames_round_trip_at_length_boundaries();
+    test_compressed_messages_are_inflated_and_validated();
+    test_large_masked_compressed_frame_round_trips();
+    test_complete_frame_is_unmasked_in_place();
+    test_buffer_grows_on_demand_and_is_freed_after_message();
+    test_reserved_close_codes_are_invalid();
+    test_masking_keys_are_random_and_erased();
+    test_every_error_has_name_text_and_close_code();
     return check_done("test_websocket");
 }

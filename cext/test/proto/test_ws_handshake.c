@@ -7,8 +7,8 @@
 #define NO_TAKEOVER "permessage-deflate; server_no_context_takeover; "
 
 static fc_deflate_params policy = FC_DEFLATE_PARAMS;
-static const fc_slice spoken[] = {{"chat", 4}, {"superchat", 9}};
-static fc_ws_handshake_options server = {.protocols = spoken, .protocols_len = 2, .deflate = &policy};
+static const fc_slice supported[] = {{"chat", 4}, {"superchat", 9}};
+static fc_ws_handshake_options server = {.protocols = supported, .protocols_len = 2, .deflate = &policy};
 
 static void field(fc_ws_handshake *h, const char *name, const char *value)
 {
@@ -16,11 +16,11 @@ static void field(fc_ws_handshake *h, const char *name, const char *value)
     fc_ws_handshake_field(h, guard_put(&a, name, strlen(name)), strlen(name), guard_put(&b, value, strlen(value)),
                           strlen(value));
     guard_free(&a);
-    guard_free(&b); /* slices are not looked at in these tests, except through copies that stay */
+    guard_free(&b); /* Callers must not read slices into the freed header. */
 }
 
 /* RFC 6455 1.3. */
-static void test_accept(void)
+static void test_key_and_accept_match_rfc_example(void)
 {
     char out[FC_WS_ACCEPT_SIZE], key[FC_WS_KEY_SIZE];
     fc_ws_accept("dGhlIHNhbXBsZSBub25jZQ==", out);
@@ -36,23 +36,24 @@ static void test_accept(void)
     CHECK(!fc_ws_key_valid("dGhlIHNhbXBs\0SBub25jZQ==", 24));
 }
 
-/* What a server makes of one Sec-WebSocket-Extensions: its answer, "" when nothing was accepted, NULL when refused. */
-static void offer(const char *value, const char *answer)
+/* Checks the server's response to an extension offer. "" means that it is declined, and NULL that the handshake
+ * fails. */
+static void offer(const char *value, const char *expected)
 {
     fc_ws_handshake h;
     char text[FC_WS_DEFLATE_TEXT_MAX + 1];
     fc_ws_handshake_init(&h, &server);
     field(&h, "Sec-WebSocket-Extensions", value);
-    CHECK((h.refusal != FC_WS_AGREED) == (answer == NULL));
-    if (answer == NULL)
+    CHECK((h.refusal != FC_WS_HANDSHAKE_OK) == (expected == NULL));
+    if (expected == NULL)
         return;
-    text[h.has_deflate ? fc_ws_deflate_answer(&h, text) : 0] = 0;
-    CHECK(strcmp(text, answer) == 0);
-    if (strcmp(text, answer) != 0)
+    text[h.has_deflate ? fc_ws_deflate_response(&h, text) : 0] = 0;
+    CHECK(strcmp(text, expected) == 0);
+    if (strcmp(text, expected) != 0)
         fprintf(stderr, "%s: got %s\n", value, text);
 }
 
-static void test_offers(void)
+static void test_server_accepts_first_valid_deflate_offer(void)
 {
     offer("permessage-deflate", "permessage-deflate");
     offer("permessage-deflate; client_max_window_bits", "permessage-deflate");
@@ -64,7 +65,7 @@ static void test_offers(void)
           "permessage-deflate; server_no_context_takeover; client_no_context_takeover");
     offer("x-webkit-deflate-frame, permessage-deflate", "permessage-deflate");
     offer("foo; a=b; c=\"d\", bar", "");
-    offer("Permessage-Deflate", ""); /* names of extensions are compared as they are */
+    offer("Permessage-Deflate", ""); /* Extension names are case-sensitive. */
     static const char *const declined[] = {
         "server_max_window_bits",
         "server_max_window_bits=7",
@@ -112,7 +113,7 @@ static void test_offers(void)
         offer(malformed[i], NULL);
 }
 
-static void test_policy(void)
+static void test_server_limits_restrict_deflate_offer(void)
 {
     policy = (fc_deflate_params){true, true, 12, 9};
     offer("permessage-deflate", "permessage-deflate; server_no_context_takeover; client_no_context_takeover; "
@@ -129,35 +130,35 @@ static void test_policy(void)
     server.deflate = &policy;
 }
 
-static bool agrees(fc_deflate_params offered, bool any_bits, const char *value)
+static bool client_accepts(fc_deflate_params offered, bool any_bits, const char *value)
 {
     fc_ws_handshake_options client = {.deflate = &offered, .any_client_bits = any_bits, .accept = ACCEPT};
     fc_ws_handshake h;
     fc_ws_handshake_init(&h, &client);
     field(&h, "sec-websocket-extensions", value);
-    return h.refusal == FC_WS_AGREED && h.has_deflate;
+    return h.refusal == FC_WS_HANDSHAKE_OK && h.has_deflate;
 }
 
-static void test_answers(void)
+static void test_client_rejects_deflate_parameters_outside_offer(void)
 {
     fc_deflate_params plain = FC_DEFLATE_PARAMS, strict = {true, false, 12, 10};
-    CHECK(agrees(plain, true, "permessage-deflate"));
-    CHECK(agrees(plain, true, "permessage-deflate; client_max_window_bits=10; server_max_window_bits=9"));
-    CHECK(agrees(plain, true, "permessage-deflate; server_no_context_takeover; client_no_context_takeover"));
-    CHECK(!agrees(plain, false, "permessage-deflate; client_max_window_bits=10"));
-    CHECK(!agrees(plain, true, "permessage-deflate; client_max_window_bits"));
-    CHECK(!agrees(plain, true, "permessage-deflate; server_max_window_bits"));
-    CHECK(!agrees(plain, true, "permessage-deflate; server_max_window_bits=16"));
-    CHECK(!agrees(plain, true, "permessage-deflate; unknown"));
-    CHECK(!agrees(plain, true, "permessage-deflate, permessage-deflate"));
-    CHECK(!agrees(plain, true, "permessage-deflate, foo"));
-    CHECK(!agrees(plain, true, "permessage-bzip2"));
-    CHECK(agrees(strict, true, NO_TAKEOVER "server_max_window_bits=12"));
-    CHECK(agrees(strict, true, NO_TAKEOVER "server_max_window_bits=8; client_max_window_bits=9"));
-    CHECK(!agrees(strict, true, "permessage-deflate; server_max_window_bits=12"));
-    CHECK(!agrees(strict, true, "permessage-deflate; server_no_context_takeover"));
-    CHECK(!agrees(strict, true, NO_TAKEOVER "server_max_window_bits=13"));
-    CHECK(!agrees(strict, true, NO_TAKEOVER "server_max_window_bits=12; client_max_window_bits=11"));
+    CHECK(client_accepts(plain, true, "permessage-deflate"));
+    CHECK(client_accepts(plain, true, "permessage-deflate; client_max_window_bits=10; server_max_window_bits=9"));
+    CHECK(client_accepts(plain, true, "permessage-deflate; server_no_context_takeover; client_no_context_takeover"));
+    CHECK(!client_accepts(plain, false, "permessage-deflate; client_max_window_bits=10"));
+    CHECK(!client_accepts(plain, true, "permessage-deflate; client_max_window_bits"));
+    CHECK(!client_accepts(plain, true, "permessage-deflate; server_max_window_bits"));
+    CHECK(!client_accepts(plain, true, "permessage-deflate; server_max_window_bits=16"));
+    CHECK(!client_accepts(plain, true, "permessage-deflate; unknown"));
+    CHECK(!client_accepts(plain, true, "permessage-deflate, permessage-deflate"));
+    CHECK(!client_accepts(plain, true, "permessage-deflate, foo"));
+    CHECK(!client_accepts(plain, true, "permessage-bzip2"));
+    CHECK(client_accepts(strict, true, NO_TAKEOVER "server_max_window_bits=12"));
+    CHECK(client_accepts(strict, true, NO_TAKEOVER "server_max_window_bits=8; client_max_window_bits=9"));
+    CHECK(!client_accepts(strict, true, "permessage-deflate; server_max_window_bits=12"));
+    CHECK(!client_accepts(strict, true, "permessage-deflate; server_no_context_takeover"));
+    CHECK(!client_accepts(strict, true, NO_TAKEOVER "server_max_window_bits=13"));
+    CHECK(!client_accepts(strict, true, NO_TAKEOVER "server_max_window_bits=12; client_max_window_bits=11"));
 }
 
 typedef struct pair {
@@ -178,62 +179,63 @@ static const pair request[] = {
     {"sec-websocket-version", "13"},
 };
 
-/* The request with field `without` left out (or replaced) and `more` added. */
-static fc_ws_refusal verdict(int without, pair more, fc_ws_handshake *h)
+/* Validates the sample request without the header at index `without`, and with the header `more` added. */
+static fc_ws_handshake_error validate_request(int without, pair more, fc_ws_handshake *h)
 {
     fc_ws_handshake_init(h, &server);
     for (int i = 0; i < (int)FC_ARRAY_LEN(request); i++)
         if (i != without)
             add(h, request[i]);
     add(h, more);
-    return fc_ws_server_verdict(h, true, 1);
+    return fc_ws_validate_request(h, true, 1);
 }
 
-static void test_requests(void)
+static void test_server_validates_upgrade_request(void)
 {
     fc_ws_handshake h;
     pair none = {0};
-    CHECK(verdict(-1, none, &h) == FC_WS_AGREED && h.protocol.p == NULL && !h.has_deflate);
-    CHECK(fc_ws_server_verdict(&h, false, 1) == FC_WS_NOT_GET);
-    CHECK(fc_ws_server_verdict(&h, true, 0) == FC_WS_OLD_HTTP);
-    CHECK(verdict(1, none, &h) == FC_WS_NO_UPGRADE);
-    CHECK(verdict(2, none, &h) == FC_WS_NO_UPGRADE);
-    CHECK(verdict(1, (pair){"Upgrade", "h2c"}, &h) == FC_WS_NO_UPGRADE);
-    CHECK(verdict(3, none, &h) == FC_WS_BAD_KEY);
-    CHECK(verdict(-1, (pair){"Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ=="}, &h) == FC_WS_BAD_KEY);
-    CHECK(verdict(4, none, &h) == FC_WS_BAD_VERSION);
-    CHECK(verdict(4, (pair){"Sec-WebSocket-Version", "8"}, &h) == FC_WS_BAD_VERSION);
-    CHECK(verdict(4, (pair){"Sec-WebSocket-Version", "8, 13"}, &h) == FC_WS_BAD_VERSION);
-    CHECK(verdict(-1, (pair){"Sec-WebSocket-Version", "13"}, &h) == FC_WS_BAD_VERSION);
-    CHECK(verdict(-1, (pair){"Sec-WebSocket-Protocol", "mqtt, superchat ,chat"}, &h) == FC_WS_AGREED);
+    CHECK(validate_request(-1, none, &h) == FC_WS_HANDSHAKE_OK && h.protocol.p == NULL && !h.has_deflate);
+    CHECK(fc_ws_validate_request(&h, false, 1) == FC_WS_NOT_GET);
+    CHECK(fc_ws_validate_request(&h, true, 0) == FC_WS_OLD_HTTP);
+    CHECK(validate_request(1, none, &h) == FC_WS_NO_UPGRADE);
+    CHECK(validate_request(2, none, &h) == FC_WS_NO_UPGRADE);
+    CHECK(validate_request(1, (pair){"Upgrade", "h2c"}, &h) == FC_WS_NO_UPGRADE);
+    CHECK(validate_request(3, none, &h) == FC_WS_BAD_KEY);
+    CHECK(validate_request(-1, (pair){"Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ=="}, &h) == FC_WS_BAD_KEY);
+    CHECK(validate_request(4, none, &h) == FC_WS_BAD_VERSION);
+    CHECK(validate_request(4, (pair){"Sec-WebSocket-Version", "8"}, &h) == FC_WS_BAD_VERSION);
+    CHECK(validate_request(4, (pair){"Sec-WebSocket-Version", "8, 13"}, &h) == FC_WS_BAD_VERSION);
+    CHECK(validate_request(-1, (pair){"Sec-WebSocket-Version", "13"}, &h) == FC_WS_BAD_VERSION);
+    CHECK(validate_request(-1, (pair){"Sec-WebSocket-Protocol", "mqtt, superchat ,chat"}, &h) == FC_WS_HANDSHAKE_OK);
     CHECK(h.protocol.n == 9 && memcmp(h.protocol.p, "superchat", 9) == 0);
-    CHECK(verdict(-1, (pair){"Sec-WebSocket-Protocol", "Chat"}, &h) == FC_WS_AGREED && h.protocol.p == NULL);
-    CHECK(verdict(-1, (pair){"Sec-WebSocket-Protocol", "a b"}, &h) == FC_WS_BAD_PROTOCOLS);
-    CHECK(verdict(-1, (pair){"Sec-WebSocket-Protocol", ""}, &h) == FC_WS_AGREED && h.protocol.p == NULL);
-    CHECK(verdict(-1, (pair){"Sec-WebSocket-Extensions", ";"}, &h) == FC_WS_BAD_EXTENSIONS);
+    CHECK(validate_request(-1, (pair){"Sec-WebSocket-Protocol", "Chat"}, &h) == FC_WS_HANDSHAKE_OK &&
+          h.protocol.p == NULL);
+    CHECK(validate_request(-1, (pair){"Sec-WebSocket-Protocol", "a b"}, &h) == FC_WS_BAD_PROTOCOLS);
+    CHECK(validate_request(-1, (pair){"Sec-WebSocket-Protocol", ""}, &h) == FC_WS_HANDSHAKE_OK && h.protocol.p == NULL);
+    CHECK(validate_request(-1, (pair){"Sec-WebSocket-Extensions", ";"}, &h) == FC_WS_BAD_EXTENSIONS);
 }
 
-static void test_responses(void)
+static void test_client_validates_upgrade_response(void)
 {
     static const pair response[] = {
         {"Upgrade", "websocket"},
         {"Connection", "Upgrade"},
         {"Sec-WebSocket-Accept", ACCEPT},
     };
-    fc_ws_handshake_options client = {.protocols = spoken, .protocols_len = 2, .accept = ACCEPT};
+    fc_ws_handshake_options client = {.protocols = supported, .protocols_len = 2, .accept = ACCEPT};
     static const struct {
         int without;
         pair more;
-        fc_ws_refusal want;
+        fc_ws_handshake_error want;
     } cases[] = {
-        {-1, {0}, FC_WS_AGREED},
+        {-1, {0}, FC_WS_HANDSHAKE_OK},
         {0, {0}, FC_WS_NO_UPGRADE},
         {1, {0}, FC_WS_NO_UPGRADE},
         {2, {0}, FC_WS_BAD_ACCEPT},
         {2, {"Sec-WebSocket-Accept", "S3pPLMBiTxaQ9kYGzzhZRbK+xOo="}, FC_WS_BAD_ACCEPT},
         {2, {"Sec-WebSocket-Accept", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo"}, FC_WS_BAD_ACCEPT},
         {-1, {"Sec-WebSocket-Accept", ACCEPT}, FC_WS_BAD_ACCEPT},
-        {-1, {"Sec-WebSocket-Protocol", "chat"}, FC_WS_AGREED},
+        {-1, {"Sec-WebSocket-Protocol", "chat"}, FC_WS_HANDSHAKE_OK},
         {-1, {"Sec-WebSocket-Protocol", "chat, superchat"}, FC_WS_BAD_PROTOCOLS},
         {-1, {"Sec-WebSocket-Protocol", "mqtt"}, FC_WS_BAD_PROTOCOLS},
         {-1, {"Sec-WebSocket-Protocol", ""}, FC_WS_BAD_PROTOCOLS},
@@ -246,21 +248,22 @@ static void test_responses(void)
             if (i != cases[c].without)
                 add(&h, response[i]);
         add(&h, cases[c].more);
-        CHECK(fc_ws_client_verdict(&h, 101) == cases[c].want);
-        CHECK(fc_ws_client_verdict(&h, 200) == FC_WS_BAD_STATUS);
+        CHECK(fc_ws_validate_response(&h, 101) == cases[c].want);
+        CHECK(fc_ws_validate_response(&h, 200) == FC_WS_BAD_STATUS);
     }
 }
 
 int main(void)
 {
-    test_accept();
-    test_offers();
-    test_policy();
-    test_answers();
-    test_requests();
-    test_responses();
-    for (int why = 0; why < FC_WS_REFUSAL_COUNT; why++)
-        CHECK(strlen(fc_ws_refusal_name((fc_ws_refusal)why)) > 1 && fc_ws_refusal_status((fc_ws_refusal)why) > 100 &&
-              strlen(fc_ws_refusal_text((fc_ws_refusal)why)) > 5);
+    test_key_and_accept_match_rfc_example();
+    test_server_accepts_first_valid_deflate_offer();
+    test_server_limits_restrict_deflate_offer();
+    test_client_rejects_deflate_parameters_outside_offer();
+    test_server_validates_upgrade_request();
+    test_client_validates_upgrade_response();
+    for (int why = 0; why < FC_WS_HANDSHAKE_ERROR_COUNT; why++)
+        CHECK(strlen(fc_ws_handshake_error_name((fc_ws_handshake_error)why)) > 1 &&
+              fc_ws_handshake_error_status((fc_ws_handshake_error)why) > 100 &&
+              strlen(fc_ws_handshake_error_text((fc_ws_handshake_error)why)) > 5);
     return check_done("test_ws_handshake");
 }

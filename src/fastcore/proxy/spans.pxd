@@ -20,7 +20,7 @@ cdef extern from "fc/shm/records.h" nogil:
 cdef extern from "fc/proto/trace.h" nogil:
     ctypedef struct fc_trace_span:
         uint8_t trace[16]
-        uint64_t span, parent, client, start_ns, end_ns, asked_ns, answered_ns, sent_bytes
+        uint64_t span, parent, client, start_ns, end_ns, upstream_start_ns, upstream_response_ns, sent_bytes
         uint16_t status
         uint8_t tries
         char version[3]

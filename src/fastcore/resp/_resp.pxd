@@ -68,7 +68,7 @@ cdef extern from "fc/proto/resp.h" nogil:
 
     void fc_resp_init(fc_resp_parser *r, const fc_resp_limits *limits)
     void fc_resp_free(fc_resp_parser *r)
-    bint fc_resp_inside(const fc_resp_parser *r)
+    bint fc_resp_in_progress(const fc_resp_parser *r)
     fc_resp_status fc_resp_read(fc_resp_parser *r, const char *p, size_t n, size_t *used, fc_resp_token *tokens,
                                 size_t room, size_t *count)
 
@@ -91,7 +91,7 @@ cdef extern from "fc/proto/resp.h" nogil:
     void fc_resp_request_init(fc_resp_request *request, const fc_resp_request_limits *limits)
     void fc_resp_request_free(fc_resp_request *request)
     int64_t fc_resp_request_parse(fc_resp_request *request, const char *p, size_t n)
-    bint fc_resp_request_inside(const fc_resp_request *request)
+    bint fc_resp_request_in_progress(const fc_resp_request *request)
 
     ctypedef struct fc_resp_out:
         char *p

@@ -138,7 +138,7 @@ cdef class Reader:
         self.check_idle()
         self.busy = True
         self.decode = decode and self.codec != NONE
-        if not fc_resp_inside(&self.parser):
+        if not fc_resp_in_progress(&self.parser):
             self.attributes = None
         while status == FC_RESP_FULL:
             status = fc_resp_read(&self.parser, self.input.data + self.input.pos, self.input.end - self.input.pos,
@@ -177,7 +177,7 @@ cdef class Reader:
 
     def has_data(self):
         """Is there anything that gets() has not returned: bytes, or the beginning of a reply."""
-        return self.input.end > self.input.pos or fc_resp_inside(&self.parser)
+        return self.input.end > self.input.pos or fc_resp_in_progress(&self.parser)
 
     def len(self):
         """Bytes that are not parsed yet."""

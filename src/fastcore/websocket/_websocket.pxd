@@ -13,14 +13,14 @@ cdef extern from "fc/proto/mask.h" nogil:
         FC_MASK_PLAIN
     fc_mask_level fc_mask_best()
     void fc_mask(char *dst, const char *src, size_t n, uint32_t key, fc_mask_level level)
-    uint32_t fc_mask_turn(uint32_t key, uint64_t n)
+    uint32_t fc_mask_rotate(uint32_t key, uint64_t n)
 
 cdef extern from "fc/proto/utf8.h" nogil:
     ctypedef uint8_t fc_utf8
     bint fc_utf8_complete(fc_utf8 state)
     size_t fc_utf8_check(fc_utf8 *state, const char *p, size_t n)
     size_t fc_utf8_ascii(const char *p, size_t n)
-    size_t fc_utf8_cut(const char *p, size_t n)
+    size_t fc_utf8_incomplete_tail(const char *p, size_t n)
 
 cdef extern from "fc/base/grow.h" nogil:
     ctypedef struct fc_grow:
@@ -34,7 +34,7 @@ cdef extern from "fc/base/grow.h" nogil:
     void fc_grow_reset(fc_grow *g, size_t keep)
 
 cdef extern from "fc/proto/deflate.h" nogil:
-    ctypedef enum fc_deflate_answer:
+    ctypedef enum fc_deflate_result:
         FC_DEFLATE_OK
         FC_DEFLATE_NOMEM
     ctypedef struct fc_deflate_options:
@@ -47,8 +47,8 @@ cdef extern from "fc/proto/deflate.h" nogil:
         pass
     fc_deflater *fc_deflater_new(const fc_deflate_options *options)
     void fc_deflater_free(fc_deflater *z)
-    fc_deflate_answer fc_deflater_run(fc_deflater *z, const char *p, size_t n, bint last, fc_grow *out)
-    void fc_deflater_forget(fc_deflater *z)
+    fc_deflate_result fc_deflater_run(fc_deflater *z, const char *p, size_t n, bint last, fc_grow *out)
+    void fc_deflater_reset(fc_deflater *z)
 
 cdef extern from "fc/proto/websocket.h" nogil:
     enum:
@@ -84,7 +84,7 @@ cdef extern from "fc/proto/websocket.h" nogil:
         uint64_t error_at
         uint8_t error
         uint8_t level
-    ctypedef enum fc_ws_answer:
+    ctypedef enum fc_ws_result:
         FC_WS_ERROR
         FC_WS_MORE
         FC_WS_DATA
@@ -101,11 +101,11 @@ cdef extern from "fc/proto/websocket.h" nogil:
         bint last
         bint frame_last
         bint compressed
-    fc_ws_answer fc_ws_next(fc_ws_parser *w, const char *p, size_t n, size_t *used, fc_ws_event *ev)
-    bint fc_ws_take(fc_ws_parser *w, const fc_ws_event *ev, char *dst)
-    fc_ws_answer fc_ws_fail(fc_ws_parser *w, fc_ws_error error, uint64_t at)
+    fc_ws_result fc_ws_next(fc_ws_parser *w, const char *p, size_t n, size_t *used, fc_ws_event *ev)
+    bint fc_ws_unmask(fc_ws_parser *w, const fc_ws_event *ev, char *dst)
+    fc_ws_result fc_ws_fail(fc_ws_parser *w, fc_ws_error error, uint64_t at)
     bint fc_ws_closed(const fc_ws_parser *w)
-    bint fc_ws_between(const fc_ws_parser *w)
+    bint fc_ws_at_boundary(const fc_ws_parser *w)
     bint fc_ws_code_valid(unsigned int code)
     size_t fc_ws_head_size(uint64_t n, bint masked)
     size_t fc_ws_frame_write(char *out, uint8_t byte0, const char *p, size_t n, const uint32_t *mask,
@@ -121,7 +121,7 @@ cdef extern from "fc/proto/ws_reader.h" nogil:
     void fc_ws_reader_init(fc_ws_reader *r, const fc_ws_options *options, const fc_deflate_params *deflate,
                            uint32_t keep_max)
     void fc_ws_reader_free(fc_ws_reader *r)
-    fc_ws_answer fc_ws_read(fc_ws_reader *r, char *p, size_t n, size_t *used, fc_ws_event *ev)
+    fc_ws_result fc_ws_read(fc_ws_reader *r, char *p, size_t n, size_t *used, fc_ws_event *ev)
     bint fc_ws_gather(fc_ws_reader *r, const fc_ws_event *ev)
     void fc_ws_reader_clear(fc_ws_reader *r)
 

@@ -117,7 +117,7 @@ cdef class FrameParser:
     cdef list feed_bytes(self, const char *p, size_t n):
         cdef list events = []
         cdef fc_ws_parser *parser = &self.reader.parser
-        cdef fc_ws_answer answer
+        cdef fc_ws_result answer
         cdef fc_ws_event ev
         cdef size_t used
         cdef object payload
@@ -150,7 +150,7 @@ cdef class FrameParser:
             if ev.opcode == FC_WS_TEXT and self.decode:
                 return self.take_str(ev) if whole else self.take_part(ev)
             payload = PyBytes_FromStringAndSize(NULL, ev.n)
-            return payload if fc_ws_take(&self.reader.parser, ev, PyBytes_AS_STRING(payload)) else None
+            return payload if fc_ws_unmask(&self.reader.parser, ev, PyBytes_AS_STRING(payload)) else None
         if not fc_ws_gather(&self.reader, ev) or (self.assemble and not ev.last):
             return None
         if ev.opcode == FC_WS_TEXT and self.decode:
@@ -166,13 +166,13 @@ cdef class FrameParser:
             return ""
         cdef object text = PyUnicode_New(ev.n, 127)
         cdef char *p = <char *>PyUnicode_DATA(text)
-        if not fc_ws_take(&self.reader.parser, ev, p):
+        if not fc_ws_unmask(&self.reader.parser, ev, p):
             return None
         return text if fc_utf8_ascii(p, ev.n) == ev.n else PyUnicode_DecodeUTF8(p, ev.n, NULL)
 
     cdef object take_part(self, const fc_ws_event *ev):
         cdef bytes part = PyBytes_FromStringAndSize(NULL, ev.n)
-        if not fc_ws_take(&self.reader.parser, ev, PyBytes_AS_STRING(part)):
+        if not fc_ws_unmask(&self.reader.parser, ev, PyBytes_AS_STRING(part)):
             return None
         return self.decoded(PyBytes_AS_STRING(part), ev.n, ev.first, ev.last)
 
@@ -183,7 +183,7 @@ cdef class FrameParser:
         if not first and self.carry:
             joined = self.carry + p[:n]
             p, n = PyBytes_AS_STRING(joined), PyBytes_GET_SIZE(joined)
-        cut = 0 if last else fc_utf8_cut(p, n)
+        cut = 0 if last else fc_utf8_incomplete_tail(p, n)
         self.carry = p[n - cut:n] if cut else b""
         return PyUnicode_DecodeUTF8(p, n - cut, NULL)
 
@@ -203,7 +203,7 @@ cdef class FrameParser:
         self.check_idle()
         if self.reader.parser.error:
             raise self.failure([])
-        if not self.closed and not fc_ws_between(&self.reader.parser):
+        if not self.closed and not fc_ws_at_boundary(&self.reader.parser):
             raise RemoteProtocolError("the peer closed inside a message", name="incomplete", code=1002,
                                       offset=self.reader.parser.at)
 
@@ -220,7 +220,7 @@ cdef class FrameParser:
     # --- for Cython -------------------------------------------------------------------------------------------------
     cdef int feed_in_place(self, char *p, size_t n) except -1:
         cdef fc_ws_parser *parser = &self.reader.parser
-        cdef fc_ws_answer answer
+        cdef fc_ws_result answer
         cdef fc_ws_event ev
         cdef size_t used
         self.check_idle()
@@ -232,7 +232,7 @@ cdef class FrameParser:
                 else:
                     answer = fc_ws_next(parser, p, n, &used, &ev)
                     if answer == FC_WS_DATA and not ev.compressed:
-                        fc_ws_take(parser, &ev, <char *>ev.p)
+                        fc_ws_unmask(parser, &ev, <char *>ev.p)
                     elif answer == FC_WS_DATA and fc_ws_gather(&self.reader, &ev):
                         ev.p, ev.n = self.reader.text.p, self.reader.text.len
                 if answer == FC_WS_ERROR or parser.error:

@@ -132,7 +132,7 @@ def apply_mask(data, mask, *, uint64_t offset=0):
     """`data` (bytes-like) masked or unmasked with the 4 bytes of `mask`, as bytes. offset: of data in its payload."""
     cdef Payload source = Payload(memoryview(data))
     cdef bytes out = PyBytes_FromStringAndSize(NULL, source.n)
-    fc_mask(PyBytes_AS_STRING(out), source.p, source.n, fc_mask_turn(key_of(mask), offset), LEVEL)
+    fc_mask(PyBytes_AS_STRING(out), source.p, source.n, fc_mask_rotate(key_of(mask), offset), LEVEL)
     return out
 
 
@@ -289,7 +289,7 @@ cdef class Encoder:
             return PyBytes_FromStringAndSize(out.p, out.len)
         except BaseException:
             if self.deflater != NULL and not self.open:
-                fc_deflater_forget(self.deflater)
+                fc_deflater_reset(self.deflater)
             raise
         finally:
             fc_grow_reset(&out, 0)
@@ -305,7 +305,7 @@ cdef class Encoder:
         self.check_send(True)
         made = message.frame(self.deflate if compress else None)
         if self.deflater != NULL and PyBytes_AS_STRING(made)[0] & FC_WS_RSV1:
-            fc_deflater_forget(self.deflater)
+            fc_deflater_reset(self.deflater)
         return made
 
     cdef bytes control(self, int opcode, object data):

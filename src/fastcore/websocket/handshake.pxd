@@ -19,8 +19,8 @@ cdef extern from "fc/proto/ws_handshake.h" nogil:
         FC_WS_KEY_SIZE
         FC_WS_ACCEPT_SIZE
         FC_WS_DEFLATE_TEXT_MAX
-    ctypedef enum fc_ws_refusal:
-        FC_WS_AGREED
+    ctypedef enum fc_ws_handshake_error:
+        FC_WS_HANDSHAKE_OK
         FC_WS_NOT_GET
         FC_WS_OLD_HTTP
         FC_WS_NO_UPGRADE
@@ -36,17 +36,17 @@ cdef extern from "fc/proto/ws_handshake.h" nogil:
         fc_slice protocol
         fc_deflate_params deflate
         bint has_deflate
-    const char *fc_ws_refusal_name(fc_ws_refusal why)
-    const char *fc_ws_refusal_text(fc_ws_refusal why)
-    uint16_t fc_ws_refusal_status(fc_ws_refusal why)
+    const char *fc_ws_handshake_error_name(fc_ws_handshake_error why)
+    const char *fc_ws_handshake_error_text(fc_ws_handshake_error why)
+    uint16_t fc_ws_handshake_error_status(fc_ws_handshake_error why)
     void fc_ws_handshake_init(fc_ws_handshake *h, const fc_ws_handshake_options *options)
     void fc_ws_handshake_field(fc_ws_handshake *h, const char *name, size_t name_len, const char *value, size_t n)
-    fc_ws_refusal fc_ws_server_verdict(const fc_ws_handshake *h, bint is_get, unsigned int minor)
-    fc_ws_refusal fc_ws_client_verdict(const fc_ws_handshake *h, unsigned int status)
+    fc_ws_handshake_error fc_ws_validate_request(const fc_ws_handshake *h, bint is_get, unsigned int minor)
+    fc_ws_handshake_error fc_ws_validate_response(const fc_ws_handshake *h, unsigned int status)
     bint fc_ws_key_valid(const char *key, size_t n)
     void fc_ws_accept(const char *key, char *out)
     void fc_ws_key_write(const uint8_t *nonce, char *out)
-    size_t fc_ws_deflate_answer(const fc_ws_handshake *h, char *out)
+    size_t fc_ws_deflate_response(const fc_ws_handshake *h, char *out)
     size_t fc_ws_deflate_offer(const fc_ws_handshake_options *options, char *out)
     bint fc_ws_token(const char *p, size_t n)
 

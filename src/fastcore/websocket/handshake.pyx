@@ -108,14 +108,14 @@ class HandshakeError(Exception):
         self.headers = headers
 
 
-cdef object refused(fc_ws_refusal why):
+cdef object refused(fc_ws_handshake_error why):
     headers = []
     if why == FC_WS_NOT_GET:
         headers.append((b"Allow", b"GET"))
     elif why == FC_WS_NO_UPGRADE or why == FC_WS_BAD_VERSION:  # RFC 9110 15.5.22: 426 names what to upgrade to
         headers += [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"), (b"Sec-WebSocket-Version", b"13")]
-    return HandshakeError(fc_ws_refusal_text(why).decode(), name=fc_ws_refusal_name(why).decode(),
-                          status=fc_ws_refusal_status(why), headers=headers)
+    return HandshakeError(fc_ws_handshake_error_text(why).decode(), name=fc_ws_handshake_error_name(why).decode(),
+                          status=fc_ws_handshake_error_status(why), headers=headers)
 
 
 cdef bytes octets(object text):
@@ -203,8 +203,8 @@ def server_handshake(str method not None, headers, *, str http_version not None=
     kept = show(&h, &options, headers)
     if http_version not in ("1.0", "1.1"):
         raise ValueError(f"http_version is {http_version!r}; it is 1.0 or 1.1")
-    cdef fc_ws_refusal why = fc_ws_server_verdict(&h, method == "GET", http_version == "1.1")
-    if why != FC_WS_AGREED:
+    cdef fc_ws_handshake_error why = fc_ws_validate_request(&h, method == "GET", http_version == "1.1")
+    if why != FC_WS_HANDSHAKE_OK:
         raise refused(why)
     fc_ws_accept(h.key.p, accept)
     answer = [(b"Upgrade", b"websocket"), (b"Connection", b"Upgrade"),
@@ -212,7 +212,7 @@ def server_handshake(str method not None, headers, *, str http_version not None=
     if h.protocol.p != NULL:
         answer.append((b"Sec-WebSocket-Protocol", h.protocol.p[:h.protocol.n]))
     if h.has_deflate:
-        answer.append((b"Sec-WebSocket-Extensions", text[:fc_ws_deflate_answer(&h, text)]))
+        answer.append((b"Sec-WebSocket-Extensions", text[:fc_ws_deflate_response(&h, text)]))
     return finished(&h, answer)
 
 
@@ -263,8 +263,8 @@ def client_handshake(key, int status, headers, *, protocols=(), Deflate deflate=
     options.accept = accept
     options.any_client_bits = True
     kept = show(&h, &options, headers)
-    cdef fc_ws_refusal why = fc_ws_client_verdict(&h, status if 0 <= status <= 999 else 0)
-    if why != FC_WS_AGREED:
+    cdef fc_ws_handshake_error why = fc_ws_validate_response(&h, status if 0 <= status <= 999 else 0)
+    if why != FC_WS_HANDSHAKE_OK:
         error = refused(why)
         error.headers = []
         raise error

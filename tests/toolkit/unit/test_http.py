@@ -280,7 +280,7 @@ def test_tunnels_pause() -> None:
 
 
 def test_limits_are_settings() -> None:
-    with pytest.raises(RemoteProtocolError, match="larger than the limit") as caught:
+    with pytest.raises(RemoteProtocolError, match="header section exceeds the size limit") as caught:
         RequestParser(max_head_bytes=len(GET) - 1).feed(GET)
     assert caught.value.status == 431
     assert RequestParser(max_head_bytes=len(GET)).parse_head(GET) is not None

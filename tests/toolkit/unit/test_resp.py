@@ -136,7 +136,7 @@ def test_protocol_errors_stay() -> None:
     reader.feed(b"+OK\r\n*2\r\n:1\r\nx")
     assert reader.gets() == b"OK"
     for _ in range(2):
-        with pytest.raises(resp.ProtocolError, match=r"no type begins.*byte 13"):
+        with pytest.raises(resp.ProtocolError, match=r"unexpected type byte.*byte 13"):
             reader.gets()
         reader.feed(b"+OK\r\n")
         assert reader.len() == 0

@@ -1,7 +1,4 @@
-/* fc/kv/args.h - arguments of commands as Redis reads them.
- *
- * Thread and process safety: pure functions.
- */
+/* Parsing of Redis command arguments. All functions are thread-safe. */
 #ifndef FC_KV_ARGS_H
 #define FC_KV_ARGS_H
 
@@ -12,13 +9,13 @@
 
 #include "fc/base/base.h"
 
-/* In any case. */
+/* Returns whether `text` equals `word`, ignoring case. */
 static inline bool fc_arg_is(fc_slice text, const char *word)
 {
     return strlen(word) == text.n && !strncasecmp(text.p, word, text.n);
 }
 
-/* All of it a number of 64 bits, without blanks or a plus. */
+/* Parses all of `text` as a signed 64-bit integer. Returns false on failure, including a leading space or plus sign. */
 static inline bool fc_arg_number(fc_slice text, int64_t *v)
 {
     char digits[24], *end;

@@ -1,35 +1,32 @@
-/* fc/kv/keyspace.h - keys and values as Redis knows them, in memory: strings, hashes, lists, sets, sorted
- * sets, streams without groups.
+/* An in-memory keyspace with the Redis data types: strings, hashes, lists, sets, sorted sets and streams (without
+ * consumer groups).
  *
- * A keyspace is a state machine: it opens no socket and no file, and looks at no clock and no chance. The same commands
- * in the same order with the same fc_call make the same keyspace everywhere, so it can be what a replicated log decides
- * (fc/raft/raft.h), and a test can compare it with a real Redis. Whoever owns it parses requests, orders writes, keeps
- * the log, and sends replies.
+ * A keyspace is a deterministic state machine. It performs no I/O, and commands take time and randomness from fc_call.
+ * It can therefore be driven by a replicated log (fc/raft/raft.h) and tested against a real Redis. The owner parses
+ * requests, orders and logs writes, and sends replies.
  *
  *     const fc_command *c = fc_command_find(args[0]);
- *     const char *wrong = fc_command_check(c, argc);      the error to answer, or NULL
- *     fc_keyspace_run(k, c, args, argc, &call, &out);     adds exactly one reply to out
+ *     const char *error = fc_command_check(c, argc);      the error reply, or NULL
+ *     fc_keyspace_run(k, c, args, argc, &call, &out);     appends exactly one reply to out
  *
- * Invariants
- *  1. One reply a command, an error included. A command that fails has changed nothing.
- *  2. A key whose time is over is not there, for reads and writes alike, whenever its memory is given back.
- *  3. A key's version is call->index of the last command that changed it, a missing key's is 0. So the same version
- *     means the same value, and a transaction that finds all its versions again could have read them just now.
- *  4. Nothing takes longer than what it was asked for: tables grow and shrink step by step.
- *  5. What a command does to keys depends on the commands before it and on fc_call alone. Order in a hash table does
- *     not count: only SCAN and its kin, KEYS and RANDOMKEY show it, and they only read. What is chosen by call->chance
- *     for good (SPOP) is chosen by a place in an order that all copies share. One thing is the processor's: INCRBYFLOAT
- *     and HINCRBYFLOAT count in its long doubles, as in Redis, so all copies run on one kind (x86-64, or another).
+ * Invariants:
+ *  1. Each command produces one reply, which may be an error. A failed command changes nothing.
+ *  2. An expired key is invisible to reads and writes, whether or not its memory has been freed.
+ *  3. A key's version is the call->index of the last command that changed it, or 0 if the key is missing. An unchanged
+ *  version implies an unchanged value, so transactions can validate their reads by version.
+ *  4. Tables resize incrementally, so no command pays for a full rehash.
+ *  5. The effect of a command depends only on earlier commands and on fc_call. Hash table order is visible only to
+ *  read-only commands (the SCAN family, KEYS, RANDOMKEY). SPOP picks an index in an order that all replicas share.
+ *  INCRBYFLOAT and HINCRBYFLOAT use long double, as in Redis, so all replicas must have the same CPU architecture.
  *  6. Replicas free expired keys at different times. A command is therefore rejected for lack of memory only if the
- *     unexpired keys exceed a limit in fc_call. Their size must depend on the commands alone: a change to the
- * accounting is a change to the log format.
+ *  unexpired keys exceed a limit in fc_call. Their size must depend on the commands alone: a change to the accounting
+ *  is a change to the log format.
  *
- * Time: the keyspace's time is that of the last write, or of fc_keyspace_set_time. Keys that have expired by then are
- * gone for good, even if the time later moves back. A read may be ahead of that time. It treats the keys that expire in
+ * Time: the keyspace's time is that of the last write, or of fc_keyspace_set_time. Keys that have expired by then stay
+ * expired, even if the time later moves back. A read may be ahead of that time. It treats the keys that expire in
  * between as missing but does not remove them, because a write with an earlier timestamp may still follow.
  *
- * Thread safety: one owner.
- */
+ * A keyspace is not thread-safe. */
 #ifndef FC_KV_KEYSPACE_H
 #define FC_KV_KEYSPACE_H
 
@@ -39,8 +36,8 @@
 typedef struct fc_keyspace fc_keyspace;
 
 typedef struct fc_keyspace_options {
-    uint64_t memory_max; /* bytes, for fc_keyspace_full; 0: any */
-    uint64_t seed[2];    /* of the hash tables: a secret. With the same one on all copies a SCAN may go on at another */
+    uint64_t memory_max; /* Threshold of fc_keyspace_full, in bytes; 0 means no limit. */
+    uint64_t seed[2];    /* Secret hash seed. SCAN cursors are portable between replicas that share it. */
 } fc_keyspace_options;
 
 /* Limits on the size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM error. */
@@ -50,87 +47,97 @@ typedef struct fc_memory_limits {
         hard; /* A command that can add far more than its arguments (SETRANGE, COPY, ...STORE) must stay within it. */
 } fc_memory_limits;
 
-/* What a command may know besides its arguments. */
+/* The context of a command: all its inputs other than the arguments. */
 typedef struct fc_call {
-    uint64_t now_ms;   /* since 1970; of a write as the leader stamped it */
-    uint64_t chance;   /* for SPOP, RANDOMKEY, SRANDMEMBER ...: the leader's, the same for each copy */
-    uint64_t index;    /* of the log, from 1; grows with each write (those of one transaction may share it) */
-    bool waited;       /* a command that BLOCKS is asked once more: keys of another type than it wants do not count */
-    uint64_t clock_ms; /* Of a read: the current time for TTL replies and key listings, if it is later than now_ms. */
+    uint64_t now_ms; /* Unix time. For a write, the timestamp that the leader assigned. */
+    uint64_t seed;   /* Seed for SPOP, RANDOMKEY etc. Chosen by the leader; equal on all replicas. */
+    /* Log index, starting at 1. Increases with each write; the writes of one transaction may share it. */
+    uint64_t index;
+    bool waited;       /* A blocked command is being retried, so keys of the wrong type are skipped. */
+    uint64_t clock_ms; /* For reads: the current time for TTL replies and key listings, if it is later than now_ms. */
     fc_memory_limits memory;
 } fc_call;
 
-#define FC_STRING_MAX (512u << 20) /* bytes of a string value (Redis: proto-max-bulk-len) */
+#define FC_STRING_MAX (512u << 20) /* Maximum string length in bytes (Redis: proto-max-bulk-len). */
 
 enum { /* fc_command.flags */
        FC_COMMAND_READS = 1,
        FC_COMMAND_WRITES = 2,
-       FC_COMMAND_GROWS = 4,    /* to be refused when memory is full */
-       FC_COMMAND_BLOCKS = 8,   /* may have to wait: see fc_keyspace_ops */
-       FC_COMMAND_ALL = 16,     /* of the whole keyspace: has no keys (DBSIZE, SCAN, FLUSHALL) */
+       FC_COMMAND_GROWS = 4,    /* Rejected when the memory limit is exceeded. */
+       FC_COMMAND_BLOCKS = 8,   /* May block the client; see fc_keyspace_ops. */
+       FC_COMMAND_ALL = 16,     /* Operates on the whole keyspace (DBSIZE, SCAN, FLUSHALL). */
        FC_COMMAND_COSTLY = 32,  /* a write whose work is bounded neither by its arguments nor by what it removes */
        FC_COMMAND_SCRIPT = 128, /* Uses the server's Lua interpreter. No command of the keyspace does. */
 };
 
 typedef struct fc_command {
     const char *name; /* lower case */
-    int16_t arity;    /* with the name; negative: at least so many */
+    int16_t arity;    /* Argument count including the name; -N means at least N. */
     uint16_t flags;
-    int16_t first_key, last_key, key_step; /* as in COMMAND; 0: none */
+    int16_t first_key, last_key, key_step; /* Key positions as in Redis COMMAND; 0 if there are none. */
     int (*run)(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
-    const char *summary; /* COMMAND DOCS */
-    const char *syntax;  /* behind the name, as cext/kv/server/commands/syntax.c reads it; NULL: nothing */
-    const char *group;   /* string, hash, list, set, sorted-set, stream, generic */
-    const char *since;   /* of Redis; fastcore's own: "fastcore" */
-    int16_t count_at;    /* the argument that says how many keys follow it (ZUNION: 1, ZUNIONSTORE: 2); 0: none does */
-    const char *key_behind;  /* a word behind which another key stands (SORT: "store"); NULL: there is none */
-    const char *keys_behind; /* a word behind which keys are the first half (XREAD: "streams"); NULL: there are none */
+    const char *summary; /* Description for COMMAND DOCS. */
+    /* Argument syntax, parsed by cext/kv/server/commands/syntax.c; NULL if there are no arguments. */
+    const char *syntax;
+    const char *group;       /* string, hash, list, set, sorted-set, stream, generic */
+    const char *since;       /* Redis version that added the command, or "fastcore". */
+    int16_t count_at;        /* Index of the numkeys argument (ZUNION: 1), or 0. */
+    const char *key_keyword; /* Keyword that precedes an extra key (SORT: "store"), or NULL. */
+    /* Keyword after which the first half of the arguments are keys (XREAD: "streams"), or NULL. */
+    const char *keys_keyword;
 } fc_command;
 
-/* By name, in any case. NULL: there is none. */
+/* Looks up a command by case-insensitive name. Returns NULL if it is unknown. */
 const fc_command *fc_command_find(fc_slice name);
-/* All of them, in order of their names. */
+/* Returns a static array of all commands, sorted by name, and stores its length in *count. */
 const fc_command *const *fc_commands(uint32_t *count);
-/* The error to answer for so many arguments, or NULL: right. Static text for the command's life. */
+/* Returns NULL if `argc` matches the command's arity, otherwise a static error message. */
 const char *fc_command_check(const fc_command *c, uint32_t argc);
-/* Positions of keys among args, also where their number is an argument (ZUNION). How many, at most `room`;
- * -1: wrong. */
-int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t room);
+/* Stores the indexes of the key arguments in `at`, up to `capacity` of them. Returns their number, or -1 if the numkeys
+ * argument is invalid. */
+int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);
 
+/* Creates an empty keyspace, to be freed with fc_keyspace_free. Aborts if memory is exhausted. */
 fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options);
 void fc_keyspace_free(fc_keyspace *k);
 
-/* 0; or 1: a command that BLOCKS has nothing to give yet, has answered nothing and changed nothing. */
+/* Executes a command, appends its reply to `out` and returns 0. Returns 1, without a reply or any change, if the
+ * command must block. */
 int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc, const fc_call *call,
                     fc_resp_out *out);
-/* Is there more than memory_max? Then commands that GROW are answered with FC_KEYSPACE_FULL, before they are logged. */
+/* Returns whether memory use exceeds memory_max. The caller should then reject FC_COMMAND_GROWS commands with
+ * FC_KEYSPACE_FULL before logging them. */
 bool fc_keyspace_full(const fc_keyspace *k);
 #define FC_KEYSPACE_FULL "OOM command not allowed when used memory > 'maxmemory'."
 /* Estimate the bytes that a COSTLY command would scan or allocate if it ran now. */
 uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc);
-/* Has the processor fetch what commands on these keys are going to need. Of a pipeline, some 16 keys together: they
- * wait for memory once instead of one after the other. */
-void fc_keyspace_warm(const fc_keyspace *k, const fc_slice *keys, uint32_t count);
-/* GET alone, without all that: the value, or NULL. For the hot path. Valid until the next write. -1: not a string. */
+/* Prefetches the entries of `keys` into the CPU cache. Pass about 16 keys of a pipeline so that their cache misses
+ * overlap. */
+void fc_keyspace_prefetch(const fc_keyspace *k, const fc_slice *keys, uint32_t count);
+/* Performs GET without command dispatch. *value is valid until the next write; value->p is NULL if the key is missing.
+ * Returns 0, or -1 if the key does not hold a string. */
 int fc_keyspace_get(fc_keyspace *k, fc_slice key, uint64_t now_ms, fc_slice *value);
 
+/* Returns the log index of the key's last change, or 0 if the key is missing. */
 uint64_t fc_keyspace_version(fc_keyspace *k, fc_slice key, uint64_t now_ms);
-/* Is there what a command that BLOCKS wants, under one of its keys? Of a stream, any: what is new is the command's to
- * say. */
-bool fc_keyspace_suits(fc_keyspace *k, const fc_command *c, fc_slice key, uint64_t now_ms);
-/* A stream's last ID, which XREAD calls "$"; "0-0" if there is none. How many bytes. */
+/* Returns whether `key` holds the type that the blocking command `c` waits for. Does not check whether a stream has new
+ * entries. */
+bool fc_keyspace_type_matches(fc_keyspace *k, const fc_command *c, fc_slice key, uint64_t now_ms);
 #define FC_STREAM_ID_TEXT_MAX 42u
+/* Writes a stream's last ID ("$" in XREAD) to `out`, or "0-0" if the key is not a stream. Returns the length. */
 size_t fc_keyspace_last_id(fc_keyspace *k, fc_slice key, uint64_t now_ms, char out[FC_STREAM_ID_TEXT_MAX]);
-/* All keys there are at that time, until `each` returns false. It must not change any. */
+/* Calls `each` for every key that exists at `now_ms`, until it returns false. The callback must not modify the
+ * keyspace. */
 void fc_keyspace_each_key(fc_keyspace *k, uint64_t now_ms, bool (*each)(void *ctx, fc_slice key), void *ctx);
-/* Of the last write, also after fc_keyspace_load: what the log has behind it is to be run again. */
+/* Returns the log index of the last write. After fc_keyspace_load, log replay must resume after this index. */
 uint64_t fc_keyspace_index(const fc_keyspace *k);
 
 typedef struct fc_keyspace_ops {
-    /* A list or sorted set that was empty has something, or a stream has more: who waits for it may try again. Called
-     * after the command. */
+    /* Called after a command creates a list or sorted set or appends to a stream, so that clients blocked on `key` can
+     * retry. */
     void (*ready)(void *owner, fc_slice key);
 } fc_keyspace_ops;
+/* Registers callbacks. `ops` is borrowed, and `owner` is passed to each callback. */
 void fc_keyspace_listen(fc_keyspace *k, const fc_keyspace_ops *ops, void *owner);
 
 typedef struct fc_keyspace_stats {
@@ -146,9 +153,8 @@ uint64_t fc_keyspace_next_expiry(const fc_keyspace *k);
 /* Return whether the key exists at the keyspace's time, but has expired by `clock_ms`. */
 bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms);
 
-/* Give back the memory of keys whose time is over, and of what was dropped at once, for at most budget_ns. How many
- * keys. now_ms: a time before which no write will be stamped any more: that of the last one, or the clock when it
- * stamps. */
+/* Frees expired keys and lazily deleted values for about `budget_ns`. Returns the number of expired keys removed. No
+ * later write may have a timestamp before `now_ms`. */
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns);
 
 /* --- trials ------------------------------------------------------------------------------------------------------- */
@@ -166,31 +172,34 @@ typedef struct fc_trial_stats {
 } fc_trial_stats;
 fc_trial_stats fc_keyspace_trial_stats(const fc_keyspace *k);
 
-/* --- copies ------------------------------------------------------------------------------------------------------- */
+/* --- snapshots ---------------------------------------------------------------------------------------------------- */
 
-/* A copy of all as it is now, made piece by piece while commands go on: what they change is written first, and waits in
- * memory until it is asked for. One at a time, begun between two transactions. 0, or -1: there is one already. */
-int fc_keyspace_copy_begin(fc_keyspace *k);
-/* Adds about `bytes` of it to `out`. 1: there is more; 0: that was all; negative: no memory. */
-int fc_keyspace_copy_next(fc_keyspace *k, size_t bytes, fc_grow *out);
-void fc_keyspace_copy_end(fc_keyspace *k); /* also to give it up */
+/* Starts an incremental point-in-time snapshot. Call it between transactions. Commands may continue: keys are
+ * serialized to a buffer before they change. Returns 0, or -1 if a snapshot, checksum or trial is running. */
+int fc_keyspace_snapshot_begin(fc_keyspace *k);
+/* Appends about `bytes` of the snapshot to `out`. Returns 1 if more remains, 0 when done, or -1 if `out` cannot
+ * grow. */
+int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out);
+void fc_keyspace_snapshot_end(fc_keyspace *k); /* Finishes or cancels the snapshot. */
 /* Starts a checksum of the keys that exist at now_ms. It does not depend on hash seeds, encodings or lazy expiry. It
- * takes the place of a snapshot: -1 if either is running, and fc_keyspace_copy_end must end it. */
+ * takes the place of a snapshot: -1 if either is running, and fc_keyspace_snapshot_end must end it. */
 int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms);
 /* Hashes about `bytes` of data. Returns true if there is more; otherwise sets *checksum. */
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum);
-/* So many keys are about to come into an empty one: its table need not grow step by step. */
-void fc_keyspace_expect(fc_keyspace *k, uint64_t keys);
-/* Pieces in their order make the same keyspace again, in an empty one, with versions and time. 0, or -1: they are
- * damaged. *used: how far they were sound. Pieces are whole as copy_next gave them, or several of them together. */
+/* Presizes the table for `keys` keys. Does nothing unless the keyspace is empty. */
+void fc_keyspace_reserve(fc_keyspace *k, uint64_t keys);
+/* Loads one or more whole chunks from fc_keyspace_snapshot_next, restoring keys, versions and time. Chunks must be
+ * loaded in order, starting with an empty keyspace. Returns 0, or -1 if the data is corrupt. *used receives the length
+ * of the valid prefix. */
 int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used);
-/* Tells the loader that pieces are missing here. A large value that may be incomplete is then left out. */
+/* Notifies the loader that snapshot chunks are missing at this point. A large value that may be incomplete is then
+ * skipped. */
 void fc_keyspace_load_gap(fc_keyspace *k);
 
-/* One of the commands that make a key: how many arguments, and these as requests have them behind their number. */
+/* Receives one command that recreates `key`. `args` holds `argc` RESP bulk strings, without the array header. */
 typedef void (*fc_keyspace_command_fn)(void *owner, fc_slice key, uint32_t argc, fc_slice args);
-/* All keys leave, each as commands in their order. So pieces of a copy can be turned into requests one by one, each
- * loaded and taken out again. */
-void fc_keyspace_unload(fc_keyspace *k, fc_keyspace_command_fn command, void *owner);
+/* Emits the commands that recreate each key, then empties the keyspace. Alternating with fc_keyspace_load converts a
+ * snapshot to commands one chunk at a time. */
+void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *owner);
 
 #endif

@@ -1,10 +1,8 @@
-/* fc/proto/chunked.h - the chunked transfer coding (RFC 9112 7.1), incremental and without copies.
+/* An incremental, zero-copy decoder for the chunked transfer coding (RFC 9112 7.1).
  *
- * The decoder is a few words of state; it is shown successive pieces of the body and points at the data inside them.
- * Strict: hex digits only, CRLF only (no bare LF: errata 7633), sizes that fit 63 bits. Extensions are bounded and
- * dropped, never forwarded. The trailer section is not decoded here: after FC_CHUNK_LAST, give the bytes that follow to
- * fc_http1_parse_trailers.
- */
+ * Parsing is strict: sizes must be hex digits that fit in 63 bits, and lines must end in CRLF (errata 7633). Chunk
+ * extensions are limited in length and discarded. After FC_CHUNK_LAST, pass the remaining bytes to
+ * fc_http1_parse_trailers. */
 #ifndef FC_PROTO_CHUNKED_H
 #define FC_PROTO_CHUNKED_H
 
@@ -13,28 +11,28 @@
 typedef struct fc_chunked {
     uint64_t left;      /* data bytes left in the current chunk */
     uint32_t ext_bytes; /* extension bytes seen in this chunk line; 0 right after a data chunk */
-    uint32_t ext_max;   /* bound on them, per chunk line: a setting with a reason (CVE-2023-39326 class) */
+    uint32_t ext_max;   /* Maximum extension bytes per chunk line (see CVE-2023-39326). */
     uint8_t state;
-    uint8_t digits; /* of the size so far, leading zeros included: at most 16 */
+    uint8_t digits; /* Size digits read, including leading zeros; at most 16. */
 } fc_chunked;
 
 typedef enum fc_chunk {
     FC_CHUNK_ERROR = -1,
     FC_CHUNK_MORE = 0, /* all n bytes used; more are needed */
-    FC_CHUNK_DATA = 1, /* *data points at decoded bytes inside p; call again with what follows *used */
-    FC_CHUNK_LAST = 2, /* the zero chunk and its CRLF are behind; the trailer section begins at p + *used */
+    FC_CHUNK_DATA = 1, /* *data points into the input. Call again at p + *used. */
+    FC_CHUNK_LAST = 2, /* The last chunk was consumed. Trailers start at p + *used. */
 } fc_chunk;
 
-#define FC_CHUNK_EXT_MAX 256 /* default for ext_max: nobody uses extensions; room for a signature is enough */
+#define FC_CHUNK_EXT_MAX 256 /* Default for ext_max; enough for a chunk signature. */
 
 void fc_chunked_init(fc_chunked *d, uint32_t ext_max);
 
-/* Look at p[0..n). *used is how many bytes were consumed (framing and data); after an error it is the place of the
- * offending byte. An error and the end stay: further calls repeat them and use nothing. */
+/* Decodes from p[0..n). *used receives the number of bytes consumed or, on error, the offset of the invalid byte. After
+ * an error or the last chunk, further calls return the same result and consume nothing. */
 fc_chunk fc_chunked_next(fc_chunked *d, const char *p, size_t n, size_t *used, fc_slice *data);
 
-/* Write "<hex>\r\n" for a chunk of n bytes to out (room for FC_CHUNK_HEAD_MAX); returns its length. */
 #define FC_CHUNK_HEAD_MAX 18
+/* Writes the size line of an n-byte chunk and returns its length. `out` must hold FC_CHUNK_HEAD_MAX bytes. */
 size_t fc_chunk_head(char *out, uint64_t n);
 
 #endif

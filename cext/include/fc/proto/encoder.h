@@ -1,9 +1,7 @@
-/* fc/proto/encoder.h - content codings (RFC 9110 8.4.1): gzip by zlib, br (RFC 7932) by libbrotli, piece by piece.
+/* Streaming compression for HTTP content codings (RFC 9110 8.4.1), and Accept-Encoding negotiation (12.5.3).
  *
- * An encoder takes input and gives output in steps, so that its owner decides about buffers. Memory: gzip about 270 KB,
- * br about 1 MB at quality 4 and more above; who runs many bounds their number. Which coding a client may be sent is
- * decided here, too (12.5.3). Belongs to one thread.
- */
+ * The caller supplies the buffers. A gzip encoder uses about 270 KB, and a br (RFC 7932) encoder about 1 MB at quality
+ * 4, so callers should limit their number. Encoders are not thread-safe. */
 #ifndef FC_PROTO_ENCODER_H
 #define FC_PROTO_ENCODER_H
 
@@ -11,35 +9,34 @@
 
 typedef enum fc_coding { FC_CODING_IDENTITY, FC_CODING_GZIP, FC_CODING_BR, FC_CODING_COUNT } fc_coding;
 
-/* As it stands in Content-Encoding; "" for identity. */
+/* Returns the Content-Encoding token, or "" for identity. */
 const char *fc_coding_name(fc_coding coding);
 
 typedef struct fc_encoder fc_encoder;
 
 typedef enum fc_encode_op {
-    FC_ENCODE_MORE,  /* more will come: output may wait */
-    FC_ENCODE_FLUSH, /* all that came so far can be decoded from what is put out */
+    FC_ENCODE_MORE,  /* More input follows; output may be buffered. */
+    FC_ENCODE_FLUSH, /* Emit enough output to decode all input so far. */
     FC_ENCODE_END,
 } fc_encode_op;
 
-/* level: gzip 1..9, br 0..11. NULL: no memory. */
+/* Creates an encoder. `level` is 1 to 9 for gzip and 0 to 11 for br. Returns NULL if out of memory. */
 fc_encoder *fc_encoder_new(fc_coding coding, int level);
 void fc_encoder_free(fc_encoder *e);
-/* Moves *p, *n past what was taken and *out, *room past what was put out. True: there is more to put out; call again
- * with fresh room and the same op. False: all of *n was taken, and the op is done. */
-bool fc_encoder_step(fc_encoder *e, const char **p, size_t *n, char **out, size_t *room, fc_encode_op op);
+/* Compresses input, advancing *p and *out and reducing *n and *capacity. Returns true if it must be called again with
+ * more output space and the same `op`. */
+bool fc_encoder_step(fc_encoder *e, const char **p, size_t *n, char **out, size_t *capacity, fc_encode_op op);
 
-/* What Accept-Encoding says of one coding, over several fields: q in thousandths for gzip, br, identity and the rest.
- */
+/* The quality values, in thousandths, from a request's Accept-Encoding headers. `rest` is the value for "*". */
 typedef struct fc_accept_coding {
     uint16_t q[FC_CODING_COUNT], rest;
-    bool said[FC_CODING_COUNT], has_rest, any;
+    bool listed[FC_CODING_COUNT], has_rest, any;
 } fc_accept_coding;
 
-/* One value of Accept-Encoding, after those before it. What cannot be read says nothing. */
+/* Merges one Accept-Encoding value into `a`, which must start zeroed. Malformed members are ignored. */
 void fc_accept_coding_read(fc_accept_coding *a, fc_slice value);
-/* The best of the codings allowed (bits 1 << fc_coding); with the same q that with the greater number. Without any
- * field, and where identity is as good as all of them, IDENTITY. */
+/* Returns the client's preferred coding among `allowed` (a mask of 1 << fc_coding); br wins a tie with gzip. Returns
+ * identity if there was no header or no coding ranks above identity. */
 fc_coding fc_accept_coding_best(const fc_accept_coding *a, uint32_t allowed);
 
 #endif

@@ -1,17 +1,11 @@
-/* fc/proto/http1.h - HTTP/1.1 message heads: one call, spans out, nothing allocated.
+/* An HTTP/1.1 message head parser that does not allocate.
  *
- * Contract (the shape of picohttpparser's): the caller keeps the bytes received so far in one contiguous buffer and
- * calls the parser again with more of them until it stops answering FC_HTTP1_PARTIAL. Results are spans (offset,
- * length) into that buffer, so the buffer may move between calls and after. `last_len` is the length at the previous
- * call on the same message (0 on the first): it makes a peer that drips one byte at a time cost one look per byte and
- * not one parse.
+ * As with picohttpparser, the caller accumulates input in one buffer and calls the parser until the result is not
+ * FC_HTTP1_PARTIAL. Results are spans (offset, length), so the buffer may move. `last_len` is the buffer length at the
+ * previous call for this message, or 0. It avoids a full parse per byte when a peer sends slowly.
  *
- * Strict by RFC 9112 and RFC 9110: what two implementations could read differently is refused, never repaired. Every
- * leniency is a flag, all off by default. Reads never go past buf + len, which the tests prove with guard pages.
- *
- * Thread and process safety: pure functions; the SIMD dispatch is decided by the compiler's ifunc-free CPU check and
- * holds no mutable state that matters.
- */
+ * Parsing strictly follows RFC 9112 and RFC 9110: ambiguous input is rejected, never repaired. Each leniency is a flag
+ * that is off by default. The parser never reads past buf + len. All functions are thread-safe. */
 #ifndef FC_PROTO_HTTP1_H
 #define FC_PROTO_HTTP1_H
 
@@ -19,56 +13,54 @@
 
 #include "fc/base/base.h"
 
-/* --- leniencies ------------------------------------------------------------------------------------------------- */
+/* --- leniencies --------------------------------------------------------------------------------------------------- */
 #define FC_HTTP1_LENIENT_BARE_LF 0x01u /* LF alone ends a line (RFC 9112 2.2 MAY; but errata 7633) */
-#define FC_HTTP1_LENIENT_OBS_FOLD                                                                             \
-    0x02u                                         /* obs-fold is replaced by spaces (RFC 9112 5.2), in place: \
-                                                   * the only case in which the buffer must be writable */
+/* Replace obs-fold with spaces in place (RFC 9112 5.2). Only this flag needs a writable buffer. */
+#define FC_HTTP1_LENIENT_OBS_FOLD 0x02u
 #define FC_HTTP1_LENIENT_SPACE_BEFORE_COLON 0x04u /* responses only (RFC 9112 5.1): the space is dropped */
-#define FC_HTTP1_LENIENT_TARGET_BYTES                                                                                 \
-    0x08u                                      /* in a request target bytes over 0x7F, '"', '<', '>' and, before '?', \
-                                                * also \ ^ ` { }, as some old clients send */
+/* Accept bytes over 0x7F, '"', '<' and '>' in a target, and \ ^ ` { } in its path, as some old clients send. */
+#define FC_HTTP1_LENIENT_TARGET_BYTES 0x08u
 #define FC_HTTP1_LENIENT_REPEATED_LENGTH 0x10u /* several Content-Length fields or list members that all agree */
 #define FC_HTTP1_LENIENT_MISSING_HOST 0x20u    /* an HTTP/1.1 request without Host, or with an empty one */
 #define FC_HTTP1_LENIENT_NO_REASON_SPACE 0x40u /* "HTTP/1.1 200" CRLF: no space after the status (RFC 9112 4) */
 #define FC_HTTP1_NO_SIMD 0x80000000u           /* not a leniency: scan without vector instructions */
 
-/* --- answers ---------------------------------------------------------------------------------------------------- */
+/* --- results ------------------------------------------------------------------------------------------------------ */
 #define FC_HTTP1_PARTIAL (-2)
-#define FC_HTTP1_ERROR (-1) /* head->error says what, head->error_at where */
+#define FC_HTTP1_ERROR (-1) /* See head->error and head->error_at. */
 
 typedef enum fc_http1_error {
     FC_HTTP1_OK = 0,
     FC_HTTP1_BAD_METHOD,
     FC_HTTP1_BAD_TARGET,
     FC_HTTP1_BAD_VERSION,         /* not HTTP/d.d at all */
-    FC_HTTP1_UNSUPPORTED_VERSION, /* well formed, but not 1.0 or 1.1: answer 505 */
-    FC_HTTP1_BAD_STATUS,          /* not 100 to 599, or a 101 that does not say to what it switches */
+    FC_HTTP1_UNSUPPORTED_VERSION, /* Well-formed, but not 1.0 or 1.1 (status 505). */
+    FC_HTTP1_BAD_STATUS,          /* Not 100 to 599, or a 101 without upgrade headers. */
     FC_HTTP1_BAD_REASON,
     FC_HTTP1_BAD_LINE_END,    /* bare CR or bare LF */
     FC_HTTP1_BAD_FIELD_NAME,  /* empty, not a token, space before the colon */
     FC_HTTP1_BAD_FIELD_VALUE, /* control character */
     FC_HTTP1_OBS_FOLD,
     FC_HTTP1_BAD_HOST,           /* missing on 1.1, repeated, or not a host[:port] */
-    FC_HTTP1_BAD_LENGTH,         /* not 1*DIGIT, over 18 digits, repeated, over 0 in CONNECT, 1xx or 204 */
-    FC_HTTP1_BAD_CODING,         /* malformed, repeated, in 1.0, CONNECT, 1xx or 204, chunked not last or twice */
-    FC_HTTP1_UNSUPPORTED_CODING, /* a coding other than chunked: answer 501 */
-    FC_HTTP1_LENGTH_AND_CODING,  /* both framings in one message: smuggling-shaped */
-    FC_HTTP1_HEAD_TOO_LARGE,     /* answer 431 */
-    FC_HTTP1_TARGET_TOO_LONG,    /* answer 414 */
-    FC_HTTP1_TOO_MANY_FIELDS,    /* answer 431 */
+    FC_HTTP1_BAD_LENGTH,         /* Not 1 to 18 digits, repeated, or nonzero in CONNECT, 1xx or 204. */
+    FC_HTTP1_BAD_CODING,         /* Malformed, repeated, chunked not last, or used in HTTP/1.0, CONNECT, 1xx or 204. */
+    FC_HTTP1_UNSUPPORTED_CODING, /* A coding other than chunked (status 501). */
+    FC_HTTP1_LENGTH_AND_CODING,  /* Both headers are present, a request smuggling risk. */
+    FC_HTTP1_HEAD_TOO_LARGE,     /* status 431 */
+    FC_HTTP1_TARGET_TOO_LONG,    /* status 414 */
+    FC_HTTP1_TOO_MANY_FIELDS,    /* status 431 */
     FC_HTTP1_BAD_CHUNK,          /* used by fc/proto/chunked.h */
-    FC_HTTP1_BAD_EXPECT,         /* an expectation other than 100-continue: answer 417 */
+    FC_HTTP1_BAD_EXPECT,         /* An expectation other than 100-continue (status 417). */
 } fc_http1_error;
 
-/* One English phrase per error, for problem answers and exceptions. Never NULL. */
+/* Returns a static description of the error. Never returns NULL. */
 const char *fc_http1_error_text(fc_http1_error error);
-/* The status a server answers this error with: 400, 414, 417, 431, 501 or 505. */
+/* Returns the response status for the error: 400, 414, 417, 431, 501 or 505. */
 int fc_http1_error_status(fc_http1_error error);
 
-/* --- vocabulary ------------------------------------------------------------------------------------------------- */
+/* --- known methods and headers ------------------------------------------------------------------------------------ */
 typedef enum fc_http_method {
-    FC_METHOD_OTHER = 0, /* a token we have no name for; see the span */
+    FC_METHOD_OTHER = 0, /* An extension method; see fc_http1_head.method. */
     FC_METHOD_GET,
     FC_METHOD_HEAD,
     FC_METHOD_POST,
@@ -118,10 +110,10 @@ typedef enum fc_http_field {
     FC_FIELD_COUNT
 } fc_http_field;
 
-/* The identity of a field name, any letter case. */
+/* Returns the ID of a case-insensitive header name, or FC_FIELD_OTHER. */
 fc_http_field fc_http_field_id(const char *name, size_t len);
 fc_http_method fc_http_method_id(const char *name, size_t len);
-/* Upper-case name of a known method; "" for FC_METHOD_OTHER. */
+/* Returns the upper-case name of a method, or "" for FC_METHOD_OTHER. */
 const char *fc_http_method_name(fc_http_method method);
 
 typedef struct fc_http1_field {
@@ -146,65 +138,66 @@ typedef enum fc_http1_target {
 
 typedef struct fc_http1_limits {
     uint32_t flags;          /* FC_HTTP1_LENIENT_*, FC_HTTP1_NO_SIMD */
-    uint32_t head_bytes_max; /* start line + fields; beyond it HEAD_TOO_LARGE even while partial */
+    uint32_t head_bytes_max; /* Limit for the start line and headers, enforced even on a partial head. */
     uint32_t target_bytes_max;
 } fc_http1_limits;
 
 typedef struct fc_http1_head {
-    /* in: where fields go, and how many there is room for */
+    /* Input: the caller's array for header fields, and its capacity. */
     fc_http1_field *fields;
     uint32_t fields_max;
-    /* out */
+    /* Output. */
     uint32_t fields_len;
-    fc_span method;    /* requests */
-    fc_span target;    /* requests: as sent */
-    fc_span path;      /* requests: the path part. "/" for an absolute target without one, but empty for OPTIONS of
-                        * such a target, which is forwarded as "*" (RFC 9112 3.2.4); empty for CONNECT */
-    fc_span query;     /* requests: after '?', without it; has_query tells "" from absent */
-    fc_span authority; /* requests: host[:port] that counts: the target's if absolute or CONNECT, else Host's value.
-                        * Empty only in 1.0 requests and under LENIENT_MISSING_HOST */
-    fc_span reason;    /* responses */
+    fc_span method; /* Requests only. */
+    fc_span target; /* The raw request target. */
+    /* The request path. An absolute target without a path yields "/", or an empty span for OPTIONS, which is forwarded
+     * as "*" (RFC 9112 3.2.4). Empty for CONNECT. */
+    fc_span path;
+    fc_span query; /* The query without '?'. has_query distinguishes empty from absent. */
+    /* The effective host[:port]: from an absolute or CONNECT target, otherwise from Host. Empty only in HTTP/1.0
+     * requests or with LENIENT_MISSING_HOST. */
+    fc_span authority;
+    fc_span reason;          /* Responses only. */
     uint64_t content_length; /* as declared; also on HEAD and 304 responses, where framing is NONE */
-    uint16_t status;         /* responses */
+    uint16_t status;         /* Responses only. */
     uint8_t method_id;       /* fc_http_method */
     uint8_t target_form;     /* fc_http1_target */
     uint8_t minor;           /* HTTP/1.minor: 0 or 1 */
     uint8_t framing;         /* fc_http1_framing */
     bool has_query;
     bool has_length;       /* a Content-Length was present */
-    bool keep_alive;       /* may the connection be used again, by version and Connection */
+    bool keep_alive;       /* The version and Connection header allow connection reuse. */
     bool expect_continue;  /* requests, 1.1 only */
     bool te_trailers;      /* requests: TE: trailers */
     bool has_upgrade;      /* Connection: upgrade together with an Upgrade field */
     bool connection_names; /* Connection lists something besides close, keep-alive, upgrade and TE */
     uint8_t error;         /* fc_http1_error */
-    uint32_t error_at;     /* offset of the offending byte; 0 where something is missing, or no content allowed */
+    uint32_t error_at;     /* Offset of the invalid byte; 0 for a missing header or a forbidden body. */
 } fc_http1_head;
 
-/* Parse a request head at buf[0..len). Returns its length in bytes including the empty line (> 0), FC_HTTP1_PARTIAL or
- * FC_HTTP1_ERROR. At most one empty line (CRLF) before the request line is skipped (RFC 9112 2.2).
- * Framing and Host rules are applied here: a head that comes back > 0 has exactly one reading.
+/* Parses a request head in buf[0..len) and validates its framing and Host. Returns its length including the empty line,
+ * FC_HTTP1_PARTIAL or FC_HTTP1_ERROR. One empty line before the request line is skipped (RFC 9112 2.2).
  *
- * Invariants, for all three parsers
- *   1. The answer depends on the first min(len, head_bytes_max) bytes only, and errors are found in the order of the
- *      bytes: once some length gives an answer other than PARTIAL, every longer one gives the same.
- *   2. With last_len > 0 the answer may stay PARTIAL where last_len = 0 would already give an error, but only until the
- *      next line feed or until head_bytes_max is reached; a complete head is never missed.
- *   3. All spans of a complete head lie within its length. */
+ * Invariants of all three parsers:
+ *  1. The result depends only on the first min(len, head_bytes_max) bytes. Errors are detected in byte order, so more
+ *  input never changes a result other than PARTIAL.
+ *  2. With last_len > 0, an error may be delayed until the next line feed or head_bytes_max. A complete head is never
+ *  missed.
+ *  3. All spans of a complete head lie within its length. */
 int fc_http1_parse_request(const char *buf, size_t len, size_t last_len, const fc_http1_limits *limits,
                            fc_http1_head *head);
 
-/* The same for a response; `request_method` decides framing (HEAD: none, CONNECT 2xx: none). */
+/* Parses a response head, with the same results as fc_http1_parse_request. `request_method` is needed because responses
+ * to HEAD, and 2xx responses to CONNECT, have no body. */
 int fc_http1_parse_response(const char *buf, size_t len, size_t last_len, const fc_http1_limits *limits,
                             fc_http_method request_method, fc_http1_head *head);
 
-/* The trailer section after a last chunk: field lines up to and including the empty line; no framing rules.
- * Fields that frame, route or authenticate (RFC 9110 6.5.1) come back with their id so that the caller can drop them.
- */
+/* Parses the trailer section after the last chunk, including its empty line. Framing, routing and authentication fields
+ * (RFC 9110 6.5.1) are returned with their IDs, so that the caller can drop them. */
 int fc_http1_parse_trailers(const char *buf, size_t len, size_t last_len, const fc_http1_limits *limits,
                             fc_http1_head *head);
 
-/* Case-insensitive: does the comma-separated list value contain this token? */
+/* Returns whether a comma-separated list contains `token`, ignoring case. */
 bool fc_http_list_has(const char *value, size_t len, const char *token, size_t token_len);
 
 #endif

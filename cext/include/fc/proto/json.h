@@ -1,17 +1,11 @@
-/* fc/proto/json.h - JSON as it stands in a text: where values begin and end, by RFC 8259. Nothing is copied or
- * converted.
+/* A validating, zero-copy JSON scanner (RFC 8259) for callers that forward most of a document unchanged.
  *
- * For who hands a text on and reads little of it. Everything that is passed over has been checked, so what was taken as
- * a value here is one for every other parser: no trailing commas, no leading zeros, no control characters in strings,
- * no half of a surrogate pair. But that the text is UTF-8 is the caller's to know (fc/proto/utf8.h).
+ * It rejects trailing commas, leading zeros, control characters in strings and unpaired surrogates. It also rejects
+ * numbers that might overflow a double, because parsers disagree about them. The caller must validate UTF-8
+ * (fc/proto/utf8.h).
  *
- * Every function takes where it is to start and where the text ends, and returns behind what it read, or NULL:
- * malformed, cut short, or nested deeper than FC_JSON_DEPTH_MAX. Blanks before a value are passed over, those behind it
- * are not. Numbers that a double may not hold (1e999, or a thousand digits) are refused as well: no parser agrees with
- * the next about them.
- *
- * Thread safety: pure functions.
- */
+ * Each function skips leading whitespace and returns the end of the text that it consumed. It returns NULL if the input
+ * is malformed, truncated or nested deeper than FC_JSON_DEPTH_MAX. All functions are thread-safe. */
 #ifndef FC_PROTO_JSON_H
 #define FC_PROTO_JSON_H
 
@@ -19,22 +13,21 @@
 
 #define FC_JSON_DEPTH_MAX 512u
 
-/* Behind blanks; never NULL. */
-static inline const char *fc_json_blanks(const char *p, const char *end)
+/* Skips whitespace. Never returns NULL. */
+static inline const char *fc_json_skip_space(const char *p, const char *end)
 {
     while (p < end && (*p == ' ' || *p == '\n' || *p == '\r' || *p == '\t'))
         p++;
     return p;
 }
 
-/* Any value; its text, from its first byte to its last, becomes *value. */
+/* Scans one value of any type and stores its raw text in *value. */
 const char *fc_json_value(const char *p, const char *end, fc_slice *value);
 
-/* Whoever walks an array or an object: begins behind its opening bracket, with first = true. Each call gives one
- * element, or member, and is called again with what it returned. *value.p is NULL when the closing bracket was passed.
- */
+/* Scans the next array element. Start after the opening bracket with `first` set, then continue from each returned
+ * pointer. value->p is NULL once the closing bracket has been consumed. */
 const char *fc_json_element(const char *p, const char *end, bool first, fc_slice *value);
-/* *name is the text between the quotes, escapes as they stand. */
+/* Scans the next object member, like fc_json_element. *name excludes the quotes and is not unescaped. */
 const char *fc_json_member(const char *p, const char *end, bool first, fc_slice *name, fc_slice *value);
 
 #endif

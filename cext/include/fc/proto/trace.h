@@ -1,13 +1,10 @@
-/* fc/proto/trace.h - where a request stands in a trace: the W3C Trace Context field `traceparent`, read and written,
- * and the record of a finished exchange.
+/* Parsing and formatting of the W3C `traceparent` header, and the span record of a proxied request.
  *
- *    00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01
- *    |  trace id                          parent id        flags (1: sampled)
- *    version
+ *     00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01
+ *     version, trace ID, parent ID, flags (1: sampled)
  *
- * Read as the specification says (Trace Context, section 3.2): lower-case digits only, version ff and ids of zeros are
- * none, later versions are read as far as this form goes. No memory, no state.
- */
+ * Parsing follows Trace Context section 3.2: hex digits must be lower case, version ff and all-zero IDs are invalid,
+ * and extra fields of later versions are ignored. The functions are stateless and do not allocate. */
 #ifndef FC_PROTO_TRACE_H
 #define FC_PROTO_TRACE_H
 
@@ -19,31 +16,33 @@
 
 typedef struct fc_trace {
     uint8_t id[16];
-    uint64_t span;   /* ours; as big-endian bytes on the wire. Never 0 in a trace */
-    uint64_t parent; /* whoever asked us; 0: nobody did, the trace begins here */
-    uint64_t client; /* our question to the upstream, which is the upstream's parent; 0: none yet */
+    uint64_t span;   /* Server span ID, big-endian on the wire. Nonzero when tracing. */
+    uint64_t parent; /* The caller's span ID, or 0 for a root span. */
+    uint64_t client; /* Span ID of the upstream request, or 0 if none was sent. */
     bool sampled;
 } fc_trace;
 
-/* The ids and the flag of a field's value, into id, parent and sampled. False: it is none, and nothing was written. */
+/* Parses a header value into `id`, `parent` and `sampled`. Returns false, leaving `trace` unchanged, if it is
+ * invalid. */
 bool fc_traceparent_read(fc_trace *trace, fc_slice value);
-/* FC_TRACEPARENT_LEN bytes: a child of `span`. */
+/* Writes a header value of FC_TRACEPARENT_LEN bytes with `span` as the parent ID. */
 void fc_traceparent_write(const fc_trace *trace, uint64_t span, char *out);
-/* 32 lower-case digits. */
+/* Writes the trace ID as 32 lower-case hex digits, without a terminator. */
 void fc_trace_id_write(const uint8_t id[16], char *out);
 
-/* --- what is left of an exchange, for an exporter ----------------------------------------------------------------- */
+/* --- span records for exporters ----------------------------------------------------------------------------------- */
 
-/* Texts end with 0 and are cut to fit. Times are nanoseconds since 1970. */
+/* A finished request. Strings are NUL-terminated and truncated to fit. Times are Unix nanoseconds. */
 typedef struct fc_trace_span {
     uint8_t trace[16];
-    uint64_t span, parent, client;  /* as in fc_trace; client 0: no upstream was asked */
-    uint64_t start_ns, end_ns;      /* of the exchange */
-    uint64_t asked_ns, answered_ns; /* of the last try at an upstream, and its answer's head; 0: none */
+    uint64_t span, parent, client; /* As in fc_trace. */
+    uint64_t start_ns, end_ns;     /* Start and end of the request. */
+    uint64_t upstream_start_ns,
+        upstream_response_ns; /* Start of the last upstream attempt and arrival of its response head, or 0. */
     uint64_t sent_bytes;
-    uint16_t status; /* 0: none was sent */
-    uint8_t tries;   /* times the request was sent */
-    char version[3]; /* of HTTP: 1.0, 1.1, 2.0 */
+    uint16_t status; /* 0 if no response was sent. */
+    uint8_t tries;   /* Number of upstream attempts. */
+    char version[3]; /* HTTP version: 1.0, 1.1 or 2.0. */
     bool secure, cached;
     char method[18], error[32], route[64], upstream[64], endpoint[64], host[64], client_address[46], path[130];
 } fc_trace_span;

@@ -1,33 +1,28 @@
-/* fc/proto/utf8.h - is this UTF-8 (RFC 3629), in pieces, told at the earliest byte that cannot be.
+/* Incremental UTF-8 validation (RFC 3629) that reports the first invalid byte.
  *
- * Runs of ASCII are skipped 64 bytes at a time. The rest goes through a state machine of nine states held in one word
- * per byte value, so that a step is a load that depends on nothing and a shift (Per Vognsen's arrangement): a cycle or
- * two for each byte, whatever the script. Overlong forms, surrogates and code points over U+10FFFF are refused at their
- * second byte, which is where they become impossible.
+ * ASCII is skipped 64 bytes at a time. Other bytes go through a nine-state shift-based DFA (Per Vognsen's technique),
+ * at one or two cycles per byte. Overlong forms, surrogates and code points above U+10FFFF are rejected by their second
+ * byte.
  *
- * Invariants
- *   1. The answer does not depend on how the bytes were cut into pieces.
- *   2. After an error the state is spent: start again from 0.
- *
- * Thread safety: pure functions; the state is the caller's.
- */
+ * The result does not depend on how the input is split. After an error, reset the state to 0. The caller owns all
+ * state, so the functions are thread-safe. */
 #ifndef FC_PROTO_UTF8_H
 #define FC_PROTO_UTF8_H
 
 #include "fc/base/base.h"
 
-/* 0 at the beginning, and again wherever a character ends. */
+/* Validator state; 0 at the start and at each character boundary. */
 typedef uint8_t fc_utf8;
 
 static inline bool fc_utf8_complete(fc_utf8 state) { return state == 0; }
 
-/* Position of the first byte that no valid text could hold there, or n. */
+/* Validates the next n bytes. Returns the offset of the first invalid byte, or n. */
 size_t fc_utf8_check(fc_utf8 *state, const char *p, size_t n);
 
-/* Bytes in p[0..n) before the first one that is not ASCII. */
+/* Returns the length of the ASCII prefix of p[0..n). */
 size_t fc_utf8_ascii(const char *p, size_t n);
 
-/* How many bytes at the end of p[0..n), valid text as far as it goes, begin a character that is not complete: 0-3. */
-size_t fc_utf8_cut(const char *p, size_t n);
+/* Returns the length (0 to 3) of an incomplete character at the end of otherwise valid UTF-8. */
+size_t fc_utf8_incomplete_tail(const char *p, size_t n);
 
 #endif

@@ -24,7 +24,7 @@ void kvs_reply_null_array(fc_resp_out *out) { fc_resp_put_null_array(out); }
 static bool can_serve(const client *c, fc_slice key)
 {
     const blocked_state *w = c->blocked;
-    return !c->conn.peer_closed && fc_keyspace_suits(w->shard->keyspace, w->command, key, kvs_clock_ms(c->s));
+    return !c->conn.peer_closed && fc_keyspace_type_matches(w->shard->keyspace, w->command, key, kvs_clock_ms(c->s));
 }
 
 /* Returns whether the blocked command consumes nothing, so that one write can serve all such clients. */
@@ -45,10 +45,10 @@ bool kvs_keys_missing(shard *sh, const fc_command *command, const fc_slice *args
 static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     int64_t ms = 0;
-    for (uint32_t i = 1; command->keys_behind && !arg_is(args[i], command->keys_behind); i += 2)
+    for (uint32_t i = 1; command->keys_keyword && !arg_is(args[i], command->keys_keyword); i += 2)
         if (arg_is(args[i], "block"))
             arg_number(args[i + 1], &ms);
-    if (command->keys_behind)
+    if (command->keys_keyword)
         return (uint64_t)ms;
     fc_slice text = args[command->count_at > 0 ? 1 : argc - 1];
     char digits[64];
@@ -98,7 +98,7 @@ void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice 
         kvs_client_close_after_reply(c);
         return;
     }
-    if (command->keys_behind && keys < (int)KEYS_MAX)
+    if (command->keys_keyword && keys < (int)KEYS_MAX)
         resolve_last_ids(sh, at, (uint32_t)keys, args, ids);
     blocked_state *w = calloc(1, sizeof *w);
     if (w) {

@@ -25,7 +25,7 @@ static void put_flags(fc_resp_out *out, const fc_command *c)
     uint32_t count = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
         count += (c->flags & words[i].flag) != 0;
-    bool movable = c->count_at > 0 || c->key_behind || c->keys_behind || c == &kvs_once_command;
+    bool movable = c->count_at > 0 || c->key_keyword || c->keys_keyword || c == &kvs_once_command;
     bool pubsub = c->group && !strcmp(c->group, "pubsub"); /* redis-py uses this flag to route by channel. */
     fc_resp_put_aggregate(out, FC_RESP_SET, count + movable + pubsub);
     for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)

@@ -14,7 +14,7 @@ int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, u
 /* Returns whether the command has at most one key, always at position first_key. */
 static inline bool has_fixed_key(const fc_command *c)
 {
-    return c->first_key == c->last_key && !c->count_at && !c->key_behind && !c->keys_behind && c != &kvs_once_command;
+    return c->first_key == c->last_key && !c->count_at && !c->key_keyword && !c->keys_keyword && c != &kvs_once_command;
 }
 const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc); /* The error, or NULL if valid. */
 void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call);

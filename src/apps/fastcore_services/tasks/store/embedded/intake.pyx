@@ -30,7 +30,7 @@ from fastcore.wal cimport fc_slice
 
 
 cdef extern from "fc/proto/json.h" nogil:
-    const char *fc_json_blanks(const char *p, const char *end)
+    const char *fc_json_skip_space(const char *p, const char *end)
     const char *fc_json_value(const char *p, const char *end, fc_slice *value)
 
 
@@ -81,10 +81,10 @@ cdef class Intake:
             text = texts[index]
             p = PyBytes_AS_STRING(text)
             end = p + PyBytes_GET_SIZE(text)
-            p = self.read(fc_json_blanks(p, end), end)
+            p = self.read(fc_json_skip_space(p, end), end)
             if p == NULL:
                 slow_path.append(index)
-            elif fc_json_blanks(p, end) != end:
+            elif fc_json_skip_space(p, end) != end:
                 self.n -= 1
                 slow_path.append(index)
         cdef dict added = self.enqueue(now)
@@ -104,10 +104,10 @@ cdef class Intake:
         cdef list slow_path = []
         cdef size_t index = 0
         self.n = 0
-        p = fc_json_blanks(p, end)
+        p = fc_json_skip_space(p, end)
         if p == end or p[0] != c"[":
             return None
-        p = fc_json_blanks(p + 1, end)
+        p = fc_json_skip_space(p + 1, end)
         while p != end and (index > 0 or p[0] != c"]"):
             next = self.read(p, end)
             if next == NULL:
@@ -116,11 +116,11 @@ cdef class Intake:
                     return None
                 slow_path.append((index, PyBytes_FromStringAndSize(other.p, other.n)))
             index += 1
-            p = fc_json_blanks(next, end)
+            p = fc_json_skip_space(next, end)
             if p == end or p[0] != c",":
                 break
-            p = fc_json_blanks(p + 1, end)
-        if p == end or p[0] != c"]" or fc_json_blanks(p + 1, end) != end or index > max_jobs:
+            p = fc_json_skip_space(p + 1, end)
+        if p == end or p[0] != c"]" or fc_json_skip_space(p + 1, end) != end or index > max_jobs:
             return None
         cdef dict added = self.enqueue(now)
         return None if added is None else (added, slow_path)
