@@ -111,6 +111,7 @@ def test_store_is_readable_after_installing_its_compression_library(
         refused = run(*words)
         assert refused.returncode == 2 and "install liblz4.so.1 and libzstd.so.1" in refused.stderr
         assert "damaged" not in refused.stdout + refused.stderr
+        assert "corrupt" not in refused.stdout + refused.stderr
 
     unloadable.unlink()
     assert [run(*words).returncode for words in commands] == [0] * len(commands)

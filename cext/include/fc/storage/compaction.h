@@ -130,6 +130,7 @@ fc_compaction *fc_compaction_open(const fc_source *sources, size_t n, const fc_r
 /* Process about `bytes` bytes of input. Returns 1 if more remains, 0 once all outputs are synced (the caller must still
  * sync the directory), or a sticky error. */
 int fc_compaction_step(fc_compaction *c, uint64_t bytes);
+/* Set *out to the output tables created so far and return their count. */
 size_t fc_compaction_outputs(const fc_compaction *c, const fc_compaction_output **out);
 void fc_compaction_get_counts(const fc_compaction *c, fc_compaction_counts *out);
 /* Free the compaction. If it failed or was aborted, the caller must delete the files listed by fc_compaction_outputs.

@@ -101,6 +101,7 @@ static inline int fc_disk_list(fc_disk *d, const char *dir, fc_disk_name_fn fn, 
 {
     return d->ops->list(d, dir, fn, ctx);
 }
+/* Make changes to the entries of `dir` durable. Pass "" for the root. */
 static inline int fc_disk_sync_dir(fc_disk *d, const char *dir) { return d->ops->sync_dir(d, dir); }
 /* Lock the file `name` exclusively, creating it if missing. fc_file_close or process exit releases the lock. Returns
  * -EAGAIN if it is already locked, even by this process. */

@@ -37,6 +37,7 @@ size_t fc_level_find(const fc_level *l, fc_slice user);
 int fc_level_get(const fc_level *l, const fc_lookup *lookup, fc_found *out);
 /* Create an iterator over the level. Returns NULL if out of memory. */
 fc_iter *fc_level_iter(const fc_level *l, const fc_read_options *read_options);
+/* Find the level's newest range tombstone that covers `key` at `snapshot`. */
 void fc_level_cover(const fc_level *l, fc_slice key, uint64_t snapshot, fc_range_cover *out);
 
 /* Merging iterator */

@@ -45,6 +45,7 @@ void fc_range_set_cover(const fc_range_set *s, fc_slice key, uint64_t snapshot, 
 /* Combine two lookup results for one key into `c`: keep the newer tombstone and intersect the intervals. */
 void fc_range_cover_combine(fc_range_cover *c, const fc_range_cover *other);
 
+/* Return whether the cached lookup result `c` is also valid for `key`. */
 static inline bool fc_range_cover_contains(const fc_range_cover *c, fc_slice key)
 {
     return c->known && (c->from_open || fc_key_compare(c->from, key) <= 0) &&

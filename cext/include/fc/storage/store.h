@@ -132,6 +132,7 @@ typedef struct fc_batch {
 
 /* Add a put to the batch. `expires_ms` is the expiry in Unix milliseconds, or 0 for none. */
 void fc_batch_put(fc_batch *b, uint32_t keyspace, fc_slice key, fc_slice value, uint64_t expires_ms);
+/* Add a deletion of `key` to the batch. */
 void fc_batch_delete(fc_batch *b, uint32_t keyspace, fc_slice key);
 /* Add a deletion of [begin, end) to the batch. An empty `end` is unbounded and is resolved at write time to a key after
  * all existing keys. The largest possible key (FC_KEY_MAX bytes of 0xFF) is therefore reserved. */
@@ -139,7 +140,9 @@ void fc_batch_delete_range(fc_batch *b, uint32_t keyspace, fc_slice begin, fc_sl
 /* Add a precondition: `key` must have this fc_value.version, or be absent if `version` is 0. Preconditions are checked
  * before any of the batch's operations are applied. */
 void fc_batch_expect(fc_batch *b, uint32_t keyspace, fc_slice key, uint64_t version);
+/* Append the operations and preconditions of `other` to `b`. */
 void fc_batch_append(fc_batch *b, const fc_batch *other);
+/* Empty the batch and clear its error, keeping its buffers. */
 void fc_batch_clear(fc_batch *b);
 void fc_batch_free(fc_batch *b);
 /* A decoded batch operation. */
@@ -180,6 +183,7 @@ typedef struct fc_snapshot fc_snapshot;
 
 /* Take a snapshot of all keyspaces, or return NULL if out of memory. Free it with fc_snapshot_release. */
 fc_snapshot *fc_store_snapshot(fc_store *s);
+/* Free a snapshot, which may be NULL. */
 void fc_snapshot_release(fc_snapshot *snapshot);
 uint64_t fc_snapshot_seq(const fc_snapshot *snapshot);
 
@@ -204,7 +208,9 @@ int fc_read_begin(fc_store *s, uint32_t keyspace, const fc_snapshot *snapshot, f
 /* Look up `key`. Returns 1 if found, 0 if not, or an error (FC_EWOULDREAD if `memory_only` is set and disk I/O is
  * needed). */
 int fc_read_get(fc_read *r, fc_slice key, bool memory_only, fc_value *out);
+/* Release the block that backs a value. */
 void fc_value_release(fc_value *v);
+/* Release the version pinned by fc_read_begin. */
 void fc_read_end(fc_read *r);
 
 typedef struct fc_scan fc_scan;
@@ -217,6 +223,7 @@ typedef struct fc_scan_options {
     uint32_t skip_max;     /* Entries that one call may skip before FC_VIEW_ESKIPPED. 0 is unlimited. */
 } fc_scan_options;
 
+/* Open a scan of a keyspace. Returns 0, FC_STORE_ENOKEYSPACE or -ENOMEM. Free it with fc_scan_close. */
 int fc_scan_open(fc_store *s, uint32_t keyspace, const fc_scan_options *options, fc_scan **out);
 void fc_scan_close(fc_scan *scan);
 /* Set whether the scan fails with FC_EWOULDREAD instead of blocking on disk I/O. It can be resumed afterwards. */
@@ -259,10 +266,12 @@ typedef struct fc_store_stats {
 } fc_store_stats;
 
 void fc_store_get_stats(fc_store *s, fc_store_stats *out);
+/* Get a keyspace's statistics. Returns 0 or FC_STORE_ENOKEYSPACE. */
 int fc_store_get_keyspace_stats(fc_store *s, uint32_t keyspace, fc_store_keyspace_stats *out);
 /* Estimate the size of the table data in [begin, end), without disk I/O. */
 uint64_t fc_store_bytes_between(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice end);
 
+/* Return the message for a storage error or a negative errno value. */
 const char *fc_store_strerror(int error);
 
 #endif

@@ -88,15 +88,18 @@ typedef struct fc_store_repair_report {
     bool manifest_lost, log_replaced;
 } fc_store_repair_report;
 
+/* Start repairing a closed store. Returns 0, FC_STORE_EMISSING, FC_STORE_ELOCKED or another error. */
 int fc_store_repair_open(fc_disk *disk, fc_store_repair **out);
 /* Run one step of the repair. Returns 1 if more remains, 0 when done, or an error. After an error, run repair again. */
 int fc_store_repair_step(fc_store_repair *r);
 void fc_store_repair_get_report(const fc_store_repair *r, fc_store_repair_report *out);
+/* Set *out to the losses found so far and return their count. */
 size_t fc_store_repair_losses(const fc_store_repair *r, const fc_store_loss **out);
 /* Get the name of the keyspace `id`. Returns false if it is unknown. */
 bool fc_store_repair_keyspace(const fc_store_repair *r, uint32_t id, fc_slice *name);
 /* Set *out to the names of the files moved to "lost" and return their count. */
 size_t fc_store_repair_moved(const fc_store_repair *r, const char *const **out);
+/* Free the repair and release the lock file. Deletes its output tables if it did not commit. */
 void fc_store_repair_close(fc_store_repair *r);
 
 #endif

@@ -91,6 +91,7 @@ int fc_table_add_range(fc_table_writer *w, const fc_range *range);
 uint64_t fc_table_writer_bytes(const fc_table_writer *w);
 /* Write the last block, metadata and footer. Slices in `properties` (optional) are valid until the writer is closed. */
 int fc_table_finish(fc_table_writer *w, fc_table_properties *properties);
+/* Sync the table file. Returns 0, -EINVAL before fc_table_finish, or the sticky error. */
 int fc_table_writer_sync(fc_table_writer *w);
 /* Close the file, finished or not, and free the writer. */
 void fc_table_writer_close(fc_table_writer *w);
@@ -134,6 +135,7 @@ typedef struct fc_table_check {
  * FC_TABLE_ECORRUPT, verification can continue unless check->done is set. To see each corruption, call
  * fc_table_clear_damage between calls; this requires exclusive access to the table. */
 int fc_table_verify(fc_table *t, fc_table_check *check);
+/* Clear the recorded corruption, so that fc_table_damage reports the next one. */
 void fc_table_clear_damage(fc_table *t);
 
 const char *fc_table_strerror(int error);

@@ -173,6 +173,7 @@ typedef struct fc_wal_watch {
 
 #define FC_WAL_NOTHING UINT64_MAX
 
+/* Register an unarmed watch. The caller owns it and must keep it valid until fc_wal_watch_remove. */
 void fc_wal_watch_add(fc_wal *w, fc_wal_watch *watch);
 void fc_wal_watch_remove(fc_wal *w, fc_wal_watch *watch);
 /* Arm the watch for `pos`, unless it is armed for a lower position. Returns false without arming it if fc_wal_state
