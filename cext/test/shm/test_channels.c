@@ -80,7 +80,7 @@ static void test_history_retains_latest_publications_until_reset(void)
     fc_channels_position position;
     CHECK(fc_channels_lookup(&fx.c, S("news"), NOW, &position) == 0 && position.epoch == 0 && position.offset == 0);
     /* Without history or subscribers, no channel is created. */
-    CHECK(publish(&fx.c, S("silent"), S("nobody"), 0).epoch == 0);
+    CHECK(publish(&fx.c, S("silent"), S("unread"), 0).epoch == 0);
     static const fc_slice payloads[] = {S("one"), S("two"), S("three"), S("four"), S("five")};
     for (uint32_t i = 0; i < 5; i++) {
         position = publish(&fx.c, S("news"), payloads[i], HISTORY);
@@ -93,7 +93,7 @@ static void test_history_retains_latest_publications_until_reset(void)
     CHECK(fc_channels_reset_history(&fx.c, S("news"), NOW) == 0);
     CHECK(fc_channels_lookup(&fx.c, S("news"), NOW, &position) == 0 && position.offset == 0 && position.epoch != epoch);
     CHECK(!has_entry(&fx.c, S("news"), position.epoch, 5, S("")));
-    CHECK(publish(&fx.c, S("news"), S("anew"), HISTORY).offset == 1);
+    CHECK(publish(&fx.c, S("news"), S("next"), HISTORY).offset == 1);
 
     fc_publication p = text(S("{\"data\":7,\"offset\":"), HISTORY); /* The offset is inserted into this payload. */
     p.after = S("}}");

@@ -18,6 +18,7 @@ typedef struct fc_addr {
 
 #define FC_ADDR_TEXT_MAX 46 /* INET6_ADDRSTRLEN */
 
+/* Convert a socket address. Families other than IPv4 and IPv6 give an address with is_ip == 0. */
 fc_addr fc_addr_from(const struct sockaddr *sa);
 /* Format the address without its port as a NUL-terminated string, and return the length. */
 size_t fc_addr_text(const fc_addr *a, char out[FC_ADDR_TEXT_MAX]);

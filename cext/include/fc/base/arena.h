@@ -17,12 +17,15 @@ typedef struct fc_arena {
     size_t max;
 } fc_arena;
 
+/* Initialize an empty arena with a limit of `max` bytes. */
 void fc_arena_init(fc_arena *a, size_t max);
+/* Allocate `n` zeroed bytes, or return NULL on failure. */
 void *fc_arena_alloc(fc_arena *a, size_t n);
 /* Allocate `n` items of `size` bytes. Returns NULL on failure, including integer overflow. */
 void *fc_arena_array(fc_arena *a, size_t n, size_t size);
 /* Return a NUL-terminated copy of p[0..n), or NULL if allocation fails. */
 char *fc_arena_copy(fc_arena *a, const char *p, size_t n);
+/* Free all allocations. The arena can then be reused. */
 void fc_arena_free(fc_arena *a);
 
 #endif

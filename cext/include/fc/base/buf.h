@@ -31,6 +31,7 @@ typedef struct fc_buf {
 #define FC_BUF_MEDIUM (16384u - sizeof(fc_buf))
 #define FC_BUF_LARGE (65536u - sizeof(fc_buf))
 
+/* Create a pool that maps at most `bytes_max` bytes. Returns NULL if allocation fails. */
 fc_bufpool *fc_bufpool_new(size_t bytes_max);
 /* Free the pool. All of its buffers must have been released. */
 void fc_bufpool_free(fc_bufpool *pool);
@@ -39,6 +40,7 @@ size_t fc_bufpool_in_use(const fc_bufpool *pool); /* Return the total size of re
 
 /* Unmap idle slabs. Returns true if unused slabs remain; call it again after about a second in that case. */
 bool fc_bufpool_trim(fc_bufpool *pool);
+/* Return whether the pool has unused slabs. */
 bool fc_bufpool_has_spare(const fc_bufpool *pool);
 
 /* Allocate a buffer with cap >= n and one reference. Returns NULL if n > FC_BUF_LARGE or the pool is exhausted. */

@@ -14,6 +14,7 @@ typedef struct fc_hash_key {
     uint64_t k0, k1;
 } fc_hash_key;
 
+/* Compute the 64-bit SipHash-1-3 of p[0..n). */
 uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n);
 
 /* Compute 128-bit SipHash-2-4. Use it where a single forged collision would be a security breach. */

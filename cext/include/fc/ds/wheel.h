@@ -43,6 +43,7 @@ void fc_wheel_init(fc_wheel *w, uint64_t now);
 void fc_wheel_set(fc_wheel *w, fc_timer *t, uint64_t at);
 /* Arm or rearm a timer. A deadline that is not in the future is due immediately. Intended for use with fc_wheel_pop. */
 void fc_wheel_add(fc_wheel *w, fc_timer *t, uint64_t at);
+/* Disarm a timer. Does nothing if it is idle. */
 void fc_wheel_cancel(fc_wheel *w, fc_timer *t);
 
 /* Fire all due timers, passing `ctx` to their callbacks. Returns the number fired. */

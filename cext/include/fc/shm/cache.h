@@ -109,6 +109,7 @@ typedef struct fc_cache_stamp {
     uint64_t tags[FC_CACHE_TAGS_MAX];
 } fc_cache_stamp;
 
+/* Initialize a stamp with the current epoch and generation, and no tags. */
 void fc_cache_stamp_now(const fc_cache *c, fc_cache_stamp *stamp);
 /* Add a tag to the stamp. Returns 0 or FC_CACHE_ETAGS. */
 int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag);
@@ -194,6 +195,7 @@ int fc_cache_put_write(fc_cache *c, fc_cache_put *put, const void *p, size_t n, 
 /* End the insertion and publish the entry. Returns 1 if stored, 0 if the cache was cleared meanwhile, or an error
  * code. */
 int fc_cache_put_commit(fc_cache *c, fc_cache_put *put, uint64_t now);
+/* Discard a streaming insertion. Does nothing if it has already ended. */
 void fc_cache_put_abort(fc_cache *c, fc_cache_put *put);
 
 /* --- maintenance --- */
@@ -216,6 +218,7 @@ typedef struct fc_cache_stats {
     uint64_t capacity;
 } fc_cache_stats;
 
+/* Sum the statistics of all shards without locking. */
 void fc_cache_stats_get(const fc_cache *c, fc_cache_stats *stats);
 
 #endif

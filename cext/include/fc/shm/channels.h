@@ -93,6 +93,7 @@ typedef struct fc_publication {
     bool is_anonymous;  /* Anonymous publishers are guest tenants of the cache. */
 } fc_publication;
 
+/* Return the section size in bytes, or 0 if an option is out of range. */
 uint64_t fc_channels_size(const fc_channels_options *o);
 /* Initialize zeroed, page-aligned memory, or attach to existing channels. Returns 0 or a negative error code. */
 int fc_channels_open(fc_channels *c, void *base, uint64_t size, const fc_channels_options *o, fc_cache *history);
@@ -102,6 +103,7 @@ uint64_t fc_channels_frame_max(const fc_channels *c);
 /* Register this process as a reader; call it after fork. c->fd then becomes readable when new records arrive. Returns 0
  * or a negative error code. */
 int fc_channels_join(fc_channels *c);
+/* Unregister this reader, remove its subscriptions and close c->fd. */
 void fc_channels_leave(fc_channels *c);
 /* Return the number of live reader processes. */
 uint32_t fc_channels_readers(const fc_channels *c);
@@ -111,6 +113,7 @@ int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channe
 /* Subscribe this reader to the channel, creating it if needed, and get its position. Returns 0 or a negative error
  * code. */
 int fc_channels_subscribe(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position);
+/* Unsubscribe this reader from the channel in `slot`, without locking. */
 void fc_channels_unsubscribe(fc_channels *c, uint32_t slot);
 
 /* Publish to the channel and get its position, with epoch 0 if it has neither history nor subscribers. Returns 1, 0 if
@@ -144,7 +147,9 @@ typedef struct fc_channels_record {
 void fc_channels_rearm(const fc_channels *c);
 /* Return how many milliseconds the pending publications may be delayed for batching. */
 uint32_t fc_channels_allowed_delay(const fc_channels *c);
+/* Return the ring position after the last published record. */
 uint64_t fc_channels_written(const fc_channels *c);
+/* Return the lowest ring position that has not been overwritten. */
 uint64_t fc_channels_oldest_valid(const fc_channels *c);
 /* Return the record at `position`, which must be below fc_channels_written. Data copied from it is valid only if
  * fc_channels_oldest_valid is still at most `position` afterwards. */

@@ -47,6 +47,7 @@ int fc_inflight_open(fc_inflight *f, void *base, uint32_t pid);
 /* Acquire a permit and return its index, FC_INFLIGHT_REFUSED or FC_INFLIGHT_FULL. `*held` receives the key's permit
  * count, including the new one. `limit` must not exceed FC_INFLIGHT_WAYS. */
 int64_t fc_inflight_acquire(fc_inflight *f, uint64_t fingerprint, uint32_t limit, uint32_t *held);
+/* Release a permit. Does nothing unless this process holds it for the given key. */
 void fc_inflight_release(const fc_inflight *f, int64_t permit, uint64_t fingerprint);
 /* Return the number of permits held across all keys. */
 uint32_t fc_inflight_held(const fc_inflight *f);

@@ -97,6 +97,7 @@ int fc_metrics_family(fc_metrics *m, const fc_metrics_family_def *def);
 /* Get or create a series, and return its cell index or a negative error code. `labels` must be sorted and escaped
  * exposition text: a="x",b="y". If the section is full, returns the family's overflow cell. */
 int64_t fc_metrics_series(fc_metrics *m, int family, fc_slice labels);
+/* Return the cell index of the family's overflow series. */
 uint32_t fc_metrics_overflow(const fc_metrics *m, int family);
 
 /* Claim a row for this process unless it has one, first freeing those of dead processes. Returns the slot index or
@@ -121,6 +122,7 @@ static inline void fc_metrics_set(uint64_t *row, uint32_t cell, int64_t value)
     __atomic_store_n(&row[cell], (uint64_t)value, __ATOMIC_RELAXED);
 }
 
+/* Return the sum of one cell over all workers. */
 uint64_t fc_metrics_sum(const fc_metrics *m, uint32_t cell);
 /* Sum each of `n` consecutive cells over all workers, into sums[0..n). */
 void fc_metrics_sum_range(const fc_metrics *m, uint32_t cell, uint32_t n, uint64_t *sums);

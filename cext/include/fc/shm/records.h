@@ -42,6 +42,7 @@ uint64_t fc_records_size(uint32_t slots, uint32_t bytes);
 int fc_records_open(fc_records *q, void *base, uint32_t slots, uint32_t bytes);
 /* Reserve a record, or return NULL if the queue is full. Fill it in, then pass `*ticket` to fc_records_publish. */
 void *fc_records_put(const fc_records *q, uint64_t *ticket);
+/* Make a reserved record visible to the reader, unless the reader has already skipped it. */
 void fc_records_publish(const fc_records *q, uint64_t ticket);
 /* Dequeue up to `max` records into `out`, oldest first, and return their number. */
 uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns);

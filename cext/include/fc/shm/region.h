@@ -62,6 +62,7 @@ int fc_region_create(fc_region *r, uint64_t size);
 /* Map an existing region and take ownership of `fd`. On failure, returns a negative error code and leaves `fd` and `r`
  * unchanged. */
 int fc_region_attach(fc_region *r, int fd);
+/* Unmap the region and close its file descriptor. */
 void fc_region_close(fc_region *r);
 
 /* Get or create a section, and return its offset or a negative error code. An `align` of 0 means one cache line. */
