@@ -42,7 +42,7 @@ cdef object NOTHING = object()
 
 include "table.pxi"
 include "timer.pxi"
-include "walk.pxi"
+include "iterator.pxi"
 include "store.pxi"
 include "base.pxi"
 
