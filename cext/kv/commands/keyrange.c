@@ -63,7 +63,7 @@ bool ks_index_build_step(fc_keyspace *k)
         ks_index_drop(k);
     for (uint32_t n = 0; n < BUILD_BATCH && k->key_index.on && !k->key_index.complete; n++) {
         uint64_t next;
-        for (const bucket *b = bucket_at_position(&k->t, k->key_index.at, &next); b != NULL; b = b->next)
+        for (const bucket *b = table_bucket_at(&k->t, k->key_index.at, &next); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used && k->key_index.on; i++, n++)
                 put(k, b->slot[i]);
         k->key_index.at = next;
@@ -130,7 +130,7 @@ static void collect_from_table(const fc_keyspace *k, const range *r, uint64_t no
     const entry *last = NULL; /* Keys after this one are beyond the limit. */
     uint64_t at = 0;
     do
-        for (const bucket *b = bucket_at_position(&k->t, at, &at); b != NULL; b = b->next)
+        for (const bucket *b = table_bucket_at(&k->t, at, &at); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++) {
                 entry *e = b->slot[i];
                 if (e->key_n > FC_SKIPLIST_KEY_MAX || is_expired(e, now_ms) || !is_inside(r, entry_key(e)) ||

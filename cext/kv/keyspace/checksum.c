@@ -111,7 +111,7 @@ static void add_key(fc_keyspace *k, const entry *e)
 static fc_slice hash_of(const entry *e) { return (fc_slice){(const char *)&e->hash, sizeof e->hash}; }
 
 /* This hook can run repeatedly for a key whose version does not change. The key must be counted only once. */
-void checksum_before_change(fc_keyspace *k, const entry *e)
+void ks_checksum_before_change(fc_keyspace *k, const entry *e)
 {
     if (dict_put(k->snapshot.checksum.counted, hash_of(e), (fc_slice){0}))
         add_key(k, e);
@@ -122,7 +122,7 @@ static void add_bucket(fc_keyspace *k)
     keyspace_checksum *c = &k->snapshot.checksum;
     uint64_t next;
     c->work += KEY_COST;
-    for (const bucket *b = bucket_at_position(k->snapshot.from, k->snapshot.at, &next); b != NULL; b = b->next)
+    for (const bucket *b = table_bucket_at(k->snapshot.from, k->snapshot.at, &next); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++)
             if (needs_snapshot(k, b->slot[i]) && !dict_find(c->counted, hash_of(b->slot[i]), NULL))
                 add_key(k, b->slot[i]);
@@ -172,7 +172,7 @@ bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
     return false;
 }
 
-void checksum_end(fc_keyspace *k)
+void ks_checksum_end(fc_keyspace *k)
 {
     ks_free_collection(k, KV_SET, k->snapshot.checksum.counted);
     fc_grow_reset(&k->snapshot.checksum.scratch, 0);

@@ -164,7 +164,7 @@ static entry *add_entry(fc_keyspace *k, fc_slice key, kv_type type, uint32_t cap
     if (FC_UNLIKELY(k->key_index.on))
         ks_index_add(k, e);
     if (FC_UNLIKELY(k->trial.on))
-        trial_entry_added(k, e);
+        ks_trial_entry_added(k, e);
     return e;
 }
 
@@ -186,7 +186,7 @@ void ks_delete(fc_keyspace *k, entry *e, const fc_call *call)
 void ks_before_change(fc_keyspace *k, entry *e)
 {
     if (FC_UNLIKELY(k->trial.on))
-        trial_before_change(k, e); /* The rollback restores the entry before a snapshot continues. */
+        ks_trial_before_change(k, e); /* The rollback restores the entry before a snapshot continues. */
     else if (FC_UNLIKELY(k->snapshot.on))
         ks_snapshot_before_change(k, e);
 }
@@ -279,7 +279,7 @@ size_t ks_overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset
     char *p;
     size_t old_len = e != NULL ? string_of(e).n : 0, n = offset + text.n > old_len ? offset + text.n : old_len;
     if (FC_UNLIKELY(k->trial.on) && e != NULL)
-        trial_before_overwrite(k, e, offset, text.n);
+        ks_trial_before_overwrite(k, e, offset, text.n);
     e = resize_string(k, key, e, n, true, &p);
     if (offset > old_len)
         memset(p + old_len, 0, offset - old_len);

@@ -153,12 +153,12 @@ bool ks_snapshot_adopt(fc_keyspace *k, const void *value);
 
 /* --- undo.c. REQUIRES: k->trial.on. ------------------------------------------------------------------------------- */
 
-void trial_entry_added(fc_keyspace *k, entry *e);
-void trial_before_change(fc_keyspace *k, entry *e);
+void ks_trial_entry_added(fc_keyspace *k, entry *e);
+void ks_trial_before_change(fc_keyspace *k, entry *e);
 /* Call before `n` bytes of a string are written at `offset`. */
-void trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n);
+void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n);
 /* Takes ownership of the table. */
-void trial_table_flushed(fc_keyspace *k, table *old);
+void ks_trial_table_flushed(fc_keyspace *k, table *old);
 
 /* --- sweep.c ------------------------------------------------------------------------------------------------------ */
 

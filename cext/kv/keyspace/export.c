@@ -204,7 +204,7 @@ void fc_keyspace_export(fc_keyspace *k, fc_keyspace_command_fn command, void *ow
                 .scratch = fc_resp_out_growing(SIZE_MAX / 2, 2)};
     uint64_t at = 0;
     do {
-        for (const bucket *b = bucket_at_position(&k->t, at, &at); b != NULL; b = b->next)
+        for (const bucket *b = table_bucket_at(&k->t, at, &at); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++) {
                 const entry *e = b->slot[i];
                 w.key = entry_key(e);

@@ -148,7 +148,7 @@ void fc_keyspace_each_key(fc_keyspace *k, uint64_t now_ms, bool (*each)(void *ct
 {
     uint64_t at = 0;
     do
-        for (const bucket *b = bucket_at_position(&k->t, at, &at); b != NULL; b = b->next)
+        for (const bucket *b = table_bucket_at(&k->t, at, &at); b != NULL; b = b->next)
             for (uint32_t i = 0; i < b->used; i++)
                 if (!is_expired(b->slot[i], time_of(k, now_ms)) && !each(ctx, entry_key(b->slot[i])))
                     return;

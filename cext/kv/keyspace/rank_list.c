@@ -20,13 +20,13 @@ bool ranks_is_before(double score, fc_slice name, const zset_bound *e)
     return cmp < 0 || (cmp == 0 && e->after);
 }
 
-ranked *ranked_new(ranks *r, double score, fc_slice name)
+rank_node *ranks_new_node(ranks *r, double score, fc_slice name)
 {
     uint32_t height = 1;
     for (uint64_t rng = fc_hash_next(&r->rng); height < RANKS_HEIGHT && (rng & 3) == 0; rng >>= 2)
         height++;
-    uint32_t names = (uint32_t)(offsetof(ranked, links) + height * sizeof(ranked_link));
-    ranked *m = ks_malloc(names + name.n);
+    uint32_t names = (uint32_t)(offsetof(rank_node, links) + height * sizeof(rank_link));
+    rank_node *m = ks_malloc(names + name.n);
     m->member = (member){.n = (uint32_t)name.n, .name = names};
     m->score = score;
     m->height = height;
@@ -37,18 +37,18 @@ ranked *ranked_new(ranks *r, double score, fc_slice name)
 
 /* The search path to a bound: on each level, the last link before the bound and the rank at which that link starts. */
 typedef struct path {
-    ranked_link *links[RANKS_HEIGHT];
+    rank_link *links[RANKS_HEIGHT];
     uint32_t ranks[RANKS_HEIGHT];
-    ranked *before;
+    rank_node *before;
 } path;
 
 static path path_to(ranks *r, const zset_bound *e)
 {
     path search = {0};
-    ranked_link *links = r->head;
+    rank_link *links = r->head;
     uint32_t rank = 0;
     for (uint32_t level = RANKS_HEIGHT; level-- > 0;) {
-        for (ranked *m; (m = links[level].next) && ranks_is_before(m->score, member_name(&m->member), e);) {
+        for (rank_node *m; (m = links[level].next) && ranks_is_before(m->score, member_name(&m->member), e);) {
             rank += links[level].span;
             links = m->links;
             search.before = m;
@@ -59,24 +59,24 @@ static path path_to(ranks *r, const zset_bound *e)
     return search;
 }
 
-static zset_bound bound_at(const ranked *m)
+static zset_bound bound_at(const rank_node *m)
 {
     return (zset_bound){.by = BY_BOTH, .score = m->score, .name = member_name(&m->member)};
 }
 
-void ranks_add(ranks *r, ranked *m)
+void ranks_add(ranks *r, rank_node *m)
 {
     zset_bound e = bound_at(m);
     path search = path_to(r, &e);
     for (uint32_t level = 0; level < RANKS_HEIGHT; level++) {
-        ranked_link *link = search.links[level];
+        rank_link *link = search.links[level];
         uint32_t span = search.ranks[0] - search.ranks[level]; /* members between the link's start and the new one */
         if (level >= m->height) {
             link->span++;
             continue;
         }
-        m->links[level] = (ranked_link){link->next, link->span - span};
-        *link = (ranked_link){m, span + 1};
+        m->links[level] = (rank_link){link->next, link->span - span};
+        *link = (rank_link){m, span + 1};
     }
     m->before = search.before;
     if (m->links[0].next)
@@ -85,14 +85,14 @@ void ranks_add(ranks *r, ranked *m)
         r->last = m;
 }
 
-void ranks_remove(ranks *r, ranked *m)
+void ranks_remove(ranks *r, rank_node *m)
 {
     zset_bound e = bound_at(m);
     path search = path_to(r, &e);
     for (uint32_t level = 0; level < RANKS_HEIGHT; level++) {
-        ranked_link *link = search.links[level];
+        rank_link *link = search.links[level];
         if (level < m->height)
-            *link = (ranked_link){m->links[level].next, link->span + m->links[level].span - 1};
+            *link = (rank_link){m->links[level].next, link->span + m->links[level].span - 1};
         else
             link->span--;
     }
@@ -104,10 +104,10 @@ void ranks_remove(ranks *r, ranked *m)
 
 uint32_t ranks_below(const ranks *r, const zset_bound *e) { return path_to((ranks *)(uintptr_t)r, e).ranks[0]; }
 
-ranked *ranks_at(const ranks *r, uint32_t rank)
+rank_node *ranks_at(const ranks *r, uint32_t rank)
 {
-    const ranked_link *links = r->head;
-    ranked *m = NULL;
+    const rank_link *links = r->head;
+    rank_node *m = NULL;
     uint32_t left = rank + 1;
     for (uint32_t level = RANKS_HEIGHT; level-- > 0;)
         while (links[level].next && links[level].span <= left) {

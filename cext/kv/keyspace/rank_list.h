@@ -9,24 +9,24 @@
 
 #define RANKS_HEIGHT 16u /* enough for 4**16 members */
 
-typedef struct ranked ranked;
+typedef struct rank_node rank_node;
 
-typedef struct ranked_link {
-    ranked *next;
+typedef struct rank_link {
+    rank_node *next;
     uint32_t span; /* Rank distance to `next`, unless that is NULL. */
-} ranked_link;
+} rank_link;
 
-struct ranked {
+struct rank_node {
     member member; /* The name is stored after the links. */
     double score;
-    ranked *before;
+    rank_node *before;
     uint32_t height;
-    ranked_link links[];
+    rank_link links[];
 };
 
 typedef struct ranks {
-    ranked_link head[RANKS_HEIGHT];
-    ranked *last;
+    rank_link head[RANKS_HEIGHT];
+    rank_node *last;
     uint64_t rng; /* Seeded with a secret, because an attacker could exploit predictable node heights. */
 } ranks;
 
@@ -42,12 +42,12 @@ typedef struct zset_bound {
 bool ranks_is_before(double score, fc_slice name, const zset_bound *e);
 
 /* Allocates an unlinked node with a random height. */
-ranked *ranked_new(ranks *r, double score, fc_slice name);
+rank_node *ranks_new_node(ranks *r, double score, fc_slice name);
 
-void ranks_add(ranks *r, ranked *m);
-void ranks_remove(ranks *r, ranked *m);
+void ranks_add(ranks *r, rank_node *m);
+void ranks_remove(ranks *r, rank_node *m);
 /* Returns the number of members before the bound. */
 uint32_t ranks_below(const ranks *r, const zset_bound *e);
-ranked *ranks_at(const ranks *r, uint32_t rank);
+rank_node *ranks_at(const ranks *r, uint32_t rank);
 
 #endif

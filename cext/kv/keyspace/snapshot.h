@@ -28,7 +28,7 @@ bool ks_queue_view(fc_keyspace *k, const entry *e);
 void ks_end_first_view(fc_keyspace *k);
 
 /* Hooks of checksum.c, which reuses the snapshot's table scan. */
-void checksum_before_change(fc_keyspace *k, const entry *e);
-void checksum_end(fc_keyspace *k);
+void ks_checksum_before_change(fc_keyspace *k, const entry *e);
+void ks_checksum_end(fc_keyspace *k);
 
 #endif

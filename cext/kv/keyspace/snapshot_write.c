@@ -120,7 +120,7 @@ static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 static bool write_next_bucket(fc_keyspace *k, fc_grow *out)
 {
     uint64_t next;
-    for (const bucket *b = bucket_at_position(k->snapshot.from, k->snapshot.at, &next); b != NULL; b = b->next)
+    for (const bucket *b = table_bucket_at(k->snapshot.from, k->snapshot.at, &next); b != NULL; b = b->next)
         for (uint32_t i = 0; i < b->used; i++)
             if (needs_snapshot(k, b->slot[i]) && !write_entry(k, b->slot[i], out))
                 return false;
@@ -137,7 +137,7 @@ void ks_snapshot_before_change(fc_keyspace *k, const entry *e)
     if (k->snapshot.walked || !needs_snapshot(k, e))
         return;
     if (k->snapshot.checksum.counted) {
-        checksum_before_change(k, e);
+        ks_checksum_before_change(k, e);
         return;
     }
     if (!fc_grow_add(buffered, "\0\0\0\0\0\0\0", 8) || !write_entry(k, e, buffered))
@@ -206,7 +206,7 @@ void fc_keyspace_snapshot_end(fc_keyspace *k)
     while (k->snapshot.view_n > 0)
         ks_end_first_view(k);
     if (k->snapshot.checksum.counted)
-        checksum_end(k);
+        ks_checksum_end(k);
     free(k->snapshot.views);
     fc_grow_reset(&k->snapshot.buffered, 0);
     k->snapshot.views = NULL;

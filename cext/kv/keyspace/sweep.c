@@ -42,7 +42,7 @@ void ks_flush_all(fc_keyspace *k)
     table *old = ks_malloc(sizeof *old);
     *old = k->t;
     if (k->trial.on) {
-        trial_table_flushed(k, old);
+        ks_trial_table_flushed(k, old);
     } else {
         old->next = k->flushed;
         k->flushed = old;

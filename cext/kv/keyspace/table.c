@@ -136,7 +136,7 @@ void table_init(table *t, uint64_t now_ms)
     t->segment[0] = alloc_segment(0);
 }
 
-bucket *bucket_at_position(const table *t, uint64_t position, uint64_t *next)
+bucket *table_bucket_at(const table *t, uint64_t position, uint64_t *next)
 {
     uint64_t hash = reversed(position), mask = mask_of(t, hash);
     *next = reversed(hash | ~mask) + 1; /* The bucket covers all positions with this bit prefix. */

@@ -95,6 +95,6 @@ static inline uint64_t reversed(uint64_t v)
     return __builtin_bswap64(v);
 }
 /* Returns the bucket that covers `position`. *next receives the position of the next bucket, or 0 after the last. */
-bucket *bucket_at_position(const table *t, uint64_t position, uint64_t *next);
+bucket *table_bucket_at(const table *t, uint64_t position, uint64_t *next);
 
 #endif

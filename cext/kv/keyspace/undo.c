@@ -45,7 +45,7 @@ static void undo_change(const undo_record *r)
         fc_wheel_add(&k->t.wheel, entry_timer(e), r->number);
 }
 
-void trial_entry_added(fc_keyspace *k, entry *e)
+void ks_trial_entry_added(fc_keyspace *k, entry *e)
 {
     size_t size = offsetof(entry, bytes) + e->key_n;
     current = &k->trial;
@@ -54,7 +54,7 @@ void trial_entry_added(fc_keyspace *k, entry *e)
     e->flags |= SAVED;
 }
 
-void trial_before_change(fc_keyspace *k, entry *e)
+void ks_trial_before_change(fc_keyspace *k, entry *e)
 {
     current = &k->trial;
     current->changes++;
@@ -77,9 +77,9 @@ static void undo_bytes(const undo_record *r)
 
 static void save_bytes(void *p, size_t n) { undo_add((undo_record){undo_bytes, p, memcpy(ks_malloc(n), p, n), n}, n); }
 
-void trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n)
+void ks_trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n)
 {
-    trial_before_change(k, e);
+    ks_trial_before_change(k, e);
     if (!(e->flags & BORROWED))
         return;
     external_string *external = e->external;
@@ -108,7 +108,7 @@ static void undo_flush(const undo_record *r)
     ks_index_drop(k);
 }
 
-void trial_table_flushed(fc_keyspace *k, table *old)
+void ks_trial_table_flushed(fc_keyspace *k, table *old)
 {
     current = &k->trial;
     current->changes++;

@@ -79,9 +79,9 @@ static void put_packed(zset *z, fc_slice name, double score)
 /* --- table and skip list encoding --------------------------------------------------------------------------------- */
 
 /* The size ignores the node's height, which is random and differs between replicas. */
-static uint64_t cost_of(fc_slice name) { return sizeof(ranked) + sizeof(ranked_link) + name.n + sizeof(member_slot); }
+static uint64_t cost_of(fc_slice name) { return sizeof(rank_node) + sizeof(rank_link) + name.n + sizeof(member_slot); }
 
-static void set_score(zset *z, ranked *m, double score)
+static void set_score(zset *z, rank_node *m, double score)
 {
     ranks_remove(z->ranks, m);
     m->score = score;
@@ -91,7 +91,7 @@ static void set_score(zset *z, ranked *m, double score)
 static void undo_add_ranked(const undo_record *r)
 {
     zset *z = r->target;
-    ranked *last = (ranked *)members_at(z->table, z->table->count - 1);
+    rank_node *last = (rank_node *)members_at(z->table, z->table->count - 1);
     ranks_remove(z->ranks, last);
     members_remove(z->table, &last->member);
     free(last);
@@ -111,7 +111,7 @@ static void undo_set_score(const undo_record *r)
     set_score(r->target, r->old, score);
 }
 
-static void save_score(zset *z, ranked *m)
+static void save_score(zset *z, rank_node *m)
 {
     undo_record r = {undo_set_score, z, m, 0};
     memcpy(&r.number, &m->score, sizeof m->score);
@@ -120,7 +120,7 @@ static void save_score(zset *z, ranked *m)
 
 static void add_ranked(zset *z, fc_slice name, double score)
 {
-    ranked *m = ranked_new(z->ranks, score, name);
+    rank_node *m = ranks_new_node(z->ranks, score, name);
     members_add(z->table, &m->member);
     ranks_add(z->ranks, m);
     z->table->bytes += cost_of(name);
@@ -128,7 +128,7 @@ static void add_ranked(zset *z, fc_slice name, double score)
         undo_add((undo_record){undo_add_ranked, z, NULL, 0}, 0);
 }
 
-static void remove_ranked(zset *z, ranked *m)
+static void remove_ranked(zset *z, rank_node *m)
 {
     z->table->bytes -= cost_of(member_name(&m->member));
     ranks_remove(z->ranks, m);
@@ -161,7 +161,7 @@ bool zset_find(const zset *z, fc_slice name, double *score)
         uint32_t at, next;
         return find_packed(z->pack, name, &at, &next, score);
     }
-    const ranked *m = (ranked *)members_find(z->table, name);
+    const rank_node *m = (rank_node *)members_find(z->table, name);
     if (m && score)
         *score = m->score;
     return m != NULL;
@@ -179,7 +179,7 @@ void zset_put(zset *z, fc_slice name, double score)
         }
         convert_to_table(z);
     }
-    ranked *m = (ranked *)members_find(z->table, name);
+    rank_node *m = (rank_node *)members_find(z->table, name);
     if (m == NULL) {
         add_ranked(z, name, score);
     } else if (m->score != score) {
@@ -199,7 +199,7 @@ bool zset_remove(zset *z, fc_slice name)
         pack_remove(&z->pack, at, next, 1);
         return true;
     }
-    ranked *m = (ranked *)members_find(z->table, name);
+    rank_node *m = (rank_node *)members_find(z->table, name);
     if (m)
         remove_ranked(z, m);
     return m != NULL;
@@ -213,9 +213,9 @@ void zset_remove_ranks(zset *z, uint32_t from, uint32_t to)
         pack_remove(&z->pack, pack_offset(z->pack, from), pack_offset(z->pack, to), to - from);
         return;
     }
-    ranked *m = ranks_at(z->ranks, from);
+    rank_node *m = ranks_at(z->ranks, from);
     for (; from < to; from++) {
-        ranked *next = m->links[0].next;
+        rank_node *next = m->links[0].next;
         remove_ranked(z, m);
         m = next;
     }
@@ -259,7 +259,7 @@ zset_item zset_member(const zset *z, uint32_t index)
 {
     if (z->pack)
         return packed_item(z->pack, pack_offset(z->pack, index), NULL);
-    const ranked *m = (const ranked *)members_at(z->table, index);
+    const rank_node *m = (const rank_node *)members_at(z->table, index);
     return (zset_item){member_name(&m->member), m->score};
 }
 
@@ -303,7 +303,7 @@ static void zset_track(void *value)
 /* Snapshot format: either 0 and the pack, or the member count and each score and name in table order. */
 static bool write_ranked(const member *m, fc_grow *out)
 {
-    double score = ((const ranked *)m)->score;
+    double score = ((const rank_node *)m)->score;
     return fc_grow_add(out, (char *)&score, sizeof score) && write_text(out, member_name(m));
 }
 

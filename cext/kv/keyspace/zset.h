@@ -46,7 +46,7 @@ uint32_t zset_below(const zset *z, const zset_bound *e);
  * ... */
 typedef struct zset_iter {
     const zset *z;
-    const ranked *at;
+    const rank_node *at;
     uint32_t offset, left;
     bool reverse;
 } zset_iter;

@@ -99,6 +99,7 @@ int fc_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, ui
 
 /* Creates an empty keyspace, to be freed with fc_keyspace_free. Aborts if memory is exhausted. */
 fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options);
+/* Frees the keyspace, cancelling any trial or snapshot. Accepts NULL. */
 void fc_keyspace_free(fc_keyspace *k);
 
 /* Executes a command, appends its reply to `out` and returns 0. Returns 1, without a reply or any change, if the
@@ -144,6 +145,7 @@ typedef struct fc_keyspace_stats {
     uint64_t keys, expires, bytes;
     uint64_t hits, misses, expired;
 } fc_keyspace_stats;
+/* Returns key counts, memory use and lookup counters. Expired keys count until they are freed. */
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k);
 
 /* Set the keyspace's time, as each write does. Moving it back first removes all keys that have expired. */
@@ -181,8 +183,8 @@ int fc_keyspace_snapshot_begin(fc_keyspace *k);
  * grow. */
 int fc_keyspace_snapshot_next(fc_keyspace *k, size_t bytes, fc_grow *out);
 void fc_keyspace_snapshot_end(fc_keyspace *k); /* Finishes or cancels the snapshot. */
-/* Starts a checksum of the keys that exist at now_ms. It does not depend on hash seeds, encodings or lazy expiry. It
- * takes the place of a snapshot: -1 if either is running, and fc_keyspace_snapshot_end must end it. */
+/* Starts a checksum of the keys that exist at now_ms. It does not depend on hash seeds, encodings or lazy expiry.
+ * Returns 0, or -1 if a snapshot, checksum or trial is running. End it with fc_keyspace_snapshot_end. */
 int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms);
 /* Hashes about `bytes` of data. Returns true if there is more; otherwise sets *checksum. */
 bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum);

@@ -25,6 +25,7 @@ typedef enum fc_chunk {
 
 #define FC_CHUNK_EXT_MAX 256 /* Default for ext_max; enough for a chunk signature. */
 
+/* Initializes a decoder that allows `ext_max` extension bytes per chunk. */
 void fc_chunked_init(fc_chunked *d, uint32_t ext_max);
 
 /* Decodes from p[0..n). *used receives the number of bytes consumed or, on error, the offset of the invalid byte. After

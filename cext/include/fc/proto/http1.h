@@ -112,6 +112,7 @@ typedef enum fc_http_field {
 
 /* Returns the ID of a case-insensitive header name, or FC_FIELD_OTHER. */
 fc_http_field fc_http_field_id(const char *name, size_t len);
+/* Returns the ID of a case-sensitive method name, or FC_METHOD_OTHER. */
 fc_http_method fc_http_method_id(const char *name, size_t len);
 /* Returns the upper-case name of a method, or "" for FC_METHOD_OTHER. */
 const char *fc_http_method_name(fc_http_method method);

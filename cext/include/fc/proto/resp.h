@@ -138,6 +138,7 @@ typedef struct fc_resp_parser {
     fc_resp_level inline_storage[FC_RESP_LEVELS_INLINE];
 } fc_resp_parser;
 
+/* Initializes a reply parser with a copy of `limits`. Release it with fc_resp_free. */
 void fc_resp_init(fc_resp_parser *r, const fc_resp_limits *limits);
 void fc_resp_free(fc_resp_parser *r);
 
@@ -192,6 +193,7 @@ typedef struct fc_resp_request {
     fc_span inline_storage[FC_RESP_ARGS_INLINE];
 } fc_resp_request;
 
+/* Initializes a request parser with a copy of `limits`. Release it with fc_resp_request_free. */
 void fc_resp_request_init(fc_resp_request *request, const fc_resp_request_limits *limits);
 void fc_resp_request_free(fc_resp_request *request);
 
@@ -213,7 +215,9 @@ typedef struct fc_resp_out {
     bool failed;
 } fc_resp_out;
 
+/* Returns an empty buffer that allocates on demand, up to `max` bytes. */
 fc_resp_out fc_resp_out_growing(size_t max, uint8_t protocol);
+/* Returns a buffer that writes into the caller's memory. */
 fc_resp_out fc_resp_out_fixed(char *space, size_t capacity, uint8_t protocol);
 void fc_resp_out_free(fc_resp_out *out); /* Frees a growing buffer. */
 

@@ -62,13 +62,18 @@ typedef struct fc_ws_handshake {
     uint8_t refusal;
 } fc_ws_handshake;
 
+/* Starts a handshake. `options` is borrowed and must outlive `h`. */
 void fc_ws_handshake_init(fc_ws_handshake *h, const fc_ws_handshake_options *options);
+/* Processes one HTTP header. Headers unrelated to WebSocket are ignored. */
 void fc_ws_handshake_field(fc_ws_handshake *h, const char *name, size_t name_len, const char *value, size_t len);
+/* Validates an HTTP/1.`minor` upgrade request after all its headers have been processed. */
 fc_ws_handshake_error fc_ws_validate_request(const fc_ws_handshake *h, bool is_get, unsigned minor);
+/* Validates the server's response after all its headers have been processed. */
 fc_ws_handshake_error fc_ws_validate_response(const fc_ws_handshake *h, unsigned status);
 
 /* Returns whether `key` is a valid Sec-WebSocket-Key. */
 bool fc_ws_key_valid(const char *key, size_t n);
+/* Computes the Sec-WebSocket-Accept value for `key`, without a terminator. */
 void fc_ws_accept(const char key[FC_WS_KEY_SIZE], char out[FC_WS_ACCEPT_SIZE]);
 /* Encodes a random 16-byte nonce as a Sec-WebSocket-Key. */
 void fc_ws_key_write(const uint8_t nonce[16], char out[FC_WS_KEY_SIZE]);
