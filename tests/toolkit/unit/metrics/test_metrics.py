@@ -143,7 +143,7 @@ def test_bad_input(call: Callable[[Metrics], object], error: type[Exception], me
 def test_a_section_of_other_content_is_refused() -> None:
     with Region(1 << 20) as region:
         region.section("small", 4096, align=4096).release()
-        with pytest.raises(ValueError, match="section 'small': a metrics limit is out of range, or .* too small"):
+        with pytest.raises(ValueError, match=r"section 'small': a metrics limit is out of range, or .* too small"):
             Metrics(region, section="small")
         size = section_size(series_max=10, slots_max=2)
         with region.section("odd", size, align=4096) as view:

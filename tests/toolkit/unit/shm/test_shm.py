@@ -92,7 +92,7 @@ def test_sizes() -> None:
     with Region(10_000) as region:
         assert region.size % 4096 == 0 and region.size >= 10_000
     for size in (-1, 0, 100, (1 << 40) + 1, 1 << 64):
-        with pytest.raises(ValueError, match="size is out of range"):
+        with pytest.raises(ValueError, match=r"size (is )?out of range"):
             Region(size)
     with pytest.raises(ValueError, match="not both"):
         Region(1 << 20, fd=0)
@@ -150,7 +150,7 @@ def test_attach_refuses_what_is_no_region(region: Region) -> None:
                 Region.attach(file.fileno())
     with pytest.raises(OSError, match=r"descriptor 9999: Bad file descriptor"):
         Region.attach(9999)
-    for offset, message in ((8, "incompatible layout version"), (16, "size is out of range, or not the size")):
+    for offset, message in ((8, "incompatible layout version"), (16, "size is out of range or does not match")):
         fd = os.dup(region.fd)
         before = os.pread(fd, 1, offset + 1)
         os.pwrite(fd, b"\x77", offset + 1)
