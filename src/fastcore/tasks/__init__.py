@@ -1,5 +1,7 @@
 """Functions that run elsewhere and later: `App`, `@app.task`, `enqueue`. docs/tasks/sdk.md shows how."""
 
+from fastcore.tasks._internal.values import Unsendable
+from fastcore.tasks._worker.limits import SoftTimeLimit
 from fastcore.tasks.app import App
 from fastcore.tasks.backoff import Exponential, Fixed, Linear, Listed
 from fastcore.tasks.codecs import Codec
@@ -14,13 +16,11 @@ from fastcore.tasks.errors import (
     Unavailable,
     WrongPassword,
 )
-from fastcore.tasks.flow import chain, chord, group
 from fastcore.tasks.handle import Handle
 from fastcore.tasks.job import Job
 from fastcore.tasks.options import Options
 from fastcore.tasks.task import Task
-from fastcore.tasks.values import Unsendable
-from fastcore.tasks.worker.limits import SoftTimeLimit
+from fastcore.tasks.workflow import chain, chord, group
 
 __all__ = [
     "App",

@@ -10,21 +10,21 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from pathlib import Path
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 
-from fastcore.tasks import transactional
+from fastcore.tasks._internal import transactional
+from fastcore.tasks._internal.middleware import Entered, Middleware, around
+from fastcore.tasks._internal.type_registry import TypeRegistry
+from fastcore.tasks._internal.values import Unsendable, to_json
 from fastcore.tasks.client import Client
 from fastcore.tasks.codecs import MSGPACK, Codec
+from fastcore.tasks.commands import Over, Transport, Verbs, from_json
 from fastcore.tasks.context import Context, running
 from fastcore.tasks.errors import IdInUse, ManyRefused, Refused
-from fastcore.tasks.flow import Draft
 from fastcore.tasks.handle import Handles
 from fastcore.tasks.job import Job, new_enqueue_token
-from fastcore.tasks.middleware import Entered, Middleware, around
 from fastcore.tasks.options import Options, Said
-from fastcore.tasks.registry import TypeRegistry
 from fastcore.tasks.task import Task
 from fastcore.tasks.testing import Eager
-from fastcore.tasks.values import Unsendable, to_json
-from fastcore.tasks.verbs import Over, Transport, Verbs, from_json
+from fastcore.tasks.workflow import Draft
 
 P = ParamSpec("P")
 R = TypeVar("R")

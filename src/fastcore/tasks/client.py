@@ -10,11 +10,11 @@ import weakref
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from fastcore.tasks.address import Brokers, describe, read_addresses
+from fastcore.tasks._internal.address import Brokers, describe, read_addresses
+from fastcore.tasks._internal.connection import Link, Lost
+from fastcore.tasks._internal.values import to_json
+from fastcore.tasks.commands import WAIT_SECONDS, Track, Verbs, from_json
 from fastcore.tasks.errors import Refused, Unavailable
-from fastcore.tasks.link import Link, Lost
-from fastcore.tasks.values import to_json
-from fastcore.tasks.verbs import WAIT_SECONDS, Track, Verbs, from_json
 
 #: Seconds a broker may take for these on purpose.
 WAITS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS}

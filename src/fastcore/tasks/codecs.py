@@ -12,10 +12,10 @@ import msgpack
 import msgspec
 
 from fastcore._internal.plainjson import MAX_DEPTH, TAG, is_plain
-from fastcore.tasks.converters import Converter, UnsupportedValueError, type_name
-from fastcore.tasks.masking import MASKED, SECRET_PREFIX
-from fastcore.tasks.registry import TypeRegistry
-from fastcore.tasks.values import ValuePathError, to_json
+from fastcore.tasks._internal.converters import Converter, UnsupportedValueError, type_name
+from fastcore.tasks._internal.masking import MASKED, SECRET_PREFIX
+from fastcore.tasks._internal.type_registry import TypeRegistry
+from fastcore.tasks._internal.values import ValuePathError, to_json
 
 EXTENSION_TYPE = 1
 CODEC_TAG = "codec"

@@ -6,7 +6,7 @@ from contextvars import ContextVar, Token
 from typing import TYPE_CHECKING
 
 from fastcore.tasks.errors import TasksError
-from fastcore.tasks.received import Received
+from fastcore.tasks.received_job import Received
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App

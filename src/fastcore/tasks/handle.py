@@ -5,8 +5,8 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+from fastcore.tasks.commands import Track
 from fastcore.tasks.errors import JobFailed
-from fastcore.tasks.verbs import Track
 
 if TYPE_CHECKING:
     from fastcore.tasks.task import Task

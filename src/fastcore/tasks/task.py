@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 import msgspec
 
 from fastcore._internal.plainjson import have_plain_shapes
-from fastcore.tasks.flow import Draft
+from fastcore.tasks._internal.signature import Signature
+from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, new_enqueue_token, new_jid, time_text
 from fastcore.tasks.options import Options, Said
-from fastcore.tasks.signature import Signature
-from fastcore.tasks.tracing import traceparent
+from fastcore.tasks.workflow import Draft
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec import Struct
 
+from fastcore.tasks._internal.execution import done, ended, execute, run, task_of
+from fastcore.tasks._internal.values import to_json
+from fastcore.tasks.commands import Verbs, from_json
 from fastcore.tasks.context import Context, Retry, Snooze
 from fastcore.tasks.errors import Refused
-from fastcore.tasks.execution import done, ended, execute, run, task_of
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
-from fastcore.tasks.received import Failure, Received
-from fastcore.tasks.values import to_json
-from fastcore.tasks.verbs import Verbs, from_json
+from fastcore.tasks.received_job import Failure, Received
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App

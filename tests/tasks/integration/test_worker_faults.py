@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.tasks.address import read_address
+from fastcore.tasks._internal.address import read_address
+from fastcore.tasks._worker.fetcher import Fetcher
+from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._worker.job_table import Ledger
+from fastcore.tasks._worker.prefetch import Pace
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import Unavailable
-from fastcore.tasks.worker.fetcher import Fetcher
-from fastcore.tasks.worker.hand import Hand
-from fastcore.tasks.worker.ledger import Ledger
-from fastcore.tasks.worker.pace import Pace
 from tests.support.ports import free_ports
 from tests.support.tasks import worker_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
@@ -138,7 +138,7 @@ class TestOneChild:
 
 def test_a_child_that_asks_for_no_jobs_is_replaced(start: Start) -> None:
     """It lives, and nothing else is known of it."""
-    worker = start(*ONE, before="from fastcore.tasks.worker import process; process.STUCK = 2")
+    worker = start(*ONE, before="from fastcore.tasks._worker import process; process.STUCK = 2")
     jobs.quick.enqueue(1)
     worker.has("quick 1")
     (child,) = worker.processes()

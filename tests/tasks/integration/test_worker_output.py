@@ -16,7 +16,7 @@ from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.tasks.worker_fixtures import a_broker
 
 WORKER = """
-from fastcore.tasks.worker import messages
+from fastcore.tasks._worker import messages
 from fastcore_services.cli.main import main
 messages.LOG_BURST_WAIT = 60  # The results must not depend on the machine's load.
 main()

@@ -11,10 +11,11 @@ import msgspec
 import pytest
 from pydantic import SecretStr
 
-from fastcore.tasks import App, Discard, eventloop
-from fastcore.tasks.execution import execute, execute_async
+from fastcore.tasks import App, Discard
+from fastcore.tasks._internal import eventloop
+from fastcore.tasks._internal.execution import execute, execute_async
 from fastcore.tasks.outcome import Failed
-from fastcore.tasks.received import Received
+from fastcore.tasks.received_job import Received
 from fastcore_services.tasks.testing import Broker
 from tests.support.tasks import typed_jobs
 from tests.support.tasks.control_plane import ControlPlane

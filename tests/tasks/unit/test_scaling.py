@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fastcore.tasks.worker.autoscale import CALM_SECONDS, Size
+from fastcore.tasks._worker.stabilization import CALM_SECONDS, Size
 from fastcore_services.tasks.core.scaling import DecayingRate, Load, wanted, workers
 
 START = 1_700_000_000_000  # ms since 1970

@@ -33,7 +33,7 @@ from fastcore.tasks import (
     current,
     group,
 )
-from fastcore.tasks.values import Unsendable
+from fastcore.tasks._internal.values import Unsendable
 
 NOW = 1_800_000_000.0
 

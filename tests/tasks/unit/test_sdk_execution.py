@@ -17,11 +17,12 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from fastcore.tasks import App, Discard, Retry, Snooze, Unavailable, current, eventloop
+from fastcore.tasks import App, Discard, Retry, Snooze, Unavailable, current
+from fastcore.tasks._internal import eventloop
+from fastcore.tasks._internal.execution import execute, execute_async
 from fastcore.tasks.context import runs
-from fastcore.tasks.execution import execute, execute_async
 from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.received import Received
+from fastcore.tasks.received_job import Received
 
 SECONDS = 20.0
 
@@ -234,9 +235,11 @@ def test_async_tasks_in_threads_share_a_loop(app: App) -> None:
 GREENLETS = """
 from gevent import monkey; monkey.patch_all()
 import asyncio, threading, gevent
-from fastcore.tasks import App, current, eventloop
-from fastcore.tasks.execution import execute
-from fastcore.tasks.received import Received
+from fastcore.tasks import App
+from fastcore.tasks import current
+from fastcore.tasks._internal import eventloop
+from fastcore.tasks._internal.execution import execute
+from fastcore.tasks.received_job import Received
 
 app = App()
 ids = set()
@@ -349,8 +352,8 @@ def second(): pass
 @app.task
 def first(): second.enqueue()
 
-from fastcore.tasks.execution import execute
-from fastcore.tasks.received import Received
+from fastcore.tasks._internal.execution import execute
+from fastcore.tasks.received_job import Received
 with app.eager() as broker:
     execute(app, Received("1", "first", [], custom={"traceparent": "00-%s-%s-01" % ("a" * 32, "b" * 16)}))
 assert "opentelemetry" not in sys.modules and "pydantic" not in sys.modules

@@ -23,9 +23,9 @@ from hypothesis import given, settings
 from pydantic import BaseModel, ConfigDict, EmailStr, Field, SecretStr, create_model
 
 from fastcore.tasks import App, Codec, Job, JobFailed, Unsendable, chain
-from fastcore.tasks.execution import execute
+from fastcore.tasks._internal.execution import execute
 from fastcore.tasks.outcome import Done, Failed
-from fastcore.tasks.received import Received
+from fastcore.tasks.received_job import Received
 from fastcore_services.tasks.testing import Broker
 from tests.support.tasks import typed_jobs as jobs
 from tests.support.tasks.typed_jobs import describe

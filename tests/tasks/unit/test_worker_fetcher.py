@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from fastcore.tasks.worker import fetcher
-from fastcore.tasks.worker.ledger import PLACES
-from fastcore.tasks.worker.pace import Pace
+from fastcore.tasks._worker import fetcher
+from fastcore.tasks._worker.job_table import PLACES
+from fastcore.tasks._worker.prefetch import Pace
 from tests.support.waiting import eventually
 
 

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from fastcore.cpus import available_cpus
-from fastcore.tasks.worker.evidence import Tail, how_it_ended
-from fastcore.tasks.worker.files import Files
-from fastcore.tasks.worker.ledger import END, FREE, PARKED, PLACES, RUNNING, Ledger, Pipe
-from fastcore.tasks.worker.pace import AHEAD_MOST, AHEAD_SECONDS, Pace
-from fastcore.tasks.worker.scaler import Scale
-from fastcore.tasks.worker.settings import Group, Settings
+from fastcore.tasks._worker.autoscaler import Scale
+from fastcore.tasks._worker.crash_report import Tail, how_it_ended
+from fastcore.tasks._worker.file_watcher import Files
+from fastcore.tasks._worker.job_table import END, FREE, PARKED, PLACES, RUNNING, Ledger, Pipe
+from fastcore.tasks._worker.prefetch import AHEAD_MOST, AHEAD_SECONDS, Pace
+from fastcore.tasks._worker.settings import Group, Settings
 from fastcore_services.cli.commands.worker import settings
 from fastcore_services.cli.main import main, parser
 from fastcore_services.common.runtime.exits import CommandError

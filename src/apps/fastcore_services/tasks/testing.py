@@ -13,11 +13,11 @@ from typing import Self
 from fastcore.disk import SimDisk
 from fastcore.resp import Reader
 from fastcore.tasks import App, Refused
+from fastcore.tasks._internal.values import to_json
+from fastcore.tasks.commands import Track, Verbs, from_json
 from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.received import Received
+from fastcore.tasks.received_job import Received
 from fastcore.tasks.testing import work
-from fastcore.tasks.values import to_json
-from fastcore.tasks.verbs import Track, Verbs, from_json
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.data.connection import ClientConnection
 from fastcore_services.tasks.data.dispatch import BEAT_TIMEOUT_MAX, Dispatcher

@@ -13,7 +13,7 @@ from fastcore_services.common.config.units import parse_address, parse_duration,
 from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
-    from fastcore.tasks.worker.settings import Group, Pool, Settings
+    from fastcore.tasks._worker.settings import Group, Pool, Settings
     from fastcore.tls import ServerContext
 
 T = TypeVar("T")
@@ -149,7 +149,7 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from fastcore.tasks.address import read_addresses
+    from fastcore.tasks._internal.address import read_addresses
 
     arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{VARIABLES}BROKER")
     if arguments.broker:
@@ -159,7 +159,7 @@ def run(arguments: argparse.Namespace) -> int:
             raise CommandError(f"--broker: {error}", USAGE) from None
     if arguments.check:
         return check(arguments.app, arguments.broker)
-    from fastcore.tasks.worker.service import serve
+    from fastcore.tasks._worker.service import serve
 
     try:
         return serve(settings(arguments), health_tls(arguments))
@@ -191,7 +191,7 @@ def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | N
 
 def settings(arguments: argparse.Namespace) -> "Settings":
     """Raises CommandError."""
-    from fastcore.tasks.worker.settings import Settings
+    from fastcore.tasks._worker.settings import Settings
 
     if arguments.health_certificate is None and arguments.health_tls is None:
         if arguments.health_key is not None or arguments.health_ca is not None:
@@ -231,8 +231,8 @@ def _group(
 ) -> "Group":
     """jobs: at a time."""
     from fastcore.cpus import available_cpus
-    from fastcore.tasks.worker.ledger import SLOTS_MAX
-    from fastcore.tasks.worker.settings import Group
+    from fastcore.tasks._worker.job_table import SLOTS_MAX
+    from fastcore.tasks._worker.settings import Group
 
     if pool not in SLOTS:
         raise CommandError(f"there is no pool {pool!r}; there are {', '.join(SLOTS)}", USAGE)
@@ -253,7 +253,7 @@ def check(place: str, urls: str | None) -> int:
     from msgspec import structs
 
     from fastcore.tasks import App, TasksError
-    from fastcore.tasks.worker.child import select_brokers
+    from fastcore.tasks._worker.child import select_brokers
 
     try:
         app = App.load(place)

@@ -5,7 +5,7 @@ from typing import Any
 import falcon
 import msgspec
 
-from fastcore.tasks.masking import mask_secrets
+from fastcore.tasks._internal.masking import mask_secrets
 from fastcore_services.common.control import openapi
 from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore.tasks.masking import MASKED
+from fastcore.tasks._internal.masking import MASKED
 from fastcore_services.tasks.core.job import InvalidJobError, Job
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Track

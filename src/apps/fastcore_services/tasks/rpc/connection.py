@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from fastcore.resp import ProtocolError, Reader
-from fastcore.tasks.address import Address
+from fastcore.tasks._internal.address import Address
 from fastcore_services.tasks.data.protocol import password_hash
 from fastcore_services.tasks.rpc.errors import CallError
 from fastcore_services.tasks.rpc.messages import pb

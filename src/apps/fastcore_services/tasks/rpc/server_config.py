@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 from pydantic import Field, SecretStr
 
-from fastcore.tasks.address import read_address
+from fastcore.tasks._internal.address import read_address
 from fastcore_services.common.config.base import Finding, Listed
 from fastcore_services.common.config.loader import InvalidSettingsError, load
 from fastcore_services.common.config.referenced_files import describe_error, syncing_reads

@@ -4,9 +4,9 @@ import os
 import time
 from collections.abc import Callable, Sequence
 
+from fastcore.tasks._worker.job_table import END, FREE, OVERDUE, PARKED, PLACES, RUNNING, Ledger, Pipe
 from fastcore.tasks.context import RESERVE_SECONDS
-from fastcore.tasks.received import Received
-from fastcore.tasks.worker.ledger import END, FREE, OVERDUE, PARKED, PLACES, RUNNING, Ledger, Pipe
+from fastcore.tasks.received_job import Received
 
 LEASE_LEAST = 60.0  # seconds, however little time a job has
 EARLY = 2.0  # seconds before the end of its lease, for the broker has to be asked for more

@@ -28,9 +28,9 @@ from typing import Any
 import msgspec
 
 from fastcore.resp import ProtocolError, Reader
-from fastcore.tasks.address import Address
+from fastcore.tasks._internal.address import Address
+from fastcore.tasks._internal.tls import Tls
 from fastcore.tasks.errors import Refused, Unavailable, WrongPassword
-from fastcore.tasks.tls import Tls
 
 CHUNK = 1 << 18
 UNSENT_MAX = 1 << 15  # Bytes that the kernel may queue. A full send buffer would hide a slow upload's progress.

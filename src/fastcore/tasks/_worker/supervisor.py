@@ -10,14 +10,14 @@ import ssl
 import time
 from collections import Counter
 
-from fastcore.tasks.address import Address, describe
-from fastcore.tasks.worker import evidence
-from fastcore.tasks.worker.files import Files
-from fastcore.tasks.worker.keeper import Keeper
-from fastcore.tasks.worker.ledger import FREE, PLACES
-from fastcore.tasks.worker.messages import NOT_LOADED, Last, Ready
-from fastcore.tasks.worker.process import STOPPED, Ending, Process, Verdict
-from fastcore.tasks.worker.settings import Group, Settings
+from fastcore.tasks._internal.address import Address, describe
+from fastcore.tasks._worker import crash_report
+from fastcore.tasks._worker.child_handle import STOPPED, Ending, Process, Verdict
+from fastcore.tasks._worker.file_watcher import Files
+from fastcore.tasks._worker.heartbeat import Keeper
+from fastcore.tasks._worker.job_table import FREE, PLACES
+from fastcore.tasks._worker.messages import NOT_LOADED, Last, Ready
+from fastcore.tasks._worker.settings import Group, Settings
 
 log = logging.getLogger("fastcore.tasks.worker")
 
@@ -270,7 +270,7 @@ class Supervisor:
         soft, hard = self.settings.max_memory, self.settings.kill_memory
         if soft is None and hard is None:
             return
-        memory = evidence.memory_of(child.pid)
+        memory = crash_report.memory_of(child.pid)
         if hard is not None and memory > hard:
             child.kill(Verdict("MemoryLimit", f"its process had {memory >> 20} MB of memory", crash=True))
         elif soft is not None and memory > soft and not child.leaving:

@@ -1,4 +1,4 @@
-"""A process that runs jobs: `python -m fastcore.tasks.worker.child ORDER`, started by a supervisor."""
+"""A process that runs jobs: `python -m fastcore.tasks._worker.child ORDER`, started by a supervisor."""
 
 import ctypes
 import faulthandler
@@ -14,29 +14,29 @@ import traceback
 import msgspec
 
 from fastcore import logformat, logstream
+from fastcore.tasks._internal.tracing import traceparent
+from fastcore.tasks._worker import messages
+from fastcore.tasks._worker.critical_thread import vital
+from fastcore.tasks._worker.fetcher import Fetcher
+from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._worker.messages import NOT_LOADED, SHOW_STACKS, Cancelled, Last, Order, Ready, Stop, Work
+from fastcore.tasks._worker.prefetch import Pace
+from fastcore.tasks._worker.reporter import Reporter
+from fastcore.tasks._worker.thread_pools import Pool
 from fastcore.tasks.app import App
 from fastcore.tasks.client import Client
 from fastcore.tasks.context import running, runs
 from fastcore.tasks.errors import Refused, Unavailable
 from fastcore.tasks.outcome import Failed, Outcome, Released
-from fastcore.tasks.received import Received
-from fastcore.tasks.tracing import traceparent
-from fastcore.tasks.worker import messages
-from fastcore.tasks.worker.fetcher import Fetcher
-from fastcore.tasks.worker.hand import Hand
-from fastcore.tasks.worker.messages import NOT_LOADED, SHOW_STACKS, Cancelled, Last, Order, Ready, Stop, Work
-from fastcore.tasks.worker.pace import Pace
-from fastcore.tasks.worker.reporter import Reporter
-from fastcore.tasks.worker.slots import Pool
-from fastcore.tasks.worker.vital import vital
+from fastcore.tasks.received_job import Received
 
 log = logging.getLogger("fastcore.tasks.worker")
 
 POOLS = {
-    "processes": ("slots", "MainThread"),
-    "threads": ("slots", "Threads"),
-    "greenlets": ("greenlets", "Greenlets"),
-    "asyncio": ("coroutines", "Coroutines"),
+    "processes": ("thread_pools", "MainThread"),
+    "threads": ("thread_pools", "Threads"),
+    "greenlets": ("greenlet_pool", "Greenlets"),
+    "asyncio": ("asyncio_pool", "Coroutines"),
 }
 """Modules and classes: a child imports its own alone, for gevent would be of no use to the others."""
 
@@ -107,7 +107,7 @@ class Child:
         self._reporter = Reporter(Client(brokers, wid=order.wid, hello=hello), hand, pace, self._more)
         self._fetcher = Fetcher(brokers, order.wid, hello, queues, hand, pace, self._refuse, order.max_jobs, self._last)
         module, name = POOLS[order.pool]
-        made = getattr(importlib.import_module(f"fastcore.tasks.worker.{module}"), name)
+        made = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
         self._pool: Pool = made(app, hand, self._put)
         self._pace = pace
         where = [(one.host, one.port, one.path, one.password, one.tls is not None) for one in brokers]

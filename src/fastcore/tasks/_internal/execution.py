@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Any
 from greenlet import GreenletExit
 from msgspec import Raw
 
-from fastcore.tasks import eventloop
+from fastcore.tasks._internal import eventloop
+from fastcore.tasks._internal.masking import mask_secrets
+from fastcore.tasks._internal.middleware import Entered, around
+from fastcore.tasks._internal.tracing import span_of
+from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.context import Context, Discard, Retry, Snooze
-from fastcore.tasks.masking import mask_secrets
-from fastcore.tasks.middleware import Entered, around
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
-from fastcore.tasks.received import Received
+from fastcore.tasks.received_job import Received
 from fastcore.tasks.task import Task
-from fastcore.tasks.tracing import span_of
-from fastcore.tasks.values import to_json
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from fastcore.tasks.context import running
-from fastcore.tasks.received import Received
+from fastcore.tasks.received_job import Received
 
 _PARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})")
 

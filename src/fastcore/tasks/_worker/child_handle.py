@@ -17,19 +17,19 @@ from msgspec import Struct
 
 from fastcore import logformat
 from fastcore.logstream import LineWriter
-from fastcore.tasks.address import Brokers
+from fastcore.tasks._internal.address import Brokers
+from fastcore.tasks._worker import crash_report, messages
+from fastcore.tasks._worker.heartbeat import Keeper, Report
+from fastcore.tasks._worker.job_table import DONE, FETCHED, FREE, OVERDUE, PLACES, RUNNING, Entry, Ledger, Pipe
+from fastcore.tasks._worker.messages import SHOW_STACKS, TIME_OVER, Cancelled, Order, Stop, Work
+from fastcore.tasks._worker.settings import Group, Settings
 from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.worker import evidence, messages
-from fastcore.tasks.worker.keeper import Keeper, Report
-from fastcore.tasks.worker.ledger import DONE, FETCHED, FREE, OVERDUE, PLACES, RUNNING, Entry, Ledger, Pipe
-from fastcore.tasks.worker.messages import SHOW_STACKS, TIME_OVER, Cancelled, Order, Stop, Work
-from fastcore.tasks.worker.settings import Group, Settings
 
 log = logging.getLogger("fastcore.tasks.worker")
 
 CHUNK = 1 << 16
 STUCK = 60.0  # seconds without a job and without asking for one
-MODULE = "fastcore.tasks.worker.child"
+MODULE = "fastcore.tasks._worker.child"
 STACK_SECONDS = 0.2  # for a child to write its stacks before it is killed
 
 
@@ -95,7 +95,7 @@ class Process:
         self.stop_requested = False
         self.killed: Verdict | None = None
         self.keeper: Keeper | None = None
-        self.tail = evidence.Tail()
+        self.tail = crash_report.Tail()
         self.log = LineWriter(sys.stderr)
         """Receives its standard error. Each child has its own, so that incomplete lines do not mix."""
         self.flush_at: float | None = None
@@ -104,7 +104,7 @@ class Process:
         self._late: dict[int, int] = {}
         """By place: tokens of jobs that have been told that their time is over."""
         self._shown = 0
-        self._oom_kills = evidence.oom_kills()
+        self._oom_kills = crash_report.oom_kills()
         self._start(settings, others)
         self.pid = self._process.pid
 
@@ -175,7 +175,7 @@ class Process:
             self.wid,
             self.pid,
             self._timeout,
-            lambda: evidence.memory_of(self.pid) // 1024,
+            lambda: crash_report.memory_of(self.pid) // 1024,
             lambda jid: messages.send(self.control, Cancelled(jid)),
         )
         return self.keeper
@@ -252,8 +252,8 @@ class Process:
         running = [self.ledger.read(place) for place in self.ledger.places(RUNNING)]
         verdict = self.killed
         if verdict is None:
-            kills = evidence.oom_kills() - self._oom_kills
-            verdict = Verdict(*evidence.how_it_ended(self._process.returncode, usage.ru_maxrss, kills), crash=True)
+            kills = crash_report.oom_kills() - self._oom_kills
+            verdict = Verdict(*crash_report.how_it_ended(self._process.returncode, usage.ru_maxrss, kills), crash=True)
         blamed = [job for job in running if verdict.blames and verdict.guilty in (None, job.place)]
         if self.keeper is not None:
             done = [self.ledger.read(place) for place in self.ledger.places(DONE)]

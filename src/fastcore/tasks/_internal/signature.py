@@ -9,11 +9,11 @@ from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from fastcore._internal.plainjson import TAG, are_plain, have_shapes
-from fastcore.tasks.annotations import Check, compile_check, convert, resolve, shape_of
+from fastcore.tasks._internal.annotations import Check, compile_check, convert, resolve, shape_of
+from fastcore.tasks._internal.type_registry import TypeRegistry
+from fastcore.tasks._internal.values import Unsendable, ValuePathError
 from fastcore.tasks.codecs import CODEC_TAG, Decoder, Encoder
-from fastcore.tasks.received import Received
-from fastcore.tasks.registry import TypeRegistry
-from fastcore.tasks.values import Unsendable, ValuePathError
+from fastcore.tasks.received_job import Received
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App

@@ -7,12 +7,12 @@ import time
 
 from msgspec import Struct
 
+from fastcore.tasks._internal.values import to_json
+from fastcore.tasks._worker.stabilization import Size
+from fastcore.tasks._worker.supervisor import Team
 from fastcore.tasks.client import Client
+from fastcore.tasks.commands import from_json
 from fastcore.tasks.errors import Refused, Unavailable
-from fastcore.tasks.values import to_json
-from fastcore.tasks.verbs import from_json
-from fastcore.tasks.worker.autoscale import Size
-from fastcore.tasks.worker.supervisor import Team
 
 log = logging.getLogger("fastcore.tasks.worker")
 

@@ -13,8 +13,8 @@ from typing import Any, Literal, get_args, get_origin
 import msgspec
 
 from fastcore._internal.plainjson import has_shape
-from fastcore.tasks.converters import derive_converter, type_name
-from fastcore.tasks.values import ValuePathError, to_json
+from fastcore.tasks._internal.converters import derive_converter, type_name
+from fastcore.tasks._internal.values import ValuePathError, to_json
 
 SHAPE_DEPTH_MAX = 4  # A type alias can refer to itself. More deeply nested values take the slower check.
 

@@ -3,13 +3,13 @@
 import asyncio
 import time
 
+from fastcore.tasks._internal.execution import ended, execute_async
+from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._worker.job_table import END
+from fastcore.tasks._worker.limits import SoftTimeLimit
+from fastcore.tasks._worker.messages import TIME_OVER
+from fastcore.tasks._worker.thread_pools import Put
 from fastcore.tasks.app import App
-from fastcore.tasks.execution import ended, execute_async
-from fastcore.tasks.worker.hand import Hand
-from fastcore.tasks.worker.ledger import END
-from fastcore.tasks.worker.limits import SoftTimeLimit
-from fastcore.tasks.worker.messages import TIME_OVER
-from fastcore.tasks.worker.slots import Put
 
 
 class Coroutines:

@@ -13,9 +13,9 @@ import gevent
 from fastcore import logstream
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
-from fastcore.tasks.worker import evidence
-from fastcore.tasks.worker.ledger import RUNNING
-from fastcore.tasks.worker.supervisor import Supervisor
+from fastcore.tasks._worker import crash_report
+from fastcore.tasks._worker.job_table import RUNNING
+from fastcore.tasks._worker.supervisor import Supervisor
 from fastcore.tls import ServerContext
 from fastcore.wsgi import WSGIServer
 
@@ -67,7 +67,7 @@ class Health:
                 counter.inc(max(0, total - counter.value))
             self._running.set(sum(child.ledger.count(RUNNING) for child in children))
             self._children.set(len(children))
-            self._memory.set(sum(evidence.memory_of(child.pid) for child in children))
+            self._memory.set(sum(crash_report.memory_of(child.pid) for child in children))
             self._broker.set(int(not supervisor.is_silent))
             for how, number in supervisor.endings.copy().items():
                 ended = self._metrics.counter(f"{PREFIX}_children_ended", "Children that ended, by how", how=how)

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 from fastcore import logformat, logstream
 from fastcore._internal.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
 from fastcore.cpus import available_cpus
-from fastcore.tasks.worker import messages
-from fastcore.tasks.worker.scaler import Scaler
-from fastcore.tasks.worker.settings import Settings
-from fastcore.tasks.worker.supervisor import Supervisor
+from fastcore.tasks._worker import messages
+from fastcore.tasks._worker.autoscaler import Scaler
+from fastcore.tasks._worker.settings import Settings
+from fastcore.tasks._worker.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from fastcore.tls import ServerContext
@@ -56,7 +56,7 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
     logformat.configure(settings.log_level, settings.log_format)
     supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:
-        from fastcore.tasks.worker import health  # Loads gevent and the HTTP server.
+        from fastcore.tasks._worker import health  # Loads gevent and the HTTP server.
 
         health.serve(supervisor, *settings.health, health_tls)
     for team in supervisor.teams:

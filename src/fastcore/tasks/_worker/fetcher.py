@@ -10,15 +10,15 @@ from typing import Any
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore.tasks.address import Brokers
+from fastcore.tasks._internal.address import Brokers
+from fastcore.tasks._internal.values import to_json
+from fastcore.tasks._worker.critical_thread import vital
+from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._worker.job_table import FETCHED
+from fastcore.tasks._worker.prefetch import Pace
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import Refused, TasksError
-from fastcore.tasks.received import Received
-from fastcore.tasks.values import to_json
-from fastcore.tasks.worker.hand import Hand
-from fastcore.tasks.worker.ledger import FETCHED
-from fastcore.tasks.worker.pace import Pace
-from fastcore.tasks.worker.vital import vital
+from fastcore.tasks.received_job import Received
 
 log = logging.getLogger("fastcore.tasks.worker")
 

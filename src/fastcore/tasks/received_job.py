@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from fastcore.tasks.masking import masked_repr
+from fastcore.tasks._internal.masking import masked_repr
 
 
 class Failure(Struct):

@@ -8,15 +8,15 @@ from collections import deque
 from collections.abc import Callable
 
 from fastcore import logformat
+from fastcore.tasks._internal.values import to_json
+from fastcore.tasks._worker.critical_thread import vital
+from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._worker.job_table import DONE, ENDED, FREE
+from fastcore.tasks._worker.prefetch import Pace
 from fastcore.tasks.client import Client
+from fastcore.tasks.commands import FRAME_BYTES, from_json
 from fastcore.tasks.errors import Refused, Unavailable
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
-from fastcore.tasks.values import to_json
-from fastcore.tasks.verbs import FRAME_BYTES, from_json
-from fastcore.tasks.worker.hand import Hand
-from fastcore.tasks.worker.ledger import DONE, ENDED, FREE
-from fastcore.tasks.worker.pace import Pace
-from fastcore.tasks.worker.vital import vital
 
 log = logging.getLogger("fastcore.tasks.worker")
 

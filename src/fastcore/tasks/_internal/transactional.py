@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from fastcore.tasks.commands import Verbs, from_json
 from fastcore.tasks.errors import TasksError, Unavailable, WrongPassword
-from fastcore.tasks.verbs import Verbs, from_json
 
 log = logging.getLogger("fastcore.tasks")
 

@@ -8,11 +8,11 @@ from typing import Any, Protocol
 import msgspec
 from msgspec import Struct
 
+from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.errors import Refused
 from fastcore.tasks.job import Job
 from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.received import Received
-from fastcore.tasks.values import to_json
+from fastcore.tasks.received_job import Received
 
 from_json = msgspec.json.decode
 

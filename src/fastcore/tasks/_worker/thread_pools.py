@@ -7,13 +7,13 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
+from fastcore.tasks._internal.execution import ended, execute
+from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._worker.job_table import END
+from fastcore.tasks._worker.limits import SoftTimeLimit
+from fastcore.tasks._worker.messages import TIME_OVER
 from fastcore.tasks.app import App
-from fastcore.tasks.execution import ended, execute
 from fastcore.tasks.outcome import Outcome
-from fastcore.tasks.worker.hand import Hand
-from fastcore.tasks.worker.ledger import END
-from fastcore.tasks.worker.limits import SoftTimeLimit
-from fastcore.tasks.worker.messages import TIME_OVER
 
 Put = Callable[[int, Outcome, float], None]
 """Place, what became of the job there, seconds it ran."""

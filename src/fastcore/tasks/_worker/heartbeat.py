@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
-from fastcore.tasks.address import Brokers
+from fastcore.tasks._internal.address import Brokers
+from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import Refused, TasksError, Unavailable
 from fastcore.tasks.job import time_text
 from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.values import to_json
 
 log = logging.getLogger("fastcore.tasks.worker")
 

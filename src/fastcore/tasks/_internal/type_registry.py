@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from fastcore.tasks.annotations import find_classes
-from fastcore.tasks.converters import FIXED, Converter, derive_converter, fixed_secrets, tag_name
+from fastcore.tasks._internal.annotations import find_classes
+from fastcore.tasks._internal.converters import FIXED, Converter, derive_converter, fixed_secrets, tag_name
 
 
 class TypeRegistry:

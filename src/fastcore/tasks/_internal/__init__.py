@@ -1,0 +1,1 @@
+"""Implementation details of the task SDK. Not part of the public API."""
