@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterator
 
 import pytest
+from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
 from tests.support.contracts.monitoring import MonitoringContract
@@ -74,3 +75,9 @@ def test_counters_survive_a_reload(server: RealtimeProcess) -> None:
     eventually(lambda: not server.workers() & workers, "new workers")
     eventually(lambda: scrape(server)["connects_total"] == before["connects_total"])
     assert scrape(server)["clients"] == 0
+
+
+def test_handshake_from_a_foreign_origin_is_counted_as_rejected(server: RealtimeProcess) -> None:
+    with pytest.raises(InvalidStatus), connect(server.url, origin="https://elsewhere.example"):
+        pass
+    assert scrape(server)['connections_rejected_total{status="403"}'] == 1

@@ -38,6 +38,7 @@ class DataPlaneApp:
             else:
                 self._connect(environ, headers)
         except UpgradeRejectedError as rejection:
+            self._node.metrics.connections_rejected[rejection.status[:3]].inc()
             start_response(rejection.status, [("Content-Type", "text/plain; charset=utf-8"), *rejection.headers])
             return [f"{rejection}\n".encode()]
         return []
