@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import fastcore
-from tests.support.installation import PYPROJECT, Installation
+from tests.support.installation import PYPROJECT, Installation, toolkit_modules
 from tests.support.processes import ROOT
 
 PROJECT = Path(__file__).parent / "cimport_project"
@@ -47,13 +47,15 @@ def test_the_headers_are_where_get_include_says(installed) -> None:
 def test_every_pxd_cimports(installed, tmp_path: Path) -> None:
     """Compiles and imports: a .pxd that names a header of ours needs it there, one whose inline functions call our C would
     leave a symbol behind that nobody has."""
-    modules = [pxd.stem for pxd in ROOT.glob("src/fastcore/*.pxd")]
+    modules = [name for name in toolkit_modules(".pxd") if "._" not in name]  # Packages re-export the others.
     assert len(modules) > 8
     for module in modules:
-        (tmp_path / f"uses_{module}.pyx").write_text(f"cimport fastcore.{module}\nfrom fastcore.{module} cimport *\n")
+        (tmp_path / f"uses_{module.replace('.', '_')}.pyx").write_text(
+            f"cimport fastcore.{module}\nfrom fastcore.{module} cimport *\n"
+        )
     (tmp_path / "setup.py").write_text(SETUP)
     installed.run("setup.py", "-q", "build_ext", "--inplace", "-j2", cwd=tmp_path)
-    names = ", ".join(f"uses_{module}" for module in modules)
+    names = ", ".join(f"uses_{module.replace('.', '_')}" for module in modules)
     installed.run("-c", f"import {names}", cwd=tmp_path, env={**installed.environ, "LD_BIND_NOW": "1"})
 
 

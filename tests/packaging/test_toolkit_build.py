@@ -42,7 +42,10 @@ def install_without_headers(source: Path, directory: Path, **variables: str) -> 
 
 
 def compiled_modules(installation: Installation) -> set[str]:
-    return {path.name.partition(".")[0] for path in installation.site.glob("fastcore*/**/*.so")}
+    """Return the dotted names of the installed extensions. The main extension of a package counts as that package."""
+    files = installation.site.glob("fastcore*/**/*.so")
+    paths = (file.relative_to(installation.site).with_name(file.name.partition(".")[0]) for file in files)
+    return {".".join(path.parts[1:]).removesuffix(f"._{path.parent.name}") for path in paths}
 
 
 def test_named_module_is_built_with_the_modules_it_imports(source: Path, tmp_path: Path) -> None:
@@ -51,7 +54,7 @@ def test_named_module_is_built_with_the_modules_it_imports(source: Path, tmp_pat
     stale.touch()
     installation = install_without_headers(source, tmp_path, FASTCORE_MODULES="cache")
     assert (stale.parent / "fastcore").is_dir() and not (installation.site / stale.name).exists()
-    assert compiled_modules(installation) == {"_cython_support", "cache", "flight", "sharedcache", "shm"}
+    assert compiled_modules(installation) == {"_cython_support", "cache", "cache.singleflight", "sharedcache", "shm"}
     assert installation.run("-c", USE_CACHE) == "7\n"
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.cli.main import COMMANDS
-from tests.support.installation import SERVICE_CHECKS, Installation
+from tests.support.installation import SERVICE_CHECKS, Installation, toolkit_modules
 from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.timeout(900)  # the first of them waits for a whole build
@@ -34,19 +34,19 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
         "fastcore_services/tasks/rpc/fastcore_tasks_v1.binpb",
         "fastcore_services/tasks/rpc/fastcore_tasks_v1.proto",
         "fastcore_services/tasks/control/page/main.js",
-        "fastcore_services/page/style.css",
-        "fastcore_services/page/icon.svg",
+        "fastcore_services/common/ui/static/style.css",
+        "fastcore_services/common/ui/static/icon.svg",
         "fastcore_services/demo/modules.json",
         "fastcore_services/demo/page/frame.html",
-        "fastcore_services/cli.py",
+        "fastcore_services/cli/main.py",
     } <= names
     assert {
         f"fastcore/include/fc/{header.parent.name}/{header.name}" for header in ROOT.glob("cext/include/fc/*/*.h")
     } <= names
-    assert {f"fastcore/{pxd.name}" for pxd in ROOT.glob("src/fastcore/*.pxd")} <= names
+    assert {str(pxd.relative_to(ROOT / "src")) for pxd in ROOT.glob("src/fastcore/**/*.pxd")} <= names
     assert any(name.endswith("/LICENSE") for name in names)
-    for pyx in ROOT.glob("src/fastcore/*.pyx"):
-        module = pyx.stem
+    for name in toolkit_modules(".pyx"):
+        module = name.replace(".", "/")
         assert f"fastcore/{module}{sysconfig.get_config_var('EXT_SUFFIX')}" in names
         assert f"fastcore/{module}.pyi" in names
         assert f"fastcore/{module}.c" not in names
@@ -57,7 +57,7 @@ def test_it_installs_and_runs_without_a_compiler(installed: Installation, tmp_pa
     modules = [
         "fastcore",
         "fastcore_services.cli.main",
-        *(f"fastcore.{pyx.stem}" for pyx in ROOT.glob("src/fastcore/*.pyx")),
+        *(f"fastcore.{name}" for name in toolkit_modules(".pyx")),
     ]
     imported = installed.run(
         "-c",

@@ -199,3 +199,10 @@ def check_kv(installation: Installation, directory: Path) -> None:
 
 
 SERVICE_CHECKS = {"gateway-and-tasks": check_gateway, "realtime": check_realtime, "kv": check_kv}
+
+
+def toolkit_modules(suffix: str) -> list[str]:
+    """Return the dotted names, relative to `fastcore`, of the modules that have a source file with this suffix."""
+    package = ROOT / "src/fastcore"
+    paths = (file.relative_to(package).with_suffix("") for file in package.rglob(f"*{suffix}"))
+    return sorted(".".join(path.parts).removesuffix(".__init__") for path in paths)

@@ -37,7 +37,7 @@ def test_missing_compiler_is_reported(tmp_path: Path) -> None:
 
 
 def test_unknown_module_is_an_error(tmp_path: Path) -> None:
-    assert "does not have: cahce. Each name" in fail_to_build(tmp_path, FASTCORE_MODULES="flight,cahce")
+    assert "does not have: cahce. Each name" in fail_to_build(tmp_path, FASTCORE_MODULES="shm,cahce")
 
 
 def test_unknown_build_is_an_error(tmp_path: Path) -> None:
@@ -54,7 +54,7 @@ def test_declared_system_libraries_match_the_compiled_modules() -> None:
     declared = json.loads(run_checked(sys.executable, "-c", script, cwd=ROOT, env=build_environ()))
     suffix = sysconfig.get_config_var("EXT_SUFFIX")
     linked = {
-        pyx.stem: set(re.findall(r"\[lib(\S+?)\.so", run_checked("readelf", "-d", pyx.with_suffix(suffix))))
+        pyx.stem.lstrip("_"): set(re.findall(r"\[lib(\S+?)\.so", run_checked("readelf", "-d", pyx.with_suffix(suffix))))
         for pyx in ROOT.glob("src/**/*.pyx")
     }
     for link_names, modules in declared:

@@ -7,7 +7,7 @@ def test_get_include_names_the_folder_of_the_headers_our_pxd_files_name() -> Non
     headers = Path(fastcore.get_include(), "fc")
     named = {
         line.split('"')[1]
-        for pxd in Path(fastcore.__file__).parent.glob("*.pxd")
+        for pxd in Path(fastcore.__file__).parent.rglob("*.pxd")
         for line in pxd.read_text().splitlines()
         if line.startswith('cdef extern from "fc/')
     }
