@@ -558,7 +558,7 @@ def test_settings_that_cannot_be_used(place: Place) -> None:
     good = f"{{file: {place.folder}/one.pem, key: {place.folder}/one.key}}"
     for tls, said in (
         (f"{{{listen}}}", "required key certificate"),
-        (f"{{certificates: [{good}]}}", "at least one address is required"),
+        (f"{{certificates: [{good}]}}", "tls.listen must have an address"),
         (f"{{{listen}, certificates: [{swapped}]}}", "the private key does not match the certificate"),
         (f"{{{listen}, certificates: [{{file: /nowhere, key: /nowhere}}]}}", "/nowhere: No such file"),
         (f"{{{listen}, certificates: [{good}], ciphers: NONSENSE}}", "ciphers"),
