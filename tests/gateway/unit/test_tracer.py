@@ -24,6 +24,7 @@ class Exporter:
         self.stdout = FileObjectPosix(read_end, "rb")
         self.output = os.fdopen(write_end, "wb", buffering=0)
         self.stdin = Mock()
+        self.send_settings = Mock()
 
     def poll(self) -> None:
         return None
@@ -39,7 +40,7 @@ class Exporter:
 @pytest.fixture
 def exporter(monkeypatch: pytest.MonkeyPatch) -> Iterator[Exporter]:
     made = Exporter()
-    monkeypatch.setattr(tracing.subprocess, "Popen", lambda *_, **__: made)
+    monkeypatch.setattr(tracing, "HelperProcess", lambda *_, **__: made)
     with made.stdout, made.output:
         yield made
 
