@@ -151,7 +151,7 @@ def test_actions_recommend_repair_when_the_manifest_is_damaged(store_dir, run):
 def test_missing_or_locked_store_exits_with_status_2(store_dir, run, tmp_path):
     for action in ("verify", "repair", "stats", "dump"):
         status, _, err = run(action, tmp_path / "nothing")
-        reason = "there is no such directory" if action in ("verify", "repair") else "the store does not exist"
+        reason = "there is no such directory" if action in ("stats", "dump") else "the store does not exist"
         assert status == 2 and f"nothing: {reason}" in err
         (tmp_path / "empty").mkdir(exist_ok=True)
         status, _, err = run(action, tmp_path / "empty")
