@@ -47,7 +47,7 @@ uint32_t fc_pidlock_acquire(fc_pidlock *lock, uint64_t wait_ns)
             uint64_t now = fc_monotonic_ns();
             if (deadline == 0)
                 deadline = now + wait_ns;
-            else if (now >= deadline)
+            else if (now >= deadline && owner) /* After a failed takeover, `owner` can be 0, which means success. */
                 return owner;
         }
         sched_yield();
