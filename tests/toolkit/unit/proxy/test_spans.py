@@ -1,5 +1,5 @@
 """The queue of spans from Python; what the C side promises is in cext/test/shm/test_records.c, what comes out of a gateway in
-tests/gateway/integration/test_tracing.py."""
+tests/gateway/integration/telemetry/test_tracing.py."""
 
 import pytest
 from opentelemetry.sdk.resources import Resource
