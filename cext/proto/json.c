@@ -189,12 +189,6 @@ static const char *next_of(const char *p, const char *end, bool first, char clos
     return *p == ',' ? p + 1 : NULL;
 }
 
-const char *fc_json_element(const char *p, const char *end, bool first, fc_slice *value)
-{
-    p = next_of(p, end, first, ']', value);
-    return p == NULL || value->p == NULL ? p : fc_json_value(p, end, value);
-}
-
 const char *fc_json_member(const char *p, const char *end, bool first, fc_slice *name, fc_slice *value)
 {
     p = next_of(p, end, first, '}', value);

@@ -119,24 +119,18 @@ static void test_nesting_over_limit_is_rejected(const guard *g)
     }
 }
 
-static void test_iteration_yields_members_and_elements_in_order(void)
+static void test_iteration_yields_members_in_order(void)
 {
     const char *text = "{ \"a\" : 1 , \"b\\n\":[ 2 , \"x\" ]}tail", *end = text + strlen(text);
-    fc_slice name, value, element;
+    fc_slice name, value;
     const char *p = fc_json_member(text + 1, end, true, &name, &value);
     CHECK(p != NULL && name.n == 1 && *name.p == 'a' && value.n == 1 && *value.p == '1');
     p = fc_json_member(p, end, false, &name, &value);
     CHECK(p != NULL && name.n == 3 && value.n == 11 && *value.p == '[');
-    const char *inner = fc_json_element(value.p + 1, end, true, &element);
-    CHECK(inner != NULL && element.n == 1 && *element.p == '2');
-    inner = fc_json_element(inner, end, false, &element);
-    CHECK(inner != NULL && element.n == 3);
-    inner = fc_json_element(inner, end, false, &element);
-    CHECK(inner == p && element.p == NULL);
     p = fc_json_member(p, end, false, &name, &value);
     CHECK(p != NULL && value.p == NULL && strcmp(p, "tail") == 0);
-    const char *no_comma = "1 2]", *no_member = ",}";
-    CHECK(fc_json_element(no_comma, no_comma + 4, false, &element) == NULL);
+    const char *no_comma = "\"a\":1}", *no_member = ",}";
+    CHECK(fc_json_member(no_comma, no_comma + 6, false, &name, &value) == NULL);
     CHECK(fc_json_member(no_member, no_member + 2, false, &name, &value) == NULL);
 }
 
@@ -146,7 +140,7 @@ int main(void)
     test_only_valid_json_is_accepted(&g);
     test_number_over_200_digits_is_rejected(&g);
     test_nesting_over_limit_is_rejected(&g);
-    test_iteration_yields_members_and_elements_in_order();
+    test_iteration_yields_members_in_order();
     guard_free(&g);
     return check_done("json");
 }

@@ -24,10 +24,9 @@ static inline const char *fc_json_skip_space(const char *p, const char *end)
 /* Scans one value of any type and stores its raw text in *value. */
 const char *fc_json_value(const char *p, const char *end, fc_slice *value);
 
-/* Scans the next array element. Start after the opening bracket with `first` set, then continue from each returned
- * pointer. value->p is NULL once the closing bracket has been consumed. */
-const char *fc_json_element(const char *p, const char *end, bool first, fc_slice *value);
-/* Scans the next object member, like fc_json_element. *name excludes the quotes and is not unescaped. */
+/* Scans the next object member. Start after the opening brace with `first` set, then continue from each returned
+ * pointer. value->p is NULL once the closing brace has been consumed. *name excludes the quotes and is not unescaped.
+ */
 const char *fc_json_member(const char *p, const char *end, bool first, fc_slice *name, fc_slice *value);
 
 #endif
