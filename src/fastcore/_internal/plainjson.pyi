@@ -22,5 +22,5 @@ def has_shape(value: object, shape: Any) -> bool:
 def have_shapes(values: Iterable[object], shapes: tuple[Any, ...]) -> bool:
     """Return whether each of `values` has the shape at the same index. A value without a shape never matches."""
 
-def have_plain_shapes(values: Sequence[object], shapes: tuple[Any, ...], least: int) -> bool:
+def have_plain_shapes(values: Sequence[object], shapes: tuple[Any, ...], min_count: int) -> bool:
     """Return whether there are at least `least` values, and both `have_shapes` and `are_plain` hold."""

@@ -1,4 +1,4 @@
-"""Checks that run for every job of `fastcore.tasks`: they find the calls whose arguments need no encoding."""
+"""Fast checks for task arguments that are plain JSON and need no type tags."""
 
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.unicode cimport PyUnicode_1BYTE_KIND, PyUnicode_DATA, PyUnicode_KIND, PyUnicode_READ
@@ -40,9 +40,9 @@ def have_shapes(values, tuple shapes not None):
     return all_match(values, shapes, False)
 
 
-def have_plain_shapes(values, tuple shapes not None, Py_ssize_t least):
-    """Return whether there are at least `least` values, and both `have_shapes` and `are_plain` hold."""
-    return len(values) >= least and all_match(values, shapes, True)
+def have_plain_shapes(values, tuple shapes not None, Py_ssize_t min_count):
+    """Return whether there are at least `min_count` values, and both `have_shapes` and `are_plain` hold."""
+    return len(values) >= min_count and all_match(values, shapes, True)
 
 
 cdef bint all_match(values, tuple shapes, bint must_be_plain) except -1:

@@ -1,20 +1,20 @@
-"""Functions that run elsewhere and later: `App`, `@app.task`, `enqueue`. docs/tasks/sdk.md shows how."""
+"""Task queue SDK: declare tasks with `@app.task` and run them in the background. See docs/tasks/sdk.md."""
 
-from fastcore.tasks._internal.values import Unsendable
-from fastcore.tasks._worker.limits import SoftTimeLimit
 from fastcore.tasks.app import App
-from fastcore.tasks.backoff import Exponential, Fixed, Linear, Listed
+from fastcore.tasks.backoff import DelayList, Exponential, Fixed, Linear
 from fastcore.tasks.codecs import Codec
 from fastcore.tasks.context import Context, Discard, Retry, Snooze, current
 from fastcore.tasks.errors import (
-    IdInUse,
-    JobFailed,
-    ManyRefused,
-    NotUnique,
-    Refused,
+    AuthenticationError,
+    BulkEnqueueError,
+    IdInUseError,
+    JobFailedError,
+    NotUniqueError,
+    RejectedError,
+    SerializationError,
+    SoftTimeLimitError,
     TasksError,
-    Unavailable,
-    WrongPassword,
+    UnavailableError,
 )
 from fastcore.tasks.handle import Handle
 from fastcore.tasks.job import Job
@@ -24,29 +24,29 @@ from fastcore.tasks.workflow import chain, chord, group
 
 __all__ = [
     "App",
+    "AuthenticationError",
+    "BulkEnqueueError",
     "Codec",
     "Context",
+    "DelayList",
     "Discard",
     "Exponential",
     "Fixed",
     "Handle",
-    "IdInUse",
+    "IdInUseError",
     "Job",
-    "JobFailed",
+    "JobFailedError",
     "Linear",
-    "Listed",
-    "ManyRefused",
-    "NotUnique",
+    "NotUniqueError",
     "Options",
-    "Refused",
+    "RejectedError",
     "Retry",
+    "SerializationError",
     "Snooze",
-    "SoftTimeLimit",
+    "SoftTimeLimitError",
     "Task",
     "TasksError",
-    "Unavailable",
-    "Unsendable",
-    "WrongPassword",
+    "UnavailableError",
     "chain",
     "chord",
     "current",

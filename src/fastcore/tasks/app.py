@@ -1,4 +1,4 @@
-"""An App: the tasks of a program, and the broker they go to."""
+"""The App class: an application's task registry and broker connection."""
 
 import asyncio
 import contextlib
@@ -11,19 +11,19 @@ from pathlib import Path
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from fastcore.tasks._internal import transactional
-from fastcore.tasks._internal.middleware import Entered, Middleware, around
+from fastcore.tasks._internal.middleware import ContextFactory, Middleware, apply_middleware
 from fastcore.tasks._internal.type_registry import TypeRegistry
-from fastcore.tasks._internal.values import Unsendable, to_json
+from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.client import Client
 from fastcore.tasks.codecs import MSGPACK, Codec
-from fastcore.tasks.commands import Over, Transport, Verbs, from_json
+from fastcore.tasks.commands import Commands, Transport, TransportAdapter, from_json
 from fastcore.tasks.context import Context, running
-from fastcore.tasks.errors import IdInUse, ManyRefused, Refused
+from fastcore.tasks.errors import BulkEnqueueError, IdInUseError, RejectedError, SerializationError
 from fastcore.tasks.handle import Handles
 from fastcore.tasks.job import Job, new_enqueue_token
-from fastcore.tasks.options import Options, Said
+from fastcore.tasks.options import OptionArgs, Options
 from fastcore.tasks.task import Task
-from fastcore.tasks.testing import Eager
+from fastcore.tasks.testing import EagerBroker
 from fastcore.tasks.workflow import Draft
 
 P = ParamSpec("P")
@@ -39,14 +39,20 @@ class _Decorator(Protocol):
 
 
 class App:
-    """url: `tcp://:password@host:7419`, `tls://...` or `unix:///path`; by default FASTCORE_TASKS_URL, else the broker
-    of this machine. To fail over between brokers that share a database, pass a list, or separate the URLs with commas.
-    timeout: seconds in which a call finds a broker that answers, or raises Unavailable. tls: what its
-    certificate is judged by, if not by what the system trusts. codecs: by name, for tasks with `codec=`.
-    schema: the broker's `store_schema`, for `enqueue_with`; by default FASTCORE_TASKS_STORE_SCHEMA, or else the broker
-    is asked once.
+    """An application's tasks and its connection to the broker.
 
-    Nothing connects before the first job is enqueued. Threads, greenlets and forked children may use the same one."""
+    The connection is opened on first use. Threads, greenlets and forked processes may share one App.
+
+    Args:
+        url: `tcp://:password@host:7419`, `tls://...` or `unix:///path`. Defaults to FASTCORE_TASKS_URL, then to
+            tcp://127.0.0.1:7419. To fail over between brokers that share a database, pass a list or comma-separated
+            URLs.
+        timeout: Seconds that a request is retried before it raises UnavailableError.
+        tls: Context that verifies the broker's certificate. By default, the system's CAs are trusted.
+        codecs: Additional codecs by name, for the task option `codec`.
+        schema: The broker's `store_schema`, used by `Task.enqueue_with`. Defaults to FASTCORE_TASKS_STORE_SCHEMA. If
+            neither is set, the App requests it from the broker once.
+    """
 
     def __init__(
         self,
@@ -58,28 +64,34 @@ class App:
         schema: str | None = None,
     ):
         self.tasks: dict[str, Task[..., Any]] = {}
-        """By name."""
-        self.broker: Verbs = Client(url, timeout=timeout, tls=tls)
+        """The registered tasks, by name."""
+        self.broker: Commands = Client(url, timeout=timeout, tls=tls)
         self.timeout = timeout
         self._schema = transactional.configured_schema(schema)
-        self._learned_schema: tuple[Verbs | None, str | None] = None, None
+        self._learned_schema: tuple[Commands | None, str | None] = None, None
         self.clock: Callable[[], float] = time.time
         self.timer: Callable[[], float] = time.monotonic
-        """For how long something takes."""
-        self.around_runs: list[Entered[Context]] = []
-        self._around_enqueues: list[Entered[Job]] = []
+        """Monotonic clock for durations and timeouts, in seconds."""
+        self.run_middleware: list[ContextFactory[Context]] = []
+        self._enqueue_middleware: list[ContextFactory[Job]] = []
         self._codecs = {"msgpack": MSGPACK, **(codecs or {})}
         self.types = TypeRegistry()
         """The explicitly registered types."""
-        self._declared: dict[str, dict[str, Any]] = {}
+        self._declared_schedules: dict[str, dict[str, Any]] = {}
 
     @staticmethod
-    def load(place: str) -> "App":
-        """place: `module:app`; without a colon the App is called `app`. Raises ValueError, and what the module
-        raises."""
-        module, _, name = place.partition(":")
-        if (here := str(Path.cwd())) not in sys.path:
-            sys.path.insert(0, here)  # as `python -m` does; an installed command has only its own folder there
+    def load(target: str) -> "App":
+        """Import an App, with the working directory on `sys.path`. Errors during the import propagate.
+
+        Args:
+            target: `module:attribute`. The attribute defaults to `app`.
+
+        Raises:
+            ValueError: The attribute is missing or is not an App.
+        """
+        module, _, name = target.partition(":")
+        if (cwd := str(Path.cwd())) not in sys.path:
+            sys.path.insert(0, cwd)  # Unlike `python -m`, a console script does not add this directory.
         found = getattr(importlib.import_module(module), name or "app", None)
         if not isinstance(found, App):
             raise ValueError(f"{module} has no fastcore.tasks.App called {name or 'app'!r}")
@@ -100,7 +112,7 @@ class App:
         cron: str | None = None,
         every: int | None = None,
         tz: str = "UTC",
-        **said: Unpack[Said],
+        **options: Unpack[OptionArgs],
     ) -> _Decorator: ...
     def task(
         self,
@@ -111,39 +123,50 @@ class App:
         cron: str | None = None,
         every: int | None = None,
         tz: str = "UTC",
-        **said: Any,
+        **options: Any,
     ) -> Any:
-        """Decorates a function that workers run. name: on the wire, by default the function's. cron, every, tz: it
-        comes by the clock as well, as for `schedule`, from when a worker of this App has started. The other options
-        are those of `fastcore.tasks.Options`."""
+        """Register a function as a task. Use it as `@app.task` or `@app.task(...)`.
 
-        def made(function: Callable[..., Any]) -> Task[..., Any]:
-            task: Task[..., Any] = Task(self, function, name or function.__name__, Options(**said))
-            there = self.tasks.get(task.name)
-            if there is not None and _place(there.function) != _place(function):
-                raise ValueError(f"two tasks are called {task.name!r}: give one of them a name=")
+        Workers install the schedule of a periodic task when they start.
+
+        Args:
+            name: The job type that is sent to the broker. Defaults to the function's name.
+            cron: Also run the task on this cron schedule; see `schedule`.
+            every: Also run the task at this interval, in seconds.
+            tz: Time zone of `cron`.
+            **options: Defaults for the task's jobs; see `Options`.
+
+        Raises:
+            ValueError: An option is invalid, or another task has the same name.
+        """
+
+        def register(function: Callable[..., Any]) -> Task[..., Any]:
+            task: Task[..., Any] = Task(self, function, name or function.__name__, Options(**options))
+            existing = self.tasks.get(task.name)
+            if existing is not None and _function_key(existing.function) != _function_key(function):
+                raise ValueError(f"duplicate task name {task.name!r}; pass name= to one of the tasks")
             is_periodic = cron is not None or every is not None
             if tz != "UTC" and not is_periodic:
                 raise ValueError("tz requires cron")
             self.tasks[task.name] = task
             if is_periodic:
-                self._declared[task.name] = {"cron": cron, "every": every, "tz": tz}
+                self._declared_schedules[task.name] = {"cron": cron, "every": every, "tz": tz}
             return task
 
-        return made if function is None else made(function)
+        return register if function is None else register(function)
 
     @property
     def queues(self) -> tuple[str, ...]:
-        """Of its tasks: where workers look for jobs if nobody says more."""
-        return tuple(sorted({task.terms.queue for task in self.tasks.values()})) or ("default",)
+        """The queues of all registered tasks. Workers fetch from these by default."""
+        return tuple(sorted({task.job_options.queue for task in self.tasks.values()})) or ("default",)
 
-    def elsewhere(self, name: str, **said: Unpack[Said]) -> Task[..., Any]:
-        """A task of another program, maybe in another language: it can be enqueued here, and runs there."""
+    def external_task(self, name: str, **options: Unpack[OptionArgs]) -> Task[..., Any]:
+        """Declare a task that another program implements, in any language. It can be enqueued but not called."""
 
         def function(*args: Any, **kwargs: Any) -> NoReturn:
-            raise NotImplementedError(f"{name} runs elsewhere")
+            raise NotImplementedError(f"{name} is an external task and can only be enqueued")
 
-        return Task(self, function, name, Options(**said))
+        return Task(self, function, name, Options(**options))
 
     def register_type(
         self,
@@ -167,55 +190,68 @@ class App:
         return cls
 
     def codec(self, name: str) -> Codec:
+        """Return the codec called `name`. Raises ValueError if it is not registered."""
         try:
             return self._codecs[name]
         except KeyError:
-            raise ValueError(f"there is no codec {name!r}: give it to App(codecs=...)") from None
+            raise ValueError(f"unknown codec {name!r}; it must be registered with App(codecs=...)") from None
 
-    # --- around jobs ---
+    # --- middleware ---
 
     def around_enqueue(self, function: Middleware[Job]) -> Middleware[Job]:
-        """Decorates a function that gets each job before it is sent, may change it, and yields once, while it is
-        sent."""
-        self._around_enqueues.append(contextlib.contextmanager(function))
+        """Register enqueue middleware. Use it as a decorator on a generator function that yields once.
+
+        The function receives each job and may modify it before the `yield`, during which the job is sent.
+        """
+        self._enqueue_middleware.append(contextlib.contextmanager(function))
         return function
 
     def around_run(self, function: Middleware[Context]) -> Middleware[Context]:
-        """Decorates a function that gets the context of each job before it runs, and yields once, while it does. What
-        the task raises is raised there."""
-        self.around_runs.append(contextlib.contextmanager(function))
+        """Register execution middleware. Use it as a decorator on a generator function that yields once.
+
+        The function receives the job's Context. The task runs during the `yield`, which raises the task's exceptions.
+        """
+        self.run_middleware.append(contextlib.contextmanager(function))
         return function
 
-    # --- to the broker ---
+    # --- enqueuing ---
 
     def enqueue_many(self, drafts: Iterable[Draft[R]], *, connection: Any = None) -> Handles[R]:
-        """Jobs of any tasks (`Task.job`), and chains. connection: as for `Task.enqueue_with`. Raises as
-        `Task.enqueue_many`."""
-        made = [draft.made() for draft in drafts]
-        jobs = [job for job, _ in made]
+        """Enqueue jobs of different tasks in bulk, and return their handles in order.
+
+        Args:
+            drafts: Results of `Task.job` or `chain`.
+            connection: Enqueue in this PostgreSQL connection's transaction, like `Task.enqueue_with`.
+
+        Raises:
+            BulkEnqueueError: The broker rejected some jobs. The others were enqueued.
+            UnavailableError: No broker responded in time.
+        """
+        built = [draft.build() for draft in drafts]
+        jobs = [job for job, _ in built]
         created = self.send_many(jobs) if connection is None else self.send_with(connection, jobs)
-        for (_, handle), is_new in zip(made, created, strict=True):
+        for (_, handle), is_new in zip(built, created, strict=True):
             handle.created = is_new
-        return Handles(handle for _, handle in made)
+        return Handles(handle for _, handle in built)
 
     def send(self, job: Job) -> bool:
-        """Enqueue a job, and return whether it was created. Raises Refused."""
-        if not self._around_enqueues:
+        """Enqueue a job, and return whether it was created. Raises RejectedError."""
+        if not self._enqueue_middleware:
             return self._push(job)
         with self._run_middleware([job]):
             return self._push(job)
 
     def _push(self, job: Job) -> bool:
         try:
-            return self.broker.push(job) or _judge_duplicate(job)
-        except IdInUse:
+            return self.broker.push(job) or _check_duplicate(job)
+        except IdInUseError:
             if _has_random_id(job):
                 return True
             raise
 
     def send_many(self, jobs: Sequence[Job]) -> list[bool]:
-        """Enqueue jobs, and return whether each was created. Raises ManyRefused."""
-        with self._around(jobs):
+        """Enqueue jobs, and return whether each was created. Raises BulkEnqueueError."""
+        with self._middleware_context(jobs):
             # Replies are keyed by id, so only the first job with each id is sent.
             repeated = _find_repeated(jobs)
             replies = self.broker.push_many([job for job in jobs if id(job) not in repeated] if repeated else jobs)
@@ -225,59 +261,61 @@ class App:
         for job in jobs:
             reply = replies.get(job.jid)
             try:
-                if reply is None or (isinstance(reply, IdInUse) and _has_random_id(job)):
+                if reply is None or (isinstance(reply, IdInUseError) and _has_random_id(job)):
                     created.append(id(job) not in repeated)
                 elif reply.code == "DUPLICATE":
-                    created.append(_judge_duplicate(job))
+                    created.append(_check_duplicate(job))
                 else:
                     raise reply
-            except Refused as error:
+            except RejectedError as error:
                 errors[job.jid] = error
         if errors:
-            raise ManyRefused(errors, len(jobs))
+            raise BulkEnqueueError(errors, len(jobs))
         return created
 
     def send_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
         """Enqueue jobs in the transaction of a PostgreSQL connection, and return whether each is new."""
-        with self._around(jobs), connection.cursor() as cursor:
-            if (schema := self._known_schema() or transactional.ask_for_schema(self.broker)) is None:
+        with self._middleware_context(jobs), connection.cursor() as cursor:
+            if (schema := self._known_schema() or transactional.fetch_schema(self.broker)) is None:
                 cursor.execute(transactional.FIND_SCHEMAS)
                 schema = transactional.only_schema(cursor.fetchone())
             self._learned_schema = self.broker, schema
-            cursor.execute(transactional.push_statement(schema), (_texts(jobs),))
-            return _judge_pushed(jobs, cursor.fetchone())
+            cursor.execute(transactional.push_statement(schema), (_encode_jobs(jobs),))
+            return _check_pushed(jobs, cursor.fetchone())
 
     async def asend_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
-        """Do what `send_with` does, with psycopg's AsyncConnection."""
-        with self._around(jobs):
+        """Enqueue jobs in the transaction of a psycopg AsyncConnection, and return whether each is new."""
+        with self._middleware_context(jobs):
             async with connection.cursor() as cursor:
-                schema = self._known_schema() or await asyncio.to_thread(transactional.ask_for_schema, self.broker)
+                schema = self._known_schema() or await asyncio.to_thread(transactional.fetch_schema, self.broker)
                 if schema is None:
                     await cursor.execute(transactional.FIND_SCHEMAS)
                     schema = transactional.only_schema(await cursor.fetchone())
                 self._learned_schema = self.broker, schema
-                await cursor.execute(transactional.push_statement(schema), (_texts(jobs),))
-                return _judge_pushed(jobs, await cursor.fetchone())
+                await cursor.execute(transactional.push_statement(schema), (_encode_jobs(jobs),))
+                return _check_pushed(jobs, await cursor.fetchone())
 
     def _known_schema(self) -> str | None:
         broker, schema = self._learned_schema
         return self._schema or (schema if broker is self.broker else None)
 
-    def _around(self, jobs: Sequence[Job]) -> contextlib.AbstractContextManager[None]:
-        return self._run_middleware(jobs) if self._around_enqueues else _NOTHING
+    def _middleware_context(self, jobs: Sequence[Job]) -> contextlib.AbstractContextManager[None]:
+        return self._run_middleware(jobs) if self._enqueue_middleware else _NULL_CONTEXT
 
     @contextlib.contextmanager
     def _run_middleware(self, jobs: Sequence[Job]) -> Iterator[None]:
         for job in jobs:
             job.custom = dict(job.custom)
         jids = [job.jid for job in jobs]
-        with around(self._around_enqueues, jobs):
+        with apply_middleware(self._enqueue_middleware, jobs):
             for job, jid in zip(jobs, jids, strict=True):
                 if job.jid != jid:
                     job.custom |= new_enqueue_token(self.timeout)
                 values = [*job.args, *job.custom.get("kwargs", {}).values()]
                 if from_json(to_json(values)) != values:
-                    raise Unsendable(f"{job.jobtype}: middleware must add only plain JSON values to the arguments")
+                    raise SerializationError(
+                        f"{job.jobtype}: middleware must add only plain JSON values to the arguments"
+                    )
             yield
 
     # --- schedules ---
@@ -293,41 +331,60 @@ class App:
         missed: int = 1,
         paused: bool = False,
     ) -> None:
-        """The broker enqueues the job by the clock, once each time, whoever else runs. It does so until `unschedule`;
-        the same name again changes it.
+        """Create or replace a schedule. The broker enqueues `job` once per tick until `unschedule` is called.
 
-        cron: five fields, as Debian's cron reads them, in the time zone tz. every: so many seconds, counted from 1970
-        on. missed: of the times at which no broker was there so many are made up for. Raises Refused, which says what
-        of it is wrong, and Unavailable."""
+        Args:
+            name: Unique name of the schedule.
+            job: A task without arguments, or a result of `Task.job` or `chain`.
+            cron: A five-field cron expression, with the semantics of Debian's cron.
+            every: Interval in seconds, aligned to the Unix epoch. An alternative to `cron`.
+            tz: Time zone of `cron`.
+            missed: Maximum number of missed ticks to enqueue after broker downtime.
+            paused: Store the schedule without enqueuing jobs.
+
+        Raises:
+            ValueError: The job has the option `id` or `expires`.
+            RejectedError: The broker rejected the schedule as invalid.
+            UnavailableError: No broker responded in time.
+        """
         draft = job if isinstance(job, Draft) else job.job()
-        if any(step.task.terms.expires is not None for step in draft.steps):
-            raise ValueError(f"{name}: expires= counts from now, and would be over for all later times")
-        if any(step.task.terms.id is not None for step in draft.steps):
+        if any(step.task.job_options.expires is not None for step in draft.steps):
+            raise ValueError(
+                f"{name}: a scheduled job must not use expires=, because all ticks would share one expiry time"
+            )
+        if any(step.task.job_options.id is not None for step in draft.steps):
             raise ValueError(f"{name}: a scheduled job must not have an id, because each tick gets its own")
-        said = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
-        sent = from_json(to_json(draft.made()[0]), type=dict[str, Any])
-        for each in (sent, *sent.get("custom", {}).get("then", ())):
-            del each["jid"]  # each time has its own
+        fields = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
+        template = from_json(to_json(draft.build()[0]), type=dict[str, Any])
+        for step_fields in (template, *template.get("custom", {}).get("then", ())):
+            del step_fields["jid"]  # The broker generates a new id for each tick.
             for member in ("traceparent", "enqueue_token", "enqueue_token_ttl"):
-                each.get("custom", {}).pop(member, None)
-        self.broker.set_schedule({"job": sent, **{key: value for key, value in said.items() if value is not None}})
+                step_fields.get("custom", {}).pop(member, None)
+        self.broker.set_schedule(
+            {"job": template, **{key: value for key, value in fields.items() if value is not None}}
+        )
 
     def unschedule(self, name: str) -> None:
+        """Remove the schedule called `name` from the broker."""
         self.broker.remove_schedule(name)
 
     def set_schedules(self) -> None:
-        """Those that tasks were declared with. Workers do it when they start."""
-        for name, when in self._declared.items():
+        """Install the schedules declared with `@app.task(cron=...)` or `every=...`. Workers call this at startup."""
+        for name, when in self._declared_schedules.items():
             self.schedule(name, self.tasks[name], **when)
 
-    # --- life ---
+    # --- broker selection and shutdown ---
 
     @contextlib.contextmanager
-    def using(self, transport: Transport, clock: Callable[[], float] | None = None) -> Iterator[Verbs]:
-        """Meanwhile jobs go to another broker, as one in this process: anything with `Client.call`. clock: what it
-        takes for the time, in seconds since 1970."""
+    def using(self, transport: Transport, clock: Callable[[], float] | None = None) -> Iterator[Commands]:
+        """Send jobs to another broker for the duration of a `with` block.
+
+        Args:
+            transport: Any object with a method like `Client.call`, such as an in-process broker.
+            clock: Replaces the App's clock. Returns Unix time in seconds.
+        """
         before = self.broker, self.clock, self.timer
-        self.broker = transport if isinstance(transport, Verbs) else Over(transport)
+        self.broker = transport if isinstance(transport, Commands) else TransportAdapter(transport)
         if clock is not None:
             self.clock = self.timer = clock
         try:
@@ -336,52 +393,56 @@ class App:
             self.broker, self.clock, self.timer = before
 
     @contextlib.contextmanager
-    def eager(self, *, run: bool = True, raises: bool = True) -> Iterator[Eager]:
-        """Meanwhile each job runs when it is enqueued, in the same thread, whatever its time and limits: for tests, and
-        without a broker. What comes has `jobs`, a list of them.
+    def eager(self, *, run: bool = True, raises: bool = True) -> Iterator[EagerBroker]:
+        """Run jobs inline when they are enqueued, for the duration of a `with` block. For tests without a broker.
 
-        A task that raises Retry or Snooze is called again at once. What else it raises is raised by `enqueue` as well;
-        raises=False: it makes the job dead, and is not tried again. run=False: jobs are only kept in `jobs`."""
-        eager = Eager(self, run, raises)
+        Delays and limits are ignored. A task that raises Retry or Snooze is called again immediately. The yielded
+        object records all enqueued jobs in `jobs`.
+
+        Args:
+            run: If false, record the jobs without running them.
+            raises: If true, `enqueue` raises the task's exception. If false, the job becomes dead without retries.
+        """
+        eager = EagerBroker(self, run, raises)
         with self.using(eager):
             yield eager
 
     def close(self) -> None:
-        """Ends connections. A later call connects again."""
+        """Close the connections to the broker. A later request reconnects."""
         if isinstance(self.broker, Client):
             self.broker.close()
 
 
-_NOTHING: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+_NULL_CONTEXT: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
 
 
-def _texts(jobs: Sequence[Job]) -> list[str]:
+def _encode_jobs(jobs: Sequence[Job]) -> list[str]:
     return [to_json(job).decode() for job in jobs]
 
 
 def _has_random_id(job: Job) -> bool:
-    """Return whether only a resent request can have found this job's id in use. Every chosen id has a token."""
+    """Return whether the SDK generated the job's id, so that a conflict can only come from a resent request."""
     return "enqueue_token" not in job.custom
 
 
 def _find_repeated(jobs: Sequence[Job]) -> set[int]:
-    """Return the identities of the jobs whose chosen id an earlier one in `jobs` has too."""
+    """Return the `id()` of each job whose explicit id also appears earlier in `jobs`."""
     first: dict[str, Job] = {}
     return {id(job) for job in jobs if "enqueue_token" in job.custom and first.setdefault(job.jid, job) is not job}
 
 
-def _judge_duplicate(job: Job) -> bool:
-    """Return whether a job that the broker calls a duplicate was created by this call. Raises IdInUse."""
+def _check_duplicate(job: Job) -> bool:
+    """Return whether a job that the broker calls a duplicate was created by this call. Raises IdInUseError."""
     if (context := running()) is not None and context.id == job.jid:
-        raise IdInUse(f"job {job.jid} must not enqueue its own id; to run it again, raise Snooze(seconds)")
+        raise IdInUseError(f"job {job.jid} must not enqueue its own id; to run it again, raise Snooze(seconds)")
     return _has_random_id(job)
 
 
-def _judge_pushed(jobs: Sequence[Job], row: Any) -> list[bool]:
+def _check_pushed(jobs: Sequence[Job], row: Any) -> list[bool]:
     created = transactional.read_created(row)
-    return [is_new or _judge_duplicate(job) for job, is_new in zip(jobs, created, strict=True)]
+    return [is_new or _check_duplicate(job) for job, is_new in zip(jobs, created, strict=True)]
 
 
-def _place(function: Callable[..., Any]) -> tuple[str, str]:
-    """The same for a function whose module is loaded again."""
+def _function_key(function: Callable[..., Any]) -> tuple[str, str]:
+    """Return a key that identifies the function across module reloads."""
     return function.__module__, function.__qualname__

@@ -1,6 +1,6 @@
-"""How long a job that failed waits before it is tried again. Without one: n⁴ + 15 + random(30)·(n + 1) seconds.
+"""Retry backoff policies. All durations are in seconds.
 
-`max_age`: seconds after the job was made past which it is not tried again.
+Without a policy, the delay after n retries is n⁴ + 15 + random(30)·(n + 1) seconds.
 """
 
 from collections.abc import Sequence
@@ -9,8 +9,15 @@ from msgspec import Struct
 
 
 class Exponential(Struct, tag_field="kind", tag="exponential", omit_defaults=True, frozen=True, kw_only=True):
-    """`first` seconds, then each time `base` times as long, at most `cap`. jitter: anything from 0 to that, so that
-    jobs that failed together do not come back together."""
+    """Exponential backoff between retries.
+
+    Attributes:
+        first: Seconds before the first retry.
+        base: Factor by which the delay grows with each retry.
+        cap: Maximum delay in seconds.
+        jitter: Use a random delay between 0 and the computed one, to spread out jobs that failed together.
+        max_age: Seconds after the job's creation beyond which it is not retried.
+    """
 
     first: float = 1.0
     base: float = 2.0
@@ -20,7 +27,13 @@ class Exponential(Struct, tag_field="kind", tag="exponential", omit_defaults=Tru
 
 
 class Linear(Struct, tag_field="kind", tag="linear", omit_defaults=True, frozen=True, kw_only=True):
-    """`step` seconds, then twice, three times as long."""
+    """Backoff that grows by a constant amount with each retry.
+
+    Attributes:
+        step: The n-th retry is delayed by n * `step` seconds.
+        cap: Maximum delay in seconds.
+        max_age: Seconds after the job's creation beyond which it is not retried.
+    """
 
     step: float = 10.0
     cap: float | None = None
@@ -28,22 +41,34 @@ class Linear(Struct, tag_field="kind", tag="linear", omit_defaults=True, frozen=
 
 
 class Fixed(Struct, tag_field="kind", tag="fixed", omit_defaults=True, frozen=True, kw_only=True):
+    """Backoff with a constant delay.
+
+    Attributes:
+        delay: Seconds before each retry.
+        max_age: Seconds after the job's creation beyond which it is not retried.
+    """
+
     delay: float = 10.0
     max_age: float | None = None
 
 
-class Listed(Struct, tag_field="kind", tag="list", omit_defaults=True, frozen=True, kw_only=True):
-    """The last one holds for all later failures."""
+class DelayList(Struct, tag_field="kind", tag="list", omit_defaults=True, frozen=True, kw_only=True):
+    """Backoff with an explicit list of delays.
+
+    Attributes:
+        delays: Seconds before each retry. The last value applies to all further retries.
+        max_age: Seconds after the job's creation beyond which it is not retried.
+    """
 
     delays: Sequence[float]
     max_age: float | None = None
 
 
-Backoff = Exponential | Linear | Fixed | Listed
+Backoff = Exponential | Linear | Fixed | DelayList
 
 
-def read_backoff(said: Backoff | float | Sequence[float]) -> Backoff:
-    """A number of seconds is Fixed, several are Listed."""
-    if isinstance(said, int | float):
-        return Fixed(delay=said)
-    return Listed(delays=said) if isinstance(said, Sequence) else said
+def parse_backoff(value: Backoff | float | Sequence[float]) -> Backoff:
+    """Convert the `backoff` option to a policy: a number becomes Fixed, and a sequence becomes DelayList."""
+    if isinstance(value, int | float):
+        return Fixed(delay=value)
+    return DelayList(delays=value) if isinstance(value, Sequence) else value

@@ -1,4 +1,4 @@
-"""A broker over the wire: connects by itself, and again when it must."""
+"""Network client for the broker, with automatic reconnection and failover."""
 
 import os
 import random
@@ -11,22 +11,22 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from fastcore.tasks._internal.address import Brokers, describe, read_addresses
-from fastcore.tasks._internal.connection import Link, Lost
+from fastcore.tasks._internal.connection import Connection, ConnectionLostError
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks.commands import WAIT_SECONDS, Track, Verbs, from_json
-from fastcore.tasks.errors import Refused, Unavailable
+from fastcore.tasks.commands import WAIT_SECONDS, Commands, JobStatus, from_json
+from fastcore.tasks.errors import RejectedError, UnavailableError
 
-#: Seconds a broker may take for these on purpose.
-WAITS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS}
-#: What is not sent again when its answer was lost: it would lease more jobs than its caller knows of.
-ONCE = ("FETCHB", "FETCH")
-PAUSES = 0.05, 1.0  # between tries to connect: the first, and the longest
-ATTEMPT_SECONDS_MIN = 2.0  # The time that one of many brokers gets to reply.
-ASIDE_MAX = 64  # connections on which results are waited for; who comes later asks from time to time
-ASIDE_PAUSE = 0.1
+# Maximum seconds that each blocking command may wait in the broker.
+BLOCKING_SECONDS = {"FETCHB": 30.0, "FETCH": 2.0, "TRACK": WAIT_SECONDS}
+# These commands are not resent after a lost reply, because that would lease jobs that the caller never sees.
+NON_RETRYABLE = ("FETCHB", "FETCH")
+RETRY_DELAYS = 0.05, 1.0  # Initial and maximum delay between connection attempts, in seconds.
+ATTEMPT_SECONDS_MIN = 2.0  # Minimum timeout per broker when the total is split among several.
+WAIT_CONNECTIONS_MAX = 64  # Maximum dedicated connections that wait for results. Further callers poll.
+POLL_SECONDS = 0.1
 
 
-class Client(Verbs):
+class Client(Commands):
     """A connection to one of several equivalent brokers, with reconnection and failover.
 
     Any number of threads or greenlets may call at the same time. They share the connection and get their replies in
@@ -37,7 +37,7 @@ class Client(Verbs):
         url: The brokers, as for `App`.
         wid: The worker ID. Several clients may share it.
         hello: Further members of HELLO, or a function that returns them for each new connection.
-        timeout: Seconds that a call retries before it raises Unavailable.
+        timeout: Seconds that a call retries before it raises UnavailableError.
         tls: Verifies the brokers' certificates.
     """
 
@@ -54,102 +54,116 @@ class Client(Verbs):
         """The address in use comes first."""
         self.wid, self.timeout, self.tls = wid, timeout, tls
         self._hello = hello or {}
-        self._link: Link | None = None
+        self._connection: Connection | None = None
         self._mutex = threading.Lock()
-        self._aside: list[Client] = []
+        self._idle_wait_clients: list[Client] = []
         self._waiting = 0
         _clients.add(self)
 
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
         """Send a command and return its reply. Retry while no broker, or no broker's database, is available.
 
         Raises:
-            Refused: The broker rejected the command.
-            Unavailable: No broker executed the command within the timeout, or the reply to a fetch was lost.
+            RejectedError: The broker rejected the command.
+            UnavailableError: No broker executed the command within the timeout, or the reply to a fetch was lost.
         """
-        request = b"%b %b\r\n" % (verb.encode(), argument)
-        give_up = time.monotonic() + self.timeout
+        request = b"%b %b\r\n" % (command.encode(), argument)
+        deadline = time.monotonic() + self.timeout
         failures = 0
         pause = 0.0  # The first failure may only mean that the connection was stale.
         while True:
-            link = self._linked()
+            connection = self._get_connection()
             try:
-                answer = link.ask(request, WAITS.get(verb, 0.0))
-            except Lost as lost:
+                reply = connection.request(request, BLOCKING_SECONDS.get(command, 0.0))
+            except ConnectionLostError as lost:
                 reason = str(lost)
-            except Unavailable:  # The certificate is invalid. Another broker's may be valid, but waiting does not help.
-                self._fail_over(link)
+            except (
+                UnavailableError
+            ):  # The certificate is invalid. Another broker's may be valid, but waiting does not help.
+                self._fail_over(connection)
                 if (failures := failures + 1) >= len(self.addresses):
                     raise
                 continue
             else:
-                if not isinstance(answer, Refused):
-                    assert answer is None or isinstance(answer, bytes)
-                    return answer
-                if answer.code != "UNAVAILABLE":
-                    raise answer
-                reason = str(answer)
-            self._fail_over(link)
+                if not isinstance(reply, RejectedError):
+                    assert reply is None or isinstance(reply, bytes)
+                    return reply
+                if reply.code != "UNAVAILABLE":
+                    raise reply
+                reason = str(reply)
+            self._fail_over(connection)
             failures += 1
             tried_all = failures % len(self.addresses) == 0
-            if time.monotonic() + pause * tried_all >= give_up or (verb in ONCE and (link.was_opened or tried_all)):
+            if time.monotonic() + pause * tried_all >= deadline or (
+                command in NON_RETRYABLE and (connection.was_opened or tried_all)
+            ):
                 brokers = describe(sorted(self.addresses, key=str))
-                raise Unavailable(f"no answer from the task queue at {brokers}: {reason}")
+                raise UnavailableError(f"no response from the task queue at {brokers}: {reason}")
             if tried_all:
                 time.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311 (jitter)
-                pause = min(max(PAUSES[0], pause * 2), PAUSES[1])
+                pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
 
-    def _fail_over(self, link: Link) -> None:
-        """Move to the next address, unless another caller has done so. Other calls on `link` still get replies."""
+    def _fail_over(self, connection: Connection) -> None:
+        """Move to the next address, unless another caller has done so. Other calls on `connection` still get replies."""
         with self._mutex:
-            if self._link is link:
+            if self._connection is connection:
                 self._advance()
 
     def _advance(self) -> None:
-        self._link, self.addresses = None, (*self.addresses[1:], self.addresses[0])
+        self._connection, self.addresses = None, (*self.addresses[1:], self.addresses[0])
 
     def beat(self, state: str = "", rss_kb: int = 0) -> tuple[str, list[str]]:
-        """The worker lives. state: what it says of itself, "quiet" or nothing. Answers what it is to do (nothing,
-        "quiet", "terminate") and which of its jobs are cancelled."""
-        told = to_json({"wid": self.wid, "current_state": state, "rss_kb": rss_kb})
-        answer = self.call("BEAT", told)
-        if not answer or answer == b"OK":
-            return "", []
-        said = from_json(answer, type=dict[str, Any])
-        return said.get("state", ""), said.get("cancelled", [])
+        """Send a worker heartbeat.
 
-    def wait(self, jid: str, most: float = WAIT_SECONDS) -> Track:
-        """On a connection of its own, for the answer would hold up all behind it."""
-        if most < WAIT_SECONDS:
-            return super().wait(jid, most)
+        Args:
+            state: The worker's current state, "quiet" or "".
+            rss_kb: The worker's resident memory in KiB.
+
+        Returns:
+            The state that the broker requests ("", "quiet" or "terminate"), and the ids of the worker's cancelled jobs.
+        """
+        request = to_json({"wid": self.wid, "current_state": state, "rss_kb": rss_kb})
+        reply = self.call("BEAT", request)
+        if not reply or reply == b"OK":
+            return "", []
+        fields = from_json(reply, type=dict[str, Any])
+        return fields.get("state", ""), fields.get("cancelled", [])
+
+    def wait(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
+        """Wait up to `timeout` seconds for a job to end, and return its status. May return before the job has ended.
+
+        The wait uses a dedicated connection, because it would delay all later replies on the shared one.
+        """
+        if timeout < WAIT_SECONDS:
+            return super().wait(jid, timeout)
         with self._mutex:
-            aside = self._aside.pop() if self._aside else None
-            is_one = self._waiting < ASIDE_MAX
-            self._waiting += is_one
-        if not is_one:
-            time.sleep(ASIDE_PAUSE)
+            wait_client = self._idle_wait_clients.pop() if self._idle_wait_clients else None
+            has_capacity = self._waiting < WAIT_CONNECTIONS_MAX
+            self._waiting += has_capacity
+        if not has_capacity:
+            time.sleep(POLL_SECONDS)
             return self.track(jid)
-        aside = aside or Client(self.addresses, timeout=self.timeout)
+        wait_client = wait_client or Client(self.addresses, timeout=self.timeout)
         try:
-            return Verbs.wait(aside, jid)
+            return Commands.wait(wait_client, jid)
         finally:
             with self._mutex:
                 self._waiting -= 1
-                self._aside.append(aside)
+                self._idle_wait_clients.append(wait_client)
 
     def bye(self) -> None:
-        """The worker ends: what it has left waits again at once."""
+        """Deregister the worker and disconnect. The broker immediately requeues the worker's remaining jobs."""
         self.call("BYE")
         self.close()
 
     def close(self) -> None:
-        """A FETCH that waits raises Unavailable; any other call connects again."""
+        """Close all connections. A blocked fetch raises UnavailableError; other calls reconnect."""
         with self._mutex:
-            link, self._link = self._link, None
-            aside, self._aside = self._aside, []
-        if link is not None:
-            link.end("it was closed here")
-        for client in aside:
+            connection, self._connection = self._connection, None
+            wait_clients, self._idle_wait_clients = self._idle_wait_clients, []
+        if connection is not None:
+            connection.close("the client closed the connection")
+        for client in wait_clients:
             client.close()
 
     def __enter__(self) -> "Client":
@@ -158,12 +172,12 @@ class Client(Verbs):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _linked(self) -> Link:
+    def _get_connection(self) -> Connection:
         with self._mutex:
-            if self._link is not None and self._link.ended is not None:
+            if self._connection is not None and self._connection.error is not None:
                 self._advance()
-            if self._link is None:
-                who = {
+            if self._connection is None:
+                hello = {
                     "v": 2,
                     "fastcore": 1,
                     "hostname": socket.gethostname(),
@@ -174,23 +188,23 @@ class Client(Verbs):
                 }
                 # A broker that hangs must leave time for the others.
                 timeout = max(self.timeout / len(self.addresses), min(self.timeout / 2, ATTEMPT_SECONDS_MIN))
-                self._link = Link(self.addresses[0], who, timeout)
-            return self._link
+                self._connection = Connection(self.addresses[0], hello, timeout)
+            return self._connection
 
-    def _forked(self) -> None:
-        self._mutex = threading.Lock()  # another thread may have held it
-        self._aside, self._waiting = [], 0
-        link, self._link = self._link, None
-        if link is not None:
-            link.forget()
+    def _after_fork(self) -> None:
+        self._mutex = threading.Lock()  # Another thread may have held the lock during the fork.
+        self._idle_wait_clients, self._waiting = [], 0
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close_after_fork()
 
 
 _clients: "weakref.WeakSet[Client]" = weakref.WeakSet()
 
 
-def _forked() -> None:
+def _after_fork() -> None:
     for client in list(_clients):
-        client._forked()
+        client._after_fork()
 
 
-os.register_at_fork(after_in_child=_forked)
+os.register_at_fork(after_in_child=_after_fork)

@@ -1,5 +1,7 @@
-"""The broker's verbs as methods, over one function that asks: a Client's over the wire, or that of a broker in this
-process, as tests have one. src/apps/fastcore_services/tasks/PROTOCOL.md says what each does."""
+"""Typed methods for the broker's commands, independent of the transport.
+
+src/apps/fastcore_services/tasks/PROTOCOL.md specifies the commands.
+"""
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -9,29 +11,29 @@ import msgspec
 from msgspec import Struct
 
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks.errors import Refused
+from fastcore.tasks.errors import RejectedError
 from fastcore.tasks.job import Job
 from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 
 from_json = msgspec.json.decode
 
-FRAME_JOBS = 1000  # a PUSHB; the broker's line has an end as well:
-FRAME_BYTES = 900_000
+FRAME_JOBS = 1000  # Maximum jobs per PUSHB.
+FRAME_BYTES = 900_000  # Keeps a request below the broker's line length limit.
 
-WAIT_SECONDS = 2.0  # that TRACK WAIT may take
-ASK_AGAIN = 0.02  # where there is less time than that
+WAIT_SECONDS = 2.0  # Maximum time that TRACK WAIT blocks.
+POLL_SECONDS = 0.02  # Polling interval for timeouts shorter than WAIT_SECONDS.
 
 
 class Transport(Protocol):
-    """What a broker is to this package: App takes any object that has it."""
+    """The minimal broker interface that `App.using` accepts."""
 
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
-        """The answer's text. Raises Refused, Unavailable."""
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Execute a command and return its reply. Raises RejectedError or UnavailableError."""
 
 
-class Track(Struct):
-    """What is known of a job."""
+class JobStatus(Struct):
+    """A job's state, progress and result, as returned by TRACK."""
 
     state: str
     percent: int | None = None
@@ -42,101 +44,114 @@ class Track(Struct):
 
     @property
     def is_final(self) -> bool:
+        """Whether the job has ended or is unknown."""
         return self.state in ("success", "dead", "cancelled", "unknown")
 
 
-_TRACK = msgspec.json.Decoder(Track)
-_JOBS = msgspec.json.Decoder(list[Received])
+_STATUS = msgspec.json.Decoder(JobStatus)
+_JOBS = msgspec.json.Decoder(list[ReceivedJob])
 _ERRORS = msgspec.json.Decoder(dict[str, str])
 
 
-class Verbs:
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
-        """As Transport's."""
+class Commands:
+    """The broker's commands as methods. Subclasses implement `call`."""
+
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Execute a command and return its reply. Raises RejectedError or UnavailableError."""
         raise NotImplementedError
 
     # --- producers ---
 
     def push(self, job: Job) -> bool:
-        """Return False if the job is a duplicate, and True once it is stored durably."""
+        """Enqueue a job. Return True once it is stored durably, or False if it is a duplicate."""
         return self.call("PUSH", to_json(job)) != b"DUPLICATE"
 
-    def push_many(self, jobs: Sequence[Job]) -> dict[str, Refused]:
-        """Return, by jid, why a job was not created. A duplicate has the code DUPLICATE."""
-        refused: dict[str, Refused] = {}
+    def push_many(self, jobs: Sequence[Job]) -> dict[str, RejectedError]:
+        """Enqueue jobs, and return the errors by jid. A duplicate has the error code DUPLICATE."""
+        errors: dict[str, RejectedError] = {}
         for start in range(0, len(jobs), FRAME_JOBS):
-            self._push_frame(jobs[start : start + FRAME_JOBS], refused)
-        return refused
+            self._push_frame(jobs[start : start + FRAME_JOBS], errors)
+        return errors
 
-    def _push_frame(self, jobs: Sequence[Job], refused: dict[str, Refused]) -> None:
+    def _push_frame(self, jobs: Sequence[Job], errors: dict[str, RejectedError]) -> None:
         text = to_json(jobs)
         if len(text) > FRAME_BYTES and len(jobs) > 1:
             half = len(jobs) // 2
-            self._push_frame(jobs[:half], refused)
-            self._push_frame(jobs[half:], refused)
+            self._push_frame(jobs[:half], errors)
+            self._push_frame(jobs[half:], errors)
             return
-        answer = self.call("PUSHB", text)
-        if answer is not None and answer != b"{}":
-            refused.update({jid: Refused.of(why) for jid, why in _ERRORS.decode(answer).items()})
+        reply = self.call("PUSHB", text)
+        if reply is not None and reply != b"{}":
+            errors.update({jid: RejectedError.from_reply(reason) for jid, reason in _ERRORS.decode(reply).items()})
 
     def cancel(self, *jids: str) -> dict[str, str]:
-        """By jid "cancelled", "told" (its worker hears of it) or "unknown"."""
+        """Cancel jobs. Return, by jid, "cancelled", "unknown", or "told" if the job's worker will be notified."""
         return _ERRORS.decode(self.call("CANCEL", to_json(jids)) or b"{}")
 
     # --- workers ---
 
-    def fetch(self, queues: Iterable[str], n: int = 1, wait: float = 2.0) -> list[Received]:
-        """At most n jobs; none when within `wait` seconds (0 to 30) there was none. When it raises Unavailable, jobs
-        may have been leased whose answer was lost: they wait again when all connections of this wid have ended."""
-        wanted = to_json({"n": n, "queues": list(queues), "wait": wait})
-        return _JOBS.decode(self.call("FETCHB", wanted) or b"[]")
+    def fetch(self, queues: Iterable[str], n: int = 1, wait: float = 2.0) -> list[ReceivedJob]:
+        """Lease up to `n` jobs. Return an empty list if none arrives within `wait` seconds (0 to 30).
+
+        Raises:
+            UnavailableError: No reply arrived. If jobs were leased, the broker requeues them once all of this worker's
+                connections have closed.
+        """
+        request = to_json({"n": n, "queues": list(queues), "wait": wait})
+        return _JOBS.decode(self.call("FETCHB", request) or b"[]")
 
     def report(
         self, done: Sequence[Done] = (), failed: Sequence[Failed] = (), released: Sequence[Released] = ()
     ) -> dict[str, str]:
-        """By jid, why it was not taken: the lease is over. Returns when the rest is on the broker's disk."""
-        told = {"done": done, "failed": failed, "released": released}
+        """Report job outcomes and wait until they are durable. Return, by jid, errors such as an expired lease."""
+        by_kind = {"done": done, "failed": failed, "released": released}
         return _ERRORS.decode(
-            self.call("REPORT", to_json({name: said for name, said in told.items() if said})) or b"{}"
+            self.call("REPORT", to_json({name: outcomes for name, outcomes in by_kind.items() if outcomes})) or b"{}"
         )
 
     # --- progress, results, batches, schedules ---
 
-    def track(self, jid: str) -> Track:
-        return _TRACK.decode(self.call("TRACK", b"GET " + jid.encode()) or b"{}")
+    def track(self, jid: str) -> JobStatus:
+        """Return a job's current status."""
+        return _STATUS.decode(self.call("TRACK", b"GET " + jid.encode()) or b"{}")
 
-    def wait(self, jid: str, most: float = WAIT_SECONDS) -> Track:
-        """When it has ended, or earlier; at the latest after `most` seconds."""
-        if most < WAIT_SECONDS:
-            time.sleep(min(ASK_AGAIN, most))
+    def wait(self, jid: str, timeout: float = WAIT_SECONDS) -> JobStatus:
+        """Wait up to `timeout` seconds for a job to end, and return its status. May return before the job has ended."""
+        if timeout < WAIT_SECONDS:
+            time.sleep(min(POLL_SECONDS, timeout))
             return self.track(jid)
-        return _TRACK.decode(self.call("TRACK", b"WAIT " + jid.encode()) or b"{}")
+        return _STATUS.decode(self.call("TRACK", b"WAIT " + jid.encode()) or b"{}")
 
     def progress(self, jid: str, percent: int, desc: str | None) -> None:
+        """Update the progress of a running job."""
         self.call("TRACK", b"SET " + to_json({"jid": jid, "percent": percent, "desc": desc}))
 
     def new_batch(self, description: str, callbacks: Mapping[str, Job]) -> str:
-        """callbacks: `success`, `complete`. Returns the batch's id."""
+        """Create a batch and return its id. The keys of `callbacks` are "success" and "complete"."""
         return (self.call("BATCH", b"NEW " + to_json({"description": description, **callbacks})) or b"").decode()
 
     def commit_batch(self, bid: str) -> None:
+        """Mark a batch as fully enqueued, which allows its callbacks to run."""
         self.call("BATCH", b"COMMIT " + bid.encode())
 
     def set_schedule(self, schedule: Mapping[str, Any]) -> None:
+        """Create or replace a schedule."""
         self.call("CRON", b"SET " + to_json(schedule))
 
     def remove_schedule(self, name: str) -> None:
+        """Remove the schedule called `name`."""
         self.call("CRON", b"REMOVE " + name.encode())
 
     def schedules(self) -> list[dict[str, Any]]:
+        """Return all schedules."""
         return from_json(self.call("CRON", b"LIST") or b"[]", type=list[dict[str, Any]])
 
 
-class Over(Verbs):
-    """The verbs over somebody else's `call`."""
+class TransportAdapter(Commands):
+    """Adapts a Transport to the Commands interface."""
 
     def __init__(self, transport: Transport):
         self._transport = transport
 
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
-        return self._transport.call(verb, argument)
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        return self._transport.call(command, argument)

@@ -1,4 +1,4 @@
-"""What a task can know of the job it runs for, and how it may end other than by returning or failing."""
+"""The context of a running job, and the exceptions with which a task controls retries."""
 
 import asyncio
 import time
@@ -6,19 +6,22 @@ from contextvars import ContextVar, Token
 from typing import TYPE_CHECKING
 
 from fastcore.tasks.errors import TasksError
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
 
-RESERVE_SECONDS = 1800  # when nobody said how long a job may take
-PROGRESS_SECONDS = 0.5  # between two that are sent: a task may tell of every row it has done
-AWAY_SECONDS = 30.0  # in which a broker that did not answer is told of no progress
+RESERVE_SECONDS = 1800  # Default job timeout.
+PROGRESS_SECONDS = 0.5  # Minimum interval between progress updates, so that tasks can report in a tight loop.
+PROGRESS_BACKOFF_SECONDS = 30.0  # How long progress updates are suspended after one has failed.
 
 
 class Retry(Exception):
-    """The job has failed and is tried again after so many seconds, whatever its backoff; when its tries are used up it
-    is dead. `raise Retry(in_=30) from error` keeps the error."""
+    """Raise in a task to fail the job and retry it after `in_` seconds, overriding its backoff policy.
+
+    This uses up one retry; with none left, the job becomes dead. `raise Retry(in_=30) from error` records `error` as
+    the failure.
+    """
 
     def __init__(self, reason: str = "", *, in_: float = 0.0):
         super().__init__(reason)
@@ -26,11 +29,11 @@ class Retry(Exception):
 
 
 class Discard(Exception):
-    """The job has failed and trying again is of no use: it is dead, with this reason."""
+    """Raise in a task to fail the job permanently. It becomes dead without further retries."""
 
 
 class Snooze(Exception):
-    """The job was not done, and that is no failure: it waits again, for so many seconds."""
+    """Raise in a task to run the job again after `seconds`, without recording a failure or using up a retry."""
 
     def __init__(self, seconds: float):
         super().__init__(f"{seconds:g} s")
@@ -38,80 +41,93 @@ class Snooze(Exception):
 
 
 class Context:
-    """Of one run of a job. A task that is called directly has one as well, of no job: progress goes nowhere."""
+    """Information about one attempt of a job. Tasks obtain it from `current()`."""
 
-    __slots__ = ("_app", "_left", "_next_progress", "cancelled", "job", "started")
+    __slots__ = ("_app", "_next_progress", "_reset_token", "cancelled", "job", "started")
 
-    def __init__(self, app: "App | None", job: Received):
+    def __init__(self, app: "App | None", job: ReceivedJob):
         self._app, self.job = app, job
         self.started = time.time() if app is None else app.clock()
         self.cancelled = False
-        """Somebody has cancelled the job: the sooner it returns, or raises, the better."""
+        """Whether cancellation was requested. The task should then return or raise as soon as it can."""
         self._next_progress = 0.0
-        self._left: Token[Context | None]
+        self._reset_token: Token[Context | None]
 
     @property
     def id(self) -> str:
+        """The job's id."""
         return self.job.jid
 
     @property
     def attempt(self) -> int:
-        """1 for the first."""
+        """The number of this attempt, starting at 1."""
         return self.job.attempt
 
     @property
     def deadline(self) -> float:
-        """When its time is over, in seconds since 1970, as time.time() has them."""
+        """The Unix time, in seconds, at which the job's timeout expires."""
         return self.started + (self.job.reserve_for or RESERVE_SECONDS)
 
     @property
     def fencing_token(self) -> int:
-        """Greater than those of all runs before: what the task writes to can refuse a smaller one than it has seen, and
-        so a run that was thought dead."""
+        """A number that increases with every attempt.
+
+        External systems can reject tokens lower than the highest they have seen, to fence off an attempt whose lease
+        has expired.
+        """
         return self.job.token or 0
 
     @property
     def traceparent(self) -> str | None:
-        """W3C Trace Context of who enqueued it."""
+        """The producer's W3C `traceparent`, or None if the job is not traced."""
         return self.job.custom.get("traceparent")
 
     def progress(self, percent: float, desc: str | None = None) -> None:
-        """For `Handle.progress` and the pages. At most two a second are sent, and always 100."""
+        """Report progress for `Handle.progress` and the web UI. Broker errors are ignored.
+
+        At most two updates per second are sent, but 100 percent is always sent.
+
+        Args:
+            percent: From 0 to 100.
+            desc: A description of the current step.
+        """
         if self._app is None or (percent < 100 and self._app.timer() < self._next_progress):
             return
         self._next_progress = self._app.timer() + PROGRESS_SECONDS
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
-            self._tell(self._app, int(percent), desc)
-        else:  # which must not wait for the broker
-            loop.run_in_executor(None, self._tell, self._app, int(percent), desc)
+            self._send_progress(self._app, int(percent), desc)
+        else:  # The event loop must not block on the broker.
+            loop.run_in_executor(None, self._send_progress, self._app, int(percent), desc)
 
-    def _tell(self, app: "App", percent: int, desc: str | None) -> None:
+    def _send_progress(self, app: "App", percent: int, desc: str | None) -> None:
         try:
             app.broker.progress(self.job.jid, percent, desc)
-        except TasksError:  # the work matters more than its telling
-            self._next_progress = app.timer() + AWAY_SECONDS
+        except TasksError:  # A failed progress update must not fail the job.
+            self._next_progress = app.timer() + PROGRESS_BACKOFF_SECONDS
 
     def __enter__(self) -> "Context":
-        """It runs here from now on."""
-        runs[self.job.jid] = self
-        self._left = _running.set(self)
+        """Make this the current context."""
+        active_contexts[self.job.jid] = self
+        self._reset_token = _running.set(self)
         return self
 
     def __exit__(self, *_: object) -> None:
-        _running.reset(self._left)
-        if runs.get(self.job.jid) is self:  # a job whose lease was lost may have come to this process again
-            del runs[self.job.jid]
+        _running.reset(self._reset_token)
+        if (
+            active_contexts.get(self.job.jid) is self
+        ):  # This process may have fetched the job again after losing its lease.
+            del active_contexts[self.job.jid]
 
 
 _running: ContextVar[Context | None] = ContextVar("fastcore.tasks.context", default=None)
 running = _running.get
 
-runs: dict[str, Context] = {}
-"""Of this process, by jid: a worker that hears that a job is cancelled says so in its context."""
+active_contexts: dict[str, Context] = {}
+"""The contexts of this process's running jobs, by jid. The worker uses them to deliver cancellations."""
 
 
 def current() -> Context:
-    """Of the job that runs here."""
-    return running() or Context(None, Received("", "", []))
+    """Return the running job's context. Outside a job, return a placeholder that ignores progress updates."""
+    return running() or Context(None, ReceivedJob("", "", []))

@@ -1,61 +1,85 @@
-"""What can go wrong between a program and its broker."""
-
-__all__ = ["IdInUse", "JobFailed", "ManyRefused", "NotUnique", "Refused", "TasksError", "Unavailable", "WrongPassword"]
+"""Exceptions of the task SDK."""
 
 
 class TasksError(Exception):
-    """Everything below."""
+    """Base class for broker errors and job failures."""
 
 
-class Unavailable(TasksError):
-    """No answer from the broker in the time a call may take. What was asked may have been done: who enqueues again, and
-    does not want it twice, gives the job an `id`."""
+class UnavailableError(TasksError):
+    """No broker responded within the timeout.
+
+    The request may still have been executed. To retry an enqueue without creating a duplicate, give the job an `id`.
+    """
 
 
-class Refused(TasksError):
-    """The broker's answer was no. `code` is its first word: NOTUNIQUE, FULL, STALE, ERR."""
+class RejectedError(TasksError):
+    """The broker rejected a command. `code` is the error code, such as NOTUNIQUE, FULL, STALE or ERR."""
 
     code = "ERR"
 
     @staticmethod
-    def of(text: str) -> "Refused":
-        """From an answer, as `FULL there are ...`."""
+    def from_reply(text: str) -> "RejectedError":
+        """Create the matching exception from an error reply of the form `CODE message`."""
         code, _, reason = text.partition(" ")
         if not code.isupper():
             code, reason = "ERR", text
-        made = {"NOTUNIQUE": NotUnique, "IDINUSE": IdInUse}.get(code, Refused)(reason or code)
-        made.code = code
-        return made
+        error = {"NOTUNIQUE": NotUniqueError, "IDINUSE": IdInUseError}.get(code, RejectedError)(reason or code)
+        error.code = code
+        return error
 
 
-class NotUnique(Refused):
-    """A job like it is there, or was within its `unique_for`."""
+class NotUniqueError(RejectedError):
+    """An equivalent job holds the uniqueness lock; see the `unique_for` option."""
 
 
-class IdInUse(Refused):
+class IdInUseError(RejectedError):
     """The id belongs to a dead job, to the job that is enqueuing it, or to a job outside the chord."""
 
     code = "IDINUSE"
 
 
-class WrongPassword(Refused):
-    """Or none, where one is wanted."""
+class AuthenticationError(RejectedError):
+    """The broker's password is missing or wrong."""
 
 
-class ManyRefused(Refused):
-    """Of several jobs sent together some were refused. The others are in their queues."""
+class BulkEnqueueError(RejectedError):
+    """The broker rejected some jobs of a bulk enqueue. The others were enqueued."""
 
-    def __init__(self, errors: dict[str, Refused], total: int):
+    def __init__(self, errors: dict[str, RejectedError], total: int):
         first = next(iter(errors.values()))
-        super().__init__(f"{len(errors)} of {total} jobs were refused, the others were taken; the first: {first}")
+        super().__init__(
+            f"{len(errors)} of {total} jobs were rejected and the others were enqueued; first error: {first}"
+        )
         self.errors = errors
-        """By the job's id."""
+        """The error for each rejected job, by job id."""
         self.code = first.code
 
 
-class JobFailed(TasksError):
-    """The job whose result was asked for is dead or cancelled, or nothing is known of it."""
+class JobFailedError(TasksError):
+    """A job has no result because it is dead, cancelled or unknown.
+
+    Attributes:
+        state: "dead", "cancelled" or "unknown".
+        errtype: Name of the exception that the task raised, if any.
+        message: The error message.
+        backtrace: Lines of the task's traceback.
+    """
 
     def __init__(self, state: str, errtype: str, message: str, backtrace: list[str]):
         super().__init__(f"{errtype}: {message}" if errtype else message)
         self.state, self.errtype, self.message, self.backtrace = state, errtype, message, backtrace
+
+
+class SerializationError(TypeError):
+    """An argument or result cannot be serialized without loss, or does not match its annotation."""
+
+
+class SoftTimeLimitError(Exception):
+    """Raised inside a task when its `timeout` expires.
+
+    The task then has the worker's `--cleanup-timeout` to clean up before its process is killed. In the asyncio pool,
+    the task is cancelled instead.
+    """
+
+    def __init__(self) -> None:
+        super().__init__("the job exceeded its timeout")

@@ -1,12 +1,12 @@
-"""What became of a job, asked from its broker."""
+"""Handles for querying the state, progress and result of enqueued jobs."""
 
 import asyncio
 import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from fastcore.tasks.commands import Track
-from fastcore.tasks.errors import JobFailed
+from fastcore.tasks.commands import JobStatus
+from fastcore.tasks.errors import JobFailedError
 
 if TYPE_CHECKING:
     from fastcore.tasks.task import Task
@@ -15,19 +15,21 @@ R = TypeVar("R")
 
 
 class Progress(NamedTuple):
+    """The progress that a task last reported with `Context.progress`."""
+
     percent: int
     desc: str
 
 
 class Handle(Generic[R]):
-    """Of a job by its `id`; `Task.handle(id)` makes one in any process."""
+    """A reference to an enqueued job. `Task.enqueue` returns one, and `Task.handle(id)` creates one in any process."""
 
-    __slots__ = ("_before", "_task", "created", "id")
+    __slots__ = ("_dependencies", "_task", "created", "id")
 
     def __init__(
-        self, task: "Task[..., R]", id: str, before: "Sequence[Handle[Any]]" = (), created: bool | None = None
+        self, task: "Task[..., R]", id: str, dependencies: "Sequence[Handle[Any]]" = (), created: bool | None = None
     ):
-        self._task, self.id, self._before = task, id, before
+        self._task, self.id, self._dependencies = task, id, dependencies
         self.created = created
         """True if this call created the job, False if it was a duplicate, and None for `Task.handle`."""
 
@@ -41,72 +43,90 @@ class Handle(Generic[R]):
         A job is pending if it is a later step of a workflow, or was just committed in a transaction. It is unknown if
         it never existed, or has ended and its result is not kept.
         """
-        return self._known().state
+        return self._status().state
 
     @property
     def progress(self) -> Progress:
-        known = self._known()
-        return Progress(known.percent or 0, known.desc or "")
+        """The job's most recently reported progress."""
+        status = self._status()
+        return Progress(status.percent or 0, status.desc or "")
 
     def get(self, timeout: float | None = None) -> R:
-        """Its result, when it is done. timeout: seconds; None: for ever. Raises JobFailed when it is dead, cancelled or
-        unknown, TimeoutError, and Unavailable when the broker is away for longer than a call may take."""
-        return self._get(self._end_of(timeout))
+        """Wait for the job to succeed and return its result.
+
+        Args:
+            timeout: Maximum seconds to wait. None waits indefinitely.
+
+        Raises:
+            JobFailedError: The job is dead, cancelled or unknown.
+            TimeoutError: The job did not end within `timeout`.
+            UnavailableError: No broker responded within the App's timeout.
+            ValueError: The task does not have the `track` option.
+        """
+        return self._get(self._deadline(timeout))
 
     async def aget(self, timeout: float | None = None) -> R:
-        """`get` for event loops."""
+        """Wait for the job's result like `get`, without blocking the event loop."""
         return await asyncio.to_thread(self.get, timeout)
 
     def cancel(self) -> str:
-        """ "cancelled": it waited, and will not run. "told": it runs, and its task sees `current().cancelled` soon; if
-        it fails it is not tried again. "unknown": there is no such job any more."""
+        """Cancel the job.
+
+        Returns:
+            "cancelled" if the job was waiting and will not run, "unknown" if it is dead or no longer exists, or "told"
+            if it is running. A running task soon sees `current().cancelled`, and is not retried if it fails.
+        """
         return self._task.app.broker.cancel(self.id)[self.id]
 
-    def _known(self) -> Track:
+    def _status(self) -> JobStatus:
         return self._task.app.broker.track(self.id)
 
-    def _end_of(self, timeout: float | None) -> float:
-        """By the App's timer."""
-        if not self._task.terms.track:
-            raise ValueError(f"nobody keeps results of {self._task.name}: give it track=True, or seconds")
+    def _deadline(self, timeout: float | None) -> float:
+        """Convert a timeout to a deadline on the App's timer."""
+        if not self._task.job_options.track:
+            raise ValueError(
+                f"results of {self._task.name} are not stored; the task must have track=True or track=<seconds>"
+            )
         return math.inf if timeout is None else self._task.app.timer() + timeout
 
-    def _get(self, give_up: float) -> R:
+    def _get(self, deadline: float) -> R:
         app = self._task.app
-        known = self._known()
-        if known.state == "unknown" and self._before:
-            for one in self._before:
-                one._get(give_up)  # it is pushed when these are done
-            known = self._known()
-        while not known.is_final:
-            left = give_up - app.timer()
-            if left <= 0:
-                raise TimeoutError(f"job {self.id} of {self._task.name} is still {known.state}")
-            known = app.broker.wait(self.id, left)
-        if known.state == "success":
-            result: R = self._task.signature.decode_result(known.result)
+        status = self._status()
+        if status.state == "unknown" and self._dependencies:
+            for handle in self._dependencies:
+                handle._get(deadline)  # This job is enqueued only after its dependencies succeed.
+            status = self._status()
+        while not status.is_final:
+            remaining = deadline - app.timer()
+            if remaining <= 0:
+                raise TimeoutError(f"job {self.id} of {self._task.name} is still {status.state}")
+            status = app.broker.wait(self.id, remaining)
+        if status.state == "success":
+            result: R = self._task.signature.decode_result(status.result)
             return result
-        if known.waits_for:  # An earlier job has failed, and its own error says more than its batch's.
-            for one in self._before:
-                if (earlier := one._known()).state in ("dead", "cancelled"):
-                    raise failed(one.id, earlier)
-        raise failed(self.id, known)
+        if status.waits_for:  # A dependency has failed. Its error is more specific than that of its batch.
+            for handle in self._dependencies:
+                if (earlier := handle._status()).state in ("dead", "cancelled"):
+                    raise _failure_error(handle.id, earlier)
+        raise _failure_error(self.id, status)
 
 
 class Handles(list[Handle[R]]):
-    """Of jobs that were enqueued together."""
+    """The handles of jobs that were enqueued together."""
 
     def get(self, timeout: float | None = None) -> list[R]:
-        """Results in their order; as `Handle.get`, timeout for all of them."""
-        ends = [one._end_of(timeout) for one in self]
-        return [one._get(end) for one, end in zip(self, ends, strict=True)]
+        """Wait for all jobs like `Handle.get`, and return their results in order. `timeout` is the total for all
+        jobs.
+        """
+        deadlines = [handle._deadline(timeout) for handle in self]
+        return [handle._get(deadline) for handle, deadline in zip(self, deadlines, strict=True)]
 
 
-def failed(jid: str, known: Track) -> JobFailed:
-    failure = known.failure or {}
+def _failure_error(jid: str, status: JobStatus) -> JobFailedError:
+    failure = status.failure or {}
     message = failure.get("message", "")
-    if known.state == "unknown":
-        message = f"nothing is known of job {jid}: it never was, or ended longer ago than its results are kept"
-    elif known.state == "cancelled":
+    if status.state == "unknown":
+        message = f"job {jid} is unknown: it never existed, or its result has expired"
+    elif status.state == "cancelled":
         message = f"job {jid} was cancelled, or has expired"
-    return JobFailed(known.state, failure.get("errtype", ""), message, failure.get("backtrace", []))
+    return JobFailedError(status.state, failure.get("errtype", ""), message, failure.get("backtrace", []))

@@ -1,4 +1,4 @@
-"""A job as it is sent: a call of a task that somebody else will make."""
+"""The job that a producer sends to the broker, and helpers for its fields."""
 
 import math
 import os
@@ -12,6 +12,8 @@ from fastcore.tasks._internal.masking import masked_repr
 
 
 class Job(Struct, omit_defaults=True, kw_only=True):
+    """A job in Faktory's wire format. Enqueue middleware receives it before it is sent."""
+
     jid: str
     jobtype: str
     """The task's name."""
@@ -21,7 +23,7 @@ class Job(Struct, omit_defaults=True, kw_only=True):
     reserve_for: float | None = None
     retry: int | None = None
     custom: dict[str, Any] = {}
-    """Shared by jobs of a task that differ in nothing here: who changes it copies it first."""
+    """Job metadata. Jobs of one task may share this dictionary, so copy it before modifying it outside middleware."""
 
     __repr__ = masked_repr
 
@@ -39,9 +41,8 @@ def new_enqueue_token(timeout: float) -> dict[str, Any]:
     return {"enqueue_token": new_jid(), "enqueue_token_ttl": 60 + math.ceil(min(timeout, 86_400))}
 
 
-def time_text(moment: datetime | float) -> str:
-    """RFC 3339, to the millisecond. A datetime without a zone is in local time, as everywhere in Python; a float is
-    seconds since 1970."""
+def format_time(moment: datetime | float) -> str:
+    """Format a datetime or Unix time as RFC 3339 with milliseconds. A naive datetime is local time."""
     if isinstance(moment, datetime):
         moment = moment.timestamp()
     return datetime.fromtimestamp(moment, UTC).isoformat(timespec="milliseconds")

@@ -1,4 +1,4 @@
-"""What can be said of a task, or of one call of it, and what the wire makes of it."""
+"""Task and job options, their validation and their wire encoding."""
 
 import math
 from collections.abc import Callable, Mapping, Sequence
@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from fastcore._internal.plainjson import is_plain
 from fastcore.limiter.quota import Quota
-from fastcore.tasks.backoff import Backoff, read_backoff
+from fastcore.tasks.backoff import Backoff, parse_backoff
 
 YEAR = 366 * 86_400
 RANGES = {
@@ -23,11 +23,11 @@ RANGES = {
 }
 
 Key = str | Callable[..., str]
-"""A text, or what makes one of the task's arguments."""
+"""A string, or a function that computes one from the task's arguments."""
 
 
-class Said(TypedDict, total=False):
-    """The arguments of `App.task` and `Task.options`. Options has what they mean."""
+class OptionArgs(TypedDict, total=False):
+    """The keyword arguments of `App.task` and `Task.options`. `Options` documents them."""
 
     id: str | None
     dedupe_for: float | None
@@ -50,47 +50,52 @@ class Said(TypedDict, total=False):
 
 
 class Options(Struct, frozen=True, kw_only=True):
+    """Job options. Pass them as keyword arguments to `App.task` or `Task.options`."""
+
     id: str | None = None
     """The job's id; the default is a random one. While that job exists, enqueuing the id again is a duplicate."""
     dedupe_for: float | None = None
     """Seconds after the job has succeeded during which enqueuing its id is still a duplicate."""
     queue: str = "default"
     priority: int | None = None
-    """0 to 255, 255 first; 128 without one."""
+    """Priority within the queue, from 0 to 255. Higher values run first; the default is 128."""
     retry: int | None = None
     """The number of retries before the job is dead-lettered; the default is 25. 0 and -1 both mean no retries."""
     backoff: Backoff | float | Sequence[float] | None = None
-    """How long it waits in between: a policy, seconds, or seconds for each time."""
+    """Delay between retries: a backoff policy, a number of seconds, or a list of seconds for each retry."""
     timeout: float | None = None
-    """Seconds it may take, at most a day; 1800 without one."""
+    """Maximum run time in seconds, up to one day. The default is 1800."""
     expires: float | datetime | None = None
-    """Seconds, or the moment, after which it is not started any more."""
+    """When the job expires if it has not started: a datetime, or seconds after it is due."""
     unique_for: float | None = None
-    """Seconds in which no other like it is taken (NotUnique): of the same task with the same arguments, or the same
-    `unique_key`."""
+    """Seconds during which an equivalent job is rejected with NotUniqueError. Jobs of a task are equivalent if they have the
+    same arguments or the same `unique_key`.
+    """
     unique_until: Literal["success", "start", "end"] = "success"
-    """Until it is done or gone, until it starts, or for the whole `unique_for`."""
+    """When the uniqueness lock is released: when the job succeeds or is removed ("success"), when it starts ("start"),
+    or only after `unique_for` ("end").
+    """
     unique_key: Key | None = None
     rate: float | str | None = None
-    """How many start: so many a second, or a text as "100/minute", "10 per 15 s"."""
+    """Maximum rate of job starts: a number per second, or a string such as "100/minute" or "10 per 15 s"."""
     concurrency: int | None = None
-    """How many run at a time, on all workers."""
+    """Maximum number of jobs that run concurrently across all workers."""
     limit_key: Key | None = None
-    """Jobs with the same one share `rate` and `concurrency`; without one those of the task do."""
+    """Jobs with the same key share the `rate` and `concurrency` limits. The default is the task's name."""
     track: bool | int = False
-    """Progress and result can be asked for until so many seconds after its end; True: 1800."""
+    """Seconds to keep the job's progress and result after it ends. True means 1800."""
     takes_result: bool = True
-    """In a chain or as a callback: what comes before is its first argument."""
+    """Whether a chain step or chord callback receives the preceding result as its first argument."""
     codec: str | None = None
-    """How arguments and result are written, if not in JSON: "msgpack", or one of the App's."""
+    """Codec for arguments and results: "msgpack" or a name in `App(codecs=...)`. The default is JSON."""
     custom: Mapping[str, Any] = {}
-    """More members of the job's `custom`, for middleware or other programs."""
+    """Additional entries for the job's `custom` metadata, for middleware or other programs."""
 
     def __post_init__(self) -> None:
-        for name, (least, most) in RANGES.items():
+        for name, (minimum, maximum) in RANGES.items():
             value = getattr(self, name)
-            if value is not None and not least <= value <= most:
-                raise ValueError(f"{name} must be from {least} to {most}, not {value!r}")
+            if value is not None and not minimum <= value <= maximum:
+                raise ValueError(f"{name} must be from {minimum} to {maximum}, not {value!r}")
         if self.unique_until not in ("success", "start", "end"):
             raise ValueError(f"unique_until must be success, start or end, not {self.unique_until!r}")
         if self.id == "":
@@ -101,10 +106,10 @@ class Options(Struct, frozen=True, kw_only=True):
             raise ValueError("custom must contain only plain JSON values")
         if self.unique_for is not None and self.codec is not None and self.unique_key is None:
             raise ValueError(
-                "unique_for needs a unique_key where a codec writes the arguments: nobody else can compare them"
+                "unique_for with a codec requires unique_key, because the broker cannot compare encoded arguments"
             )
         if self.limit_key is not None and self.rate is None and self.concurrency is None:
-            raise ValueError("limit_key says which jobs share a limit: say rate or concurrency as well")
+            raise ValueError("limit_key requires rate or concurrency")
 
     @property
     def varies(self) -> bool:
@@ -116,37 +121,37 @@ class Options(Struct, frozen=True, kw_only=True):
         """The value of `custom.track`. There, 1 means True, so one second is rounded up to two."""
         return int(self.track) if self.track is True or not self.track else max(2, math.ceil(self.track))
 
-    def wire(self, name: str) -> dict[str, Any]:
-        """`custom`, but for what varies. name: the task's."""
-        made: dict[str, Any] = dict(self.custom)
+    def static_custom(self, name: str) -> dict[str, Any]:
+        """Return the entries of `custom` that are the same for all jobs of the task called `name`."""
+        custom: dict[str, Any] = dict(self.custom)
         if self.dedupe_for is not None:
-            made["dedupe_for"] = math.ceil(self.dedupe_for)
+            custom["dedupe_for"] = math.ceil(self.dedupe_for)
         if self.priority is not None:
-            made["priority"] = self.priority
+            custom["priority"] = self.priority
         if self.backoff is not None:
-            made["backoff"] = read_backoff(self.backoff)
+            custom["backoff"] = parse_backoff(self.backoff)
         if self.unique_for is not None:
-            made["unique_for"] = math.ceil(self.unique_for)
+            custom["unique_for"] = math.ceil(self.unique_for)
             if self.unique_until != "success":
-                made["unique_until"] = self.unique_until
+                custom["unique_until"] = self.unique_until
             if isinstance(self.unique_key, str):
-                made["unique_key"] = self.unique_key
+                custom["unique_key"] = self.unique_key
         if self.rate is not None or self.concurrency is not None:
             limit: dict[str, Any] = {"key": name if self.limit_key is None else self.limit_key}
             if self.concurrency is not None:
                 limit["concurrency"] = self.concurrency
             if self.rate is not None:
-                limit["rate"], limit["per"] = read_rate(self.rate)
-            made["limit"] = limit
+                limit["rate"], limit["per"] = parse_rate(self.rate)
+            custom["limit"] = limit
         if self.track:
-            made["track"] = self.wire_track
-        return made
+            custom["track"] = self.wire_track
+        return custom
 
 
-def read_rate(said: float | str) -> tuple[int, float]:
-    """So many in so many seconds. Raises ValueError."""
-    quota = Quota.parse(said) if isinstance(said, str) else Quota(said)
+def parse_rate(rate: float | str) -> tuple[int, float]:
+    """Parse the `rate` option into a job count and a period in seconds. Raises ValueError."""
+    quota = Quota.parse(rate) if isinstance(rate, str) else Quota(rate)
     if quota.burst != Quota(quota.rate).burst:
-        raise ValueError(f"{said!r}: a rate of jobs has no burst, for all of a period may start together")
+        raise ValueError(f"rate {rate!r} must not specify a burst; all jobs allowed in a period may start at once")
     count, nanoseconds = quota.whole()
     return count, nanoseconds / 1e9

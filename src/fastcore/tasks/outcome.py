@@ -1,40 +1,44 @@
-"""How the run of a job ended, as REPORT says it."""
+"""Job outcomes, in the format of the REPORT command."""
 
 from msgspec import Raw, Struct
 
 
 class Done(Struct, omit_defaults=True):
+    """The outcome of a job that succeeded."""
+
     jid: str
     token: int | None = None
-    """Of the lease."""
+    """The lease's fencing token."""
     result: Raw | None = None
-    """JSON; None when nobody takes it."""
+    """The result as JSON, or None if the job is neither tracked nor part of a workflow."""
     ran: float | None = None
-    """Seconds."""
+    """Run time in seconds."""
 
 
 class Failed(Struct, omit_defaults=True):
+    """The outcome of a job that failed."""
+
     jid: str
     token: int | None = None
     errtype: str = "unknown"
     message: str = ""
     backtrace: list[str] = []
     retry_in: float | None = None
-    """Seconds until the next try, in place of its policy's."""
+    """Seconds until the retry. Overrides the backoff policy."""
     final: bool = False
-    """Trying again is of no use."""
+    """Whether the job must not be retried."""
     crash: bool = False
-    """It ended its process."""
+    """Whether the worker process crashed while running the job."""
     ran: float | None = None
 
 
 class Released(Struct, omit_defaults=True):
-    """Given back: not done, and nobody's fault."""
+    """The outcome of a job that is requeued without counting as a failure."""
 
     jid: str
     token: int | None = None
     delay: float = 0.0
-    """Seconds until it waits again."""
+    """Seconds until the job is ready again."""
 
 
 Outcome = Done | Failed | Released

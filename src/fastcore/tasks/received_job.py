@@ -1,4 +1,4 @@
-"""A job as a worker gets it."""
+"""The job that a worker receives from the broker."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from fastcore.tasks._internal.masking import masked_repr
 
 
 class Failure(Struct):
-    """The last time it failed."""
+    """A job's most recent failure."""
 
     retry_count: int = 0
     errtype: str = ""
@@ -16,13 +16,15 @@ class Failure(Struct):
     failed_at: str = ""
 
 
-class Received(Struct):
+class ReceivedJob(Struct):
+    """A job fetched from the broker. Tasks access it as `current().job`."""
+
     jid: str
     jobtype: str
     args: list[Any]
     queue: str = "default"
     reserve_for: float | None = None
-    """Seconds it may take, as its producer said; a lease lasts at least 60."""
+    """The job's timeout in seconds. Its lease lasts at least 60 seconds regardless."""
     retry: int | None = None
     custom: dict[str, Any] = {}
     failure: Failure | None = None
@@ -33,10 +35,10 @@ class Received(Struct):
 
     @property
     def token(self) -> int | None:
-        """Of its lease: greater than those of all leases before."""
+        """The lease's fencing token, which is greater than that of every earlier lease."""
         return self.custom.get("fencing_token")
 
     @property
     def attempt(self) -> int:
-        """1 for the first."""
+        """The number of this attempt, starting at 1."""
         return 1 if self.failure is None else self.failure.retry_count + 2

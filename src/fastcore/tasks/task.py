@@ -1,4 +1,4 @@
-"""A function that workers run: its name on the wire, its options, and the ways to enqueue a call of it."""
+"""The Task class, which turns function calls into jobs."""
 
 import asyncio
 import functools
@@ -16,8 +16,8 @@ from fastcore._internal.plainjson import have_plain_shapes
 from fastcore.tasks._internal.signature import Signature
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks.handle import Handle, Handles
-from fastcore.tasks.job import Job, new_enqueue_token, new_jid, time_text
-from fastcore.tasks.options import Options, Said
+from fastcore.tasks.job import Job, format_time, new_enqueue_token, new_jid
+from fastcore.tasks.options import OptionArgs, Options
 from fastcore.tasks.workflow import Draft
 
 if TYPE_CHECKING:
@@ -31,23 +31,23 @@ _sorted_json = msgspec.json.Encoder(order="deterministic").encode
 
 
 class Task(Generic[P, R]):
-    """Made by `App.task`. Called, it is the function: at once, here, and no job."""
+    """A function that can be enqueued, created by `App.task`. Calling it directly runs the function without a job."""
 
-    def __init__(self, app: "App", function: Callable[P, Any], name: str, terms: Options):
+    def __init__(self, app: "App", function: Callable[P, Any], name: str, job_options: Options):
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"task {name} must not be a generator, because calling one does not run its body")
         functools.update_wrapper(self, function)
         self.app, self.function, self.name = app, function, name
         self.signature = Signature(app, function, name)
-        self._settle(terms)
+        self._set_options(job_options)
 
-    def _settle(self, terms: Options) -> None:
-        self.terms = terms
-        if terms.codec is not None:
-            self.app.codec(terms.codec)
-        self._custom = terms.wire(self.name)
-        self._varies = terms.varies or terms.codec is not None
-        self._retry = -1 if terms.retry == 0 else terms.retry  # On the wire, 0 deletes a failed job.
+    def _set_options(self, job_options: Options) -> None:
+        self.job_options = job_options
+        if job_options.codec is not None:
+            self.app.codec(job_options.codec)
+        self._custom = job_options.static_custom(self.name)
+        self._varies = job_options.varies or job_options.codec is not None
+        self._retry = -1 if job_options.retry == 0 else job_options.retry  # On the wire, 0 deletes a failed job.
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Any:
         return self.function(*args, **kwargs)
@@ -55,12 +55,12 @@ class Task(Generic[P, R]):
     def __repr__(self) -> str:
         return f"<task {self.name}>"
 
-    def options(self, **said: Unpack[Said]) -> "Task[P, R]":
-        """The same task with other options, as for one call: `send.options(priority=200).enqueue(...)`."""
-        made = object.__new__(type(self))
-        made.__dict__.update(self.__dict__)
-        made._settle(msgspec.structs.replace(self.terms, **said))
-        return made
+    def options(self, **options: Unpack[OptionArgs]) -> "Task[P, R]":
+        """Return a copy of the task with some options replaced, as in `send.options(priority=200).enqueue(...)`."""
+        copy = object.__new__(type(self))
+        copy.__dict__.update(self.__dict__)
+        copy._set_options(msgspec.structs.replace(self.job_options, **options))
+        return copy
 
     # --- enqueue ---
 
@@ -69,22 +69,31 @@ class Task(Generic[P, R]):
 
         Raises:
             TypeError: The arguments do not fit the parameters.
-            Unsendable: An argument does not match its annotation, or would not arrive unchanged.
-            Refused: The broker rejected the job, for example as NotUnique.
-            Unavailable: No broker responded in time.
+            SerializationError: An argument does not match its annotation, or would not arrive unchanged.
+            RejectedError: The broker rejected the job, for example as NotUniqueError.
+            UnavailableError: No broker responded in time.
         """
         return self._send(args, kwargs)
 
     def enqueue_in(self, seconds: float, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Enqueue a call that runs after a delay of `seconds`. Raises the same errors as `enqueue`."""
         return self._send(args, kwargs, self.app.clock() + seconds)
 
     def enqueue_at(self, moment: datetime, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """moment: without a zone it is local time, as everywhere in Python."""
+        """Enqueue a call that runs at `moment`. A naive datetime is local time. Raises the same errors as `enqueue`."""
         return self._send(args, kwargs, moment.timestamp())
 
     def enqueue_many(self, calls: Iterable[Sequence[Any]]) -> Handles[R]:
-        """calls: the arguments of each, as a tuple. Much quicker than one by one. Raises as `enqueue`, but ManyRefused
-        in place of Refused: the others are enqueued."""
+        """Enqueue calls in bulk and return their handles. This is much faster than calling `enqueue` in a loop.
+
+        Args:
+            calls: A tuple of positional arguments for each call.
+
+        Raises:
+            TypeError: The arguments of a call are invalid. No job was enqueued.
+            BulkEnqueueError: The broker rejected some jobs. The others were enqueued.
+            UnavailableError: No broker responded in time.
+        """
         jobs, parent = [], traceparent()
         for args in calls:
             if not isinstance(args, _SEQUENCES):
@@ -94,83 +103,95 @@ class Task(Generic[P, R]):
         return Handles(map(Handle, repeat(self), map(attrgetter("jid"), jobs), repeat(()), created))
 
     def enqueue_with(self, connection: Any, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """By the database that the broker has its jobs in: the job is there when the transaction of `connection` (of
-        psycopg, or of Django) commits, and never if it does not."""
-        job = self.job_of(args, kwargs)
+        """Enqueue a call in a PostgreSQL transaction. The job exists only if the transaction commits.
+
+        Args:
+            connection: A psycopg or Django connection to the database in which the broker stores its jobs.
+        """
+        job = self.build_job(args, kwargs)
         [created] = self.app.send_with(connection, [job])
         return Handle(self, job.jid, (), created)
 
     async def aenqueue_with(self, connection: Any, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """`enqueue_with` for psycopg's AsyncConnection."""
-        job = self.job_of(args, kwargs)
+        """Enqueue a call like `enqueue_with`, in the transaction of a psycopg AsyncConnection."""
+        job = self.build_job(args, kwargs)
         [created] = await self.app.asend_with(connection, [job])
         return Handle(self, job.jid, (), created)
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """`enqueue` for event loops."""
+        """Enqueue a call like `enqueue`, without blocking the event loop."""
         return await asyncio.to_thread(self.enqueue, *args, **kwargs)
 
     def _send(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None) -> Handle[R]:
-        job = self.job_of(args, kwargs, at)
+        job = self.build_job(args, kwargs, at)
         created = self.app.send(job)
         return Handle(self, job.jid, (), created)
 
-    # --- for later ---
+    # --- drafts and handles ---
 
     def job(self, *args: Any, **kwargs: Any) -> Draft[R]:
-        """A call that is not sent yet, for `chain`, `group`, `chord` and `App.enqueue_many`. Where it gets the result
-        of what comes before, that is its first argument, and is not given here."""
+        """Prepare a call for `chain`, `group`, `chord` or `App.enqueue_many` without enqueuing it.
+
+        Omit the first argument if the job receives the result of a preceding step.
+        """
         return Draft(self, args, kwargs)
 
     def handle(self, id: str) -> Handle[R]:
-        """Of a job that was enqueued elsewhere."""
+        """Return a handle for the existing job with this id, which another process may have enqueued."""
         return Handle(self, id)
 
-    # --- to the wire, and back ---
+    # --- encoding ---
 
-    def job_of(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None, given: int = 0) -> Job:
-        """at: seconds since 1970. given: how many arguments come before these when it is pushed. Raises TypeError."""
-        return self._build_job(args, kwargs, at, given, traceparent())
+    def build_job(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None, injected: int = 0
+    ) -> Job:
+        """Build the job for a call without enqueuing it. Raises TypeError if the arguments are invalid.
+
+        Args:
+            at: Unix time at which the job runs.
+            injected: The number of leading arguments that the broker will add.
+        """
+        return self._build_job(args, kwargs, at, injected, traceparent())
 
     def _build_job(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, given: int, parent: str | None
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, injected: int, parent: str | None
     ) -> Job:
         custom, signature = self._custom, self.signature
-        if kwargs or given or self._varies or not have_plain_shapes(args, signature.shapes, signature.least):
-            args, custom = self._encode(args, kwargs, at, given)
+        if kwargs or injected or self._varies or not have_plain_shapes(args, signature.shapes, signature.min_args):
+            args, custom = self._encode(args, kwargs, at, injected)
         if parent is not None:
             custom = {**custom, "traceparent": parent}
-        terms = self.terms
+        job_options = self.job_options
         return Job(
-            jid=terms.id or new_jid(),
+            jid=job_options.id or new_jid(),
             jobtype=self.name,
             args=args,
-            queue=terms.queue,
-            at=None if at is None else time_text(at),
-            reserve_for=terms.timeout,
+            queue=job_options.queue,
+            at=None if at is None else format_time(at),
+            reserve_for=job_options.timeout,
             retry=self._retry,
             custom=custom,
         )
 
     def _encode(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, given: int
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, injected: int
     ) -> tuple[Sequence[Any], dict[str, Any]]:
         """Return the job's `args` and `custom`."""
-        terms = self.terms
-        args, kwargs = self.signature.bind(args, kwargs, given)
-        encoded, custom = self.signature.encode(args, kwargs, given, terms.codec)
+        job_options = self.job_options
+        args, kwargs = self.signature.bind(args, kwargs, injected)
+        encoded, custom = self.signature.encode(args, kwargs, injected, job_options.codec)
         custom = self._custom | custom
-        if terms.id is not None:
+        if job_options.id is not None:
             custom |= new_enqueue_token(self.app.timeout)
-        if isinstance(terms.expires, datetime):
-            custom["expires_at"] = time_text(terms.expires)
-        elif terms.expires is not None:
-            custom["expires_at"] = time_text((at or self.app.clock()) + terms.expires)
-        if callable(terms.limit_key):
-            custom["limit"] = {**custom["limit"], "key": terms.limit_key(*args, **kwargs)}
-        if terms.unique_for is not None:
-            if callable(terms.unique_key):
-                custom["unique_key"] = terms.unique_key(*args, **kwargs)
-            elif terms.unique_key is None and kwargs:  # a broker compares `args` alone
+        if isinstance(job_options.expires, datetime):
+            custom["expires_at"] = format_time(job_options.expires)
+        elif job_options.expires is not None:
+            custom["expires_at"] = format_time((at or self.app.clock()) + job_options.expires)
+        if callable(job_options.limit_key):
+            custom["limit"] = {**custom["limit"], "key": job_options.limit_key(*args, **kwargs)}
+        if job_options.unique_for is not None:
+            if callable(job_options.unique_key):
+                custom["unique_key"] = job_options.unique_key(*args, **kwargs)
+            elif job_options.unique_key is None and kwargs:  # The broker compares only `args`.
                 custom["unique_key"] = hashlib.sha256(_sorted_json([encoded, custom["kwargs"]])).hexdigest()
         return encoded, custom

@@ -1,5 +1,4 @@
-"""For tests of programs that enqueue: a broker that runs each job at once, and a worker for other brokers that live in
-the process of a test."""
+"""Test helpers: a broker that runs jobs inline, and a worker loop that runs in the calling thread."""
 
 import itertools
 import math
@@ -9,19 +8,19 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec import Struct
 
-from fastcore.tasks._internal.execution import done, ended, execute, run, task_of
+from fastcore.tasks._internal.execution import execute, find_task, outcome_from_error, outcome_from_result, run
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks.commands import Verbs, from_json
+from fastcore.tasks.commands import Commands, from_json
 from fastcore.tasks.context import Context, Retry, Snooze
-from fastcore.tasks.errors import Refused
+from fastcore.tasks.errors import RejectedError
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
-from fastcore.tasks.received_job import Failure, Received
+from fastcore.tasks.received_job import Failure, ReceivedJob
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
 
-TRIES_MAX = 100  # of a job that asks again and again to be tried later
-FETCH = 100  # jobs at a time
+ATTEMPTS_MAX = 100  # Maximum attempts of a job that keeps raising Retry or Snooze.
+DEFAULT_BATCH_SIZE = 100  # Default number of jobs per fetch.
 
 
 class _Batch(Struct):
@@ -31,33 +30,34 @@ class _Batch(Struct):
     failed: bool = False
 
 
-class Eager(Verbs):
-    """`App.eager` makes one."""
+class EagerBroker(Commands):
+    """A fake broker that runs each job as soon as it is enqueued. Created by `App.eager`."""
 
     def __init__(self, app: "App", run: bool, raises: bool):
-        self.jobs: list[Received] = []
-        """All that were enqueued, in their order."""
+        self.jobs: list[ReceivedJob] = []
+        """All enqueued jobs, in order."""
         self.schedules_set: dict[str, dict[str, Any]] = {}
-        """By name."""
+        """The installed schedules, by name."""
         self._app, self._run, self._raises = app, run, raises
         self._tracks: dict[str, dict[str, Any]] = {}
         self._blocked_until: dict[str, float] = {}
         self._batches: dict[str, _Batch] = {}
         self._count = itertools.count(1)
 
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        """Execute a command in memory and return its reply. Raises RejectedError if it is not supported."""
         word, _, rest = argument.partition(b" ")
-        match verb, word:
+        match command, word:
             case "PUSH", _:
                 reply = self._push(from_json(argument))
                 if reply.startswith("IDINUSE"):
-                    raise Refused.of(reply)
+                    raise RejectedError.from_reply(reply)
                 return b"DUPLICATE" if reply else b"OK"
             case "PUSHB", _:
                 return to_json({job["jid"]: reply for job in from_json(argument) if (reply := self._push(job))})
             case "TRACK", b"SET":
-                told = from_json(rest)
-                self._tracks.setdefault(told["jid"], {}).update(told)
+                progress = from_json(rest)
+                self._tracks.setdefault(progress["jid"], {}).update(progress)
             case "TRACK", _:
                 return to_json({"state": "unknown", **self._tracks.get(rest.decode(), {})})
             case "CANCEL", _:
@@ -76,7 +76,7 @@ class Eager(Verbs):
             case "CRON", b"LIST":
                 return to_json(list(self.schedules_set.values()))
             case _:
-                raise Refused(f"{verb} {word.decode()}: a broker that runs jobs at once has nothing for it")
+                raise RejectedError(f"{command} {word.decode()} is not supported in eager mode")
         return b"OK"
 
     def _push(self, job: dict[str, Any]) -> str:
@@ -87,14 +87,14 @@ class Eager(Verbs):
             return f"IDINUSE job {jid} is dead"
         if state == "enqueued" or (state == "success" and self._app.clock() < self._blocked_until[jid]):
             return f"{'IDINUSE' if 'bid' in job.get('custom', {}) else 'DUPLICATE'} a job with the id {jid} exists"
-        self._take(job)
+        self._accept(job)
         return ""
 
-    def _take(self, said: dict[str, Any], *first: Any) -> None:
-        """first: the result it takes."""
-        if said.get("custom", {}).get("takes_result"):
-            said["args"] = [*first, *said["args"]]
-        job = msgspec.convert(said, Received)
+    def _accept(self, fields: dict[str, Any], *first: Any) -> None:
+        """Record and run a job. `first` holds the result of the preceding step, if there is one."""
+        if fields.get("custom", {}).get("takes_result"):
+            fields["args"] = [*first, *fields["args"]]
+        job = msgspec.convert(fields, ReceivedJob)
         job.custom["fencing_token"] = next(self._count)
         self.jobs.append(job)
         track = self._tracks.setdefault(job.jid, {})
@@ -102,7 +102,7 @@ class Eager(Verbs):
         if not self._run:
             return
         try:
-            outcome = self._outcome(job)
+            outcome = self._execute(job)
         except BaseException:
             del self._tracks[job.jid]  # The caller sees the error, and may enqueue the id again.
             raise
@@ -117,47 +117,57 @@ class Eager(Verbs):
                 custom["then"] = then[1:]
                 if bid:
                     custom["bid"] = bid
-                self._take(then[0], result)
+                self._accept(then[0], result)
             else:
                 batch.results.append(result)
         elif isinstance(outcome, Failed):
             track.update(state="dead", failure=msgspec.to_builtins(outcome))
             batch.failed = True
 
-    def _outcome(self, job: Received) -> Outcome:
-        for tried in range(TRIES_MAX):
+    def _execute(self, job: ReceivedJob) -> Outcome:
+        for tried in range(ATTEMPTS_MAX):
             with Context(self._app, job) as context:
                 try:
-                    task = task_of(self._app, job)
-                    return done(task, job, run(task, context))
-                except (Retry, Snooze) as later:
-                    if isinstance(later, Retry):
+                    task = find_task(self._app, job)
+                    return outcome_from_result(task, job, run(task, context))
+                except (Retry, Snooze) as request:
+                    if isinstance(request, Retry):
                         job.failure = Failure(tried)
                 except Exception as error:
                     if self._raises:
                         raise
-                    return ended(job, error)
-        raise RuntimeError(f"{job.jobtype} asked {TRIES_MAX} times to be tried later")
+                    return outcome_from_error(job, error)
+        raise RuntimeError(f"{job.jobtype} raised Retry or Snooze {ATTEMPTS_MAX} times in eager mode")
 
     def _commit(self, batch: _Batch) -> None:
         if batch.success is not None and not batch.failed:
-            self._take(batch.success, batch.results)
+            self._accept(batch.success, batch.results)
         if batch.complete is not None:
-            self._take(batch.complete)
+            self._accept(batch.complete)
 
 
 def work(
-    app: "App", broker: Verbs, queues: Iterable[str] = ("default",), wait: float = 0.0, at_once: int = FETCH
+    app: "App",
+    broker: Commands,
+    queues: Iterable[str] = ("default",),
+    wait: float = 0.0,
+    batch_size: int = DEFAULT_BATCH_SIZE,
 ) -> int:
-    """Runs what is due, in this thread, until for `wait` seconds nothing is; how many jobs that were. broker: a Client
-    with a wid, or the one of `fastcore_services.tasks.testing`. at_once: so many are fetched together."""
+    """Fetch and run jobs in the calling thread until the queues are empty, and return how many ran.
+
+    Args:
+        broker: A Client with a `wid`, or a `fastcore_services.tasks.testing.Broker`.
+        queues: Queues to fetch from, in priority order.
+        wait: Seconds to wait for another job before returning.
+        batch_size: Maximum number of jobs per fetch.
+    """
     count = 0
-    while jobs := broker.fetch(queues, at_once, wait):
+    while jobs := broker.fetch(queues, batch_size, wait):
         outcomes = [execute(app, job) for job in jobs]
         broker.report(
-            [one for one in outcomes if isinstance(one, Done)],
-            [one for one in outcomes if isinstance(one, Failed)],
-            [one for one in outcomes if isinstance(one, Released)],
+            [outcome for outcome in outcomes if isinstance(outcome, Done)],
+            [outcome for outcome in outcomes if isinstance(outcome, Failed)],
+            [outcome for outcome in outcomes if isinstance(outcome, Released)],
         )
         count += len(jobs)
     return count

@@ -1,6 +1,6 @@
-"""Jobs that belong together: one after the other, side by side, and something when all are done.
+"""Workflows: chains (sequential jobs), groups (parallel jobs) and chords (a group with a callback).
 
-The broker carries them on: no worker waits for another, and whoever enqueued them may end.
+The broker advances workflows, so no worker blocks on another and the producer may exit.
 """
 
 from collections import Counter
@@ -18,7 +18,7 @@ R = TypeVar("R")
 
 
 class Draft(Generic[R]):
-    """A call that is not sent yet, and those that follow it: made by `Task.job` and `chain`."""
+    """A task call or a chain of calls that has not been enqueued yet. Created by `Task.job` and `chain`."""
 
     __slots__ = ("args", "kwargs", "task", "then")
 
@@ -32,30 +32,46 @@ class Draft(Generic[R]):
 
     @property
     def steps(self) -> "list[Draft[Any]]":
+        """This call and the calls chained after it."""
         return [self, *self.then]
 
     def enqueue(self, *, in_: float | None = None, at: datetime | None = None) -> Handle[R]:
-        """Now, in so many seconds, or at a moment. The handle is the last step's. Raises as `Task.enqueue`."""
+        """Enqueue the job or chain, and return the last step's handle. Raises the same errors as `Task.enqueue`.
+
+        Args:
+            in_: Delay in seconds.
+            at: Time at which to run. Cannot be combined with `in_`.
+        """
         if in_ is not None and at is not None:
             raise ValueError("in_ and at must not be given together")
         app = self.task.app
-        job, handle = self.made(app.clock() + in_ if in_ is not None else at.timestamp() if at is not None else None)
+        job, handle = self.build(app.clock() + in_ if in_ is not None else at.timestamp() if at is not None else None)
         handle.created = app.send(job)
         return handle
 
-    def made(
-        self, at: float | None = None, before: "Task[..., Any] | None" = None, above: Sequence[Handle[Any]] = ()
+    def build(
+        self,
+        at: float | None = None,
+        previous: "Task[..., Any] | None" = None,
+        dependencies: Sequence[Handle[Any]] = (),
     ) -> tuple[Job, Handle[R]]:
-        """The job to push, and the last step's handle. before: whose result it gets; above: what must be done first."""
+        """Return the job to push and the last step's handle.
+
+        Args:
+            at: Unix time at which the first step runs.
+            previous: The task whose result the first step receives.
+            dependencies: Handles of the jobs that must succeed first.
+        """
         jobs: list[Job] = []
-        track = self.steps[-1].task.terms.wire_track  # who asks for the last result must hear of an earlier failure
+        # Track all steps, so that the last handle can report an earlier failure.
+        track = self.steps[-1].task.job_options.wire_track
         for step in self.steps:
-            job = _job(step, before, None if jobs else at)
+            job = _build_step(step, previous, None if jobs else at)
             if track:
                 job.custom.setdefault("track", track)
-            handle: Handle[Any] = Handle(step.task, job.jid, above)
+            handle: Handle[Any] = Handle(step.task, job.jid, dependencies)
             jobs.append(job)
-            before, above = step.task, [handle]
+            previous, dependencies = step.task, [handle]
         if len(jobs) > 1:
             _require_distinct_ids(jobs)
             # If the request is resent after the first step has ended, the chain must not start again.
@@ -63,13 +79,13 @@ class Draft(Generic[R]):
         return jobs[0], handle
 
 
-def _job(step: Draft[Any], before: "Task[..., Any] | None", at: float | None) -> Job:
-    """With a `custom` of its own."""
+def _build_step(step: Draft[Any], previous: "Task[..., Any] | None", at: float | None) -> Job:
+    """Build the job for one step, with a private copy of `custom`."""
     task = step.task
-    takes = before is not None and task.terms.takes_result
-    job = task.job_of(step.args, step.kwargs, at, given=int(takes))
+    takes_result = previous is not None and task.job_options.takes_result
+    job = task.build_job(step.args, step.kwargs, at, injected=int(takes_result))
     job.custom = dict(job.custom)
-    if takes:
+    if takes_result:
         job.custom["takes_result"] = True
     return job
 
@@ -81,52 +97,59 @@ def _require_distinct_ids(jobs: Iterable[Job]) -> None:
 
 
 def chain(*steps: Draft[Any]) -> Draft[Any]:
-    """One after the other: each gets the result of the one before as its first argument, unless its task has
-    `takes_result=False`. When one is dead the rest waits, and goes on when it was replayed."""
+    """Combine jobs into a chain that runs them sequentially.
+
+    Each step receives the previous result as its first argument, unless its task has `takes_result=False`. If a step
+    becomes dead, the remaining steps wait until it is replayed and succeeds.
+    """
     if not steps:
-        raise ValueError("a chain has at least one step")
-    first, *others = [one for step in steps for one in step.steps]
+        raise ValueError("a chain must have at least one step")
+    first, *others = [call for step in steps for call in step.steps]
     return Draft(first.task, first.args, first.kwargs, others)
 
 
 class Group(Generic[R]):
-    """Jobs side by side."""
+    """Jobs that run in parallel. Created by `group`."""
 
     def __init__(self, jobs: Iterable[Draft[R]]):
         self.jobs = list(jobs)
 
     def enqueue(self) -> Handles[R]:
-        """All at once. Raises ManyRefused when some were not taken."""
+        """Enqueue all jobs and return their handles. Raises BulkEnqueueError if some are rejected."""
         return self.jobs[0].task.app.enqueue_many(self.jobs) if self.jobs else Handles()
 
 
 def group(*jobs: Draft[R]) -> Group[R]:
+    """Combine jobs into a group that runs them in parallel."""
     return Group(jobs)
 
 
 class Chord(Generic[R]):
-    """Jobs side by side, and one more when they are done."""
+    """Parallel jobs with a callback that runs after all have succeeded. Created by `chord`."""
 
     def __init__(self, jobs: Iterable[Draft[Any]], callback: Draft[R], complete: Draft[Any] | None):
         self.jobs, self.callback, self.complete = list(jobs), callback, complete
 
     def enqueue(self) -> Handle[R]:
-        """The handle is the callback's. Raises ManyRefused when some were not taken; then the callback does not
-        come."""
+        """Enqueue the chord and return the callback's handle.
+
+        Raises:
+            BulkEnqueueError: Some jobs were rejected. The callback will not run.
+        """
         app = self.callback.task.app
         jobs, handles = [], []
         for draft in self.jobs:
-            job, handle = draft.made()
+            job, handle = draft.build()
             jobs.append(job)
             handles.append(handle)
-            if track := self.callback.steps[-1].task.terms.wire_track:
+            if track := self.callback.steps[-1].task.job_options.wire_track:
                 for step in (job, *job.custom.get("then", ())):
                     step.custom.setdefault("track", track)
-        before = self.jobs[0].steps[-1].task if self.jobs else self.callback.task
-        last, handle_of_last = self.callback.made(before=before, above=handles)
-        callbacks = {"success": last}
+        previous = self.jobs[0].steps[-1].task if self.jobs else self.callback.task
+        callback_job, callback_handle = self.callback.build(previous=previous, dependencies=handles)
+        callbacks = {"success": callback_job}
         if self.complete is not None:
-            callbacks["complete"] = self.complete.made()[0]
+            callbacks["complete"] = self.complete.build()[0]
         _require_distinct_ids(
             step for job in (*jobs, *callbacks.values()) for step in (job, *job.custom.get("then", ()))
         )
@@ -135,12 +158,17 @@ class Chord(Generic[R]):
             job.custom |= {"bid": bid, **new_enqueue_token(app.timeout)}  # A resent member must not count twice.
         app.send_many(jobs)
         app.broker.commit_batch(bid)
-        handle_of_last.created = True
-        return handle_of_last
+        callback_handle.created = True
+        return callback_handle
 
 
 def chord(jobs: Group[Any] | Iterable[Draft[Any]], callback: Draft[R], complete: Draft[Any] | None = None) -> Chord[R]:
-    """jobs: single ones and chains, of which the last result counts. callback: comes when each is done, and gets the
-    list of their results, in their order, as its first argument (unless its task has `takes_result=False`). complete:
-    comes when each has ended, done or not, and gets nothing."""
+    """Combine parallel jobs with a callback that runs after all of them have succeeded.
+
+    Args:
+        jobs: Jobs or chains. The result of a chain is that of its last step.
+        callback: Receives the list of results, in the order of `jobs`, as its first argument, unless its task has
+            `takes_result=False`.
+        complete: Runs after all jobs have ended, whether or not they succeeded. It receives no results.
+    """
     return Chord(jobs.jobs if isinstance(jobs, Group) else jobs, callback, complete)

@@ -165,7 +165,7 @@ def test_broker_delivers_jobs(pki: Pki, tmp_path: Path, transfers: int) -> None:
                 peer.send("PUSH", {"jid": f"job-{number}", "jobtype": "t", "args": [text]})
                 peer.send("FETCH", "default")
                 peer.send("ACK", {"jid": f"job-{number}"})
-                assert (peer.answer(), text.encode() in peer.answer(), peer.answer()) == ("OK", True, "OK")
+                assert (peer.read_reply(), text.encode() in peer.read_reply(), peer.read_reply()) == ("OK", True, "OK")
     finally:
         broker.stop()
 

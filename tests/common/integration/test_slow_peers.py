@@ -292,6 +292,6 @@ def test_broker_keeps_replies_for_a_client_that_reads_late(tmp_path_factory: pyt
             for number in range(20):  # Each round trip lets the broker write the previous reply.
                 worker.send("FETCH", "default")
                 producer.push(f"other-{number}", queue="other")
-            assert len({json.loads(worker.answer())["jid"] for _ in range(20)}) == 20
+            assert len({json.loads(worker.read_reply())["jid"] for _ in range(20)}) == 20
     finally:
         broker.stop()

@@ -1,4 +1,4 @@
-"""A store of the task queue with a clock that somebody turns."""
+"""A harness that drives a job store with a simulated clock."""
 
 import json
 from collections.abc import Callable
@@ -14,30 +14,29 @@ from fastcore_services.tasks.store.interface import Filter, JobStore, RejectedEr
 from fastcore_services.tasks.store.postgres.sessions import reconnect_ms
 
 NOW = 1_800_000_000_000
-S = 1000  # a second
+S = 1000  # One second in milliseconds.
 
-Open = Callable[[StoreRules, Callable[[], int]], JobStore]
-"""Opens the store of this test, each time with the same jobs in it. The clock is for what has no time from its caller.
-Its dice always show 0."""
+OpenStore = Callable[[StoreRules, Callable[[], int]], JobStore]
+"""Opens or reopens the test's store. The clock serves operations without a `now` argument. The RNG must return 0."""
 
 
-class Bench:
-    """Does one thing after another, each of them durable."""
+class StoreHarness:
+    """Runs store operations sequentially and syncs after each one."""
 
-    def __init__(self, open_store: Open, wid: str = "w", **rules: Any):
+    def __init__(self, open_store: OpenStore, wid: str = "w", **rules: Any):
         self.open_store, self.wid, self.rules = open_store, wid, StoreRules(**rules)
         self.now = NOW
         self.start()
 
     def start(self) -> None:
         self.store = self.open_store(self.rules, lambda: self.now)
-        self.worker = self.join(self.wid)
+        self.worker = self.connect(self.wid)
 
     def restart(self) -> None:
         self.store.close()
         self.start()
 
-    def later(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         self.now += round(seconds * S)
         self.store.tick(self.now)
         self.store.sync()
@@ -45,27 +44,27 @@ class Bench:
     # --- producers ---
 
     def push(self, jid: str, **members: Any) -> None:
-        """Raises Refused, except for a duplicate."""
+        """Push a job. Raises RejectedError unless it is accepted or is a duplicate."""
         [refused] = self.push_all({"jid": jid, **members})
         if refused is not None and refused.code != "DUPLICATE":
             raise refused
 
     def push_all(self, *jobs: dict[str, Any]) -> list[RejectedError | None]:
         read = [read_job(json.dumps({"jobtype": "t", "args": [], **job}).encode(), self.now) for job in jobs]
-        answers = self.store.push(read, self.now)
+        errors = self.store.push(read, self.now)
         self.store.sync()
-        return answers
+        return errors
 
     # --- workers ---
 
-    def join(self, wid: str) -> Worker:
+    def connect(self, wid: str) -> Worker:
         return self.store.hello(wid, {}, self.now)
 
-    def leave(self, worker: Worker, graceful: bool = False) -> None:
+    def disconnect(self, worker: Worker, graceful: bool = False) -> None:
         """Close a connection. After the last one, let the time to reconnect pass if the store allows any."""
         self.store.disconnect(worker, self.now, graceful)
         if self.store.is_remote and not graceful and worker.connections <= 0:
-            self.later(reconnect_ms(worker.timeout) / S)
+            self.advance(reconnect_ms(worker.timeout) / S)
         self.store.sync()
 
     def fetch_many(self, n: int, *queues: str, worker: Worker | None = None) -> list[dict[str, Any]]:
@@ -76,21 +75,21 @@ class Bench:
     def fetch(self, *queues: str, worker: Worker | None = None) -> dict[str, Any] | None:
         return next(iter(self.fetch_many(1, *queues, worker=worker)), None)
 
-    def taken(self, *queues: str, worker: Worker | None = None) -> str:
-        """The jid of the job that was there to be had."""
+    def fetch_jid(self, *queues: str, worker: Worker | None = None) -> str:
+        """Fetch a job, which must be available, and return its jid."""
         got = self.fetch(*queues, worker=worker)
         assert got is not None
         return str(got["jid"])
 
-    def all_taken(self, *queues: str, n: int = 100) -> list[str]:
+    def fetch_jids(self, *queues: str, n: int = 100) -> list[str]:
         return [job["jid"] for job in self.fetch_many(n, *queues)]
 
-    def report(self, worker: Worker | None = None, **told: Any) -> None:
-        """Raises Refused."""
-        refused = self.store.report(worker or self.worker, Report(**told), self.now)
+    def report(self, worker: Worker | None = None, **fields: Any) -> None:
+        """Send a report. Raises RejectedError if the store rejects any outcome."""
+        refused = self.store.report(worker or self.worker, Report(**fields), self.now)
         self.store.sync()
-        for why in refused.values():
-            raise why
+        for error in refused.values():
+            raise error
 
     def ack(
         self, jid: str, worker: Worker | None = None, result: Any = msgspec.UNSET, token: int | None = None
@@ -98,8 +97,8 @@ class Bench:
         raw = None if result is msgspec.UNSET else msgspec.Raw(json.dumps(result).encode())
         self.report(worker, done=[Done(jid, token, raw)])
 
-    def fail(self, jid: str, worker: Worker | None = None, **more: Any) -> None:
-        self.report(worker, failed=[Failed(jid, errtype="E", message="broke", **more)])
+    def fail(self, jid: str, worker: Worker | None = None, **fields: Any) -> None:
+        self.report(worker, failed=[Failed(jid, errtype="E", message="broke", **fields)])
 
     def release(self, jid: str, delay: float = 0) -> None:
         self.report(released=[Released(jid, delay=delay)])
@@ -109,22 +108,22 @@ class Bench:
     def counts(self) -> dict[str, int]:
         return {state: n for state, n in self.store.counts(self.now).items() if n}
 
-    def jobs(self, state: State, **chosen: Any) -> list[Job]:
-        return self.store.jobs(state, Filter(**chosen), self.now).jobs
+    def jobs(self, state: State, **filters: Any) -> list[Job]:
+        return self.store.jobs(state, Filter(**filters), self.now).jobs
 
-    def jids(self, state: State, **chosen: Any) -> list[str]:
-        return [job.jid for job in self.jobs(state, **chosen)]
+    def jids(self, state: State, **filters: Any) -> list[str]:
+        return [job.jid for job in self.jobs(state, **filters)]
 
-    def why(self, jid: str) -> str:
-        told = self.store.explain(jid, self.now)
-        return "" if told is None else f"{told['state']}: {'; '.join(told['reasons'])}"
+    def explain(self, jid: str) -> str:
+        fields = self.store.explain(jid, self.now)
+        return "" if fields is None else f"{fields['state']}: {'; '.join(fields['reasons'])}"
 
 
 class Contract:
     @pytest.fixture
-    def open_store(self) -> Open:
-        raise NotImplementedError("the store that is tested")
+    def open_store(self) -> OpenStore:
+        raise NotImplementedError("subclasses must provide the store under test")
 
     @pytest.fixture
-    def bench(self, open_store: Open) -> Bench:
-        return Bench(open_store)
+    def harness(self, open_store: OpenStore) -> StoreHarness:
+        return StoreHarness(open_store)

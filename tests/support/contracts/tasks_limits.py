@@ -1,9 +1,9 @@
-"""Limits on how many jobs run and start, by key and by queue."""
+"""Store contract: concurrency and rate limits, per key and per queue."""
 
 from typing import Any
 
 from fastcore_services.tasks.core.limits import Limit
-from tests.support.contracts.tasks_bench import Bench, Contract, S
+from tests.support.contracts.tasks_bench import Contract, S, StoreHarness
 
 
 def limited(key: str, **limit: Any) -> dict[str, Any]:
@@ -11,166 +11,165 @@ def limited(key: str, **limit: Any) -> dict[str, Any]:
 
 
 class Limits(Contract):
-    def test_so_many_of_a_key_run_at_once(self, bench: Bench) -> None:
+    def test_key_concurrency_limit_applies_across_queues(self, harness: StoreHarness) -> None:
         for number in range(4):
-            bench.push(f"k{number}", queue="ab"[number % 2], custom=limited("k", concurrency=2))
-        bench.push("free", queue="b")
-        got = bench.all_taken("a", "b")
-        assert len(got) == 3 and got[0] == "k0" and "free" in got and bench.fetch("a", "b") is None
-        bench.ack("k0")
-        got.append(bench.taken("a", "b"))
-        assert bench.fetch("a", "b") is None
-        bench.fail(got[-1], retry_in=60)
-        got.append(bench.taken("a", "b"))
+            harness.push(f"k{number}", queue="ab"[number % 2], custom=limited("k", concurrency=2))
+        harness.push("free", queue="b")
+        got = harness.fetch_jids("a", "b")
+        assert len(got) == 3 and got[0] == "k0" and "free" in got and harness.fetch("a", "b") is None
+        harness.ack("k0")
+        got.append(harness.fetch_jid("a", "b"))
+        assert harness.fetch("a", "b") is None
+        harness.fail(got[-1], retry_in=60)
+        got.append(harness.fetch_jid("a", "b"))
         assert sorted(got) == ["free", "k0", "k1", "k2", "k3"]
-        bench.later(59)
-        bench.store.beat(bench.worker, bench.now)
-        bench.later(1)
-        assert bench.fetch("a", "b") is None  # two run
-        bench.release(got[-1])
-        assert bench.fetch("a", "b") is not None and bench.fetch("a", "b") is None
+        harness.advance(59)
+        harness.store.beat(harness.worker, harness.now)
+        harness.advance(1)
+        assert harness.fetch("a", "b") is None  # Two jobs with the key are still running.
+        harness.release(got[-1])
+        assert harness.fetch("a", "b") is not None and harness.fetch("a", "b") is None
 
-    def test_one_that_runs_for_long_counts_all_the_time(self, bench: Bench) -> None:
-        bench.store.limit_queue("default", Limit("default", concurrency=3))
-        bench.push("long", custom=limited("k", concurrency=2))
-        assert bench.taken() == "long"
+    def test_long_running_job_keeps_counting_toward_limits(self, harness: StoreHarness) -> None:
+        harness.store.limit_queue("default", Limit("default", concurrency=3))
+        harness.push("long", custom=limited("k", concurrency=2))
+        assert harness.fetch_jid() == "long"
         for number in range(6):
-            bench.push_all(*({"jid": f"{number}-{one}", "custom": limited("k", concurrency=2)} for one in "ab"))
+            harness.push_all(*({"jid": f"{number}-{one}", "custom": limited("k", concurrency=2)} for one in "ab"))
             for one in "ab":
-                assert bench.all_taken() == [f"{number}-{one}"]
-                bench.ack(f"{number}-{one}")
-        bench.push_all(*({"jid": jid} for jid in "xyz"))
-        assert bench.all_taken() == ["x", "y"]
+                assert harness.fetch_jids() == [f"{number}-{one}"]
+                harness.ack(f"{number}-{one}")
+        harness.push_all(*({"jid": jid} for jid in "xyz"))
+        assert harness.fetch_jids() == ["x", "y"]
 
-    def test_a_busy_key_holds_up_nobody_else(self, bench: Bench) -> None:
+    def test_saturated_key_does_not_block_other_jobs(self, harness: StoreHarness) -> None:
         jobs = [{"jid": f"busy{number}", "custom": limited("busy", concurrency=1)} for number in range(300)]
-        assert bench.push_all(*jobs, {"jid": "free"}, {"jid": "other", "custom": limited("other", concurrency=1)}) == (
-            [None] * 302
-        )
-        got = [bench.taken()]
-        for _ in range(100):  # whoever asks again because there may be something is not sent away for ever
-            got += bench.all_taken(n=2)
+        assert harness.push_all(
+            *jobs, {"jid": "free"}, {"jid": "other", "custom": limited("other", concurrency=1)}
+        ) == ([None] * 302)
+        got = [harness.fetch_jid()]
+        for _ in range(100):  # The store may need several fetches to skip the blocked jobs.
+            got += harness.fetch_jids(n=2)
             if len(got) == 3:
                 break
         assert sorted(got) == ["busy0", "free", "other"]
         for number in range(5):
-            bench.ack(f"busy{number}")
-            assert bench.taken() == f"busy{number + 1}"
+            harness.ack(f"busy{number}")
+            assert harness.fetch_jid() == f"busy{number + 1}"
 
-    def test_so_many_of_a_key_start_in_a_time(self, bench: Bench) -> None:
+    def test_key_rate_limit_caps_starts_per_period(self, harness: StoreHarness) -> None:
         for number in range(7):
-            bench.push(str(number), custom=limited("k", rate=2, per=10))
-        assert bench.all_taken() == ["0", "1"]
-        bench.ack("0")
-        bench.ack("1")
-        assert bench.fetch() is None
+            harness.push(str(number), custom=limited("k", rate=2, per=10))
+        assert harness.fetch_jids() == ["0", "1"]
+        harness.ack("0")
+        harness.ack("1")
+        assert harness.fetch() is None
         for at, jids in ((9.999, []), (0.001, ["2", "3"]), (9.999, []), (5, ["4", "5"]), (9.999, []), (0.001, ["6"])):
-            bench.later(at)
-            assert bench.all_taken() == jids
+            harness.advance(at)
+            assert harness.fetch_jids() == jids
 
-    def test_a_rate_holds_whenever_one_looks(self, bench: Bench) -> None:
-        """Not only from one burst to the next."""
+    def test_rate_limit_holds_in_every_sliding_window(self, harness: StoreHarness) -> None:
         jobs = [{"jid": str(number), "custom": limited("k", rate=10, per=60)} for number in range(40)]
-        assert bench.push_all(*jobs) == [None] * 40
+        assert harness.push_all(*jobs) == [None] * 40
         started: list[int] = []
         for _ in range(60):
-            started += [bench.now] * len(bench.all_taken(n=3))
-            bench.later(2)
-            bench.store.beat(bench.worker, bench.now)
+            started += [harness.now] * len(harness.fetch_jids(n=3))
+            harness.advance(2)
+            harness.store.beat(harness.worker, harness.now)
         assert max(sum(at - 60 * S < other <= at for other in started) for at in started) == 10
         assert len(started) == 20
 
-    def test_who_waits_for_a_rate_is_told_when(self, bench: Bench) -> None:
+    def test_next_due_is_when_rate_limit_allows_next_job(self, harness: StoreHarness) -> None:
         for jid in "ab":
-            bench.push(jid, custom=limited("k", rate=1, per=10))
-        assert bench.all_taken() == ["a"] and bench.fetch() is None
-        assert bench.store.next_due(["default"], bench.now) == bench.now + 10 * S
+            harness.push(jid, custom=limited("k", rate=1, per=10))
+        assert harness.fetch_jids() == ["a"] and harness.fetch() is None
+        assert harness.store.next_due(["default"], harness.now) == harness.now + 10 * S
 
-    def test_what_the_last_job_says_of_its_key_holds(self, bench: Bench) -> None:
+    def test_most_recently_pushed_job_sets_limit_of_its_key(self, harness: StoreHarness) -> None:
         for jid in "abc":
-            bench.push(jid, custom=limited("k", concurrency=1))
-        assert bench.all_taken() == ["a"] and bench.fetch() is None
-        bench.push("d", custom=limited("k", concurrency=3))
-        assert bench.all_taken() == ["b", "c"] and bench.fetch() is None
+            harness.push(jid, custom=limited("k", concurrency=1))
+        assert harness.fetch_jids() == ["a"] and harness.fetch() is None
+        harness.push("d", custom=limited("k", concurrency=3))
+        assert harness.fetch_jids() == ["b", "c"] and harness.fetch() is None
 
-    def test_limits_outlive_a_restart(self, bench: Bench) -> None:
+    def test_limit_usage_survives_restart(self, harness: StoreHarness) -> None:
         for jid in "abc":
-            bench.push(jid, custom=limited("k", concurrency=1, rate=2, per=10))
-        assert bench.taken() == "a"
-        bench.restart()
-        assert bench.fetch() is None
-        bench.ack("a")
-        assert bench.taken() == "b"
-        bench.ack("b")
-        bench.restart()
-        assert bench.fetch() is None
-        bench.later(9.999)
-        assert bench.fetch() is None
-        bench.later(0.001)
-        assert bench.taken() == "c"
+            harness.push(jid, custom=limited("k", concurrency=1, rate=2, per=10))
+        assert harness.fetch_jid() == "a"
+        harness.restart()
+        assert harness.fetch() is None
+        harness.ack("a")
+        assert harness.fetch_jid() == "b"
+        harness.ack("b")
+        harness.restart()
+        assert harness.fetch() is None
+        harness.advance(9.999)
+        assert harness.fetch() is None
+        harness.advance(0.001)
+        assert harness.fetch_jid() == "c"
 
-    def test_what_is_lost_makes_room(self, bench: Bench) -> None:
+    def test_lost_cancelled_and_discarded_jobs_release_concurrency_permit(self, harness: StoreHarness) -> None:
         for jid in "abc":
-            bench.push(jid, custom=limited("k", concurrency=1))
-        other = bench.join("other")
-        assert bench.taken(worker=other) == "a" and bench.fetch() is None
-        bench.leave(other)
-        second = bench.taken()
-        assert second in "ab" and bench.fetch() is None
-        bench.store.cancel([second], bench.now)
-        bench.fail(second)
-        bench.store.discard("a" if second == "b" else "b", bench.now)
-        assert bench.taken() == "c"
+            harness.push(jid, custom=limited("k", concurrency=1))
+        other = harness.connect("other")
+        assert harness.fetch_jid(worker=other) == "a" and harness.fetch() is None
+        harness.disconnect(other)
+        second = harness.fetch_jid()
+        assert second in "ab" and harness.fetch() is None
+        harness.store.cancel([second], harness.now)
+        harness.fail(second)
+        harness.store.discard("a" if second == "b" else "b", harness.now)
+        assert harness.fetch_jid() == "c"
 
-    def test_a_queue_that_is_limited(self, bench: Bench) -> None:
+    def test_queue_concurrency_limit_applies_until_removed(self, harness: StoreHarness) -> None:
         for number in range(5):
-            bench.push(str(number))
-        bench.push("x", queue="other")
-        bench.store.limit_queue("default", Limit("default", concurrency=2))
-        assert bench.all_taken("default", "other") == ["0", "1", "x"]
-        assert bench.fetch() is None and bench.store.next_due(["default"], bench.now) is None
-        assert next(queue for queue in bench.store.queues(bench.now) if queue.name == "default").limit is not None
-        bench.restart()
-        assert bench.fetch() is None
-        bench.ack("0")
-        assert bench.store.next_due(["default"], bench.now) is not None
-        assert bench.all_taken() == ["2"]
-        bench.store.limit_queue("default", None)
-        assert bench.all_taken() == ["3", "4"]
+            harness.push(str(number))
+        harness.push("x", queue="other")
+        harness.store.limit_queue("default", Limit("default", concurrency=2))
+        assert harness.fetch_jids("default", "other") == ["0", "1", "x"]
+        assert harness.fetch() is None and harness.store.next_due(["default"], harness.now) is None
+        assert next(queue for queue in harness.store.queues(harness.now) if queue.name == "default").limit is not None
+        harness.restart()
+        assert harness.fetch() is None
+        harness.ack("0")
+        assert harness.store.next_due(["default"], harness.now) is not None
+        assert harness.fetch_jids() == ["2"]
+        harness.store.limit_queue("default", None)
+        assert harness.fetch_jids() == ["3", "4"]
 
-    def test_a_queue_whose_jobs_start_at_a_rate(self, bench: Bench) -> None:
-        bench.store.limit_queue("default", Limit("default", rate=1, per=2))
+    def test_queue_rate_limit_survives_restart(self, harness: StoreHarness) -> None:
+        harness.store.limit_queue("default", Limit("default", rate=1, per=2))
         for jid in "abc":
-            bench.push(jid)
-        assert bench.all_taken() == ["a"] and bench.fetch() is None
-        bench.restart()
-        assert bench.fetch() is None
-        assert bench.store.next_due(["default"], bench.now) == bench.now + 2 * S
-        bench.later(2)
-        assert bench.all_taken() == ["b"]
+            harness.push(jid)
+        assert harness.fetch_jids() == ["a"] and harness.fetch() is None
+        harness.restart()
+        assert harness.fetch() is None
+        assert harness.store.next_due(["default"], harness.now) == harness.now + 2 * S
+        harness.advance(2)
+        assert harness.fetch_jids() == ["b"]
 
-    def test_both_limits_hold(self, bench: Bench) -> None:
-        bench.store.limit_queue("default", Limit("default", concurrency=2))
+    def test_queue_and_key_limits_apply_together(self, harness: StoreHarness) -> None:
+        harness.store.limit_queue("default", Limit("default", concurrency=2))
         for jid in "abcd":
-            bench.push(jid, custom=limited(jid if jid == "d" else "k", concurrency=1))
-        assert bench.all_taken() == ["a", "d"]
-        bench.ack("d")
-        assert bench.fetch() is None
-        bench.ack("a")
-        assert bench.all_taken() == ["b"]
+            harness.push(jid, custom=limited(jid if jid == "d" else "k", concurrency=1))
+        assert harness.fetch_jids() == ["a", "d"]
+        harness.ack("d")
+        assert harness.fetch() is None
+        harness.ack("a")
+        assert harness.fetch_jids() == ["b"]
 
-    def test_why(self, bench: Bench) -> None:
+    def test_explain_names_limit_that_blocks_job(self, harness: StoreHarness) -> None:
         for jid in "ab":
-            bench.push(jid, custom=limited("tenant", concurrency=1))
-        assert bench.taken() == "a" and bench.fetch() is None
-        assert "limit of 'tenant' is reached: 1 running, until one of them ends, held by a" in bench.why("b")
-        bench.store.limit_queue("default", Limit("default", concurrency=1))
-        assert "limit of the queue is reached: 1 running" in bench.why("b")
-        assert [queue.held_back for queue in bench.store.queues(bench.now)] == [1]
+            harness.push(jid, custom=limited("tenant", concurrency=1))
+        assert harness.fetch_jid() == "a" and harness.fetch() is None
+        assert "limit of 'tenant' is reached: 1 running, until one of them ends, held by a" in harness.explain("b")
+        harness.store.limit_queue("default", Limit("default", concurrency=1))
+        assert "limit of the queue is reached: 1 running" in harness.explain("b")
+        assert [queue.held_back for queue in harness.store.queues(harness.now)] == [1]
 
-    def test_jobs_of_one_limit_go_together(self, bench: Bench) -> None:
-        """The one that goes makes room for the next, which goes as well."""
+    def test_cancelling_several_jobs_of_one_key_unblocks_next_job(self, harness: StoreHarness) -> None:
+        """Each cancellation unblocks a job that the same call also cancels."""
         for jid in "abcd":
-            bench.push(jid, custom=limited("k", concurrency=1))
-        assert set(bench.store.cancel("abc", bench.now).values()) == {"cancelled"}
-        assert bench.all_taken() == ["d"]
+            harness.push(jid, custom=limited("k", concurrency=1))
+        assert set(harness.store.cancel("abc", harness.now).values()) == {"cancelled"}
+        assert harness.fetch_jids() == ["d"]

@@ -1,4 +1,4 @@
-"""What hangs on the end of jobs: others like them, results, those that follow, groups; and schedules."""
+"""Store contract: uniqueness, result tracking, chains, batches and schedules."""
 
 import json
 from typing import Any
@@ -11,412 +11,415 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import RejectedError
-from tests.support.contracts.tasks_bench import NOW, Bench, Contract, S
+from tests.support.contracts.tasks_bench import NOW, Contract, S, StoreHarness
 
 
 def job(jobtype: str, **members: Any) -> bytes:
     return json.dumps({"jobtype": jobtype, "args": [], **members}).encode()
 
 
-class Links(Contract):
-    # --- others like it ---
+class Workflows(Contract):
+    # --- uniqueness ---
 
     @pytest.mark.parametrize("until", ["success", "start", "end"])
-    def test_unique(self, bench: Bench, until: str) -> None:
-        like = {"args": [1], "custom": {"unique_for": 60, "unique_until": until}}
-        bench.push("a", **like)
-        bench.push("a", **like)  # the same one
+    def test_unique_lock_is_released_according_to_unique_until(self, harness: StoreHarness, until: str) -> None:
+        unique = {"args": [1], "custom": {"unique_for": 60, "unique_until": until}}
+        harness.push("a", **unique)
+        harness.push("a", **unique)  # Resending the same job is not a conflict.
         with pytest.raises(RejectedError, match="the unique key is held by job a") as refused:
-            bench.push("b", **like)
+            harness.push("b", **unique)
         assert refused.value.code == "NOTUNIQUE"
-        bench.push("other", args=[2], custom=like["custom"])
-        bench.push("elsewhere", queue="elsewhere", **like)
-        bench.restart()
+        harness.push("other", args=[2], custom=unique["custom"])
+        harness.push("elsewhere", queue="elsewhere", **unique)
+        harness.restart()
 
-        def may_come(jid: str) -> bool:
+        def is_accepted(jid: str) -> bool:
             try:
-                bench.push(jid, **like)
+                harness.push(jid, **unique)
             except RejectedError:
                 return False
             return True
 
-        assert not may_come("b")
-        assert bench.taken() == "a"
-        assert may_come("b") is (until == "start")
-        bench.ack("a")
-        assert may_come("c") is (until == "success")
+        assert not is_accepted("b")
+        assert harness.fetch_jid() == "a"
+        assert is_accepted("b") is (until == "start")
+        harness.ack("a")
+        assert is_accepted("c") is (until == "success")
         if until == "end":
-            bench.push("a", **like)  # its producer heard no answer: it is not done twice
-            assert "a" not in bench.all_taken()
-            bench.now += 60 * S - 1
-            assert not may_come("d")
-            bench.now += 1
-            assert may_come("d")
+            harness.push("a", **unique)  # A resent push must not run the job twice.
+            assert "a" not in harness.fetch_jids()
+            harness.now += 60 * S - 1
+            assert not is_accepted("d")
+            harness.now += 1
+            assert is_accepted("d")
 
-    def test_one_that_follows_may_be_like_the_one_before(self, bench: Bench) -> None:
-        like = {"args": [1], "custom": {"unique_for": 60}}
-        then = {"jid": "b", "jobtype": "t", **like}
-        bench.push("a", args=[1], custom={**like["custom"], "then": [then]})
-        assert bench.taken() == "a"
-        bench.ack("a")
-        assert bench.taken() == "b"
+    def test_chain_step_can_reuse_unique_key_of_predecessor(self, harness: StoreHarness) -> None:
+        unique = {"args": [1], "custom": {"unique_for": 60}}
+        then = {"jid": "b", "jobtype": "t", **unique}
+        harness.push("a", args=[1], custom={**unique["custom"], "then": [then]})
+        assert harness.fetch_jid() == "a"
+        harness.ack("a")
+        assert harness.fetch_jid() == "b"
         with pytest.raises(RejectedError, match="the unique key is held by job b"):
-            bench.push("c", **like)
+            harness.push("c", **unique)
 
-    def test_one_of_many_that_come_together(self, bench: Bench) -> None:
+    def test_bulk_push_accepts_only_first_job_with_unique_key(self, harness: StoreHarness) -> None:
         custom = {"unique_for": 60, "unique_key": "k"}
-        answers = bench.push_all(*({"jid": jid, "args": [jid], "custom": custom} for jid in "abc"))
-        assert [refused.code if refused else "" for refused in answers] == ["", "NOTUNIQUE", "NOTUNIQUE"]
-        assert bench.counts() == {"ready": 1}
+        errors = harness.push_all(*({"jid": jid, "args": [jid], "custom": custom} for jid in "abc"))
+        assert [refused.code if refused else "" for refused in errors] == ["", "NOTUNIQUE", "NOTUNIQUE"]
+        assert harness.counts() == {"ready": 1}
 
-    def test_unique_for_no_longer_than_asked(self, bench: Bench) -> None:
-        like = {"custom": {"unique_for": 60}}
-        bench.push("a", **like)
-        bench.now += 60 * S
-        bench.push("b", **like)
-        assert bench.taken() == "a"
-        bench.ack("a")  # gives free what is "b"'s? No:
+    def test_unique_lock_expires_after_unique_for(self, harness: StoreHarness) -> None:
+        unique = {"custom": {"unique_for": 60}}
+        harness.push("a", **unique)
+        harness.now += 60 * S
+        harness.push("b", **unique)
+        assert harness.fetch_jid() == "a"
+        harness.ack("a")  # This must not release the lock that "b" now holds.
         with pytest.raises(RejectedError):
-            bench.push("c", **like)
-        bench.store.discard("b", bench.now)
-        bench.push("c", **like)
+            harness.push("c", **unique)
+        harness.store.discard("b", harness.now)
+        harness.push("c", **unique)
 
     # --- results ---
 
-    def test_a_job_is_tracked_to_its_end_and_beyond(self, bench: Bench) -> None:
+    def test_track_reports_each_state_and_keeps_result_until_expiry(self, harness: StoreHarness) -> None:
         def track(jid: str = "a") -> Any:
-            told = bench.store.track(jid, bench.now)
-            return json.loads(msgspec.json.encode(told))
+            info = harness.store.track(jid, harness.now)
+            return json.loads(msgspec.json.encode(info))
 
         assert track() == {"jid": "a", "state": "unknown"}
-        bench.push("a", at=format_time(NOW + S), custom={"track": 60})
+        harness.push("a", at=format_time(NOW + S), custom={"track": 60})
         assert track() == {"jid": "a", "state": "scheduled"}
-        bench.now += S
+        harness.now += S
         assert track()["state"] == "enqueued"
-        bench.taken()
+        harness.fetch_jid()
         assert track()["state"] == "working"
-        bench.store.progress("a", 40, "half\0way", bench.now)
-        bench.store.progress("a", None, None, bench.now, bench.now + 90_000)  # more time, and nothing said
-        told = track()
-        assert (told["state"], told["percent"], told["desc"]) == ("working", 40, "half\0way")
-        assert told["updated_at"] == format_time(bench.now)
-        bench.fail("a", retry_in=0)
-        told = track()
-        assert told["state"] == "failed" and told["failure"]["message"] == "broke"
-        bench.taken()
-        bench.now += S
-        bench.ack("a", result={"x": ["\0", 1.5]})
-        assert "a" in bench.store.ended
-        bench.restart()
-        told = track()
-        assert (told["state"], told["result"], told["updated_at"]) == (
+        harness.store.progress("a", 40, "half\0way", harness.now)
+        # Extend the lease without changing the progress.
+        harness.store.progress("a", None, None, harness.now, harness.now + 90_000)
+        info = track()
+        assert (info["state"], info["percent"], info["desc"]) == ("working", 40, "half\0way")
+        assert info["updated_at"] == format_time(harness.now)
+        harness.fail("a", retry_in=0)
+        info = track()
+        assert info["state"] == "failed" and info["failure"]["message"] == "broke"
+        harness.fetch_jid()
+        harness.now += S
+        harness.ack("a", result={"x": ["\0", 1.5]})
+        assert "a" in harness.store.ended
+        harness.restart()
+        info = track()
+        assert (info["state"], info["result"], info["updated_at"]) == (
             "success",
             {"x": ["\0", 1.5]},
-            format_time(bench.now),
+            format_time(harness.now),
         )
-        bench.now += 60 * S
+        harness.now += 60 * S
         assert track() == {"jid": "a", "state": "unknown"}
 
-    def test_other_ends_of_tracked_jobs(self, bench: Bench) -> None:
-        bench.push("gone", retry=0, custom={"track": 1})
-        bench.taken()
-        bench.fail("gone")
-        told = bench.store.track("gone", bench.now)
-        assert told.state == "dead" and told.failure is not None and told.failure["errtype"] == "E"
-        bench.push("dead", retry=-1, custom={"track": 1})
-        bench.taken()
-        bench.fail("dead")
-        assert bench.store.track("dead", bench.now).state == "dead"
-        bench.push("cancelled", custom={"track": 1})
-        bench.store.cancel(["cancelled"], bench.now)
-        assert bench.store.track("cancelled", bench.now).state == "cancelled"
+    def test_track_reports_dead_and_cancelled_jobs(self, harness: StoreHarness) -> None:
+        harness.push("gone", retry=0, custom={"track": 1})
+        harness.fetch_jid()
+        harness.fail("gone")
+        info = harness.store.track("gone", harness.now)
+        assert info.state == "dead" and info.failure is not None and info.failure["errtype"] == "E"
+        harness.push("dead", retry=-1, custom={"track": 1})
+        harness.fetch_jid()
+        harness.fail("dead")
+        assert harness.store.track("dead", harness.now).state == "dead"
+        harness.push("cancelled", custom={"track": 1})
+        harness.store.cancel(["cancelled"], harness.now)
+        assert harness.store.track("cancelled", harness.now).state == "cancelled"
 
-    def test_progress_of_what_does_not_run_is_nothing(self, bench: Bench) -> None:
-        bench.push("a")
+    def test_progress_is_ignored_unless_job_is_running(self, harness: StoreHarness) -> None:
+        harness.push("a")
         for jid in ("a", "none"):
-            bench.store.progress(jid, 10, None, bench.now)
-            assert bench.store.track(jid, bench.now).percent is None
-        bench.taken()
-        bench.store.progress("a", 10, None, bench.now)
-        assert bench.store.track("a", bench.now).percent == 10
-        bench.ack("a", result=1)
-        assert bench.store.track("a", bench.now).state == "unknown"  # it was not to be tracked
+            harness.store.progress(jid, 10, None, harness.now)
+            assert harness.store.track(jid, harness.now).percent is None
+        harness.fetch_jid()
+        harness.store.progress("a", 10, None, harness.now)
+        assert harness.store.track("a", harness.now).percent == 10
+        harness.ack("a", result=1)
+        assert harness.store.track("a", harness.now).state == "unknown"  # The job has no `track` option.
 
     # --- chains ---
 
-    def test_jobs_that_follow_one_another(self, bench: Bench) -> None:
+    def test_chain_steps_run_in_order_and_receive_results(self, harness: StoreHarness) -> None:
         then = [
             {"jid": "2", "jobtype": "two", "args": ["x"], "queue": "q", "custom": {"takes_result": True, "mine": 1}},
             {"jobtype": "three", "args": [], "custom": {"takes_result": True}},
             {"jid": "4", "jobtype": "four", "args": [4]},
         ]
-        bench.push("1", custom={"then": then})
-        assert bench.taken() == "1" and bench.counts() == {"leased": 1}
-        bench.ack("1", result={"r": "\0"})
-        got = bench.fetch("q")
+        harness.push("1", custom={"then": then})
+        assert harness.fetch_jid() == "1" and harness.counts() == {"leased": 1}
+        harness.ack("1", result={"r": "\0"})
+        got = harness.fetch("q")
         assert got is not None and (got["jid"], got["args"], got["custom"]["mine"]) == ("2", [{"r": "\0"}, "x"], 1)
-        bench.ack("2")
-        got = bench.fetch()
+        harness.ack("2")
+        got = harness.fetch()
         assert got is not None and (got["jobtype"], got["args"]) == ("three", [None])
-        bench.ack(got["jid"], result=5)
-        got = bench.fetch()
+        harness.ack(got["jid"], result=5)
+        got = harness.fetch()
         assert got is not None and (got["jid"], got["args"]) == ("4", [4])
-        bench.ack("4")
-        bench.ack("1")  # once more: nothing comes of it
-        assert bench.counts() == {}
+        harness.ack("4")
+        harness.ack("1")  # A repeated ACK must not restart the chain.
+        assert harness.counts() == {}
 
-    def test_nothing_follows_what_is_not_done(self, bench: Bench) -> None:
+    def test_chain_stops_after_failed_or_cancelled_step(self, harness: StoreHarness) -> None:
         then = [{"jid": "2", "jobtype": "two", "args": []}]
         for jid in ("fails", "goes"):
-            bench.push(jid, retry=0, custom={"then": then})
-        assert bench.all_taken() == ["fails", "goes"]
-        bench.fail("fails")
-        bench.store.cancel(["goes"], bench.now)
-        bench.release("goes")
-        assert bench.counts() == {}
+            harness.push(jid, retry=0, custom={"then": then})
+        assert harness.fetch_jids() == ["fails", "goes"]
+        harness.fail("fails")
+        harness.store.cancel(["goes"], harness.now)
+        harness.release("goes")
+        assert harness.counts() == {}
 
-    def test_one_that_may_not_follow_is_dead(self, bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
-        like = {"unique_for": 60, "unique_key": "k"}
-        bench.push("x", custom=like)
-        then = [{"jid": "b", "jobtype": "t", "args": [], "custom": {**like, "track": 60}}]
-        bench.push("a", custom={"then": then})
-        assert bench.all_taken() == ["x", "a"]
-        bench.ack("a")
-        assert bench.counts() == {"leased": 1, "dead": 1} and "b" in bench.store.ended
-        told = bench.store.track("b", bench.now)
-        assert told.state == "dead" and told.failure is not None
-        assert (told.failure["errtype"], told.failure["message"]) == (
+    def test_chain_step_with_unique_conflict_is_dead_lettered(
+        self, harness: StoreHarness, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        unique = {"unique_for": 60, "unique_key": "k"}
+        harness.push("x", custom=unique)
+        then = [{"jid": "b", "jobtype": "t", "args": [], "custom": {**unique, "track": 60}}]
+        harness.push("a", custom={"then": then})
+        assert harness.fetch_jids() == ["x", "a"]
+        harness.ack("a")
+        assert harness.counts() == {"leased": 1, "dead": 1} and "b" in harness.store.ended
+        info = harness.store.track("b", harness.now)
+        assert info.state == "dead" and info.failure is not None
+        assert (info.failure["errtype"], info.failure["message"]) == (
             "NotUnique",
             "could not be enqueued: the unique key is held by job x",
         )
         assert "job b (t) is dead: could not be enqueued" in caplog.text
-        bench.restart()
-        bench.ack("x")
-        bench.store.requeue("b", bench.now)
-        assert bench.taken() == "b"
+        harness.restart()
+        harness.ack("x")
+        harness.store.requeue("b", harness.now)
+        assert harness.fetch_jid() == "b"
 
-    def test_of_two_alike_that_follow_at_the_same_time_one_is_dead(self, bench: Bench) -> None:
-        like = {"unique_for": 60, "unique_key": "k"}
+    def test_second_of_two_simultaneous_steps_with_same_unique_key_is_dead(self, harness: StoreHarness) -> None:
+        unique = {"unique_for": 60, "unique_key": "k"}
         for jid in "ab":
-            bench.push(jid, custom={"then": [{"jid": f"{jid}2", "jobtype": "t", "args": [], "custom": like}]})
-        assert bench.all_taken() == ["a", "b"]
-        bench.report(done=[Done("a"), Done("b")])
-        assert bench.jids("dead") == ["b2"] and bench.all_taken() == ["a2"]
+            harness.push(jid, custom={"then": [{"jid": f"{jid}2", "jobtype": "t", "args": [], "custom": unique}]})
+        assert harness.fetch_jids() == ["a", "b"]
+        harness.report(done=[Done("a"), Done("b")])
+        assert harness.jids("dead") == ["b2"] and harness.fetch_jids() == ["a2"]
 
-    def test_step_whose_id_is_in_use_does_not_replace_that_job(self, bench: Bench) -> None:
-        like = {"unique_for": 60, "unique_key": "k"}
-        bench.push("x", custom=like)
-        bench.push("a", custom={"then": [{"jid": "b", "jobtype": "t", "args": [], "custom": like}]})
-        bench.push("b")
-        assert bench.all_taken(n=2) == ["x", "a"]
-        bench.ack("a")
-        assert bench.counts() == {"leased": 1, "ready": 1, "dead": 1} and bench.taken() == "b"
+    def test_step_whose_id_is_in_use_does_not_replace_that_job(self, harness: StoreHarness) -> None:
+        unique = {"unique_for": 60, "unique_key": "k"}
+        harness.push("x", custom=unique)
+        harness.push("a", custom={"then": [{"jid": "b", "jobtype": "t", "args": [], "custom": unique}]})
+        harness.push("b")
+        assert harness.fetch_jids(n=2) == ["x", "a"]
+        harness.ack("a")
+        assert harness.counts() == {"leased": 1, "ready": 1, "dead": 1} and harness.fetch_jid() == "b"
 
-    # --- groups ---
+    # --- batches ---
 
-    def test_a_callback_that_may_not_come_is_dead(self, bench: Bench) -> None:
-        like = {"unique_for": 60, "unique_key": "k"}
-        bench.push("x", jobtype="success", custom=like)
-        success = job("success", custom=like)  # without a jid: it has another each time it is made
-        bench.store.open_group(Group("g", bench.now, success=success), bench.now)
-        bench.store.commit_group("g", bench.now)
-        assert bench.counts() == {"ready": 1, "dead": 1}
-        [dead] = bench.jobs("dead")
+    def test_batch_callback_with_unique_conflict_is_dead_lettered(self, harness: StoreHarness) -> None:
+        unique = {"unique_for": 60, "unique_key": "k"}
+        harness.push("x", jobtype="success", custom=unique)
+        success = job("success", custom=unique)  # The callback has no jid, so the store generates one.
+        harness.store.open_group(Group("g", harness.now, success=success), harness.now)
+        harness.store.commit_group("g", harness.now)
+        assert harness.counts() == {"ready": 1, "dead": 1}
+        [dead] = harness.jobs("dead")
         assert dead.jobtype == "success" and dead.failure is not None and dead.failure.errtype == "NotUnique"
 
-    def test_a_member_that_may_not_follow_has_ended(self, bench: Bench) -> None:
-        like = {"unique_for": 60, "unique_key": "k"}
-        group = Group("g", bench.now, "", job("complete", jid="complete"), job("success", jid="success"))
-        bench.store.open_group(group, bench.now)
-        then = [{"jid": "a2", "jobtype": "t", "args": [], "custom": like}]
-        bench.push("x", custom=like)
-        bench.push("a", custom={"bid": "g", "then": then})
-        bench.store.commit_group("g", bench.now)
-        assert bench.all_taken() == ["x", "a"]
-        bench.ack("a")
-        assert bench.all_taken() == ["complete"]
-        bench.store.requeue("a2", bench.now)
-        assert bench.taken() == "a2"
-        bench.ack("a2")
-        assert bench.all_taken() == ["success"]
+    def test_dead_lettered_chain_step_counts_as_failed_batch_member(self, harness: StoreHarness) -> None:
+        unique = {"unique_for": 60, "unique_key": "k"}
+        group = Group("g", harness.now, "", job("complete", jid="complete"), job("success", jid="success"))
+        harness.store.open_group(group, harness.now)
+        then = [{"jid": "a2", "jobtype": "t", "args": [], "custom": unique}]
+        harness.push("x", custom=unique)
+        harness.push("a", custom={"bid": "g", "then": then})
+        harness.store.commit_group("g", harness.now)
+        assert harness.fetch_jids() == ["x", "a"]
+        harness.ack("a")
+        assert harness.fetch_jids() == ["complete"]
+        harness.store.requeue("a2", harness.now)
+        assert harness.fetch_jid() == "a2"
+        harness.ack("a2")
+        assert harness.fetch_jids() == ["success"]
 
-    def test_a_callback_comes_whatever_became_of_the_batch_it_names(self, bench: Bench) -> None:
+    def test_callback_is_enqueued_even_if_its_parent_batch_is_closed_or_missing(self, harness: StoreHarness) -> None:
         for bid, outer in (("closed", "closed"), ("g", "closed"), ("h", "none")):
             success = job("success", jid=f"after {bid}", custom={"bid": outer})
-            bench.store.open_group(Group(bid, bench.now, success=success), bench.now)
-            bench.store.commit_group(bid, bench.now)
-            assert bench.taken() == f"after {bid}"
-            bench.ack(f"after {bid}")
-        told = bench.store.group("closed")
-        assert told is not None and (told.total, told.ended, told.done) == (2, 2, 2)
+            harness.store.open_group(Group(bid, harness.now, success=success), harness.now)
+            harness.store.commit_group(bid, harness.now)
+            assert harness.fetch_jid() == f"after {bid}"
+            harness.ack(f"after {bid}")
+        info = harness.store.group("closed")
+        assert info is not None and (info.total, info.ended, info.done) == (2, 2, 2)
 
-    def test_a_group_calls_back_when_all_are_done(self, bench: Bench) -> None:
-        group = Group("g", bench.now, "two", job("complete", jid="complete"), job("success", jid="success"))
-        bench.store.open_group(group, bench.now)
+    def test_batch_callbacks_are_enqueued_once_after_commit_and_success(self, harness: StoreHarness) -> None:
+        group = Group("g", harness.now, "two", job("complete", jid="complete"), job("success", jid="success"))
+        harness.store.open_group(group, harness.now)
         for jid in "ab":
-            bench.push(jid, custom={"bid": "g"})
-        assert bench.all_taken() == ["a", "b"]
-        bench.ack("a")
-        bench.ack("b")
-        assert bench.counts() == {}  # more may come
-        told = bench.store.group("g")
-        assert told is not None and told.status()["total"] == 2 and told.status()["pending"] == 0
-        bench.store.commit_group("g", bench.now)
-        assert sorted(bench.all_taken()) == ["complete", "success"]
+            harness.push(jid, custom={"bid": "g"})
+        assert harness.fetch_jids() == ["a", "b"]
+        harness.ack("a")
+        harness.ack("b")
+        assert harness.counts() == {}  # The batch is not committed yet.
+        info = harness.store.group("g")
+        assert info is not None and info.status()["total"] == 2 and info.status()["pending"] == 0
+        harness.store.commit_group("g", harness.now)
+        assert sorted(harness.fetch_jids()) == ["complete", "success"]
         with pytest.raises(RejectedError, match="its callbacks have been pushed"):
-            bench.store.open_group(group, bench.now)
+            harness.store.open_group(group, harness.now)
         with pytest.raises(RejectedError, match="there is no open batch g") as refused:
-            bench.push("late", custom={"bid": "g"})
+            harness.push("late", custom={"bid": "g"})
         assert refused.value.code == "ERR"
-        bench.store.commit_group("g", bench.now)
-        assert bench.fetch() is None
+        harness.store.commit_group("g", harness.now)
+        assert harness.fetch() is None
 
-    def test_a_dead_member_is_complete_and_no_success_before_it_is_done(self, bench: Bench) -> None:
-        group = Group("g", bench.now, "", job("complete", jid="complete"), job("success", jid="success"))
-        bench.store.open_group(group, bench.now)
-        bench.push("a", custom={"bid": "g"})
-        bench.push("b", retry=-1, custom={"bid": "g"})
-        bench.store.commit_group("g", bench.now)
-        assert bench.all_taken() == ["a", "b"]
-        bench.fail("b")
-        assert bench.fetch() is None
-        bench.ack("a")
-        assert bench.taken() == "complete" and bench.fetch() is None
-        told = bench.store.group("g")
-        assert told is not None and told.status()["failed"] == 1
-        bench.restart()
-        bench.store.requeue("b", bench.now)
-        assert bench.taken() == "b"
-        bench.ack("b")
-        assert bench.taken() == "success" and bench.fetch() is None
+    def test_dead_member_triggers_complete_callback_but_delays_success_callback(self, harness: StoreHarness) -> None:
+        group = Group("g", harness.now, "", job("complete", jid="complete"), job("success", jid="success"))
+        harness.store.open_group(group, harness.now)
+        harness.push("a", custom={"bid": "g"})
+        harness.push("b", retry=-1, custom={"bid": "g"})
+        harness.store.commit_group("g", harness.now)
+        assert harness.fetch_jids() == ["a", "b"]
+        harness.fail("b")
+        assert harness.fetch() is None
+        harness.ack("a")
+        assert harness.fetch_jid() == "complete" and harness.fetch() is None
+        info = harness.store.group("g")
+        assert info is not None and info.status()["failed"] == 1
+        harness.restart()
+        harness.store.requeue("b", harness.now)
+        assert harness.fetch_jid() == "b"
+        harness.ack("b")
+        assert harness.fetch_jid() == "success" and harness.fetch() is None
 
-    def test_a_group_that_gathers_results(self, bench: Bench) -> None:
+    def test_batch_collects_results_in_push_order(self, harness: StoreHarness) -> None:
         last = job("sum", jid="sum", args=["and"], custom={"takes_result": True})
-        bench.store.open_group(Group("g", bench.now, success=last, collects_results=True), bench.now)
+        harness.store.open_group(Group("g", harness.now, success=last, collects_results=True), harness.now)
         for jid in "abcd":
-            bench.push(jid, custom={"bid": "g"})
-        bench.store.commit_group("g", bench.now)
-        assert bench.all_taken() == list("abcd")
+            harness.push(jid, custom={"bid": "g"})
+        harness.store.commit_group("g", harness.now)
+        assert harness.fetch_jids() == list("abcd")
         for jid, result in (("c", 3), ("a", {"x": "\0"}), ("d", None)):
-            bench.ack(jid, result=result)
-        bench.restart()
-        bench.ack("b")
-        got = bench.fetch()
+            harness.ack(jid, result=result)
+        harness.restart()
+        harness.ack("b")
+        got = harness.fetch()
         assert got is not None and got["args"] == [[{"x": "\0"}, None, 3, None], "and"]
 
-    def test_jobs_that_follow_one_another_are_one_member(self, bench: Bench) -> None:
+    def test_chain_counts_as_one_batch_member(self, harness: StoreHarness) -> None:
         last = job("sum", jid="sum", custom={"takes_result": True})
-        group = Group("g", bench.now, "", job("complete", jid="complete"), last, collects_results=True)
-        bench.store.open_group(group, bench.now)
+        group = Group("g", harness.now, "", job("complete", jid="complete"), last, collects_results=True)
+        harness.store.open_group(group, harness.now)
         then = [json.loads(job("t", jid=jid, retry=-1)) for jid in ("a2", "a3")]
-        bench.push("a1", custom={"bid": "g", "then": then})
-        bench.push("b", custom={"bid": "g"})
-        bench.store.commit_group("g", bench.now)
-        assert bench.all_taken() == ["a1", "b"]
-        bench.ack("b", result="b")
-        bench.ack("a1", result=1)
-        told = bench.store.group("g")
-        assert told is not None and (told.total, told.ended, told.done) == (2, 1, 1)
-        bench.restart()
-        assert bench.all_taken() == ["a2"]
-        bench.ack("a2", result=2)
-        assert bench.all_taken() == ["a3"]
-        bench.fail("a3")
-        assert bench.all_taken() == ["complete"]
-        bench.store.requeue("a3", bench.now)
-        assert bench.all_taken() == ["a3"]
-        bench.ack("a3", result=3)
-        got = bench.fetch()
+        harness.push("a1", custom={"bid": "g", "then": then})
+        harness.push("b", custom={"bid": "g"})
+        harness.store.commit_group("g", harness.now)
+        assert harness.fetch_jids() == ["a1", "b"]
+        harness.ack("b", result="b")
+        harness.ack("a1", result=1)
+        info = harness.store.group("g")
+        assert info is not None and (info.total, info.ended, info.done) == (2, 1, 1)
+        harness.restart()
+        assert harness.fetch_jids() == ["a2"]
+        harness.ack("a2", result=2)
+        assert harness.fetch_jids() == ["a3"]
+        harness.fail("a3")
+        assert harness.fetch_jids() == ["complete"]
+        harness.store.requeue("a3", harness.now)
+        assert harness.fetch_jids() == ["a3"]
+        harness.ack("a3", result=3)
+        got = harness.fetch()
         assert got is not None and (got["jid"], got["args"]) == ("sum", [[3, "b"]])
 
-    def test_members_that_go_otherwise(self, bench: Bench) -> None:
-        bench.store.open_group(Group("g", bench.now, complete=job("complete", jid="complete")), bench.now)
-        bench.push("cancelled", custom={"bid": "g"})
-        bench.push("expired", custom={"bid": "g", "expires_at": format_time(NOW + S)})
-        bench.push("dropped", retry=0, custom={"bid": "g"})
-        bench.push("discarded", queue="q", custom={"bid": "g"})
-        bench.store.commit_group("g", bench.now)
-        bench.store.cancel(["cancelled"], bench.now)
-        bench.store.remove_queues(["q"])
-        bench.now += S
-        assert bench.taken() == "dropped"
-        assert bench.fetch() is None
-        bench.fail("dropped")
-        assert bench.taken() == "complete"
+    def test_cancelled_expired_and_discarded_members_complete_batch(self, harness: StoreHarness) -> None:
+        harness.store.open_group(Group("g", harness.now, complete=job("complete", jid="complete")), harness.now)
+        harness.push("cancelled", custom={"bid": "g"})
+        harness.push("expired", custom={"bid": "g", "expires_at": format_time(NOW + S)})
+        harness.push("dropped", retry=0, custom={"bid": "g"})
+        harness.push("discarded", queue="q", custom={"bid": "g"})
+        harness.store.commit_group("g", harness.now)
+        harness.store.cancel(["cancelled"], harness.now)
+        harness.store.remove_queues(["q"])
+        harness.now += S
+        assert harness.fetch_jid() == "dropped"
+        assert harness.fetch() is None
+        harness.fail("dropped")
+        assert harness.fetch_jid() == "complete"
 
-    def test_an_empty_group_is_over_at_once(self, bench: Bench) -> None:
-        bench.store.open_group(Group("g", bench.now, success=job("success", jid="success")), bench.now)
-        bench.store.commit_group("g", bench.now)
-        assert bench.taken() == "success"
+    def test_empty_batch_succeeds_on_commit(self, harness: StoreHarness) -> None:
+        harness.store.open_group(Group("g", harness.now, success=job("success", jid="success")), harness.now)
+        harness.store.commit_group("g", harness.now)
+        assert harness.fetch_jid() == "success"
         with pytest.raises(RejectedError, match="no such batch: none"):
-            bench.store.commit_group("none", bench.now)
-        assert bench.store.group("none") is None
+            harness.store.commit_group("none", harness.now)
+        assert harness.store.group("none") is None
 
-    def test_a_group_is_opened_again_by_its_members(self, bench: Bench) -> None:
-        group = Group("g", bench.now, success=job("success", jid="success"))
-        bench.store.open_group(group, bench.now)
-        bench.push("a", custom={"bid": "g"})
-        bench.store.commit_group("g", bench.now)
-        bench.taken()
-        bench.store.open_group(Group("g", bench.now), bench.now)
-        bench.push("b", custom={"bid": "g"})
-        bench.ack("a")
-        bench.ack(bench.taken())
-        assert bench.fetch() is None
-        bench.store.commit_group("g", bench.now)
-        assert bench.taken() == "success"
+    def test_reopened_batch_waits_for_another_commit(self, harness: StoreHarness) -> None:
+        group = Group("g", harness.now, success=job("success", jid="success"))
+        harness.store.open_group(group, harness.now)
+        harness.push("a", custom={"bid": "g"})
+        harness.store.commit_group("g", harness.now)
+        harness.fetch_jid()
+        harness.store.open_group(Group("g", harness.now), harness.now)
+        harness.push("b", custom={"bid": "g"})
+        harness.ack("a")
+        harness.ack(harness.fetch_jid())
+        assert harness.fetch() is None
+        harness.store.commit_group("g", harness.now)
+        assert harness.fetch_jid() == "success"
 
     # --- schedules ---
 
-    def test_schedules(self, bench: Bench) -> None:
+    def test_interval_schedule_enqueues_one_job_per_tick(self, harness: StoreHarness) -> None:
         tick = Schedule("tick", msgspec.Raw(job("t", queue="ticks")), every=10)
-        bench.store.set_schedule(tick, bench.now)
-        bench.later(9.999)
-        assert bench.counts() == {}
+        harness.store.set_schedule(tick, harness.now)
+        harness.advance(9.999)
+        assert harness.counts() == {}
         for _ in range(2):
-            bench.later(0.001)
-            at = bench.store.next_at()
-            assert at is not None and at <= bench.now + 10 * S
-            got = bench.fetch("ticks")
-            assert got is not None and got["jid"] == f"cron-tick-{bench.now // S}"
-            bench.ack(got["jid"])
-            bench.later(9.999)
-            assert bench.counts() == {}
-        [known] = bench.store.schedules()
-        assert (known.name, known.every, known.last) == ("tick", 10, NOW + 20 * S)
+            harness.advance(0.001)
+            at = harness.store.next_at()
+            assert at is not None and at <= harness.now + 10 * S
+            got = harness.fetch("ticks")
+            assert got is not None and got["jid"] == f"cron-tick-{harness.now // S}"
+            harness.ack(got["jid"])
+            harness.advance(9.999)
+            assert harness.counts() == {}
+        [stored] = harness.store.schedules()
+        assert (stored.name, stored.every, stored.last) == ("tick", 10, NOW + 20 * S)
 
-    def test_schedules_outlive_a_restart_and_make_up_for_what_was_missed(self, bench: Bench) -> None:
+    def test_schedules_survive_restart_and_catch_up_missed_ticks(self, harness: StoreHarness) -> None:
         for name, missed in (("none", 0), ("two", 2)):
             schedule = Schedule(name, msgspec.Raw(job("t")), every=10, missed=missed)
-            bench.store.set_schedule(schedule, bench.now)
-        bench.store.close()
-        bench.now += 55 * S
-        bench.start()
-        bench.later(0)
-        told = sorted(bench.all_taken())
-        assert told == [f"cron-none-{NOW // S + 50}", *(f"cron-two-{NOW // S + at}" for at in (30, 40, 50))]
-        bench.later(0)
-        assert bench.fetch() is None
+            harness.store.set_schedule(schedule, harness.now)
+        harness.store.close()
+        harness.now += 55 * S
+        harness.start()
+        harness.advance(0)
+        jids = sorted(harness.fetch_jids())
+        assert jids == [f"cron-none-{NOW // S + 50}", *(f"cron-two-{NOW // S + at}" for at in (30, 40, 50))]
+        harness.advance(0)
+        assert harness.fetch() is None
 
-    def test_schedules_that_change(self, bench: Bench) -> None:
+    def test_schedule_update_keeps_missed_ticks_only_if_timing_is_unchanged(self, harness: StoreHarness) -> None:
         raw = msgspec.Raw(job("t"))
-        bench.store.set_schedule(Schedule("s", raw, every=10), bench.now)
-        bench.now += 15 * S
-        bench.store.set_schedule(Schedule("s", raw, every=10, missed=5), bench.now)  # its times are the same
-        bench.later(0)
-        assert bench.taken() == f"cron-s-{NOW // S + 10}"
-        bench.ack(f"cron-s-{NOW // S + 10}")
-        bench.now += 15 * S
-        bench.store.set_schedule(Schedule("s", raw, cron="* * * * *", missed=5), bench.now)
-        bench.later(0)
-        assert bench.fetch() is None
-        bench.store.set_schedule(Schedule("s", raw, cron="* * * * *", paused=True), bench.now)
-        bench.later(120)
-        assert bench.fetch() is None
-        bench.store.set_schedule(Schedule("s", raw, cron="* * * * *", missed=5), bench.now)
-        bench.later(29)
-        assert bench.fetch() is None  # what came while it was paused is not made up for
-        bench.later(1)
-        assert bench.fetch() is not None
-        assert bench.store.remove_schedule("s") and not bench.store.remove_schedule("s")
-        assert bench.store.schedules() == []
+        harness.store.set_schedule(Schedule("s", raw, every=10), harness.now)
+        harness.now += 15 * S
+        harness.store.set_schedule(Schedule("s", raw, every=10, missed=5), harness.now)  # The interval is unchanged.
+        harness.advance(0)
+        assert harness.fetch_jid() == f"cron-s-{NOW // S + 10}"
+        harness.ack(f"cron-s-{NOW // S + 10}")
+        harness.now += 15 * S
+        harness.store.set_schedule(Schedule("s", raw, cron="* * * * *", missed=5), harness.now)
+        harness.advance(0)
+        assert harness.fetch() is None
+        harness.store.set_schedule(Schedule("s", raw, cron="* * * * *", paused=True), harness.now)
+        harness.advance(120)
+        assert harness.fetch() is None
+        harness.store.set_schedule(Schedule("s", raw, cron="* * * * *", missed=5), harness.now)
+        harness.advance(29)
+        assert harness.fetch() is None  # Ticks during the pause are skipped.
+        harness.advance(1)
+        assert harness.fetch() is not None
+        assert harness.store.remove_schedule("s") and not harness.store.remove_schedule("s")
+        assert harness.store.schedules() == []

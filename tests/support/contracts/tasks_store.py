@@ -1,7 +1,7 @@
-"""What every store of the task queue does, whatever it keeps jobs in.
+"""The contract tests that every job store must pass.
 
-A test class inherits `StoreContract` and has a fixture `open_store` (`tasks_bench.Open`). Each store that is opened is
-closed by the fixture at the end, if the test has not done so.
+Subclass `StoreContract` and provide an `open_store` fixture of the type `OpenStore`. The fixture must close the store
+that is still open at teardown.
 """
 
 from typing import Any
@@ -11,118 +11,120 @@ import pytest
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import RejectedError
-from tests.support.contracts.tasks_bench import NOW, Bench, Contract, Open, S
+from tests.support.contracts.tasks_bench import NOW, Contract, OpenStore, S, StoreHarness
 from tests.support.contracts.tasks_duplicates import Duplicates
 from tests.support.contracts.tasks_limits import Limits
-from tests.support.contracts.tasks_links import Links
-from tests.support.contracts.tasks_operators import Operators
-from tests.support.contracts.tasks_steps import Steps
+from tests.support.contracts.tasks_links import Workflows
+from tests.support.contracts.tasks_operators import Admin
+from tests.support.contracts.tasks_steps import PendingSteps
 
 
-class Jobs(Contract):
-    """From push to the end: order, leases, retries."""
+class Lifecycle(Contract):
+    """The job lifecycle: ordering, leases and retries."""
 
-    def test_from_push_to_ack(self, bench: Bench) -> None:
-        assert bench.fetch() is None
-        bench.push("a", args=[1, {"x": "y\0\u20ac"}], mine=5)
-        got = bench.fetch()
+    def test_pushed_job_is_leased_once_and_removed_by_ack(self, harness: StoreHarness) -> None:
+        assert harness.fetch() is None
+        harness.push("a", args=[1, {"x": "y\0\u20ac"}], mine=5)
+        got = harness.fetch()
         assert got is not None and (got["args"], got["mine"]) == ([1, {"x": "y\0\u20ac"}], 5)
-        assert bench.counts() == {"leased": 1}
-        assert bench.fetch() is None
-        bench.ack("a")
-        assert bench.counts() == {}
-        bench.ack("a")  # its worker did not hear the answer
-        assert bench.store.job("a") is None
+        assert harness.counts() == {"leased": 1}
+        assert harness.fetch() is None
+        harness.ack("a")
+        assert harness.counts() == {}
+        harness.ack("a")  # A repeated ACK is accepted.
+        assert harness.store.job("a") is None
 
-    def test_a_push_that_is_sent_again_changes_nothing(self, bench: Bench) -> None:
-        bench.push_all({"jid": "a", "args": [1]}, {"jid": "a", "args": [2]})
-        bench.push("a", args=[3])
-        got = bench.fetch()
+    def test_duplicate_push_does_not_change_job(self, harness: StoreHarness) -> None:
+        harness.push_all({"jid": "a", "args": [1]}, {"jid": "a", "args": [2]})
+        harness.push("a", args=[3])
+        got = harness.fetch()
         assert got is not None and got["args"] == [1]
-        bench.push("a")
-        assert bench.fetch() is None
-        bench.fail("a")
-        bench.push("a")
-        assert bench.counts() == {"retries": 1}
+        harness.push("a")
+        assert harness.fetch() is None
+        harness.fail("a")
+        harness.push("a")
+        assert harness.counts() == {"retries": 1}
 
-    def test_order_by_queue_then_priority_then_age(self, bench: Bench) -> None:
+    def test_jobs_are_ordered_by_queue_then_priority_then_age(self, harness: StoreHarness) -> None:
         for number, (queue, priority) in enumerate([("b", 128), ("a", 128), ("a", 255), ("a", 128), ("a", 0)]):
-            bench.now += 1
-            bench.push(str(number), queue=queue, custom={"priority": priority})
-        assert [bench.taken("a", "b") for _ in range(5)] == ["2", "1", "3", "4", "0"]
-        assert bench.fetch("a", "b") is None
+            harness.now += 1
+            harness.push(str(number), queue=queue, custom={"priority": priority})
+        assert [harness.fetch_jid("a", "b") for _ in range(5)] == ["2", "1", "3", "4", "0"]
+        assert harness.fetch("a", "b") is None
 
-    def test_those_of_one_moment_keep_their_order(self, bench: Bench) -> None:
+    def test_jobs_with_same_timestamp_keep_push_order(self, harness: StoreHarness) -> None:
         jids = [f"{number * 7919 % 1000:03}" for number in range(100)]
-        assert bench.push_all(*({"jid": jid} for jid in jids)) == [None] * 100
-        assert bench.all_taken(n=60) + bench.all_taken() == jids
+        assert harness.push_all(*({"jid": jid} for jid in jids)) == [None] * 100
+        assert harness.fetch_jids(n=60) + harness.fetch_jids() == jids
 
-    def test_many_at_once_in_order(self, bench: Bench) -> None:
+    def test_bulk_fetch_drains_queues_in_order(self, harness: StoreHarness) -> None:
         for number in range(20):
-            bench.push(f"b{number}", queue="b")
-            bench.push(f"a{number}", queue="a")
-        assert bench.all_taken("a", "b", n=30) == [f"a{n}" for n in range(20)] + [f"b{n}" for n in range(10)]
-        assert bench.counts() == {"ready": 10, "leased": 30}
+            harness.push(f"b{number}", queue="b")
+            harness.push(f"a{number}", queue="a")
+        assert harness.fetch_jids("a", "b", n=30) == [f"a{n}" for n in range(20)] + [f"b{n}" for n in range(10)]
+        assert harness.counts() == {"ready": 10, "leased": 30}
 
-    def test_no_more_than_a_megabyte_or_so_at_once(self, bench: Bench) -> None:
+    def test_bulk_fetch_is_limited_to_about_one_megabyte(self, harness: StoreHarness) -> None:
         for number in range(8):
-            bench.push(str(number), args=["x" * 400_000])
-        first = bench.all_taken()
-        assert 2 <= len(first) <= 4 and first + bench.all_taken() + bench.all_taken() == [str(n) for n in range(8)]
+            harness.push(str(number), args=["x" * 400_000])
+        first = harness.fetch_jids()
+        assert 2 <= len(first) <= 4 and first + harness.fetch_jids() + harness.fetch_jids() == [
+            str(n) for n in range(8)
+        ]
 
-    def test_low_priorities_do_not_starve(self, bench: Bench) -> None:
-        bench.push("low", custom={"priority": 0})
+    def test_low_priorities_do_not_starve(self, harness: StoreHarness) -> None:
+        harness.push("low", custom={"priority": 0})
         for number in range(100):
-            bench.now += 1
-            bench.push(f"high{number}", custom={"priority": 255})
-        assert "low" in [bench.taken() for _ in range(32)]
+            harness.now += 1
+            harness.push(f"high{number}", custom={"priority": 255})
+        assert "low" in [harness.fetch_jid() for _ in range(32)]
 
-    def test_delays_are_exact(self, bench: Bench) -> None:
-        bench.push("b", at=format_time(NOW + 1501))
-        bench.push("a", at=format_time(NOW + 1500))
-        assert bench.counts() == {"scheduled": 2}
-        assert bench.store.next_due(["default"], bench.now) == NOW + 1500
-        bench.now = NOW + 1499
-        assert bench.fetch() is None
-        bench.now = NOW + 1500
-        assert bench.taken() == "a" and bench.fetch() is None
-        assert bench.store.next_due(["default"], bench.now) == NOW + 1501
-        bench.now = NOW + 1501
-        assert bench.counts() == {"ready": 1, "leased": 1}
-        assert bench.taken() == "b"
+    def test_delayed_job_becomes_ready_at_exact_millisecond(self, harness: StoreHarness) -> None:
+        harness.push("b", at=format_time(NOW + 1501))
+        harness.push("a", at=format_time(NOW + 1500))
+        assert harness.counts() == {"scheduled": 2}
+        assert harness.store.next_due(["default"], harness.now) == NOW + 1500
+        harness.now = NOW + 1499
+        assert harness.fetch() is None
+        harness.now = NOW + 1500
+        assert harness.fetch_jid() == "a" and harness.fetch() is None
+        assert harness.store.next_due(["default"], harness.now) == NOW + 1501
+        harness.now = NOW + 1501
+        assert harness.counts() == {"ready": 1, "leased": 1}
+        assert harness.fetch_jid() == "b"
 
-    def test_who_waits_is_told_when_there_may_be_something(self, bench: Bench) -> None:
-        assert bench.fetch() is None and bench.store.next_due(["default"], bench.now) is None
-        bench.push("a")
-        due = bench.store.next_due(["other", "default"], bench.now)
-        assert due is not None and due <= bench.now
-        assert bench.store.next_due(["other"], bench.now) is None
-        bench.taken()
-        assert bench.fetch() is None and bench.store.next_due(["default"], bench.now) is None
-        bench.release("a", delay=5)
-        assert bench.store.next_due(["default"], bench.now) == bench.now + 5 * S
+    def test_next_due_reflects_ready_and_delayed_jobs(self, harness: StoreHarness) -> None:
+        assert harness.fetch() is None and harness.store.next_due(["default"], harness.now) is None
+        harness.push("a")
+        due = harness.store.next_due(["other", "default"], harness.now)
+        assert due is not None and due <= harness.now
+        assert harness.store.next_due(["other"], harness.now) is None
+        harness.fetch_jid()
+        assert harness.fetch() is None and harness.store.next_due(["default"], harness.now) is None
+        harness.release("a", delay=5)
+        assert harness.store.next_due(["default"], harness.now) == harness.now + 5 * S
 
-    def test_failures_wait_and_come_back_with_their_story(self, bench: Bench) -> None:
-        bench.push("a", retry=2)
+    def test_failed_job_is_retried_after_backoff_with_failure_details(self, harness: StoreHarness) -> None:
+        harness.push("a", retry=2)
         for failures, wait in enumerate([15, 16], 1):
-            assert bench.taken() == "a"
-            bench.fail("a", backtrace=["one", "two"])
-            assert bench.counts() == {"retries": 1} and bench.jids("retries") == ["a"]
-            bench.later(wait - 0.001)
-            assert bench.fetch() is None
-            bench.later(0.001)
-            assert bench.counts() == {"ready": 1}
-            bench.restart()
-            assert bench.counts() == {"ready": 1}
-            [job] = bench.jobs("ready")
+            assert harness.fetch_jid() == "a"
+            harness.fail("a", backtrace=["one", "two"])
+            assert harness.counts() == {"retries": 1} and harness.jids("retries") == ["a"]
+            harness.advance(wait - 0.001)
+            assert harness.fetch() is None
+            harness.advance(0.001)
+            assert harness.counts() == {"ready": 1}
+            harness.restart()
+            assert harness.counts() == {"ready": 1}
+            [job] = harness.jobs("ready")
             assert job.failure_info()["retry_count"] == failures - 1
-        got = bench.fetch()
+        got = harness.fetch()
         assert got is not None and (got["failure"]["message"], got["failure"]["backtrace"]) == ("broke", ["one", "two"])
-        bench.fail("a")
-        assert bench.counts() == {"dead": 1} and bench.jids("dead") == ["a"]
+        harness.fail("a")
+        assert harness.counts() == {"dead": 1} and harness.jids("dead") == ["a"]
 
     @pytest.mark.parametrize(
-        ("members", "told", "left"),
+        ("members", "report", "left"),
         [
             ({"retry": 0}, {}, {}),
             ({"retry": -1}, {}, {"dead": 1}),
@@ -131,230 +133,230 @@ class Jobs(Contract):
             ({"custom": {"backoff": {"kind": "fixed", "delay": 10, "max_age": 9}}}, {}, {"dead": 1}),
         ],
     )
-    def test_what_becomes_of_a_failure(
-        self, bench: Bench, members: dict[str, Any], told: dict[str, Any], left: dict[str, int]
+    def test_state_after_failure_depends_on_retry_options(
+        self, harness: StoreHarness, members: dict[str, Any], report: dict[str, Any], left: dict[str, int]
     ) -> None:
-        bench.push("a", **members)
-        bench.taken()
-        bench.fail("a", **told)
-        assert bench.counts() == left
+        harness.push("a", **members)
+        harness.fetch_jid()
+        harness.fail("a", **report)
+        assert harness.counts() == left
 
-    def test_what_is_released_waits_as_before(self, bench: Bench) -> None:
-        bench.push("a", retry=0)
-        bench.taken()
-        bench.release("a")
-        bench.taken()
-        bench.release("a", delay=1.5)
-        assert bench.counts() == {"scheduled": 1}
-        bench.later(1.5)
-        got = bench.fetch()
+    def test_released_job_is_requeued_without_failure(self, harness: StoreHarness) -> None:
+        harness.push("a", retry=0)
+        harness.fetch_jid()
+        harness.release("a")
+        harness.fetch_jid()
+        harness.release("a", delay=1.5)
+        assert harness.counts() == {"scheduled": 1}
+        harness.advance(1.5)
+        got = harness.fetch()
         assert got is not None and "failure" not in got
 
     # --- leases ---
 
-    def test_each_lease_has_a_greater_number(self, bench: Bench) -> None:
+    def test_fencing_tokens_increase_across_leases_and_restarts(self, harness: StoreHarness) -> None:
         tokens = []
         for number in range(4):
-            bench.push(str(number))
-            got = bench.fetch()
+            harness.push(str(number))
+            got = harness.fetch()
             assert got is not None
             tokens.append(got["custom"]["fencing_token"])
-            bench.ack(str(number), token=tokens[-1])
+            harness.ack(str(number), token=tokens[-1])
             if number % 2:
-                bench.restart()
+                harness.restart()
         assert tokens == sorted(set(tokens))
 
-    def test_job_is_requeued_after_the_workers_last_connection_closes(self, bench: Bench) -> None:
-        other = bench.join("other")
-        bench.join("other")  # a second connection
-        bench.push("a")
-        assert bench.taken(worker=other) == "a"
-        bench.leave(other)
-        assert bench.fetch() is None
-        bench.leave(other)
-        assert bench.taken() == "a"
-        assert "other" not in [worker.wid for worker in bench.store.list_workers(bench.now)]
+    def test_job_is_requeued_after_the_workers_last_connection_closes(self, harness: StoreHarness) -> None:
+        other = harness.connect("other")
+        harness.connect("other")  # A second connection of the same worker.
+        harness.push("a")
+        assert harness.fetch_jid(worker=other) == "a"
+        harness.disconnect(other)
+        assert harness.fetch() is None
+        harness.disconnect(other)
+        assert harness.fetch_jid() == "a"
+        assert "other" not in [worker.wid for worker in harness.store.list_workers(harness.now)]
 
-    def test_a_worker_that_is_silent_is_dead_and_what_it_says_later_is_stale(self, bench: Bench) -> None:
-        other = bench.join("other")
-        bench.push("a")
-        token = (bench.fetch(worker=other) or {})["custom"]["fencing_token"]
+    def test_worker_without_heartbeats_loses_job_and_its_reports_are_stale(self, harness: StoreHarness) -> None:
+        other = harness.connect("other")
+        harness.push("a")
+        token = (harness.fetch(worker=other) or {})["custom"]["fencing_token"]
         for _ in range(5):
-            bench.later(59)
-            bench.store.beat(other, bench.now)
-        bench.later(59.999)
-        assert bench.counts() == {"leased": 1}
-        bench.later(0.001)
+            harness.advance(59)
+            harness.store.beat(other, harness.now)
+        harness.advance(59.999)
+        assert harness.counts() == {"leased": 1}
+        harness.advance(0.001)
         with pytest.raises(RejectedError, match="the job was requeued") as refused:
-            bench.ack("a", other)
+            harness.ack("a", other)
         assert refused.value.code == "STALE"
-        third = bench.join("third")
-        assert bench.taken(worker=third) == "a"
-        for late in (bench.ack, bench.fail):
+        third = harness.connect("third")
+        assert harness.fetch_jid(worker=third) == "a"
+        for late in (harness.ack, harness.fail):
             with pytest.raises(RejectedError, match="another worker holds the lease"):
                 late("a", other)
-        bench.ack("a", third)
-        assert bench.counts() == {}
-        bench.ack("a", other, token=token)  # gone is gone
+        harness.ack("a", third)
+        assert harness.counts() == {}
+        harness.ack("a", other, token=token)  # Any ACK for a completed job is accepted.
 
-    def test_a_report_of_an_earlier_lease_of_the_same_worker_is_stale(self, bench: Bench) -> None:
-        bench.push("a")
-        first = (bench.fetch() or {})["custom"]["fencing_token"]
-        bench.release("a")
-        second = (bench.fetch() or {})["custom"]["fencing_token"]
+    def test_a_report_of_an_earlier_lease_of_the_same_worker_is_stale(self, harness: StoreHarness) -> None:
+        harness.push("a")
+        first = (harness.fetch() or {})["custom"]["fencing_token"]
+        harness.release("a")
+        second = (harness.fetch() or {})["custom"]["fencing_token"]
         with pytest.raises(RejectedError, match="another worker holds the lease"):
-            bench.ack("a", token=first)
-        bench.ack("a", token=second)
-        assert bench.counts() == {}
+            harness.ack("a", token=first)
+        harness.ack("a", token=second)
+        assert harness.counts() == {}
 
-    def test_one_report_of_many_jobs(self, bench: Bench) -> None:
-        assert bench.push_all(*({"jid": jid} for jid in "abcdef")) == [None] * 6
-        assert bench.all_taken(n=5) == list("abcde")
-        told = Report([Done(jid) for jid in ("a", "b", "f", "none")], [Failed("c")], [Released("d")])
-        refused = bench.store.report(bench.worker, told, bench.now)
-        assert {jid: why.code for jid, why in refused.items()} == {"f": "STALE"}
-        assert bench.counts() == {"ready": 2, "retries": 1, "leased": 1}
+    def test_bulk_report_applies_valid_outcomes_and_rejects_stale_ones(self, harness: StoreHarness) -> None:
+        assert harness.push_all(*({"jid": jid} for jid in "abcdef")) == [None] * 6
+        assert harness.fetch_jids(n=5) == list("abcde")
+        report = Report([Done(jid) for jid in ("a", "b", "f", "none")], [Failed("c")], [Released("d")])
+        refused = harness.store.report(harness.worker, report, harness.now)
+        assert {jid: error.code for jid, error in refused.items()} == {"f": "STALE"}
+        assert harness.counts() == {"ready": 2, "retries": 1, "leased": 1}
 
-    def test_a_worker_on_two_connections_that_was_thought_dead(self, bench: Bench) -> None:
-        old = bench.join("other")
-        bench.later(60)
-        new = bench.join("other")
-        bench.push("a")
-        assert bench.taken(worker=old) == "a"  # its first connection was open all the time
-        bench.leave(new)
-        if bench.store.is_remote:  # A shared store remembers the open connection of a worker that timed out.
-            bench.leave(old)
-        assert bench.taken(worker=bench.join("w2")) == "a"
+    def test_expired_worker_can_fetch_on_old_connection_and_release_on_disconnect(self, harness: StoreHarness) -> None:
+        old = harness.connect("other")
+        harness.advance(60)
+        new = harness.connect("other")
+        harness.push("a")
+        assert harness.fetch_jid(worker=old) == "a"  # The first connection has stayed open.
+        harness.disconnect(new)
+        if harness.store.is_remote:  # A shared store remembers the open connection of a worker that timed out.
+            harness.disconnect(old)
+        assert harness.fetch_jid(worker=harness.connect("w2")) == "a"
 
-    def test_a_worker_may_name_a_shorter_time(self, bench: Bench) -> None:
-        quick = bench.store.hello("quick", {}, bench.now, 5 * S)
-        bench.push("a")
-        bench.taken(worker=quick)
-        at = bench.store.next_at()
+    def test_worker_can_request_shorter_heartbeat_timeout(self, harness: StoreHarness) -> None:
+        quick = harness.store.hello("quick", {}, harness.now, 5 * S)
+        harness.push("a")
+        harness.fetch_jid(worker=quick)
+        at = harness.store.next_at()
         assert at is not None and at <= NOW + 5 * S
-        bench.later(4.999)
-        assert bench.fetch() is None
-        bench.later(0.001)
-        assert bench.taken() == "a"
+        harness.advance(4.999)
+        assert harness.fetch() is None
+        harness.advance(0.001)
+        assert harness.fetch_jid() == "a"
 
-    def test_time_to_work_is_over(self, bench: Bench) -> None:
-        bench.push("a", reserve_for=60, retry=1)
-        bench.push("b", reserve_for=60)
-        assert bench.all_taken() == ["a", "b"]
-        bench.later(30)
-        bench.store.beat(bench.worker, bench.now)
-        bench.store.progress("b", None, None, bench.now, reserve_until=bench.now + 40 * S)
-        bench.later(30)
-        assert bench.counts() == {"retries": 1, "leased": 1}
-        [job] = bench.jobs("retries")
+    def test_expired_lease_fails_job_unless_extended(self, harness: StoreHarness) -> None:
+        harness.push("a", reserve_for=60, retry=1)
+        harness.push("b", reserve_for=60)
+        assert harness.fetch_jids() == ["a", "b"]
+        harness.advance(30)
+        harness.store.beat(harness.worker, harness.now)
+        harness.store.progress("b", None, None, harness.now, reserve_until=harness.now + 40 * S)
+        harness.advance(30)
+        assert harness.counts() == {"retries": 1, "leased": 1}
+        [job] = harness.jobs("retries")
         assert job.failure is not None and job.failure.errtype == "ReservationExpired"
-        bench.later(10)
-        assert bench.counts() == {"retries": 2}
+        harness.advance(10)
+        assert harness.counts() == {"retries": 2}
 
-    def test_an_earlier_lease_does_not_end_a_later_one(self, bench: Bench) -> None:
-        bench.push("a", reserve_for=60)
-        bench.taken()
-        bench.fail("a", retry_in=0)
-        bench.later(30)
-        bench.store.beat(bench.worker, bench.now)
-        assert bench.taken() == "a"
-        bench.later(30)
-        assert bench.counts() == {"leased": 1}
+    def test_deadline_of_earlier_lease_does_not_expire_later_lease(self, harness: StoreHarness) -> None:
+        harness.push("a", reserve_for=60)
+        harness.fetch_jid()
+        harness.fail("a", retry_in=0)
+        harness.advance(30)
+        harness.store.beat(harness.worker, harness.now)
+        assert harness.fetch_jid() == "a"
+        harness.advance(30)
+        assert harness.counts() == {"leased": 1}
 
-    def test_a_job_that_kills_its_workers_is_dead_with_evidence(self, open_store: Open) -> None:
-        bench = Bench(open_store, crashes_max=3)
-        bench.push("poison")
+    def test_job_is_dead_after_max_worker_crashes(self, open_store: OpenStore) -> None:
+        harness = StoreHarness(open_store, crashes_max=3)
+        harness.push("poison")
         for number in range(3):
-            victim = bench.join(f"v{number}")
-            assert bench.taken(worker=victim) == "poison"
-            bench.leave(victim)
-        assert bench.counts() == {"dead": 1}
-        [job] = bench.jobs("dead")
+            victim = harness.connect(f"v{number}")
+            assert harness.fetch_jid(worker=victim) == "poison"
+            harness.disconnect(victim)
+        assert harness.counts() == {"dead": 1}
+        [job] = harness.jobs("dead")
         assert job.crashes == 3 and job.failure is not None
         assert (job.failure.errtype, "v2" in job.failure.message) == ("WorkerLost", True)
 
-    def test_who_gives_notice_is_not_blamed(self, open_store: Open) -> None:
-        bench = Bench(open_store, crashes_max=1)
-        bench.push("a")
-        leaving = bench.join("leaving")
-        bench.join("leaving")  # on two connections; it gives notice once
-        bench.taken(worker=leaving)
-        bench.leave(leaving, graceful=True)
-        assert bench.taken() == "a"
+    def test_graceful_disconnect_does_not_count_as_crash(self, open_store: OpenStore) -> None:
+        harness = StoreHarness(open_store, crashes_max=1)
+        harness.push("a")
+        leaving = harness.connect("leaving")
+        harness.connect("leaving")  # One graceful disconnect covers both connections.
+        harness.fetch_jid(worker=leaving)
+        harness.disconnect(leaving, graceful=True)
+        assert harness.fetch_jid() == "a"
 
-    def test_leases_outlive_a_restart(self, bench: Bench) -> None:
-        bench.push("a")
-        bench.push("b")
-        worker = bench.join("other")
-        taken = {bench.taken(worker=worker), bench.taken(worker=worker)}
-        bench.restart()
-        assert bench.fetch() is None and bench.counts() == {"leased": 2}
-        again = bench.join("other")  # reconnects, and is done with one
-        bench.ack("a", again)
-        bench.leave(again)
-        if bench.store.is_remote:  # Its session with the stopped broker lasts for the full timeout.
-            bench.later(40)
-        assert bench.taken() == "b" and taken == {"a", "b"}
-        bench.restart()
-        bench.later(60)  # nobody came back
-        assert bench.counts() == {"ready": 1}
+    def test_leases_survive_restart(self, harness: StoreHarness) -> None:
+        harness.push("a")
+        harness.push("b")
+        worker = harness.connect("other")
+        taken = {harness.fetch_jid(worker=worker), harness.fetch_jid(worker=worker)}
+        harness.restart()
+        assert harness.fetch() is None and harness.counts() == {"leased": 2}
+        again = harness.connect("other")  # The worker reconnects and completes one job.
+        harness.ack("a", again)
+        harness.disconnect(again)
+        if harness.store.is_remote:  # Its session with the stopped broker lasts for the full timeout.
+            harness.advance(40)
+        assert harness.fetch_jid() == "b" and taken == {"a", "b"}
+        harness.restart()
+        harness.advance(60)  # The worker sends no further heartbeats.
+        assert harness.counts() == {"ready": 1}
 
-    def test_quiet_workers_get_nothing(self, bench: Bench) -> None:
-        bench.push("a")
-        bench.store.signal_worker("w", "quiet")
-        assert bench.fetch() is None
-        assert bench.taken(worker=bench.join("other")) == "a"
+    def test_quiet_worker_receives_no_jobs(self, harness: StoreHarness) -> None:
+        harness.push("a")
+        harness.store.signal_worker("w", "quiet")
+        assert harness.fetch() is None
+        assert harness.fetch_jid(worker=harness.connect("other")) == "a"
 
-    def test_terminate_signal_is_final(self, bench: Bench) -> None:
+    def test_terminate_signal_is_final(self, harness: StoreHarness) -> None:
         for state in ("quiet", "terminate", "quiet"):
-            bench.store.signal_worker("w", state)
-        bench.store.beat(bench.worker, bench.now)
-        assert bench.worker.state == "terminate"
+            harness.store.signal_worker("w", state)
+        harness.store.beat(harness.worker, harness.now)
+        assert harness.worker.state == "terminate"
 
-    # --- ends that are nobody's work ---
+    # --- expiry, cancellation and capacity ---
 
-    def test_expired_jobs_are_never_handed_out(self, bench: Bench) -> None:
-        bench.push("a", custom={"expires_at": format_time(NOW + S)})
-        bench.push("b")
-        bench.now += S
-        assert bench.taken() == "b"
-        assert bench.counts() == {"leased": 1}
+    def test_expired_jobs_are_never_handed_out(self, harness: StoreHarness) -> None:
+        harness.push("a", custom={"expires_at": format_time(NOW + S)})
+        harness.push("b")
+        harness.now += S
+        assert harness.fetch_jid() == "b"
+        assert harness.counts() == {"leased": 1}
 
-    def test_cancel(self, bench: Bench) -> None:
+    def test_cancel_removes_waiting_job_and_prevents_retry_of_running_job(self, harness: StoreHarness) -> None:
         for jid in ("runs", "fails", "lost", "waits"):
-            bench.push(jid)
-        other = bench.join("other")
-        assert [bench.taken(), bench.taken(), bench.taken(worker=other)] == ["runs", "fails", "lost"]
-        told = bench.store.cancel(["runs", "fails", "lost", "waits", "none"], bench.now)
-        assert told == {"runs": "told", "fails": "told", "lost": "told", "waits": "cancelled", "none": "unknown"}
-        assert bench.store.beat(bench.worker, bench.now) == ["fails", "runs"]
-        bench.ack("runs")  # it was too late
-        bench.fail("fails", retry_in=0)
-        bench.leave(other)
-        assert bench.counts() == {}
-        assert bench.store.beat(bench.worker, bench.now) == []
+            harness.push(jid)
+        other = harness.connect("other")
+        assert [harness.fetch_jid(), harness.fetch_jid(), harness.fetch_jid(worker=other)] == ["runs", "fails", "lost"]
+        outcomes = harness.store.cancel(["runs", "fails", "lost", "waits", "none"], harness.now)
+        assert outcomes == {"runs": "told", "fails": "told", "lost": "told", "waits": "cancelled", "none": "unknown"}
+        assert harness.store.beat(harness.worker, harness.now) == ["fails", "runs"]
+        harness.ack("runs")  # The job finished despite the cancellation.
+        harness.fail("fails", retry_in=0)
+        harness.disconnect(other)
+        assert harness.counts() == {}
+        assert harness.store.beat(harness.worker, harness.now) == []
 
-    def test_full(self, open_store: Open) -> None:
-        bench = Bench(open_store, jobs_max=2)
-        bench.push("a")
-        bench.push("b")
+    def test_full_store_rejects_new_jobs(self, open_store: OpenStore) -> None:
+        harness = StoreHarness(open_store, jobs_max=2)
+        harness.push("a")
+        harness.push("b")
         with pytest.raises(RejectedError) as refused:
-            bench.push("c")
+            harness.push("c")
         assert refused.value.code == "FULL"
-        bench.push("a")  # it is there
-        bench.ack(bench.taken())
-        bench.push("c")
+        harness.push("a")  # A duplicate needs no capacity.
+        harness.ack(harness.fetch_jid())
+        harness.push("c")
 
-    def test_the_dead_are_forgotten_in_time(self, open_store: Open) -> None:
-        bench = Bench(open_store, dead_days=1)
-        bench.push("a", retry=-1)
-        bench.taken()
-        bench.fail("a")
-        bench.later(86_399)
-        assert bench.counts() == {"dead": 1}
-        bench.later(61)  # it is looked for them once a minute
-        assert bench.counts() == {}
+    def test_dead_jobs_are_deleted_after_retention_period(self, open_store: OpenStore) -> None:
+        harness = StoreHarness(open_store, dead_days=1)
+        harness.push("a", retry=-1)
+        harness.fetch_jid()
+        harness.fail("a")
+        harness.advance(86_399)
+        assert harness.counts() == {"dead": 1}
+        harness.advance(61)  # Cleanup runs once per minute.
+        assert harness.counts() == {}
 
 
-class StoreContract(Jobs, Links, Steps, Limits, Operators, Duplicates):
-    """All of it."""
+class StoreContract(Lifecycle, Workflows, PendingSteps, Limits, Admin, Duplicates):
+    """All store contract tests."""

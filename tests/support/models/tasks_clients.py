@@ -1,6 +1,6 @@
-"""Producers and workers of a task queue that go on whatever happens, and write down what they do.
+"""Randomized producers and workers that retry through faults and record their history.
 
-They know neither sockets nor clocks: the same ones talk to a broker in a simulation (greenlets) and to real ones (processes).
+The transport and clock are injected, so the same clients run in the simulation and against real brokers.
 """
 
 import contextlib
@@ -12,19 +12,19 @@ from typing import Any, Protocol
 from tests.support.models.tasks_history import Recorder
 
 QUEUES = ["q0", "q1"]
-UNKNOWN = ("READONLY", "UNAVAILABLE")
-"""Refusals that do not say whether it was done."""
+AMBIGUOUS_CODES = ("READONLY", "UNAVAILABLE")
+"""Error codes after which the request may or may not have been executed."""
 BACKOFF = {"kind": "fixed", "delay": 0.2}
 RETRIES = 1_000_000
 LINE_BYTES = 1_000_000
-"""A little less than a broker takes as one request."""
+"""Slightly below the broker's request size limit."""
 
 
-class Gone(Exception):
-    """No answer comes any more. What was asked may have been done."""
+class ConnectionLostError(Exception):
+    """The connection broke before the reply arrived. The request may have been executed."""
 
 
-class Refusal(Exception):
+class ReplyError(Exception):
     def __init__(self, code: str, text: str = ""):
         super().__init__(f"{code} {text}")
         self.code = code
@@ -36,37 +36,37 @@ class Stream(Protocol):
     def send(self, data: bytes) -> None: ...
 
     def readline(self) -> bytes:
-        """Shorter, or empty: it is at its end."""
+        """Read a line. At end of stream, the line is incomplete or empty."""
 
     def read(self, n: int) -> bytes: ...
 
     def close(self) -> None: ...
 
 
-class Link:
-    """One connection after another, each with HELLO."""
+class ReconnectingConnection:
+    """A connection that reconnects and repeats HELLO after a failure."""
 
     def __init__(self, connect: Callable[[], Stream], hello: Callable[[], dict[str, Any]]):
-        """connect: waits until it is there."""
+        """`connect` must block until a connection is established."""
         self._connect, self._hello = connect, hello
         self._stream: Stream | None = None
 
-    def ask(self, verb: str, argument: Any) -> Any:
-        """The answer: text, bytes or None. Raises Refusal, and Gone when the connection broke."""
+    def call(self, command: str, argument: Any) -> Any:
+        """Send a command and return its reply. Raises ReplyError or ConnectionLostError."""
         try:
             if self._stream is None:
                 self._stream = self._connect()
-                _answer(self._stream)  # its greeting
-                self._say(self._stream, "HELLO", self._hello())
-            return self._say(self._stream, verb, argument)
-        except (OSError, Gone):
+                _read_reply(self._stream)  # Skip the greeting.
+                self._request(self._stream, "HELLO", self._hello())
+            return self._request(self._stream, command, argument)
+        except (OSError, ConnectionLostError):
             self.close()
-            raise Gone from None
+            raise ConnectionLostError from None
 
-    def _say(self, stream: Stream, verb: str, argument: Any) -> Any:
+    def _request(self, stream: Stream, command: str, argument: Any) -> Any:
         text = argument if isinstance(argument, str) else json.dumps(argument)
-        stream.send(f"{verb} {text}\r\n".encode())
-        return _answer(stream)
+        stream.send(f"{command} {text}\r\n".encode())
+        return _read_reply(stream)
 
     def close(self) -> None:
         if self._stream is not None:
@@ -74,13 +74,13 @@ class Link:
             self._stream = None
 
 
-def _answer(stream: Stream) -> Any:
+def _read_reply(stream: Stream) -> Any:
     line = stream.readline()
     if not line.endswith(b"\r\n"):
-        raise Gone
+        raise ConnectionLostError
     kind, text = line[:1], line[1:-2].decode()
     if kind == b"-":
-        raise Refusal(*text.split(" ", 1))
+        raise ReplyError(*text.split(" ", 1))
     if kind == b"+":
         return text
     assert kind == b"$", line
@@ -88,7 +88,7 @@ def _answer(stream: Stream) -> Any:
         return None
     data = stream.read(int(text) + 2)
     if len(data) < int(text) + 2:
-        raise Gone
+        raise ConnectionLostError
     return data[:-2]
 
 
@@ -98,14 +98,14 @@ class Client:
         name: str,
         connect: Callable[[], Stream],
         recorder: Recorder,
-        dice: Random,
+        rng: Random,
         pause: Callable[[], None] = lambda: None,
     ):
-        """pause: called between two pushes, or between a job and its report."""
-        self.name, self._recorder, self._dice, self._pause = name, recorder, dice, pause
-        self._link = Link(connect, self.hello)
+        """`pause` is called between pushes, and between fetching a job and reporting it."""
+        self.name, self._recorder, self._rng, self._pause = name, recorder, rng, pause
+        self._connection = ReconnectingConnection(connect, self.hello)
         self.stopping = False
-        """It begins nothing new."""
+        """Set to stop the client after its current step."""
 
     def hello(self) -> dict[str, Any]:
         return {"v": 2}
@@ -116,44 +116,48 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        self._link.close()
+        self._connection.close()
 
     def step(self) -> None:
         raise NotImplementedError
 
-    def insist(
+    def call_with_retry(
         self,
-        verb: str,
+        command: str,
         argument: Any,
         sent: Callable[[], list[str]] = list,
-        said: Callable[[Any, int], str] = lambda answer, number: "OK",
+        interpret: Callable[[Any, int], str] = lambda reply, number: "OK",
     ) -> Any:
-        """Until somebody says what was done. sent: writes down that it is, each time anew. said: what an answer means for each of these
-        steps. Raises Refusal."""
+        """Retry a command until its outcome is known, and return the reply. Raises ReplyError.
+
+        Args:
+            sent: Records the history steps of one attempt and returns their names.
+            interpret: Maps the reply and a step's index to that step's outcome.
+        """
         while True:
             steps = sent()
             try:
-                answer = self._link.ask(verb, argument)
-            except Gone:
+                reply = self._connection.call(command, argument)
+            except ConnectionLostError:
                 continue
-            except Refusal as refusal:
-                if refusal.code in UNKNOWN:
+            except ReplyError as error:
+                if error.code in AMBIGUOUS_CODES:
                     continue
                 for step in steps:
-                    self._recorder.heard(step, refusal.code)
+                    self._recorder.replied(step, error.code)
                 raise
             for number, step in enumerate(steps):
-                self._recorder.heard(step, said(answer, number))
-            return answer
+                self._recorder.replied(step, interpret(reply, number))
+            return reply
 
 
 class Producer(Client):
-    """Jobs of every kind."""
+    """Pushes a random mix of all kinds of jobs."""
 
-    def __init__(self, *about: Any, alike: int = 5, padding: int = 0):
-        """alike: so many different uniqueness keys. padding: bytes that each job has more."""
-        super().__init__(*about)
-        self._number, self._alike, self._padding = 0, alike, "x" * padding
+    def __init__(self, *args: Any, unique_keys: int = 5, padding: int = 0):
+        """`unique_keys` is the number of distinct uniqueness keys, and `padding` the extra bytes per job."""
+        super().__init__(*args)
+        self._number, self._unique_keys, self._padding = 0, unique_keys, "x" * padding
         self.tracked: list[str] = []
 
     def step(self) -> None:
@@ -162,16 +166,16 @@ class Producer(Client):
             self._many: 2,
             self._unique: 4,
             self._limited: 2,
-            self._mortal: 1,
+            self._few_retries: 1,
             self._chain: 2,
             self._batch: 1,
             self._cancelled: 1,
             self._with_result: 2,
         }
         try:
-            self._dice.choices(list(kinds), list(kinds.values()))[0]()
-        except Refusal as refusal:
-            if refusal.code != "FULL":
+            self._rng.choices(list(kinds), list(kinds.values()))[0]()
+        except ReplyError as error:
+            if error.code != "FULL":
                 raise
         self._pause()
 
@@ -179,13 +183,13 @@ class Producer(Client):
         self._number += 1
         args = [self._number, self._padding]
         job = {"jid": f"{self.name}-{self._number}", "jobtype": "t", "args": args, "retry": RETRIES}
-        return {**job, "queue": self._dice.choice(QUEUES), "custom": {"backoff": BACKOFF, **(custom or {})}, **members}
+        return {**job, "queue": self._rng.choice(QUEUES), "custom": {"backoff": BACKOFF, **(custom or {})}, **members}
 
-    def _push(self, job: dict[str, Any], **told: Any) -> bool:
-        """Whether it was taken."""
+    def _push(self, job: dict[str, Any], **fields: Any) -> bool:
+        """Push a job and return whether it was accepted."""
 
         def sent() -> list[str]:
-            steps = [self._recorder.sent("push", job["jid"], **told)]
+            steps = [self._recorder.sent("push", job["jid"], **fields)]
             before = job["jid"]
             for then in job["custom"].get("then", ()):
                 steps.append(self._recorder.sent("push", then["jid"], after=[before]))
@@ -193,8 +197,8 @@ class Producer(Client):
             return steps
 
         try:
-            self.insist("PUSH", job, sent)
-        except Refusal:
+            self.call_with_retry("PUSH", job, sent)
+        except ReplyError:
             return False
         return True
 
@@ -202,9 +206,9 @@ class Producer(Client):
         self._push(self._job())
 
     def _many(self) -> None:
-        most = min(20, LINE_BYTES // (len(self._padding) + 1000))
-        jobs = [self._job() for _ in range(self._dice.randint(1, most))]
-        self.insist(
+        max_jobs = min(20, LINE_BYTES // (len(self._padding) + 1000))
+        jobs = [self._job() for _ in range(self._rng.randint(1, max_jobs))]
+        self.call_with_retry(
             "PUSHB",
             jobs,
             lambda: [self._recorder.sent("push", job["jid"]) for job in jobs],
@@ -212,58 +216,60 @@ class Producer(Client):
         )
 
     def _unique(self) -> None:
-        key, until = f"u{self._dice.randrange(self._alike)}", self._dice.choice(["success", "start", "end"])
-        seconds = 1 if until == "end" else self._dice.choice([1, 3, 60])
+        key, until = f"u{self._rng.randrange(self._unique_keys)}", self._rng.choice(["success", "start", "end"])
+        seconds = 1 if until == "end" else self._rng.choice([1, 3, 60])
         custom = {"unique_for": seconds, "unique_until": until, "unique_key": key}
-        told = {} if until == "start" else {"unique": key, "unique_for": seconds, "unique_at_end": until == "end"}
-        self._push(self._job(custom, queue="q0"), **told)
+        fields = {} if until == "start" else {"unique": key, "unique_for": seconds, "unique_at_end": until == "end"}
+        self._push(self._job(custom, queue="q0"), **fields)
 
     def _limited(self) -> None:
         self._push(self._job({"limit": {"key": "narrow", "concurrency": 2}}))
 
-    def _mortal(self) -> None:
-        """It is dead, or gone, when it fails, or fails again."""
-        self._push(self._job(retry=self._dice.choice([0, -1, 1])), mortal=True)
+    def _few_retries(self) -> None:
+        """Push a job with at most one retry, which may therefore never succeed."""
+        self._push(self._job(retry=self._rng.choice([0, -1, 1])), may_fail=True)
 
     def _chain(self) -> None:
-        self._push(self._job({"then": [self._job() for _ in range(self._dice.randint(1, 3))]}))
+        self._push(self._job({"then": [self._job() for _ in range(self._rng.randint(1, 3))]}))
 
     def _batch(self) -> None:
         callback = self._job()
-        bid = self.insist("BATCH", f"NEW {json.dumps({'success': callback})}").decode()
-        jobs = [self._job({"bid": bid}) for _ in range(self._dice.randrange(1, 5))]
+        bid = self.call_with_retry("BATCH", f"NEW {json.dumps({'success': callback})}").decode()
+        jobs = [self._job({"bid": bid}) for _ in range(self._rng.randrange(1, 5))]
         members = [job["jid"] for job in jobs if self._push(job)]
-        self.insist("BATCH", f"COMMIT {bid}", lambda: [self._recorder.sent("push", callback["jid"], after=members)])
+        self.call_with_retry(
+            "BATCH", f"COMMIT {bid}", lambda: [self._recorder.sent("push", callback["jid"], after=members)]
+        )
 
     def _cancelled(self) -> None:
         job = self._job()
         jid = job["jid"]
         if self._push(job):
             sent = lambda: [self._recorder.sent("cancel", jid)]  # noqa: E731
-            self.insist("CANCEL", jid, sent, lambda told, _: json.loads(told)[jid])
+            self.call_with_retry("CANCEL", jid, sent, lambda fields, _: json.loads(fields)[jid])
 
     def _with_result(self) -> None:
         job = self._job({"track": 86_400})
         if self._push(job):
             self.tracked.append(job["jid"])
-            self.look(self._dice.choice(self.tracked))
+            self.track(self._rng.choice(self.tracked))
 
-    def look(self, jid: str) -> None:
-        """What is said of a job that is tracked."""
+    def track(self, jid: str) -> None:
+        """Query and record the status of a tracked job."""
         step = self._recorder.sent("track", jid)
-        told = json.loads(self.insist("TRACK", f"GET {jid}"))
-        self._recorder.heard(step, told["state"], result=told.get("result"))
+        fields = json.loads(self.call_with_retry("TRACK", f"GET {jid}"))
+        self._recorder.replied(step, fields["state"], result=fields.get("result"))
 
 
 class Worker(Client):
-    """One wid for life. What became of a job is said until there is an answer."""
+    """A worker with a fixed wid that retries each report until it gets a reply."""
 
-    def __init__(self, *about: Any, plain: bool):
-        """plain: it knows Faktory's verbs alone."""
-        super().__init__(*about)
+    def __init__(self, *args: Any, plain: bool):
+        """If `plain` is true, the worker uses only Faktory's commands."""
+        super().__init__(*args)
         self._is_plain = plain
         self._held: dict[str, int] = {}
-        """jid to the number of its lease."""
+        """The fencing tokens of the leased jobs, by jid."""
 
     def hello(self) -> dict[str, Any]:
         if self._is_plain:
@@ -273,14 +279,14 @@ class Worker(Client):
     def step(self) -> None:
         at = self._recorder.now()
         try:
-            if self._dice.random() < 0.1:
-                self._link.ask("BEAT", {"wid": self.name})
+            if self._rng.random() < 0.1:
+                self._connection.call("BEAT", {"wid": self.name})
             jobs = self._fetch()
-        except (Gone, Refusal):
+        except (ConnectionLostError, ReplyError):
             return
         for job in jobs:
             jid, token = job["jid"], job["custom"]["fencing_token"]
-            self._recorder.sent("start", jid, at, heard=self._recorder.now(), wid=self.name, token=token)
+            self._recorder.sent("start", jid, at, replied_at=self._recorder.now(), wid=self.name, token=token)
             self._held[jid] = token
         for jid, token in list(self._held.items()):
             self._pause()
@@ -289,36 +295,36 @@ class Worker(Client):
 
     def _fetch(self) -> list[dict[str, Any]]:
         if self._is_plain:
-            got = self._link.ask("FETCH", " ".join(QUEUES))
+            got = self._connection.call("FETCH", " ".join(QUEUES))
             return [] if got is None else [json.loads(got)]
-        wanted = {"n": self._dice.randrange(1, 6), "queues": QUEUES, "wait": 1}
-        return list(json.loads(self._link.ask("FETCHB", wanted)))
+        request = {"n": self._rng.randrange(1, 6), "queues": QUEUES, "wait": 1}
+        return list(json.loads(self._connection.call("FETCHB", request)))
 
     def _finish(self, jid: str, token: int) -> None:
-        fate: Any = self._dice.choices(["done", "failed", "released"], [90, 7, 0 if self._is_plain else 3])[0]
-        told = {"jid": jid, **({} if self._is_plain else {"token": token})}
-        result = [jid, token] if fate == "done" else None
+        outcome: Any = self._rng.choices(["done", "failed", "released"], [90, 7, 0 if self._is_plain else 3])[0]
+        fields = {"jid": jid, **({} if self._is_plain else {"token": token})}
+        result = [jid, token] if outcome == "done" else None
         if result:
-            told["result"] = result
+            fields["result"] = result
 
         def sent() -> list[str]:
-            return [self._recorder.sent(fate, jid, wid=self.name, token=token, result=result)]
+            return [self._recorder.sent(outcome, jid, wid=self.name, token=token, result=result)]
 
-        for _ in range(2 if self._dice.random() < 0.05 else 1):  # twice: as if it had not heard the answer
-            with contextlib.suppress(Refusal):
+        for _ in range(2 if self._rng.random() < 0.05 else 1):  # Sometimes report twice, as after a lost reply.
+            with contextlib.suppress(ReplyError):
                 if self._is_plain:
-                    self.insist("ACK" if fate == "done" else "FAIL", told, sent)
+                    self.call_with_retry("ACK" if outcome == "done" else "FAIL", fields, sent)
                 else:
-                    self.insist(
-                        "REPORT", {fate: [told]}, sent, lambda refused, _: "STALE" if json.loads(refused) else "OK"
+                    self.call_with_retry(
+                        "REPORT", {outcome: [fields]}, sent, lambda refused, _: "STALE" if json.loads(refused) else "OK"
                     )
 
 
-def pausing(dice: Random, odds: float, seconds: Sequence[float], sleep: Callable[[float], None]) -> Callable[[], None]:
-    """For `pause` of clients."""
+def pausing(rng: Random, odds: float, seconds: Sequence[float], sleep: Callable[[float], None]) -> Callable[[], None]:
+    """Return a `pause` callback that, with probability `odds`, sleeps for one of the durations in `seconds`."""
 
     def pause() -> None:
-        if dice.random() < odds:
-            sleep(dice.choice(seconds))
+        if rng.random() < odds:
+            sleep(rng.choice(seconds))
 
     return pause

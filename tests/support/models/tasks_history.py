@@ -1,9 +1,9 @@
-"""What clients of a task queue asked and heard, written down while they did it, and what it says of the queue.
+"""Records the requests and replies of task queue clients, and checks the history against the queue's guarantees.
 
-Each step is written when it is sent and again when its answer has come, so that a client may be killed in between.
-Nothing is assumed of what happened at the broker between the two: a fault is only what no order of events explains.
+Each step is written before its request and again after its reply, so a client may be killed in between. The checker
+reports only violations that no ordering of concurrent events can explain.
 
-`python tests/support/models/tasks_history.py FILE...` judges a history that a failed run has left.
+`python tests/support/models/tasks_history.py FILE...` checks the history files of a failed run.
 """
 
 import itertools
@@ -18,89 +18,90 @@ from msgspec import Struct
 
 NEVER = 1 << 62
 SLACK = 100_000_000
-"""Nanoseconds by which the end of a uniqueness window may be misjudged: the broker reads its clock once a turn."""
+"""Tolerance for the end of a uniqueness window, in nanoseconds. The broker reads its clock once per loop iteration."""
 
 Kind = Literal["push", "start", "done", "failed", "released", "cancel", "track"]
 
 
 class Step(Struct, omit_defaults=True, kw_only=True):
-    """Times are nanoseconds of one clock, the same for all clients; no two steps have the same."""
+    """One request and its reply. Times are distinct nanoseconds of a clock that all clients share."""
 
     kind: Kind
     jid: str
     sent: int
-    """Of a start: when its FETCH was sent."""
-    heard: int = NEVER
-    answer: str = ""
-    """"OK", the code of a refusal, or what CANCEL and TRACK say; empty: none came, and it may have been carried out."""
+    """When the request was sent. For a start, the request is the FETCH."""
+    replied_at: int = NEVER
+    reply: str = ""
+    """Either "OK", an error code, or the result of CANCEL or TRACK. Empty if no reply arrived."""
     wid: str = ""
     token: int = 0
-    """Of a start and of a report: the number of the lease."""
+    """The lease's fencing token, for starts and reports."""
     result: Any = None
     unique: str = ""
-    """Of a push: no other with the same may be taken for `unique_for` seconds, or until it ends. (Until it starts is nothing to
-    be judged from outside: a lease whose answer was lost is a start nobody has seen.)"""
+    """The uniqueness key of a push, held for `unique_for` seconds or until the job ends. The mode "start" cannot be
+    checked, because clients do not see a start whose fetch reply was lost.
+    """
     unique_for: int = 0
     unique_at_end: bool = False
-    """Also when it has ended."""
+    """Whether the uniqueness key stays held after the job ends."""
     after: tuple[str, ...] = ()
-    """Of a push: it comes when these are done, for it is in the `then` of one or the callback of a batch of them."""
-    mortal: bool = False
-    """Of a push: it may be dead when it has failed, or gone."""
+    """For a chain step or batch callback, the jobs that must complete first."""
+    may_fail: bool = False
+    """Whether the pushed job may run out of retries."""
     tracked: bool = False
 
 
 class Recorder:
-    """One client's."""
+    """Writes one client's history."""
 
     def __init__(self, write: Callable[[bytes], object], clock: Callable[[], int], name: str):
-        """write: must take a line at once, as the `write` of a file without a buffer does."""
+        """`write` must write each line immediately, without buffering."""
         self._write, self._clock, self._name, self._number = write, clock, name, 0
 
-    def sent(self, kind: Kind, jid: str, at: int | None = None, **told: Any) -> str:
-        """Before it is sent: the name of the step. at: of a start, when its FETCH was sent (`now`)."""
+    def sent(self, kind: Kind, jid: str, at: int | None = None, **fields: Any) -> str:
+        """Record a request before it is sent, and return the step's name. `at` overrides the send time."""
         self._number += 1
         name = f"{self._name}-{self._number}"
-        self._line({"step": name, "kind": kind, "jid": jid, "sent": at or self.now(), **told})
+        self._line({"step": name, "kind": kind, "jid": jid, "sent": at or self.now(), **fields})
         return name
 
-    def heard(self, step: str, answer: str = "OK", **told: Any) -> None:
-        self._line({"step": step, "heard": self.now(), "answer": answer, **told})
+    def replied(self, step: str, reply: str = "OK", **fields: Any) -> None:
+        self._line({"step": step, "replied_at": self.now(), "reply": reply, **fields})
 
     def now(self) -> int:
         return self._clock()
 
-    def _line(self, told: dict[str, Any]) -> None:
-        self._write(msgspec.json.encode(told) + b"\n")
+    def _line(self, fields: dict[str, Any]) -> None:
+        self._write(msgspec.json.encode(fields) + b"\n")
 
 
 def read(lines: Iterable[bytes]) -> list[Step]:
-    """Of any number of clients, one after the other or mixed. A line cut off by the end of its client is none."""
+    """Merge the history lines of any number of clients into steps. Truncated lines are ignored."""
     steps: dict[str, dict[str, Any]] = defaultdict(dict)
     for line in lines:
         if line.endswith(b"\n"):
-            told = msgspec.json.decode(line)
-            steps[told.pop("step")].update(told)
-    return sorted((msgspec.convert(told, Step) for told in steps.values()), key=lambda step: step.sent)
+            fields = msgspec.json.decode(line)
+            steps[fields.pop("step")].update(fields)
+    return sorted((msgspec.convert(fields, Step) for fields in steps.values()), key=lambda step: step.sent)
 
 
-class Verdict(Struct):
-    """Jobs, but for `runs`, `refused` and `problems`."""
+class CheckResult(Struct):
+    """The violations and statistics of a history. All counts except `runs` and `refused` are numbers of jobs."""
 
     problems: list[str]
-    """Empty, or the queue has broken its word."""
+    """Descriptions of the violated guarantees."""
     acknowledged: int = 0
     runs: int = 0
     recovered: int = 0
-    """Done after a worker had it that was never heard of again, or not in time."""
+    """Jobs that completed after a worker had failed to report them in time."""
     duplicated: int = 0
-    """Done more than once: a worker that had lost it went on, or its producer pushed it again."""
+    """Jobs that completed more than once, because of an expired lease or a resent push."""
     refused: int = 0
-    """Reports that came too late."""
+    """Reports that were rejected as stale."""
 
 
-class Job:
-    """What was asked and heard of one."""
+class JobHistory:
+    """The recorded steps of one job."""
 
     def __init__(self, jid: str):
         self.jid = jid
@@ -119,138 +120,148 @@ class Job:
         return [step for step in self.reports if step.kind == "done"]
 
     @property
-    def taken(self) -> list[Step]:
-        """Pushes that were answered OK."""
-        return [push for push in self.pushes if push.answer == "OK"]
+    def accepted(self) -> list[Step]:
+        """The pushes that the broker acknowledged."""
+        return [push for push in self.pushes if push.reply == "OK"]
 
-    def may_end(self) -> int:
-        """It was there before then, if ever."""
-        ends = [*self.done, *(cancel for cancel in self.cancels if cancel.answer != "unknown")]
-        if any(push.mortal for push in self.pushes):
+    def earliest_end(self) -> int:
+        """Return the earliest time at which the job may have ended, or NEVER."""
+        ends = [*self.done, *(cancel for cancel in self.cancels if cancel.reply != "unknown")]
+        if any(push.may_fail for push in self.pushes):
             ends += [report for report in self.reports if report.kind == "failed"]
         return min((step.sent for step in ends), default=NEVER)
 
     @property
-    def was_left(self) -> bool:
-        """It was given out anew, and who had it before had not said what became of it."""
+    def was_redelivered(self) -> bool:
+        """Whether the job was leased again before the previous worker had reported it."""
         return any(
             later.token > start.token
-            and not any(report.token == start.token and report.sent < later.heard for report in self.reports)
+            and not any(report.token == start.token and report.sent < later.replied_at for report in self.reports)
             for start, later in itertools.permutations(self.starts, 2)
         )
 
-    def is_new_after(self, moment: int) -> bool:
-        """Whether its producer, who heard no answer, may have pushed it once more: to a queue that is done with a job and has
-        forgotten it, that is a new one."""
-        return len(self.pushes) > 1 and any(push.heard > moment for push in self.pushes)
+    def may_be_recreated_after(self, moment: int) -> bool:
+        """Return whether a resent push may have recreated the job after `moment`, once the broker had deleted it."""
+        return len(self.pushes) > 1 and any(push.replied_at > moment for push in self.pushes)
 
 
 class Checker:
     def __init__(self, steps: Iterable[Step]):
-        self.jobs: dict[str, Job] = {}
+        self.jobs: dict[str, JobHistory] = {}
         for step in steps:
-            self.jobs.setdefault(step.jid, Job(step.jid)).add(step)
+            self.jobs.setdefault(step.jid, JobHistory(step.jid)).add(step)
 
-    def verdict(self) -> Verdict:
-        verdict = Verdict([])
+    def evaluate(self) -> CheckResult:
+        summary = CheckResult([])
         for job in self.jobs.values():
-            verdict.acknowledged += self._must_run(job)
-            verdict.runs += len(job.starts)
-            verdict.duplicated += len({step.token for step in job.done}) > 1
-            verdict.recovered += bool(job.done) and job.was_left
-            verdict.refused += sum(report.answer == "STALE" for report in job.reports)
-            for check in (self._lost, self._unknown, self._tokens, self._after_its_end, self._stale, self._result):
-                verdict.problems += check(job)
-        verdict.problems += self._alike()
-        return verdict
+            summary.acknowledged += self._must_run(job)
+            summary.runs += len(job.starts)
+            summary.duplicated += len({step.token for step in job.done}) > 1
+            summary.recovered += bool(job.done) and job.was_redelivered
+            summary.refused += sum(report.reply == "STALE" for report in job.reports)
+            for check in (
+                self._check_lost,
+                self._check_unexpected,
+                self._check_tokens,
+                self._check_runs_after_end,
+                self._check_stale_reports,
+                self._check_results,
+            ):
+                summary.problems += check(job)
+        summary.problems += self._check_uniqueness()
+        return summary
 
-    def _must_run(self, job: Job) -> bool:
-        """Its producer was told that it is there. One that follows others is there when they are done."""
+    def _must_run(self, job: JobHistory) -> bool:
+        """Return whether the job's push was acknowledged and all of its predecessors completed."""
         return any(
-            all(any(step.answer == "OK" for step in self.jobs[other].done) for other in push.after)
-            for push in job.taken
+            all(any(step.reply == "OK" for step in self.jobs[other].done) for other in push.after)
+            for push in job.accepted
         )
 
-    def _lost(self, job: Job) -> Iterable[str]:
-        if self._must_run(job) and job.may_end() == NEVER:
-            yield f"{job.jid} is lost: it was acknowledged, and never done"
+    def _check_lost(self, job: JobHistory) -> Iterable[str]:
+        if self._must_run(job) and job.earliest_end() == NEVER:
+            yield f"{job.jid} is lost: its push was acknowledged, but it never completed"
 
-    def _unknown(self, job: Job) -> Iterable[str]:
-        """It ran, and nobody had sent it, or it was not its turn."""
+    def _check_unexpected(self, job: JobHistory) -> Iterable[str]:
+        """Report runs that precede the job's push or the completion of its predecessors."""
         for start in job.starts:
-            if not any(push.sent < start.heard and self._may_follow(push, start.heard) for push in job.pushes):
-                yield f"{job.jid} ran and was never sent, or comes later"
+            if not any(
+                push.sent < start.replied_at and self._may_follow(push, start.replied_at) for push in job.pushes
+            ):
+                yield f"{job.jid} ran before it was pushed or before its predecessors completed"
 
     def _may_follow(self, push: Step, moment: int) -> bool:
         return all(any(step.sent < moment for step in self.jobs[other].done) for other in push.after)
 
-    def _tokens(self, job: Job) -> Iterable[str]:
-        """Of leases that came one after the other. A worker that was stopped may hear late of one that is long over."""
+    def _check_tokens(self, job: JobHistory) -> Iterable[str]:
+        """Report tokens that repeat or decrease. Overlapping fetches are not ordered, since replies can be delayed."""
         tokens = [start.token for start in job.starts]
         if len(set(tokens)) < len(tokens):
-            yield f"{job.jid} was given out twice with one token: {tokens}"
+            yield f"{job.jid} was leased twice with the same token: {tokens}"
         for start in job.starts:
-            if any(earlier.heard < start.sent and earlier.token > start.token for earlier in job.starts):
-                yield f"{job.jid}: tokens do not grow: {tokens}"
+            if any(earlier.replied_at < start.sent and earlier.token > start.token for earlier in job.starts):
+                yield f"{job.jid}: fencing tokens are not increasing: {tokens}"
 
-    def _after_its_end(self, job: Job) -> Iterable[str]:
+    def _check_runs_after_end(self, job: JobHistory) -> Iterable[str]:
         for done in job.done:
             later = [start.token for start in job.starts if start.token > done.token]
-            if later and self._was_taken(job, done) and not self._is_new_after(job, done.sent):
-                yield f"{job.jid} was done with token {done.token}, and given out again with {later}"
+            if later and self._took_effect(job, done) and not self._may_be_recreated_after(job, done.sent):
+                yield f"{job.jid} completed with token {done.token}, but was leased again with {later}"
         for cancel in job.cancels:
-            later = [start.token for start in job.starts if start.sent > cancel.heard]
-            if later and cancel.answer == "cancelled" and not self._is_new_after(job, cancel.sent):
+            later = [start.token for start in job.starts if start.sent > cancel.replied_at]
+            if later and cancel.reply == "cancelled" and not self._may_be_recreated_after(job, cancel.sent):
                 yield f"{job.jid} ran after it was cancelled"
 
-    def _was_taken(self, job: Job, report: Step) -> bool:
-        """It is what ended the lease. (Of a job that is gone any report is answered OK, and changes nothing.)"""
+    def _took_effect(self, job: JobHistory, report: Step) -> bool:
+        """Return whether `report` certainly ended the lease. The broker also replies OK for jobs that no longer
+        exist.
+        """
         ends = [*job.cancels, *(done for done in job.done if done.token > report.token)]
-        mortal = any(push.mortal for push in job.pushes)
-        return report.answer == "OK" and not mortal and all(end.sent > report.heard for end in ends)
+        may_fail = any(push.may_fail for push in job.pushes)
+        return report.reply == "OK" and not may_fail and all(end.sent > report.replied_at for end in ends)
 
-    def _is_new_after(self, job: Job, moment: int) -> bool:
-        return job.is_new_after(moment) or any(
-            self.jobs[other].is_new_after(moment) for push in job.pushes for other in push.after
+    def _may_be_recreated_after(self, job: JobHistory, moment: int) -> bool:
+        return job.may_be_recreated_after(moment) or any(
+            self.jobs[other].may_be_recreated_after(moment) for push in job.pushes for other in push.after
         )
 
-    def _stale(self, job: Job) -> Iterable[str]:
+    def _check_stale_reports(self, job: JobHistory) -> Iterable[str]:
         for report in job.reports:
-            is_late = any(start.heard < report.sent and start.token > report.token for start in job.starts)
-            if is_late and self._was_taken(job, report):
-                yield f"{job.jid}: a report with token {report.token} was taken when another worker had it"
+            is_late = any(start.replied_at < report.sent and start.token > report.token for start in job.starts)
+            if is_late and self._took_effect(job, report):
+                yield f"{job.jid}: a report with token {report.token} was accepted after a newer lease"
 
-    def _result(self, job: Job) -> Iterable[str]:
+    def _check_results(self, job: JobHistory) -> Iterable[str]:
         for track in job.tracks:
-            if track.answer == "success" and track.result not in [step.result for step in job.done]:
-                yield f"{job.jid} has a result that nobody sent: {track.result!r}"
-            was_done = not job.cancels and any(done.heard < track.sent and done.answer == "OK" for done in job.done)
-            if was_done and track.answer != "success" and not self._is_new_after(job, job.may_end()):
-                yield f"{job.jid} was done, and is said to be {track.answer}"
+            if track.reply == "success" and track.result not in [step.result for step in job.done]:
+                yield f"{job.jid} has a result that no worker reported: {track.result!r}"
+            was_done = not job.cancels and any(done.replied_at < track.sent and done.reply == "OK" for done in job.done)
+            if was_done and track.reply != "success" and not self._may_be_recreated_after(job, job.earliest_end()):
+                yield f"{job.jid} completed, but TRACK returned {track.reply}"
 
-    def _alike(self) -> Iterable[str]:
-        """Two that are alike were both taken, and whichever came first was still there when the other did."""
-        alike: dict[str, list[tuple[Step, int]]] = defaultdict(list)
+    def _check_uniqueness(self) -> Iterable[str]:
+        """Report pairs of accepted jobs that must have held the same uniqueness key at the same time."""
+        by_key: dict[str, list[tuple[Step, int]]] = defaultdict(list)
         for job in self.jobs.values():
-            for push in job.taken[:1]:
+            for push in job.accepted[:1]:
                 if push.unique:
-                    alike[push.unique].append((push, self._free_at(job, push)))
-        for key, pushes in alike.items():
+                    by_key[push.unique].append((push, self._free_at(job, push)))
+        for key, pushes in by_key.items():
             for (one, one_free), (other, other_free) in itertools.combinations(pushes, 2):
-                if one_free > other.heard and other_free > one.heard:
-                    yield f"{one.jid} and {other.jid} were both taken, and both are {key!r}"
+                if one_free > other.replied_at and other_free > one.replied_at:
+                    yield f"{one.jid} and {other.jid} were both accepted with the unique key {key!r}"
 
-    def _free_at(self, job: Job, push: Step) -> int:
-        """Others like it were refused before then."""
-        over = job.pushes[0].sent + push.unique_for * 1_000_000_000 - SLACK
-        return over if push.unique_at_end else min(over, job.may_end())
+    def _free_at(self, job: JobHistory, push: Step) -> int:
+        """Return the earliest time at which the job may have released its uniqueness key."""
+        window_end = job.pushes[0].sent + push.unique_for * 1_000_000_000 - SLACK
+        return window_end if push.unique_at_end else min(window_end, job.earliest_end())
 
 
-def check(steps: Iterable[Step]) -> Verdict:
-    return Checker(steps).verdict()
+def check(steps: Iterable[Step]) -> CheckResult:
+    return Checker(steps).evaluate()
 
 
 if __name__ == "__main__":
-    verdict = check(read(line for name in sys.argv[1:] for line in Path(name).read_bytes().splitlines(True)))
-    print(*verdict.problems, msgspec.structs.asdict(verdict) | {"problems": len(verdict.problems)}, sep="\n")
-    sys.exit(bool(verdict.problems))
+    summary = check(read(line for name in sys.argv[1:] for line in Path(name).read_bytes().splitlines(True)))
+    print(*summary.problems, msgspec.structs.asdict(summary) | {"problems": len(summary.problems)}, sep="\n")
+    sys.exit(bool(summary.problems))

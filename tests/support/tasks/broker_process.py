@@ -1,4 +1,4 @@
-"""A broker as its users run it, and a wire to it."""
+"""A broker subprocess and a minimal protocol client for tests."""
 
 import json
 import socket
@@ -11,7 +11,7 @@ from tests.support.waiting import SECONDS
 
 
 class BrokerProcess(ServiceProcess):
-    """`fastcore tasks` over a directory."""
+    """Runs `fastcore tasks` with `data` as its data directory."""
 
     def __init__(self, data: Path, settings: str = "", environment: dict[str, str] | None = None):
         self.data = data
@@ -28,27 +28,27 @@ class BrokerProcess(ServiceProcess):
 
 
 class Peer:
-    """A connection that has said HELLO."""
+    """A blocking protocol client. It sends HELLO unless `greet` is false."""
 
     def __init__(self, port: int, wid: str | None = None, *, greet: bool = True, **hello: Any):
         self.sock = socket.create_connection(("127.0.0.1", port), SECONDS)
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.reader = self.sock.makefile("rb")
         try:
-            self.greeting = self.answer()
+            self.greeting = self.read_reply()
             if greet:
-                told = {"v": 2, **({"wid": wid} if wid else {}), **hello}
-                assert self.ask("HELLO", told) == "OK"
+                fields = {"v": 2, **({"wid": wid} if wid else {}), **hello}
+                assert self.call("HELLO", fields) == "OK"
         except BaseException:
             self.close()
             raise
 
-    def send(self, verb: str, argument: Any = None) -> None:
+    def send(self, command: str, argument: Any = None) -> None:
         text = argument if isinstance(argument, str) else "" if argument is None else json.dumps(argument)
-        self.sock.sendall(f"{verb} {text}\r\n".encode())
+        self.sock.sendall(f"{command} {text}\r\n".encode())
 
-    def answer(self) -> Any:
-        """Text, bytes or None; an error is an OSError."""
+    def read_reply(self) -> Any:
+        """Read one reply as str, bytes or None. An error reply raises OSError."""
         line = self.reader.readline()
         if not line:
             raise EOFError
@@ -65,15 +65,15 @@ class Peer:
         assert data.endswith(b"\r\n")
         return data[:-2]
 
-    def ask(self, verb: str, argument: Any = None) -> Any:
-        self.send(verb, argument)
-        return self.answer()
+    def call(self, command: str, argument: Any = None) -> Any:
+        self.send(command, argument)
+        return self.read_reply()
 
     def push(self, jid: str, **members: Any) -> None:
-        assert self.ask("PUSH", {"jid": jid, "jobtype": "t", "args": [], **members}) == "OK"
+        assert self.call("PUSH", {"jid": jid, "jobtype": "t", "args": [], **members}) == "OK"
 
     def fetch(self, *queues: str) -> dict[str, Any] | None:
-        got = self.ask("FETCH", " ".join(queues))
+        got = self.call("FETCH", " ".join(queues))
         return None if got is None else dict(json.loads(got))
 
     def close(self) -> None:

@@ -1,6 +1,6 @@
-"""Clients of one kind in a process that may be killed or stopped: `chaos_client.py ABOUT`, which is JSON (`About`).
+"""A process of chaos test clients. Its only argument is a ClientConfig as JSON.
 
-SIGTERM: they end what they have begun. What they did is in `folder`, a file for each, written without a buffer.
+Each client writes its history to an unbuffered file. On SIGTERM, the clients finish their current step and exit.
 """
 
 import os
@@ -19,28 +19,28 @@ from msgspec import Struct
 from tests.support.models.tasks_clients import Client, Producer, Worker, pausing
 from tests.support.models.tasks_history import Recorder
 
-ANSWER_SECONDS = 4.0
-"""Longer than a FETCH that finds nothing."""
+REPLY_SECONDS = 4.0
+"""The reply timeout. It must exceed the time that an empty FETCH blocks."""
 PAUSES = (0.001, 0.01, 0.1)
 
 
-class About(Struct, kw_only=True):
+class ClientConfig(Struct, kw_only=True):
     kind: str
-    """producer, worker (of Faktory's verbs), batching (a worker that knows ours)"""
+    """One of "producer", "worker" (Faktory commands only) or "batching" (a worker that uses FETCHB and REPORT)."""
     names: list[str]
     ports: list[int]
-    """Of brokers, any of which will do."""
+    """The ports of equivalent brokers."""
     seed: int
-    folder: str
+    directory: str
     bytes: int = 0
-    """Of padding in each job."""
+    """Padding added to each job."""
 
 
 class Socket:
-    """`models.tasks_clients.Stream`"""
+    """A TCP implementation of `tasks_clients.Stream`."""
 
     def __init__(self, port: int):
-        self._sock = socket.create_connection(("127.0.0.1", port), ANSWER_SECONDS)
+        self._sock = socket.create_connection(("127.0.0.1", port), REPLY_SECONDS)
         self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         reader = self._sock.makefile("rb")
         self.send, self.readline, self.read = self._sock.sendall, reader.readline, reader.read
@@ -51,26 +51,26 @@ class Socket:
         self._sock.close()
 
 
-def make(about: About, name: str) -> Client:
-    dice = Random(f"{about.seed} {name}")
+def make(config: ClientConfig, name: str) -> Client:
+    rng = Random(f"{config.seed} {name}")
 
     def connect() -> Socket:
         while True:
             try:
-                return Socket(dice.choice(about.ports))
-            except OSError:  # the broker is away; nobody says when it is back
+                return Socket(rng.choice(config.ports))
+            except OSError:  # Poll until a broker is reachable again.
                 time.sleep(0.05)
 
-    history = (Path(about.folder) / f"{name}.history").open("wb", buffering=0)
-    pause = pausing(dice, 0.5, PAUSES, time.sleep)
-    known = (name, connect, Recorder(history.write, time.monotonic_ns, name), dice, pause)
-    if about.kind == "producer":
-        return Producer(*known, padding=about.bytes)
-    return Worker(*known, plain=about.kind == "worker")
+    history = (Path(config.directory) / f"{name}.history").open("wb", buffering=0)
+    pause = pausing(rng, 0.5, PAUSES, time.sleep)
+    args = (name, connect, Recorder(history.write, time.monotonic_ns, name), rng, pause)
+    if config.kind == "producer":
+        return Producer(*args, padding=config.bytes)
+    return Worker(*args, plain=config.kind == "worker")
 
 
 def run(client: Client) -> None:
-    """A broker that answers what nobody expects ends the process, which is noticed."""
+    """Run a client. An unexpected reply exits the process, which fails the test."""
     try:
         client.run()
     except BaseException:
@@ -79,8 +79,8 @@ def run(client: Client) -> None:
 
 
 def main() -> None:
-    about = msgspec.json.decode(sys.argv[1], type=About)
-    clients = [make(about, name) for name in about.names]
+    config = msgspec.json.decode(sys.argv[1], type=ClientConfig)
+    clients = [make(config, name) for name in config.names]
 
     def stop(*_: object) -> None:
         for client in clients:

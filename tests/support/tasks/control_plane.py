@@ -1,4 +1,4 @@
-"""The task queue's control plane over a store on a simulated disk, without sockets, and with a clock that somebody turns."""
+"""An in-process task control plane with a simulated disk and clock."""
 
 import json
 from typing import Any
@@ -24,9 +24,9 @@ NOW = 1_800_000_000_000  # 2027-01-15T08:00:00Z
 class ControlPlane:
     def __init__(self, settings: str = "", **rules: Any):
         self.now = NOW
-        made = load_settings(text=settings, environ={}).settings
-        assert made is not None
-        self.service = TaskService(made)
+        loaded = load_settings(text=settings, environ={}).settings
+        assert loaded is not None
+        self.service = TaskService(loaded)
         self.disk = SimDisk(1)
         self.store = EmbeddedStore(self.disk, StoreRules(**rules), NOW, rng=lambda: 0.0, segment_bytes=1 << 20)
         self.service.server = self.server = TaskServer(self.store, clock=lambda: self.now)
@@ -37,24 +37,24 @@ class ControlPlane:
         )
         self.client = falcon.testing.TestClient(create_app(self.service), headers={"Host": "localhost"})
 
-    def ask(self, method: str, path: str, sent: Any = None, **headers: str) -> falcon.testing.Result:
-        """sent: bytes as they are, or what becomes JSON."""
+    def request(self, method: str, path: str, sent: Any = None, **headers: str) -> falcon.testing.Result:
+        """Simulate a request. `sent` is the body: bytes are sent unchanged, and other values as JSON."""
         if sent is not None:
             headers.setdefault("Content-Type", "application/json")
         body = sent if sent is None or isinstance(sent, bytes) else json.dumps(sent).encode()
         return self.client.simulate_request(method, path, body=body, headers=headers)
 
     def get(self, path: str) -> Any:
-        answer = self.ask("GET", path)
-        assert answer.status_code == 200, answer.text
-        return answer.json
+        response = self.request("GET", path)
+        assert response.status_code == 200, response.text
+        return response.json
 
     def push(self, jid: str, **members: Any) -> None:
         job = read_job(json.dumps({"jid": jid, "jobtype": "t", "args": [], **members}).encode(), self.now)
         assert self.store.push([job], self.now) == [None]
 
-    def take(self, *queues: str, wid: str = "w") -> str:
-        """A worker gets a job."""
+    def claim(self, *queues: str, wid: str = "w") -> str:
+        """Claim one job as worker `wid` and return its jid."""
         worker = self.store.workers.by_wid.get(wid) or self.store.hello(wid, {"hostname": "h", "pid": 5}, self.now)
         [got] = self.store.claim(worker, queues or ("default",), 1, self.now)
         return str(json.loads(got)["jid"])
@@ -64,12 +64,12 @@ class ControlPlane:
         report = Report(done=[Done(jid, None, text)])  # type: ignore[arg-type]
         assert self.store.report(self.store.workers.by_wid[wid], report, self.now) == {}
 
-    def fail(self, jid: str, wid: str = "w", **told: Any) -> None:
-        failed = Failed(jid, None, "E", "broke", ["line 1", "line 2"], **told)
+    def fail(self, jid: str, wid: str = "w", **fields: Any) -> None:
+        failed = Failed(jid, None, "E", "broke", ["line 1", "line 2"], **fields)
         assert self.store.report(self.store.workers.by_wid[wid], Report(failed=[failed]), self.now) == {}
 
-    def bury(self, jid: str, **members: Any) -> None:
-        """A job that has failed for good."""
+    def create_dead_job(self, jid: str, **members: Any) -> None:
+        """Create a dead job."""
         self.push(jid, **members)
-        assert self.take(members.get("queue", "default")) == jid
+        assert self.claim(members.get("queue", "default")) == jid
         self.fail(jid, final=True)

@@ -1,4 +1,4 @@
-/* Preloaded into a broker: as long as the file that FASTCORE_FAILING_SYNC names is there, no sync succeeds. */
+/* LD_PRELOAD shim that makes fsync and fdatasync fail while the file named by FASTCORE_FAILING_SYNC exists. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-"""Workers of clients we did not write, as programs: faktory_workers.py CLIENT FILE; each job writes a line to FILE."""
+"""Runs a worker of a third-party Faktory library: `faktory_workers.py LIBRARY URL`. Jobs append lines to a file."""
 
 import logging
 import sys
@@ -7,7 +7,7 @@ from typing import Any
 
 
 def write(file: str, *words: Any) -> None:
-    with Path(file).open("a") as out:  # a line is one write
+    with Path(file).open("a") as out:  # One write per line keeps concurrent appends intact.
         out.write(" ".join(map(str, words)) + "\n")
 
 
@@ -16,7 +16,7 @@ def add(file: str, a: int, b: int) -> None:
 
 
 def fail_once(file: str, mark: str) -> None:
-    """Its first try fails."""
+    """Fail on the first attempt and succeed on the second."""
     seen = Path(mark).exists()
     Path(mark).touch()
     write(file, "fail_once", "again" if seen else "first")

@@ -1,4 +1,4 @@
-"""What tests of the gRPC server have: a client (rpc_calls.py, in a process of its own) and the server by itself."""
+"""Helpers for gRPC tests: a client that runs in a subprocess, and a standalone server."""
 
 import itertools
 import os
@@ -17,15 +17,15 @@ from tests.support.waiting import SECONDS
 PROTO = ROOT / "src/apps/fastcore_services/tasks/rpc/fastcore_tasks_v1.proto"
 
 
-def generate(folder: Path) -> Path:
-    """What anybody makes of the .proto."""
-    words = [f"-I{PROTO.parent}", f"--python_out={folder}", f"--grpc_python_out={folder}", PROTO.name]
-    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *words], check=True)
-    return folder
+def generate(directory: Path) -> Path:
+    """Generate Python stubs from the .proto file into `directory`."""
+    args = [f"-I{PROTO.parent}", f"--python_out={directory}", f"--grpc_python_out={directory}", PROTO.name]
+    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *args], check=True)
+    return directory
 
 
-class Refused(Exception):
-    """A call's status, its text, and the reason in its details."""
+class RpcError(Exception):
+    """A failed call, with its status code, message and ErrorInfo reason."""
 
     def __init__(self, code: str, text: str, reason: str):
         super().__init__(f"{code} {reason}: {text}")
@@ -35,72 +35,73 @@ class Refused(Exception):
 class Client:
     def __init__(self, generated: Path, port: int, **options: object):
         self.port = port
-        words = [str(generated), f"localhost:{port}", *(f"{name}={value}" for name, value in options.items())]
+        args = [str(generated), f"localhost:{port}", *(f"{name}={value}" for name, value in options.items())]
         program = Path(__file__).with_name("rpc_calls.py")
         self.process = subprocess.Popen(
-            [sys.executable, str(program), *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            [sys.executable, str(program), *args], stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
         self._numbers = itertools.count()
-        self._heard: dict[int, queue.Queue[tuple[str, Any]]] = {}
-        self._works: list[Work] = []
+        self._inboxes: dict[int, queue.Queue[tuple[str, Any]]] = {}
+        self._streams: list[WorkStream] = []
         self._mutex = threading.Lock()
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
 
     def call(self, name: str, /, *, waits: bool = True, **request: Any) -> Any:
-        """name: as Queue/Enqueue. waits: until there is a server. Raises Refused."""
-        return self.result(self.ask("call", name, request, waits))
+        """Call a method such as "Queue/Enqueue". `waits` is gRPC's `wait_for_ready`. Raises RpcError."""
+        return self.result(self.submit("call", name, request, waits))
 
     def is_refused(self, name: str, /, **request: Any) -> bool:
         try:
             self.call(name, **request)
-        except Refused:
+        except RpcError:
             return True
         return False
 
-    def ask(self, what: str, *arguments: Any) -> int:
-        """Something whose `result` is wanted later."""
+    def submit(self, kind: str, *arguments: Any) -> int:
+        """Start an operation and return the number to pass to `result`."""
         with self._mutex:
             number = next(self._numbers)
-            self._heard[number] = queue.Queue()
-        self.tell(number, what, *arguments)
+            self._inboxes[number] = queue.Queue()
+        self.send(number, kind, *arguments)
         return number
 
     def result(self, number: int) -> Any:
-        what, value = self.hear(number)
-        if what == "refused":
-            raise Refused(*value)
+        kind, value = self.receive(number)
+        if kind == "error":
+            raise RpcError(*value)
         return value
 
-    def tell(self, number: int, what: str, *arguments: Any) -> None:
+    def send(self, number: int, kind: str, *arguments: Any) -> None:
         assert self.process.stdin is not None
         with self._mutex:
-            pickle.dump((number, what, *arguments), self.process.stdin)
+            pickle.dump((number, kind, *arguments), self.process.stdin)
             self.process.stdin.flush()
 
-    def hear(self, number: int) -> tuple[str, Any]:
-        return self._heard[number].get(timeout=SECONDS)
+    def receive(self, number: int) -> tuple[str, Any]:
+        return self._inboxes[number].get(timeout=SECONDS)
 
     def _read(self) -> None:
         assert self.process.stdout is not None
         while True:
             try:
-                number, what, value = pickle.load(self.process.stdout)  # noqa: S301 (of our own program)
+                # (trusted subprocess)
+                number, kind, value = pickle.load(self.process.stdout)  # noqa: S301
             except (EOFError, pickle.UnpicklingError):
                 return
-            self._heard[number].put((what, value))
+            self._inboxes[number].put((kind, value))
 
     def enqueue(self, jid: str, **members: Any) -> None:
         assert self.call("Queue/Enqueue", job={"id": jid, "job_type": "t", **members}) == {"id": jid}
 
-    def work(self, capacity: int = 1, **worker: Any) -> "Work":
-        self._works.append(Work(self, capacity, worker))
-        return self._works[-1]
+    def work(self, capacity: int = 1, **worker: Any) -> "WorkStream":
+        self._streams.append(WorkStream(self, capacity, worker))
+        return self._streams[-1]
 
     def end_streams(self) -> None:
-        """Those that a test has left."""
-        while self._works:
-            self._works.pop().cancel()
+        """Cancel the streams that a test has left open."""
+        while self._streams:
+            self._streams.pop().cancel()
 
     def kill(self) -> None:
         self.process.kill()
@@ -116,36 +117,36 @@ class Client:
         self.process.stdout.close()
 
 
-class Work:
-    """A worker's stream. What came besides jobs is kept until it is asked for."""
+class WorkStream:
+    """A Work stream. Received values are buffered by field name until `next` consumes them."""
 
     def __init__(self, client: Client, capacity: int, worker: dict[str, Any]):
         self._client = client
-        self._number = client.ask("work")
+        self._number = client.submit("work")
         self.seen: dict[str, list[Any]] = {}
         self.send(worker=worker, capacity=capacity)
 
     def send(self, **request: Any) -> None:
-        self._client.tell(self._number, "send", request)
+        self._client.send(self._number, "send", request)
 
-    def next(self, member: str) -> Any:
-        """The next value of a member of messages. Raises Refused when the stream ends so, EOFError when it just ends."""
-        while not self.seen.get(member):
-            what, value = self._client.hear(self._number)
-            if what == "refused":
-                raise Refused(*value)
-            if what == "answer":
+    def next(self, field: str) -> Any:
+        """Return the next value of a response field. Raises RpcError if the stream fails, and EOFError if it ends."""
+        while not self.seen.get(field):
+            kind, value = self._client.receive(self._number)
+            if kind == "error":
+                raise RpcError(*value)
+            if kind == "response":
                 raise EOFError(value)
-            for name, told in value.items():
-                self.seen.setdefault(name, []).extend(told if isinstance(told, list) else [told])
-        return self.seen[member].pop(0)
+            for name, item in value.items():
+                self.seen.setdefault(name, []).extend(item if isinstance(item, list) else [item])
+        return self.seen[field].pop(0)
 
     def job(self) -> dict[str, Any]:
         return dict(self.next("jobs"))
 
     def end(self) -> str:
-        """The client's side is closed: answers the status."""
-        self._client.tell(self._number, "send", None)
+        """Half-close the stream and return its final status."""
+        self._client.send(self._number, "send", None)
         try:
             while True:
                 self.next("")
@@ -153,13 +154,13 @@ class Work:
             return str(ended)
 
     def cancel(self) -> None:
-        self._client.tell(self._number, "cancel")
+        self._client.send(self._number, "cancel")
 
 
 class RpcServer:
-    """`fastcore tasks-grpc`."""
+    """A `fastcore tasks-grpc` subprocess."""
 
-    def __init__(self, *words: str, **environment: str):
+    def __init__(self, *args: str, **environment: str):
         [self.port] = free_ports(1)
         self.process = subprocess.Popen(
             [
@@ -169,12 +170,12 @@ class RpcServer:
                 "tasks-grpc",
                 "--listen",
                 f"127.0.0.1:{self.port}",
-                *words,
+                *args,
             ],
             env={**os.environ, **environment},
         )
 
 
 def lease(job: dict[str, Any]) -> dict[str, Any]:
-    """What a report says of a job, to know which."""
+    """Return the fields that identify a job's lease in a report."""
     return {"id": job["id"], "token": job["token"]}

@@ -1,9 +1,9 @@
-"""Calls of the task queue's gRPC services, in a process of its own: gRPC's threads do not mix with the forks of tests.
+"""Makes gRPC calls for tests in a separate process, because gRPC's threads are not fork-safe.
 
-    rpc_calls.py FOLDER ADDRESS [NAME=VALUE...]
+    rpc_calls.py DIRECTORY ADDRESS [NAME=VALUE...]
 
-FOLDER has what protoc makes of the shipped .proto. Commands come pickled, (number, what, *arguments), and what comes of
-them goes back as (number, what, value). Messages are dicts, without what is not set; enums are their names.
+DIRECTORY contains the generated stubs. The process reads pickled (number, kind, *arguments) commands and writes
+(number, kind, value) results. Messages are dicts of the fields that are set, with enums as names.
 """
 
 import contextlib
@@ -25,25 +25,25 @@ SECONDS = 20.0
 
 def plain(value: Any, field: Any) -> Any:
     if field.message_type is not None:
-        return members(value)
+        return to_dict(value)
     return field.enum_type.values_by_number[value].name if field.enum_type is not None else value
 
 
-def members(message: Any) -> dict[str, Any]:
-    made: dict[str, Any] = {}
+def to_dict(message: Any) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
     for field, value in message.ListFields():
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
             kind = field.message_type.fields_by_name["value"]
-            made[field.name] = {key: plain(one, kind) for key, one in value.items()}
+            fields[field.name] = {key: plain(one, kind) for key, one in value.items()}
         elif isinstance(value, str | bytes) or not hasattr(value, "__len__"):
-            made[field.name] = plain(value, field)
+            fields[field.name] = plain(value, field)
         else:
-            made[field.name] = [plain(one, field) for one in value]
-    return made
+            fields[field.name] = [plain(one, field) for one in value]
+    return fields
 
 
-def refusal(error: Any) -> tuple[str, str, str]:
-    """Status, text, reason."""
+def error_details(error: Any) -> tuple[str, str, str]:
+    """Return the status code, message and ErrorInfo reason of a failed call."""
     reason = ""
     for name, value in error.trailing_metadata() or ():
         if name == "grpc-status-details-bin":
@@ -55,8 +55,8 @@ def refusal(error: Any) -> tuple[str, str, str]:
 
 
 class Calls:
-    def __init__(self, folder: str, address: str, options: dict[str, str]):
-        sys.path.insert(0, folder)
+    def __init__(self, directory: str, address: str, options: dict[str, str]):
+        sys.path.insert(0, directory)
         import fastcore_tasks_v1_pb2 as messages
         import fastcore_tasks_v1_pb2_grpc as stubs
 
@@ -72,9 +72,9 @@ class Calls:
         self.streams: dict[int, Any] = {}
         self.mutex = threading.Lock()
 
-    def tell(self, number: int, what: str, value: Any) -> None:
+    def send(self, number: int, kind: str, value: Any) -> None:
         with self.mutex:
-            pickle.dump((number, what, value), sys.stdout.buffer)
+            pickle.dump((number, kind, value), sys.stdout.buffer)
             sys.stdout.buffer.flush()
 
     def call(self, number: int, name: str, request: dict[str, Any], waits: bool) -> None:
@@ -82,21 +82,21 @@ class Calls:
         message = getattr(self.messages, f"{method}Request")(**request)
         call = getattr(self.services[service], method)
         try:
-            answer = call(message, timeout=SECONDS, metadata=self.metadata, wait_for_ready=waits)
+            response = call(message, timeout=SECONDS, metadata=self.metadata, wait_for_ready=waits)
         except grpc.RpcError as error:
-            self.tell(number, "refused", refusal(error))
+            self.send(number, "error", error_details(error))
         else:
-            self.tell(number, "answer", members(answer))
+            self.send(number, "response", to_dict(response))
 
     def health(self, number: int) -> None:
         stub = health_pb2_grpc.HealthStub(self.channel)
-        answer = stub.Check(health_pb2.HealthCheckRequest(service="fastcore.tasks.v1.Queue"), timeout=SECONDS)
-        self.tell(number, "answer", health_pb2.HealthCheckResponse.ServingStatus.Name(answer.status))
+        response = stub.Check(health_pb2.HealthCheckRequest(service="fastcore.tasks.v1.Queue"), timeout=SECONDS)
+        self.send(number, "response", health_pb2.HealthCheckResponse.ServingStatus.Name(response.status))
 
     def reflection(self, number: int) -> None:
         database = ProtoReflectionDescriptorDatabase(self.channel)
         file = database.FindFileContainingSymbol("fastcore.tasks.v1.Queue")
-        self.tell(number, "answer", (sorted(database.get_services()), [kind.name for kind in file.service]))
+        self.send(number, "response", (sorted(database.get_services()), [kind.name for kind in file.service]))
 
     def work(self, number: int) -> None:
         call = self.streams[number] = self.services["Queue"].Work(
@@ -104,16 +104,16 @@ class Calls:
         )
         try:
             for message in call:
-                self.tell(number, "message", members(message))
+                self.send(number, "message", to_dict(message))
         except grpc.RpcError as error:
-            self.tell(number, "refused", refusal(error))
+            self.send(number, "error", error_details(error))
         else:
-            self.tell(number, "answer", call.code().name)
+            self.send(number, "response", call.code().name)
 
 
 def main() -> None:
-    folder, address, *options = sys.argv[1:]
-    calls = Calls(folder, address, dict(option.split("=", 1) for option in options))
+    directory, address, *options = sys.argv[1:]
+    calls = Calls(directory, address, dict(option.split("=", 1) for option in options))
     with ThreadPoolExecutor(64) as pool, contextlib.ExitStack() as streams, contextlib.suppress(EOFError):
         streams.callback(lambda: [stream.cancel() for stream in calls.streams.values()])
         while True:
@@ -125,8 +125,8 @@ def main() -> None:
                 case number, "work":
                     calls.sent[number] = queue.Queue()
                     pool.submit(calls.work, number)
-                case number, what, *arguments:
-                    pool.submit(getattr(calls, what), number, *arguments)
+                case number, kind, *arguments:
+                    pool.submit(getattr(calls, kind), number, *arguments)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A broker that serves nobody: `scheduler.py DSN LEASE_MS`. Says "leads" whenever it has begun to lead."""
+"""A broker without listeners: `scheduler.py DSN LEASE_MS`. Prints "leads" each time it becomes the leader."""
 
 import sys
 import time

@@ -1,6 +1,6 @@
-"""The broker without sockets, on a disk in memory and by a clock that somebody turns, among clients whose connections break.
+"""Deterministic simulation of a broker with a simulated disk, clock and unreliable network.
 
-Everything between socket and disk is what runs in production. All chances come from one seed, so that a run can be repeated.
+All code between the socket and the disk is production code. One seed determines the whole run.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import Filter, StoreRules
 from tests.support.models.tasks_clients import Client, Producer, Worker, pausing
-from tests.support.models.tasks_history import Recorder, Verdict, check, read
+from tests.support.models.tasks_history import CheckResult, Recorder, check, read
 
 NOW = 1_800_000_000_000
 RULES = StoreRules(crashes_max=1_000_000, worker_timeout=60_000)
@@ -33,38 +33,40 @@ FAULTS: dict[str, dict[str, Any]] = {
     "failing writes": {"write_fail": 0.01},
     "failing syncs": {"sync_fail": 0.02},
 }
-LIVES = 4
-EVERY = 30  # seconds, of a schedule
+RESTARTS = 4
+EVERY = 30  # Interval of the schedule, in seconds.
 STEPS = 600
-RESERVED = 1800 * 1000  # milliseconds that a job is leased for
+RESERVED = 1800 * 1000  # Lease duration in milliseconds.
 
 
-class Line:
-    """A connection as the broker has it (`fastcore.reactor.Connection`). What is sent is on its way until `carry` is called: the
-    broker may get it, and hear that the client has gone, long after that."""
+class SimulatedConnection:
+    """The broker's side of a simulated connection, in place of `fastcore.reactor.Connection`.
+
+    Data and disconnects stay in flight until `deliver_one` is called, so they can be delayed arbitrarily.
+    """
 
     def __init__(self, server: TaskServer):
         self.up: deque[bytes] = deque()
         self.down: deque[bytes] = deque()
         self.closed = False
-        self.end = End(self)
+        self.end = ClientStream(self)
         self.peer = ClientConnection(server)
         server.clients.add(self.peer)
         self.peer.connection_made(self)  # type: ignore[arg-type]
 
     @property
-    def moves(self) -> bool:
-        """Something is on its way."""
+    def has_pending(self) -> bool:
+        """Whether data or a disconnect is in flight."""
         return bool(self.up or self.down) or self.closed != self.end.closed
 
-    def carry(self, dice: Random) -> None:
-        """One thing arrives."""
-        if self.up and (not self.down or dice.random() < 0.5):
+    def deliver_one(self, rng: Random) -> None:
+        """Deliver one pending chunk or disconnect."""
+        if self.up and (not self.down or rng.random() < 0.5):
             data = self.up.popleft()
             if not self.closed:
                 self.peer.data_received(data)
         elif self.down:
-            self.end.come(self.down.popleft())
+            self.end.feed(self.down.popleft())
         elif self.end.closed:
             self.close()
         else:
@@ -86,82 +88,82 @@ class Line:
     def set_deadline(self, seconds: float | None) -> None: ...
 
 
-class End:
-    """The same connection as its client has it (`models.tasks_clients.Stream`)."""
+class ClientStream:
+    """The client's side of a simulated connection. Implements `tasks_clients.Stream`."""
 
-    def __init__(self, line: Line):
+    def __init__(self, connection: SimulatedConnection):
         self.closed = False
-        self._line, self._heard, self._news = line, b"", gevent.event.Event()
+        self._connection, self._buffer, self._readable = connection, b"", gevent.event.Event()
 
-    def come(self, data: bytes) -> None:
-        self._heard += data
-        self._news.set()
+    def feed(self, data: bytes) -> None:
+        self._buffer += data
+        self._readable.set()
 
     def send(self, data: bytes) -> None:
-        self._line.up.append(data)
+        self._connection.up.append(data)
 
     def readline(self) -> bytes:
-        return self._take(lambda: self._heard.find(b"\n") + 1)
+        return self._take(lambda: self._buffer.find(b"\n") + 1)
 
     def read(self, n: int) -> bytes:
-        return self._take(lambda: n if len(self._heard) >= n else 0)
+        return self._take(lambda: n if len(self._buffer) >= n else 0)
 
     def _take(self, size: Callable[[], int]) -> bytes:
         while not self.closed:
             if n := size():
-                taken, self._heard = self._heard[:n], self._heard[n:]
+                taken, self._buffer = self._buffer[:n], self._buffer[n:]
                 return taken
-            self._news.clear()
-            self._news.wait()
+            self._readable.clear()
+            self._readable.wait()
         return b""
 
     def close(self) -> None:
         self.closed = True
-        self._news.set()
+        self._readable.set()
 
 
-class Store(EmbeddedStore):
-    """While it syncs, and before the answers leave, others go on."""
+class YieldingStore(EmbeddedStore):
+    """A store that yields to other greenlets around each sync, before replies are sent."""
 
     def sync(self) -> None:
         gevent.sleep(0)
         super().sync()
         gevent.sleep(0)
 
-    def work(self) -> None:
-        """What a thread does elsewhere: it makes room in the log, writes tables."""
+    def background_step(self) -> None:
+        """Run one step of the storage engine's background work, such as a flush."""
         with contextlib.suppress(StoreError):
             self._db.store.step()
 
 
 class Simulation:
     def __init__(self, seed: int, fault: str):
-        self.dice = Random(f"{seed} {fault}")
+        self.rng = Random(f"{seed} {fault}")
         self.fault = FAULTS[fault]
         self.disk = SimDisk(seed)
         self.now = NOW
         self.history: list[bytes] = []
         self.counts: Counter[str] = Counter()
-        """Of what was done to it."""
-        self._lines: list[Line] = []
-        self._moment = 0
+        """The numbers of steps and injected faults, by kind."""
+        self._connections: list[SimulatedConnection] = []
+        self._last_timestamp = 0
         self._clients: list[tuple[Client, Any]] = []
-        """With their greenlets."""
-        self._up, self._later = gevent.event.Event(), gevent.event.Event()
-        """The broker can be reached; time has passed, of which each step has its own."""
+        """Each client and its greenlet."""
+        self._up, self._time_advanced = gevent.event.Event(), gevent.event.Event()
+        """`_up` is set while the broker is reachable. `_time_advanced` is set and replaced whenever the clock moves."""
 
-    def run(self) -> Verdict:
+    def run(self) -> CheckResult:
         self._start()
         self.store.set_schedule(
             Schedule("tick", Raw(b'{"jobtype":"t","args":[],"queue":"q0"}'), every=EVERY, missed=1000), self.now
         )
         self.store.sync()
         for _ in range(3):
-            self._join(Producer, alike=3)
+            self._add_client(Producer, unique_keys=3)
         for number in range(4):
-            self._hire(number)
-        for _ in range(LIVES):
-            self.disk.faults(self.dice.randrange(1 << 30), **self.fault, crash_at=self.dice.randrange(50, 1500))
+            self._add_worker(number)
+        for _ in range(RESTARTS):
+            self.disk.faults(self.rng.randrange(1 << 30), **self.fault, crash_at=self.rng.randrange(50, 1500))
             for _ in range(STEPS):
                 self._step()
                 if self.server.executor.failed:
@@ -170,7 +172,7 @@ class Simulation:
             self._start()
         self._end_schedule()
         self._drain()
-        self._look_at_results()
+        self._record_results()
         self._stop()
         return check(read(self.history))
 
@@ -178,110 +180,112 @@ class Simulation:
 
     def _start(self) -> None:
         self.disk.faults()
-        self.store = Store(self.disk, RULES, self.now, rng=self.dice.random, segment_bytes=1 << 20)
+        self.store = YieldingStore(self.disk, RULES, self.now, rng=self.rng.random, segment_bytes=1 << 20)
         self.server = TaskServer(self.store, clock=lambda: self.now)
         self.server.start(None, [])  # type: ignore[arg-type]
         self._up.set()
 
     def _stop(self) -> None:
         self._up.clear()
-        if self.server.executor.failed or self.dice.random() < 0.7:
+        if self.server.executor.failed or self.rng.random() < 0.7:
             self.counts["killed"] += 1
             self.disk.crash()
-            for line in self._lines:
-                line.closed = True
-                line.up.clear()
+            for connection in self._connections:
+                connection.closed = True
+                connection.up.clear()
             self.server.executor.stop()
         else:
             self.counts["stopped"] += 1
             self.server.stop()
             try:
                 self.store.close()
-            except StoreError:  # a fault may come as late as that
+            except StoreError:  # A disk fault can also occur during close.
                 self.disk.crash()
 
     # --- clients ---
 
     def _clock(self) -> int:
-        """For histories: nanoseconds, each once."""
-        self._moment = max(self._moment + 1, self.now * 1_000_000)
-        return self._moment
+        """Return a strictly increasing history timestamp in nanoseconds."""
+        self._last_timestamp = max(self._last_timestamp + 1, self.now * 1_000_000)
+        return self._last_timestamp
 
-    def _connect(self) -> End:
+    def _connect(self) -> ClientStream:
         self._up.wait()
-        self._lines.append(Line(self.server))
-        return self._lines[-1].end
+        self._connections.append(SimulatedConnection(self.server))
+        return self._connections[-1].end
 
-    def _join(self, kind: Callable[..., Client], **options: Any) -> None:
+    def _add_client(self, kind: Callable[..., Client], **options: Any) -> None:
         name = f"c{len(self._clients)}"
         recorder = Recorder(self.history.append, self._clock, name)
-        pause = pausing(self.dice, 0.02, [1, 70, 300], self._sleep)
-        client = kind(name, self._connect, recorder, Random(self.dice.random()), pause, **options)
+        pause = pausing(self.rng, 0.02, [1, 70, 300], self._sleep)
+        client = kind(name, self._connect, recorder, Random(self.rng.random()), pause, **options)
         self._clients.append((client, gevent.spawn(client.run)))
 
-    def _hire(self, number: int) -> None:
-        self._join(Worker, plain=number % 2 == 0)
+    def _add_worker(self, number: int) -> None:
+        self._add_client(Worker, plain=number % 2 == 0)
 
     def _sleep(self, seconds: float) -> None:
         until = self.now + seconds * 1000
         while self.now < until:
-            self._later.wait()
+            self._time_advanced.wait()
 
-    # --- what happens ---
+    # --- simulation steps ---
 
     def _step(self) -> None:
         self.counts["steps"] += 1
-        self._lines = [line for line in self._lines if line.moves or not line.closed]
-        moving = [line for line in self._lines if line.moves]
-        chance = self.dice.random()
-        if moving and chance < 0.85:
-            self.dice.choice(moving).carry(self.dice)
-        elif chance < 0.995 or not self._lines:
-            self._pass(self.dice.choice([1, 5, 50, 300, 300, 3000]))
-        elif chance < 0.998:
+        self._connections = [
+            connection for connection in self._connections if connection.has_pending or not connection.closed
+        ]
+        pending = [connection for connection in self._connections if connection.has_pending]
+        roll = self.rng.random()
+        if pending and roll < 0.85:
+            self.rng.choice(pending).deliver_one(self.rng)
+        elif roll < 0.995 or not self._connections:
+            self._advance(self.rng.choice([1, 5, 50, 300, 300, 3000]))
+        elif roll < 0.998:
             self.counts["cut"] += 1
-            self.dice.choice(self._lines).end.close()
+            self.rng.choice(self._connections).end.close()
         else:
             self._kill_worker()
-        for _ in range(self.dice.randrange(1, 6)):  # greenlets get on, perhaps not as far as they could
+        for _ in range(self.rng.randrange(1, 6)):  # Yield a random number of times to vary the interleaving.
             gevent.sleep(0)
         if self.counts["steps"] % 20 == 0:
-            self.store.work()
+            self.store.background_step()
 
-    def _pass(self, ms: int) -> None:
+    def _advance(self, ms: int) -> None:
         self.now += ms
-        later, self._later = self._later, gevent.event.Event()
-        later.set()
+        event, self._time_advanced = self._time_advanced, gevent.event.Event()
+        event.set()
         self.server.executor.wake()
 
     def _kill_worker(self) -> None:
-        number, (worker, greenlet) = self.dice.choice(
-            [(number, place) for number, place in enumerate(self._clients) if isinstance(place[0], Worker)]
+        number, (worker, greenlet) = self.rng.choice(
+            [(number, entry) for number, entry in enumerate(self._clients) if isinstance(entry[0], Worker)]
         )
         if not greenlet.dead:
             self.counts["workers killed"] += 1
             greenlet.kill()
             worker.close()
-            self._hire(number)
+            self._add_worker(number)
 
-    # --- the end ---
+    # --- draining and checking ---
 
     def _end_schedule(self) -> None:
-        """What it has pushed is judged like jobs of producers."""
+        """Remove the schedule and record its ticks as pushes, so that the checker verifies them."""
         [schedule] = self.store.schedules()
         self.store.remove_schedule(schedule.name)
         recorder = Recorder(self.history.append, self._clock, "schedule")
         for tick in range(NOW + EVERY * 1000, schedule.last + 1, EVERY * 1000):
             at = tick * 1_000_000
-            recorder.sent("push", f"cron-tick-{tick // 1000}", at, heard=at, answer="OK")
+            recorder.sent("push", f"cron-tick-{tick // 1000}", at, replied_at=at, reply="OK")
 
     def _drain(self) -> None:
-        """What is left is done, before the leases of jobs that nobody has heard of are over."""
+        """Run until all jobs are done. This must not depend on the expiry of leases whose replies were lost."""
         until = self.now + RESERVED
         for client, _ in self._clients:
             client.stopping = client.stopping or isinstance(client, Producer)
         for step in itertools.count():
-            assert self.now < until, f"never done: {self.store.counts(self.now)}"
+            assert self.now < until, f"the queues did not drain: {self.store.counts(self.now)}"
             self._step()
             if step % 100 == 0:
                 for job in self.store.jobs("dead", Filter(), self.now).jobs:
@@ -295,10 +299,10 @@ class Simulation:
             client.stopping = True
             greenlet.kill()
 
-    def _look_at_results(self) -> None:
+    def _record_results(self) -> None:
         recorder = Recorder(self.history.append, self._clock, "end")
         for client, _ in self._clients:
             for jid in client.tracked if isinstance(client, Producer) else ():
                 step = recorder.sent("track", jid)
-                told = self.store.track(jid, self.now)
-                recorder.heard(step, told.state, result=told.result)
+                status = self.store.track(jid, self.now)
+                recorder.replied(step, status.state, result=status.result)

@@ -1,4 +1,4 @@
-"""What tests of the worker share. A file of tests makes fixtures of the first three."""
+"""Helpers for worker tests. Test modules wrap the generator functions with `pytest.fixture`."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -13,24 +13,24 @@ from tests.support.tasks.worker_process import WorkerProcess
 from tests.support.waiting import eventually
 
 Start = Callable[..., WorkerProcess]
-ONE = ["--concurrency", "1"]
+SINGLE_PROCESS = ["--concurrency", "1"]
 
 
-def a_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    made = BrokerProcess(tmp_path_factory.mktemp("worker") / "data")
-    yield made
-    made.stop()
+def run_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
+    process = BrokerProcess(tmp_path_factory.mktemp("worker") / "data")
+    yield process
+    process.stop()
 
 
-def enqueues(broker: BrokerProcess) -> Iterator[None]:
-    """Jobs of worker_jobs go to this broker, which has none at first."""
+def use_broker(broker: BrokerProcess) -> Iterator[None]:
+    """Flush the broker and point the App of worker_jobs at it."""
     with Client(f"tcp://127.0.0.1:{broker.port}") as client, jobs.app.using(client):
         client.call("FLUSH")
         yield
 
 
-def starts_workers(broker: BrokerProcess, tmp_path: Path) -> Iterator[Start]:
-    """Starts workers. After the test nobody waits for their jobs."""
+def worker_factory(broker: BrokerProcess, tmp_path: Path) -> Iterator[Start]:
+    """Yield a function that starts workers. Teardown stops them without waiting for their jobs."""
     started: list[WorkerProcess] = []
 
     def make(*flags: str, port: int = broker.port, **options: Any) -> WorkerProcess:
@@ -42,16 +42,16 @@ def starts_workers(broker: BrokerProcess, tmp_path: Path) -> Iterator[Start]:
         worker.end()
 
 
-def done(broker: BrokerProcess) -> None:
-    """Waits until the broker has no job."""
+def wait_until_empty(broker: BrokerProcess) -> None:
+    """Wait until the broker has no jobs."""
     eventually(lambda: not broker.counts(), "no jobs")
 
 
-def failure(broker: BrokerProcess, jid: str, state: str) -> dict[str, Any]:
-    """Of a job that is among the `retries` or the `dead`, or will be."""
+def wait_for_failure(broker: BrokerProcess, jid: str, state: str) -> dict[str, Any]:
+    """Wait until a job is in `state`, and return its failure and crash count."""
 
     def found() -> Any:
         return [job for job in broker.get(f"/jobs?state={state}") if job["jid"] == jid]
 
-    job = eventually(found, f"{jid} among the {state}")[0]
+    job = eventually(found, f"job {jid} to reach the state {state}")[0]
     return {"crashes": job["crashes"], **job["failure"]}

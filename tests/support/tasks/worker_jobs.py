@@ -1,5 +1,4 @@
-"""The program whose jobs the worker's tests run. What a task does is a line in the file RAN: its name, its arguments, its
-process."""
+"""Tasks for worker tests. They append their events and process id to the file named by $RAN."""
 
 import asyncio
 import contextlib
@@ -18,7 +17,7 @@ RAN = Path(os.environ.get("RAN", "ran"))
 
 
 def note(*words: object) -> None:
-    with RAN.open("a") as out:  # a line is one write
+    with RAN.open("a") as out:  # One write per line keeps concurrent appends intact.
         out.write(" ".join(map(str, [*words, os.getpid()])) + "\n")
 
 
@@ -51,7 +50,7 @@ def large(size: int) -> str:
 
 @app.task
 def until(file: str) -> None:
-    """Runs until the file is there."""
+    """Run until `file` exists."""
     note("begins", file)
     while not Path(file).exists():
         time.sleep(0.01)
@@ -59,15 +58,15 @@ def until(file: str) -> None:
 
 
 @app.task
-def hold_interpreter(seconds: int) -> None:
-    """In C, and nothing else of this process runs meanwhile."""
+def hold_gil(seconds: int) -> None:
+    """Sleep without releasing the GIL."""
     note("holds")
     ctypes.PyDLL(None).sleep(seconds)
     note("held")
 
 
 @app.task
-def hold_interpreter_until_opened(fifo: str) -> None:
+def hold_gil_until_opened(fifo: str) -> None:
     """Hold the GIL until another process opens `fifo` for writing."""
     note("holds")
     os.close(ctypes.PyDLL(None).open(fifo.encode(), os.O_RDONLY))
@@ -76,27 +75,27 @@ def hold_interpreter_until_opened(fifo: str) -> None:
 
 @app.task
 def crash() -> None:
-    print("the last words", file=sys.stderr, flush=True)
+    print("about to crash", file=sys.stderr, flush=True)
     ctypes.string_at(0)
 
 
 @app.task(retry=-1)
-def leave() -> None:
-    sys.exit("a task has left")
+def call_exit() -> None:
+    sys.exit("the task called sys.exit")
 
 
 @app.task(timeout=0.5, retry=-1)
-def obedient() -> None:
+def honour_timeout() -> None:
     note("waits")
     try:
         while True:
-            time.sleep(0.05)  # in pieces, for the sake of threads
+            time.sleep(0.05)  # A thread can only be interrupted between sleeps.
     finally:
         note("cleans up")
 
 
 @app.task(timeout=0.5, retry=-1)
-async def obedient_async() -> None:
+async def honour_timeout_async() -> None:
     note("waits")
     try:
         await asyncio.sleep(60)
@@ -106,28 +105,28 @@ async def obedient_async() -> None:
 
 @app.task(timeout=0.5, retry=-1)
 def search() -> None:
-    """For longer than the universe is old, and nothing else of this process runs meanwhile."""
+    """Hold the GIL in a regular expression with catastrophic backtracking."""
     note("searches")
     re.fullmatch("(a|a)*b", "a" * 100)
 
 
 @app.task(timeout=0.5, retry=-1)
-def stubborn() -> None:
-    note("insists")
+def ignore_timeout() -> None:
+    note("ignores timeout")
     while True:
         with contextlib.suppress(Exception):
             time.sleep(60)
 
 
 @app.task
-def eat(megabytes: int) -> None:
-    """And does not give it back."""
-    note("eats")
+def allocate(megabytes: int) -> None:
+    """Allocate memory and never free it."""
+    note("allocates")
     kept.append(b"x" * (megabytes << 20))
 
 
 @app.task
-def eat_and_stay(megabytes: int) -> None:
+def allocate_and_sleep(megabytes: int) -> None:
     kept.append(b"x" * (megabytes << 20))
     time.sleep(60)
 
@@ -145,7 +144,7 @@ def until_cancelled() -> None:
 
 @app.task
 def signals() -> None:
-    """What a program that a task starts does with SIGTERM."""
+    """Record whether a subprocess has the default SIGTERM handler."""
     code = "import signal; print(signal.getsignal(signal.SIGTERM) is signal.SIG_DFL)"
     note("default", subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stdout.strip())
 

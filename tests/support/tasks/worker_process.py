@@ -1,4 +1,4 @@
-"""`fastcore worker` as its users run it."""
+"""A `fastcore worker` subprocess for tests."""
 
 import os
 import signal
@@ -15,7 +15,7 @@ APP = "tests.support.tasks.worker_jobs:app"
 
 
 class WorkerProcess:
-    """Of worker_jobs:app, whose tasks write to the file `ran`. before: code, for what takes too long by itself."""
+    """Runs a worker whose tasks write to the file `ran`. `before` is Python code to run first, to patch the worker."""
 
     def __init__(self, port: int, ran: Path, *flags: str, app: str = APP, before: str = "pass"):
         self.ran = ran
@@ -60,42 +60,44 @@ class WorkerProcess:
         return children(self.process.pid)
 
     def lines(self) -> list[str]:
-        """What tasks wrote, without their processes."""
+        """Return the lines that tasks have written, without their process ids."""
         return [line.rpartition(" ")[0] for line in self._ran()]
 
     def processes(self) -> list[int]:
-        """Who ran each."""
+        """Return the id of the process that wrote each line."""
         return [int(line.rpartition(" ")[2]) for line in self._ran()]
 
     def _ran(self) -> list[str]:
         return self.ran.read_text().splitlines() if self.ran.exists() else []
 
-    def has(self, line: str) -> None:
-        """Waits until a task has written it."""
+    def wait_for_line(self, line: str) -> None:
+        """Wait until a task has written `line`."""
         self._await(lambda: line in self.lines(), line)
 
-    def says(self, words: str) -> None:
-        """Waits until its log has them."""
-        self._await(lambda: words in self.text, words)
+    def wait_for_log(self, text: str) -> None:
+        """Wait until the worker's log contains `text`."""
+        self._await(lambda: text in self.text, text)
 
     def _await(self, check: Callable[[], bool], what: str) -> None:
         try:
             eventually(lambda: check() or self.process.poll() is not None)
             assert check()
         except AssertionError:
-            raise AssertionError(f"{what!r} never came; {self.lines()}; its log:\n{self.text}") from None
+            raise AssertionError(
+                f"{what!r} did not appear; task output: {self.lines()}; worker log:\n{self.text}"
+            ) from None
 
     def stop(self, number: int = signal.SIGTERM) -> int:
-        """Returns its exit status."""
+        """Send a signal and return the exit status."""
         if self.process.poll() is None:
             self.process.send_signal(number)
         return self.wait()
 
     def end(self) -> None:
-        """At once, without a word about its status."""
+        """Stop the worker without a grace period, and ignore its exit status."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
-            self.says("SIGTERM: ")
+            self.wait_for_log("SIGTERM: ")
             self.stop()
 
     def wait(self) -> int:
@@ -108,8 +110,8 @@ class WorkerProcess:
             self._reader.join(SECONDS)
 
 
-def ended(pid: int) -> bool:
-    """Whether there is no such process any more."""
+def has_exited(pid: int) -> bool:
+    """Return whether the process has exited."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
     except (FileNotFoundError, ProcessLookupError):

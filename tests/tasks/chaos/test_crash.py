@@ -1,6 +1,6 @@
-"""Nothing acknowledged is lost, nothing unknown appears: real brokers and workers, and every fault there is.
+"""Real brokers and workers under injected faults neither lose acknowledged jobs nor run unknown ones.
 
-In the suite each fault comes once; with FASTCORE_SOAK_RUNS=150 three of them, by chance, in each run (docs/tasks/proofs.md).
+By default each fault occurs once. FASTCORE_SOAK_RUNS=150 adds runs with three random faults (docs/tasks/proofs.md).
 """
 
 from collections.abc import Iterator
@@ -11,33 +11,36 @@ from random import Random
 import pytest
 
 from tests.support.endurance import repeatable, seeds
-from tests.support.models.tasks_history import Verdict
+from tests.support.models.tasks_history import CheckResult
 from tests.support.namespaces import require_namespaces
 from tests.support.tasks.chaos import FAULTS, run
 
 SECONDS = 400.0
-AT_ONCE = 2
-"""Runs that go on at the same time: they wait for most of it."""
+CONCURRENT_RUNS = 2
+"""Runs overlap because they spend most of their time waiting."""
 
-Run = tuple[Path, "Future[Verdict]"]
+Run = tuple[Path, "Future[CheckResult]"]
 
 
 def faults_of(seed: int, store: str) -> list[str]:
-    """The first runs have all of them, four each."""
+    """Return the faults for a seed. The first seeds cover all faults, four per run."""
     return FAULTS[store][seed * 4 : seed * 4 + 4] or Random(seed).sample(FAULTS[store], 3)
 
 
 @pytest.fixture(scope="module")
 def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Run]]:
-    """Those of the tests that were chosen, by the names of these."""
+    """Start a run for each selected test, and yield the runs by test name."""
     require_namespaces()
-    with ThreadPoolExecutor(AT_ONCE) as pool:
+    with ThreadPoolExecutor(CONCURRENT_RUNS) as pool:
         started: dict[str, Run] = {}
         for item in request.session.items:
             if item.path == request.path:
                 store, seed = item.callspec.params["store"], item.callspec.params["seed"]  # type: ignore[attr-defined]
-                folder = tmp_path_factory.mktemp(f"{store}{seed}-")
-                started[item.name] = folder, pool.submit(run, folder, seed, store, faults_of(seed, store), SECONDS)
+                directory = tmp_path_factory.mktemp(f"{store}{seed}-")
+                started[item.name] = (
+                    directory,
+                    pool.submit(run, directory, seed, store, faults_of(seed, store), SECONDS),
+                )
         yield started
         pool.shutdown(cancel_futures=True)
 
@@ -45,12 +48,12 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 @pytest.mark.timeout(2 * SECONDS)
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.parametrize("store", FAULTS)
-def test_nothing_acknowledged_is_lost(
+def test_acknowledged_jobs_survive_process_disk_and_network_faults(
     store: str, seed: int, runs: dict[str, Run], request: pytest.FixtureRequest
 ) -> None:
-    folder, result = runs[request.node.name]
-    with repeatable(seed, folder / "histories"):
-        verdict = result.result()
-        assert verdict.problems == []
-        assert verdict.acknowledged > 50
-    print(f"{store}, seed {seed}: {', '.join(faults_of(seed, store))}: {verdict}")
+    directory, result = runs[request.node.name]
+    with repeatable(seed, directory / "histories"):
+        summary = result.result()
+        assert summary.problems == []
+        assert summary.acknowledged > 50
+    print(f"{store}, seed {seed}: {', '.join(faults_of(seed, store))}: {summary}")

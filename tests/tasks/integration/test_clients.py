@@ -1,4 +1,4 @@
-"""Clients of Faktory's protocol that we did not write, unmodified: push, work, fail, retry, schedule, batches."""
+"""Compatibility with unmodified third-party Faktory clients for Python and JavaScript."""
 
 import json
 import os
@@ -25,10 +25,10 @@ PROGRAM = ROOT / "tests/support/tasks/faktory_workers.py"
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    made = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs", f"password: {PASSWORD}\n")
-    made.token = PASSWORD
-    yield made
-    made.stop()
+    process = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs", f"password: {PASSWORD}\n")
+    process.token = PASSWORD
+    yield process
+    process.stop()
 
 
 @pytest.fixture
@@ -41,34 +41,34 @@ def worker(request: pytest.FixtureRequest, broker: BrokerProcess, url: str) -> I
     command, environment = [sys.executable, str(PROGRAM), request.param, url], dict(os.environ)
     if request.param == "faktory-worker":
         command, environment = node.command("faktory_worker.js", "work", url), node.environment()
-    made = subprocess.Popen(command, env={**environment, "PYTHONWARNINGS": "ignore"}, start_new_session=True)
-    yield made
-    if made.poll() is None:
-        os.killpg(made.pid, signal.SIGKILL)
-    made.wait(SECONDS)
+    process = subprocess.Popen(command, env={**environment, "PYTHONWARNINGS": "ignore"}, start_new_session=True)
+    yield process
+    if process.poll() is None:
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait(SECONDS)
     eventually(lambda: not broker.get("/workers"))
 
 
-def push_with_faktory(url: str, name: str, *args: Any, **more: Any) -> None:
+def push_with_faktory(url: str, name: str, *args: Any, **options: Any) -> None:
     with faktory.connection(faktory=url) as connection:
-        assert connection.queue(name, args=args, **more)
+        assert connection.queue(name, args=args, **options)
 
 
-def push_with_pyfaktory(url: str, name: str, *args: Any, **more: Any) -> None:
+def push_with_pyfaktory(url: str, name: str, *args: Any, **options: Any) -> None:
     with Client(faktory_url=url, role="producer") as client:
-        assert Producer(client=client).push(Job(jobtype=name, args=args, **more))
+        assert Producer(client=client).push(Job(jobtype=name, args=args, **options))
 
 
-def run_node(*words: str) -> str:
+def run_node(*args: str) -> str:
     ran = subprocess.run(
-        node.command("faktory_worker.js", *words), env=node.environment(), capture_output=True, text=True
+        node.command("faktory_worker.js", *args), env=node.environment(), capture_output=True, text=True
     )
     assert ran.returncode == 0 and not ran.stderr, ran.stderr
     return ran.stdout
 
 
-def push_with_node(url: str, name: str, *args: Any, **more: Any) -> None:
-    run_node("push", url, name, json.dumps(args), json.dumps(more))
+def push_with_node(url: str, name: str, *args: Any, **options: Any) -> None:
+    run_node("push", url, name, json.dumps(args), json.dumps(options))
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def push_with_node(url: str, name: str, *args: Any, **more: Any) -> None:
     [("faktory", push_with_node), ("pyfaktory", push_with_faktory), ("faktory-worker", push_with_pyfaktory)],
     indirect=["worker"],
 )
-def test_work(
+def test_faktory_worker_runs_job_from_another_client_library(
     broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path, push: Callable[..., None]
 ) -> None:
     out = tmp_path / "out"
@@ -84,11 +84,13 @@ def test_work(
     push(url, "add", str(out), 5, 4)
     eventually(lambda: out.read_text().splitlines() == ["add 9"])
     eventually(lambda: not broker.counts())
-    [told] = broker.get("/workers")
-    assert told["pid"] and told["state"] == "running"
+    [info] = broker.get("/workers")
+    assert info["pid"] and info["state"] == "running"
 
 
-def test_fail_and_retry(broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path) -> None:
+def test_faktory_worker_receives_failed_job_again(
+    broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path
+) -> None:
     out = tmp_path / "out"
     out.touch()
     push_with_pyfaktory(
@@ -101,7 +103,7 @@ def test_fail_and_retry(broker: BrokerProcess, url: str, worker: "subprocess.Pop
 @pytest.mark.parametrize(
     ("worker", "push"), [("faktory-worker", push_with_faktory), ("pyfaktory", push_with_node)], indirect=["worker"]
 )
-def test_schedule(
+def test_scheduled_job_does_not_run_early(
     broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path, push: Callable[..., None]
 ) -> None:
     out = tmp_path / "out"
@@ -109,11 +111,11 @@ def test_schedule(
     at = datetime.now(UTC) + timedelta(seconds=1)
     push(url, "add", str(out), 1, 1, queue="slow", at=at.isoformat())
     eventually(lambda: out.read_text() == "add 2\n")
-    assert out.stat().st_mtime > at.timestamp() - 0.1  # files have a coarser clock
+    assert out.stat().st_mtime > at.timestamp() - 0.1  # File timestamps use a coarser clock.
     eventually(lambda: not broker.counts())
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # its clients leave sockets open
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # pyfaktory leaks sockets.
 def test_a_wrong_password_is_refused(broker: BrokerProcess) -> None:
     with (
         pytest.raises(Exception, match="wrong password"),
@@ -122,7 +124,7 @@ def test_a_wrong_password_is_refused(broker: BrokerProcess) -> None:
         pass
 
 
-def test_bulk_and_mutate(broker: BrokerProcess, url: str) -> None:
+def test_pyfaktory_can_push_in_bulk_and_discard_with_mutate(broker: BrokerProcess, url: str) -> None:
     with Client(faktory_url=url, role="producer") as client:
         jobs = [
             Job(jobtype="later", args=(n,), at=(datetime.now(UTC) + timedelta(hours=1)).isoformat()) for n in range(50)
@@ -137,14 +139,15 @@ def test_bulk_and_mutate(broker: BrokerProcess, url: str) -> None:
     assert broker.counts() == {}
 
 
-def test_bulk_and_mutate_in_javascript(broker: BrokerProcess, url: str) -> None:
+def test_javascript_client_can_push_in_bulk_and_discard_with_mutate(broker: BrokerProcess, url: str) -> None:
     assert json.loads(run_node("tidy", url)) == {"refused": {}, "scheduled": 50, "left": 0}
     assert broker.counts() == {}
 
 
 @pytest.mark.parametrize("worker", ["faktory-worker"], indirect=True)
-def test_batches(broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path) -> None:
-    """Its callbacks are pushed when all jobs have ended, and when all are done."""
+def test_batch_callbacks_run_only_after_commit(
+    broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path
+) -> None:
     out = tmp_path / "out"
     out.touch()
     complete, success = (TargetJob(jobtype="add", args=[str(out), n, 0]) for n in (100, 200))
@@ -154,13 +157,13 @@ def test_batches(broker: BrokerProcess, url: str, worker: "subprocess.Popen[byte
         def status() -> dict[str, Any]:
             return dict(json.loads(client._batch_status(bid).partition("\r\n")[2]))
 
-        made = producer.batch_new(Batch(parent_bid=None, description="three sums", complete=complete, success=success))
-        bid = made.split()[-1]
+        reply = producer.batch_new(Batch(parent_bid=None, description="three sums", complete=complete, success=success))
+        bid = reply.split()[-1]
         jobs = [Job(jobtype="add", args=[str(out), n, n], queue="slow", custom={"bid": bid}) for n in range(3)]
         assert producer.push_bulk(jobs[:2]) == {} and producer.batch_open(bid) and producer.push(jobs[2])
         eventually(lambda: status()["pending"] == 0)
         assert sorted(out.read_text().splitlines()) == ["add 0", "add 2", "add 4"] and status()["complete_st"] == ""
         assert producer.batch_commit(bid)
         eventually(lambda: sorted(out.read_text().splitlines())[1:3] == ["add 100", "add 2"])
-        told = status()
-    assert (told["total"], told["failed"], told["complete_st"], told["success_st"]) == (3, 0, "1", "1")
+        info = status()
+    assert (info["total"], info["failed"], info["complete_st"], info["success_st"]) == (3, 0, "1", "1")

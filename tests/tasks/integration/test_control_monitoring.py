@@ -17,7 +17,7 @@ class TestMonitoring(MonitoringContract):
         try:
             with broker.connect("w") as peer:
                 peer.push("a")
-                assert peer.fetch() is not None and peer.ask("ACK", {"jid": "a"}) == "OK"
+                assert peer.fetch() is not None and peer.call("ACK", {"jid": "a"}) == "OK"
                 text: str = broker.get("/metrics")
         finally:
             broker.stop()

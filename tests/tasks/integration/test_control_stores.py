@@ -1,4 +1,4 @@
-"""The control plane over a real broker, on a directory and on a database: the same answers."""
+"""The HTTP API of a real broker behaves the same with the embedded and PostgreSQL stores."""
 
 import json
 import random
@@ -15,34 +15,34 @@ from tests.support.waiting import SECONDS, eventually
 
 @pytest.fixture(scope="module", params=["embedded", "postgres"])
 def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    folder = tmp_path_factory.mktemp("tasks")
+    directory = tmp_path_factory.mktemp("tasks")
     if request.param == "embedded":
-        made = BrokerProcess(folder / "jobs")
-        yield made
-        made.stop()
+        process = BrokerProcess(directory / "jobs")
+        yield process
+        process.stop()
         return
     database = PostgresServer()
     try:
-        made = BrokerProcess(folder / "jobs", f"store: postgresql://tester@127.0.0.1:{database.port}/postgres\n")
-        yield made
-        made.stop()
+        process = BrokerProcess(directory / "jobs", f"store: postgresql://tester@127.0.0.1:{database.port}/postgres\n")
+        yield process
+        process.stop()
     finally:
         database.close()
 
 
-def test_a_day_at_the_control_plane(broker: BrokerProcess) -> None:
+def test_http_api_manages_jobs_queues_and_schedules_end_to_end(broker: BrokerProcess) -> None:
     with broker.connect("w", hostname="h") as peer:
         peer.send("FETCH", "mail")
         eventually(lambda: [worker for worker in broker.get("/workers") if "mail" in worker["queues"]])
         [jid] = broker.post("/jobs", {"jobtype": "mail", "args": ["a"], "queue": "mail", "custom": {"track": 60}})[
             "jids"
         ]
-        assert f'"jid":"{jid}"' in peer.answer().decode()
-        told = broker.get(f"/jobs/{jid}")
-        assert (told["state"], told["wid"], told["args"]) == ("leased", "w", ["a"])
-        assert told["reserve_until"] > told["started_at"] >= told["created_at"]
+        assert f'"jid":"{jid}"' in peer.read_reply().decode()
+        details = broker.get(f"/jobs/{jid}")
+        assert (details["state"], details["wid"], details["args"]) == ("leased", "w", ["a"])
+        assert details["reserve_until"] > details["started_at"] >= details["created_at"]
         assert broker.get("/jobs?state=leased")[0]["wid"] == "w"
-        assert peer.ask("FAIL", {"jid": jid, "errtype": "E", "message": "broke", "backtrace": ["line"]}) == "OK"
+        assert peer.call("FAIL", {"jid": jid, "errtype": "E", "message": "broke", "backtrace": ["line"]}) == "OK"
         assert broker.get(f"/jobs/{jid}")["failure"]["backtrace"] == ["line"]
         assert broker.post(f"/jobs/{jid}/kill", {})["state"] == "dead"
         assert [job["jid"] for job in broker.get("/jobs?state=dead&order=newest&text=broke")] == [jid]
@@ -55,14 +55,14 @@ def test_a_day_at_the_control_plane(broker: BrokerProcess) -> None:
         broker.ask("PUT", "/queues/mail/limit", {"concurrency": 2})
         assert broker.get("/queues/mail")["limit"]["concurrency"] == 2
         assert peer.fetch("mail") is not None
-        assert peer.ask("REPORT", {"done": [{"jid": jid, "result": 5}]}) == b"{}"
+        assert peer.call("REPORT", {"done": [{"jid": jid, "result": 5}]}) == b"{}"
         assert (broker.get(f"/jobs/{jid}")["state"], broker.get(f"/jobs/{jid}")["result"]) == ("success", 5)
         broker.ask("PUT", "/schedules/s", {"every": 86_400, "job": {"jobtype": "t", "args": []}})
-        made = broker.post("/schedules/s/run", {})["jid"]
-        assert broker.post(f"/jobs/{made}/cancel", {})["state"] == "cancelled"
+        scheduled_jid = broker.post("/schedules/s/run", {})["jid"]
+        assert broker.post(f"/jobs/{scheduled_jid}/cancel", {})["state"] == "cancelled"
         broker.ask("DELETE", "/schedules/s")
         assert broker.get("/schedules") == [] and broker.counts() == {}
-        eventually(lambda: sum(broker.get("/statistics")["done"]) > 0, "what was")
+        eventually(lambda: sum(broker.get("/statistics")["done"]) > 0, "the completed job in the statistics")
         assert 'fastcore_tasks_done_jobs_total{queue="mail"} 1' in broker.get("/metrics")
         assert 'fastcore_tasks_wait_seconds_count{queue="mail"} 2' in broker.get("/metrics")
         broker.post("/jobs", [{"jobtype": "t", "args": [number], "queue": "mail"} for number in range(120)])
@@ -123,9 +123,9 @@ def test_hostile_values_do_not_affect_the_store(broker: BrokerProcess) -> None:
     failures = []
     with broker.connect("w") as peer:
         for number, request in enumerate(requests):
-            verb, _, argument = request.strip().replace('"J"', f'"job{number}"').partition(" ")
+            command, _, argument = request.strip().replace('"J"', f'"job{number}"').partition(" ")
             try:
-                peer.ask(verb, argument)
+                peer.call(command, argument)
             except OSError as error:
                 if not str(error).startswith("ERR") or "internal error" in str(error):
                     failures.append((request[:40], str(error)[:100]))
@@ -142,14 +142,14 @@ def test_hostile_values_do_not_affect_the_store(broker: BrokerProcess) -> None:
                     assert error.code == 400
         for listed in broker.get("/jobs?state=ready"):
             broker.get(f"/jobs/{listed['jid']}")
-        assert json.loads(peer.ask("FETCHB", {"queues": ["hostile"], "n": 1000}))
+        assert json.loads(peer.call("FETCHB", {"queues": ["hostile"], "n": 1000}))
         assert broker.get("/workers") and broker.get("/schedules") and broker.ready()
         assert not [line for line in broker.log if "Traceback" in line or "the store" in line]
-        peer.ask("CRON", "REMOVE s")
-        peer.ask("FLUSH")
+        peer.call("CRON", "REMOVE s")
+        peer.call("FLUSH")
 
 
-def test_invalid_memory_figure_does_not_break_the_list_of_workers(broker: BrokerProcess) -> None:
+def test_invalid_rss_in_heartbeat_does_not_break_worker_list(broker: BrokerProcess) -> None:
     with broker.connect("odd") as peer:
-        assert peer.ask("BEAT", {"wid": "odd", "rss_kb": True}) == "OK"
+        assert peer.call("BEAT", {"wid": "odd", "rss_kb": True}) == "OK"
         assert "odd" in [worker["wid"] for worker in broker.get("/workers")]

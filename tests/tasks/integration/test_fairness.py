@@ -59,7 +59,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory, grpc_port: int) -> Iterator
 def authenticated(broker: BrokerProcess) -> Peer:
     peer = Peer(broker.port, greet=False)
     challenge = json.loads(peer.greeting[3:])
-    assert peer.ask("HELLO", {"v": 2, "pwdhash": password_hash(PASSWORD, challenge["s"], challenge["i"])}) == "OK"
+    assert peer.call("HELLO", {"v": 2, "pwdhash": password_hash(PASSWORD, challenge["s"], challenge["i"])}) == "OK"
     return peer
 
 
@@ -74,12 +74,12 @@ def grpc_statuses(port: int, held_method: str, credential: str) -> list[str]:
 
 def test_pipeline_does_not_delay_another_client(broker: BrokerProcess) -> None:
     with authenticated(broker) as greedy, authenticated(broker) as other:
-        before = executed(other.ask("INFO"))
+        before = executed(other.call("INFO"))
         with stopped_children(broker.process.pid):
             greedy.sock.sendall(b"INFO\r\n" * COMMANDS)
             other.send("INFO")
-        assert executed(other.answer()) - before < COMMANDS
-        counts = [executed(greedy.answer()) for _ in range(COMMANDS)]
+        assert executed(other.read_reply()) - before < COMMANDS
+        counts = [executed(greedy.read_reply()) for _ in range(COMMANDS)]
         assert counts == sorted(set(counts))
 
 
@@ -87,30 +87,30 @@ def test_wrong_passwords_do_not_delay_an_authenticated_client(broker: BrokerProc
     with contextlib.ExitStack() as held:
         other = held.enter_context(authenticated(broker))
         attackers = [held.enter_context(Peer(broker.port, greet=False)) for _ in range(50)]
-        before = executed(other.ask("INFO"))
+        before = executed(other.call("INFO"))
         with stopped_children(broker.process.pid):
             for attacker in attackers:
                 attacker.send("HELLO", {"v": 2, "pwdhash": "0" * 64})
             other.send("INFO")
-        assert executed(other.answer()) - before < len(attackers) / 2
+        assert executed(other.read_reply()) - before < len(attackers) / 2
         with pytest.raises(OSError, match="wrong password"):
-            attackers[0].answer()
+            attackers[0].read_reply()
 
 
 def test_requests_are_not_executed_while_their_replies_are_unread(broker: BrokerProcess) -> None:
     with authenticated(broker) as greedy, authenticated(broker) as other:
         jobs = [{"jid": f"j{n}", "jobtype": "t", "args": [], "queue": f"{n:0200}"} for n in range(500)]
-        assert other.ask("PUSHB", jobs) == b"{}"
-        count = before = executed(other.ask("INFO"))
+        assert other.call("PUSHB", jobs) == b"{}"
+        count = before = executed(other.call("INFO"))
         greedy.sock.sendall(b"INFO\r\n" * 300)  # Each reply has 100 KB.
-        greedy.answer()
+        greedy.read_reply()
         probes = 1
-        while (latest := executed(other.ask("INFO"))) != count + 1:
+        while (latest := executed(other.call("INFO"))) != count + 1:
             count, probes = latest, probes + 1
         assert latest - before - probes < 200
         for _ in range(299):
-            greedy.answer()
-        assert other.ask("FLUSH") == "OK"
+            greedy.read_reply()
+        assert other.call("FLUSH") == "OK"
 
 
 @pytest.mark.parametrize(

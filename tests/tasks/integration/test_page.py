@@ -1,5 +1,4 @@
-"""The pages of the task queue in a real browser: what they show, what their buttons do, and that jobs cannot do anything to
-whoever looks at them."""
+"""Browser tests of the task queue's web UI, including its resistance to script injection."""
 
 import json
 import urllib.parse
@@ -17,49 +16,49 @@ HOSTILE = "<img src=x onerror=\"window.owned='yes'\"></script><script>owned='yes
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    made = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs")
-    yield made
-    made.stop()
+    process = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs")
+    yield process
+    process.stop()
 
 
 @pytest.fixture(scope="module")
-def one_browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    made = Browser(tmp_path_factory.mktemp("browser"))
-    yield made
-    made.close()
+def shared_browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    instance = Browser(tmp_path_factory.mktemp("browser"))
+    yield instance
+    instance.close()
 
 
 @pytest.fixture
-def browser(one_browser: Browser, broker: BrokerProcess) -> Iterator[Browser]:
-    """At the pages of a broker without jobs."""
+def browser(shared_browser: Browser, broker: BrokerProcess) -> Iterator[Browser]:
+    """A browser that shows the web UI of an empty broker."""
     with broker.connect() as peer:
-        assert peer.ask("FLUSH") == "OK"
-    one_browser.open(f"http://127.0.0.1:{broker.control}/")
-    one_browser.wait_for("No queue yet")
-    one_browser.errors.clear()
-    yield one_browser
-    assert one_browser.errors == []
+        assert peer.call("FLUSH") == "OK"
+    shared_browser.open(f"http://127.0.0.1:{broker.control}/")
+    shared_browser.wait_for("No queue yet")
+    shared_browser.errors.clear()
+    yield shared_browser
+    assert shared_browser.errors == []
 
 
-def go(browser: Browser, to: str) -> None:
+def navigate(browser: Browser, to: str) -> None:
     browser.run(f"location.hash = {json.dumps('#/' + to)}")
 
 
-def bury(broker: BrokerProcess, *jids: str, **members: object) -> None:
-    with broker.connect("undertaker") as peer:
+def create_dead_job(broker: BrokerProcess, *jids: str, **members: object) -> None:
+    with broker.connect("failing-worker") as peer:
         for jid in jids:
             peer.push(jid, retry=-1, **members)
             assert peer.fetch("default") is not None
-            told = {
+            failure = {
                 "jid": jid,
                 "errtype": "ValueError",
                 "message": "no such colour",
                 "backtrace": ["in paint", "in mix"],
             }
-            assert peer.ask("FAIL", told) == "OK"
+            assert peer.call("FAIL", failure) == "OK"
 
 
-def test_queues_are_shown_and_paused(browser: Browser, broker: BrokerProcess) -> None:
+def test_ui_lists_pauses_and_limits_queues(browser: Browser, broker: BrokerProcess) -> None:
     with broker.connect() as peer:
         for number in range(12):
             peer.push(f"j{number}", queue="mail")
@@ -83,20 +82,20 @@ def test_queues_are_shown_and_paused(browser: Browser, broker: BrokerProcess) ->
 
 
 @pytest.mark.full
-def test_dead_jobs_are_looked_at_replayed_and_discarded(browser: Browser, broker: BrokerProcess) -> None:
-    bury(broker, "a", "b", "c", args=["teal", 123456789012345678901])
-    go(browser, "jobs/dead")
+def test_ui_shows_retries_and_discards_dead_jobs(browser: Browser, broker: BrokerProcess) -> None:
+    create_dead_job(broker, "a", "b", "c", args=["teal", 123456789012345678901])
+    navigate(browser, "jobs/dead")
     browser.wait_for("no such colour")
     browser.click("Retry", "tr[data-key=a]")
     eventually(lambda: broker.counts() == {"ready": 1, "dead": 2})
     eventually(lambda: not browser.run("!!document.querySelector('tr[data-key=a]')"))
-    go(browser, "job/b")
+    navigate(browser, "job/b")
     browser.wait_for("in mix")
-    assert browser.sees("123456789012345678901"), "as it was sent"
-    go(browser, "jobs/dead")
+    assert browser.sees("123456789012345678901"), "large integers must not be rounded"
+    navigate(browser, "jobs/dead")
     browser.click("Discard all…")
     browser.wait_for("permanently deleted")
-    assert browser.run("document.activeElement.innerText") == "Cancel", "Enter by mistake does no harm"
+    assert browser.run("document.activeElement.innerText") == "Cancel", "the safe button must have the focus"
     browser.press("Enter")
     eventually(lambda: browser.run("!document.querySelector('dialog')"))
     assert broker.counts()["dead"] == 2
@@ -108,8 +107,8 @@ def test_dead_jobs_are_looked_at_replayed_and_discarded(browser: Browser, broker
 
 
 @pytest.mark.full
-def test_a_job_is_pushed_and_found_by_keyboard(browser: Browser, broker: BrokerProcess) -> None:
-    go(browser, "jobs/ready")
+def test_ui_enqueues_and_finds_job_with_keyboard(browser: Browser, broker: BrokerProcess) -> None:
+    navigate(browser, "jobs/ready")
     browser.click("Push a job…")
     browser.run("document.querySelector('dialog [name=jobtype]').focus()")
     browser.type("paint")
@@ -117,13 +116,13 @@ def test_a_job_is_pushed_and_found_by_keyboard(browser: Browser, broker: BrokerP
     browser.run("document.activeElement.select()")
     browser.type('["red"')
     browser.click("Push", "dialog")
-    browser.wait_for("malformed")  # said in the dialog, which stays
+    browser.wait_for("malformed")  # The dialog stays open and shows the error.
     browser.page.fill("dialog textarea", '["red"]')
     browser.click("Push", "dialog")
     browser.wait_for("no live worker fetches from the queue")
     [job] = broker.get("/jobs?state=ready")
     assert (job["jobtype"], job["arguments"]) == ("paint", '["red"]')
-    go(browser, "jobs/dead")
+    navigate(browser, "jobs/dead")
     browser.wait_for("No dead jobs")
     browser.press("/")
     browser.type(job["jid"])
@@ -132,8 +131,8 @@ def test_a_job_is_pushed_and_found_by_keyboard(browser: Browser, broker: BrokerP
 
 
 @pytest.mark.full
-def test_schedules(browser: Browser, broker: BrokerProcess) -> None:
-    go(browser, "schedules")
+def test_ui_creates_runs_and_removes_schedule(browser: Browser, broker: BrokerProcess) -> None:
+    navigate(browser, "schedules")
     browser.click("New schedule…")
     browser.run("document.querySelector('dialog [name=name]').focus()")
     browser.type("nightly")
@@ -149,7 +148,7 @@ def test_schedules(browser: Browser, broker: BrokerProcess) -> None:
     assert broker.get("/schedules") == [] and broker.counts() == {"ready": 1}
 
 
-def test_what_jobs_contain_is_text(browser: Browser, broker: BrokerProcess) -> None:
+def test_ui_escapes_html_in_job_data(browser: Browser, broker: BrokerProcess) -> None:
     quoted = urllib.parse.quote(HOSTILE, safe="")
     schedule = {"every": 86_400, "job": {"jobtype": HOSTILE, "args": []}, "tz": "UTC"}
     broker.ask("PUT", f"/schedules/{quoted}", schedule)
@@ -162,13 +161,13 @@ def test_what_jobs_contain_is_text(browser: Browser, broker: BrokerProcess) -> N
             HOSTILE: HOSTILE,
         }
         peer.push(HOSTILE, retry=-1, **members)
-        [got] = json.loads(peer.ask("FETCHB", {"queues": [HOSTILE]}))
-        told = {"jid": got["jid"], "errtype": HOSTILE, "message": HOSTILE, "backtrace": [HOSTILE]}
-        assert peer.ask("FAIL", told) == "OK"
+        [got] = json.loads(peer.call("FETCHB", {"queues": [HOSTILE]}))
+        failure = {"jid": got["jid"], "errtype": HOSTILE, "message": HOSTILE, "backtrace": [HOSTILE]}
+        assert peer.call("FAIL", failure) == "OK"
         peer.push("javascript:owned='yes'", **members)
         jobs = [f"job/{quoted}", "job/javascript%3Aowned%3D'yes'"]
         for page in ("queues", f"queue/{quoted}", "jobs/ready", "jobs/dead", *jobs, "workers", "schedules"):
-            go(browser, page)
+            navigate(browser, page)
             browser.wait_for(HOSTILE)
             assert browser.run("window.owned") is None, page
             assert browser.run("document.querySelectorAll('main img, main script, [onerror]').length") == 0, page
@@ -177,27 +176,26 @@ def test_what_jobs_contain_is_text(browser: Browser, broker: BrokerProcess) -> N
 
 
 @pytest.mark.full
-def test_what_somebody_does_is_not_disturbed(browser: Browser, broker: BrokerProcess) -> None:
-    """By the page that brings itself up to date."""
+def test_ui_auto_refresh_keeps_keyboard_focus(browser: Browser, broker: BrokerProcess) -> None:
     with broker.connect() as peer:
         peer.push("a", queue="a")
         browser.wait_for("no workers")
         browser.run("document.querySelector('tr[data-key=a] button').focus()")
-        peer.push("b", queue="A")  # comes before it
+        peer.push("b", queue="A")  # This queue sorts before the focused row.
         browser.wait_for("A no workers")
         assert browser.run("document.activeElement.closest('tr').dataset.key") == "a"
 
 
 @pytest.mark.full
-def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, broker: BrokerProcess) -> None:
-    bury(broker, "d" * 200, args=["x" * 300])
+def test_ui_does_not_overflow_on_phone_screen(browser: Browser, broker: BrokerProcess) -> None:
+    create_dead_job(broker, "d" * 200, args=["x" * 300])
     browser.resize(360, 740)
     try:
         for page, text in {
             "queues": "default", "queue/default": "Backlog", "jobs/dead": "no such colour", f"job/{'d' * 200}": "in mix",
             "workers": "Workers", "schedules": "No schedules",
         }.items():  # fmt: skip
-            go(browser, page)
+            navigate(browser, page)
             browser.wait_for(text)
             wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
             assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
@@ -206,20 +204,20 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, broker: B
 
 
 @pytest.mark.full
-def test_it_asks_for_the_token(one_browser: Browser, tmp_path: Path) -> None:
+def test_ui_prompts_for_token_and_reports_unreachable_broker(shared_browser: Browser, tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "jobs", "control_token: tops3cret\n")
     try:
-        one_browser.open(f"http://127.0.0.1:{broker.control}/")
-        one_browser.wait_for("Enter the control plane token")
+        shared_browser.open(f"http://127.0.0.1:{broker.control}/")
+        shared_browser.wait_for("Enter the control plane token")
         for given, then in (("wrong", "Enter the control plane token"), ("tops3cret", "No queue yet")):
-            one_browser.run("document.querySelector('[name=token]').select()")
-            one_browser.type(given)
-            one_browser.press("Enter")
-            one_browser.wait_for(then)
+            shared_browser.run("document.querySelector('[name=token]').select()")
+            shared_browser.type(given)
+            shared_browser.press("Enter")
+            shared_browser.wait_for(then)
         broker.kill()
-        one_browser.wait_for("unreachable")
-        assert one_browser.sees("No queue yet"), "what was there stays"
+        shared_browser.wait_for("unreachable")
+        assert shared_browser.sees("No queue yet"), "the last content must stay visible"
     finally:
         broker.kill()
-        one_browser.open("about:blank")
-        one_browser.errors.clear()
+        shared_browser.open("about:blank")
+        shared_browser.errors.clear()

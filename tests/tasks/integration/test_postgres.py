@@ -1,4 +1,4 @@
-"""The PostgreSQL store does what every store does, with the server itself and behind a pooler."""
+"""Runs the store contract against PostgreSQL, directly and through a connection pooler."""
 
 from collections.abc import Callable, Iterator
 
@@ -7,7 +7,7 @@ import pytest
 from fastcore_services.tasks.store.interface import JobStore, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
-from tests.support.contracts.tasks_bench import Open
+from tests.support.contracts.tasks_bench import OpenStore
 from tests.support.contracts.tasks_store import StoreContract
 from tests.support.postgres_server import Pooler, PostgresServer
 
@@ -32,14 +32,14 @@ class TestPostgresStore(StoreContract):
         return server.dsn
 
     @pytest.fixture
-    def open_store(self, server: PostgresServer, dsn: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Open]:
+    def open_store(self, server: PostgresServer, dsn: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenStore]:
         # Workers expire by the database's clock, which does not follow the simulated one across a restart.
         monkeypatch.setattr(Membership, "at", lambda self, now: now)
         server.forget("fastcore")
         opened: list[PostgresStore] = []
 
         def open_store(rules: StoreRules, clock: Callable[[], int]) -> JobStore:
-            # However long the first count takes, it is taken for quick, and jobs are counted whenever a test asks.
+            # The frozen timer makes counting appear instant, so job counts are never cached.
             opened.append(PostgresStore(dsn, rules, clock=clock, timer=lambda: 0.0, rng=lambda: 0.0))
             return opened[-1]
 

@@ -15,13 +15,13 @@ from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.store.interface import JobStore, RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
-from tests.support.contracts.tasks_bench import Bench, S
+from tests.support.contracts.tasks_bench import S, StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
 
 numbers = count()
 
-LEASE = 10  # seconds after which a broker that is not heard of is dead
+LEASE = 10  # Seconds without a renewal after which a broker is considered dead.
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +32,7 @@ def server() -> Iterator[PostgresServer]:
 
 
 class Brokers:
-    """Benches over the same jobs, each with a store, a worker and a clock of its own."""
+    """Creates harnesses that share one schema. Each has its own store, worker and clock."""
 
     def __init__(self, server: PostgresServer):
         self._server, self._schema = server, f"brokers{next(numbers)}"
@@ -51,8 +51,8 @@ class Brokers:
         self.opened.append(store)
         return store
 
-    def new(self, wid: str, **rules: Any) -> Bench:
-        return Bench(self._open, wid, **rules)
+    def new(self, wid: str, **rules: Any) -> StoreHarness:
+        return StoreHarness(self._open, wid, **rules)
 
 
 @pytest.fixture
@@ -65,47 +65,47 @@ def brokers(server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> Iterator
         store.close()
 
 
-def job_for(bench: Bench, *queues: str) -> dict[str, Any]:
-    """One that it gets when it has heard of it."""
+def wait_for_job(harness: StoreHarness, *queues: str) -> dict[str, Any]:
+    """Poll until this broker can fetch a job, and return the job."""
 
-    def look() -> dict[str, Any] | None:
-        bench.store.next_due(queues or ["default"], bench.now)  # somebody waits
-        bench.later(0.1)
-        return bench.fetch(*queues)
+    def poll() -> dict[str, Any] | None:
+        harness.store.next_due(queues or ["default"], harness.now)  # Simulate a blocked fetch.
+        harness.advance(0.1)
+        return harness.fetch(*queues)
 
-    return dict(eventually(look, "a job"))
-
-
-def sooner_or_later(bench: Bench, *queues: str) -> str:
-    return str(job_for(bench, *queues)["jid"])
+    return dict(eventually(poll, "a job"))
 
 
-def test_what_one_takes_the_other_gives(brokers: Brokers) -> None:
+def wait_for_jid(harness: StoreHarness, *queues: str) -> str:
+    return str(wait_for_job(harness, *queues)["jid"])
+
+
+def test_job_pushed_to_one_broker_is_fetched_from_another(brokers: Brokers) -> None:
     one, other = brokers.new("one"), brokers.new("other")
     assert other.fetch("new") is None
     one.push("a", queue="new")
-    assert sooner_or_later(other, "new") == "a" and one.fetch("new") is None
+    assert wait_for_jid(other, "new") == "a" and one.fetch("new") is None
     with pytest.raises(RejectedError, match="another worker holds the lease"):
         one.ack("a")
     other.ack("a")
     assert one.counts() == {}
 
 
-def test_who_waits_at_one_hears_what_another_does(brokers: Brokers) -> None:
+def test_push_and_ack_notify_other_brokers(brokers: Brokers) -> None:
     one, other = brokers.new("one"), brokers.new("other")
-    for bench in (one, other):
-        bench.later(LEASE / 2)  # it learns that it is not alone
-    eventually(lambda: other.store.health()["is_notified"], "it listens")
+    for harness in (one, other):
+        harness.advance(LEASE / 2)  # The brokers discover each other.
+    eventually(lambda: other.store.health()["is_notified"], "the notification listener")
     woken = threading.Event()
     other.store.on_change = woken.set
     one.push("a", custom={"track": 60})
     assert woken.wait(SECONDS)
-    assert sooner_or_later(other) == "a"
+    assert wait_for_jid(other) == "a"
     other.ack("a")
-    eventually(lambda: "a" in one.store.ended, "its end is known")
+    eventually(lambda: "a" in one.store.ended, "the completion notification")
 
 
-def test_settings_hold_for_all(brokers: Brokers) -> None:
+def test_queue_pause_and_limit_apply_to_all_brokers(brokers: Brokers) -> None:
     one, other = brokers.new("one"), brokers.new("other")
     for jid in "abcd":
         one.push(jid)
@@ -113,49 +113,49 @@ def test_settings_hold_for_all(brokers: Brokers) -> None:
     assert other.fetch() is None
     one.store.limit_queue("default", Limit("default", concurrency=2))
     one.store.pause(["default"], False)
-    assert sooner_or_later(other) == "a" and one.taken() == "b"
+    assert wait_for_jid(other) == "a" and one.fetch_jid() == "b"
     assert one.fetch() is None and other.fetch() is None
     other.ack("a")
-    assert sooner_or_later(one) == "c"
+    assert wait_for_jid(one) == "c"
 
 
-def test_a_job_is_cancelled_wherever_it_runs(brokers: Brokers) -> None:
+def test_cancellation_reaches_worker_on_another_broker(brokers: Brokers) -> None:
     one, other = brokers.new("one"), brokers.new("other")
     one.push("a")
-    assert sooner_or_later(other) == "a"
+    assert wait_for_jid(other) == "a"
     assert one.store.cancel(["a"], one.now) == {"a": "told"}
-    other.later(LEASE / 2)
+    other.advance(LEASE / 2)
     assert other.store.beat(other.worker, other.now) == ["a"]
     other.fail("a")
     assert one.counts() == {}
 
 
-def pass_time(seconds: int, *benches: Bench, beating: Bench | None = None) -> None:
-    """Advance the clocks of `benches`. The worker of `beating` sends a heartbeat every 10 seconds."""
+def pass_time(seconds: int, *harnesses: StoreHarness, beating: StoreHarness | None = None) -> None:
+    """Advance the clocks of `harnesses`. The worker of `beating` sends a heartbeat every 10 seconds."""
     for _ in range(seconds // 5):
-        for bench in benches:
-            bench.later(5)
+        for harness in harnesses:
+            harness.advance(5)
         if beating is not None and beating.now // S % 10 == 0:
             beating.store.beat(beating.worker, beating.now)
 
 
 def test_worker_fetches_beats_and_acknowledges_on_three_brokers(brokers: Brokers) -> None:
-    fetches, beats, acks = benches = [brokers.new("w") for _ in range(3)]
+    fetches, beats, acks = harnesses = [brokers.new("w") for _ in range(3)]
     fetches.push("a", custom={"limit": {"key": "k", "concurrency": 1}})
     fetches.push("b", custom={"limit": {"key": "k", "concurrency": 1}})
-    assert fetches.all_taken() == ["a"]
-    pass_time(150, *benches, beating=beats)
-    assert fetches.fetch(worker=fetches.join("other")) is None
+    assert fetches.fetch_jids() == ["a"]
+    pass_time(150, *harnesses, beating=beats)
+    assert fetches.fetch(worker=fetches.connect("other")) is None
     assert acks.store.track("a", acks.now).wid == "w"
     acks.ack("a")
-    assert sooner_or_later(beats) == "b"
+    assert wait_for_jid(beats) == "b"
 
 
 @pytest.mark.parametrize("event", ["stopped", "killed", "connection-closed"])
 def test_live_worker_keeps_its_job_without_the_connection_that_fetched_it(brokers: Brokers, event: str) -> None:
     first, second = brokers.new("w"), brokers.new("w")
     first.push("a")
-    assert first.taken() == "a"
+    assert first.fetch_jid() == "a"
     if event == "stopped":
         first.store.close()
     elif event == "connection-closed":
@@ -170,11 +170,11 @@ def test_worker_without_connections_has_time_to_reconnect(brokers: Brokers) -> N
     first, second = brokers.new("first"), brokers.new("second")
     first.push_all({"jid": "kept"}, {"jid": "lost"})
     for wid in ("returns", "dead"):
-        worker = first.join(wid)
-        first.taken(worker=worker)
+        worker = first.connect(wid)
+        first.fetch_jid(worker=worker)
         first.store.disconnect(worker, first.now)
     pass_time(15, first, second)
-    second.join("returns")
+    second.connect("returns")
     assert second.counts() == {"leased": 2}
     pass_time(5, first, second)
     assert second.jids("ready") == ["lost"] and second.jids("leased") == ["kept"]
@@ -183,7 +183,7 @@ def test_worker_without_connections_has_time_to_reconnect(brokers: Brokers) -> N
 def test_jobs_return_when_worker_and_broker_die_together(brokers: Brokers) -> None:
     killed, other = brokers.new("killed"), brokers.new("other")
     killed.push("a")
-    killed.taken()
+    killed.fetch_jid()
     pass_time(55, other)
     assert other.counts() == {"leased": 1}
     pass_time(5, other)
@@ -194,23 +194,23 @@ def test_jobs_return_when_worker_and_broker_die_together(brokers: Brokers) -> No
 
 
 def test_workers_get_a_full_timeout_after_all_brokers_were_down(brokers: Brokers) -> None:
-    bench = brokers.new("first")
-    bench.push("a")
-    bench.taken()
-    bench.store.close()
-    bench.now += 600 * S
-    bench.wid = "second"
-    bench.start()
-    pass_time(55, bench)
-    assert bench.counts() == {"leased": 1}
-    pass_time(5, bench)
-    assert bench.counts() == {"ready": 1}
+    harness = brokers.new("first")
+    harness.push("a")
+    harness.fetch_jid()
+    harness.store.close()
+    harness.now += 600 * S
+    harness.wid = "second"
+    harness.start()
+    pass_time(55, harness)
+    assert harness.counts() == {"leased": 1}
+    pass_time(5, harness)
+    assert harness.counts() == {"ready": 1}
 
 
 def test_reservation_is_extended_and_expires_on_other_brokers(brokers: Brokers) -> None:
     leader, fetches, extends = (brokers.new("w") for _ in range(3))
     fetches.push("a", reserve_for=60)
-    fetches.taken()
+    fetches.fetch_jid()
     fetches.store.close()
     extends.store.progress("a", None, None, extends.now, reserve_until=extends.now + 100 * S)
     pass_time(95, leader, extends, beating=extends)
@@ -222,8 +222,8 @@ def test_reservation_is_extended_and_expires_on_other_brokers(brokers: Brokers) 
 def test_signals_and_worker_list_are_shared(brokers: Brokers) -> None:
     fetches, beats, operator = brokers.new("w"), brokers.new("w"), brokers.new("other")
     fetches.push_all({"jid": "a"}, {"jid": "b"})
-    fetches.taken()
-    fetches.later(1)
+    fetches.fetch_jid()
+    fetches.advance(1)
     operator.store.signal_worker("w", "quiet")
     assert fetches.fetch() is None
     beats.store.beat(beats.worker, beats.now)
@@ -233,17 +233,17 @@ def test_signals_and_worker_list_are_shared(brokers: Brokers) -> None:
 
 
 def test_signal_does_not_apply_to_a_later_process_with_the_same_wid(brokers: Brokers) -> None:
-    bench = brokers.new("other")
-    bench.store.hello("w", {"pid": 1}, bench.now)
-    bench.store.signal_worker("w", "terminate")
-    assert bench.store.hello("w", {"pid": 1}, bench.now).state == "terminate"
-    assert bench.store.hello("w", {"pid": 2}, bench.now).state == ""
+    harness = brokers.new("other")
+    harness.store.hello("w", {"pid": 1}, harness.now)
+    harness.store.signal_worker("w", "terminate")
+    assert harness.store.hello("w", {"pid": 1}, harness.now).state == "terminate"
+    assert harness.store.hello("w", {"pid": 2}, harness.now).state == ""
 
 
 def test_reconnecting_worker_releases_only_the_jobs_it_never_received(brokers: Brokers) -> None:
     killed, other = brokers.new("w"), brokers.new("w")
     killed.push_all({"jid": "received"}, {"jid": "lost"})
-    killed.all_taken()
+    killed.fetch_jids()
     assert other.store.release_unheld(other.worker, {"received"}, 2, other.now)
     assert [(job.jid, job.crashes) for job in other.jobs("ready")] == [("lost", 0)]
 
@@ -253,7 +253,7 @@ def test_stalled_broker_cannot_act_on_a_connection_that_the_worker_abandoned(bro
     stalled.worker.epoch, other.worker.epoch = 1, 2
     stalled.push_all({"jid": "a"}, {"jid": "b"})
     assert other.store.release_unheld(other.worker, (), 2, other.now)
-    assert sooner_or_later(other) == "a"
+    assert wait_for_jid(other) == "a"
     assert not stalled.store.release_unheld(stalled.worker, (), 1, stalled.now)
     assert stalled.fetch() is None
     assert other.counts() == {"leased": 1, "ready": 1}
@@ -262,7 +262,7 @@ def test_stalled_broker_cannot_act_on_a_connection_that_the_worker_abandoned(bro
 def test_job_that_ends_while_it_is_read_is_never_unknown(brokers: Brokers) -> None:
     reader, worker = brokers.new("reader"), brokers.new("worker")
     worker.push("a", custom={"track": 60})
-    worker.taken()
+    worker.fetch_jid()
     connections = reader.store._db  # type: ignore[attr-defined]
     run = connections.run
 
@@ -280,115 +280,115 @@ def test_death_of_a_job_is_announced_to_a_broker_that_just_joined(brokers: Broke
     first, second = brokers.new("first"), brokers.new("second")
     eventually(lambda: first.store.health()["brokers"] == 2, "the first broker to learn of the second")
     first.push("a", retry=-1, custom={"track": 60})
-    first.fail(first.taken())
+    first.fail(first.fetch_jid())
     eventually(lambda: "a" in second.store.ended, "the notification")
 
 
-def test_one_leads_and_the_next_takes_over_once(brokers: Brokers) -> None:
+def test_leader_failover_enqueues_each_schedule_tick_once(brokers: Brokers) -> None:
     first, second = brokers.new("first"), brokers.new("second")
     first.store.set_schedule(Schedule("s", msgspec.Raw(b'{"jobtype":"t","args":[]}'), every=1, missed=100), first.now)
     assert (first.store.health()["leads"], second.store.health()["leads"]) == (True, False)
     for _ in range(3):
-        first.later(1)
-        second.later(1)
+        first.advance(1)
+        second.advance(1)
     assert second.counts() == {"ready": 3}
-    # The first is stopped: its clock stands still
+    # Suspend the first broker by not advancing its clock.
     for _ in range(20):
-        second.later(1)
+        second.advance(1)
     assert second.store.health()["leads"] and second.counts() == {"ready": 23}
-    for _ in range(20):  # it wakes up, thinks that it leads, and that it is early
-        first.later(1)
+    for _ in range(20):  # The first broker resumes with a stale clock and stale leadership.
+        first.advance(1)
     assert not first.store.health()["leads"] and second.counts() == {"ready": 23}
-    second.later(1)
+    second.advance(1)
     assert len({job.jid for job in second.jobs("ready")}) == 24
 
 
-def test_limits_are_exact_over_all(brokers: Brokers) -> None:
-    """Five jobs of a key run at most, however many ask at how many brokers; and five do."""
-    benches = [brokers.new(f"w{number}") for number in range(3)]
+def test_concurrency_limits_hold_across_brokers(brokers: Brokers) -> None:
+    harnesses = [brokers.new(f"w{number}") for number in range(3)]
     lock = threading.Lock()
     running: set[str] = set()
-    most, done = 0, 0
-    over = threading.Event()
+    peak, done = 0, 0
+    finished = threading.Event()
     custom = {"limit": {"key": "k", "concurrency": 5}}
-    benches[0].store.limit_queue("narrow", Limit("narrow", concurrency=2))
+    harnesses[0].store.limit_queue("narrow", Limit("narrow", concurrency=2))
     jobs = [
         {"jid": f"{queue}{number}", "queue": queue, "custom": custom}
         for number in range(60)
         for queue in ("wide", "narrow")
     ]
-    assert benches[0].push_all(*jobs) == [None] * 120
+    assert harnesses[0].push_all(*jobs) == [None] * 120
 
     def work(number: int) -> None:
-        nonlocal most, done
-        bench = benches[number % 3]
-        worker = bench.join(f"worker {number}")
-        while not over.is_set():
-            bench.store.next_due(["narrow", "wide"], bench.now)
-            jids = [job["jid"] for job in bench.fetch_many(2, "narrow", "wide", worker=worker)]
+        nonlocal peak, done
+        harness = harnesses[number % 3]
+        worker = harness.connect(f"worker {number}")
+        while not finished.is_set():
+            harness.store.next_due(["narrow", "wide"], harness.now)
+            jids = [job["jid"] for job in harness.fetch_many(2, "narrow", "wide", worker=worker)]
             with lock:
                 running.update(jids)
-                most = max(most, len(running))
+                peak = max(peak, len(running))
                 assert len(running) <= 5 and sum(jid.startswith("narrow") for jid in running) <= 2, running
             for jid in jids:
                 with lock:
                     running.remove(jid)
                     done += 1
-                bench.ack(jid, worker)
+                harness.ack(jid, worker)
             if done == 120:
-                over.set()
+                finished.set()
 
-    def keep_time(bench: Bench) -> None:
-        while not over.wait(0.01):
-            bench.store.tick(bench.now)
+    def run_ticks(harness: StoreHarness) -> None:
+        while not finished.wait(0.01):
+            harness.store.tick(harness.now)
 
     with ThreadPoolExecutor() as pool:
-        everyone: list[Any] = [pool.submit(work, number) for number in range(9)]
-        everyone += [pool.submit(keep_time, bench) for bench in benches]
-        wait(everyone, SECONDS * 3, FIRST_EXCEPTION)
-        over.set()
-        for one in everyone:
+        futures: list[Any] = [pool.submit(work, number) for number in range(9)]
+        futures += [pool.submit(run_ticks, harness) for harness in harnesses]
+        wait(futures, SECONDS * 3, FIRST_EXCEPTION)
+        finished.set()
+        for one in futures:
             one.result()
-    assert done == 120 and most > 1
-    assert benches[0].counts() == {}
+    assert done == 120 and peak > 1
+    assert harnesses[0].counts() == {}
 
 
-def test_a_group_is_over_with_its_last_member(brokers: Brokers) -> None:
-    """However many end at the same time, and though the broker that ends it does nothing more."""
-    benches = [brokers.new(f"w{number}") for number in range(3)]
+def test_batch_callback_runs_once_when_members_finish_on_different_brokers(brokers: Brokers) -> None:
+    """The final ACK must enqueue the callback itself, without a later tick."""
+    harnesses = [brokers.new(f"w{number}") for number in range(3)]
     callback = b'{"jid":"%s","jobtype":"t","args":[],"queue":"after","custom":{"takes_result":true}}'
     for number in range(10):
-        group = Group(f"g{number}", benches[0].now, success=callback % f"after{number}".encode(), collects_results=True)
-        benches[0].store.open_group(group, benches[0].now)
+        group = Group(
+            f"g{number}", harnesses[0].now, success=callback % f"after{number}".encode(), collects_results=True
+        )
+        harnesses[0].store.open_group(group, harnesses[0].now)
         jobs = [{"jid": f"{number}-{member}", "custom": {"bid": group.bid}} for member in range(6)]
-        assert benches[0].push_all(*jobs) == [None] * 6
-        benches[0].store.commit_group(group.bid, benches[0].now)
-        shares = [(bench, sooner_or_later(bench)) for bench in benches * 2]
+        assert harnesses[0].push_all(*jobs) == [None] * 6
+        harnesses[0].store.commit_group(group.bid, harnesses[0].now)
+        shares = [(harness, wait_for_jid(harness)) for harness in harnesses * 2]
         with ThreadPoolExecutor() as pool:
-            for one in [pool.submit(bench.ack, jid, None, jid) for bench, jid in shares]:
+            for one in [pool.submit(harness.ack, jid, None, jid) for harness, jid in shares]:
                 one.result(SECONDS)
-        got = job_for(benches[0], "after")
+        got = wait_for_job(harnesses[0], "after")
         assert got["jid"] == f"after{number}" and got["args"] == [[f"{number}-{member}" for member in range(6)]]
-    assert benches[0].fetch("after") is None
+    assert harnesses[0].fetch("after") is None
 
 
-def test_no_two_that_are_alike(brokers: Brokers) -> None:
-    """Of jobs that are unique until they are done one is there at a time, whoever offers how many where."""
-    benches = [brokers.new(f"w{number}") for number in range(3)]
+def test_uniqueness_holds_for_concurrent_pushes_to_different_brokers(brokers: Brokers) -> None:
+    harnesses = [brokers.new(f"w{number}") for number in range(3)]
 
     def offer(number: int) -> int:
-        bench, taken = benches[number % 3], 0
+        harness, accepted = harnesses[number % 3], 0
         for attempt in range(40):
             jid = f"{number}-{attempt}"
             custom = {"unique_for": 3600, "unique_key": "k"}
-            [refused] = bench.push_all({"jid": jid, "args": [jid], "custom": custom})
-            taken += refused is None
+            [refused] = harness.push_all({"jid": jid, "args": [jid], "custom": custom})
+            accepted += refused is None
             assert refused is None or refused.code == "NOTUNIQUE"
-            assert sum(bench.counts().values()) <= 1
-            for job in bench.fetch_many(5):
-                bench.ack(job["jid"])
-        return taken
+            assert sum(harness.counts().values()) <= 1
+            for job in harness.fetch_many(5):
+                harness.ack(job["jid"])
+        return accepted
 
     with ThreadPoolExecutor() as pool:
-        taken = [one.result(SECONDS * 3) for one in [pool.submit(offer, number) for number in range(6)]]
-    assert sum(taken) > 10
+        accepted = [one.result(SECONDS * 3) for one in [pool.submit(offer, number) for number in range(6)]]
+    assert sum(accepted) > 10

@@ -16,7 +16,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from fastcore.tasks import Unavailable, chain, chord
+from fastcore.tasks import UnavailableError, chain, chord
 from fastcore.tasks.client import Client
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer, binary
@@ -33,24 +33,24 @@ RESTART_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "20"))
 class Deployment:
     """Starts processes, and stops them when `stack` closes."""
 
-    def __init__(self, database: PostgresServer, folder: Path, stack: ExitStack):
-        self._database, self._folder, self._stack = database, folder, stack
+    def __init__(self, database: PostgresServer, directory: Path, stack: ExitStack):
+        self._database, self._directory, self._stack = database, directory, stack
 
     def broker(self) -> BrokerProcess:
         store = f"store: postgresql://tester@127.0.0.1:{self._database.port}/postgres\n"
-        broker = BrokerProcess(self._folder / "unused", store)
+        broker = BrokerProcess(self._directory / "unused", store)
         self._stack.callback(broker.stop)
         return broker
 
     def worker(self, port: int, *flags: str) -> WorkerProcess:
-        worker = WorkerProcess(port, self._folder / "ran", *flags)
+        worker = WorkerProcess(port, self._directory / "ran", *flags)
         self._stack.callback(worker.end)
         return worker
 
     def haproxy(self, brokers: list[BrokerProcess]) -> int:
         """Start a round-robin load balancer and return its port."""
         (port,) = free_ports(1)
-        config = self._folder / "haproxy.cfg"
+        config = self._directory / "haproxy.cfg"
         config.write_text(
             "global\n maxconn 200\n"
             "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n option redispatch 1\n"
@@ -86,11 +86,11 @@ def test_faktory_worker_uses_both_brokers_and_keeps_its_job_when_one_stops(deplo
         fetches.push("a")
         assert fetches.fetch() is not None
         second.post("/workers/w/quiet", {})
-        assert json.loads(producer.ask("BEAT", {"wid": "w"})) == {"state": "quiet"}
+        assert json.loads(producer.call("BEAT", {"wid": "w"})) == {"state": "quiet"}
         first.stop()
     assert [worker["jobs"] for worker in second.get("/workers")] == [["a"]]
     with second.connect("w") as acknowledges:
-        assert acknowledges.ask("ACK", {"jid": "a"}) == "OK"
+        assert acknowledges.call("ACK", {"jid": "a"}) == "OK"
     assert second.get("/jobs?state=leased") == second.get("/jobs?state=ready") == []
 
 
@@ -101,7 +101,10 @@ def test_calls_wait_for_the_database_and_do_not_reveal_it(deployment: Deployment
         database.stop()
         try:
             enqueued = pool.submit(jobs.quick.enqueue, 1)
-            with Client(f"tcp://127.0.0.1:{broker.port}", timeout=1) as client, pytest.raises(Unavailable) as error:
+            with (
+                Client(f"tcp://127.0.0.1:{broker.port}", timeout=1) as client,
+                pytest.raises(UnavailableError) as error,
+            ):
                 client.track("a")
             messages = [str(error.value)]
             for path in ("/jobs/a", "/readyz"):
@@ -109,7 +112,7 @@ def test_calls_wait_for_the_database_and_do_not_reveal_it(deployment: Deployment
                     broker.get(path)
                 with response.value:
                     messages.append(response.value.read().decode())
-            assert faktory.ask("BEAT", {"wid": "w"}) == "OK"
+            assert faktory.call("BEAT", {"wid": "w"}) == "OK"
         finally:
             database.start()
         assert enqueued.result(SECONDS).state == "enqueued"
@@ -137,7 +140,7 @@ def test_job_of_a_killed_worker_moves_to_another_worker(deployment: Deployment, 
     gate = tmp_path / "gate"
     jobs.until.enqueue(str(gate))
     killed = deployment.worker(port, "--concurrency", "1")
-    killed.has(f"begins {gate}")
+    killed.wait_for_line(f"begins {gate}")
     killed.stop(signal.SIGKILL)
     gate.touch()
     other = deployment.worker(port, "--concurrency", "1")
@@ -157,7 +160,7 @@ def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Dep
     flags = ("--pool=threads", "--concurrency=4", "--queue=long=processes:2")
     worker, _ = (deployment.worker(port, *flags) for _ in range(2))
     for gate in gates:
-        worker.has(f"begins {gate}")
+        worker.wait_for_line(f"begins {gate}")
     time.sleep(WORKER_TIMEOUT + 2)  # Nothing must happen when the timeout passes.
     for number in range(996):
         jobs.quick.enqueue_in(RESTART_SECONDS * number / 996, number)

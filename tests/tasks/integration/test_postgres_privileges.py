@@ -8,7 +8,7 @@ import pytest
 
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
-from tests.support.contracts.tasks_bench import Bench
+from tests.support.contracts.tasks_bench import StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
 
@@ -29,23 +29,23 @@ def analyst(server: PostgresServer) -> "Iterator[psycopg.Connection[Any]]":
         yield connection
 
 
-def open_broker(server: PostgresServer, schema: str = "fastcore") -> Bench:
-    return Bench(lambda rules, clock: PostgresStore(server.dsn, rules, schema=schema, clock=clock))
+def open_broker(server: PostgresServer, schema: str = "fastcore") -> StoreHarness:
+    return StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, schema=schema, clock=clock))
 
 
 @pytest.fixture
-def broker(server: PostgresServer) -> Iterator[Bench]:
-    bench = open_broker(server)
-    yield bench
-    bench.store.close()
+def broker(server: PostgresServer) -> Iterator[StoreHarness]:
+    harness = open_broker(server)
+    yield harness
+    harness.store.close()
 
 
-def test_role_without_a_grant_cannot_push(broker: Bench, analyst: "psycopg.Connection[Any]") -> None:
+def test_role_without_a_grant_cannot_push(broker: StoreHarness, analyst: "psycopg.Connection[Any]") -> None:
     with pytest.raises(psycopg.errors.InsufficientPrivilege, match="function push"):
         analyst.execute("SELECT fastcore.push(%s)", [[JOB]])
 
 
-def test_no_function_lends_its_owners_privileges_to_every_role(broker: Bench, server: PostgresServer) -> None:
+def test_security_definer_functions_are_not_public(broker: StoreHarness, server: PostgresServer) -> None:
     functions = server.run(
         "SELECT proname FROM pg_proc WHERE pronamespace = 'fastcore'::regnamespace AND prosecdef"
         " AND has_function_privilege('analyst', oid, 'EXECUTE')"
@@ -67,7 +67,7 @@ def test_upgrade_revokes_push_from_every_role(
 
 
 def test_role_without_a_grant_cannot_reach_the_notification_channel(
-    broker: Bench, server: PostgresServer, analyst: "psycopg.Connection[Any]"
+    broker: StoreHarness, server: PostgresServer, analyst: "psycopg.Connection[Any]"
 ) -> None:
     eventually(lambda: broker.store.health()["is_notified"], "the broker listens")
     statements = "SELECT query FROM pg_stat_activity WHERE starts_with(query, 'LISTEN')"

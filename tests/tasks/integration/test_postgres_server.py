@@ -1,4 +1,4 @@
-"""The PostgreSQL store and its server: schemas that come, grow and are too new, a server that is away for a while."""
+"""Schema migrations, database outages and lost query results in the PostgreSQL store."""
 
 import signal
 from collections.abc import Callable, Iterator
@@ -13,7 +13,7 @@ from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.migrations import known_migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import encode_job
-from tests.support.contracts.tasks_bench import Bench
+from tests.support.contracts.tasks_bench import StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
 
@@ -26,14 +26,14 @@ def server() -> Iterator[PostgresServer]:
 
 
 @pytest.fixture
-def bench(server: PostgresServer) -> Iterator[Bench]:
+def harness(server: PostgresServer) -> Iterator[StoreHarness]:
     server.forget("fastcore")
-    bench = Bench(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock, timer=lambda: 0.0))
-    yield bench
-    bench.store.close()
+    harness = StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock, timer=lambda: 0.0))
+    yield harness
+    harness.store.close()
 
 
-def test_many_brokers_that_come_first(server: PostgresServer) -> None:
+def test_concurrent_first_starts_apply_each_migration_once(server: PostgresServer) -> None:
     with ThreadPoolExecutor() as pool:
         stores = list(pool.map(lambda _: PostgresStore(server.dsn, schema="together"), range(5)))
     assert {store.health()["schema_version"] for store in stores} == {len(known_migrations())}
@@ -51,7 +51,7 @@ def test_a_newer_schema_is_refused(server: PostgresServer) -> None:
         PostgresStore(server.dsn, schema="newer")
 
 
-def test_what_cannot_be_used_says_why(server: PostgresServer) -> None:
+def test_invalid_schema_user_or_isolation_level_is_reported(server: PostgresServer) -> None:
     with pytest.raises(ValueError, match=r"schema: 'a\.b' must be 1 to 63 letters"):
         PostgresStore(server.dsn, schema="a.b")
     with pytest.raises(StoreUnavailableError, match="nobody"):
@@ -62,71 +62,71 @@ def test_what_cannot_be_used_says_why(server: PostgresServer) -> None:
         PostgresStore(f"{server.dsn} user=strict")
 
 
-def fails(change: Callable[[], Any]) -> None:
+def assert_unavailable(change: Callable[[], Any]) -> None:
     with pytest.raises(StoreUnavailableError, match="the database cannot be used: "):
         change()
 
 
-@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGQUIT])
-def test_a_server_that_is_away_and_comes_back(bench: Bench, server: PostgresServer, how: int) -> None:
+@pytest.mark.parametrize("stop_signal", [signal.SIGINT, signal.SIGQUIT])
+def test_store_recovers_after_database_restart(harness: StoreHarness, server: PostgresServer, stop_signal: int) -> None:
     for jid in "abc":
-        bench.push(jid)
-    assert [bench.taken(), bench.taken()] == ["a", "b"]
-    server.stop(how)
-    for change in (lambda: bench.push("d"), bench.fetch, lambda: bench.ack("a")):
-        fails(change)
-    fails(lambda: bench.later(10))
-    at = bench.store.next_at()
-    assert at is not None and at > bench.now  # nobody asks all the time
-    assert "connect" in bench.store.health()["failure"]  # type: ignore[attr-defined]
+        harness.push(jid)
+    assert [harness.fetch_jid(), harness.fetch_jid()] == ["a", "b"]
+    server.stop(stop_signal)
+    for change in (lambda: harness.push("d"), harness.fetch, lambda: harness.ack("a")):
+        assert_unavailable(change)
+    assert_unavailable(lambda: harness.advance(10))
+    at = harness.store.next_at()
+    assert at is not None and at > harness.now  # The store backs off instead of retrying in a busy loop.
+    assert "connect" in harness.store.health()["failure"]  # type: ignore[attr-defined]
     server.start()
-    bench.ack("a")
-    bench.later(1)
-    assert bench.store.health()["failure"] == ""  # type: ignore[attr-defined]
-    assert bench.counts() == {"ready": 1, "leased": 1}
-    bench.push("d")
-    assert bench.all_taken() == ["c", "d"]
-    eventually(lambda: bench.store.health()["is_notified"], "it listens again")  # type: ignore[attr-defined]
+    harness.ack("a")
+    harness.advance(1)
+    assert harness.store.health()["failure"] == ""  # type: ignore[attr-defined]
+    assert harness.counts() == {"ready": 1, "leased": 1}
+    harness.push("d")
+    assert harness.fetch_jids() == ["c", "d"]
+    eventually(lambda: harness.store.health()["is_notified"], "the listener to reconnect")  # type: ignore[attr-defined]
 
 
-def test_connections_that_break_between_two_calls_are_not_noticed(bench: Bench, server: PostgresServer) -> None:
-    bench.push("a")
+def test_broken_idle_connections_are_replaced_transparently(harness: StoreHarness, server: PostgresServer) -> None:
+    harness.push("a")
     server.run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'fastcore'")
-    assert bench.taken() == "a"
+    assert harness.fetch_jid() == "a"
 
 
-def before_the_answer(bench: Bench, function: str, happen: Callable[[], Any]) -> None:
-    """Once, when the database has carried out this function, and before the broker hears of it."""
-    connections = bench.store._db  # type: ignore[attr-defined]
+def intercept_result(harness: StoreHarness, function: str, callback: Callable[[], Any]) -> None:
+    """Call `callback` once, after the database has executed `function` but before the store sees the result."""
+    connections = harness.store._db  # type: ignore[attr-defined]
     run = connections.run
 
     def run_slowly(statement: str, *parameters: Any) -> Any:
-        answer = run(statement, *parameters)
+        rows = run(statement, *parameters)
         if f"fastcore.{function}(" in statement:
             connections.run = run
-            happen()
-        return answer
+            callback()
+        return rows
 
     connections.run = run_slowly
 
 
-def test_jobs_that_were_claimed_and_never_arrived(bench: Bench) -> None:
+def test_jobs_are_requeued_when_claim_result_is_lost(harness: StoreHarness) -> None:
     def breaks() -> None:
         raise StoreUnavailableError("the connection broke")
 
     for number in range(3):
-        bench.push(str(number))
-    before_the_answer(bench, "claim", breaks)
+        harness.push(str(number))
+    intercept_result(harness, "claim", breaks)
     with pytest.raises(StoreUnavailableError):
-        bench.fetch_many(2)
-    assert bench.all_taken() == ["2"]
-    bench.later(3)  # The broker looks for such leases when it next renews its membership.
-    assert bench.all_taken() == ["0", "1"]
-    assert bench.counts() == {"leased": 3}
+        harness.fetch_many(2)
+    assert harness.fetch_jids() == ["2"]
+    harness.advance(3)  # The broker looks for such leases when it next renews its membership.
+    assert harness.fetch_jids() == ["0", "1"]
+    assert harness.counts() == {"leased": 3}
 
 
-def test_claim_that_is_resent_keeps_only_the_jobs_that_arrived(bench: Bench) -> None:
-    connections = bench.store._db  # type: ignore[attr-defined]
+def test_claim_that_is_resent_keeps_only_the_jobs_that_arrived(harness: StoreHarness) -> None:
+    connections = harness.store._db  # type: ignore[attr-defined]
     run = connections.run
 
     def run_twice(statement: str, *parameters: Any) -> Any:
@@ -136,41 +136,41 @@ def test_claim_that_is_resent_keeps_only_the_jobs_that_arrived(bench: Bench) -> 
             run(statement, *parameters)
         return run(statement, *parameters)
 
-    bench.push_all({"jid": "lost"}, {"jid": "arrived"})
+    harness.push_all({"jid": "lost"}, {"jid": "arrived"})
     connections.run = run_twice
-    assert bench.taken() == "arrived"
-    bench.later(3)
-    assert bench.all_taken() == ["lost"]
+    assert harness.fetch_jid() == "arrived"
+    harness.advance(3)
+    assert harness.fetch_jids() == ["lost"]
 
 
-def test_worker_that_leaves_during_its_claim_loses_the_job(bench: Bench) -> None:
-    bench.push("a")
-    going = bench.join("going")
-    before_the_answer(bench, "claim", lambda: bench.leave(going, graceful=True))
-    bench.fetch(worker=going)
-    assert bench.taken() == "a"
+def test_job_is_requeued_when_worker_disconnects_during_claim(harness: StoreHarness) -> None:
+    harness.push("a")
+    departing = harness.connect("going")
+    intercept_result(harness, "claim", lambda: harness.disconnect(departing, graceful=True))
+    harness.fetch(worker=departing)
+    assert harness.fetch_jid() == "a"
 
 
-def test_worker_gets_no_job_while_it_leaves(bench: Bench) -> None:
-    bench.push_all({"jid": "a"}, {"jid": "b"})
-    going = bench.join("going")
-    bench.taken(worker=going)
-    before_the_answer(bench, "change", lambda: bench.fetch_many(2, worker=going))
-    bench.leave(going, graceful=True)
-    assert sorted(bench.all_taken()) == ["a", "b"]
+def test_disconnecting_worker_cannot_claim_jobs(harness: StoreHarness) -> None:
+    harness.push_all({"jid": "a"}, {"jid": "b"})
+    departing = harness.connect("going")
+    harness.fetch_jid(worker=departing)
+    intercept_result(harness, "change", lambda: harness.fetch_many(2, worker=departing))
+    harness.disconnect(departing, graceful=True)
+    assert sorted(harness.fetch_jids()) == ["a", "b"]
 
 
-def test_workers_get_a_full_timeout_after_a_database_outage(bench: Bench, server: PostgresServer) -> None:
-    bench.push("a")
-    bench.taken()
+def test_workers_get_a_full_timeout_after_a_database_outage(harness: StoreHarness, server: PostgresServer) -> None:
+    harness.push("a")
+    harness.fetch_jid()
     server.stop()
-    fails(lambda: bench.later(600))
+    assert_unavailable(lambda: harness.advance(600))
     server.start()
-    bench.later(1)
-    bench.later(59)
-    assert bench.counts() == {"leased": 1}
-    bench.later(1)
-    assert bench.counts() == {"ready": 1}
+    harness.advance(1)
+    harness.advance(59)
+    assert harness.counts() == {"leased": 1}
+    harness.advance(1)
+    assert harness.counts() == {"ready": 1}
 
 
 def test_upgrade_waits_for_earlier_brokers_and_keeps_their_leases(
@@ -189,36 +189,41 @@ def test_upgrade_waits_for_earlier_brokers_and_keeps_their_leases(
         PostgresStore(server.dsn, schema="earlier")
     assert server.run("SELECT max(version) FROM earlier.migrations") == [(3,)]
     server.run("UPDATE earlier.brokers SET lost = 1")  # An earlier broker does this when it stops.
-    bench = Bench(lambda rules, clock: PostgresStore(server.dsn, rules, schema="earlier", clock=clock, timer=lambda: 0))
-    server.run("UPDATE earlier.jobs SET claimed = %s", bench.now)  # The migration used the real clock.
-    bench.later(30)
-    returns = bench.join("returns")
-    bench.later(31)
-    bench.ack("returns", returns)
-    assert bench.jids("ready") == ["dead"] and bench.counts() == {"ready": 1}
-    bench.store.close()
+    harness = StoreHarness(
+        lambda rules, clock: PostgresStore(server.dsn, rules, schema="earlier", clock=clock, timer=lambda: 0)
+    )
+    server.run("UPDATE earlier.jobs SET claimed = %s", harness.now)  # The migration used the real clock.
+    harness.advance(30)
+    returns = harness.connect("returns")
+    harness.advance(31)
+    harness.ack("returns", returns)
+    assert harness.jids("ready") == ["dead"] and harness.counts() == {"ready": 1}
+    harness.store.close()
 
 
-def test_a_job_that_is_leased_anew_before_its_release_is_answered(bench: Bench) -> None:
-    bench.push("a")
-    bench.taken()
-    bench.push("b")  # so the broker looks for jobs
-    other = bench.join("other")
-    before_the_answer(bench, "change", lambda: bench.fetch_many(2, worker=other))
-    bench.release("a")
-    assert {one.wid: one.jobs for one in bench.store.list_workers(bench.now, True)} == {"w": set(), "other": {"a", "b"}}
-    bench.leave(other)
-    assert sorted(bench.all_taken()) == ["a", "b"]
+def test_job_leased_again_during_its_release_belongs_to_new_worker(harness: StoreHarness) -> None:
+    harness.push("a")
+    harness.fetch_jid()
+    harness.push("b")  # The push makes the broker query for ready jobs.
+    other = harness.connect("other")
+    intercept_result(harness, "change", lambda: harness.fetch_many(2, worker=other))
+    harness.release("a")
+    assert {one.wid: one.jobs for one in harness.store.list_workers(harness.now, True)} == {
+        "w": set(),
+        "other": {"a", "b"},
+    }
+    harness.disconnect(other)
+    assert sorted(harness.fetch_jids()) == ["a", "b"]
 
 
-def test_a_lease_that_is_over_while_the_server_is_away(bench: Bench, server: PostgresServer) -> None:
-    bench.push("a", reserve_for=60)
-    bench.taken()
-    bench.later(59)
-    bench.store.beat(bench.worker, bench.now)
+def test_lease_that_expires_during_database_outage_is_retried(harness: StoreHarness, server: PostgresServer) -> None:
+    harness.push("a", reserve_for=60)
+    harness.fetch_jid()
+    harness.advance(59)
+    harness.store.beat(harness.worker, harness.now)
     server.stop()
-    bench.now += 1000
-    fails(lambda: bench.store.tick(bench.now))
+    harness.now += 1000
+    assert_unavailable(lambda: harness.store.tick(harness.now))
     server.start()
-    bench.later(2)
-    assert bench.counts() == {"retries": 1}
+    harness.advance(2)
+    assert harness.counts() == {"retries": 1}

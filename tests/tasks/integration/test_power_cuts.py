@@ -29,7 +29,7 @@ def push_and_finish(broker: BrokerProcess, name: str, stored: dict[str, bool]) -
                 job = client.fetch(name)
                 assert job is not None
                 stored.pop(job["jid"], None)
-                assert client.ask("ACK", {"jid": job["jid"]}) == "OK"
+                assert client.call("ACK", {"jid": job["jid"]}) == "OK"
                 if (yield True):
                     stored[job["jid"]] = False
 

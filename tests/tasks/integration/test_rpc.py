@@ -1,4 +1,4 @@
-"""The task queue over gRPC, by a client that protoc made of the shipped .proto."""
+"""The gRPC API, tested with a client generated from the shipped .proto file."""
 
 import json
 import os
@@ -14,7 +14,7 @@ import pytest
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.rpc import Client, Refused, generate, lease
+from tests.support.tasks.rpc import Client, RpcError, generate, lease
 from tests.support.waiting import eventually
 
 
@@ -40,7 +40,7 @@ def running(tmp_path_factory: pytest.TempPathFactory, generated: Path) -> Iterat
 @pytest.fixture
 def broker(running: tuple[BrokerProcess, Client]) -> BrokerProcess:
     with running[0].connect() as peer:
-        assert peer.ask("FLUSH") == "OK"
+        assert peer.call("FLUSH") == "OK"
     return running[0]
 
 
@@ -50,7 +50,7 @@ def client(broker: BrokerProcess, running: tuple[BrokerProcess, Client]) -> Iter
     running[1].end_streams()
 
 
-def test_a_job_goes_its_way(client: Client) -> None:
+def test_job_is_enqueued_streamed_and_completed_over_grpc(client: Client) -> None:
     args = b'[12345678901234567890, 1.50, "\xc3\xa9", {"a": null}]'
     client.enqueue("a", args=args, queue="q", custom=b'{"tenant": 5}', track={"seconds": 60})
     assert client.call("Queue/GetJob", id="a")["state"] == "JOB_STATE_READY"
@@ -60,7 +60,7 @@ def test_a_job_goes_its_way(client: Client) -> None:
     assert job["args"] == b'[12345678901234567890,1.50,"\xc3\xa9",{"a":null}]'
     assert json.loads(job["custom"])["tenant"] == 5
     assert job["reserve_for"] == {"seconds": 1800}
-    waiting = client.ask("call", "Queue/GetJob", {"id": "a", "wait": {"seconds": 20}}, True)
+    waiting = client.submit("call", "Queue/GetJob", {"id": "a", "wait": {"seconds": 20}}, True)
     work.send(progress=[{"id": "a", "percent": 50, "description": "half"}])
     assert eventually(lambda: client.call("Queue/GetJob", id="a").get("percent")) == 50
     work.send(done=[{**lease(job), "result": b'{"sum": 9}'}])
@@ -69,7 +69,7 @@ def test_a_job_goes_its_way(client: Client) -> None:
     assert work.end() == "OK"
 
 
-def test_what_a_job_may_say_reaches_the_broker(client: Client) -> None:
+def test_all_job_options_reach_the_broker(client: Client) -> None:
     job: dict[str, Any] = {
         "args_list": [1, 2.5, "x", None, True, {"a": [2**53 - 1]}],
         "run_at": {"seconds": 4_000_000_000, "nanos": 5_000_000},
@@ -88,9 +88,9 @@ def test_what_a_job_may_say_reaches_the_broker(client: Client) -> None:
         "custom": b'{"mine": 1}',
     }
     client.enqueue("a", **job)
-    told = client.call("Admin/ExplainJob", id="a")
-    assert told["args"] == b'[1,2.5,"x",null,true,{"a":[9007199254740991]}]'
-    custom = json.loads(told["custom"])
+    response = client.call("Admin/ExplainJob", id="a")
+    assert response["args"] == b'[1,2.5,"x",null,true,{"a":[9007199254740991]}]'
+    custom = json.loads(response["custom"])
     del custom["enqueue_token"], custom["enqueue_token_ttl"]
     assert custom == {
         "mine": 1,
@@ -104,8 +104,8 @@ def test_what_a_job_may_say_reaches_the_broker(client: Client) -> None:
         "track": 2,
         "then": [{"jobtype": "next", "args": [], "custom": {"takes_result": True}}],
     }
-    assert told["status"]["state"] == "JOB_STATE_SCHEDULED"
-    assert told["status"]["run_at"] == job["run_at"] and "not due" in told["reasons"][0]
+    assert response["status"]["state"] == "JOB_STATE_SCHEDULED"
+    assert response["status"]["run_at"] == job["run_at"] and "not due" in response["reasons"][0]
 
 
 @pytest.mark.parametrize(
@@ -117,13 +117,13 @@ def test_what_a_job_may_say_reaches_the_broker(client: Client) -> None:
         ({"exponential": {"base": 3}}, {"kind": "exponential", "base": 3, "jitter": True}),
     ],
 )
-def test_backoffs(client: Client, backoff: dict[str, Any], kept: dict[str, Any]) -> None:
+def test_backoff_policy_is_converted_to_json(client: Client, backoff: dict[str, Any], kept: dict[str, Any]) -> None:
     client.enqueue("a", backoff=backoff)
     assert json.loads(client.call("Admin/ExplainJob", id="a")["custom"])["backoff"] == kept
 
 
 @pytest.mark.parametrize(
-    ("job", "said"),
+    ("job", "message"),
     [
         ({"job_type": ""}, "jobtype"),
         ({"args": b"[1"}, "args: .*truncated"),
@@ -140,49 +140,49 @@ def test_backoffs(client: Client, backoff: dict[str, Any], kept: dict[str, Any])
         ({"id": "a\r\nFLUSH"}, "printable"),
     ],
 )
-def test_what_cannot_be_a_job_is_refused(client: Client, job: dict[str, Any], said: str) -> None:
-    with pytest.raises(Refused, match=f"INVALID_ARGUMENT REASON_INVALID: .*{said}"):
+def test_invalid_job_returns_invalid_argument(client: Client, job: dict[str, Any], message: str) -> None:
+    with pytest.raises(RpcError, match=f"INVALID_ARGUMENT REASON_INVALID: .*{message}"):
         client.call("Queue/Enqueue", job={"id": "a", "job_type": "t", **job})
 
 
-def test_a_name_is_no_request_of_its_own(client: Client) -> None:
+def test_line_break_in_job_id_cannot_inject_command(client: Client) -> None:
     client.enqueue("safe")
     for name in ("x\nFLUSH", "x\r\nFLUSH"):
-        with pytest.raises(Refused, match="line break"):
+        with pytest.raises(RpcError, match="line break"):
             client.call("Queue/GetJob", id=name)
     assert client.call("Queue/GetJob", id="safe")["state"] == "JOB_STATE_READY"
 
 
-def test_each_refusal_has_its_status(client: Client) -> None:
+def test_broker_errors_map_to_grpc_status_codes(client: Client) -> None:
     once = {"unique": {"window": {"seconds": 60}}}
     client.enqueue("a", **once)
     assert client.call("Queue/Enqueue", job={"id": "a", "job_type": "t", **once})["duplicate"]
-    with pytest.raises(Refused, match="ALREADY_EXISTS REASON_NOT_UNIQUE"):
+    with pytest.raises(RpcError, match="ALREADY_EXISTS REASON_NOT_UNIQUE"):
         client.enqueue("b", **once)
-    with pytest.raises(Refused, match="NOT_FOUND REASON_NOT_FOUND"):
+    with pytest.raises(RpcError, match="NOT_FOUND REASON_NOT_FOUND"):
         client.call("Queue/GetJob", id="never enqueued")
     many = client.call("Queue/EnqueueMany", jobs=[{"job_type": "t"}] * 5001)
     assert len(many["ids"]) == len(set(many["ids"])) == 5001
     assert {refused["reason"] for refused in many["refused"]} == {"REASON_FULL"} and len(many["refused"]) == 2
-    with pytest.raises(Refused, match="RESOURCE_EXHAUSTED REASON_FULL"):
+    with pytest.raises(RpcError, match="RESOURCE_EXHAUSTED REASON_FULL"):
         client.enqueue("c")
 
 
-def test_many_at_a_time(client: Client, broker: BrokerProcess) -> None:
-    large = b'["' + b"x" * 300_000 + b'"]'  # four of them are more than the broker takes in a request
+def test_enqueue_many_splits_large_request_and_reports_invalid_jobs(client: Client, broker: BrokerProcess) -> None:
+    large = b'["' + b"x" * 300_000 + b'"]'  # Four such jobs exceed the broker's request size limit.
     jobs: list[dict[str, Any]] = [{"id": f"j{number}", "job_type": "t", "args": large} for number in range(10)]
     jobs += [
         {"id": "bad", "job_type": "t", "args": b"{"},
         {"id": "worse"},
         {"id": "huge", "job_type": "t", "args": large * 4},
     ]
-    told = client.call("Queue/EnqueueMany", jobs=jobs)
-    assert told["ids"] == [job["id"] for job in jobs]
-    assert {refused["id"] for refused in told["refused"]} == {"bad", "worse", "huge"}
+    response = client.call("Queue/EnqueueMany", jobs=jobs)
+    assert response["ids"] == [job["id"] for job in jobs]
+    assert {refused["id"] for refused in response["refused"]} == {"bad", "worse", "huge"}
     assert broker.counts() == {"ready": 10}
 
 
-def test_a_worker_gets_as_many_jobs_as_it_has_room_for(client: Client) -> None:
+def test_work_stream_respects_worker_capacity(client: Client) -> None:
     for jid in "abcde":
         client.enqueue(jid)
     work = client.work(capacity=2)
@@ -196,12 +196,12 @@ def test_a_worker_gets_as_many_jobs_as_it_has_room_for(client: Client) -> None:
     work.send(capacity=3)
     assert [work.job()["id"], work.job()["id"]] == ["d", "e"]
     assert work.end() == "OK"
-    for jid in "cde":  # given back, and nobody's fault
-        told = client.call("Queue/GetJob", id=jid)
-        assert told["state"] == "JOB_STATE_READY" and "failure" not in told
+    for jid in "cde":  # Closing the stream requeues its jobs without a failure.
+        response = client.call("Queue/GetJob", id=jid)
+        assert response["state"] == "JOB_STATE_READY" and "failure" not in response
 
 
-def test_failures(client: Client) -> None:
+def test_failed_job_is_retried_unless_failure_is_final(client: Client) -> None:
     client.enqueue("a", retries=5)
     client.enqueue("b", retries=5)
     work = client.work()
@@ -215,18 +215,18 @@ def test_failures(client: Client) -> None:
     assert work.end() == "OK"
 
 
-def test_reports_that_are_not_taken(client: Client) -> None:
+def test_invalid_and_stale_reports_are_rejected_without_ending_stream(client: Client) -> None:
     client.enqueue("a")
     work = client.work()
     job = work.job()
     work.send(done=[{**lease(job), "result": b"{"}], progress=[{"id": "a", "percent": 101}])
     refused = [work.next("refused"), work.next("refused")]
-    assert {told["reason"] for told in refused} == {"REASON_INVALID"}
+    assert {response["reason"] for response in refused} == {"REASON_INVALID"}
     work.send(done=[{"id": "a", "token": job["token"] + 1}])
     assert work.next("refused")["reason"] == "REASON_STALE"
     work.send(done=[lease(job)])
     assert work.end() == "OK"
-    with pytest.raises(Refused, match="NOT_FOUND"):
+    with pytest.raises(RpcError, match="NOT_FOUND"):
         client.call("Queue/GetJob", id="a")
 
 
@@ -239,33 +239,38 @@ def test_extreme_lease_extension_does_not_end_the_stream(client: Client, seconds
     assert work.end() == "OK"
 
 
-def test_the_first_message_says_who_works(client: Client) -> None:
+def test_worker_identity_is_rejected_after_first_message(client: Client) -> None:
     work = client.work()
     work.send(worker={"id": "another"})
-    with pytest.raises(Refused, match=r"INVALID_ARGUMENT.*only the first"):
+    with pytest.raises(RpcError, match=r"INVALID_ARGUMENT.*only the first"):
         work.next("jobs")
 
 
-def test_cancelled_jobs(client: Client) -> None:
+def test_cancel_removes_waiting_job_and_notifies_worker_of_running_job(client: Client) -> None:
     client.enqueue("runs")
     work = client.work()
     job = work.job()
     client.enqueue("with a space")
-    told = client.call("Queue/Cancel", ids=["runs", "with a space", "unknown"])["outcomes"]
-    assert told == {"runs": "OUTCOME_TOLD", "with a space": "OUTCOME_CANCELLED", "unknown": "OUTCOME_UNKNOWN"}
+    response = client.call("Queue/Cancel", ids=["runs", "with a space", "unknown"])["outcomes"]
+    assert response == {"runs": "OUTCOME_TOLD", "with a space": "OUTCOME_CANCELLED", "unknown": "OUTCOME_UNKNOWN"}
     assert work.next("cancelled") == "runs"
     work.send(failed=[lease(job)])
     assert work.end() == "OK"
-    with pytest.raises(Refused, match="NOT_FOUND"):
+    with pytest.raises(RpcError, match="NOT_FOUND"):
         client.call("Queue/GetJob", id="runs")
 
 
-def test_workers_are_listed_and_directed(client: Client) -> None:
+def test_admin_lists_quiets_and_terminates_worker(client: Client) -> None:
     client.enqueue("a")
     work = client.work(capacity=5, id="w", hostname="h", pid=7, labels=["x"], queues=["default", "other"])
     job = work.job()
-    [told] = [worker for worker in client.call("Admin/ListWorkers")["workers"] if worker["id"] == "w"]
-    assert (told["hostname"], told["pid"], told["labels"], told["jobs"]) == ("h", 7, ["grpc", "x"], ["a"])
+    [response] = [worker for worker in client.call("Admin/ListWorkers")["workers"] if worker["id"] == "w"]
+    assert (response["hostname"], response["pid"], response["labels"], response["jobs"]) == (
+        "h",
+        7,
+        ["grpc", "x"],
+        ["a"],
+    )
     client.call("Admin/DirectWorker", id="w", directive="DIRECTIVE_QUIET")
     assert work.next("directive") == "DIRECTIVE_QUIET"
     client.enqueue("b")
@@ -274,13 +279,13 @@ def test_workers_are_listed_and_directed(client: Client) -> None:
     work.send(done=[lease(job)])
     assert work.end() == "OK"
     assert client.call("Queue/GetJob", id="b")["state"] == "JOB_STATE_READY"
-    with pytest.raises(Refused, match="NOT_FOUND"):
+    with pytest.raises(RpcError, match="NOT_FOUND"):
         client.call("Admin/DirectWorker", id="w", directive="DIRECTIVE_QUIET")
-    with pytest.raises(Refused, match="INVALID_ARGUMENT"):
+    with pytest.raises(RpcError, match="INVALID_ARGUMENT"):
         client.call("Admin/DirectWorker", id="w")
 
 
-def test_batches(client: Client) -> None:
+def test_batch_callback_receives_member_results(client: Client) -> None:
     bid = client.call(
         "Queue/CreateBatch", description="d", success={"job_type": "all", "queue": "after", "takes_result": True}
     )["id"]
@@ -289,42 +294,42 @@ def test_batches(client: Client) -> None:
     client.call("Queue/OpenBatch", id=bid)
     client.enqueue("b", batch=bid)
     client.call("Queue/CommitBatch", id=bid)
-    told = client.call("Queue/GetBatch", id=bid)
-    assert (told["description"], told["total"], told["pending"]) == ("d", 2, 2)
+    response = client.call("Queue/GetBatch", id=bid)
+    assert (response["description"], response["total"], response["pending"]) == ("d", 2, 2)
     work = client.work(queues=["default", "after"])
     for result in (b"1", b"2"):
         work.send(done=[{**lease(work.job()), "result": result}])
     assert work.job()["args"] == b"[[1,2]]"
     assert client.call("Queue/GetBatch", id=bid)["success_enqueued"]
-    with pytest.raises(Refused, match="FAILED_PRECONDITION REASON_OVER"):
+    with pytest.raises(RpcError, match="FAILED_PRECONDITION REASON_OVER"):
         client.call("Queue/OpenBatch", id=bid)
     for call in ("GetBatch", "OpenBatch", "CommitBatch"):
-        with pytest.raises(Refused, match="NOT_FOUND"):
+        with pytest.raises(RpcError, match="NOT_FOUND"):
             client.call(f"Queue/{call}", id="none")
     work.end()
 
 
-def test_queues(client: Client) -> None:
+def test_admin_pauses_limits_and_removes_queue(client: Client) -> None:
     client.enqueue("a", queue="a/b c")
     client.call("Admin/PauseQueue", name="a/b c")
     client.call("Admin/LimitQueue", name="a/b c", limit={"rate": 5, "per": {"seconds": 60}})
 
-    def told() -> dict[str, Any]:
+    def get_queue() -> dict[str, Any]:
         [found] = [queue for queue in client.call("Admin/ListQueues")["queues"] if queue["name"] == "a/b c"]
         return dict(found)
 
-    assert told()["paused"] and told()["ready"] == 1
-    assert told()["limit"] == {"key": "a/b c", "rate": 5, "per": {"seconds": 60}}
+    assert get_queue()["paused"] and get_queue()["ready"] == 1
+    assert get_queue()["limit"] == {"key": "a/b c", "rate": 5, "per": {"seconds": 60}}
     assert "paused" in client.call("Admin/ExplainJob", id="a")["reasons"][0]
     client.call("Admin/ResumeQueue", name="a/b c")
     client.call("Admin/LimitQueue", name="a/b c")
-    assert "paused" not in told() and "limit" not in told()
+    assert "paused" not in get_queue() and "limit" not in get_queue()
     client.call("Admin/RemoveQueue", name="a/b c")
-    with pytest.raises(Refused, match="NOT_FOUND"):
+    with pytest.raises(RpcError, match="NOT_FOUND"):
         client.call("Queue/GetJob", id="a")
 
 
-def test_dead_letters(client: Client) -> None:
+def test_admin_lists_retries_and_discards_dead_jobs(client: Client) -> None:
     work = client.work(capacity=10)
     for number in range(5):
         client.enqueue(f"j{number}", queue="default", job_type="even" if number % 2 == 0 else "odd")
@@ -346,11 +351,11 @@ def test_dead_letters(client: Client) -> None:
     assert client.call("Admin/ListJobs", **dead) == {}
     assert len(client.call("Admin/ListJobs", state="JOB_STATE_READY")["jobs"]) == 3
     for wrong in ({}, {"state": "JOB_STATE_SUCCEEDED"}):
-        with pytest.raises(Refused, match="INVALID_ARGUMENT"):
+        with pytest.raises(RpcError, match="INVALID_ARGUMENT"):
             client.call("Admin/ListJobs", **wrong)
 
 
-def test_schedules(client: Client) -> None:
+def test_admin_sets_lists_and_removes_schedules(client: Client) -> None:
     job = {"job_type": "t", "queue": "q", "args": b"[12345678901234567890]", "retries": 2, "priority": 9}
     client.call(
         "Admin/SetSchedule", schedule={"name": "n", "cron": "30 2 * * *", "time_zone": "Europe/Berlin", "job": job}
@@ -360,25 +365,25 @@ def test_schedules(client: Client) -> None:
     assert (every["every"], cron["cron"], cron["time_zone"]) == ({"seconds": 3600}, "30 2 * * *", "Europe/Berlin")
     assert cron["next_at"]["seconds"] % 3600 == 1800 and json.loads(cron["job"]["custom"]) == {"priority": 9}
     assert cron["job"]["args"] == job["args"]
-    client.call("Admin/SetSchedule", schedule={**cron, "paused": True})  # what was listed may be sent back
+    client.call("Admin/SetSchedule", schedule={**cron, "paused": True})  # A listed schedule is valid input.
     again = client.call("Admin/ListSchedules")["schedules"][1]
     assert again["paused"] and again["job"] == cron["job"]
     for name in "nm":
         client.call("Admin/RemoveSchedule", name=name)
-    with pytest.raises(Refused, match="NOT_FOUND"):
+    with pytest.raises(RpcError, match="NOT_FOUND"):
         client.call("Admin/RemoveSchedule", name="n")
-    with pytest.raises(Refused, match="INVALID_ARGUMENT"):
+    with pytest.raises(RpcError, match="INVALID_ARGUMENT"):
         client.call("Admin/SetSchedule", schedule={"name": "n", "cron": "never", "job": job})
 
 
-def test_health_and_reflection(client: Client) -> None:
-    assert eventually(lambda: client.result(client.ask("health")) == "SERVING")
-    services, found = client.result(client.ask("reflection"))
+def test_health_and_reflection_services_are_available(client: Client) -> None:
+    assert eventually(lambda: client.result(client.submit("health")) == "SERVING")
+    services, found = client.result(client.submit("reflection"))
     assert found == ["Queue", "Admin"]
     assert set(services) >= {"fastcore.tasks.v1.Queue", "fastcore.tasks.v1.Admin", "grpc.health.v1.Health"}
 
 
-def test_the_worker_of_the_page_works(broker: BrokerProcess, client: Client, generated: Path) -> None:
+def test_documented_grpc_worker_example_runs_jobs(broker: BrokerProcess, client: Client, generated: Path) -> None:
     [program] = re.findall(
         r"^```python\n(.*?)^```", (ROOT / "docs/tasks/grpc.md").read_text(), re.DOTALL | re.MULTILINE
     )
@@ -402,5 +407,5 @@ def test_enqueue_reports_duplicates_and_refuses_a_dead_id(client: Client, broker
     assert client.call("Queue/EnqueueMany", jobs=[job(jid) for jid in "abbc"])["duplicates"] == [0, 2]
     assert broker.get("/jobs/a")["custom"]["dedupe_for"] == 60
     broker.post("/jobs/a/kill", {})
-    with pytest.raises(Refused, match="job a is dead"):
+    with pytest.raises(RpcError, match="job a is dead"):
         client.call("Queue/Enqueue", job=job("a"))

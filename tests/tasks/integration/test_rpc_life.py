@@ -1,4 +1,4 @@
-"""The gRPC server when things end: clients, brokers, itself; and who may talk to it."""
+"""The gRPC server's handling of client failures, broker restarts, shutdown and authentication."""
 
 import os
 import signal
@@ -13,7 +13,7 @@ from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import children
 from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.rpc import Client, Refused, RpcServer, generate, lease
+from tests.support.tasks.rpc import Client, RpcError, RpcServer, generate, lease
 from tests.support.waiting import SECONDS, eventually
 
 
@@ -24,84 +24,84 @@ def generated(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def connect(generated: Path) -> Iterator[Callable[..., Client]]:
-    made: list[Client] = []
+    clients: list[Client] = []
 
-    def one(port: int, **options: object) -> Client:
-        made.append(Client(generated, port, **options))
-        return made[-1]
+    def create(port: int, **options: object) -> Client:
+        clients.append(Client(generated, port, **options))
+        return clients[-1]
 
-    yield one
-    for client in made:
+    yield create
+    for client in clients:
         client.close()
 
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Callable[..., BrokerProcess]]:
-    made: list[BrokerProcess] = []
+    brokers: list[BrokerProcess] = []
 
-    def one(settings: str = "") -> BrokerProcess:
-        made.append(BrokerProcess(tmp_path / f"jobs{len(made)}", settings))
-        return made[-1]
+    def create(settings: str = "") -> BrokerProcess:
+        brokers.append(BrokerProcess(tmp_path / f"jobs{len(brokers)}", settings))
+        return brokers[-1]
 
-    yield one
-    for broker in made:
+    yield create
+    for broker in brokers:
         broker.stop()
 
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    made = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs")
-    yield made
-    made.stop()
+    process = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs")
+    yield process
+    process.stop()
 
 
 @pytest.fixture
 def broker(shared: BrokerProcess) -> BrokerProcess:
     with shared.connect() as peer:
-        assert peer.ask("FLUSH") == "OK"
+        assert peer.call("FLUSH") == "OK"
     return shared
 
 
 @pytest.fixture
 def serve(broker: BrokerProcess) -> Iterator[Callable[..., RpcServer]]:
-    """In front of the broker."""
-    made: list[RpcServer] = []
+    """Yield a function that starts a standalone gRPC server for the broker."""
+    servers: list[RpcServer] = []
 
-    def one(*words: str) -> RpcServer:
+    def create(*args: str) -> RpcServer:
         control = ("--control", f"127.0.0.1:{broker.control}")
-        made.append(RpcServer(*control, *words, FASTCORE_TASKS_URL=f"tcp://127.0.0.1:{broker.port}"))
-        return made[-1]
+        servers.append(RpcServer(*control, *args, FASTCORE_TASKS_URL=f"tcp://127.0.0.1:{broker.port}"))
+        return servers[-1]
 
-    yield one
-    for server in made:
+    yield create
+    for server in servers:
         server.process.kill()
         server.process.wait()
 
 
-def test_a_worker_that_is_killed_gives_back_at_once(
+def test_job_of_killed_grpc_worker_is_requeued_as_crash(
     broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
 ) -> None:
     server = serve()
     client = connect(server.port)
     client.enqueue("a")
-    for number in range(4):  # a few times: gRPC tells that a stream ends and that it breaks in either order
+    for number in range(4):  # Repeat, because gRPC reports end of stream and cancellation in either order.
         dying = connect(server.port)
         assert dying.work().job()["attempt"] == min(number + 1, 2)
         dying.process.kill()
-        told = eventually(lambda: client.call("Admin/ExplainJob", id="a")["status"])
-        told = eventually(
+        status = eventually(lambda: client.call("Admin/ExplainJob", id="a")["status"])
+        status = eventually(
             lambda: (found := client.call("Admin/ExplainJob", id="a")["status"])["state"] == "JOB_STATE_READY" and found
         )
-        assert (told["crashes"], told["failure"]["error_type"]) == (number + 1, "WorkerLost")
+        assert (status["crashes"], status["failure"]["error_type"]) == (number + 1, "WorkerLost")
     broken = client.work()
     broken.job()
     broken.cancel()
-    with pytest.raises(Refused, match="CANCELLED"):
+    with pytest.raises(RpcError, match="CANCELLED"):
         broken.next("jobs")
     eventually(lambda: client.call("Queue/GetJob", id="a")["state"] == "JOB_STATE_DEAD")
 
 
-def test_a_stream_outlives_the_broker(
+def test_work_stream_survives_broker_restart(
     broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
 ) -> None:
     client = connect(serve().port)
@@ -111,24 +111,24 @@ def test_a_stream_outlives_the_broker(
     first, second = work.job(), work.job()
     broker.kill()
     work.send(done=[lease(first)])
-    with pytest.raises(Refused, match="UNAVAILABLE REASON_UNAVAILABLE"):
+    with pytest.raises(RpcError, match="UNAVAILABLE REASON_UNAVAILABLE"):
         client.enqueue("d")
-    with pytest.raises(Refused, match="UNAVAILABLE REASON_UNAVAILABLE"):
+    with pytest.raises(RpcError, match="UNAVAILABLE REASON_UNAVAILABLE"):
         client.call("Admin/ListQueues")
-    with pytest.raises(Refused, match="UNAVAILABLE REASON_UNAVAILABLE"):
+    with pytest.raises(RpcError, match="UNAVAILABLE REASON_UNAVAILABLE"):
         client.work().job()
-    eventually(lambda: client.result(client.ask("health")) == "NOT_SERVING")
+    eventually(lambda: client.result(client.submit("health")) == "NOT_SERVING")
     broker.start()
     third = work.job()
     assert third["id"] == "c"
     work.send(done=[lease(second), lease(third)])
     assert work.end() == "OK"
     assert broker.counts() == {}
-    eventually(lambda: client.result(client.ask("health")) == "SERVING")
+    eventually(lambda: client.result(client.submit("health")) == "SERVING")
 
 
 @pytest.mark.full
-def test_a_worker_comes_back_to_a_broker_that_was_started_anew(
+def test_reconnecting_worker_keeps_held_jobs_after_broker_restart(
     start: Callable[..., BrokerProcess], connect: Callable[..., Client]
 ) -> None:
     [port] = free_ports(1)
@@ -140,16 +140,16 @@ def test_a_worker_comes_back_to_a_broker_that_was_started_anew(
         work = client.work(capacity=2, id="w")
         first, second = work.job(), work.job()
         end()
-        with pytest.raises(Refused, match="UNAVAILABLE"):
+        with pytest.raises(RpcError, match="UNAVAILABLE"):
             work.next("jobs")
         broker.start()
         work = client.work(capacity=3, id="w", holds=[first["id"]])
         again = [work.job(), work.job()]
-        assert sorted(job["id"] for job in again) == [second["id"], "c"]  # what it did not say it has waited again
+        assert sorted(job["id"] for job in again) == [second["id"], "c"]  # The job missing from `holds` was requeued.
         work.send(done=[lease(first), *map(lease, again)])
         assert work.end() == "OK"
         assert "refused" not in work.seen and broker.counts() == {}
-    # A server that ends by itself is started anew.
+    # The broker restarts a gRPC server that has died.
     [worker] = children(broker.process.pid)
     for child in children(worker):
         os.kill(child, signal.SIGKILL)
@@ -178,7 +178,9 @@ def test_socket_directory_can_have_a_long_path_and_is_removed_after_a_kill(
 
 
 @pytest.mark.full
-def test_over_a_database(start: Callable[..., BrokerProcess], connect: Callable[..., Client]) -> None:
+def test_work_stream_survives_database_outage(
+    start: Callable[..., BrokerProcess], connect: Callable[..., Client]
+) -> None:
     database = PostgresServer()
     try:
         [port] = free_ports(1)
@@ -186,8 +188,8 @@ def test_over_a_database(start: Callable[..., BrokerProcess], connect: Callable[
         client = connect(port)
         for _ in range(100):
             work = client.work()
-            work.send(worker={"id": "another"})  # a mistake: the server ends the stream while it fetches for it
-            with pytest.raises(Refused, match="INVALID_ARGUMENT"):
+            work.send(worker={"id": "another"})  # This invalid message ends the stream during a fetch.
+            with pytest.raises(RpcError, match="INVALID_ARGUMENT"):
                 work.next("jobs")
         client.enqueue("a")
         work = client.work()
@@ -195,7 +197,7 @@ def test_over_a_database(start: Callable[..., BrokerProcess], connect: Callable[
         assert job["attempt"] == 1
         database.stop()
         work.send(done=[lease(job)])
-        with pytest.raises(Refused, match="UNAVAILABLE REASON_UNAVAILABLE"):
+        with pytest.raises(RpcError, match="UNAVAILABLE REASON_UNAVAILABLE"):
             client.enqueue("b")
         database.start()
         assert work.end() == "OK"
@@ -204,7 +206,7 @@ def test_over_a_database(start: Callable[..., BrokerProcess], connect: Callable[
         database.close()
 
 
-def test_a_server_that_ends_sends_workers_elsewhere(
+def test_shutdown_sends_reconnect_directive_to_workers(
     broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client]
 ) -> None:
     server = serve()
@@ -221,7 +223,7 @@ def test_a_server_that_ends_sends_workers_elsewhere(
     assert broker.counts() == {"ready": 1}
 
 
-def test_a_server_does_not_wait_for_ever(
+def test_shutdown_closes_streams_after_drain_timeout(
     broker: BrokerProcess, serve: Callable[..., RpcServer], connect: Callable[..., Client], tmp_path: Path
 ) -> None:
     settings = tmp_path / "grpc.yaml"
@@ -232,21 +234,23 @@ def test_a_server_does_not_wait_for_ever(
     work = client.work()
     work.job()
     server.process.terminate()
-    with pytest.raises(Refused, match=r"UNAVAILABLE REASON_UNAVAILABLE: .*shutting down; reconnect"):
+    with pytest.raises(RpcError, match=r"UNAVAILABLE REASON_UNAVAILABLE: .*shutting down; reconnect"):
         work.next("jobs")
     assert server.process.wait(SECONDS) == 0
-    [told] = broker.get("/jobs?state=ready")
-    assert told["crashes"] == 0
+    [status] = broker.get("/jobs?state=ready")
+    assert status["crashes"] == 0
 
 
-def test_password_and_tls(start: Callable[..., BrokerProcess], connect: Callable[..., Client], tmp_path: Path) -> None:
+def test_grpc_over_tls_requires_password_and_reloads_certificate(
+    start: Callable[..., BrokerProcess], connect: Callable[..., Client], tmp_path: Path
+) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "authority.pem")
 
-    def write(of: trustme.CA) -> None:
-        made = of.issue_cert("localhost")
-        made.private_key_pem.write_to_path(tmp_path / "server.key")
-        (tmp_path / "server.pem").write_bytes(b"".join(blob.bytes() for blob in made.cert_chain_pems))
+    def write(issuer: trustme.CA) -> None:
+        certificate = issuer.issue_cert("localhost")
+        certificate.private_key_pem.write_to_path(tmp_path / "server.key")
+        (tmp_path / "server.pem").write_bytes(b"".join(blob.bytes() for blob in certificate.cert_chain_pems))
 
     write(authority)
     [port] = free_ports(1)
@@ -255,22 +259,22 @@ def test_password_and_tls(start: Callable[..., BrokerProcess], connect: Callable
     connect(port, authority=tmp_path / "authority.pem", password="open/sesame").enqueue("a")
     for wrong in ({}, {"password": "sesame"}):
         client = connect(port, authority=tmp_path / "authority.pem", **wrong)
-        with pytest.raises(Refused, match="UNAUTHENTICATED REASON_WRONG_PASSWORD"):
+        with pytest.raises(RpcError, match="UNAUTHENTICATED REASON_WRONG_PASSWORD"):
             client.enqueue("a")
-        with pytest.raises(Refused, match="UNAUTHENTICATED REASON_WRONG_PASSWORD"):
+        with pytest.raises(RpcError, match="UNAUTHENTICATED REASON_WRONG_PASSWORD"):
             client.work().job()
-        assert client.result(client.ask("health")) == "SERVING"
-    # A server elsewhere, to which the broker speaks TLS.
+        assert client.result(client.submit("health")) == "SERVING"
+    # A standalone gRPC server connects to the broker over TLS.
     url = f"tls://:open%2Fsesame@localhost:{broker.port}"
-    away = RpcServer(FASTCORE_TASKS_URL=url, SSL_CERT_FILE=str(tmp_path / "authority.pem"))
+    standalone = RpcServer(FASTCORE_TASKS_URL=url, SSL_CERT_FILE=str(tmp_path / "authority.pem"))
     try:
-        work = connect(away.port, password="open/sesame").work()
+        work = connect(standalone.port, password="open/sesame").work()
         work.send(done=[lease(work.job())])
         assert work.end() == "OK"
     finally:
-        away.process.kill()
-        away.process.wait()
-    # Certificates are replaced while it runs.
+        standalone.process.kill()
+        standalone.process.wait()
+    # The running server picks up a new certificate.
     another = trustme.CA()
     another.cert_pem.write_to_path(tmp_path / "another.pem")
     write(another)

@@ -1,4 +1,4 @@
-"""The SDK against a real broker: results, failures, flows, limits, and a broker that is killed meanwhile."""
+"""The SDK against a real broker: results, retries, workflows, uniqueness and broker restarts."""
 
 import asyncio
 import contextlib
@@ -19,21 +19,21 @@ import pytest
 
 from fastcore.tasks import (
     App,
-    JobFailed,
-    ManyRefused,
-    NotUnique,
-    Refused,
+    AuthenticationError,
+    BulkEnqueueError,
+    JobFailedError,
+    NotUniqueError,
+    RejectedError,
     Retry,
     Snooze,
-    Unavailable,
-    WrongPassword,
+    UnavailableError,
     chain,
     chord,
     current,
     group,
 )
 from fastcore.tasks.client import Client
-from fastcore.tasks.context import runs
+from fastcore.tasks.context import active_contexts
 from fastcore.tasks.testing import work
 from fastcore_services.tasks.store.interface import Filter
 from fastcore_services.tasks.store.postgres import PostgresStore
@@ -42,28 +42,28 @@ from tests.support.processes import ROOT
 from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually
 
-PASSWORD = "p%40ss"  # as a URL has it
+PASSWORD = "p%40ss"  # URL-encoded.
 
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    made = BrokerProcess(tmp_path_factory.mktemp("sdk") / "data", "password: 'p@ss'\n")
-    yield made
-    made.stop()
+    process = BrokerProcess(tmp_path_factory.mktemp("sdk") / "data", "password: 'p@ss'\n")
+    yield process
+    process.stop()
 
 
 @pytest.fixture
 def app(broker: BrokerProcess) -> Iterator[App]:
     app = App(f"tcp://:{PASSWORD}@127.0.0.1:{broker.port}", timeout=SECONDS)
     yield app
-    with contextlib.suppress(Refused):
+    with contextlib.suppress(RejectedError):
         app.broker.call("FLUSH")
     app.close()
 
 
 @pytest.fixture
 def worker(app: App) -> Iterator[Client]:
-    """One that runs jobs of `default`, in a thread."""
+    """Run the jobs of the default queue on a background thread."""
     client = Client(app.broker.addresses, wid="sdk-test")  # type: ignore[attr-defined]
     ended = threading.Event()
 
@@ -72,8 +72,8 @@ def worker(app: App) -> Iterator[Client]:
             work(app, client, wait=0.2)
             _, cancelled = client.beat()
             for jid in cancelled:
-                if jid in runs:
-                    runs[jid].cancelled = True
+                if jid in active_contexts:
+                    active_contexts[jid].cancelled = True
 
     thread = threading.Thread(target=run)
     thread.start()
@@ -84,7 +84,7 @@ def worker(app: App) -> Iterator[Client]:
     assert not thread.is_alive()
 
 
-def test_results_and_failures(app: App, worker: Client) -> None:
+def test_get_returns_result_or_raises_job_failure(app: App, worker: Client) -> None:
     @app.task(track=True)
     def add(a: int, b: int = 2) -> int:
         return a + b
@@ -100,7 +100,7 @@ def test_results_and_failures(app: App, worker: Client) -> None:
     assert [handle.get(SECONDS) for handle in add.enqueue_many([(n,) for n in range(300)])] == list(range(2, 302))
     assert nothing.enqueue().get(SECONDS) is None
     handle = broken.enqueue("x")
-    with pytest.raises(JobFailed, match="ValueError: invalid literal") as caught:
+    with pytest.raises(JobFailedError, match="ValueError: invalid literal") as caught:
         handle.get(SECONDS)
     assert handle.state == caught.value.state == "dead" and "in broken" in str(caught.value.backtrace)
 
@@ -111,11 +111,11 @@ def test_waiting_for_results_does_not_delay_enqueue(app: App, worker: Client, mo
     waiting: dict[bytes, Client] = {}
     call = Client.call
 
-    def hold_waits(client: Client, verb: str, argument: bytes = b"") -> bytes | None:
-        if verb == "TRACK" and argument.startswith(b"WAIT"):
+    def hold_waits(client: Client, command: str, argument: bytes = b"") -> bytes | None:
+        if command == "TRACK" and argument.startswith(b"WAIT"):
             waiting[argument] = client
             assert gate.wait(SECONDS), "the enqueue is blocked by a call that waits for a result"
-        return call(client, verb, argument)
+        return call(client, command, argument)
 
     monkeypatch.setattr(Client, "call", hold_waits)
 
@@ -138,28 +138,28 @@ def test_waiting_for_results_does_not_delay_enqueue(app: App, worker: Client, mo
     assert sorted(got) == list(range(10))
 
 
-def test_tried_again(app: App, worker: Client) -> None:
+def test_retry_failure_and_snooze_rerun_job_with_higher_fencing_token(app: App, worker: Client) -> None:
     tokens = []
 
     @app.task(track=True, retry=2, backoff=0)
-    def flaky(way: str) -> int:
+    def flaky(mode: str) -> int:
         tokens.append(current().fencing_token)
-        current().progress(40, way)
-        if current().attempt == 1 and way == "retry":
+        current().progress(40, mode)
+        if current().attempt == 1 and mode == "retry":
             raise Retry(in_=0.01)
-        if current().attempt <= 2 and way == "fail":
+        if current().attempt <= 2 and mode == "fail":
             raise OSError("not yet")
         if len(tokens) == 1:
             raise Snooze(0.01)
         return current().attempt
 
-    for way, attempt, runs_ in [("retry", 2, 2), ("fail", 3, 3), ("snooze", 1, 2)]:
+    for mode, attempt, runs_ in [("retry", 2, 2), ("fail", 3, 3), ("snooze", 1, 2)]:
         tokens.clear()
-        assert flaky.enqueue(way).get(SECONDS) == attempt
+        assert flaky.enqueue(mode).get(SECONDS) == attempt
         assert len(tokens) == runs_ and sorted(set(tokens)) == tokens
 
 
-def test_flows(app: App, worker: Client) -> None:
+def test_workflows_pass_results_and_propagate_failures(app: App, worker: Client) -> None:
     @app.task(track=True)
     def add(a: int, b: int) -> int:
         return a + b
@@ -183,50 +183,50 @@ def test_flows(app: App, worker: Client) -> None:
         chord([add.job(1, 2), broken.job()], total.job()),
         chord([chain(add.job(1, 2), broken.job(), add.job(1))], total.job()),
     ):
-        with pytest.raises(JobFailed, match="OSError: broken"):
+        with pytest.raises(JobFailedError, match="OSError: broken"):
             flow.enqueue().get(SECONDS)
 
 
-def test_likes_are_refused(app: App) -> None:
+def test_unique_task_rejects_equivalent_job(app: App) -> None:
     @app.task(unique_for=60)
     def once(a: int, *, b: int = 0) -> None: ...
 
     once.enqueue(1)
     for call in (lambda: once.enqueue(1), lambda: once.enqueue(a=1)):
-        with pytest.raises(NotUnique):
+        with pytest.raises(NotUniqueError):
             call()
     once.enqueue(1, b=1)
-    with pytest.raises(NotUnique):
+    with pytest.raises(NotUniqueError):
         once.enqueue(1, b=1)
-    with pytest.raises(ManyRefused, match="2 of 3 jobs were refused") as caught:
+    with pytest.raises(BulkEnqueueError, match="2 of 3 jobs were rejected") as caught:
         once.enqueue_many([(1,), (2,), (2,)])
-    assert all(isinstance(error, NotUnique) for error in caught.value.errors.values())
+    assert all(isinstance(error, NotUniqueError) for error in caught.value.errors.values())
 
 
-def test_cancelling(app: App, worker: Client) -> None:
+def test_cancel_removes_scheduled_job_and_flags_running_job(app: App, worker: Client) -> None:
     started = threading.Event()
 
     @app.task(track=True)
-    def patient() -> str:
+    def wait_for_cancel() -> str:
         started.set()
         eventually(lambda: current().cancelled)
         return "stopped"
 
-    later = patient.options(id="one of ours").enqueue_in(3600)
+    later = wait_for_cancel.options(id="one of ours").enqueue_in(3600)
     assert (later.state, later.cancel(), later.state) == ("scheduled", "cancelled", "cancelled")
-    with pytest.raises(JobFailed, match="was cancelled"):
+    with pytest.raises(JobFailedError, match="was cancelled"):
         later.get(SECONDS)
-    handle = patient.enqueue()
+    handle = wait_for_cancel.enqueue()
     assert started.wait(SECONDS)
     assert handle.state == "working" and handle.cancel() == "told"
     jid = handle.id
     with Client(app.broker.addresses, wid="sdk-test") as beats:  # type: ignore[attr-defined]
         eventually(lambda: jid in beats.beat()[1])
-        runs[jid].cancelled = True
+        active_contexts[jid].cancelled = True
         assert handle.get(SECONDS) == "stopped"
 
 
-def test_schedules(app: App, worker: Client) -> None:
+def test_declared_schedule_runs_and_invalid_cron_is_rejected(app: App, worker: Client) -> None:
     ticked = threading.Event()
 
     @app.task(every=1)
@@ -235,14 +235,13 @@ def test_schedules(app: App, worker: Client) -> None:
 
     app.set_schedules()
     assert ticked.wait(SECONDS)
-    with pytest.raises(Refused, match="cron"):
+    with pytest.raises(RejectedError, match="cron"):
         app.schedule("bad", tick, cron="* * *")
     app.unschedule("tick")
     assert app.broker.schedules() == []
 
 
-def test_a_job_for_workers_in_other_languages(app: App, broker: BrokerProcess) -> None:
-    """What they see is what they would have been sent by their own clients."""
+def test_sdk_job_is_plain_faktory_job_for_other_languages(app: App, broker: BrokerProcess) -> None:
 
     @app.task(queue="go")
     def resize(path: str, factor: int = 2) -> None: ...
@@ -250,16 +249,16 @@ def test_a_job_for_workers_in_other_languages(app: App, broker: BrokerProcess) -
     handle = resize.enqueue(factor=3, path="a.png")
     app.close()
     with Peer(broker.port, greet=False) as peer:
-        told = json.loads(peer.greeting.removeprefix("HI "))
-        digest = f"p@ss{told['s']}".encode()
-        for _ in range(told["i"]):
+        challenge = json.loads(peer.greeting.removeprefix("HI "))
+        digest = f"p@ss{challenge['s']}".encode()
+        for _ in range(challenge["i"]):
             digest = hashlib.sha256(digest).digest()
-        assert peer.ask("HELLO", {"v": 2, "wid": "go", "pwdhash": digest.hex()}) == "OK"
+        assert peer.call("HELLO", {"v": 2, "wid": "go", "pwdhash": digest.hex()}) == "OK"
         job = peer.fetch("go")
         assert job is not None
         assert (job["jid"], job["jobtype"], job["args"]) == (handle.id, "resize", ["a.png", 3])
         assert set(job["custom"]) == {"fencing_token"}
-        peer.ask("ACK", {"jid": handle.id})
+        peer.call("ACK", {"jid": handle.id})
 
 
 WORKER = """
@@ -271,83 +270,82 @@ work(App.load("jobs:app"), Client(wid="page"), wait=30)
 """
 
 
-def test_the_page_begins_with_what_works(broker: BrokerProcess, tmp_path: Path) -> None:
+def test_first_example_in_sdk_docs_runs(broker: BrokerProcess, tmp_path: Path) -> None:
     jobs, program, *_ = re.findall(
         r"^```python\n(.*?)^```", (ROOT / "docs/tasks/sdk.md").read_text(), re.DOTALL | re.MULTILINE
     )
     (tmp_path / "jobs.py").write_text(jobs)
     url = f"tcp://:{PASSWORD}@127.0.0.1:{broker.port}"
-    where: Any = {"cwd": tmp_path, "env": {**os.environ, "FASTCORE_TASKS_URL": url}}
-    with subprocess.Popen([sys.executable, "-c", WORKER], **where) as worker:
+    options: Any = {"cwd": tmp_path, "env": {**os.environ, "FASTCORE_TASKS_URL": url}}
+    with subprocess.Popen([sys.executable, "-c", WORKER], **options) as worker:
         try:
-            ran = subprocess.run([sys.executable, "-c", program], **where, capture_output=True, text=True, timeout=60)
+            ran = subprocess.run([sys.executable, "-c", program], **options, capture_output=True, text=True, timeout=60)
         finally:
             worker.kill()
     assert ran.stdout == "5\n", ran.stderr
 
 
-def test_refusals(app: App, broker: BrokerProcess) -> None:
+def test_oversized_job_and_wrong_password_raise_errors(app: App, broker: BrokerProcess) -> None:
     @app.task
     def keep(text: str) -> None: ...
 
-    with pytest.raises(Refused, match="at most 1048576 bytes"):
+    with pytest.raises(RejectedError, match="at most 1048576 bytes"):
         keep.enqueue("x" * 2_000_000)
-    assert keep.enqueue("x").state == "enqueued"  # on a new connection
-    with pytest.raises(WrongPassword):
+    assert keep.enqueue("x").state == "enqueued"  # The client reconnects.
+    with pytest.raises(AuthenticationError):
         App(f"tcp://:wrong@127.0.0.1:{broker.port}").task(name="p")(print).enqueue()
 
 
-def test_producers_outlive_a_broker(tmp_path: Path) -> None:
-    """It is killed while they enqueue, and comes back: whatever they were told is there, each once."""
+def test_acknowledged_jobs_are_stored_once_across_broker_kills(tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "data")
     app = App(f"tcp://127.0.0.1:{broker.port}", timeout=60)
     work_ = app.task(name="work")(lambda n: None)
     ended = threading.Event()
-    known: list[str] = []
+    acknowledged: list[str] = []
 
     def produce() -> None:
         while not ended.is_set():
-            known.append(work_.enqueue(1).id)
-            known.extend(handle.id for handle in work_.enqueue_many([(n,) for n in range(5)]))
+            acknowledged.append(work_.enqueue(1).id)
+            acknowledged.extend(handle.id for handle in work_.enqueue_many([(n,) for n in range(5)]))
 
     threads = [threading.Thread(target=produce) for _ in range(8)]
     for thread in threads:
         thread.start()
     try:
         for _ in range(3):
-            count = len(known)
-            eventually(lambda count=count: len(known) > count + 200)
+            count = len(acknowledged)
+            eventually(lambda count=count: len(acknowledged) > count + 200)
             broker.kill()
             broker.start()
     finally:
         ended.set()
         for thread in threads:
             thread.join(90)
-    there: list[str] = []
+    stored: list[str] = []
     with Client(f"tcp://127.0.0.1:{broker.port}", wid="reader") as reader:
         while jobs := reader.fetch(["default"], 1000, 0):
-            there.extend(job.jid for job in jobs)
+            stored.extend(job.jid for job in jobs)
     app.close()
     broker.stop()
-    assert sorted(there) == sorted(known)
+    assert sorted(stored) == sorted(acknowledged)
 
 
-def test_no_broker_is_said_soon(tmp_path: Path) -> None:
+def test_enqueue_raises_unavailable_after_broker_dies(tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "data")
     app = App(f"tcp://127.0.0.1:{broker.port}", timeout=1.5)
     task = app.task(name="task")(print)
     task.enqueue()
     broker.kill()
-    with pytest.raises(Unavailable, match="Connection refused"):
+    with pytest.raises(UnavailableError, match="Connection refused"):
         task.enqueue()
     app.close()
 
 
-def test_a_transaction_takes_its_jobs_along() -> None:
-    app = App("tcp://127.0.0.1:1")  # No broker: one at the default address would be asked for its schema.
+def test_enqueue_with_follows_commit_and_rollback() -> None:
+    app = App("tcp://127.0.0.1:1")  # Use a closed port, so that no local broker supplies its schema.
     mail = app.task(name="mail", priority=7)(lambda to: None)
 
-    async def in_a_loop(dsn: str) -> str:
+    async def enqueue_async(dsn: str) -> str:
         async with await psycopg.AsyncConnection.connect(dsn) as connection:
             return (await mail.aenqueue_with(connection, "kept")).id
 
@@ -358,12 +356,12 @@ def test_a_transaction_takes_its_jobs_along() -> None:
             kept = [mail.enqueue_with(connection, "kept")]
             kept += app.enqueue_many([mail.job("a"), chain(mail.job("b"), mail.job())], connection=connection)[:1]
             connection.commit()
-        jids = {*(handle.id for handle in kept), asyncio.run(in_a_loop(server.dsn))}
+        jids = {*(handle.id for handle in kept), asyncio.run(enqueue_async(server.dsn))}
 
-        def taken_in() -> set[str]:
+        def ready_jids() -> set[str]:
             now = time.time_ns() // 1_000_000
             store.tick(now)
             return {job.jid for job in store.jobs("ready", Filter(), now).jobs}
 
-        eventually(lambda: len(taken_in()) == 4)
-        assert jids < taken_in()
+        eventually(lambda: len(ready_jids()) == 4)
+        assert jids < ready_jids()

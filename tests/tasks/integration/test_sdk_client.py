@@ -1,4 +1,4 @@
-"""The SDK's connection: whose answer is whose, what is sent again, and what is said when there is no broker."""
+"""The SDK client against a fake broker: pipelining, retries, errors, TLS, forks and failover."""
 
 import contextlib
 import gc
@@ -18,9 +18,9 @@ from typing import Any
 import pytest
 import trustme
 
-from fastcore.tasks import App, Refused, Unavailable, WrongPassword
+from fastcore.tasks import App, AuthenticationError, RejectedError, UnavailableError
 from fastcore.tasks.client import Client
-from fastcore.tasks.errors import NotUnique
+from fastcore.tasks.errors import NotUniqueError
 from tests.support.forks import forked
 from tests.support.fragmenting import Pki
 from tests.support.ports import free_ports
@@ -29,7 +29,7 @@ SECONDS = 20.0
 HI = b'+HI {"v":2,"fastcore":1}\r\n'
 
 
-class Wire:
+class ServerConnection:
     """The broker's end of a connection."""
 
     def __init__(self, sock: socket.socket):
@@ -37,19 +37,19 @@ class Wire:
         self.sock, self.reader = sock, sock.makefile("rb")
 
     def line(self) -> bytes:
-        """A request; empty: the end."""
+        """Read one request. Return b"" at end of stream."""
         return self.reader.readline().removesuffix(b"\r\n")
 
-    def greet(self, hi: bytes = HI, answer: bytes = b"+OK\r\n") -> dict[str, Any]:
-        """What HELLO said."""
+    def greet(self, hi: bytes = HI, reply: bytes = b"+OK\r\n") -> dict[str, Any]:
+        """Perform the handshake and return the client's HELLO fields."""
         self.sock.sendall(hi)
-        verb, _, hello = self.line().partition(b" ")
-        assert verb == b"HELLO"
-        self.sock.sendall(answer)
+        command, _, hello = self.line().partition(b" ")
+        assert command == b"HELLO"
+        self.sock.sendall(reply)
         return dict(json.loads(hello))
 
-    def answer(self, data: bytes = b"+OK\r\n") -> bytes:
-        """To the next request, which it returns."""
+    def reply(self, data: bytes = b"+OK\r\n") -> bytes:
+        """Reply to the next request and return that request."""
         line = self.line()
         self.sock.sendall(data)
         return line
@@ -61,10 +61,10 @@ class Wire:
         self.sock.close()
 
 
-class Broker:
-    """One that says what a test wants: `serve` is given each connection, in a thread of its own."""
+class FakeBroker:
+    """A scripted broker that calls `serve` for each connection on a new thread."""
 
-    def __init__(self, serve: Callable[[Wire], None], tls: ssl.SSLContext | None = None, path: str = ""):
+    def __init__(self, serve: Callable[[ServerConnection], None], tls: ssl.SSLContext | None = None, path: str = ""):
         self._serve, self._tls = serve, tls
         self._listener = socket.socket(socket.AF_UNIX) if path else socket.create_server(("127.0.0.1", 0))
         if path:
@@ -73,7 +73,7 @@ class Broker:
         name = self._listener.getsockname()
         self.url = f"unix://{path}" if path else f"{'tls' if tls else 'tcp'}://127.0.0.1:{name[1]}"
         self.errors: list[BaseException] = []
-        self._wires: list[Wire] = []
+        self._connections: list[ServerConnection] = []
         self._threads = [threading.Thread(target=self._accept)]
         self._threads[0].start()
 
@@ -93,24 +93,24 @@ class Broker:
         except OSError:
             sock.close()
             return
-        wire = Wire(sock)
-        self._wires.append(wire)
+        connection = ServerConnection(sock)
+        self._connections.append(connection)
         try:
-            self._serve(wire)
+            self._serve(connection)
         except OSError:
-            pass  # the client went away
+            pass  # The client disconnected.
         except BaseException as error:
             self.errors.append(error)
         finally:
-            wire.close()
+            connection.close()
 
     def close(self) -> None:
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
-        for wire in self._wires:
+        for connection in self._connections:
             with contextlib.suppress(OSError):
-                wire.sock.shutdown(socket.SHUT_RDWR)
+                connection.sock.shutdown(socket.SHUT_RDWR)
         for thread in self._threads:
             thread.join(SECONDS)
             assert not thread.is_alive()
@@ -118,36 +118,36 @@ class Broker:
 
 
 @pytest.fixture
-def serve() -> Iterator[Callable[..., Broker]]:
-    made: list[Broker] = []
+def serve() -> Iterator[Callable[..., FakeBroker]]:
+    brokers: list[FakeBroker] = []
 
-    def make(serve: Callable[[Wire], None], **options: Any) -> Broker:
-        made.append(Broker(serve, **options))
-        return made[-1]
+    def make(serve: Callable[[ServerConnection], None], **options: Any) -> FakeBroker:
+        brokers.append(FakeBroker(serve, **options))
+        return brokers[-1]
 
     yield make
-    for broker in made:
+    for broker in brokers:
         broker.close()
 
 
-def echo(wire: Wire) -> None:
-    """Answers each request with itself, now and then in pieces, and refuses every seventh."""
-    wire.greet()
+def echo(connection: ServerConnection) -> None:
+    """Echo each request. Every fifth reply is fragmented, and every seventh is an error."""
+    connection.greet()
     count = 0
-    while line := wire.line():
+    while line := connection.line():
         count += 1
-        answer = b"-NOTUNIQUE %b\r\n" % line if count % 7 == 0 else b"$%d\r\n%b\r\n" % (len(line), line)
-        half = len(answer) // 2 if count % 5 == 0 else len(answer)
-        wire.sock.sendall(answer[:half])
-        wire.sock.sendall(answer[half:])
+        reply = b"-NOTUNIQUE %b\r\n" % line if count % 7 == 0 else b"$%d\r\n%b\r\n" % (len(line), line)
+        half = len(reply) // 2 if count % 5 == 0 else len(reply)
+        connection.sock.sendall(reply[:half])
+        connection.sock.sendall(reply[half:])
 
 
-# --- whose answer is whose ---
+# --- matching replies to callers ---
 
-HAMMER = """
+CONCURRENT_CALLERS = """
 import sys, threading
 from fastcore.tasks.client import Client
-from fastcore.tasks import Refused
+from fastcore.tasks import RejectedError
 
 client = Client(sys.argv[1])
 wrong = []
@@ -156,11 +156,11 @@ def call(name):
     for number in range(200):
         sent = f"{name}-{number}" * (1 + number % 50 * (number % 3 == 0))
         try:
-            heard = client.call("ECHO", sent.encode())
-        except Refused as refused:
-            heard = str(refused).encode()
-        if heard != b"ECHO " + sent.encode():
-            wrong.append((sent, heard))
+            received = client.call("ECHO", sent.encode())
+        except RejectedError as refused:
+            received = str(refused).encode()
+        if received != b"ECHO " + sent.encode():
+            wrong.append((sent, received))
 
 threads = [threading.Thread(target=call, args=[name]) for name in range(32)]
 for thread in threads:
@@ -179,7 +179,7 @@ def python(text: str, *arguments: str, **options: Any) -> "subprocess.Popen[byte
 
 
 def program(text: str, *arguments: str) -> str:
-    """What it prints."""
+    """Run Python source in a subprocess and return its output."""
     with python(text, *arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         out, err = process.communicate(timeout=60)
     assert process.returncode == 0, err.decode()
@@ -187,30 +187,30 @@ def program(text: str, *arguments: str) -> str:
 
 
 @pytest.mark.parametrize("preamble", ["", GREENLETS], ids=["threads", "greenlets"])
-def test_each_caller_gets_its_own_answer(serve: Callable[..., Broker], preamble: str) -> None:
+def test_concurrent_callers_receive_their_own_replies(serve: Callable[..., FakeBroker], preamble: str) -> None:
     broker = serve(echo)
-    assert program(preamble + HAMMER, broker.url) == "ok"
+    assert program(preamble + CONCURRENT_CALLERS, broker.url) == "ok"
 
 
-def test_callers_share_a_connection_and_a_round_trip(serve: Callable[..., Broker]) -> None:
+def test_concurrent_calls_are_pipelined_on_one_connection(serve: Callable[..., FakeBroker]) -> None:
     together = threading.Event()
 
-    def hold(wire: Wire) -> None:
-        wire.greet()
-        lines = [wire.line() for _ in range(5)]  # all come before the first is answered
+    def hold(connection: ServerConnection) -> None:
+        connection.greet()
+        lines = [connection.line() for _ in range(5)]  # All requests arrive before the first reply is sent.
         together.set()
-        wire.sock.sendall(b"".join(b"$%d\r\n%b\r\n" % (len(line), line) for line in lines))
-        wire.line()
+        connection.sock.sendall(b"".join(b"$%d\r\n%b\r\n" % (len(line), line) for line in lines))
+        connection.line()
 
     with Client(serve(hold).url) as client:
-        heard: list[bytes | None] = []
-        threads = [threading.Thread(target=lambda n=n: heard.append(client.call("E", b"%d" % n))) for n in range(5)]
+        received: list[bytes | None] = []
+        threads = [threading.Thread(target=lambda n=n: received.append(client.call("E", b"%d" % n))) for n in range(5)]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join(SECONDS)
         assert together.is_set()
-        assert sorted(heard) == [b"E %d" % n for n in range(5)]
+        assert sorted(received) == [b"E %d" % n for n in range(5)]
 
 
 INTERRUPTED = (
@@ -222,8 +222,8 @@ from fastcore.tasks.client import Client
 
 client = Client(sys.argv[1])
 client.call("ECHO", b"first")
-heard = []
-others = [gevent.spawn(lambda n=n: heard.append(client.call("ECHO", b"%d" % n))) for n in range(3)]
+received = []
+others = [gevent.spawn(lambda n=n: received.append(client.call("ECHO", b"%d" % n))) for n in range(3)]
 
 def impatient():
     try:
@@ -232,15 +232,15 @@ def impatient():
     except gevent.Timeout:
         return "timeout"
 
-first = gevent.spawn(impatient)      # reads for all when it is interrupted
+first = gevent.spawn(impatient)      # Interrupted while it is the leader.
 gevent.sleep(0)
-behind = [gevent.spawn(lambda n=n: heard.append(client.call("ECHO", b"%d" % n))) for n in range(3, 6)]
-second = gevent.spawn(impatient)     # waits behind others
+followers = [gevent.spawn(lambda n=n: received.append(client.call("ECHO", b"%d" % n))) for n in range(3, 6)]
+second = gevent.spawn(impatient)     # Interrupted while it is a follower.
 gevent.joinall([first, second], timeout=20)
 assert client.call("ECHO", b"release") == b"ECHO release"
-gevent.joinall([*others, *behind], timeout=20)
+gevent.joinall([*others, *followers], timeout=20)
 assert (first.value, second.value) == ("timeout", "timeout")
-assert sorted(heard) == [b"ECHO %d" % n for n in range(6)], heard
+assert sorted(received) == [b"ECHO %d" % n for n in range(6)], received
 assert client.call("ECHO", b"last") == b"ECHO last"
 client.close()
 print("ok")
@@ -248,64 +248,64 @@ print("ok")
 )
 
 
-def test_a_caller_that_gives_up_does_not_disturb_others(serve: Callable[..., Broker]) -> None:
+def test_interrupted_caller_does_not_affect_other_callers(serve: Callable[..., FakeBroker]) -> None:
     connections = []
 
-    def slow(wire: Wire) -> None:
-        connections.append(wire)
-        wire.greet()
+    def slow(connection: ServerConnection) -> None:
+        connections.append(connection)
+        connection.greet()
         replies = b""
-        while line := wire.line():
+        while line := connection.line():
             replies += b"$%d\r\n%b\r\n" % (len(line), line)
             if b"SLOW" not in replies or line == b"ECHO release":  # Hold the replies until the callers have given up.
-                wire.sock.sendall(replies)
+                connection.sock.sendall(replies)
                 replies = b""
 
     assert program(INTERRUPTED, serve(slow).url) == "ok"
     assert len(connections) == 1
 
 
-# --- what is sent again ---
+# --- retries ---
 
 
-def test_a_push_without_an_answer_is_sent_again(serve: Callable[..., Broker]) -> None:
-    heard: list[bytes] = []
+def test_push_is_retried_after_connection_loss(serve: Callable[..., FakeBroker]) -> None:
+    received: list[bytes] = []
 
-    def deaf_once(wire: Wire) -> None:
-        wire.greet()
-        heard.append(wire.line())
-        if len(heard) > 1:
-            wire.sock.sendall(b"+OK\r\n")
-            wire.line()
+    def drop_first_reply(connection: ServerConnection) -> None:
+        connection.greet()
+        received.append(connection.line())
+        if len(received) > 1:
+            connection.sock.sendall(b"+OK\r\n")
+            connection.line()
 
-    with Client(serve(deaf_once).url) as client:
+    with Client(serve(drop_first_reply).url) as client:
         assert client.call("PUSH", b'{"jid":"1"}') == b"OK"
-    assert heard == [b'PUSH {"jid":"1"}'] * 2
+    assert received == [b'PUSH {"jid":"1"}'] * 2
 
 
-def test_a_fetch_without_an_answer_is_not(serve: Callable[..., Broker]) -> None:
-    heard: list[bytes] = []
+def test_fetch_is_not_retried_after_connection_loss(serve: Callable[..., FakeBroker]) -> None:
+    received: list[bytes] = []
 
-    def deaf(wire: Wire) -> None:
-        wire.greet()
-        heard.append(wire.line())
+    def drop_reply(connection: ServerConnection) -> None:
+        connection.greet()
+        received.append(connection.line())
 
-    with Client(serve(deaf).url, wid="w") as client, pytest.raises(Unavailable, match="closed"):
+    with Client(serve(drop_reply).url, wid="w") as client, pytest.raises(UnavailableError, match="closed"):
         client.fetch(["a"])
-    assert len(heard) == 1
+    assert len(received) == 1
 
 
-def test_an_old_connection_that_was_closed_is_replaced(serve: Callable[..., Broker]) -> None:
-    def once(wire: Wire) -> None:
-        wire.greet()
-        wire.answer()
+def test_client_reconnects_after_broker_closes_connection(serve: Callable[..., FakeBroker]) -> None:
+    def once(connection: ServerConnection) -> None:
+        connection.greet()
+        connection.reply()
 
     with Client(serve(once).url) as client:
         for _ in range(3):
             assert client.call("PUSH") == b"OK"
 
 
-def test_a_broker_that_comes_later_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_retries_until_broker_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     refused, sleep = threading.Event(), time.sleep
 
     def pause(seconds: float) -> None:
@@ -315,123 +315,126 @@ def test_a_broker_that_comes_later_is_found(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(time, "sleep", pause)
     [port] = free_ports(1)
     with Client(f"tcp://127.0.0.1:{port}") as client:
-        answers: list[bytes | None] = []
-        caller = threading.Thread(target=lambda: answers.append(client.call("PUSH")))
+        replies: list[bytes | None] = []
+        caller = threading.Thread(target=lambda: replies.append(client.call("PUSH")))
         caller.start()
         assert refused.wait(SECONDS)
         with socket.create_server(("127.0.0.1", port)) as listener:
             sock, _ = listener.accept()
-            wire = Wire(sock)
-            wire.greet()
-            wire.answer()
+            connection = ServerConnection(sock)
+            connection.greet()
+            connection.reply()
             caller.join(SECONDS)
-            wire.close()
-    assert answers == [b"OK"]
+            connection.close()
+    assert replies == [b"OK"]
 
 
-# --- what is said when it does not work ---
+# --- errors ---
 
 
-def test_no_broker() -> None:
+def test_connection_error_names_address_but_not_password() -> None:
     [port] = free_ports(1)
     client = Client(f"tcp://:secret@127.0.0.1:{port}", timeout=0.2)
-    with pytest.raises(Unavailable, match=rf"tcp://127.0.0.1:{port}: Connection refused") as caught:
+    with pytest.raises(UnavailableError, match=rf"tcp://127.0.0.1:{port}: Connection refused") as caught:
         client.call("PUSH")
     assert "secret" not in str(caught.value)
 
 
-def test_a_broker_that_says_nothing(serve: Callable[..., Broker]) -> None:
-    def silent(wire: Wire) -> None:
-        wire.greet()
-        while wire.line():
+def test_call_times_out_when_broker_does_not_reply(serve: Callable[..., FakeBroker]) -> None:
+    def never_reply(connection: ServerConnection) -> None:
+        connection.greet()
+        while connection.line():
             pass
 
-    with Client(serve(silent).url, timeout=0.8) as client, pytest.raises(Unavailable, match="no answer within"):
+    with (
+        Client(serve(never_reply).url, timeout=0.8) as client,
+        pytest.raises(UnavailableError, match="no response within"),
+    ):
         client.call("PUSH")
 
 
-def test_stalled_upload_times_out(serve: Callable[..., Broker]) -> None:
+def test_stalled_upload_times_out(serve: Callable[..., FakeBroker]) -> None:
     done = threading.Event()
 
-    def stop_reading(wire: Wire) -> None:
-        wire.greet()
+    def stop_reading(connection: ServerConnection) -> None:
+        connection.greet()
         done.wait(SECONDS)
 
-    with Client(serve(stop_reading).url, timeout=0.3) as client, pytest.raises(Unavailable, match="timed out"):
+    with Client(serve(stop_reading).url, timeout=0.3) as client, pytest.raises(UnavailableError, match="timed out"):
         client.call("PUSH", bytes(12_000_000))
     done.set()
 
 
-def test_something_else_listens(serve: Callable[..., Broker]) -> None:
-    def http(wire: Wire) -> None:
-        wire.sock.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-        wire.line()
+def test_non_broker_server_causes_protocol_error(serve: Callable[..., FakeBroker]) -> None:
+    def http(connection: ServerConnection) -> None:
+        connection.sock.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        connection.line()
 
-    with Client(serve(http).url, timeout=0.8) as client, pytest.raises(Unavailable, match="Protocol error"):
+    with Client(serve(http).url, timeout=0.8) as client, pytest.raises(UnavailableError, match="Protocol error"):
         client.call("PUSH")
 
 
-def test_refusals_have_codes(serve: Callable[..., Broker]) -> None:
-    answers = [b"-NOTUNIQUE there is one\r\n", b"-FULL so many\r\n", b"-ERR what?\r\n"]
+def test_error_replies_map_to_exception_and_code(serve: Callable[..., FakeBroker]) -> None:
+    replies = [b"-NOTUNIQUE there is one\r\n", b"-FULL too many jobs\r\n", b"-ERR what?\r\n"]
 
-    def refuse(wire: Wire) -> None:
-        wire.greet()
-        for answer in answers:
-            wire.answer(answer)
-        wire.line()
+    def refuse(connection: ServerConnection) -> None:
+        connection.greet()
+        for reply in replies:
+            connection.reply(reply)
+        connection.line()
 
     with Client(serve(refuse).url) as client:
         for kind, code, text in [
-            (NotUnique, "NOTUNIQUE", "there is one"),
-            (Refused, "FULL", "so many"),
-            (Refused, "ERR", "what?"),
+            (NotUniqueError, "NOTUNIQUE", "there is one"),
+            (RejectedError, "FULL", "too many jobs"),
+            (RejectedError, "ERR", "what?"),
         ]:
             with pytest.raises(kind, match=text.replace("?", r"\?")) as caught:
                 client.call("PUSH")
             assert caught.value.code == code
 
 
-def test_passwords(serve: Callable[..., Broker]) -> None:
-    def locked(wire: Wire) -> None:
+def test_correct_password_is_accepted_and_wrong_one_raises(serve: Callable[..., FakeBroker]) -> None:
+    def require_password(connection: ServerConnection) -> None:
         digest = b"right/salt"
         for _ in range(3):
             digest = hashlib.sha256(digest).digest()
-        wire.sock.sendall(b'+HI {"v":2,"i":3,"s":"/salt"}\r\n')
-        hello = json.loads(wire.line().removeprefix(b"HELLO "))
+        connection.sock.sendall(b'+HI {"v":2,"i":3,"s":"/salt"}\r\n')
+        hello = json.loads(connection.line().removeprefix(b"HELLO "))
         if hello["pwdhash"] != digest.hex():
-            wire.sock.sendall(b"-ERR wrong password\r\n")
+            connection.sock.sendall(b"-ERR wrong password\r\n")
             return
-        wire.sock.sendall(b"+OK\r\n")
-        wire.answer()
-        wire.line()
+        connection.sock.sendall(b"+OK\r\n")
+        connection.reply()
+        connection.line()
 
-    host = serve(locked).url.removeprefix("tcp://")
+    host = serve(require_password).url.removeprefix("tcp://")
     with Client(f"tcp://:right@{host}") as client:
         assert client.call("PUSH") == b"OK"
-    with pytest.raises(WrongPassword, match=f"{host}: wrong password"):
+    with pytest.raises(AuthenticationError, match=f"{host}: wrong password"):
         Client(f"tcp://:wrong@{host}").call("PUSH")
 
 
-def test_a_password_that_is_missing(serve: Callable[..., Broker]) -> None:
-    def locked(wire: Wire) -> None:
-        wire.sock.sendall(b'+HI {"v":2,"i":3,"s":"/salt"}\r\n')
-        wire.line()
+def test_missing_password_raises_authentication_error(serve: Callable[..., FakeBroker]) -> None:
+    def require_password(connection: ServerConnection) -> None:
+        connection.sock.sendall(b'+HI {"v":2,"i":3,"s":"/salt"}\r\n')
+        connection.line()
 
-    with pytest.raises(WrongPassword, match="in the URL"):
-        Client(serve(locked).url).call("PUSH")
+    with pytest.raises(AuthenticationError, match="add it to the URL"):
+        Client(serve(require_password).url).call("PUSH")
 
 
 @pytest.mark.parametrize("url", ["http://127.0.0.1", "127.0.0.1:7419", "tcp://", "unix://", "redis://:secret@host"])
-def test_urls_that_are_none(url: str) -> None:
+def test_invalid_url_is_rejected_without_showing_password(url: str) -> None:
     with pytest.raises(ValueError, match="tcp://:password@host:7419") as caught:
         Client(url)
     assert "secret" not in str(caught.value)
 
 
-# --- other ways to a broker ---
+# --- TLS and Unix sockets ---
 
 
-def test_tls(serve: Callable[..., Broker]) -> None:
+def test_tls_supports_concurrent_large_calls_and_verifies_certificate(serve: Callable[..., FakeBroker]) -> None:
     authority = trustme.CA()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
@@ -440,18 +443,20 @@ def test_tls(serve: Callable[..., Broker]) -> None:
     authority.configure_trust(trusting)
     large = b"x" * 3_000_000
     with Client(broker.url, tls=trusting) as client:
-        heard: list[bytes | None] = []
-        threads = [threading.Thread(target=lambda: heard.append(client.call("E", large))) for _ in range(4)]
+        received: list[bytes | None] = []
+        threads = [threading.Thread(target=lambda: received.append(client.call("E", large))) for _ in range(4)]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join(SECONDS)
-        assert heard == [b"E " + large] * 4
-    with pytest.raises(Unavailable, match="certificate"):
-        Client(broker.url, timeout=60).call("E")  # at once, and not after a minute of tries
+        assert received == [b"E " + large] * 4
+    with pytest.raises(UnavailableError, match="certificate"):
+        Client(broker.url, timeout=60).call("E")  # A certificate error fails immediately, without retries.
 
 
-def test_greeting_in_the_same_segment_as_the_handshake_is_read(serve: Callable[..., Broker], tmp_path: Path) -> None:
+def test_greeting_in_the_same_segment_as_the_handshake_is_read(
+    serve: Callable[..., FakeBroker], tmp_path: Path
+) -> None:
     pki = Pki(tmp_path)
     context = pki.server()
     context.maximum_version = ssl.TLSVersion.TLSv1_2  # The server sends the last handshake message.
@@ -461,7 +466,7 @@ def test_greeting_in_the_same_segment_as_the_handshake_is_read(serve: Callable[.
         assert client.call("E", b"1") == b"E 1"
 
 
-def test_a_unix_socket(serve: Callable[..., Broker], tmp_path: Path) -> None:
+def test_client_connects_over_unix_socket(serve: Callable[..., FakeBroker], tmp_path: Path) -> None:
     with Client(serve(echo, path=str(tmp_path / "socket")).url) as client:
         assert client.call("E", b"1") == b"E 1"
 
@@ -469,13 +474,13 @@ def test_a_unix_socket(serve: Callable[..., Broker], tmp_path: Path) -> None:
 # --- processes ---
 
 
-def test_a_forked_child_has_a_connection_of_its_own(serve: Callable[..., Broker]) -> None:
+def test_forked_child_opens_its_own_connection(serve: Callable[..., FakeBroker]) -> None:
     greetings: list[int] = []
 
-    def note(wire: Wire) -> None:
-        greetings.append(wire.greet()["pid"])
-        while wire.line():
-            wire.sock.sendall(b"+OK\r\n")
+    def note(connection: ServerConnection) -> None:
+        greetings.append(connection.greet()["pid"])
+        while connection.line():
+            connection.sock.sendall(b"+OK\r\n")
 
     with Client(serve(note).url) as client:
         client.call("PUSH")
@@ -489,7 +494,7 @@ def test_a_forked_child_has_a_connection_of_its_own(serve: Callable[..., Broker]
     assert len(greetings) == 2 and greetings[0] == os.getpid() != greetings[1]
 
 
-DIES = """
+FORK_AND_EXIT = """
 import os, sys, threading
 from fastcore.tasks.client import Client
 
@@ -497,37 +502,37 @@ client = Client(sys.argv[1])
 threading.Thread(target=client.fetch, args=[["a"]]).start()
 sys.stdin.readline()
 if os.fork() == 0:
-    sys.stdin.readline()  # lives on, with what it has inherited
+    sys.stdin.readline()  # The child outlives its parent.
 os._exit(0)
 """
 
 
-def test_the_death_of_a_process_is_seen_while_its_children_live(serve: Callable[..., Broker]) -> None:
+def test_forked_child_does_not_keep_dead_parents_connection_open(serve: Callable[..., FakeBroker]) -> None:
     fetching, ended = threading.Event(), threading.Event()
 
-    def silent(wire: Wire) -> None:
-        wire.greet()
-        wire.line()
+    def never_reply(connection: ServerConnection) -> None:
+        connection.greet()
+        connection.line()
         fetching.set()
-        wire.line()
+        connection.line()
         ended.set()
 
-    with python(DIES, serve(silent).url, stdin=subprocess.PIPE) as parent:
+    with python(FORK_AND_EXIT, serve(never_reply).url, stdin=subprocess.PIPE) as parent:
         assert parent.stdin is not None
         assert fetching.wait(SECONDS)
         parent.stdin.write(b"\n")
         parent.stdin.flush()
         assert parent.wait(SECONDS) == 0
-        assert ended.wait(SECONDS), "its child holds the connection open"
+        assert ended.wait(SECONDS), "the forked child keeps the connection open"
 
 
-def test_a_client_that_is_dropped_closes_its_connection(serve: Callable[..., Broker]) -> None:
+def test_garbage_collected_client_closes_its_connection(serve: Callable[..., FakeBroker]) -> None:
     ended = threading.Event()
 
-    def note(wire: Wire) -> None:
-        wire.greet()
-        wire.answer()
-        wire.line()
+    def note(connection: ServerConnection) -> None:
+        connection.greet()
+        connection.reply()
+        connection.line()
         ended.set()
 
     Client(serve(note).url).call("PUSH")
@@ -540,29 +545,29 @@ def test_a_client_that_is_dropped_closes_its_connection(serve: Callable[..., Bro
 DATABASE_DOWN = b"-UNAVAILABLE the database is unavailable\r\n"
 
 
-def hangs(wire: Wire) -> None:
-    wire.greet()
-    while wire.line():
+def hangs(connection: ServerConnection) -> None:
+    connection.greet()
+    while connection.line():
         pass
 
 
-def lacks_database(wire: Wire) -> None:
-    wire.greet()
-    while wire.answer(DATABASE_DOWN):
+def lacks_database(connection: ServerConnection) -> None:
+    connection.greet()
+    while connection.reply(DATABASE_DOWN):
         pass
 
 
-FAULTS: dict[str, Callable[[Wire], Any]] = {
-    "closes": lambda wire: (wire.greet(), wire.line()),
+FAULTS: dict[str, Callable[[ServerConnection], Any]] = {
+    "closes": lambda connection: (connection.greet(), connection.line()),
     "hangs": hangs,
-    "never-greets": lambda wire: wire.line(),
-    "rejects-hello": lambda wire: wire.greet(answer=DATABASE_DOWN),
+    "never-greets": lambda connection: connection.line(),
+    "rejects-hello": lambda connection: connection.greet(reply=DATABASE_DOWN),
     "lacks-database": lacks_database,
 }
 
 
 @pytest.mark.parametrize("form", ["list", "string", "environment"])
-def test_app_accepts_several_urls(serve: Callable[..., Broker], form: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_app_accepts_several_urls(serve: Callable[..., FakeBroker], form: str, monkeypatch: pytest.MonkeyPatch) -> None:
     urls = [f"tcp://:pass,word@127.0.0.1:{free_ports(1)[0]}", serve(echo).url]
     monkeypatch.setenv("FASTCORE_TASKS_URL", ",".join(urls) if form == "environment" else "invalid")
     app = App(urls if form == "list" else ", ".join(urls) if form == "string" else None)
@@ -578,26 +583,26 @@ def test_invalid_url_lists_are_rejected_without_showing_passwords(urls: Any) -> 
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_call_fails_over_to_the_next_broker_and_stays_there(serve: Callable[..., Broker], fault: str) -> None:
+def test_call_fails_over_to_the_next_broker_and_stays_there(serve: Callable[..., FakeBroker], fault: str) -> None:
     healthy = serve(echo).url
     with Client([serve(FAULTS[fault]).url, healthy], timeout=6) as client:
         assert client.call("PUSH", b"a") == b"PUSH a"
         assert str(client.addresses[0]) == healthy
 
 
-def test_call_retries_while_the_database_is_down(serve: Callable[..., Broker]) -> None:
+def test_call_retries_while_the_database_is_down(serve: Callable[..., FakeBroker]) -> None:
     behaviours = iter([lacks_database, lacks_database, echo])
-    with Client(serve(lambda wire: next(behaviours)(wire)).url, timeout=SECONDS) as client:
+    with Client(serve(lambda connection: next(behaviours)(connection)).url, timeout=SECONDS) as client:
         assert client.call("PUSH", b"a") == b"PUSH a"
 
 
-def test_call_raises_unavailable_if_the_database_stays_down(serve: Callable[..., Broker]) -> None:
-    with Client(serve(lacks_database).url, timeout=0.5) as client, pytest.raises(Unavailable):
+def test_call_raises_unavailable_if_the_database_stays_down(serve: Callable[..., FakeBroker]) -> None:
+    with Client(serve(lacks_database).url, timeout=0.5) as client, pytest.raises(UnavailableError):
         client.call("PUSH", b"a")
 
 
-def test_fetch_that_was_sent_is_not_repeated_on_another_broker(serve: Callable[..., Broker]) -> None:
+def test_fetch_that_was_sent_is_not_repeated_on_another_broker(serve: Callable[..., FakeBroker]) -> None:
     with Client([serve(FAULTS["closes"]).url, serve(echo).url]) as client:
-        with pytest.raises(Unavailable):
+        with pytest.raises(UnavailableError):
             client.call("FETCH", b"q")
         assert client.call("FETCH", b"q") == b"FETCH q"

@@ -72,7 +72,7 @@ def test_repair_that_loses_a_leased_job_leaves_a_working_broker(broker: BrokerPr
     eventually(lambda: "job lost is missing from the store" in "".join(broker.log), "the warning")
 
 
-def test_tail_cut_after_kill_is_logged(broker: BrokerProcess) -> None:
+def test_log_tail_truncation_after_kill_is_logged(broker: BrokerProcess) -> None:
     broker.kill()
     segment = flip_bit_in(broker.data, b"job-19")
     broker.start()
@@ -117,7 +117,7 @@ def test_broker_killed_on_full_disk_starts_drains_and_recovers(tmp_path: Path) -
         (tmp_path / "data").symlink_to(disk.path)
         broker = BrokerProcess(tmp_path / "data")
         try:
-            spare = broker.data / "spare.tmp"  # It is created after the ballast.
+            spare = broker.data / "spare.tmp"  # The spare segment is created after the ballast file.
             eventually(lambda: spare.exists() and spare.stat().st_size == 64 << 20, "the log's reserve")
             disk.fill()
             pushed = next(number for number in range(1000) if not accepts(f"job-{number}"))
@@ -130,7 +130,7 @@ def test_broker_killed_on_full_disk_starts_drains_and_recovers(tmp_path: Path) -
             with broker.connect("worker") as worker:
                 for _ in range(pushed):
                     job = worker.fetch("default")
-                    assert job and worker.ask("ACK", {"jid": job["jid"]}) == "OK"
+                    assert job and worker.call("ACK", {"jid": job["jid"]}) == "OK"
             assert broker.counts() == {}
             disk.free()
             eventually(lambda: "the disk is no longer full" in "".join(broker.log), "the recovery")

@@ -1,4 +1,4 @@
-"""The tour of docs/tasks/index.md."""
+"""Runs the tutorial in docs/tasks/index.md."""
 
 import subprocess
 from pathlib import Path
@@ -7,7 +7,7 @@ from tests.support.ports import free_ports
 from tests.support.tour import Tour
 
 
-def test_the_tour(tmp_path: Path) -> None:
+def test_tutorial_commands_produce_documented_output(tmp_path: Path) -> None:
     port, control = (f"127.0.0.1:{port}" for port in free_ports(2))
     settings = {
         "FASTCORE_TASKS_LISTEN": port,

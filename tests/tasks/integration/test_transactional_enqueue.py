@@ -13,13 +13,13 @@ import psycopg
 import pytest
 from psycopg.rows import dict_row
 
-from fastcore.tasks import App, TasksError, Unavailable
+from fastcore.tasks import App, TasksError, UnavailableError
 from fastcore.tasks.client import Client
 from fastcore.tasks.testing import work
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.testing import Broker
-from tests.support.contracts.tasks_bench import Bench
+from tests.support.contracts.tasks_bench import StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import eventually
@@ -33,12 +33,12 @@ def server() -> Iterator[PostgresServer]:
 
 
 @pytest.fixture
-def bench(server: PostgresServer) -> Iterator[Bench]:
+def harness(server: PostgresServer) -> Iterator[StoreHarness]:
     """The installation in the default schema."""
     server.forget("fastcore")
-    bench = Bench(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock))
-    yield bench
-    bench.store.close()
+    harness = StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock))
+    yield harness
+    harness.store.close()
 
 
 @pytest.fixture
@@ -61,12 +61,12 @@ def make_task(app: App, ran: list[Any] | None = None) -> Any:
 
 
 class Unreachable:
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
-        raise Unavailable("down")
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        raise UnavailableError("down")
 
 
 def test_job_goes_to_the_schema_of_the_apps_broker(
-    server: PostgresServer, bench: Bench, staging: BrokerProcess, connection: Any
+    server: PostgresServer, harness: StoreHarness, staging: BrokerProcess, connection: Any
 ) -> None:
     url, ran = f"tcp://127.0.0.1:{staging.port}", []
     app, async_app, offline, configured = App(url), App(url), App(), App(schema="Staging")
@@ -78,7 +78,7 @@ def test_job_goes_to_the_schema_of_the_apps_broker(
             assert (await make_task(async_app).aenqueue_with(other, value)).created
 
     asyncio.run(enqueue())
-    with offline.using(Unreachable()), pytest.raises(Unavailable, match=r"2 task queue schemas; set App\(schema="):
+    with offline.using(Unreachable()), pytest.raises(UnavailableError, match=r"2 task queue schemas; set App\(schema="):
         make_task(offline).enqueue_with(connection)
     with configured.using(Unreachable()):
         make_task(configured).enqueue_with(connection, value)
@@ -88,46 +88,46 @@ def test_job_goes_to_the_schema_of_the_apps_broker(
         work(app, client)
     app.close()
     async_app.close()
-    bench.later(1)
-    assert ran == [value] * 3 and bench.counts() == {}
+    harness.advance(1)
+    assert ran == [value] * 3 and harness.counts() == {}
 
 
-def test_only_installation_is_used_while_its_broker_is_down(bench: Bench, connection: Any) -> None:
+def test_sole_schema_is_detected_while_broker_is_down(harness: StoreHarness, connection: Any) -> None:
     app = App()
     with app.using(Unreachable()):
         jid = make_task(app).enqueue_with(connection).id
     connection.commit()
-    bench.later(1)
-    assert bench.all_taken() == [jid]
+    harness.advance(1)
+    assert harness.fetch_jids() == [jid]
 
 
-def test_broker_without_postgresql_is_an_error(bench: Bench, connection: Any) -> None:
+def test_enqueue_with_fails_if_broker_does_not_use_postgresql(harness: StoreHarness, connection: Any) -> None:
     app = App()
     with Broker(app), pytest.raises(TasksError, match="use enqueue instead"):
         make_task(app).enqueue_with(connection)
 
 
-def test_duplicates_are_reported_inside_the_transaction(bench: Bench, connection: Any) -> None:
+def test_duplicates_are_reported_inside_the_transaction(harness: StoreHarness, connection: Any) -> None:
     task = make_task(App(schema="fastcore"))
 
     def created(*jids: str) -> list[bool]:
         return [task.options(id=jid).enqueue_with(connection).created for jid in jids]
 
     for jid in ("dead", "done", "waiting"):
-        bench.push(jid, custom={"dedupe_for": 10**7})
-    bench.fail(bench.taken(), final=True)
-    bench.ack(bench.taken())
+        harness.push(jid, custom={"dedupe_for": 10**7})
+    harness.fail(harness.fetch_jid(), final=True)
+    harness.ack(harness.fetch_jid())
     assert created("new", "new", "waiting", "done") == [True, False, False, False]
     connection.commit()
     assert created("new") == [False]
     with pytest.raises(psycopg.errors.UniqueViolation, match="job dead is dead"):
         created("dead")
     connection.rollback()
-    bench.later(1)
-    assert bench.all_taken() == ["waiting", "new"]
+    harness.advance(1)
+    assert harness.fetch_jids() == ["waiting", "new"]
 
 
-def test_one_of_several_concurrent_transactions_creates_the_job(server: PostgresServer, bench: Bench) -> None:
+def test_one_of_several_concurrent_transactions_creates_the_job(server: PostgresServer, harness: StoreHarness) -> None:
     task, barrier = make_task(App(schema="fastcore")).options(id="a"), threading.Barrier(4)
 
     def enqueue(_: int) -> bool:
@@ -139,32 +139,32 @@ def test_one_of_several_concurrent_transactions_creates_the_job(server: Postgres
         assert sorted(pool.map(enqueue, range(4))) == [False, False, False, True]
 
 
-def test_job_is_dead_lettered_if_its_id_dies_before_the_commit(bench: Bench, connection: Any) -> None:
+def test_job_is_dead_lettered_if_its_id_dies_before_the_commit(harness: StoreHarness, connection: Any) -> None:
     make_task(App(schema="fastcore")).options(id="a").enqueue_with(connection)
-    bench.push("a")
-    bench.fail(bench.taken(), final=True)
+    harness.push("a")
+    harness.fail(harness.fetch_jid(), final=True)
     connection.commit()
-    bench.later(1)
-    assert sorted(job.failure.errtype for job in bench.jobs("dead")) == ["E", "IdInUse"]
+    harness.advance(1)
+    assert sorted(job.failure.errtype for job in harness.jobs("dead")) == ["E", "IdInUse"]
 
 
-def test_one_of_several_concurrent_pushes_creates_the_job(bench: Bench) -> None:
-    pushes = [gevent.spawn(bench.push_all, {"jid": "a"}) for _ in range(5)]
+def test_one_of_several_concurrent_pushes_creates_the_job(harness: StoreHarness) -> None:
+    pushes = [gevent.spawn(harness.push_all, {"jid": "a"}) for _ in range(5)]
     assert [push.get() for push in pushes].count([None]) == 1
 
 
 def test_expired_receipts_and_idempotency_keys_are_deleted(
-    server: PostgresServer, bench: Bench, connection: Any
+    server: PostgresServer, harness: StoreHarness, connection: Any
 ) -> None:
     def rows() -> Any:
         query = "SELECT (SELECT count(*) FROM fastcore.receipts), (SELECT count(*) FROM fastcore.idempotency_keys)"
         return connection.execute(query).fetchone()
 
-    bench.push("a", custom={"dedupe_for": 5})
-    bench.ack(bench.taken())
-    bench.store.swap_idempotency_record("k", None, b"", bench.now + 5000, bench.now)
+    harness.push("a", custom={"dedupe_for": 5})
+    harness.ack(harness.fetch_jid())
+    harness.store.swap_idempotency_record("k", None, b"", harness.now + 5000, harness.now)
     assert rows() == (1, 1)
-    bench.later(61)
+    harness.advance(61)
     assert rows() == (0, 0)
 
 

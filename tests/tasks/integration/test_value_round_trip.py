@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pydantic import SecretStr
 
-from fastcore.tasks import JobFailed, chain, chord
+from fastcore.tasks import JobFailedError, chain, chord
 from fastcore.tasks.client import Client
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks import typed_jobs as jobs
@@ -96,9 +96,9 @@ def test_secrets_reach_the_task_but_not_the_log_or_the_api(
     succeeded = task.enqueue(request, SecretStr("hunter2"))
     assert succeeded.get(SECONDS).get_secret_value() == "hunter2"
     failed = task.enqueue(request, SecretStr("hunter2"), fail=True)
-    with pytest.raises(JobFailed, match="cannot log in"):
+    with pytest.raises(JobFailedError, match="cannot log in"):
         failed.get(SECONDS)
-    worker.says(f"{failed.id} failed")
+    worker.wait_for_log(f"{failed.id} failed")
     shown = [broker.get(path) for path in (f"/jobs/{succeeded.id}", f"/jobs/{failed.id}", "/jobs?state=dead")]
     assert all("**********" in json.dumps(part) for part in (shown[0]["result"], shown[1]["args"]))
     for text in (json.dumps(shown), worker.text):

@@ -1,4 +1,4 @@
-"""`fastcore tasks` over its socket and its control plane."""
+"""The wire protocol of a real broker, with both stores and over TLS."""
 
 import hashlib
 import json
@@ -22,59 +22,59 @@ from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually
 
 LONG_FETCH_SECONDS = SECONDS + 10
-"""A fetch with this `wait` is answered before the socket times out only if the broker wakes it up for the job."""
+"""Longer than the socket timeout, so that such a fetch succeeds only if the broker wakes it for a job."""
 
 
 @pytest.fixture(scope="module", params=["embedded", "postgres", OVER_TLS])
 def shared(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    folder = tmp_path_factory.mktemp("tasks") / "jobs"
+    directory = tmp_path_factory.mktemp("tasks") / "jobs"
     if request.param == "embedded":
-        made = BrokerProcess(folder)
-        yield made
-        made.stop()
+        process = BrokerProcess(directory)
+        yield process
+        process.stop()
         return
     if request.param == "tls":
-        pki = Pki(folder.parent)
-        made = BrokerProcess(folder, f"tls: {pki.block()}\n")
-        with fragmented(made, pki):
-            yield made
-        made.stop()
+        pki = Pki(directory.parent)
+        process = BrokerProcess(directory, f"tls: {pki.block()}\n")
+        with fragmented(process, pki):
+            yield process
+        process.stop()
         return
     database = PostgresServer()
-    made = BrokerProcess(folder, f"store: postgresql://tester@127.0.0.1:{database.port}/postgres\n")
-    yield made
-    made.stop()
+    process = BrokerProcess(directory, f"store: postgresql://tester@127.0.0.1:{database.port}/postgres\n")
+    yield process
+    process.stop()
     database.close()
 
 
 @pytest.fixture
 def broker(shared: BrokerProcess) -> BrokerProcess:
     with shared.connect() as peer:
-        assert peer.ask("FLUSH") == "OK"
+        assert peer.call("FLUSH") == "OK"
     return shared
 
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Callable[..., BrokerProcess]]:
-    made: list[BrokerProcess] = []
+    brokers: list[BrokerProcess] = []
 
     def start_one(settings: str = "") -> BrokerProcess:
-        made.append(BrokerProcess(tmp_path / f"jobs{len(made)}", settings))
-        return made[-1]
+        brokers.append(BrokerProcess(tmp_path / f"jobs{len(brokers)}", settings))
+        return brokers[-1]
 
     yield start_one
-    for each in made:
+    for each in brokers:
         each.stop()
 
 
-def test_push_fetch_ack(broker: BrokerProcess) -> None:
+def test_pushed_job_is_fetched_and_removed_by_ack(broker: BrokerProcess) -> None:
     with broker.connect() as producer, broker.connect("w") as worker:
         assert json.loads(producer.greeting[3:]) == {"v": 2, "fastcore": 1, "line_bytes": 1 << 20}
         producer.push("a", args=[1, "é"], queue="q")
         got = worker.fetch("other", "q")
         assert got is not None and got["args"] == [1, "é"]
         assert broker.counts() == {"leased": 1}
-        assert worker.ask("ACK", {"jid": "a"}) == "OK"
+        assert worker.call("ACK", {"jid": "a"}) == "OK"
         assert broker.counts() == {}
 
 
@@ -89,7 +89,7 @@ def test_duration_out_of_range_does_not_fail_the_other_jobs_of_a_report(broker: 
             "failed": [{"jid": "c", "retry_in": seconds}],
             "released": [{"jid": "d", "delay": seconds}],
         }
-        assert worker.ask("REPORT", report) == b"{}"
+        assert worker.call("REPORT", report) == b"{}"
         counts = broker.counts()
         assert "leased" not in counts and sum(counts.values()) == 2
 
@@ -98,43 +98,43 @@ def test_extreme_beat_timeout_and_scale_wait_are_rejected_by_name(broker: Broker
     with pytest.raises(OSError, match="beat_timeout must be"):
         broker.connect("w", beat_timeout=1e308)
     with broker.connect() as peer, pytest.raises(OSError, match=r"\$\.wait"):
-        peer.ask("SCALE", {"wait": 5e-324})
+        peer.call("SCALE", {"wait": 5e-324})
 
 
-def test_a_fetch_waits_for_a_job_and_no_longer_than_two_seconds(broker: BrokerProcess) -> None:
+def test_fetch_blocks_until_job_is_ready_or_timeout(broker: BrokerProcess) -> None:
     with broker.connect() as producer, broker.connect("w1") as first, broker.connect("w2") as second:
         first.send("FETCH", "q")
         eventually(lambda: [w for w in broker.get("/workers") if w["wid"] == "w1" and "q" in w["queues"]])
         second.send("FETCH", "q")
         producer.push("a", queue="q")
-        replies = [first.answer(), second.answer()]
+        replies = [first.read_reply(), second.read_reply()]
         assert [json.loads(reply)["jid"] for reply in replies if reply is not None] == ["a"]
         # The embedded store serves the longest-waiting fetch. On PostgreSQL, both fetches claim concurrently.
         assert replies[0] is not None or "store: postgresql" in broker.file.read_text()
         producer.push("b", queue="q", at=format_time(int(time.time() * 1000) + 300))
         assert second.fetch("q") is not None
-        # A queue that is paused with a job in it does not hide when another's is due.
+        # A job in a paused queue must not mask the due time of a job in another queue.
         producer.push("held", queue="paused")
-        assert producer.ask("QUEUE", "PAUSE paused") == "OK"
+        assert producer.call("QUEUE", "PAUSE paused") == "OK"
         producer.push("c", queue="q", at=format_time(int(time.time() * 1000) + 300))
-        [job] = json.loads(second.ask("FETCHB", {"queues": ["paused", "q"], "wait": LONG_FETCH_SECONDS}))
+        [job] = json.loads(second.call("FETCHB", {"queues": ["paused", "q"], "wait": LONG_FETCH_SECONDS}))
         assert job["jid"] == "c"
 
 
-def test_pipelined_requests_are_answered_in_order(broker: BrokerProcess) -> None:
+def test_pipelined_requests_get_replies_in_order(broker: BrokerProcess) -> None:
     with broker.connect("w") as peer:
         for number in range(300):
             peer.send("PUSH", {"jid": f"j{number}", "jobtype": "t", "args": [], "queue": "q"})
             peer.send("FETCH", "q")
             peer.send("ACK", {"jid": f"j{number}"})
         for number in range(300):
-            assert peer.answer() == "OK"
-            assert json.loads(peer.answer())["jid"] == f"j{number}"
-            assert peer.answer() == "OK"
+            assert peer.read_reply() == "OK"
+            assert json.loads(peer.read_reply())["jid"] == f"j{number}"
+            assert peer.read_reply() == "OK"
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("PUSH {", "truncated"),
         ("PUSH []", "Expected `object`"),
@@ -156,109 +156,109 @@ def test_pipelined_requests_are_answered_in_order(broker: BrokerProcess) -> None
         ("\x00\x01", "unknown command"),
     ],
 )
-def test_what_cannot_be_read_costs_one_answer(broker: BrokerProcess, line: str, said: str) -> None:
+def test_malformed_request_returns_error_and_keeps_connection(broker: BrokerProcess, line: str, message: str) -> None:
     with broker.connect() as peer:
-        peer.sock.sendall(line.encode() + b"\n")  # a bare LF ends a line, too
-        with pytest.raises(OSError, match=said):
-            peer.answer()
+        peer.sock.sendall(line.encode() + b"\n")  # A bare LF also terminates a request.
+        with pytest.raises(OSError, match=message):
+            peer.read_reply()
         peer.push("fine")
 
 
 @pytest.mark.parametrize(
     "first", ["INFO", "PUSH {}", "HELLO {", "HELLO []", 'HELLO {"wid":""}', 'HELLO {"wid":"w","beat_timeout":0}']
 )
-def test_who_does_not_say_hello(broker: BrokerProcess, first: str) -> None:
+def test_connection_is_closed_without_valid_hello(broker: BrokerProcess, first: str) -> None:
     peer = Peer(broker.port, greet=False)
     peer.sock.sendall(f"{first}\r\nINFO\r\n".encode())
     with pytest.raises(OSError, match="ERR"):
-        peer.answer()
+        peer.read_reply()
     with pytest.raises(EOFError):
-        peer.answer()
+        peer.read_reply()
     peer.close()
 
 
-def test_limits(start: Callable[..., BrokerProcess]) -> None:
+def test_hello_timeout_job_limit_and_line_limit_are_enforced(start: Callable[..., BrokerProcess]) -> None:
     broker = start("timeouts: {hello: 1s}\nlimits: {line_bytes: 1000, jobs: 2, connections: 3}\n")
-    silent = Peer(broker.port, greet=False)
+    idle = Peer(broker.port, greet=False)
     with pytest.raises((EOFError, ConnectionResetError)):
-        silent.answer()
-    silent.close()
+        idle.read_reply()
+    idle.close()
     with broker.connect() as peer:
         peer.push("a")
         peer.push("b")
         with pytest.raises(OSError, match="FULL"):
             peer.push("c")
         peer.sock.sendall(b'PUSH {"jid":"a","jobtype":"t","args":[]}\r\n' + b"x" * 1500 + b"\r\nINFO\r\n")
-        assert peer.answer() == "OK"  # what came before it is done
+        assert peer.read_reply() == "OK"  # The request before the oversized line is still executed.
         with pytest.raises(OSError, match="at most 1000 bytes"):
-            peer.answer()
+            peer.read_reply()
         with pytest.raises((EOFError, ConnectionResetError)):
-            peer.answer()
+            peer.read_reply()
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_password(start: Callable[..., BrokerProcess], version: int) -> None:
+def test_hello_requires_correct_password_hash(start: Callable[..., BrokerProcess], version: int) -> None:
     broker = start("password: open sesame\n")
     peer = Peer(broker.port, greet=False)
-    asked = json.loads(peer.greeting[3:])
-    digest = b"open sesame" + asked["s"].encode()
-    for _ in range(asked["i"] if version == 2 else 1):
+    challenge = json.loads(peer.greeting[3:])
+    digest = b"open sesame" + challenge["s"].encode()
+    for _ in range(challenge["i"] if version == 2 else 1):
         digest = hashlib.sha256(digest).digest()
-    assert peer.ask("HELLO", {**({"v": 2} if version == 2 else {}), "pwdhash": digest.hex()}) == "OK"
+    assert peer.call("HELLO", {**({"v": 2} if version == 2 else {}), "pwdhash": digest.hex()}) == "OK"
     peer.close()
     for wrong in ({}, {"pwdhash": 5}, {"pwdhash": "0" * 64}):
         peer = Peer(broker.port, greet=False)
         with pytest.raises(OSError, match="wrong password"):
-            peer.ask("HELLO", {"v": 2, **wrong})
+            peer.call("HELLO", {"v": 2, **wrong})
         peer.close()
     assert "sesame" not in json.dumps(broker.get("/config"))
 
 
-def test_failures_retries_and_the_dead(broker: BrokerProcess) -> None:
+def test_job_is_dead_after_last_retry_and_mutate_requeues_it(broker: BrokerProcess) -> None:
     with broker.connect("w") as peer:
         peer.push("a", retry=1, custom={"backoff": {"kind": "fixed", "delay": 0}})
         for _ in range(2):
             assert peer.fetch() is not None
-            assert peer.ask("FAIL", {"jid": "a", "errtype": "E", "message": "m", "backtrace": ["x"]}) == "OK"
+            assert peer.call("FAIL", {"jid": "a", "errtype": "E", "message": "m", "backtrace": ["x"]}) == "OK"
         [dead] = broker.get("/jobs?state=dead")
         assert (dead["jid"], dead["failures"], dead["failure"]["message"]) == ("a", 2, "m")
-        assert peer.ask("MUTATE", {"cmd": "requeue", "target": "dead", "filter": {"jobtype": "other"}}) == "OK"
+        assert peer.call("MUTATE", {"cmd": "requeue", "target": "dead", "filter": {"jobtype": "other"}}) == "OK"
         assert broker.counts() == {"dead": 1}
         assert (
-            peer.ask("MUTATE", {"cmd": "requeue", "target": "dead", "filter": {"jids": ["a"], "regexp": '*"t"*'}})
+            peer.call("MUTATE", {"cmd": "requeue", "target": "dead", "filter": {"jids": ["a"], "regexp": '*"t"*'}})
             == "OK"
         )
         got = peer.fetch()
         assert got is not None and got["failure"]["retry_count"] == 0
-        info = json.loads(peer.ask("INFO"))["faktory"]
+        info = json.loads(peer.call("INFO"))["faktory"]
         assert (info["tasks"]["Working"]["size"], info["total_failures"] >= 2) == (1, True)
 
 
-def test_queues_are_paused_and_removed(broker: BrokerProcess) -> None:
+def test_queue_command_pauses_resumes_and_removes_queue(broker: BrokerProcess) -> None:
     with broker.connect("w") as peer:
         peer.push("a", queue="q")
-        assert peer.ask("QUEUE", "PAUSE q") == "OK"
+        assert peer.call("QUEUE", "PAUSE q") == "OK"
         assert peer.fetch("q") is None
-        [told] = broker.get("/queues")
-        assert (told["name"], told["ready"], told["delayed"], told["paused"]) == ("q", 1, 0, True)
+        [info] = broker.get("/queues")
+        assert (info["name"], info["ready"], info["delayed"], info["paused"]) == ("q", 1, 0, True)
         assert "paused" in broker.get("/why?jid=a")["reasons"][0]
         peer.send("FETCH", "q")
         with broker.connect() as other:
-            assert other.ask("QUEUE", "RESUME *") == "OK"
-        assert json.loads(peer.answer())["jid"] == "a"
+            assert other.call("QUEUE", "RESUME *") == "OK"
+        assert json.loads(peer.read_reply())["jid"] == "a"
         peer.push("b", queue="q")
-        assert peer.ask("QUEUE", "REMOVE q") == "OK"
+        assert peer.call("QUEUE", "REMOVE q") == "OK"
         assert broker.counts() == {"leased": 1}
 
 
-def test_beats_tell_workers_what_to_do(broker: BrokerProcess) -> None:
+def test_heartbeat_updates_worker_info_and_quiet_state(broker: BrokerProcess) -> None:
     with broker.connect("w", pid=5, hostname="h", labels=["x"]) as peer:
-        assert peer.ask("BEAT", {"wid": "w", "rss_kb": 77}) == "OK"
-        [told] = [worker for worker in broker.get("/workers") if worker["wid"] == "w"]
-        assert (told["pid"], told["hostname"], told["labels"], told["rss_kb"]) == (5, "h", ["x"], 77)
+        assert peer.call("BEAT", {"wid": "w", "rss_kb": 77}) == "OK"
+        [info] = [worker for worker in broker.get("/workers") if worker["wid"] == "w"]
+        assert (info["pid"], info["hostname"], info["labels"], info["rss_kb"]) == (5, "h", ["x"], 77)
         with pytest.raises(OSError, match="at most 1000 queues"):
             peer.fetch(*(f"q{n}" for n in range(1001)))
-        assert json.loads(peer.ask("BEAT", {"wid": "w", "current_state": "quiet"})) == {"state": "quiet"}
+        assert json.loads(peer.call("BEAT", {"wid": "w", "current_state": "quiet"})) == {"state": "quiet"}
         peer.push("a")
         assert peer.fetch() is None
 
@@ -274,22 +274,22 @@ def test_job_of_a_killed_worker_goes_to_a_waiting_worker(broker: BrokerProcess) 
             "the fetch to be waiting",
         )
         dying.close()
-        [got] = json.loads(alive.answer())
+        [got] = json.loads(alive.read_reply())
         assert got["custom"]["fencing_token"] > 0
         with broker.connect("dying") as late, pytest.raises(OSError, match="STALE"):
-            late.ask("ACK", {"jid": "a"})
+            late.call("ACK", {"jid": "a"})
 
 
-def test_bulk(broker: BrokerProcess) -> None:
+def test_pushb_stores_valid_jobs_and_reports_invalid_ones(broker: BrokerProcess) -> None:
     with broker.connect() as peer:
         jobs: list[Any] = [{"jid": f"j{n}", "jobtype": "t", "args": [n]} for n in range(2000)]
         jobs += [{"jid": "bad", "jobtype": "t"}, 5]
-        errors = json.loads(peer.ask("PUSHB", jobs))
+        errors = json.loads(peer.call("PUSHB", jobs))
         assert set(errors) == {"bad", "2001"}
         assert broker.counts() == {"ready": 2000}
 
 
-def test_the_control_plane_takes_jobs_and_tells(broker: BrokerProcess) -> None:
+def test_http_enqueue_wakes_fetch_and_status_endpoints_respond(broker: BrokerProcess) -> None:
     with broker.connect("w") as peer:
         peer.send("FETCH", "q")
         assert broker.post("/jobs", {"jid": "a", "jobtype": "t", "args": [], "queue": "q"}) == {
@@ -297,9 +297,9 @@ def test_the_control_plane_takes_jobs_and_tells(broker: BrokerProcess) -> None:
             "jids": ["a"],
             "errors": {},
         }
-        assert json.loads(peer.answer())["jid"] == "a"
-    told = broker.post("/jobs", [{"jid": "b", "jobtype": "t", "args": []}, {"jid": "c"}])
-    assert told["created"] == 1 and "jobtype" in told["errors"]["1"]
+        assert json.loads(peer.read_reply())["jid"] == "a"
+    info = broker.post("/jobs", [{"jid": "b", "jobtype": "t", "args": []}, {"jid": "c"}])
+    assert info["created"] == 1 and "jobtype" in info["errors"]["1"]
     for wrong in ({"jid": "c"}, 5):
         with pytest.raises(urllib.error.HTTPError, match="400"):
             broker.post("/jobs", wrong)
@@ -312,7 +312,7 @@ def test_the_control_plane_takes_jobs_and_tells(broker: BrokerProcess) -> None:
     assert "/why" in broker.get("/openapi.json")["paths"]
 
 
-def test_everything_is_there_after_a_stop_and_after_a_kill(start: Callable[..., BrokerProcess]) -> None:
+def test_job_states_survive_kill_and_graceful_restart(start: Callable[..., BrokerProcess]) -> None:
     broker = start()
     with broker.connect("w") as peer:
         for jid in "abcd":
@@ -320,27 +320,27 @@ def test_everything_is_there_after_a_stop_and_after_a_kill(start: Callable[..., 
         peer.push("later", at=format_time(int(time.time() * 1000) + 3_600_000))
         first, second = peer.fetch(), peer.fetch()
         assert first is not None and second is not None
-        assert peer.ask("ACK", {"jid": first["jid"]}) == "OK"
-        assert peer.ask("FAIL", {"jid": second["jid"]}) == "OK"
+        assert peer.call("ACK", {"jid": first["jid"]}) == "OK"
+        assert peer.call("FAIL", {"jid": second["jid"]}) == "OK"
         third = peer.fetch()
         broker.kill()
     broker.start()
     assert broker.counts() == {"ready": 1, "leased": 1, "scheduled": 1, "retries": 1}
-    with broker.connect("w") as peer:  # the worker comes back, and is done
-        assert third is not None and peer.ask("ACK", {"jid": third["jid"]}) == "OK"
+    with broker.connect("w") as peer:  # The worker reconnects and completes its job.
+        assert third is not None and peer.call("ACK", {"jid": third["jid"]}) == "OK"
         broker.process.terminate()
         assert broker.process.wait(SECONDS) == 0
     broker.start()
     assert broker.counts() == {"ready": 1, "scheduled": 1, "retries": 1}
 
 
-def test_one_broker_a_directory(start: Callable[..., BrokerProcess], tmp_path: Path) -> None:
+def test_second_broker_cannot_open_same_directory(start: Callable[..., BrokerProcess], tmp_path: Path) -> None:
     broker = start()
     with pytest.raises(AssertionError, match="another process is using this directory"):
         BrokerProcess(broker.data)
 
 
-def test_many_producers_share_a_sync(broker: BrokerProcess) -> None:
+def test_all_jobs_of_concurrent_producers_are_stored(broker: BrokerProcess) -> None:
     def produce(name: str) -> None:
         with broker.connect() as peer:
             for number in range(50):
@@ -354,7 +354,7 @@ def test_many_producers_share_a_sync(broker: BrokerProcess) -> None:
     assert broker.counts() == {"ready": 800}
 
 
-def test_tls(start: Callable[..., BrokerProcess], tmp_path: Path) -> None:
+def test_tls_listener_accepts_tls_and_rejects_plaintext(start: Callable[..., BrokerProcess], tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert("localhost")
     chain, key = tmp_path / "chain.pem", tmp_path / "key.pem"
@@ -374,14 +374,14 @@ def test_tls(start: Callable[..., BrokerProcess], tmp_path: Path) -> None:
         Peer(broker.port)
 
 
-def test_a_reload_goes_on_where_the_worker_before_ended(start: Callable[..., BrokerProcess]) -> None:
+def test_jobs_survive_sighup_reload(start: Callable[..., BrokerProcess]) -> None:
     broker = start()
     with broker.connect("w") as peer:
         peer.push("a")
         broker.process.send_signal(signal.SIGHUP)
         with pytest.raises((EOFError, OSError)):
-            while True:  # until the old worker has closed it
-                peer.ask("INFO")
+            while True:  # Loop until the old process closes the connection.
+                peer.call("INFO")
     eventually(lambda: broker.counts() == {"ready": 1})
     with broker.connect("w") as peer:
         assert peer.fetch() is not None

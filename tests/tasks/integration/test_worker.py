@@ -1,4 +1,4 @@
-"""`fastcore worker` against a real broker: what it runs, in what, for how long, and how it ends."""
+"""`fastcore worker` against a real broker: pools, shutdown, time limits and memory limits."""
 
 import os
 import re
@@ -12,7 +12,15 @@ import pytest
 
 from tests.support.tasks import worker_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import ONE, Start, a_broker, done, enqueues, failure, starts_workers
+from tests.support.tasks.worker_fixtures import (
+    SINGLE_PROCESS,
+    Start,
+    run_broker,
+    use_broker,
+    wait_for_failure,
+    wait_until_empty,
+    worker_factory,
+)
 from tests.support.tasks.worker_process import WorkerProcess
 from tests.support.waiting import eventually
 
@@ -23,164 +31,165 @@ POOLS = {
     "asyncio": ["--pool", "asyncio", "--concurrency", "4"],
 }
 
-broker = pytest.fixture(scope="module")(a_broker)
-enqueued = pytest.fixture(autouse=True)(enqueues)
-start = pytest.fixture(starts_workers)
+broker = pytest.fixture(scope="module")(run_broker)
+broker_in_use = pytest.fixture(autouse=True)(use_broker)
+start = pytest.fixture(worker_factory)
 
 
 @pytest.fixture(scope="class", params=POOLS)
 def pool(
     broker: BrokerProcess, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[WorkerProcess]:
-    """A worker that runs jobs in the one way or the other, and ends well."""
+    """Run a worker with each pool type, and check that it exits cleanly."""
     worker = WorkerProcess(broker.port, tmp_path_factory.mktemp(request.param) / "ran", *POOLS[request.param])
     yield worker
     assert worker.stop() == 0, worker.text
 
 
 class TestPools:
-    def test_run_all_there_is(self, broker: BrokerProcess, pool: WorkerProcess) -> None:
+    def test_pool_runs_each_sync_and_async_job_once(self, broker: BrokerProcess, pool: WorkerProcess) -> None:
         jobs.quick.enqueue_many([(n,) for n in range(500)])
         jobs.quick_async.enqueue_many([(n,) for n in range(50)])
         assert jobs.double.enqueue(21).get(20) == 42
-        done(broker)
+        wait_until_empty(broker)
         assert Counter(pool.lines()) == Counter(
             [f"quick {n}" for n in range(500)] + [f"quick_async {n}" for n in range(50)]
         )
         assert not pool.events
 
-    def test_tell_a_task_that_its_time_is_over(
+    def test_timeout_interrupts_task_without_killing_process(
         self, broker: BrokerProcess, pool: WorkerProcess, request: pytest.FixtureRequest
     ) -> None:
         is_asyncio = request.node.callspec.params["pool"] == "asyncio"
-        job = (jobs.obedient_async if is_asyncio else jobs.obedient).enqueue()
-        pool.has("cleans up")
-        told = failure(broker, job.id, "dead")
-        assert told["errtype"].endswith("SoftTimeLimit"), told
-        assert pool.processes()[-1] in pool.children(), "the process lives"
+        job = (jobs.honour_timeout_async if is_asyncio else jobs.honour_timeout).enqueue()
+        pool.wait_for_line("cleans up")
+        details = wait_for_failure(broker, job.id, "dead")
+        assert details["errtype"].endswith("SoftTimeLimitError"), details
+        assert pool.processes()[-1] in pool.children(), "the child process must survive"
 
 
 class TestStopping:
-    def test_a_job_that_runs_may_end(self, broker: BrokerProcess, start: Start, tmp_path: Path) -> None:
+    def test_sigterm_lets_running_job_finish(self, broker: BrokerProcess, start: Start, tmp_path: Path) -> None:
         gate = tmp_path / "gate"
         jobs.until.enqueue(str(gate))
-        worker = start(*ONE)
-        worker.has(f"begins {gate}")
+        worker = start(*SINGLE_PROCESS)
+        worker.wait_for_line(f"begins {gate}")
         jobs.quick.enqueue(1)
         worker.process.send_signal(signal.SIGTERM)
-        worker.says("SIGTERM: jobs that run have 25 s")
+        worker.wait_for_log("SIGTERM: shutting down; running jobs have 25 s")
         gate.touch()
         assert worker.wait() == 0
         assert worker.lines() == [f"begins {gate}", f"ends {gate}"]
-        assert broker.counts() == {"ready": 1}, "it took no more"
+        assert broker.counts() == {"ready": 1}, "the worker must not fetch after SIGTERM"
 
     @pytest.mark.parametrize("twice", [False, True])
-    def test_what_is_unfinished_is_handed_back_at_once(
+    def test_running_job_is_requeued_after_grace_period_or_second_signal(
         self, twice: bool, broker: BrokerProcess, start: Start, tmp_path: Path
     ) -> None:
         gate = tmp_path / "gate"
         job = jobs.until.enqueue(str(gate))
-        worker = start(*ONE, "--grace", "60s" if twice else "100ms")
-        worker.has(f"begins {gate}")
+        worker = start(*SINGLE_PROCESS, "--grace", "60s" if twice else "100ms")
+        worker.wait_for_line(f"begins {gate}")
         worker.process.send_signal(signal.SIGTERM)
-        worker.says("SIGTERM")
+        worker.wait_for_log("SIGTERM")
         assert (worker.stop() if twice else worker.wait()) == 0
         assert broker.counts() == {"ready": 1}
-        assert f"what it had is handed back: the worker was stopped; it ran until {job.id}" in worker.text
+        assert f"its jobs will be requeued: the worker was stopped; running jobs: until {job.id}" in worker.text
 
 
-def test_hup_replaces_children_when_others_are_there(start: Start, tmp_path: Path) -> None:
+def test_sighup_replaces_child_without_interrupting_its_job(start: Start, tmp_path: Path) -> None:
     gate = tmp_path / "gate"
     jobs.until.enqueue(str(gate))
-    worker = start(*ONE)
-    worker.has(f"begins {gate}")
+    worker = start(*SINGLE_PROCESS)
+    worker.wait_for_line(f"begins {gate}")
     worker.process.send_signal(signal.SIGHUP)
     jobs.quick.enqueue(1)
-    worker.has("quick 1")
+    worker.wait_for_line("quick 1")
     gate.touch()
-    worker.has(f"ends {gate}")
+    worker.wait_for_line(f"ends {gate}")
     first, second, third = worker.processes()
     assert first == third != second
-    eventually(lambda: worker.children() == {second}, "the new one alone")
+    eventually(lambda: worker.children() == {second}, "the old child to exit")
 
 
-def test_a_child_is_replaced_after_so_many_jobs(broker: BrokerProcess, start: Start) -> None:
+def test_child_is_replaced_after_max_jobs(broker: BrokerProcess, start: Start) -> None:
     jobs.quick.enqueue_many([(n,) for n in range(5)])
-    worker = start(*ONE, "--max-jobs", "3")
-    done(broker)
+    worker = start(*SINGLE_PROCESS, "--max-jobs", "3")
+    wait_until_empty(broker)
     assert sorted(Counter(worker.processes()).values()) == [2, 3]
 
 
-def test_a_queue_may_have_processes_of_its_own(broker: BrokerProcess, start: Start) -> None:
+def test_queue_with_pool_runs_in_dedicated_process(broker: BrokerProcess, start: Start) -> None:
     jobs.quick.options(queue="mail").enqueue_many([(1,), (2,)])
     jobs.quick.enqueue_many([(3,), (4,)])
-    worker = start(*ONE, "--queue", "mail=threads:2")
-    done(broker)
-    of = dict(zip(worker.lines(), worker.processes(), strict=True))
-    assert of["quick 1"] == of["quick 2"] != of["quick 3"] == of["quick 4"]
+    worker = start(*SINGLE_PROCESS, "--queue", "mail=threads:2")
+    wait_until_empty(broker)
+    pid_of = dict(zip(worker.lines(), worker.processes(), strict=True))
+    assert pid_of["quick 1"] == pid_of["quick 2"] != pid_of["quick 3"] == pid_of["quick 4"]
 
 
-def test_a_long_job_does_not_hold_back_short_ones(broker: BrokerProcess, start: Start, tmp_path: Path) -> None:
-    """They were fetched with it, for all jobs before were short; and it does not even let other threads of its process
-    run, which could give them back."""
+def test_long_job_does_not_delay_jobs_prefetched_with_it(broker: BrokerProcess, start: Start, tmp_path: Path) -> None:
+    """The long job holds the GIL, so only the supervisor can release the prefetched jobs."""
     jobs.quick.enqueue_many([(n,) for n in range(2000)])
     os.mkfifo(gate := tmp_path / "gate")
-    jobs.hold_interpreter_until_opened.enqueue(str(gate))
+    jobs.hold_gil_until_opened.enqueue(str(gate))
     jobs.quick.enqueue_many([(n,) for n in range(2000, 2400)])
     worker = start("--concurrency", "2")
     expected = {"holds", *(f"quick {n}" for n in range(2400))}
     eventually(lambda: expected <= set(worker.lines()), "the short jobs to run beside the long one", 60)
     assert "held" not in worker.lines()
     gate.open("w").close()
-    done(broker)
+    wait_until_empty(broker)
 
 
 class TestTimeLimits:
-    def test_a_task_keeps_its_lease_while_it_cleans_up(self, broker: BrokerProcess, start: Start) -> None:
-        job = jobs.stubborn.enqueue()
-        worker = start(*ONE, "--cleanup", "300s")
-        worker.has("insists")
+    def test_lease_is_extended_while_timed_out_task_cleans_up(self, broker: BrokerProcess, start: Start) -> None:
+        job = jobs.ignore_timeout.enqueue()
+        worker = start(*SINGLE_PROCESS, "--cleanup-timeout", "300s")
+        worker.wait_for_line("ignores timeout")
 
         def seconds_left() -> float:
-            (told,) = broker.get(f"/why?jid={job.id}")["reasons"]
-            until = datetime.fromisoformat(re.findall(r"until (\S+)", told)[0])
+            (details,) = broker.get(f"/why?jid={job.id}")["reasons"]
+            until = datetime.fromisoformat(re.findall(r"until (\S+)", details)[0])
             return (until - datetime.now(UTC)).total_seconds()
 
-        eventually(lambda: seconds_left() > 300, "more than the minute that leases of short jobs last")
+        eventually(lambda: seconds_left() > 300, "the lease extension")
 
-    def test_a_task_that_does_not_listen_is_killed(self, broker: BrokerProcess, start: Start) -> None:
-        job = jobs.stubborn.enqueue()
-        start(*ONE, "--cleanup", "300ms")
-        told = failure(broker, job.id, "dead")
-        assert told["errtype"] == "HardTimeLimit"
-        assert told["crashes"] == 0
-        assert any("in stubborn" in line for line in told["backtrace"]), "where it was"
+    def test_task_that_ignores_soft_time_limit_is_killed(self, broker: BrokerProcess, start: Start) -> None:
+        job = jobs.ignore_timeout.enqueue()
+        start(*SINGLE_PROCESS, "--cleanup-timeout", "300ms")
+        details = wait_for_failure(broker, job.id, "dead")
+        assert details["errtype"] == "HardTimeLimit"
+        assert details["crashes"] == 0
+        assert any("in ignore_timeout" in line for line in details["backtrace"]), "the backtrace must include the task"
 
-    def test_others_in_its_process_are_not_blamed(self, broker: BrokerProcess, start: Start, tmp_path: Path) -> None:
+    def test_hard_time_limit_requeues_other_jobs_without_failure(
+        self, broker: BrokerProcess, start: Start, tmp_path: Path
+    ) -> None:
         gate = tmp_path / "gate"
         jobs.until.enqueue(str(gate))
-        worker = start("--pool", "threads", "--concurrency", "2", "--cleanup", "300ms")
-        worker.has(f"begins {gate}")
-        job = jobs.stubborn.enqueue()
-        assert failure(broker, job.id, "dead")["errtype"] == "HardTimeLimit"
-        eventually(lambda: worker.lines().count(f"begins {gate}") == 2, "it began again")
+        worker = start("--pool", "threads", "--concurrency", "2", "--cleanup-timeout", "300ms")
+        worker.wait_for_line(f"begins {gate}")
+        job = jobs.ignore_timeout.enqueue()
+        assert wait_for_failure(broker, job.id, "dead")["errtype"] == "HardTimeLimit"
+        eventually(lambda: worker.lines().count(f"begins {gate}") == 2, "the other job to restart")
         (other,) = broker.get("/jobs?state=leased")
         assert (other["failures"], other["crashes"]) == (0, 0)
         gate.touch()
 
 
 class TestMemory:
-    def test_a_child_that_has_too_much_is_replaced_when_its_job_has_ended(self, start: Start) -> None:
-        worker = start(*ONE, "--max-memory", "150MB")
-        jobs.eat.enqueue(200)
-        worker.has("eats")
-        worker.says("has ended: it has ")
+    def test_child_over_max_memory_is_replaced_gracefully(self, start: Start) -> None:
+        worker = start(*SINGLE_PROCESS, "--max-memory", "150MB")
+        jobs.allocate.enqueue(200)
+        worker.wait_for_line("allocates")
+        worker.wait_for_log("exited: exceeded --max-memory with ")
         jobs.quick.enqueue(1)
-        worker.has("quick 1")
+        worker.wait_for_line("quick 1")
         assert len(set(worker.processes())) == 2
         assert "WARNING" not in worker.text
 
-    def test_one_that_has_far_too_much_is_killed(self, start: Start) -> None:
-        job = jobs.eat_and_stay.enqueue(200)
-        worker = start(*ONE, "--kill-memory", "150MB")
-        worker.says(f"MB of memory; it ran eat_and_stay {job.id}")
+    def test_child_over_kill_memory_is_killed(self, start: Start) -> None:
+        job = jobs.allocate_and_sleep.enqueue(200)
+        worker = start(*SINGLE_PROCESS, "--kill-memory", "150MB")
+        worker.wait_for_log(f"MB; running jobs: allocate_and_sleep {job.id}")

@@ -1,4 +1,4 @@
-"""What whoever runs workers asks of them: health, figures, errors that say what is wrong, as many processes as it takes."""
+"""Operating `fastcore worker`: health endpoints, metrics, TLS, file limits, reloading and autoscaling."""
 
 import contextlib
 import json
@@ -21,19 +21,26 @@ from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.tasks import worker_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.tasks.worker_fixtures import ONE, Start, a_broker, done, enqueues, starts_workers
+from tests.support.tasks.worker_fixtures import (
+    SINGLE_PROCESS,
+    Start,
+    run_broker,
+    use_broker,
+    wait_until_empty,
+    worker_factory,
+)
 from tests.support.waiting import SECONDS, eventually
 
-broker = pytest.fixture(scope="module")(a_broker)
-enqueued = pytest.fixture(autouse=True)(enqueues)
-start = pytest.fixture(starts_workers)
+broker = pytest.fixture(scope="module")(run_broker)
+broker_in_use = pytest.fixture(autouse=True)(use_broker)
+start = pytest.fixture(worker_factory)
 
 
 def get(port: int, path: str) -> tuple[int, str]:
-    """Status and body; 0: nobody answers."""
+    """Return the status and body of a GET request. The status is 0 if the connection fails."""
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=SECONDS) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=SECONDS) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:
             return error.code, error.read().decode()
@@ -42,33 +49,33 @@ def get(port: int, path: str) -> tuple[int, str]:
 
 
 @pytest.mark.full
-def test_health_says_whether_the_broker_is_there(tmp_path: Path, start: Start) -> None:
-    own = BrokerProcess(tmp_path / "data")
+def test_broker_outage_fails_readiness_but_not_liveness(tmp_path: Path, start: Start) -> None:
+    own_broker = BrokerProcess(tmp_path / "data")
     (port,) = free_ports(1)
-    worker = start(*ONE, "--timeout", "3s", "--health", f"127.0.0.1:{port}", port=own.port)
+    worker = start(*SINGLE_PROCESS, "--heartbeat-timeout", "3s", "--health", f"127.0.0.1:{port}", port=own_broker.port)
     eventually(lambda: get(port, "/readyz") == (200, '{"status": "ready"}'), "ready")
-    own.kill()
+    own_broker.kill()
     eventually(lambda: get(port, "/readyz")[0] == 503, "not ready")
-    assert f"no answer from the broker at tcp://127.0.0.1:{own.port}" in get(port, "/readyz")[1]
-    assert get(port, "/livez") == (200, '{"status": "alive"}'), "starting it anew would change nothing"
+    assert f"no response from the broker at tcp://127.0.0.1:{own_broker.port}" in get(port, "/readyz")[1]
+    assert get(port, "/livez") == (200, '{"status": "alive"}'), "a broker outage must not trigger a worker restart"
     assert "fastcore_worker_broker_up 0\n" in get(port, "/metrics")[1]
-    worker.says("Connection refused; jobs that run go on")
-    own.start()
+    worker.wait_for_log("Connection refused; running jobs continue")
+    own_broker.start()
     eventually(lambda: get(port, "/readyz")[0] == 200, "ready again")
-    worker.says("the task queue at")
+    worker.wait_for_log("the task queue at")
     assert get(port, "/none")[0] == 404
     worker.end()
-    own.stop()
+    own_broker.stop()
 
 
-def test_by_tls_with_certificates_of_both_sides(tmp_path: Path, start: Start) -> None:
-    """The App has its own, and the supervisor, which does not load it, is told of them."""
+def test_worker_connects_to_broker_with_mutual_tls(tmp_path: Path, start: Start) -> None:
+    """Children use the App's TLS context, and the supervisor uses --ca and --certificate."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     for name in ("localhost", "worker"):
         authority.issue_cert(name).private_key_and_cert_chain_pem.write_to_path(str(tmp_path / f"{name}.pem"))
     names = {"certificate": "localhost", "key": "localhost", "ca_file": "ca"}
-    own = BrokerProcess(
+    own_broker = BrokerProcess(
         tmp_path / "data", f"tls: {json.dumps({key: f'{tmp_path}/{pem}.pem' for key, pem in names.items()})}\n"
     )
     (tmp_path / "secure.py").write_text(f"""
@@ -77,37 +84,37 @@ from tests.support.tasks.worker_jobs import note
 from fastcore.tasks import App
 tls = ssl.create_default_context(cafile="ca.pem")
 tls.load_cert_chain("worker.pem")
-app = App("tls://localhost:{own.port}", tls=tls)
+app = App("tls://localhost:{own_broker.port}", tls=tls)
 @app.task
-def tell():
-    note("told")
+def probe():
+    note("probed")
 """)
     context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
     context.load_cert_chain(tmp_path / "worker.pem")
-    with Client(f"tls://localhost:{own.port}", tls=context) as producer:
-        producer.call("PUSH", b'{"jid": "1", "jobtype": "tell", "args": []}')
-    worker = start(*ONE, "--ca", "ca.pem", "--certificate", "worker.pem", app="secure:app")
-    worker.has("told")
+    with Client(f"tls://localhost:{own_broker.port}", tls=context) as producer:
+        producer.call("PUSH", b'{"jid": "1", "jobtype": "probe", "args": []}')
+    worker = start(*SINGLE_PROCESS, "--ca", "ca.pem", "--certificate", "worker.pem", app="secure:app")
+    worker.wait_for_line("probed")
     worker.end()
-    own.stop()
+    own_broker.stop()
 
 
-def test_operators_quiet_a_child_or_replace_it(broker: BrokerProcess, start: Start) -> None:
-    worker = start(*ONE, "--timeout", "3s")
+def test_terminate_request_from_broker_replaces_child(broker: BrokerProcess, start: Start) -> None:
+    worker = start(*SINGLE_PROCESS, "--heartbeat-timeout", "3s")
     jobs.quick.enqueue(1)
-    worker.has("quick 1")
+    worker.wait_for_line("quick 1")
     (wid,) = [each["wid"] for each in broker.get("/workers") if each["pid"] in worker.children()]
     broker.post(f"/workers/{wid}/quiet", {})
     jobs.quick.enqueue(2)
     broker.post(f"/workers/{wid}/terminate", {})
-    worker.has("quick 2")
+    worker.wait_for_line("quick 2")
     assert len(set(worker.processes())) == 2
-    worker.says("has ended: the broker requested its termination")
+    worker.wait_for_log("exited: the broker requested its termination")
 
 
 def test_children_are_replaced_while_the_health_port_is_flooded(broker: BrokerProcess, start: Start) -> None:
     (port,) = free_ports(1)
-    worker = start(*ONE, "--max-jobs", "1", "--health", f"127.0.0.1:{port}")
+    worker = start(*SINGLE_PROCESS, "--max-jobs", "1", "--health", f"127.0.0.1:{port}")
     eventually(lambda: get(port, "/readyz")[0] == 200)
     resource.prlimit(worker.process.pid, resource.RLIMIT_NOFILE, (100, 100))
     with contextlib.ExitStack() as held:
@@ -115,7 +122,7 @@ def test_children_are_replaced_while_the_health_port_is_flooded(broker: BrokerPr
             held.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS))
             assert get(port, "/livez")[0] == 200
         jobs.quick.enqueue_many([(1,), (2,)])
-        done(broker)
+        wait_until_empty(broker)
 
 
 SET_FILE_LIMIT = "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, {})"
@@ -123,8 +130,8 @@ SET_FILE_LIMIT = "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, {}
 
 @pytest.mark.full
 def test_worker_raises_its_file_limit_for_itself_and_its_jobs(start: Start) -> None:
-    worker = start(*ONE, before=SET_FILE_LIMIT.format((20, 500)))
-    worker.says("workers 1 (concurrency 1), open-file limit 500 (the hard limit)")
+    worker = start(*SINGLE_PROCESS, before=SET_FILE_LIMIT.format((20, 500)))
+    worker.wait_for_log("workers 1 (concurrency 1), open-file limit 500 (the hard limit)")
     (child,) = eventually(worker.children)
     assert resource.prlimit(child, resource.RLIMIT_NOFILE) == (500, 500)
 
@@ -132,84 +139,84 @@ def test_worker_raises_its_file_limit_for_itself_and_its_jobs(start: Start) -> N
 @pytest.mark.full
 def test_worker_starts_only_as_many_processes_as_its_file_limit_allows(broker: BrokerProcess, start: Start) -> None:
     refused = start("--concurrency", "4", before=SET_FILE_LIMIT.format((64, 64)))
-    refused.says("the limit of 64 open files allows only 3 worker processes, not 4")
+    refused.wait_for_log("the limit of 64 open files allows only 3 worker processes, not 4")
     assert refused.process.wait(SECONDS) != 0
     start("--concurrency", "3", "--max-jobs", "1", before=SET_FILE_LIMIT.format((64, 64)))
     jobs.quick.enqueue_many([(n,) for n in range(5)])  # The last two need replacement processes.
-    done(broker)
+    wait_until_empty(broker)
 
 
-def test_figures_outlive_children(broker: BrokerProcess, start: Start) -> None:
+def test_job_metrics_include_exited_children(broker: BrokerProcess, start: Start) -> None:
     (port,) = free_ports(1)
     jobs.quick.enqueue_many([(n,) for n in range(10)])
-    jobs.leave.options(retry=0).enqueue()
-    start(*ONE, "--max-jobs", "4", "--health", f"127.0.0.1:{port}")
+    jobs.call_exit.options(retry=0).enqueue()
+    start(*SINGLE_PROCESS, "--max-jobs", "4", "--health", f"127.0.0.1:{port}")
     eventually(lambda: broker.counts() == {"dead": 1}, "every job to end")
 
-    def figures() -> dict[str, int]:
+    def metrics() -> dict[str, int]:
         found = re.findall(r"^fastcore_worker_(\S+) (\d+)$", get(port, "/metrics")[1], re.MULTILINE)
         return {name: int(value) for name, value in found}
 
-    eventually(lambda: figures().get('children_ended_total{how="Asked"}') == 2, "two that were replaced")
-    eventually(lambda: sum(n for name, n in figures().items() if name.startswith("jobs_total")) >= 11, "the last told")
-    found = figures()
+    eventually(lambda: metrics().get('child_exits_total{reason="Requested"}') == 2, "two child replacements")
+    eventually(
+        lambda: sum(n for name, n in metrics().items() if name.startswith("jobs_total")) >= 11, "the final report"
+    )
+    found = metrics()
     assert (found['jobs_total{outcome="done"}'], found['jobs_total{outcome="failed"}']) == (10, 1)
     assert found["memory_bytes"] > 10_000_000 and found["broker_up"] == 1
 
 
-class TestNotLoaded:
-    def test_at_first_it_ends(self, start: Start, tmp_path: Path) -> None:
+class TestLoadFailure:
+    def test_worker_exits_if_app_fails_to_load_at_startup(self, start: Start, tmp_path: Path) -> None:
         (tmp_path / "broken.py").write_text("from fastcore.tasks import App\napp = App()\nnonsense\n")
         worker = start("--concurrency", "2", app="broken:app")
         assert worker.wait() == 78
         assert "broken.py" in worker.text and "NameError: name 'nonsense' is not defined" in worker.text
 
-    def test_later_the_old_children_go_on(self, start: Start, tmp_path: Path) -> None:
-        """A file is changed, and changed again."""
+    def test_old_children_keep_running_if_app_fails_to_reload(self, start: Start, tmp_path: Path) -> None:
         program = tmp_path / "shop.py"
-        text = "from tests.support.tasks.worker_jobs import *\n@app.task\ndef tell():\n    note({!r})\n"
+        text = "from tests.support.tasks.worker_jobs import *\n@app.task\ndef probe():\n    note({!r})\n"
         program.write_text(text.format("old"))
-        worker = start(*ONE, "--reload", app="shop:app")
-        tell = jobs.app.elsewhere("tell")
-        tell.enqueue()
-        worker.has("old")
+        worker = start(*SINGLE_PROCESS, "--reload", app="shop:app")
+        probe = jobs.app.external_task("probe")
+        probe.enqueue()
+        worker.wait_for_line("old")
         program.write_text("nonsense\n")
-        worker.says("name 'nonsense' is not defined")
-        tell.enqueue()
-        eventually(lambda: worker.lines() == ["old", "old"], "the old one works")
+        worker.wait_for_log("name 'nonsense' is not defined")
+        probe.enqueue()
+        eventually(lambda: worker.lines() == ["old", "old"], "the old child to run the job")
         program.write_text(text.format("new"))
-        worker.says("has ended: a file has changed")
-        tell.enqueue()
-        worker.has("new")
+        worker.wait_for_log("exited: a file has changed")
+        probe.enqueue()
+        worker.wait_for_line("new")
 
 
-def fastcore(broker: BrokerProcess, *words: str) -> "subprocess.CompletedProcess[str]":
+def fastcore(broker: BrokerProcess, *args: str) -> "subprocess.CompletedProcess[str]":
     environ = {
         "PYTHONPATH": str(ROOT),
         "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{broker.port}",
     }
     return subprocess.run(
-        [sys.executable, "-m", "fastcore_services.cli.main", *words], env=environ, capture_output=True, text=True
+        [sys.executable, "-m", "fastcore_services.cli.main", *args], env=environ, capture_output=True, text=True
     )
 
 
-def test_check(broker: BrokerProcess) -> None:
+def test_check_flag_lists_tasks_and_reports_missing_app(broker: BrokerProcess) -> None:
     good = fastcore(broker, "worker", "--check", "tests.support.tasks.worker_jobs:app")
     assert good.returncode == 0, good.stderr
     assert "\nobedient() -> None  retry=-1 timeout=0.5\n" in good.stdout
-    assert good.stdout.endswith(f"the broker at tcp://127.0.0.1:{broker.port} answers)\n")
+    assert good.stdout.endswith(f"the broker at tcp://127.0.0.1:{broker.port} is reachable)\n")
     bad = fastcore(broker, "worker", "--check", "tests.support.tasks.worker_jobs:none")
     assert bad.returncode == 78
     assert bad.stderr.endswith("worker_jobs has no fastcore.tasks.App called 'none'\n")
 
 
 @pytest.mark.full
-def test_there_are_as_many_children_as_the_backlog_needs(broker: BrokerProcess, start: Start) -> None:
-    """And none without one."""
-    worker = start("--autoscale", "0:4", "--wait", "2s")
+def test_autoscaling_adds_children_for_backlog(broker: BrokerProcess, start: Start) -> None:
+    worker = start("--autoscale", "0:4", "--target-wait", "2s")
     jobs.nap.enqueue_many([(0.05,)] * 300)
-    eventually(lambda: len(worker.children()) > 2, "more than two")
-    done(broker)
+    eventually(lambda: len(worker.children()) > 2, "more than two children")
+    wait_until_empty(broker)
     assert len(set(worker.processes())) > 2
 
 
@@ -221,10 +228,10 @@ def test_health_over_tls_requires_a_client_certificate(tmp_path: Path, start: St
     certificate.private_key_pem.write_to_path(str(tmp_path / "health.key"))
     (port,) = free_ports(1)
     tls = ("--health-certificate", "health.pem", "--health-key", "health.key", "--health-ca", "ca.pem")
-    worker = start(*ONE, "--health", f"127.0.0.1:{port}", *tls)
+    worker = start(*SINGLE_PROCESS, "--health", f"127.0.0.1:{port}", *tls)
     context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
     jobs.quick.enqueue(1)
-    worker.has("quick 1")
+    worker.wait_for_line("quick 1")
     url = f"https://127.0.0.1:{port}/livez"
     with socket.create_connection(("127.0.0.1", port)):  # A stalled handshake must not block other clients.
         assert get(port, "/livez")[0] == 400
@@ -239,9 +246,9 @@ def test_health_over_tls_requires_a_client_certificate(tmp_path: Path, start: St
 def test_health_takes_the_tls_block_and_reloads_its_files(tmp_path: Path, start: Start) -> None:
     pki, [port] = Pki(tmp_path), free_ports(1)
     block = pki.block("minimum_version: '1.3', reload_interval: 50ms")
-    worker = start(*ONE, "--health", f"127.0.0.1:{port}", "--health-tls", block)
+    worker = start(*SINGLE_PROCESS, "--health", f"127.0.0.1:{port}", "--health-tls", block)
     jobs.quick.enqueue(1)
-    worker.has("quick 1")
+    worker.wait_for_line("quick 1")
 
     def certificate(context: ssl.SSLContext) -> bytes | None:
         with context.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="127.0.0.1") as sock:

@@ -15,17 +15,17 @@ from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_process import APP
 from tests.support.waiting import eventually
 
-broker = pytest.fixture(scope="module")(worker_fixtures.a_broker)
-enqueues = pytest.fixture(worker_fixtures.enqueues)
+broker = pytest.fixture(scope="module")(worker_fixtures.run_broker)
+use_broker = pytest.fixture(worker_fixtures.use_broker)
 
 ORPHANS = 20
 
 
 @pytest.fixture
 def container(tmp_path: Path) -> Iterator[Container]:
-    with Container(tmp_path) as made:
-        made.environment["RAN"] = str(made.volume / "ran")
-        yield made
+    with Container(tmp_path) as instance:
+        instance.environment["RAN"] = str(instance.volume / "ran")
+        yield instance
 
 
 def wait_for_note(container: Container, text: str) -> str:
@@ -34,7 +34,7 @@ def wait_for_note(container: Container, text: str) -> str:
     return file.read_text()
 
 
-@pytest.mark.usefixtures("enqueues")
+@pytest.mark.usefixtures("use_broker")
 @pytest.mark.parametrize(
     "flags",
     [
@@ -59,7 +59,7 @@ def test_orphans_of_jobs_are_reaped_and_jobs_keep_their_exit_statuses(
 
 
 @pytest.mark.full
-@pytest.mark.usefixtures("enqueues")
+@pytest.mark.usefixtures("use_broker")
 def test_restarted_worker_survives_usr1_and_finishes_its_job_on_term(
     container: Container, broker: BrokerProcess
 ) -> None:

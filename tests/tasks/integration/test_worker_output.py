@@ -13,7 +13,7 @@ import pytest
 from tests.support.log_outputs import StalledOutput
 from tests.support.processes import kill_tree
 from tests.support.tasks.broker_process import BrokerProcess, Peer
-from tests.support.tasks.worker_fixtures import a_broker
+from tests.support.tasks.worker_fixtures import run_broker
 
 WORKER = """
 from fastcore.tasks._worker import messages
@@ -32,12 +32,12 @@ def run(code):
 """
 RunJob = Callable[[str], StalledOutput]
 
-broker = pytest.fixture(scope="module")(a_broker)
+broker = pytest.fixture(scope="module")(run_broker)
 
 
 @pytest.fixture(params=["processes", pytest.param("greenlets", marks=pytest.mark.full)])
 def run_job(broker: BrokerProcess, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RunJob]:
-    """Yield a function that enqueues code for a new worker and returns that worker's output."""
+    """Yield a function that use_broker code for a new worker and returns that worker's output."""
     (tmp_path / "jobs.py").write_text(JOBS)
     queue = os.urandom(8).hex()
     command = [sys.executable, "-c", WORKER, "worker", "jobs:app", "--concurrency", "1", "--pool", request.param]

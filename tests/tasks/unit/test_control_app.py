@@ -1,4 +1,4 @@
-"""The control plane of the task queue as a whole: its document, who may ask, and what it says when the store is broken."""
+"""The task control plane's OpenAPI document, access control, error handling, metrics and audit log."""
 
 import json
 import re
@@ -14,90 +14,94 @@ from tests.support.tasks.control_plane import ControlPlane
 
 
 def operations(document: dict[str, Any]) -> list[tuple[str, str, dict[str, Any]]]:
-    return [(path, method, told) for path, methods in document["paths"].items() for method, told in methods.items()]
+    return [
+        (path, method, operation)
+        for path, methods in document["paths"].items()
+        for method, operation in methods.items()
+    ]
 
 
-def test_the_document_is_whole() -> None:
-    plane = ControlPlane()
-    document = plane.get("/openapi.json")
+def test_openapi_document_is_consistent_with_endpoints() -> None:
+    api = ControlPlane()
+    document = api.get("/openapi.json")
     text = json.dumps(document)
     assert set(re.findall(r'"#/components/schemas/(\w+)"', text)) <= set(document["components"]["schemas"])
     assert "$defs" not in text
-    names = [told["operationId"] for _, _, told in operations(document)]
+    names = [operation["operationId"] for _, _, operation in operations(document)]
     assert len(set(names)) == len(names)
-    for path, method, told in operations(document):
-        in_path = [one["name"] for one in told.get("parameters", ()) if one["in"] == "path"]
+    for path, method, operation in operations(document):
+        in_path = [one["name"] for one in operation.get("parameters", ()) if one["in"] == "path"]
         assert in_path == re.findall(r"{(\w+)}", path)
         if method == "get" and not in_path and path not in ("/jobs", "/why"):
-            answer = plane.ask("GET", path, Accept="application/openmetrics-text, */*;q=0.1")
-            assert answer.status_code == 200, path
+            response = api.request("GET", path, Accept="application/openmetrics-text, */*;q=0.1")
+            assert response.status_code == 200, path
             assert (
-                answer.headers["content-type"].partition(";")[0]
-                == next(iter(told["responses"]["200"]["content"])).partition(";")[0]
+                response.headers["content-type"].partition(";")[0]
+                == next(iter(operation["responses"]["200"]["content"])).partition(";")[0]
             )
 
 
-def test_a_page_of_a_foreign_site_changes_nothing() -> None:
-    """A browser sends these for it without asking us first."""
-    plane = ControlPlane()
-    plane.bury("a")
-    for path, method, _ in operations(plane.get("/openapi.json")):
+def test_cross_site_requests_are_rejected() -> None:
+    """Browsers send these content types without a CORS preflight."""
+    api = ControlPlane()
+    api.create_dead_job("a")
+    for path, method, _ in operations(api.get("/openapi.json")):
         if method == "post":
             for kind in ("text/plain", "application/x-www-form-urlencoded", ""):
-                answer = plane.ask("POST", re.sub("{.*?}", "a", path), b"{}", **{"Content-Type": kind})
-                assert answer.status_code == 415, path
-    assert plane.get("/status")["jobs"]["dead"] == 1
-    assert plane.ask("DELETE", "/jobs/a", Host="evil.example").status_code == 421
+                response = api.request("POST", re.sub("{.*?}", "a", path), b"{}", **{"Content-Type": kind})
+                assert response.status_code == 415, path
+    assert api.get("/status")["jobs"]["dead"] == 1
+    assert api.request("DELETE", "/jobs/a", Host="evil.example").status_code == 421
 
 
-def test_everything_but_probes_and_pages_needs_the_token() -> None:
-    plane = ControlPlane("control_token: tops3cret\n")
+def test_all_endpoints_except_probes_and_ui_require_token() -> None:
+    api = ControlPlane("control_token: tops3cret\n")
     bearer = {"Authorization": "Bearer tops3cret"}
-    document = plane.ask("GET", "/openapi.json", **bearer).json
-    for path, method, told in operations(document):
-        answer = plane.ask(method.upper(), re.sub("{.*?}", "a", path), {})
-        assert (answer.status_code == 401) == (
+    document = api.request("GET", "/openapi.json", **bearer).json
+    for path, method, operation in operations(document):
+        response = api.request(method.upper(), re.sub("{.*?}", "a", path), {})
+        assert (response.status_code == 401) == (
             path not in ("/livez", "/readyz", "/") and not path.startswith("/page/")
         ), path
-        assert bool(told["security"]) == (answer.status_code == 401)
-    # What is decoded once more somewhere would open doors.
+        assert bool(operation["security"]) == (response.status_code == 401)
+    # Decoding these paths twice would bypass authentication.
     for path in ("/%6Civez/../jobs", "/page%2F..%2Fjobs", "/livez%2F..%2Fstatus"):
-        assert plane.ask("GET", path).status_code in (401, 404), path
-    assert plane.ask("GET", "/queues", **bearer).json == []
+        assert api.request("GET", path).status_code in (401, 404), path
+    assert api.request("GET", "/queues", **bearer).json == []
 
 
-def test_pages_run_only_what_is_theirs() -> None:
-    plane = ControlPlane()
-    page = plane.ask("GET", "/")
+def test_ui_has_strict_csp_and_no_external_resources() -> None:
+    api = ControlPlane()
+    page = api.request("GET", "/")
     assert page.headers["content-type"] == "text/html; charset=utf-8"
     parts = re.findall(r'(?:src|href)="(/page/[^"]*)"', page.text)
     assert len(set(parts)) == 3
-    for path in [path for path, _, _ in operations(plane.get("/openapi.json")) if path.startswith("/page/")]:
-        answer = plane.ask("GET", path)
-        policy = answer.headers["content-security-policy"]
+    for path in [path for path, _, _ in operations(api.get("/openapi.json")) if path.startswith("/page/")]:
+        response = api.request("GET", path)
+        policy = response.headers["content-security-policy"]
         assert "default-src 'none'" in policy and "unsafe" not in policy and "*" not in policy
-        assert not re.search(r"innerHTML|insertAdjacentHTML|document\.write|eval\(", answer.text), path
-        outside = set(re.findall(r"https?://[\w.]+", answer.text)) - {"http://www.w3.org"}
+        assert not re.search(r"innerHTML|insertAdjacentHTML|document\.write|eval\(", response.text), path
+        outside = set(re.findall(r"https?://[\w.]+", response.text)) - {"http://www.w3.org"}
         assert not outside, path
-        parts += re.findall(r'from "\./(.*)"', answer.text)
-        assert "<" not in answer.headers["content-type"]
+        parts += re.findall(r'from "\./(.*)"', response.text)
+        assert "<" not in response.headers["content-type"]
 
 
-def test_a_broken_store_is_said_everywhere() -> None:
-    plane = ControlPlane()
-    plane.push("a")
-    plane.store.sync()
-    plane.disk.faults(sync_fail=1.0)
-    answer = plane.ask("POST", "/jobs", {"jobtype": "t", "args": []})
-    assert answer.status_code == 503 and "read-only" in answer.json["detail"]
-    assert plane.ask("DELETE", "/jobs/a").status_code == 503
-    answer = plane.ask("GET", "/readyz")
-    assert answer.status_code == 503 and "read-only" in answer.json["reasons"][0]
-    assert "fastcore_tasks_store_read_only 1" in plane.ask("GET", "/metrics").text
-    assert plane.get("/jobs?state=ready")[0]["jid"] == "a", "what is there can be looked at"
+def test_read_only_store_is_reported_by_writes_readiness_and_metrics() -> None:
+    api = ControlPlane()
+    api.push("a")
+    api.store.sync()
+    api.disk.faults(sync_fail=1.0)
+    response = api.request("POST", "/jobs", {"jobtype": "t", "args": []})
+    assert response.status_code == 503 and "read-only" in response.json["detail"]
+    assert api.request("DELETE", "/jobs/a").status_code == 503
+    response = api.request("GET", "/readyz")
+    assert response.status_code == 503 and "read-only" in response.json["reasons"][0]
+    assert "fastcore_tasks_store_read_only 1" in api.request("GET", "/metrics").text
+    assert api.get("/jobs?state=ready")[0]["jid"] == "a", "reads must still work"
 
 
-def test_without_a_broker_it_says_so() -> None:
+def test_endpoints_return_503_before_broker_starts() -> None:
     import falcon.testing
 
     settings = load_settings(text="", environ={}).settings
@@ -109,8 +113,8 @@ def test_without_a_broker_it_says_so() -> None:
         assert client.simulate_get(path).status_code == 503, path
 
 
-def figures(plane: ControlPlane) -> dict[str, float]:
-    text = plane.ask("GET", "/metrics", Accept="application/openmetrics-text").text
+def scrape_metrics(api: ControlPlane) -> dict[str, float]:
+    text = api.request("GET", "/metrics", Accept="application/openmetrics-text").text
     return {
         sample.name
         + "".join(f" {value}" for name, value in sorted(sample.labels.items()) if name != "le"): sample.value
@@ -119,14 +123,14 @@ def figures(plane: ControlPlane) -> dict[str, float]:
     }
 
 
-def test_figures() -> None:
-    plane = ControlPlane()
-    plane.push("a", queue="q")
-    plane.push("b", queue="q")
-    plane.push("c", queue="q", at="2027-01-15T09:00:00Z")
-    plane.now += 3000
-    plane.take("q")
-    found = figures(plane)
+def test_metrics_track_queue_depth_latency_and_job_counts() -> None:
+    api = ControlPlane()
+    api.push("a", queue="q")
+    api.push("b", queue="q")
+    api.push("c", queue="q", at="2027-01-15T09:00:00Z")
+    api.now += 3000
+    api.claim("q")
+    found = scrape_metrics(api)
     assert [found[f"fastcore_tasks_queue_jobs q {state}"] for state in ("ready", "delayed", "held_back", "leased")] == [
         1,
         1,
@@ -135,12 +139,12 @@ def test_figures() -> None:
     ]
     assert (found["fastcore_tasks_queue_oldest_seconds q"], found["fastcore_tasks_queue_workers q"]) == (3, 1)
     assert found["fastcore_tasks_wait_seconds_sum q"] == pytest.approx(3.0, rel=0.01)
-    plane.now += 500
-    plane.fail("a")
-    plane.take("q")
-    plane.store.disconnect(plane.store.workers.by_wid["w"], plane.now)
-    plane.store.remove_queues(["q"])
-    found = figures(plane)
+    api.now += 500
+    api.fail("a")
+    api.claim("q")
+    api.store.disconnect(api.store.workers.by_wid["w"], api.now)
+    api.store.remove_queues(["q"])
+    found = scrape_metrics(api)
     assert found["fastcore_tasks_service_seconds_sum q"] == pytest.approx(0.5, rel=0.01)
     assert [found[f"fastcore_tasks_{name}_jobs_total q"] for name in ("pushed", "done", "failed", "lost")] == [
         3,
@@ -148,40 +152,42 @@ def test_figures() -> None:
         1,
         1,
     ]
-    assert (found["fastcore_tasks_queue_jobs q ready"], found["fastcore_tasks_queue_workers q"]) == (0, 0), "it is gone"
+    assert (found["fastcore_tasks_queue_jobs q ready"], found["fastcore_tasks_queue_workers q"]) == (0, 0), (
+        "the gauges of a removed queue must be zero"
+    )
 
 
-def test_who_changed_what_is_told(tmp_path: Path) -> None:
+def test_audit_log_records_admin_changes_without_token(tmp_path: Path) -> None:
     trail = tmp_path / "audit"
-    plane = ControlPlane(f"audit_log: {trail}\ncontrol_token: tops3cret\n")
+    api = ControlPlane(f"audit_log: {trail}\ncontrol_token: tops3cret\n")
     bearer = {"Authorization": "Bearer tops3cret"}
-    plane.bury("a")
-    plane.ask("POST", "/jobs", {"jobtype": "t", "args": []}, **bearer)  # a producer's
-    plane.ask("GET", "/queues", **bearer)
+    api.create_dead_job("a")
+    api.request("POST", "/jobs", {"jobtype": "t", "args": []}, **bearer)  # Enqueuing is not audited.
+    api.request("GET", "/queues", **bearer)
     assert not trail.exists()
-    plane.ask("PUT", "/queues/q/pause")
-    plane.ask("PUT", "/queues/q/limit", {"concurrency": 5}, **bearer)
-    plane.ask("POST", "/bulk/discard", {"state": "dead", "jobtype": "t"}, **bearer)
-    told = [json.loads(line) for line in trail.read_text().splitlines()]
-    assert [(one["method"], one["path"], one["status"]) for one in told] == [
+    api.request("PUT", "/queues/q/pause")
+    api.request("PUT", "/queues/q/limit", {"concurrency": 5}, **bearer)
+    api.request("POST", "/bulk/discard", {"state": "dead", "jobtype": "t"}, **bearer)
+    entries = [json.loads(line) for line in trail.read_text().splitlines()]
+    assert [(one["method"], one["path"], one["status"]) for one in entries] == [
         ("PUT", "/queues/q/pause", 401),
         ("PUT", "/queues/q/limit", 204),
         ("POST", "/bulk/discard", 200),
     ]
-    assert told[1]["concurrency"] == 5
-    assert (told[2]["state"], told[2]["jobtype"], told[2]["changed"]) == ("dead", "t", 1)
+    assert entries[1]["concurrency"] == 5
+    assert (entries[2]["state"], entries[2]["jobtype"], entries[2]["changed"]) == ("dead", "t", 1)
     assert "tops3cret" not in trail.read_text()
 
 
-def test_of_very_many_queues_the_last_are_told_together() -> None:
-    plane = ControlPlane()
+def test_metrics_aggregate_queues_beyond_label_limit() -> None:
+    api = ControlPlane()
     for number in range(1000):
-        plane.push(str(number), queue=f"q{number:03}")
-    plane.ask("GET", "/metrics")
-    plane.now += 5000
+        api.push(str(number), queue=f"q{number:03}")
+    api.request("GET", "/metrics")
+    api.now += 5000
     for _ in range(2):
-        plane.done(plane.take("q000", "q999"))
-    text = plane.ask("GET", "/metrics", Accept="application/openmetrics-text").text
+        api.done(api.claim("q000", "q999"))
+    text = api.request("GET", "/metrics", Accept="application/openmetrics-text").text
     assert "overflow" not in text
     found = {
         (

@@ -1,4 +1,4 @@
-"""What the charts are made of."""
+"""The time series for the web UI's charts."""
 
 import pytest
 
@@ -7,93 +7,99 @@ from tests.support.tasks.control_plane import ControlPlane
 
 
 @pytest.fixture
-def plane() -> ControlPlane:
-    made = ControlPlane()
-    made.push("first", queue="a")
-    made.history.sample()
-    return made
+def api() -> ControlPlane:
+    control_plane = ControlPlane()
+    control_plane.push("first", queue="a")
+    control_plane.history.sample()
+    return control_plane
 
 
-def later(plane: ControlPlane, seconds: float) -> None:
-    plane.now += int(seconds * 1000)
-    plane.history.sample()
+def advance(api: ControlPlane, seconds: float) -> None:
+    api.now += int(seconds * 1000)
+    api.history.sample()
 
 
-def test_a_row_is_what_there_is_and_what_came_since_the_last(plane: ControlPlane) -> None:
+def test_sample_contains_gauges_and_rates_since_previous_sample(api: ControlPlane) -> None:
     for number in range(6):
-        plane.push(f"j{number}", queue="a")
-    plane.push("b", queue="b", at="2027-01-16T08:00:00Z")
-    plane.now += 1000
-    plane.done(plane.take("a"))
-    plane.take("a")
-    later(plane, 1)
-    told = plane.get("/statistics?queue=a")
-    assert told["at"] == ["2027-01-15T08:00:02.000Z"]
-    assert (told["ready"], told["leased"], told["pushed"], told["done"], told["failed"]) == ([5], [1], [3], [0.5], [0])
-    assert told["oldest"] == [2] and told["wait"][0] == pytest.approx(1, rel=0.5) and told["service"][0] < 0.01
-    everything = plane.get("/statistics")
+        api.push(f"j{number}", queue="a")
+    api.push("b", queue="b", at="2027-01-16T08:00:00Z")
+    api.now += 1000
+    api.done(api.claim("a"))
+    api.claim("a")
+    advance(api, 1)
+    series = api.get("/statistics?queue=a")
+    assert series["at"] == ["2027-01-15T08:00:02.000Z"]
+    assert (series["ready"], series["leased"], series["pushed"], series["done"], series["failed"]) == (
+        [5],
+        [1],
+        [3],
+        [0.5],
+        [0],
+    )
+    assert series["oldest"] == [2] and series["wait"][0] == pytest.approx(1, rel=0.5) and series["service"][0] < 0.01
+    everything = api.get("/statistics")
     assert (everything["ready"], everything["delayed"], everything["pushed"]) == ([5], [1], [3.5])
-    later(plane, 1)
-    assert plane.get("/statistics?queue=a")["wait"][1] is None, "no job was taken"
+    advance(api, 1)
+    assert api.get("/statistics?queue=a")["wait"][1] is None, "no job was fetched in this interval"
 
 
-def test_longer_spans_have_wider_steps(plane: ControlPlane) -> None:
+def test_longer_time_span_has_coarser_resolution(api: ControlPlane) -> None:
     for number in range(25):
-        plane.push(f"j{number}", queue="a")
-        later(plane, 1)
-    assert len(plane.get("/statistics?span=5m")["at"]) == 25
-    hour = plane.get("/statistics?span=1h")
+        api.push(f"j{number}", queue="a")
+        advance(api, 1)
+    assert len(api.get("/statistics?span=5m")["at"]) == 25
+    hour = api.get("/statistics?span=1h")
     assert (hour["at"], hour["pushed"]) == (["2027-01-15T08:00:10.000Z", "2027-01-15T08:00:20.000Z"], [1.0, 1.0])
-    assert plane.get("/statistics?span=24h")["at"] == []
+    assert api.get("/statistics?span=24h")["at"] == []
 
 
-def test_only_the_newest_are_kept(plane: ControlPlane) -> None:
+def test_only_newest_300_samples_are_kept(api: ControlPlane) -> None:
     for _ in range(310):
-        later(plane, 1)
-    told = plane.get("/statistics?queue=a")
-    assert len(told["at"]) == len(told["ready"]) == 300 and told["at"][-1] == "2027-01-15T08:05:10.000Z"
+        advance(api, 1)
+    series = api.get("/statistics?queue=a")
+    assert len(series["at"]) == len(series["ready"]) == 300 and series["at"][-1] == "2027-01-15T08:05:10.000Z"
 
 
-def test_queues_that_come_and_go(plane: ControlPlane) -> None:
-    later(plane, 1)
-    plane.push("b", queue="b")
-    later(plane, 1)
-    told = plane.get("/statistics?queue=b")
-    assert (told["at"], told["pushed"]) == (["2027-01-15T08:00:02.000Z"], [1.0])
-    plane.store.remove_queues(["b"])
-    later(plane, 1)
-    assert plane.ask("GET", "/statistics?queue=b").status_code == 404
-    plane.push("b2", queue="b")
-    later(plane, 1)
-    assert plane.get("/statistics?queue=b")["pushed"] == [1.0], "what came before it went is not told again"
+def test_series_starts_and_ends_with_its_queue(api: ControlPlane) -> None:
+    advance(api, 1)
+    api.push("b", queue="b")
+    advance(api, 1)
+    series = api.get("/statistics?queue=b")
+    assert (series["at"], series["pushed"]) == (["2027-01-15T08:00:02.000Z"], [1.0])
+    api.store.remove_queues(["b"])
+    advance(api, 1)
+    assert api.request("GET", "/statistics?queue=b").status_code == 404
+    api.push("b2", queue="b")
+    advance(api, 1)
+    assert api.get("/statistics?queue=b")["pushed"] == [1.0], "pushes before the removal must not be counted again"
 
 
-def test_many_queues_are_remembered_together(plane: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_totals_include_queues_beyond_label_limit(api: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time_series, "LABELS_MAX", 2)
     for number in range(5):
-        plane.push(f"j{number}", queue=f"q{number}")
-    later(plane, 1)
-    assert plane.get("/statistics")["ready"] == [6]
-    assert len(plane.get("/statistics/depths")["ready"]) == 2
+        api.push(f"j{number}", queue=f"q{number}")
+    advance(api, 1)
+    assert api.get("/statistics")["ready"] == [6]
+    assert len(api.get("/statistics/depths")["ready"]) == 2
 
 
-def test_depths_are_thinned_in_the_same_places(plane: ControlPlane) -> None:
+def test_queue_depths_are_downsampled_at_aligned_times(api: ControlPlane) -> None:
     for number in range(30):
-        later(plane, 1)
+        advance(api, 1)
         if number == 12:
-            plane.push("late", queue="late")
-        told = plane.get("/statistics/depths")
-        assert all(int(at[17:19]) % 5 == 0 for at in told["at"])
-    assert (len(told["at"]), told["ready"]["a"], told["ready"]["late"]) == (6, [1.0] * 6, [1.0] * 4)
+            api.push("late", queue="late")
+        series = api.get("/statistics/depths")
+        assert all(int(at[17:19]) % 5 == 0 for at in series["at"])
+    assert (len(series["at"]), series["ready"]["a"], series["ready"]["late"]) == (6, [1.0] * 6, [1.0] * 4)
 
 
-def test_a_clock_that_is_set_back(plane: ControlPlane) -> None:
-    later(plane, 1)
-    later(plane, -3600)
-    later(plane, 1)
-    assert all(rate >= 0 for rate in plane.get("/statistics")["pushed"]) and len(plane.get("/statistics")["at"]) == 2
+def test_clock_step_backwards_causes_no_negative_rates(api: ControlPlane) -> None:
+    advance(api, 1)
+    advance(api, -3600)
+    advance(api, 1)
+    assert all(rate >= 0 for rate in api.get("/statistics")["pushed"]) and len(api.get("/statistics")["at"]) == 2
 
 
 @pytest.mark.parametrize("query", ["span=1y", "spam=5m"])
-def test_a_span_that_is_not_kept(plane: ControlPlane, query: str) -> None:
-    assert plane.ask("GET", f"/statistics?{query}").status_code == 400
+def test_invalid_statistics_query_returns_400(api: ControlPlane, query: str) -> None:
+    assert api.request("GET", f"/statistics?{query}").status_code == 400

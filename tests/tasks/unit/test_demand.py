@@ -1,4 +1,4 @@
-"""What the broker makes of a look at its queues once a second."""
+"""The broker's estimate of worker demand, from queue statistics sampled once per second."""
 
 from fastcore_services.tasks.autoscaling import DemandEstimator
 from fastcore_services.tasks.store.interface import QueueStats
@@ -6,19 +6,19 @@ from fastcore_services.tasks.store.interface import QueueStats
 NOW = 1_800_000_000_000
 
 
-def test_steady_work_needs_what_littles_law_says_and_something_to_spare() -> None:
+def test_steady_load_needs_littles_law_workers_plus_headroom() -> None:
     demand = DemandEstimator()
-    for second in range(300):  # 10 a second, each takes 2 s, and workers keep up
+    for second in range(300):  # Ten jobs per second, 2 s each, without a backlog.
         queue = QueueStats(name="q", leased=20, done=10 * second, service_seconds=2.0)
         demand.sample(NOW + second * 1000, [queue])
     now = NOW + 299_000
-    told = demand.scale_reply([queue], now, 5.0, 1)
-    assert 9 < told["arrivals"] < 11 and told["service_seconds"] == 2.0 and told["backlog_seconds"] == 0
-    assert 20 <= told["workers"] <= 30
+    reply = demand.scale_reply([queue], now, 5.0, 1)
+    assert 9 < reply["arrivals"] < 11 and reply["service_seconds"] == 2.0 and reply["backlog_seconds"] == 0
+    assert 20 <= reply["workers"] <= 30
     assert demand.scale_reply([queue], now, 5.0, 10)["workers"] in (2, 3)
 
 
-def test_a_backlog_needs_more_and_a_queue_that_is_gone_nothing() -> None:
+def test_backlog_raises_demand_and_removed_queue_has_none() -> None:
     demand = DemandEstimator()
     for second in range(60):
         demand.sample(

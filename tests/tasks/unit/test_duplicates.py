@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from fastcore.tasks import App, IdInUse, Job, ManyRefused, Refused, Snooze, chain, chord, current, group
+from fastcore.tasks import App, BulkEnqueueError, IdInUseError, Job, RejectedError, Snooze, chain, chord, current, group
 from fastcore_services.tasks.control import idempotency
 from fastcore_services.tasks.store.interface import StoreUnavailableError
 from fastcore_services.tasks.testing import Broker
@@ -43,7 +43,7 @@ def broker(app: App, task: Any) -> Iterator[Broker]:
         yield broker
 
 
-def test_handle_tells_created_from_duplicate(app: App, task: Any, broker: Broker, ran: list[Any]) -> None:
+def test_handle_created_is_false_for_duplicate(app: App, task: Any, broker: Broker, ran: list[Any]) -> None:
     a, b, c = (task.options(id=jid) for jid in "abc")
     assert [handle.created for handle in (task.enqueue(0), a.enqueue(1), a.enqueue(2))] == [True, True, False]
     handles = group(a.job(3), b.job(4), b.job(5), task.job(6)).enqueue()
@@ -70,12 +70,12 @@ class Resending:
     def __init__(self, broker: Broker, runs_in_between: bool):
         self._broker, self._runs_in_between = broker, runs_in_between
 
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
-        if verb in ("PUSH", "PUSHB"):
-            self._broker.call(verb, argument)
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        if command in ("PUSH", "PUSHB"):
+            self._broker.call(command, argument)
             if self._runs_in_between:
                 self._broker.run_until_idle()
-        return self._broker.call(verb, argument)
+        return self._broker.call(command, argument)
 
 
 @pytest.mark.parametrize("runs_in_between", [False, True], ids=["waiting", "ended"])
@@ -103,14 +103,14 @@ def test_dead_id_is_refused_and_finished_id_is_deduplicated(app: App, task: Any,
             task.options(id=jid, dedupe_for=window).enqueue(value)
         if mode == "broker":
             broker.run_until_idle()
-        with pytest.raises(IdInUse, match="job dead is dead"):
+        with pytest.raises(IdInUseError, match="job dead is dead"):
             task.options(id="dead").enqueue()
-        with pytest.raises(ManyRefused, match="job dead is dead"):
+        with pytest.raises(BulkEnqueueError, match="job dead is dead"):
             task.options(id="dead").enqueue_many([()])
         assert [task.options(id=jid).enqueue().created for jid in ("once", "again")] == [False, True]
 
 
-def test_job_that_enqueues_its_own_id_is_told_to_snooze(app: App, broker: Broker) -> None:
+def test_enqueuing_own_id_raises_error_that_suggests_snooze(app: App, broker: Broker) -> None:
     errors = []
 
     @app.task
@@ -118,7 +118,7 @@ def test_job_that_enqueues_its_own_id_is_told_to_snooze(app: App, broker: Broker
         if len(errors) < 2:
             try:
                 poll.options(id=current().id).enqueue_in(5)
-            except IdInUse as error:
+            except IdInUseError as error:
                 errors.append(str(error))
                 raise Snooze(5) from None
 
@@ -127,9 +127,9 @@ def test_job_that_enqueues_its_own_id_is_told_to_snooze(app: App, broker: Broker
     assert len(errors) == 2 and "raise Snooze(seconds)" in errors[0]
 
 
-def test_chord_does_not_run_its_callback_without_a_member(task: Any, broker: Broker, ran: list[Any]) -> None:
+def test_chord_callback_does_not_run_if_member_is_rejected(task: Any, broker: Broker, ran: list[Any]) -> None:
     task.options(id="x").enqueue_in(3600, "other")
-    with pytest.raises(ManyRefused, match="use another id") as caught:
+    with pytest.raises(BulkEnqueueError, match="use another id") as caught:
         chord([task.job(1), task.options(id="x").job(2)], task.job()).enqueue()
     assert list(caught.value.errors) == ["x"]
     broker.run_until_idle()
@@ -144,12 +144,12 @@ def test_workflow_with_a_repeated_id_is_rejected(task: Any, broker: Broker) -> N
             workflow.enqueue()
 
 
-# --- the wire ---
+# --- wire protocol ---
 
 
-def push(broker: Broker, verb: str, jobs: Any) -> Any:
-    reply = broker.call(verb, json.dumps(jobs).encode())
-    return reply if verb == "PUSH" else {jid: text.split()[0] for jid, text in json.loads(reply or b"").items()}
+def push(broker: Broker, command: str, jobs: Any) -> Any:
+    reply = broker.call(command, json.dumps(jobs).encode())
+    return reply if command == "PUSH" else {jid: text.split()[0] for jid, text in json.loads(reply or b"").items()}
 
 
 def test_plain_duplicates_are_reported_to_clients_that_know_the_extensions(broker: Broker) -> None:
@@ -167,7 +167,7 @@ def test_faktory_client_sees_an_error_only_if_work_would_be_lost(broker: Broker)
     broker.fetch(["default"])
     assert push(broker, "PUSH", a) == b"OK"
     successor = a | {"at": "2099-01-01T00:00:00Z"}
-    with pytest.raises(Refused, match="a different job with this id is running"):
+    with pytest.raises(RejectedError, match="a different job with this id is running"):
         push(broker, "PUSH", successor)
     assert push(broker, "PUSHB", [successor]) == {"a": "DUPLICATE"}
     broker.call("FAIL", b'{"jid":"a","final":true}')
@@ -184,86 +184,86 @@ def test_simultaneous_plain_pushes_of_one_id_create_one_job(broker: Broker) -> N
 
 
 @pytest.fixture
-def plane() -> ControlPlane:
+def api() -> ControlPlane:
     return ControlPlane("idempotency_ttl: 1h")
 
 
-def post(plane: ControlPlane, body: Any, key: str = "k", path: str = "/jobs") -> Any:
-    return plane.ask("POST", path, body, **{"Idempotency-Key": key})
+def post(api: ControlPlane, body: Any, key: str = "k", path: str = "/jobs") -> Any:
+    return api.request("POST", path, body, **{"Idempotency-Key": key})
 
 
-def ready(plane: ControlPlane) -> int:
-    return plane.get("/status")["jobs"]["ready"]
+def ready(api: ControlPlane) -> int:
+    return api.get("/status")["jobs"]["ready"]
 
 
-def test_http_response_lists_duplicates(plane: ControlPlane) -> None:
-    response = plane.ask("POST", "/jobs", [{"jid": jid, **JOB} for jid in "aba"]).json
+def test_http_response_lists_duplicates(api: ControlPlane) -> None:
+    response = api.request("POST", "/jobs", [{"jid": jid, **JOB} for jid in "aba"]).json
     assert response == {"created": 2, "jids": ["a", "b", "a"], "errors": {}, "duplicates": [2]}
 
 
 @pytest.mark.parametrize("remedy", ["retry", "delete"])
-def test_dead_id_can_run_after_the_remedy_in_the_error(plane: ControlPlane, remedy: str) -> None:
-    plane.bury("invoice-7")
-    response = plane.ask("POST", "/jobs", {"jid": "invoice-7", **JOB})
+def test_dead_job_id_can_run_after_retry_or_delete(api: ControlPlane, remedy: str) -> None:
+    api.create_dead_job("invoice-7")
+    response = api.request("POST", "/jobs", {"jid": "invoice-7", **JOB})
     assert response.status_code == 409 and remedy in response.json["detail"]
     if remedy == "retry":
-        plane.ask("POST", "/jobs/invoice-7/retry", {})
+        api.request("POST", "/jobs/invoice-7/retry", {})
     else:
-        plane.ask("DELETE", "/jobs/invoice-7")
-        assert plane.ask("POST", "/jobs", {"jid": "invoice-7", **JOB}).json["created"] == 1
-    assert plane.take() == "invoice-7"
+        api.request("DELETE", "/jobs/invoice-7")
+        assert api.request("POST", "/jobs", {"jid": "invoice-7", **JOB}).json["created"] == 1
+    assert api.claim() == "invoice-7"
 
 
-def test_idempotency_key_replays_the_response_until_it_expires(plane: ControlPlane) -> None:
-    first = post(plane, [JOB, {"jobtype": "t"}])
-    plane.done(plane.take())
-    plane.now += 3_599_000
-    replay = post(plane, [JOB, {"jobtype": "t"}], '"k"')
-    assert (replay.status_code, replay.content, ready(plane)) == (200, first.content, 0)
+def test_idempotency_key_replays_the_response_until_it_expires(api: ControlPlane) -> None:
+    first = post(api, [JOB, {"jobtype": "t"}])
+    api.done(api.claim())
+    api.now += 3_599_000
+    replay = post(api, [JOB, {"jobtype": "t"}], '"k"')
+    assert (replay.status_code, replay.content, ready(api)) == (200, first.content, 0)
     assert "Idempotent-Replayed" in replay.headers and "Idempotent-Replayed" not in first.headers
-    plane.now += 2000
-    assert post(plane, [JOB, {"jobtype": "t"}]).json["jids"][0] != first.json["jids"][0]
-    assert ready(plane) == 1
+    api.now += 2000
+    assert post(api, [JOB, {"jobtype": "t"}]).json["jids"][0] != first.json["jids"][0]
+    assert ready(api) == 1
 
 
-def test_idempotency_key_is_bound_to_one_request(plane: ControlPlane) -> None:
-    post(plane, JOB)
-    assert post(plane, JOB | {"args": [1]}).status_code == post(plane, JOB, path="/batches").status_code == 422
-    assert post(plane, JOB | {"args": [1]}, "new key").json["created"] == 1
-    assert [post(plane, JOB, key).status_code for key in ("", '""', "x" * 256, "é")] == [400] * 4
-    assert ready(plane) == 2
+def test_idempotency_key_is_bound_to_one_request(api: ControlPlane) -> None:
+    post(api, JOB)
+    assert post(api, JOB | {"args": [1]}).status_code == post(api, JOB, path="/batches").status_code == 422
+    assert post(api, JOB | {"args": [1]}, "new key").json["created"] == 1
+    assert [post(api, JOB, key).status_code for key in ("", '""', "x" * 256, "é")] == [400] * 4
+    assert ready(api) == 2
 
 
-def test_idempotency_key_applies_to_every_post(plane: ControlPlane) -> None:
-    plane.ask("PUT", "/schedules/s", {"every": 60, "job": JOB})
+def test_idempotency_key_applies_to_every_post(api: ControlPlane) -> None:
+    api.request("PUT", "/schedules/s", {"every": 60, "job": JOB})
     for path in ("/batches", "/schedules/s/run"):
-        assert post(plane, {}, path, path).json == post(plane, {}, path, path).json
-    assert ready(plane) == 1
+        assert post(api, {}, path, path).json == post(api, {}, path, path).json
+    assert ready(api) == 1
 
 
-def test_refusal_is_replayed_but_an_invalid_request_frees_its_key(plane: ControlPlane) -> None:
-    assert [post(plane, body).status_code for body in ({"jobtype": "t"}, JOB)] == [400, 200]
-    plane.done(plane.take())
-    plane.bury("a")
-    refused = post(plane, {"jid": "a", **JOB}, "second")
-    plane.ask("DELETE", "/jobs/a")
-    replay = post(plane, {"jid": "a", **JOB}, "second")
+def test_refusal_is_replayed_but_an_invalid_request_frees_its_key(api: ControlPlane) -> None:
+    assert [post(api, body).status_code for body in ({"jobtype": "t"}, JOB)] == [400, 200]
+    api.done(api.claim())
+    api.create_dead_job("a")
+    refused = post(api, {"jid": "a", **JOB}, "second")
+    api.request("DELETE", "/jobs/a")
+    replay = post(api, {"jid": "a", **JOB}, "second")
     assert (replay.status_code, replay.json) == (409, refused.json)
 
 
 def test_request_to_a_full_queue_can_be_retried_with_its_key() -> None:
-    plane = ControlPlane(jobs_max=1)
-    plane.push("a")
-    assert post(plane, JOB).status_code == 507
-    plane.done(plane.take())
-    assert post(plane, JOB).json["created"] == 1
+    api = ControlPlane(jobs_max=1)
+    api.push("a")
+    assert post(api, JOB).status_code == 507
+    api.done(api.claim())
+    assert post(api, JOB).json["created"] == 1
 
 
 @pytest.mark.parametrize("body", [JOB, {"jid": "a", **JOB}], ids=["random id", "chosen id"])
 def test_retry_after_a_crash_before_the_response_creates_no_second_job(
-    plane: ControlPlane, monkeypatch: pytest.MonkeyPatch, body: Any
+    api: ControlPlane, monkeypatch: pytest.MonkeyPatch, body: Any
 ) -> None:
-    swap = plane.store.swap_idempotency_record
+    swap = api.store.swap_idempotency_record
 
     def crash_on_response(key: str, expected: bytes | None, *rest: Any) -> Any:
         if expected is not None:
@@ -271,12 +271,12 @@ def test_retry_after_a_crash_before_the_response_creates_no_second_job(
         return swap(key, expected, *rest)
 
     with monkeypatch.context() as patched:
-        patched.setattr(plane.store, "swap_idempotency_record", crash_on_response)
-        patched.setattr(plane.server.executor, "fail", lambda why: None)
-        assert post(plane, body).status_code == 503
-    plane.done(jid := plane.take())
-    busy = post(plane, body)
+        patched.setattr(api.store, "swap_idempotency_record", crash_on_response)
+        patched.setattr(api.server.executor, "fail", lambda why: None)
+        assert post(api, body).status_code == 503
+    api.done(jid := api.claim())
+    busy = post(api, body)
     assert (busy.status_code, busy.headers["Retry-After"]) == (409, "1")
-    plane.now += idempotency.LOCK_MS
-    assert post(plane, body).json == {"created": 1, "jids": [jid], "errors": {}}
-    assert ready(plane) == 0
+    api.now += idempotency.LOCK_MS
+    assert post(api, body).json == {"created": 1, "jids": [jid], "errors": {}}
+    assert ready(api) == 0

@@ -1,4 +1,4 @@
-"""What is the embedded store's own, besides what every store does: its disk."""
+"""Disk behaviour of the embedded store that the store contract does not cover."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -9,7 +9,7 @@ from fastcore.disk import SimDisk
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX
 from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
-from tests.support.contracts.tasks_bench import NOW, Bench, S
+from tests.support.contracts.tasks_bench import NOW, S, StoreHarness
 
 
 @pytest.fixture
@@ -17,82 +17,82 @@ def disk() -> SimDisk:
     return SimDisk(1)
 
 
-def bench_on(disk: SimDisk, dead_days: float = 180) -> Bench:
+def open_harness(disk: SimDisk, dead_days: float = 180) -> StoreHarness:
     def open_store(rules: StoreRules, clock: Callable[[], int]) -> JobStore:
         return EmbeddedStore(disk, rules, clock(), rng=lambda: 0.0, segment_bytes=1 << 20)
 
-    return Bench(open_store, dead_days=dead_days)
+    return StoreHarness(open_store, dead_days=dead_days)
 
 
-def is_empty(bench: Bench) -> bool:
-    """Nothing is left of any job."""
-    db = bench.store._db  # type: ignore[attr-defined]
+def is_empty(harness: StoreHarness) -> bool:
+    """Return whether the database has no job records."""
+    db = harness.store._db  # type: ignore[attr-defined]
     return all(list(space.scan()) == [] for space in (db.jobs, db.leases, db.dead, db.unique))
 
 
-def test_nothing_is_left_of_a_job_that_was_done(disk: SimDisk) -> None:
-    bench = bench_on(disk)
-    bench.push("a", custom={"unique_for": 60})
-    assert not is_empty(bench)
-    bench.ack(bench.taken())
-    assert is_empty(bench)
+def test_completed_job_leaves_no_records(disk: SimDisk) -> None:
+    harness = open_harness(disk)
+    harness.push("a", custom={"unique_for": 60})
+    assert not is_empty(harness)
+    harness.ack(harness.fetch_jid())
+    assert is_empty(harness)
 
 
-def test_nobody_looks_for_the_dead_before_their_time(disk: SimDisk) -> None:
-    """Else a broker without work would wake up each minute."""
-    bench = bench_on(disk, dead_days=1)
+def test_dead_job_cleanup_is_scheduled_for_earliest_expiry(disk: SimDisk) -> None:
+    """An idle broker must not wake up every minute."""
+    harness = open_harness(disk, dead_days=1)
     for jid in ("a", "b"):
-        bench.push(jid, retry=-1)
-        bench.taken()
-        bench.fail(jid)
-        bench.later(3600)
-    assert bench.store.next_at() == NOW + 86_400 * S
-    bench.later(86_400 - 7200)
-    assert bench.counts() == {"dead": 1} and bench.store.next_at() == NOW + (86_400 + 3600) * S
-    bench.later(3600)
-    assert bench.counts() == {} and is_empty(bench)
+        harness.push(jid, retry=-1)
+        harness.fetch_jid()
+        harness.fail(jid)
+        harness.advance(3600)
+    assert harness.store.next_at() == NOW + 86_400 * S
+    harness.advance(86_400 - 7200)
+    assert harness.counts() == {"dead": 1} and harness.store.next_at() == NOW + (86_400 + 3600) * S
+    harness.advance(3600)
+    assert harness.counts() == {} and is_empty(harness)
 
 
-def test_tokens_grow_over_power_cuts(disk: SimDisk) -> None:
-    bench, tokens = bench_on(disk), []
+def test_fencing_tokens_increase_across_power_cuts(disk: SimDisk) -> None:
+    harness, tokens = open_harness(disk), []
     for number in range(3):
-        bench.push(str(number))
-        got = bench.fetch()
+        harness.push(str(number))
+        got = harness.fetch()
         assert got is not None
         tokens.append(got["custom"]["fencing_token"])
-        bench.ack(str(number))
+        harness.ack(str(number))
         disk.crash()
-        bench.start()
+        harness.start()
     assert tokens == sorted(set(tokens))
 
 
-def test_what_could_not_be_written_has_not_happened(disk: SimDisk) -> None:
-    bench = bench_on(disk)
+def test_failed_writes_leave_jobs_unchanged(disk: SimDisk) -> None:
+    harness = open_harness(disk)
     for jid in "abc":
-        bench.push(jid)
+        harness.push(jid)
     for jid in "ab":
-        assert bench.taken() == jid
+        assert harness.fetch_jid() == jid
     disk.faults(write_fail=1.0)
     for change in (
-        lambda: bench.push("d"),
-        bench.fetch,
-        lambda: bench.ack("a"),
-        lambda: bench.fail("b"),
-        lambda: bench.store.disconnect(bench.worker, bench.now),
+        lambda: harness.push("d"),
+        harness.fetch,
+        lambda: harness.ack("a"),
+        lambda: harness.fail("b"),
+        lambda: harness.store.disconnect(harness.worker, harness.now),
     ):
         with pytest.raises(StoreUnavailableError):
             change()
     disk.faults()
     disk.crash()
-    bench.start()
-    assert bench.counts() == {"ready": 1, "leased": 2}
-    assert bench.taken() == "c"
+    harness.start()
+    assert harness.counts() == {"ready": 1, "leased": 2}
+    assert harness.fetch_jid() == "c"
 
 
-def test_a_push_and_the_lease_that_follows_take_one_sync(tmp_path: Path) -> None:
+def test_push_and_claim_in_group_commit_share_one_sync(tmp_path: Path) -> None:
     store = EmbeddedStore(tmp_path, now=NOW, segment_bytes=1 << 20)
     worker = store.hello("w", {}, NOW)
-    store.claim(worker, ["default"], 1, NOW)  # the first one reserves numbers for leases
+    store.claim(worker, ["default"], 1, NOW)  # The first claim reserves a range of fencing tokens.
     log = store._db.store
     for number in range(10):
         store.sync()

@@ -1,4 +1,4 @@
-"""The embedded store against a model that knows each job's state, through crashes that lose what was not synced."""
+"""Model-based test of the embedded store, including crashes that lose unsynced writes."""
 
 import json
 from copy import deepcopy
@@ -23,7 +23,7 @@ KEY = {"key": "k", "concurrency": 2}
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """The model: jid to what it is. A crash sets the store back to the last sync, and the model with it."""
+    """Models each job's state by jid. A crash rolls back both the store and the model to the last sync."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -31,7 +31,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.now = NOW
         self.jobs: dict[str, dict[str, Any]] = {}
         self.synced: dict[str, dict[str, Any]] = {}
-        self.token = self.synced_token = 0  # of a lease nobody was told of one may come again
+        self.token = self.synced_token = 0  # The token of an unsynced lease may be reused after a crash.
         self._open()
 
     def _open(self) -> None:
@@ -56,11 +56,11 @@ class StoreMachine(RuleBasedStateMachine):
     )
     def push(self, jid: str, queue: str, delay: int, retry: int, priority: int, limited: bool) -> None:
         custom = {"priority": priority, "backoff": {"kind": "fixed", "delay": 5}, **({"limit": KEY} if limited else {})}
-        told = {"jid": jid, "jobtype": "t", "args": [jid], "queue": queue, "retry": retry, "custom": custom}
+        fields = {"jid": jid, "jobtype": "t", "args": [jid], "queue": queue, "retry": retry, "custom": custom}
         if delay:
-            told["at"] = format_time(self.now + delay)
+            fields["at"] = format_time(self.now + delay)
         alive = sum(other["state"] != "dead" for other in self.jobs.values())
-        [refused] = self.store.push([read_job(json.dumps(told).encode(), self.now)], self.now)
+        [refused] = self.store.push([read_job(json.dumps(fields).encode(), self.now)], self.now)
         if jid in self.jobs:
             assert refused is not None
             assert refused.code == ("IDINUSE" if self.jobs[jid]["state"] == "dead" else "DUPLICATE")
@@ -88,32 +88,32 @@ class StoreMachine(RuleBasedStateMachine):
             for jid, job in self.jobs.items()
             if job["state"] == "waiting" and job["queue"] in queues and job["run_at"] <= self.now
         }
-        room = KEY["concurrency"] - sum(job["limited"] for job in self._in("leased"))  # type: ignore[operator]
+        permits = KEY["concurrency"] - sum(job["limited"] for job in self._in("leased"))  # type: ignore[operator]
         free = sum(not job["limited"] for job in due.values())
         got = [json.loads(text) for text in self.store.claim(self._worker(wid), queues, n, self.now)]
         if self._limited_elsewhere(queues):
-            assert free <= len(got) or len(got) == n  # room may be taken by one that is due in another queue
+            assert free <= len(got) or len(got) == n  # A due job in another queue may hold a concurrency permit.
         else:
-            assert len(got) == min(n, free + min(room, len(due) - free))
-        for told in got:
-            assert told["jid"] in due and told["args"] == [told["jid"]]
-            assert told["custom"]["fencing_token"] > self.token
-            self.token = told["custom"]["fencing_token"]
-            self.jobs[told["jid"]] |= {"state": "leased", "wid": wid, "claimed": self.now, "doubtful_until": None}
+            assert len(got) == min(n, free + min(permits, len(due) - free))
+        for fetched in got:
+            assert fetched["jid"] in due and fetched["args"] == [fetched["jid"]]
+            assert fetched["custom"]["fencing_token"] > self.token
+            self.token = fetched["custom"]["fencing_token"]
+            self.jobs[fetched["jid"]] |= {"state": "leased", "wid": wid, "claimed": self.now, "unconfirmed_until": None}
         assert sum(job["limited"] for job in self._in("leased")) <= KEY["concurrency"]  # type: ignore[operator]
 
     def _limited_elsewhere(self, queues: list[str]) -> bool:
         return any(job["limited"] and job["queue"] not in queues for job in self._in("waiting"))
 
     def _report(self, jid: str, wid: str, report: Report) -> bool:
-        """True: it was taken."""
+        """Send a report and return whether the worker held the lease."""
         worker, job = self._worker(wid), self.jobs.get(jid)
-        has_it = job is not None and job["state"] == "leased" and job["wid"] == wid
+        holds_lease = job is not None and job["state"] == "leased" and job["wid"] == wid
         refused = self.store.report(worker, report, self.now)
         if refused:
             assert refused[jid].code == "STALE" and job is not None and job["state"] in ("waiting", "leased")
-        assert has_it != bool(refused) or job is None or job["state"] == "dead"
-        return has_it
+        assert holds_lease != bool(refused) or job is None or job["state"] == "dead"
+        return holds_lease
 
     @rule(jid=st.sampled_from(JIDS), wid=st.sampled_from(WIDS))
     def done(self, jid: str, wid: str) -> None:
@@ -147,14 +147,14 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(jid=st.sampled_from(JIDS))
     def cancel(self, jid: str) -> None:
         job = self.jobs.get(jid)
-        [told] = self.store.cancel([jid], self.now).values()
+        [outcome] = self.store.cancel([jid], self.now).values()
         if job is None or job["state"] == "dead":
-            assert told == "unknown"
+            assert outcome == "unknown"
         elif job["state"] == "waiting":
-            assert told == "cancelled"
+            assert outcome == "cancelled"
             del self.jobs[jid]
         else:
-            assert told == "told"
+            assert outcome == "told"
             job["cancelled"] = True
 
     def _lost(self, wid: str) -> None:
@@ -175,7 +175,7 @@ class StoreMachine(RuleBasedStateMachine):
         self._lost(wid)
 
     @rule(seconds=st.sampled_from([0.4, 5, 30, 61]), beating=st.booleans())
-    def later(self, seconds: float, beating: bool) -> None:
+    def advance(self, seconds: float, beating: bool) -> None:
         self.now += int(seconds * 1000)
         if beating:
             for worker in self.workers.values():
@@ -186,7 +186,7 @@ class StoreMachine(RuleBasedStateMachine):
             self.workers.pop(wid, None)
             self._lost(wid)
         for jid, job in list(self.jobs.items()):
-            if job["state"] == "leased" and (job["doubtful_until"] or self.now + 1) <= self.now:
+            if job["state"] == "leased" and (job["unconfirmed_until"] or self.now + 1) <= self.now:
                 self._released(jid, 0)
 
     @rule()
@@ -200,9 +200,9 @@ class StoreMachine(RuleBasedStateMachine):
         self.jobs, self.token = deepcopy(self.synced), self.synced_token
         leased = self._in("leased")
         newest = max((job["claimed"] for job in leased), default=0)
-        for job in leased:  # whose answers may have been lost
-            is_doubtful = job["doubtful_until"] or job["claimed"] > newest - 1000
-            job["doubtful_until"] = self.now + RULES.worker_timeout if is_doubtful else None
+        for job in leased:  # The replies for the most recent leases may have been lost.
+            is_unconfirmed = job["unconfirmed_until"] or job["claimed"] > newest - 1000
+            job["unconfirmed_until"] = self.now + RULES.worker_timeout if is_unconfirmed else None
         self._open()
 
     @rule()
@@ -210,15 +210,15 @@ class StoreMachine(RuleBasedStateMachine):
         self.sync()
         self.crash()
 
-    @rule(jid=st.sampled_from(JIDS), what=st.sampled_from(["requeue", "discard", "kill"]))
-    def change(self, jid: str, what: str) -> None:
+    @rule(jid=st.sampled_from(JIDS), action=st.sampled_from(["requeue", "discard", "kill"]))
+    def change(self, jid: str, action: str) -> None:
         job = self.jobs.get(jid)
-        assert getattr(self.store, what)(jid, self.now) == (job is not None and job["state"] != "leased")
+        assert getattr(self.store, action)(jid, self.now) == (job is not None and job["state"] != "leased")
         if job is None or job["state"] == "leased":
             return
-        if what == "discard":
+        if action == "discard":
             del self.jobs[jid]
-        elif what == "kill":
+        elif action == "kill":
             job["state"] = "dead"
         else:
             if job["state"] == "dead":
@@ -226,7 +226,7 @@ class StoreMachine(RuleBasedStateMachine):
             job |= {"state": "waiting", "run_at": self.now}
 
     @invariant()
-    def they_agree(self) -> None:
+    def store_matches_model(self) -> None:
         waiting = self._in("waiting")
         due = [job for job in waiting if job["run_at"] <= self.now]
         retries = [job for job in waiting if job["run_at"] > self.now and job["failures"]]

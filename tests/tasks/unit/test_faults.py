@@ -1,6 +1,6 @@
-"""The broker on a disk that loses what was not synced, tears writes, is full, or fails: what it has answered is so.
+"""The broker keeps acknowledged jobs on a simulated disk that loses power, tears writes, fills up or fails.
 
-In the suite a few runs; FASTCORE_SOAK_RUNS=1000 for a proof (docs/tasks/proofs.md).
+Set FASTCORE_SOAK_RUNS=1000 for a thorough run (docs/tasks/proofs.md).
 """
 
 import contextlib
@@ -20,23 +20,23 @@ from tests.support.tasks.simulation import FAULTS, NOW, Simulation
 
 @pytest.mark.parametrize("seed", seeds(10))
 @pytest.mark.parametrize("fault", FAULTS)
-def test_nothing_acknowledged_is_lost(seed: int, fault: str, tmp_path: Path) -> None:
+def test_acknowledged_jobs_survive_disk_faults(seed: int, fault: str, tmp_path: Path) -> None:
     simulation = Simulation(seed, fault)
     with repeatable(seed, tmp_path / "history", simulation.history):
-        verdict = simulation.run()
-        assert verdict.problems == []
-        assert simulation.counts["killed"] and verdict.acknowledged > 20
-    print(f"{dict(simulation.counts)}, {verdict}")
+        summary = simulation.run()
+        assert summary.problems == []
+        assert simulation.counts["killed"] and summary.acknowledged > 20
+    print(f"{dict(simulation.counts)}, {summary}")
 
 
-def test_a_full_disk_stops_producers_and_not_workers() -> None:
+def test_full_disk_rejects_pushes_but_lets_workers_drain() -> None:
     disk = SimDisk(1, capacity=4_500_000)
     store = EmbeddedStore(disk, None, NOW, segment_bytes=1 << 20)
 
     def settle() -> None:
         store.sync()
         with contextlib.suppress(DiskFullError):
-            while store._db.store.step():  # what threads do with a real disk
+            while store._db.store.step():  # Background threads do this work on a real disk.
                 pass
 
     pushed = 0

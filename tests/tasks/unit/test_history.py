@@ -1,152 +1,155 @@
-"""The checker finds what it is for, and blames the queue for nothing that it did not do."""
+"""The history checker detects each kind of violation and reports no false positives."""
 
 import json
 from typing import Any
 
 import pytest
 
-from tests.support.models.tasks_history import NEVER, Kind, Step, Verdict, check, read
+from tests.support.models.tasks_history import NEVER, CheckResult, Kind, Step, check, read
 
 S = 1_000_000_000
 
 
-class Story:
-    """Steps one after the other, of a second each."""
+class HistoryBuilder:
+    """Builds a history of sequential steps that take one second each."""
 
     def __init__(self) -> None:
         self.steps: list[Step] = []
         self.now = 0
 
-    def add(self, kind: Kind, jid: str = "a", answer: str = "OK", **told: Any) -> Step:
-        """answer: empty, none came."""
+    def add(self, kind: Kind, jid: str = "a", reply: str = "OK", **fields: Any) -> Step:
+        """Append a step. An empty `reply` means that none arrived."""
         self.now += 2 * S
-        heard = self.now + S if answer else NEVER
+        replied_at = self.now + S if reply else NEVER
         self.steps.append(
-            Step(**{"kind": kind, "jid": jid, "answer": answer, "sent": self.now, "heard": heard, **told})
+            Step(**{"kind": kind, "jid": jid, "reply": reply, "sent": self.now, "replied_at": replied_at, **fields})
         )
         return self.steps[-1]
 
-    def run(self, jid: str = "a", token: int = 1, answer: str = "OK") -> None:
+    def run(self, jid: str = "a", token: int = 1, reply: str = "OK") -> None:
         self.add("start", jid, token=token)
-        self.add("done", jid, answer, token=token)
+        self.add("done", jid, reply, token=token)
 
-    def verdict(self) -> Verdict:
+    def evaluate(self) -> CheckResult:
         return check(self.steps)
 
 
 @pytest.fixture
-def story() -> Story:
-    return Story()
+def history() -> HistoryBuilder:
+    return HistoryBuilder()
 
 
-def test_a_job_that_is_done(story: Story) -> None:
-    story.add("push")
-    story.run()
-    assert story.verdict() == Verdict([], acknowledged=1, runs=1)
+def test_checker_accepts_completed_job(history: HistoryBuilder) -> None:
+    history.add("push")
+    history.run()
+    assert history.evaluate() == CheckResult([], acknowledged=1, runs=1)
 
 
-def test_lost(story: Story) -> None:
-    story.add("push", "refused", "FULL")
-    story.add("push", "unheard", "")
-    story.add("push", "cancelled")
-    story.add("cancel", "cancelled", "cancelled")
-    story.add("push", "mortal", mortal=True)
-    story.add("start", "mortal")
-    story.add("failed", "mortal")
-    assert story.verdict().problems == []
-    story.add("push")
-    story.add("start")
-    story.add("failed")
-    assert story.verdict().problems == ["a is lost: it was acknowledged, and never done"]
+def test_checker_reports_acknowledged_job_that_never_completed(history: HistoryBuilder) -> None:
+    history.add("push", "refused", "FULL")
+    history.add("push", "no-reply", "")
+    history.add("push", "cancelled")
+    history.add("cancel", "cancelled", "cancelled")
+    history.add("push", "may_fail", may_fail=True)
+    history.add("start", "may_fail")
+    history.add("failed", "may_fail")
+    assert history.evaluate().problems == []
+    history.add("push")
+    history.add("start")
+    history.add("failed")
+    assert history.evaluate().problems == ["a is lost: its push was acknowledged, but it never completed"]
 
 
-def test_one_that_follows_is_lost_only_when_its_turn_had_come(story: Story) -> None:
-    story.add("push")
-    story.add("push", "next", after=("a",))
-    story.add("start", token=1)
-    story.add("done", answer="", token=1)
-    assert story.verdict().problems == []
-    story.add("done", token=1)
-    assert story.verdict().problems == ["next is lost: it was acknowledged, and never done"]
+def test_chain_step_counts_as_lost_only_after_predecessor_completed(history: HistoryBuilder) -> None:
+    history.add("push")
+    history.add("push", "next", after=("a",))
+    history.add("start", token=1)
+    history.add("done", reply="", token=1)
+    assert history.evaluate().problems == []
+    history.add("done", token=1)
+    assert history.evaluate().problems == ["next is lost: its push was acknowledged, but it never completed"]
 
 
-def test_unexpected(story: Story) -> None:
-    story.run("ghost")
-    assert story.verdict().problems == ["ghost ran and was never sent, or comes later"]
+def test_checker_reports_job_that_was_never_pushed(history: HistoryBuilder) -> None:
+    history.run("ghost")
+    assert history.evaluate().problems == ["ghost ran before it was pushed or before its predecessors completed"]
 
 
-def test_one_that_follows_came_too_early(story: Story) -> None:
-    story.add("push")
-    story.add("push", "next", after=("a",))
-    story.run("next", token=1)
-    story.run("a", token=2)
-    assert story.verdict().problems == ["next ran and was never sent, or comes later"]
+def test_checker_reports_chain_step_that_ran_before_predecessor(history: HistoryBuilder) -> None:
+    history.add("push")
+    history.add("push", "next", after=("a",))
+    history.run("next", token=1)
+    history.run("a", token=2)
+    assert history.evaluate().problems == ["next ran before it was pushed or before its predecessors completed"]
 
 
-def test_given_out_again_after_its_end(story: Story) -> None:
-    story.add("push")
-    story.run(token=1)
-    story.run(token=2)
-    assert story.verdict().problems == ["a was done with token 1, and given out again with [2]"]
+def test_checker_reports_redelivery_after_completion(history: HistoryBuilder) -> None:
+    history.add("push")
+    history.run(token=1)
+    history.run(token=2)
+    assert history.evaluate().problems == ["a completed with token 1, but was leased again with [2]"]
 
 
-def test_one_that_was_pushed_again_is_a_new_one(story: Story) -> None:
-    story.add("push", answer="")
-    story.run(token=1)
-    story.add("push")
-    story.run(token=2)
-    assert story.verdict() == Verdict([], acknowledged=1, runs=2, duplicated=1)
+def test_checker_allows_second_run_after_resent_push(history: HistoryBuilder) -> None:
+    history.add("push", reply="")
+    history.run(token=1)
+    history.add("push")
+    history.run(token=2)
+    assert history.evaluate() == CheckResult([], acknowledged=1, runs=2, duplicated=1)
 
 
-def test_a_worker_that_lost_it_and_is_too_late(story: Story) -> None:
-    story.add("push")
-    story.add("start", token=1)
-    story.add("start", token=2)
-    story.add("done", answer="STALE", token=1)
-    story.add("done", token=2)
-    story.add("done", token=1)  # of a job that is gone: it was done
-    assert story.verdict() == Verdict([], acknowledged=1, runs=2, recovered=1, duplicated=1, refused=1)
+def test_checker_allows_rejected_stale_report(history: HistoryBuilder) -> None:
+    history.add("push")
+    history.add("start", token=1)
+    history.add("start", token=2)
+    history.add("done", reply="STALE", token=1)
+    history.add("done", token=2)
+    history.add("done", token=1)  # The broker accepts any report for a completed job.
+    assert history.evaluate() == CheckResult([], acknowledged=1, runs=2, recovered=1, duplicated=1, refused=1)
 
 
 @pytest.mark.parametrize("kind", ["done", "failed", "released"])
-def test_two_have_it_and_the_wrong_one_is_believed(story: Story, kind: Kind) -> None:
-    story.add("push")
-    story.add("start", token=1)
-    story.add("start", token=2)
-    story.add(kind, token=1)
-    story.add("done", token=2)
-    assert "a: a report with token 1 was taken when another worker had it" in story.verdict().problems
+def test_checker_reports_accepted_stale_report(history: HistoryBuilder, kind: Kind) -> None:
+    history.add("push")
+    history.add("start", token=1)
+    history.add("start", token=2)
+    history.add(kind, token=1)
+    history.add("done", token=2)
+    assert "a: a report with token 1 was accepted after a newer lease" in history.evaluate().problems
 
 
-def test_tokens(story: Story) -> None:
-    story.add("push")
-    story.add("start", token=5)
-    late = story.add("start", token=4)
-    story.add("start", token=6)
-    story.add("done", token=6)
-    assert story.verdict().problems == ["a: tokens do not grow: [5, 4, 6]"]
-    late.sent = 0  # asked for before, and heard after it was stopped for a while
-    assert story.verdict().problems == []
+def test_checker_reports_decreasing_or_repeated_fencing_tokens(history: HistoryBuilder) -> None:
+    history.add("push")
+    history.add("start", token=5)
+    late = history.add("start", token=4)
+    history.add("start", token=6)
+    history.add("done", token=6)
+    assert history.evaluate().problems == ["a: fencing tokens are not increasing: [5, 4, 6]"]
+    late.sent = 0  # The worker fetched earlier and was suspended before it read the reply.
+    assert history.evaluate().problems == []
     late.token = 6
-    assert "a was given out twice with one token: [5, 6, 6]" in story.verdict().problems
+    assert "a was leased twice with the same token: [5, 6, 6]" in history.evaluate().problems
 
 
-def test_cancelled_and_run(story: Story) -> None:
-    story.add("push")
-    story.add("cancel", answer="cancelled")
-    story.run()
-    assert story.verdict().problems == ["a ran after it was cancelled"]
+def test_checker_reports_run_after_cancellation(history: HistoryBuilder) -> None:
+    history.add("push")
+    history.add("cancel", reply="cancelled")
+    history.run()
+    assert history.evaluate().problems == ["a ran after it was cancelled"]
 
 
-def test_results(story: Story) -> None:
-    story.add("push")
-    story.add("start", token=1)
-    story.add("done", token=1, result=[1])
-    story.add("track", answer="success", result=[1])
-    assert story.verdict().problems == []
-    story.add("track", answer="success", result=[2])
-    story.add("track", answer="unknown")
-    assert story.verdict().problems == ["a has a result that nobody sent: [2]", "a was done, and is said to be unknown"]
+def test_checker_reports_wrong_or_missing_result(history: HistoryBuilder) -> None:
+    history.add("push")
+    history.add("start", token=1)
+    history.add("done", token=1, result=[1])
+    history.add("track", reply="success", result=[1])
+    assert history.evaluate().problems == []
+    history.add("track", reply="success", result=[2])
+    history.add("track", reply="unknown")
+    assert history.evaluate().problems == [
+        "a has a result that no worker reported: [2]",
+        "a completed, but TRACK returned unknown",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -159,30 +162,32 @@ def test_results(story: Story) -> None:
         (True, ["start", "done"], False),
     ],
 )
-def test_two_that_are_alike(story: Story, at_end: bool, between: list[Kind], allowed: bool) -> None:
-    like = {"unique": "k", "unique_for": 60, "unique_at_end": at_end}
-    story.add("push", **like)
+def test_checker_reports_overlapping_unique_jobs(
+    history: HistoryBuilder, at_end: bool, between: list[Kind], allowed: bool
+) -> None:
+    unique = {"unique": "k", "unique_for": 60, "unique_at_end": at_end}
+    history.add("push", **unique)
     for kind in between:
-        story.add(kind, token=1)
-    story.add("push", "b", **like)
+        history.add(kind, token=1)
+    history.add("push", "b", **unique)
     for jid in "a", "b":
         if not (jid == "a" and "done" in between):
-            story.run(jid, token=9)
-    assert story.verdict().problems == ([] if allowed else ["a and b were both taken, and both are 'k'"])
+            history.run(jid, token=9)
+    assert history.evaluate().problems == ([] if allowed else ["a and b were both accepted with the unique key 'k'"])
 
 
-def test_two_that_are_alike_one_after_the_window_of_the_other(story: Story) -> None:
+def test_checker_allows_same_unique_key_after_window(history: HistoryBuilder) -> None:
     for jid in "a", "b":
-        story.add("push", jid, unique="k", unique_for=60)
-        story.now += 60 * S
+        history.add("push", jid, unique="k", unique_for=60)
+        history.now += 60 * S
     for jid in "a", "b":
-        story.run(jid)
-    assert story.verdict().problems == []
+        history.run(jid)
+    assert history.evaluate().problems == []
 
 
-def test_what_a_killed_client_has_left() -> None:
+def test_history_reader_ignores_truncated_line() -> None:
     first = {"step": "w-1", "kind": "push", "jid": "a", "sent": 5}
-    heard = {"step": "w-1", "heard": 9, "answer": "OK"}
-    lines = [json.dumps(line).encode() + b"\n" for line in (first, heard)]
-    assert read(lines) == [Step(kind="push", jid="a", sent=5, heard=9, answer="OK")]
+    replied_at = {"step": "w-1", "replied_at": 9, "reply": "OK"}
+    lines = [json.dumps(line).encode() + b"\n" for line in (first, replied_at)]
+    assert read(lines) == [Step(kind="push", jid="a", sent=5, replied_at=9, reply="OK")]
     assert read([lines[0], lines[1][:10]]) == [Step(kind="push", jid="a", sent=5)]

@@ -1,4 +1,4 @@
-"""Input that once was accepted and then had no effect is now either honoured or rejected."""
+"""Options and request fields either take effect or are rejected; none is silently ignored."""
 
 import asyncio
 import json
@@ -15,7 +15,7 @@ from fastcore.tasks import App, Discard
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks._internal.execution import execute, execute_async
 from fastcore.tasks.outcome import Failed
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.tasks.testing import Broker
 from tests.support.tasks import typed_jobs
 from tests.support.tasks.control_plane import ControlPlane
@@ -31,12 +31,12 @@ def app() -> Iterator[App]:
 
 
 @pytest.fixture
-def plane() -> ControlPlane:
+def api() -> ControlPlane:
     return ControlPlane()
 
 
 def run_both_ways(app: App, name: str) -> list[Any]:
-    job = Received("a", name, [], custom={"track": 60})
+    job = ReceivedJob("a", name, [], custom={"track": 60})
     return [execute(app, job), asyncio.run(execute_async(app, job))]
 
 
@@ -82,12 +82,12 @@ def test_job_without_retries_is_dead_lettered(app: App, error: Exception) -> Non
         assert [job.jid for job in broker.jobs("dead")] == [handle.id]
 
 
-def test_discard_dead_letters_another_clients_job_without_retries(plane: ControlPlane) -> None:
-    plane.bury("a", retry=0)
-    assert plane.get("/jobs/a")["state"] == "dead"
+def test_discard_dead_letters_another_clients_job_without_retries(api: ControlPlane) -> None:
+    api.create_dead_job("a", retry=0)
+    assert api.get("/jobs/a")["state"] == "dead"
 
 
-def test_one_second_of_tracking_is_not_half_an_hour(app: App) -> None:
+def test_track_of_one_second_is_not_treated_as_true(app: App) -> None:
     task = app.task(name="t", track=1)(lambda: None)
     with Broker(app) as broker:
         handle = task.enqueue()
@@ -115,7 +115,7 @@ def test_conflicting_times_and_scheduled_ids_are_rejected(app: App) -> None:
 
 
 @pytest.mark.parametrize("member", ["priority", "delay", "unique_for", "kwargs"])
-def test_http_api_rejects_unknown_job_members(plane: ControlPlane, member: str) -> None:
+def test_http_api_rejects_unknown_job_members(api: ControlPlane, member: str) -> None:
     job = {**JOB, member: 60}
     for method, path, body in [
         ("POST", "/jobs", job),
@@ -125,44 +125,44 @@ def test_http_api_rejects_unknown_job_members(plane: ControlPlane, member: str) 
         ("POST", "/batches", {member: 60}),
         ("PUT", "/schedules/s", {"every": 60, "job": job}),
     ]:
-        response = plane.ask(method, path, body)
+        response = api.request(method, path, body)
         assert response.status_code == 400 and member in response.json["detail"]
-    assert member in plane.ask("POST", "/jobs", [job]).json["errors"]["0"]
-    assert plane.get("/status")["jobs"]["ready"] == 0
+    assert member in api.request("POST", "/jobs", [job]).json["errors"]["0"]
+    assert api.get("/status")["jobs"]["ready"] == 0
 
 
 @pytest.mark.parametrize("member", [{"jid": "a"}, {"at": "2030-01-01T00:00:00Z"}], ids=["jid", "at"])
-def test_schedule_rejects_members_that_each_tick_replaces(plane: ControlPlane, member: dict[str, str]) -> None:
-    assert plane.ask("PUT", "/schedules/s", {"every": 60, "job": JOB | member}).status_code == 400
+def test_schedule_rejects_members_that_each_tick_replaces(api: ControlPlane, member: dict[str, str]) -> None:
+    assert api.request("PUT", "/schedules/s", {"every": 60, "job": JOB | member}).status_code == 400
 
 
-def test_running_a_schedule_twice_in_one_second_enqueues_two_jobs(plane: ControlPlane) -> None:
-    plane.ask("PUT", "/schedules/s", {"every": 60, "job": JOB})
+def test_running_a_schedule_twice_in_one_second_enqueues_two_jobs(api: ControlPlane) -> None:
+    api.request("PUT", "/schedules/s", {"every": 60, "job": JOB})
     for _ in range(2):
-        plane.ask("POST", "/schedules/s/run", {})
-    assert plane.get("/status")["jobs"]["ready"] == 2
+        api.request("POST", "/schedules/s/run", {})
+    assert api.get("/status")["jobs"]["ready"] == 2
 
 
 def job_with_secret() -> dict[str, Any]:
-    job = json.loads(msgspec.json.encode(typed_jobs.identity.job_of([SecretStr("hunter2")], {})))
+    job = json.loads(msgspec.json.encode(typed_jobs.identity.build_job([SecretStr("hunter2")], {})))
     del job["jid"]
     return job
 
 
-def test_saving_a_masked_schedule_keeps_its_secret(plane: ControlPlane) -> None:
+def test_saving_a_masked_schedule_keeps_its_secret(api: ControlPlane) -> None:
     job = job_with_secret()
-    plane.ask("PUT", "/schedules/s", {"every": 60, "job": job})
-    shown = plane.get("/schedules/s")
+    api.request("PUT", "/schedules/s", {"every": 60, "job": job})
+    shown = api.get("/schedules/s")
     assert shown["job"] != job
-    assert plane.ask("PUT", "/schedules/s", shown | {"every": 5}).status_code == 204
-    assert plane.ask("PUT", "/schedules/s", shown | {"job": shown["job"] | {"queue": "other"}}).status_code == 400
-    assert plane.ask("POST", "/jobs", shown["job"]).status_code == 400
-    [stored] = plane.store.schedules()
+    assert api.request("PUT", "/schedules/s", shown | {"every": 5}).status_code == 204
+    assert api.request("PUT", "/schedules/s", shown | {"job": shown["job"] | {"queue": "other"}}).status_code == 400
+    assert api.request("POST", "/jobs", shown["job"]).status_code == 400
+    [stored] = api.store.schedules()
     assert (stored.every, json.loads(bytes(stored.job))) == (5, job)
 
 
-def test_search_cannot_probe_a_secret(plane: ControlPlane) -> None:
+def test_search_cannot_probe_a_secret(api: ControlPlane) -> None:
     job = job_with_secret()
-    plane.ask("POST", "/jobs", job)
-    assert len(plane.get("/jobs?state=ready&text=SecretStr")) == 1
-    assert plane.get(f"/jobs?state=ready&text={job['args'][0]['value'][:22]}") == []
+    api.request("POST", "/jobs", job)
+    assert len(api.get("/jobs?state=ready&text=SecretStr")) == 1
+    assert api.get(f"/jobs?state=ready&text={job['args'][0]['value'][:22]}") == []

@@ -1,4 +1,4 @@
-"""Plain jobs read in C come to the same as by `read_job`, and a text that C takes is one that everybody takes."""
+"""The compiled fast path for plain jobs agrees with `read_job` and accepts only valid JSON."""
 
 import json
 from typing import Any
@@ -40,36 +40,38 @@ def store() -> EmbeddedStore:
     return EmbeddedStore(SimDisk(1), None, NOW, segment_bytes=1 << 20)
 
 
-def taken_by_c(store: EmbeddedStore, text: bytes) -> Job | None:
+def parse_with_fast_path(store: EmbeddedStore, text: bytes) -> Job | None:
     store.flush()
-    taken = store._intake.push([text], NOW)
-    if taken is None or taken[1]:
+    result = store._intake.push([text], NOW)
+    if result is None or result[1]:
         return None
     [(_, value)] = store._db.jobs.scan()
     return msgspec.msgpack.decode(value, type=Job)
 
 
-def told(job: Job) -> dict[str, Any]:
-    """Without what its texts look like: blanks between members may stay or go."""
+def normalize(job: Job) -> dict[str, Any]:
+    """Return a job's fields in a form that ignores JSON whitespace."""
     members = msgspec.structs.asdict(job)
-    handed = json.loads(job.to_wire(1), parse_float=str, parse_int=str)
-    return {**members, "members": None, "custom": None, "handed": handed}
+    wire = json.loads(job.to_wire(1), parse_float=str, parse_int=str)
+    return {**members, "members": None, "custom": None, "wire": wire}
 
 
 @settings(max_examples=1000)
 @given(job=JOBS, ascii_only=st.booleans(), indent=st.sampled_from([None, 1]))
-def test_both_make_the_same_of_it(store: EmbeddedStore, job: dict[str, Any], ascii_only: bool, indent: Any) -> None:
+def test_fast_path_and_read_job_produce_same_job(
+    store: EmbeddedStore, job: dict[str, Any], ascii_only: bool, indent: Any
+) -> None:
     try:
         text = json.dumps(job, ensure_ascii=ascii_only, indent=indent).encode()
     except UnicodeEncodeError:
         return
-    found = taken_by_c(store, text)
+    found = parse_with_fast_path(store, text)
     if found is not None:
-        assert told(found) == told(read_job(text, NOW))
+        assert normalize(found) == normalize(read_job(text, NOW))
 
 
 @pytest.mark.parametrize("push", ["push_text", "push_texts", "push_array"])
-def test_a_number_that_no_double_holds_is_refused_by_each_way(store: EmbeddedStore, push: str) -> None:
+def test_every_push_method_rejects_number_beyond_double_range(store: EmbeddedStore, push: str) -> None:
     text = b'{"jid":"huge","jobtype":"t","args":[1e999]}'
     if push == "push_text":
         with pytest.raises(InvalidJobError, match="out of range"):
@@ -91,40 +93,39 @@ PLAIN = (
     at=st.integers(0, len(PLAIN) - 1), cut=st.integers(0, 3), put=st.text(max_size=2).map(lambda text: text.encode())
 )
 @example(at=0, cut=0, put=b"")
-def test_what_c_takes_everybody_takes(store: EmbeddedStore, at: int, cut: int, put: bytes) -> None:
+def test_fast_path_accepts_only_valid_jobs_after_mutation(store: EmbeddedStore, at: int, cut: int, put: bytes) -> None:
     text = PLAIN[:at] + put + PLAIN[at + cut :]
     try:
         text.decode()
     except UnicodeDecodeError:
         return
-    found = taken_by_c(store, text)
+    found = parse_with_fast_path(store, text)
     if found is not None:
         json.loads(text, parse_constant=pytest.fail)
-        assert told(found) == told(read_job(text, NOW))
+        assert normalize(found) == normalize(read_job(text, NOW))
     elif text == PLAIN:
-        pytest.fail("this one is plain")
+        pytest.fail("the fast path must accept the unmodified job")
 
 
 @given(jobs=st.lists(JOBS, max_size=6))
-def test_arrays(store: EmbeddedStore, jobs: list[dict[str, Any]]) -> None:
-    """The same errors, and the same jobs there, as by the long way."""
+def test_push_array_accepts_same_jobs_as_read_job(store: EmbeddedStore, jobs: list[dict[str, Any]]) -> None:
     try:
         text = json.dumps(jobs, ensure_ascii=False).encode()
     except UnicodeEncodeError:
         return
     store.flush()
     errors = store.push_array(text, NOW)
-    there = {key.decode() for key, _ in store._db.jobs.scan()}
+    stored = {key.decode() for key, _ in store._db.jobs.scan()}
     good = set()
-    for place, job in enumerate(jobs):
+    for index, job in enumerate(jobs):
         try:
             good.add(read_job(json.dumps(job).encode(), NOW).jid)
         except InvalidJobError:
-            assert (job["jid"] if isinstance(job["jid"], str) and job["jid"] else str(place)) in errors
-    assert there == good and len(store._memory.waiting) == len(good)
+            assert (job["jid"] if isinstance(job["jid"], str) and job["jid"] else str(index)) in errors
+    assert stored == good and len(store._memory.waiting) == len(good)
 
 
 @pytest.mark.parametrize("text", [b"", b"{}", b"[", b"[{}", b"[1,]", b"[,1]", b"[1 2]", b"[] x", b"null"])
-def test_what_is_no_array(store: EmbeddedStore, text: bytes) -> None:
+def test_push_array_rejects_malformed_array(store: EmbeddedStore, text: bytes) -> None:
     with pytest.raises(InvalidJobError):
         store.push_array(text, NOW)

@@ -1,4 +1,4 @@
-"""Jobs as producers send them: what is taken, what is refused and with which words, what a worker gets back."""
+"""Parsing, validation and wire encoding of jobs in the broker."""
 
 import json
 import re
@@ -21,14 +21,14 @@ def read(**members: Any) -> Job:
     return read_job(json.dumps({"jid": "j1", "jobtype": "mail", "args": [], **members}).encode(), NOW)
 
 
-def test_what_is_not_said() -> None:
+def test_omitted_job_fields_get_defaults() -> None:
     job = read()
     assert (job.queue, job.priority, job.retry, job.reserve) == ("default", 128, 25, 1800)
     assert (job.run_at, job.created, job.enqueued, job.expires, job.unique) == (NOW, NOW, NOW, None, b"")
     assert not job.linked and job.options == Custom()
 
 
-def test_what_is_said() -> None:
+def test_job_fields_are_parsed_and_sent_to_worker() -> None:
     custom = {
         "priority": 0,
         "expires_at": "2027-02-01T00:00:00+01:00",
@@ -58,7 +58,7 @@ def test_what_is_said() -> None:
 
 
 @pytest.mark.parametrize(
-    ("members", "said"),
+    ("members", "message"),
     [
         ({"jid": ""}, r"length >= 1.*\$\.jid"),
         ({"jid": 5}, r"Expected `str`.*\$\.jid"),
@@ -88,29 +88,29 @@ def test_what_is_said() -> None:
         ({"custom": {"then": [{}]}}, r"in `\$\.custom\.then\[0\]`"),
     ],
 )
-def test_what_is_refused(members: dict[str, Any], said: str) -> None:
-    with pytest.raises(InvalidJobError, match=said):
+def test_invalid_job_field_is_rejected_with_its_path(members: dict[str, Any], message: str) -> None:
+    with pytest.raises(InvalidJobError, match=message):
         read(**members)
 
 
 @pytest.mark.parametrize(
-    ("members", "place"),
+    ("members", "path"),
     [(b'"args":[1,[1e999]]', "args[1][0]"), (b'"args":[],"custom":{"limit":null,"mine":-1E400}', "custom[...]")],
 )
-def test_a_number_that_no_double_holds(members: bytes, place: str) -> None:
-    with pytest.raises(InvalidJobError, match=re.escape(f"Number out of range - at `$.{place}`")):
+def test_number_beyond_double_range_is_rejected(members: bytes, path: str) -> None:
+    with pytest.raises(InvalidJobError, match=re.escape(f"Number out of range - at `$.{path}`")):
         read_job(b'{"jid":"a","jobtype":"t",%b}' % members, NOW)
 
 
 @pytest.mark.parametrize("text", [b"null", b"[]", b'"job"', b"{", b'{"jid":"a"}'])
-def test_what_is_no_job(text: bytes) -> None:
+def test_malformed_job_is_rejected(text: bytes) -> None:
     with pytest.raises(InvalidJobError):
         read_job(text, NOW)
 
 
-@pytest.mark.parametrize(("asked", "seconds"), [(0, 1800), (1, 60), (60, 60), (86_400, 86_400), (10**9, 86_400)])
-def test_time_to_work_is_bounded(asked: int, seconds: int) -> None:
-    assert read(reserve_for=asked).reserve == seconds
+@pytest.mark.parametrize(("requested", "seconds"), [(0, 1800), (1, 60), (60, 60), (86_400, 86_400), (10**9, 86_400)])
+def test_reserve_for_is_clamped_between_minute_and_day(requested: int, seconds: int) -> None:
+    assert read(reserve_for=requested).reserve == seconds
 
 
 JSON = st.recursive(
@@ -122,13 +122,15 @@ JSON = st.recursive(
 
 @given(
     args=st.lists(JSON, max_size=4),
-    more=st.dictionaries(st.sampled_from(["a", "é", "backtrace", ""]), JSON),
+    extra=st.dictionaries(st.sampled_from(["a", "é", "backtrace", ""]), JSON),
     custom=st.booleans(),
     token=st.integers(1, 9),
 )
-def test_what_is_not_ours_comes_back_as_it_was(args: list[Any], more: dict[str, Any], custom: bool, token: int) -> None:
-    told = {"custom": {"track": 1, **more}} if custom else {}
-    text = json.dumps({**more, "jid": "j", "jobtype": "t", "args": args, **told}, ensure_ascii=False)
+def test_arguments_and_unknown_fields_round_trip(
+    args: list[Any], extra: dict[str, Any], custom: bool, token: int
+) -> None:
+    spec = {"custom": {"track": 1, **extra}} if custom else {}
+    text = json.dumps({**extra, "jid": "j", "jobtype": "t", "args": args, **spec}, ensure_ascii=False)
     try:
         sent = f" {text}\n".encode()
     except UnicodeEncodeError:
@@ -136,16 +138,16 @@ def test_what_is_not_ours_comes_back_as_it_was(args: list[Any], more: dict[str, 
     job = msgspec.msgpack.decode(msgspec.msgpack.encode(read_job(sent, NOW)), type=Job)
     got = json.loads(job.to_wire(token))
     assert got["args"] == args
-    assert got["custom"] == {**told.get("custom", {}), "fencing_token": token}
-    assert all(got[name] == value for name, value in more.items())
+    assert got["custom"] == {**spec.get("custom", {}), "fencing_token": token}
+    assert all(got[name] == value for name, value in extra.items())
 
 
-def test_numbers_arrive_as_they_were_written() -> None:
+def test_json_numbers_are_preserved_verbatim() -> None:
     job = read_job(b'{"jid":"a","jobtype":"t","args":[1e308,0.10,123456789012345678901234567890]}', NOW)
     assert b"[1e308,0.10,123456789012345678901234567890]" in job.to_wire(1)
 
 
-def test_likeness() -> None:
+def test_unique_key_depends_on_type_queue_and_arguments() -> None:
     assert unique_key("t", "q", [{"a": 1, "b": 2}]) == unique_key("t", "q", [{"b": 2, "a": 1}])
     different = [
         unique_key("t", "q", [1]),
@@ -158,7 +160,7 @@ def test_likeness() -> None:
     assert read(args=[1], custom=key).unique == read(args=[2], custom=key).unique != read(args=[1]).unique
 
 
-def test_a_chain_hands_on_what_is_left_and_the_result() -> None:
+def test_next_chain_step_receives_result_and_remaining_steps() -> None:
     then = [
         msgspec.Raw(b'{"jobtype":"b","args":[1],"custom":{"takes_result":true}}'),
         msgspec.Raw(b'{"jid":"c","jobtype":"c","args":[]}'),
@@ -169,15 +171,15 @@ def test_a_chain_hands_on_what_is_left_and_the_result() -> None:
     assert json.loads(chains.next_step([msgspec.Raw(json.dumps(third).encode())], b"5"))["args"] == []
 
 
-# --- how long failures wait ---
+# --- retry backoff ---
 
 
-def policy_of(told: Any) -> retry.Policy:
-    return retry_policy(read(custom={"backoff": told}))
+def policy_of(spec: Any) -> retry.Policy:
+    return retry_policy(read(custom={"backoff": spec}))
 
 
 @pytest.mark.parametrize(
-    ("told", "delays"),
+    ("spec", "delays"),
     [
         (None, [15, 16, 31, 96]),
         ({"kind": "exponential", "jitter": False}, [1, 2, 4, 8]),
@@ -188,12 +190,12 @@ def policy_of(told: Any) -> retry.Policy:
         ({"kind": "list", "delays": [1, 10, 60]}, [1, 10, 60, 60]),
     ],
 )
-def test_delays(told: Any, delays: list[float]) -> None:
-    found = policy_of(told)
+def test_backoff_policy_yields_expected_delays(spec: Any, delays: list[float]) -> None:
+    found = policy_of(spec)
     assert [found.wait(n, lambda: 0.0) for n in range(4)] == pytest.approx(delays)
 
 
-def test_jitter_is_full_and_nothing_is_endless() -> None:
+def test_backoff_uses_full_jitter_and_is_bounded() -> None:
     curve = policy_of({"kind": "exponential"})
     assert curve.wait(3, lambda: 0.5) == pytest.approx(4)
     assert curve.wait(3, lambda: 0.999) == pytest.approx(8, rel=0.01)
@@ -203,7 +205,7 @@ def test_jitter_is_full_and_nothing_is_endless() -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "said"),
+    ("spec", "message"),
     [
         ([], "object"),
         ({}, "kind"),
@@ -218,9 +220,9 @@ def test_jitter_is_full_and_nothing_is_endless() -> None:
         ({"kind": "linear", "max_age": -1}, "max_age"),
     ],
 )
-def test_bad_policies(told: Any, said: str) -> None:
-    with pytest.raises(InvalidJobError, match=said):
-        policy_of(told)
+def test_invalid_backoff_policy_is_rejected(spec: Any, message: str) -> None:
+    with pytest.raises(InvalidJobError, match=message):
+        policy_of(spec)
 
 
 @pytest.mark.parametrize("text", ["", "[" * 600, "]" * 600, '\\"[' * 600, "[" * 600 + "\\"], ids=range(5))

@@ -1,4 +1,4 @@
-"""Limits of jobs against all starts there ever were."""
+"""Property test of job rate limits against a complete log of job starts."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,10 +11,10 @@ from fastcore_services.tasks.core.limits import SLICES, Limit, Usage, available,
     per=st.floats(0.001, 20),
     steps=st.lists(st.tuples(st.integers(0, 5000), st.integers(0, 2 * SLICES)), max_size=60),
 )
-def test_no_window_has_more_than_its_rate(rate: int, per: float, steps: list[tuple[int, int]]) -> None:
+def test_job_starts_never_exceed_rate_in_any_window(rate: int, per: float, steps: list[tuple[int, int]]) -> None:
     limit, usage, now = Limit("k", rate=rate, per=per), Usage(), 1_800_000_000_000
     window = per * 1000
-    late = 1 if rate <= SLICES else window / SLICES + 2  # milliseconds
+    late = 1 if rate <= SLICES else window / SLICES + 2  # Rounding tolerance in milliseconds.
     started: list[int] = []
     for passed, wanted in steps:
         now += passed

@@ -1,4 +1,4 @@
-"""What a worker was given and never heard of does not wait for half an hour; and what is due on a full disk comes later."""
+"""Early release of leases whose fetch reply may have been lost, and retries of maintenance on a full disk."""
 
 import json
 import time
@@ -18,15 +18,15 @@ from fastcore_services.tasks.data.inline_executor import DISK_FULL_RETRY_MS, Inl
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import RejectedError
-from tests.support.tasks.simulation import Line
+from tests.support.tasks.simulation import SimulatedConnection
 
 NOW = 1_800_000_000_000
 S = 1000
-GRACE = 60 * S  # a worker that is silent for so long is dead
+GRACE = 60 * S  # The worker heartbeat timeout.
 
 
-class Bench:
-    """Two jobs, and two workers that live."""
+class Harness:
+    """An embedded store with two jobs and a simulated clock."""
 
     def __init__(self) -> None:
         self.disk, self.now = SimDisk(1), NOW
@@ -45,7 +45,7 @@ class Bench:
         self.store.sync()
         return [json.loads(job)["jid"] for job in got]
 
-    def later(self, ms: int, *living: Worker) -> None:
+    def advance(self, ms: int, *living: Worker) -> None:
         self.now += ms
         for worker in living:
             self.store.beat(worker, self.now)
@@ -56,145 +56,145 @@ class Bench:
         self.open()
 
 
-def full(*_: object, **__: object) -> None:
+def raise_disk_full(*_: object, **__: object) -> None:
     raise RejectedError("FULL", "the disk is full")
 
 
 @pytest.fixture
-def bench() -> Iterator[Bench]:
-    yield Bench()
+def harness() -> Iterator[Harness]:
+    yield Harness()
 
 
-def test_the_last_answers_before_a_crash_may_not_have_been_sent(bench: Bench) -> None:
-    worker = bench.worker()
-    assert bench.claim(worker) == ["a"]
-    bench.later(S, worker)
-    assert bench.claim(worker) == ["b"]  # its answer came long after that to "a", which it has
-    bench.crash()
-    worker = bench.worker()
-    bench.later(GRACE - 1, worker)
-    assert bench.store.counts(bench.now)["leased"] == 2
-    bench.later(1, worker)
-    assert bench.claim(worker) == ["b"]
-    assert bench.store.job("b").crashes == 0  # type: ignore[union-attr]
-    assert bench.store.report(worker, Report(done=[Done("a")]), bench.now) == {}
+def test_only_leases_granted_just_before_crash_are_released(harness: Harness) -> None:
+    worker = harness.worker()
+    assert harness.claim(worker) == ["a"]
+    harness.advance(S, worker)
+    assert harness.claim(worker) == ["b"]  # The reply for "a" is now old enough to count as delivered.
+    harness.crash()
+    worker = harness.worker()
+    harness.advance(GRACE - 1, worker)
+    assert harness.store.counts(harness.now)["leased"] == 2
+    harness.advance(1, worker)
+    assert harness.claim(worker) == ["b"]
+    assert harness.store.job("b").crashes == 0  # type: ignore[union-attr]
+    assert harness.store.report(worker, Report(done=[Done("a")]), harness.now) == {}
 
 
-def test_a_doubt_outlives_the_next_crash(bench: Bench) -> None:
-    worker = bench.worker()
-    assert bench.claim(worker) == ["a"]
-    bench.crash()
-    worker = bench.worker()
-    bench.later(2 * S, worker)
-    assert bench.claim(worker) == ["b"]  # long after "a"
-    bench.crash()
-    worker = bench.worker()
-    bench.later(GRACE, worker)
-    assert bench.store.counts(bench.now)["leased"] == 0
+def test_unconfirmed_lease_stays_unconfirmed_after_second_crash(harness: Harness) -> None:
+    worker = harness.worker()
+    assert harness.claim(worker) == ["a"]
+    harness.crash()
+    worker = harness.worker()
+    harness.advance(2 * S, worker)
+    assert harness.claim(worker) == ["b"]  # The lease on "a" is no longer among the most recent.
+    harness.crash()
+    worker = harness.worker()
+    harness.advance(GRACE, worker)
+    assert harness.store.counts(harness.now)["leased"] == 0
 
 
-def test_who_says_what_it_has_is_believed(bench: Bench) -> None:
-    assert bench.claim(bench.worker()) == ["a"]
-    bench.crash()
-    worker = bench.worker(fastcore=1)
-    bench.later(GRACE, worker)
-    assert bench.store.counts(bench.now)["leased"] == 1
+def test_worker_with_protocol_extensions_keeps_lease_after_crash(harness: Harness) -> None:
+    assert harness.claim(harness.worker()) == ["a"]
+    harness.crash()
+    worker = harness.worker(fastcore=1)
+    harness.advance(GRACE, worker)
+    assert harness.store.counts(harness.now)["leased"] == 1
 
 
-def test_who_speaks_of_a_job_has_it(bench: Bench) -> None:
-    assert bench.claim(bench.worker()) == ["a"]
-    bench.crash()
-    worker = bench.worker()
-    bench.store.progress("a", 10, None, bench.now)
-    bench.later(GRACE, worker)
-    assert bench.store.counts(bench.now)["leased"] == 1
+def test_progress_update_confirms_lease_after_crash(harness: Harness) -> None:
+    assert harness.claim(harness.worker()) == ["a"]
+    harness.crash()
+    worker = harness.worker()
+    harness.store.progress("a", 10, None, harness.now)
+    harness.advance(GRACE, worker)
+    assert harness.store.counts(harness.now)["leased"] == 1
 
 
-def test_a_broker_that_ended_in_order_has_sent_every_answer(bench: Bench) -> None:
-    assert bench.claim(bench.worker()) == ["a"]
-    bench.store.close()
-    bench.open()
-    worker = bench.worker()
-    bench.later(GRACE, worker)
-    assert bench.store.counts(bench.now)["leased"] == 1
-    assert bench.claim(worker) == ["b"]
-    bench.crash()  # that one has not
-    worker = bench.worker()
-    bench.later(GRACE, worker)
-    assert bench.claim(worker) == ["b"]
+def test_leases_stay_confirmed_after_clean_shutdown(harness: Harness) -> None:
+    assert harness.claim(harness.worker()) == ["a"]
+    harness.store.close()
+    harness.open()
+    worker = harness.worker()
+    harness.advance(GRACE, worker)
+    assert harness.store.counts(harness.now)["leased"] == 1
+    assert harness.claim(worker) == ["b"]
+    harness.crash()  # Unlike the clean shutdown, this may lose a reply.
+    worker = harness.worker()
+    harness.advance(GRACE, worker)
+    assert harness.claim(worker) == ["b"]
 
 
-def test_a_connection_that_breaks_behind_an_answer(bench: Bench) -> None:
-    worker = bench.worker()
-    bench.worker()  # its other connection
-    assert bench.claim(worker) == ["a"]
-    bench.later(S, worker)
-    assert bench.claim(worker) == ["b"]
-    bench.store.disconnect(worker, bench.now)
-    bench.store.mark_unconfirmed(worker, "a", bench.now)
-    bench.later(GRACE, worker)
-    assert bench.claim(worker) == ["a"]
+def test_lease_marked_unconfirmed_is_released_after_timeout(harness: Harness) -> None:
+    worker = harness.worker()
+    harness.worker()  # A second connection of the same worker.
+    assert harness.claim(worker) == ["a"]
+    harness.advance(S, worker)
+    assert harness.claim(worker) == ["b"]
+    harness.store.disconnect(worker, harness.now)
+    harness.store.mark_unconfirmed(worker, "a", harness.now)
+    harness.advance(GRACE, worker)
+    assert harness.claim(worker) == ["a"]
 
 
 @pytest.mark.parametrize("fetch", [b"FETCH", b"FETCHB {}"])
 @pytest.mark.parametrize("sends_epoch", [False, True])
-def test_the_job_in_the_last_answer_of_a_connection(bench: Bench, sends_epoch: bool, fetch: bytes) -> None:
-    """Another connection of the same worker lives on. With an epoch, only the next HELLO can release the job."""
-    server = TaskServer(bench.store, clock=lambda: bench.now)
+def test_job_in_last_reply_of_broken_connection_is_requeued(harness: Harness, sends_epoch: bool, fetch: bytes) -> None:
+    """The worker's other connection stays open. With an epoch, only the next HELLO can release the job."""
+    server = TaskServer(harness.store, clock=lambda: harness.now)
     server.start(None, [])  # type: ignore[arg-type]
 
-    def await_(what: Callable[[], object]) -> None:
+    def run_until(condition: Callable[[], object]) -> None:
         until = time.monotonic() + 20
-        while not what():
+        while not condition():
             assert time.monotonic() < until
             server.executor.wake()
             gevent.sleep(0.001)
 
-    def ask(line: Line, request: bytes) -> bytes:
-        line.down.clear()
-        line.peer.data_received(request + b"\r\n")
-        await_(lambda: line.down)
-        return line.down[0]
+    def call(connection: SimulatedConnection, request: bytes) -> bytes:
+        connection.down.clear()
+        connection.peer.data_received(request + b"\r\n")
+        run_until(lambda: connection.down)
+        return connection.down[0]
 
-    broken, other = Line(server), Line(server)
-    assert ask(broken, b'HELLO {"v":2,"wid":"w"%b}' % (b',"holds":[],"epoch":1' * sends_epoch)) == b"+OK\r\n"
-    assert ask(other, b'HELLO {"v":2,"wid":"w"}') == b"+OK\r\n"
-    assert b'"jid":"a"' in ask(broken, fetch)
-    assert b'"jid":"b"' in ask(other, b"FETCH")
-    assert ask(other, b'BEAT {"wid":"w"}') == b"+OK\r\n"  # it has heard of "b"
+    broken, other = SimulatedConnection(server), SimulatedConnection(server)
+    assert call(broken, b'HELLO {"v":2,"wid":"w"%b}' % (b',"holds":[],"epoch":1' * sends_epoch)) == b"+OK\r\n"
+    assert call(other, b'HELLO {"v":2,"wid":"w"}') == b"+OK\r\n"
+    assert b'"jid":"a"' in call(broken, fetch)
+    assert b'"jid":"b"' in call(other, b"FETCH")
+    assert call(other, b'BEAT {"wid":"w"}') == b"+OK\r\n"  # A further request confirms the receipt of "b".
     broken.close()
-    await_(lambda: len(server.clients) == 1 and bench.store.workers.by_wid["w"].connections == 1)
+    run_until(lambda: len(server.clients) == 1 and harness.store.workers.by_wid["w"].connections == 1)
     for _ in range(2):
-        bench.now += GRACE // 2
-        ask(other, b'BEAT {"wid":"w"}')
+        harness.now += GRACE // 2
+        call(other, b'BEAT {"wid":"w"}')
     if sends_epoch:
-        assert bench.store.counts(bench.now)["leased"] == 2
-        ask(Line(server), b'HELLO {"v":2,"wid":"w","holds":["b"],"epoch":2}')
-    await_(lambda: bench.store.counts(bench.now)["ready"])
-    assert b'"jid":"a"' in ask(other, b"FETCH")
+        assert harness.store.counts(harness.now)["leased"] == 2
+        call(SimulatedConnection(server), b'HELLO {"v":2,"wid":"w","holds":["b"],"epoch":2}')
+    run_until(lambda: harness.store.counts(harness.now)["ready"])
+    assert b'"jid":"a"' in call(other, b"FETCH")
     server.stop()
 
 
-def test_a_dead_worker_is_found_again_when_the_disk_was_full(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    bench.claim(bench.worker())
+def test_worker_expiry_is_retried_after_disk_full_error(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    harness.claim(harness.worker())
     with monkeypatch.context() as patched:
-        patched.setattr(bench.store._db, "write", full)
+        patched.setattr(harness.store._db, "write", raise_disk_full)
         with pytest.raises(RejectedError):
-            bench.later(GRACE)
-    bench.later(1)
-    assert bench.store.counts(bench.now)["leased"] == 0
+            harness.advance(GRACE)
+    harness.advance(1)
+    assert harness.store.counts(harness.now)["leased"] == 0
 
 
-def test_a_tick_without_room_for_its_job_comes_later(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_schedule_tick_is_retried_after_disk_full_error(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     schedule = Schedule("s", Raw(b'{"jobtype":"t","args":[]}'), every=3600)
-    bench.store.set_schedule(schedule, bench.now)
+    harness.store.set_schedule(schedule, harness.now)
     due = (NOW // 3_600_000 + 1) * 3_600_000
-    turns = InlineExecutor(bench.store, Dispatcher(bench.store, None), lambda: bench.now)  # type: ignore[arg-type]
+    executor = InlineExecutor(harness.store, Dispatcher(harness.store, None), lambda: harness.now)  # type: ignore[arg-type]
     with monkeypatch.context() as patched:
-        patched.setattr(bench.store._db, "write", full)
-        bench.now = due
-        turns._run_iteration(bench.now)
-        assert turns._next_tick() == bench.now + DISK_FULL_RETRY_MS  # it goes on, and is not busy with that alone
-    bench.now += DISK_FULL_RETRY_MS
-    turns._run_iteration(bench.now)
-    assert bench.store.job(f"cron-s-{due // 1000}") is not None
+        patched.setattr(harness.store._db, "write", raise_disk_full)
+        harness.now = due
+        executor._run_iteration(harness.now)
+        assert executor._next_tick() == harness.now + DISK_FULL_RETRY_MS  # The executor backs off instead of spinning.
+    harness.now += DISK_FULL_RETRY_MS
+    executor._run_iteration(harness.now)
+    assert harness.store.job(f"cron-s-{due // 1000}") is not None

@@ -1,4 +1,4 @@
-"""What the gRPC server is made of, where no server is needed."""
+"""Unit tests of the gRPC server's descriptors, settings, chunking and flow control."""
 
 import asyncio
 import re
@@ -18,17 +18,17 @@ from fastcore_services.tasks.rpc.process import server_settings
 from tests.support.processes import ROOT
 
 
-def test_the_descriptors_are_those_of_the_proto(tmp_path: Path) -> None:
-    """They are a file of the repository, so that nothing needs protoc to be built or installed."""
-    made = tmp_path / DESCRIPTORS.name
-    words = f"-I {PROTO.parent.relative_to(ROOT)} --include_imports --descriptor_set_out={{}} {PROTO.name}"
-    command = [sys.executable, "-m", "grpc_tools.protoc", *words.format(made).split()]
+def test_checked_in_descriptors_match_proto_file(tmp_path: Path) -> None:
+    """The descriptors are checked in so that building and installing do not need protoc."""
+    generated = tmp_path / DESCRIPTORS.name
+    args = f"-I {PROTO.parent.relative_to(ROOT)} --include_imports --descriptor_set_out={{}} {PROTO.name}"
+    command = [sys.executable, "-m", "grpc_tools.protoc", *args.format(generated).split()]
     subprocess.run(command, check=True, cwd=ROOT)
-    ours, new = (FileDescriptorSet.FromString(file.read_bytes()).file[-1] for file in (DESCRIPTORS, made))
-    assert ours == new, f"run: python -m grpc_tools.protoc {words.format(DESCRIPTORS.relative_to(ROOT))}"
+    checked_in, new = (FileDescriptorSet.FromString(file.read_bytes()).file[-1] for file in (DESCRIPTORS, generated))
+    assert checked_in == new, f"run: python -m grpc_tools.protoc {args.format(DESCRIPTORS.relative_to(ROOT))}"
 
 
-def test_the_command_prints_the_proto() -> None:
+def test_proto_flag_prints_proto_file() -> None:
     command = [sys.executable, "-m", "fastcore_services.cli.main", "tasks-grpc", "--proto"]
     done = subprocess.run(
         command,
@@ -39,7 +39,7 @@ def test_the_command_prints_the_proto() -> None:
     assert done.stdout == PROTO.read_text()
 
 
-def test_as_many_as_have_room() -> None:
+def test_split_by_size_fills_chunks_up_to_limit() -> None:
     assert list(split_by_size([b"aa", b"bbb", b"c", b"dddddddd", b"e"], 9, len)) == [
         [b"aa", b"bbb", b"c"],
         [b"dddddddd"],
@@ -49,7 +49,7 @@ def test_as_many_as_have_room() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("grpc: 0.0.0.0:7421", r"grpc.listen\[0\]: .*must have a password"),
         ("grpc: 127.0.0.1:7419", r"grpc.listen\[0\]: .*collides"),
@@ -61,22 +61,22 @@ def test_as_many_as_have_room() -> None:
         ("grpc: {listen: '127.0.0.1:1', tls: {}}", "required key certificate"),
     ],
 )
-def test_settings_that_are_wrong(text: str, said: str) -> None:
+def test_invalid_grpc_settings_are_reported(text: str, message: str) -> None:
     problems = load_settings(text=text, environ={}).problems
-    assert re.search(said, "\n".join(map(str, problems))), problems
+    assert re.search(message, "\n".join(map(str, problems))), problems
 
 
-def test_what_the_server_is_told_of_the_broker() -> None:
+def test_grpc_server_settings_are_derived_from_broker_settings() -> None:
     text = "control: '[::]:6'\npassword: 'a/b:c@d'\ncontrol_token: t\ngrpc: :7\n"
     settings = load_settings(text=text, environ={}).settings
     assert settings is not None
-    told = server_settings(settings, "/run/x y/broker", "/run/x y/http")
-    assert (told["broker"], told["control"]) == ("unix://:a%2Fb%3Ac%40d@/run/x%20y/broker", "unix:/run/x y/http")
-    assert (told["listen"], told["control_token"], told["line_bytes"]) == (["0.0.0.0:7"], "t", 1 << 20)
+    derived = server_settings(settings, "/run/x y/broker", "/run/x y/http")
+    assert (derived["broker"], derived["control"]) == ("unix://:a%2Fb%3Ac%40d@/run/x%20y/broker", "unix:/run/x y/http")
+    assert (derived["listen"], derived["control_token"], derived["line_bytes"]) == (["0.0.0.0:7"], "t", 1 << 20)
 
 
-def test_a_client_is_read_no_further_than_the_broker_follows() -> None:
-    async def talk() -> None:
+def test_full_inbox_applies_backpressure() -> None:
+    async def scenario() -> None:
         inbox = Inbox()
         large = BytesValue(value=bytes(BYTES_MAX))
         await inbox.put(BytesValue())
@@ -86,10 +86,10 @@ def test_a_client_is_read_no_further_than_the_broker_follows() -> None:
         taken = await inbox.take()
         await waiting
         assert taken == [BytesValue(), large]
-        dealt = asyncio.create_task(inbox.all_done())
+        drained = asyncio.create_task(inbox.all_done())
         await asyncio.sleep(0)
-        assert not dealt.done()
+        assert not drained.done()
         inbox.done(taken)
-        await dealt
+        await drained
 
-    asyncio.run(talk())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""How many workers there shall be: single decisions, and a simulated fleet whose load goes up and down."""
+"""Autoscaling decisions, individually and for a simulated fleet under varying load."""
 
 import heapq
 import itertools
@@ -9,47 +9,47 @@ from collections.abc import Callable
 
 import pytest
 
-from fastcore.tasks._worker.stabilization import CALM_SECONDS, Size
+from fastcore.tasks._worker.stabilization import SCALE_DOWN_SECONDS, Stabilizer
 from fastcore_services.tasks.core.scaling import DecayingRate, Load, wanted, workers
 
-START = 1_700_000_000_000  # ms since 1970
-COMES_WITHIN = 2.0  # seconds a new worker takes until it works
-ASKED_EVERY = 1.0
+START = 1_700_000_000_000  # Unix milliseconds.
+STARTUP_SECONDS = 2.0  # Time until a new worker can run jobs.
+POLL_SECONDS = 1.0
 
 
 class Fleet:
-    """Workers with `slots` jobs at a time each, by a virtual clock: random arrivals, exponential or given durations."""
+    """Simulates workers with `slots` concurrent jobs each, Poisson arrivals and exponential run times."""
 
     def __init__(self, load: Callable[[float], float], seconds: float, target: float, slots: int = 1, seed: int = 1):
         self._load, self._seconds, self._target, self._slots = load, seconds, target, slots
-        self._dice = random.Random(seed)
+        self._rng = random.Random(seed)
         self._estimate = Load()
-        self._size = Size(0, 10_000)
+        self._size = Stabilizer(0, 10_000)
         self._events: list[tuple[float, int, str]] = []
         self._order = itertools.count()
         self._waiting: deque[float] = deque()
         self._ready = self._busy = 0
-        self.there = 0
+        self.worker_count = 0
         self.waits: list[float] = []
-        self.work = self.paid = 0.0
-        """Seconds of jobs, and of slots."""
+        self.work = self.provisioned = 0.0
+        """Total job-seconds executed, and slot-seconds provisioned."""
 
-    def run(self, until: float, most: float) -> None:
-        """most: arrivals a second that `load` never exceeds."""
-        self._at(self._dice.expovariate(most), "arrival")
-        self._at(0.0, "ask")
+    def run(self, until: float, max_rate: float) -> None:
+        """Simulate `until` seconds. `max_rate` is an upper bound of `load`, in arrivals per second."""
+        self._at(self._rng.expovariate(max_rate), "arrival")
+        self._at(0.0, "poll")
         before = 0.0
         while (event := heapq.heappop(self._events))[0] < until:
             now, _, kind = event
-            self.paid += (now - before) * self.there * self._slots
+            self.provisioned += (now - before) * self.worker_count * self._slots
             before = now
             if kind == "arrival":
-                self._at(now + self._dice.expovariate(most), "arrival")
-                if self._dice.random() * most < self._load(now):
+                self._at(now + self._rng.expovariate(max_rate), "arrival")
+                if self._rng.random() * max_rate < self._load(now):
                     self._waiting.append(now)
                     self._estimate.arrived(_ms(now))
-            elif kind == "ask":
-                self._at(now + ASKED_EVERY, "ask")
+            elif kind == "poll":
+                self._at(now + POLL_SECONDS, "poll")
                 self._resize(now)
             elif kind == "ready":
                 self._ready += 1
@@ -61,16 +61,16 @@ class Fleet:
     def _resize(self, now: float) -> None:
         oldest = now - self._waiting[0] if self._waiting else 0.0
         slots = self._estimate.wanted(_ms(now), len(self._waiting), oldest, self._target)
-        size = self._size.settle(now, workers(slots, self._slots))
-        for _ in range(size - self.there):
-            self._at(now + COMES_WITHIN, "ready")
-        self._ready -= min(self._ready, max(0, self.there - size))
-        self.there = size
+        size = self._size.update(now, workers(slots, self._slots))
+        for _ in range(size - self.worker_count):
+            self._at(now + STARTUP_SECONDS, "ready")
+        self._ready -= min(self._ready, max(0, self.worker_count - size))
+        self.worker_count = size
 
     def _start(self, now: float) -> None:
         while self._waiting and self._busy < self._ready * self._slots:
             self.waits.append(now - self._waiting.popleft())
-            seconds = self._dice.expovariate(1 / self._seconds)
+            seconds = self._rng.expovariate(1 / self._seconds)
             self.work += seconds
             self._busy += 1
             self._estimate.started(_ms(now))
@@ -92,32 +92,34 @@ def _ms(seconds: float) -> int:
     ("busy", "seconds", "target", "slots"),
     [(20, 0.5, 5.0, 1), (50, 0.5, 10.0, 1), (20, 2.0, 10.0, 1), (40, 0.5, 5.0, 8)],
 )
-def test_under_a_sine_of_load_waits_stay_short_and_hardly_a_worker_is_idle(
+def test_sinusoidal_load_meets_wait_target_with_little_idle_capacity(
     busy: float, seconds: float, target: float, slots: int
 ) -> None:
-    """busy: how many jobs run at a time in the mean; it goes down to a fifth of that and up to nearly twice."""
+    """`busy` is the mean number of running jobs. The load varies between 0.2 and 1.8 times the mean."""
 
     def load(now: float) -> float:
         return busy * (1 + 0.8 * math.sin(2 * math.pi * now / 600)) / seconds
 
     fleet = Fleet(load, seconds, target, slots)
     fleet.run(1200, busy * 1.8 / seconds)
-    # The least there can be is the work itself: no slot is ever idle.
-    print(f"p95 {fleet.p95:.2f} s of {target:g}, {fleet.paid / fleet.work:.2f} times the work, {len(fleet.waits)} jobs")
+    # A ratio of 1 would mean that no slot is ever idle.
+    print(
+        f"p95 {fleet.p95:.2f} s of {target:g}, {fleet.provisioned / fleet.work:.2f} times the work, {len(fleet.waits)} jobs"
+    )
     assert fleet.p95 < target
-    assert fleet.paid < 1.3 * fleet.work
+    assert fleet.provisioned < 1.3 * fleet.work
 
 
-def test_a_burst_is_worked_off_in_time_and_taken_for_no_rate() -> None:
+def test_burst_meets_wait_target_without_lasting_scale_up() -> None:
     fleet = Fleet(lambda now: 1000.0 if 100 <= now < 101 else 0.0, 1.0, 30.0)
     fleet.run(300, 1000.0)
     assert fleet.p95 < 30
-    assert fleet.paid < 2.5 * fleet.work
-    assert fleet.there == 0, "it ends with nobody, who has nothing to do"
+    assert fleet.provisioned < 2.5 * fleet.work
+    assert fleet.worker_count == 0, "the idle fleet must scale to zero"
 
 
 class TestLoad:
-    def test_little_s_law(self) -> None:
+    def test_steady_demand_follows_littles_law(self) -> None:
         load = Load()
         for second in range(600):
             load.arrived(_ms(second), 10)
@@ -127,14 +129,13 @@ class TestLoad:
         assert load.service(_ms(600)) == pytest.approx(0.5)
         assert load.wanted(_ms(600), 0, 0.0, 60.0) == pytest.approx(5, rel=0.25)
 
-    def test_nothing_comes_and_nothing_waits(self) -> None:
+    def test_idle_queue_needs_no_slots(self) -> None:
         assert Load().wanted(START, 0, 0.0, 5.0) == 0
 
-    def test_one_where_nothing_is_known(self) -> None:
+    def test_backlog_with_unknown_run_time_needs_one_slot(self) -> None:
         assert Load().wanted(START, 100_000, 0.0, 5.0) == 1
 
-    def test_jobs_that_have_not_ended_say_how_long_they_take(self) -> None:
-        """It is not known yet, or they take longer than those before: the backlog needs more than it did."""
+    def test_long_running_jobs_raise_service_time_estimate(self) -> None:
         load = Load()
         load.finished(START, 0.01, 1000)
         before = load.wanted(START, 100, 1.0, 5.0)
@@ -142,12 +143,12 @@ class TestLoad:
         assert load.service(_ms(60)) > 5
         assert load.wanted(_ms(60), 100, 60.0, 5.0) > 20 * before
 
-    def test_those_that_wait_long_already_need_more(self) -> None:
+    def test_older_backlog_needs_more_slots(self) -> None:
         load = Load()
         load.finished(START, 1.0, 100)
         assert load.wanted(START, 100, 10.0, 30.0) > load.wanted(START, 100, 0.0, 30.0) > 0
 
-    def test_jobs_longer_than_the_wait_need_some_to_spare(self) -> None:
+    def test_jobs_longer_than_wait_target_need_spare_slots(self) -> None:
         load = Load()
         for second in range(600):
             load.arrived(_ms(second), 2)
@@ -155,33 +156,33 @@ class TestLoad:
         busy = load.arrivals(_ms(600)) * 10
         assert busy + 3 < load.wanted(_ms(600), 0, 0.0, 5.0) < busy * 1.5
 
-    def test_queues_with_the_same_workers_share_them(self) -> None:
+    def test_lightly_loaded_queues_share_one_worker(self) -> None:
         loads = [Load() for _ in range(20)]
         for load in loads:
             load.arrived(START)
             load.finished(START, 0.01)
         assert workers(wanted([(load, 1) for load in loads], START, 0.0, 5.0), 1) == 1
 
-    def test_an_average_forgets(self) -> None:
+    def test_rate_decays_exponentially(self) -> None:
         average = DecayingRate(10_000)
         average.add(START, 100)
         assert average.at(START) == 10
         assert average.at(START + 10_000) == pytest.approx(10 / math.e)
-        average.add(START - 5000, 100)  # a clock that was set back
+        average.add(START - 5000, 100)  # The clock has stepped backwards.
         assert average.at(START) == pytest.approx(20)
 
 
-def test_a_tenth_of_a_worker_is_none() -> None:
+def test_worker_count_ignores_fraction_below_one_tenth() -> None:
     assert [workers(slots, 10) for slots in (0, 0.5, 2, 10.5, 12)] == [0, 0, 1, 1, 2]
 
 
-class TestSize:
-    def test_up_at_once_and_down_when_it_has_been_calm(self) -> None:
-        size = Size(0, 100)
-        assert [size.settle(now, n) for now, n in ((0, 5), (1, 9), (2, 3), (5, 4))] == [5, 9, 9, 9]
-        assert size.settle(CALM_SECONDS + 1, 2) == 4
-        assert size.settle(CALM_SECONDS + 5, 2) == 2
+class TestStabilizer:
+    def test_scale_up_is_immediate_and_scale_down_is_delayed(self) -> None:
+        size = Stabilizer(0, 100)
+        assert [size.update(now, n) for now, n in ((0, 5), (1, 9), (2, 3), (5, 4))] == [5, 9, 9, 9]
+        assert size.update(SCALE_DOWN_SECONDS + 1, 2) == 4
+        assert size.update(SCALE_DOWN_SECONDS + 5, 2) == 2
 
-    def test_within_its_bounds(self) -> None:
-        size = Size(2, 4)
-        assert [size.settle(now, n) for now, n in ((0, 0), (1, 100), (100, 3))] == [2, 4, 3]
+    def test_size_is_clamped_to_minimum_and_maximum(self) -> None:
+        size = Stabilizer(2, 4)
+        assert [size.update(now, n) for now, n in ((0, 0), (1, 100), (100, 3))] == [2, 4, 3]

@@ -1,4 +1,4 @@
-"""Tasks as programs declare and enqueue them: what stands on the wire, which calls are refused, flows, middleware."""
+"""Declaring and enqueuing tasks: wire format, validation, workflows, middleware and eager mode."""
 
 import asyncio
 import dataclasses
@@ -23,37 +23,37 @@ from fastcore.tasks import (
     Discard,
     Exponential,
     Job,
-    JobFailed,
-    Refused,
+    JobFailedError,
+    RejectedError,
     Retry,
     Snooze,
-    Unavailable,
+    UnavailableError,
     chain,
     chord,
     current,
     group,
 )
-from fastcore.tasks._internal.values import Unsendable
+from fastcore.tasks.errors import SerializationError
 
 NOW = 1_800_000_000.0
 
 
-class Recorder:
-    """A broker that writes down what it is asked."""
+class RecordingTransport:
+    """A fake transport that records requests and returns canned replies."""
 
-    def __init__(self, **answers: bytes):
-        self.asked: list[tuple[str, bytes]] = []
-        self.answers = answers
+    def __init__(self, **replies: bytes):
+        self.requests: list[tuple[str, bytes]] = []
+        self.replies = replies
 
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
-        self.asked.append((verb, argument))
-        return self.answers.get(verb, b"{}" if verb == "PUSHB" else b"OK")
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
+        self.requests.append((command, argument))
+        return self.replies.get(command, b"{}" if command == "PUSHB" else b"OK")
 
     @property
     def job(self) -> dict[str, Any]:
-        """The last one pushed."""
-        verb, argument = self.asked[-1]
-        assert verb == "PUSH"
+        """The most recently pushed job."""
+        command, argument = self.requests[-1]
+        assert command == "PUSH"
         return dict(json.loads(argument))
 
 
@@ -63,16 +63,16 @@ def app() -> App:
 
 
 @pytest.fixture
-def wire(app: App) -> Iterator[Recorder]:
-    recorder = Recorder()
+def transport(app: App) -> Iterator[RecordingTransport]:
+    recorder = RecordingTransport()
     with app.using(recorder, clock=lambda: NOW):
         yield recorder
 
 
-# --- on the wire ---
+# --- wire format ---
 
 
-def test_job_ids_cannot_be_guessed_from_earlier_ones(app: App, wire: Recorder) -> None:
+def test_job_ids_cannot_be_guessed_from_earlier_ones(app: App, transport: RecordingTransport) -> None:
     @app.task
     def mail() -> None: ...
 
@@ -83,21 +83,21 @@ def test_job_ids_cannot_be_guessed_from_earlier_ones(app: App, wire: Recorder) -
     assert min(variety) > 8
 
 
-def test_a_plain_call_is_a_plain_job(app: App, wire: Recorder) -> None:
+def test_simple_call_is_sent_as_minimal_faktory_job(app: App, transport: RecordingTransport) -> None:
     @app.task
     def mail(to: str, body: str = "", *, cc: str = "") -> None: ...
 
     handle = mail.enqueue("a@b", "hello")
-    assert wire.job == {"jid": handle.id, "jobtype": "mail", "args": ["a@b", "hello"]}
+    assert transport.job == {"jid": handle.id, "jobtype": "mail", "args": ["a@b", "hello"]}
     assert handle.id != mail.enqueue("a@b").id
-    # names are for people: what can stand by its place does
+    # Keyword arguments are sent positionally where possible.
     mail.enqueue(body="hello", to="a@b")
-    assert wire.job["args"] == ["a@b", "hello"] and "custom" not in wire.job
+    assert transport.job["args"] == ["a@b", "hello"] and "custom" not in transport.job
     mail.enqueue("a@b", cc="c@d")
-    assert wire.job["args"] == ["a@b"] and wire.job["custom"] == {"kwargs": {"cc": "c@d"}}
+    assert transport.job["args"] == ["a@b"] and transport.job["custom"] == {"kwargs": {"cc": "c@d"}}
 
 
-def test_options(app: App, wire: Recorder) -> None:
+def test_task_options_are_encoded_and_can_be_overridden_per_call(app: App, transport: RecordingTransport) -> None:
     @app.task(
         name="images.resize",
         queue="images",
@@ -116,7 +116,7 @@ def test_options(app: App, wire: Recorder) -> None:
     def resize(path: str) -> None: ...
 
     resize.enqueue("a.png")
-    job = wire.job
+    job = transport.job
     assert {name: job[name] for name in ("jobtype", "queue", "retry", "reserve_for")} == {
         "jobtype": "images.resize",
         "queue": "images",
@@ -134,40 +134,40 @@ def test_options(app: App, wire: Recorder) -> None:
         "expires_at": "2027-01-15T08:00:30.000+00:00",
     }
     resize.options(queue="slow", priority=None, backoff=[1, 5], rate=5, concurrency=None).enqueue("a.png")
-    assert wire.job["queue"] == "slow" and "priority" not in wire.job["custom"]
-    assert wire.job["custom"]["backoff"] == {"kind": "list", "delays": [1, 5]}
-    assert wire.job["custom"]["limit"] == {"key": "images.resize", "rate": 5, "per": 1}
+    assert transport.job["queue"] == "slow" and "priority" not in transport.job["custom"]
+    assert transport.job["custom"]["backoff"] == {"kind": "list", "delays": [1, 5]}
+    assert transport.job["custom"]["limit"] == {"key": "images.resize", "rate": 5, "per": 1}
     resize.enqueue("a.png")
-    assert wire.job["queue"] == "images"
-    assert resize.options(id="a").enqueue("a.png").id == wire.job["jid"] == "a"
+    assert transport.job["queue"] == "images"
+    assert resize.options(id="a").enqueue("a.png").id == transport.job["jid"] == "a"
 
 
-def test_times(app: App, wire: Recorder) -> None:
+def test_delay_and_expiry_are_sent_as_timestamps(app: App, transport: RecordingTransport) -> None:
     @app.task(expires=60)
     def later() -> None: ...
 
     later.enqueue_in(1.5)
-    assert wire.job["at"] == "2027-01-15T08:00:01.500+00:00"
-    assert wire.job["custom"]["expires_at"] == "2027-01-15T08:01:01.500+00:00"  # counted from when it is due
+    assert transport.job["at"] == "2027-01-15T08:00:01.500+00:00"
+    assert transport.job["custom"]["expires_at"] == "2027-01-15T08:01:01.500+00:00"  # Relative to the due time.
     later.enqueue_at(datetime(2030, 1, 1, tzinfo=UTC))
-    assert wire.job["at"] == "2030-01-01T00:00:00.000+00:00"
+    assert transport.job["at"] == "2030-01-01T00:00:00.000+00:00"
     later.job().enqueue(in_=5)
-    assert wire.job["at"] == "2027-01-15T08:00:05.000+00:00"
+    assert transport.job["at"] == "2027-01-15T08:00:05.000+00:00"
 
 
-def test_keys_made_of_arguments(app: App, wire: Recorder) -> None:
+def test_limit_and_unique_keys_are_computed_from_arguments(app: App, transport: RecordingTransport) -> None:
     @app.task(
         concurrency=1, limit_key=lambda tenant, n: f"tenant-{tenant}", unique_for=5, unique_key=lambda tenant, n: str(n)
     )
     def work(tenant: int, n: int) -> None: ...
 
     work.enqueue(7, n=8)
-    assert wire.job["custom"]["limit"] == {"key": "tenant-7", "concurrency": 1}
-    assert wire.job["custom"]["unique_key"] == "8"
+    assert transport.job["custom"]["limit"] == {"key": "tenant-7", "concurrency": 1}
+    assert transport.job["custom"]["unique_key"] == "8"
 
 
-def test_names_count_for_likeness(app: App, wire: Recorder) -> None:
-    """A broker compares `args`, in which they are not."""
+def test_keyword_arguments_affect_unique_key(app: App, transport: RecordingTransport) -> None:
+    """The broker compares only `args`, which excludes keyword-only arguments."""
 
     @app.task(unique_for=5)
     def work(a: int, *, b: int = 0) -> None: ...
@@ -175,14 +175,14 @@ def test_names_count_for_likeness(app: App, wire: Recorder) -> None:
     keys = []
     for b in (1, 2, 1):
         work.enqueue(1, b=b)
-        keys.append(wire.job["custom"]["unique_key"])
+        keys.append(transport.job["custom"]["unique_key"])
     assert keys[0] == keys[2] != keys[1]
     work.enqueue(1)
-    assert "unique_key" not in wire.job["custom"]
+    assert "unique_key" not in transport.job["custom"]
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         ({"priority": 256}, "priority must be from 0 to 255"),
         ({"retry": -2}, "retry"),
@@ -191,100 +191,103 @@ def test_names_count_for_likeness(app: App, wire: Recorder) -> None:
         ({"unique_until": "now"}, "unique_until"),
         ({"rate": "5/year"}, "year"),
         ({"rate": 0}, "above 0"),
-        ({"rate": "5/s burst 9"}, "no burst"),
+        ({"rate": "5/s burst 9"}, "must not specify a burst"),
         ({"codec": "pickle"}, "codecs"),
         ({"codec": "msgpack", "unique_for": 5}, "unique_key"),
         ({"limit_key": "k"}, "rate or concurrency"),
     ],
 )
-def test_options_that_are_none(app: App, options: Any, said: str) -> None:
-    with pytest.raises(ValueError, match=said):
+def test_invalid_option_raises_value_error(app: App, options: Any, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         app.task(**options)(print)
 
 
-def test_unknown_options(app: App) -> None:
+def test_unknown_option_raises_type_error(app: App) -> None:
     with pytest.raises(TypeError, match="quee"):
         app.task(quee="a")(print)  # type: ignore[call-overload]
 
 
-def test_two_tasks_of_one_name(app: App) -> None:
+def test_duplicate_task_name_is_rejected(app: App) -> None:
     def task() -> None: ...
 
     app.task(task)
-    assert app.task(task).name == "task"  # its module was loaded again
-    with pytest.raises(ValueError, match="two tasks are called 'task'"):
+    assert app.task(task).name == "task"  # Registering the same function again simulates a module reload.
+    with pytest.raises(ValueError, match="duplicate task name 'task'"):
         app.task(name="task")(print)
 
 
-def test_a_task_of_another_program(app: App, wire: Recorder) -> None:
-    resize = app.elsewhere("Resize", queue="go")
+def test_external_task_is_enqueued_but_not_registered(app: App, transport: RecordingTransport) -> None:
+    resize = app.external_task("Resize", queue="go")
     resize.enqueue("a.png", 5)
-    assert wire.job["jobtype"] == "Resize" and wire.job["args"] == ["a.png", 5] and wire.job["queue"] == "go"
+    assert (
+        transport.job["jobtype"] == "Resize"
+        and transport.job["args"] == ["a.png", 5]
+        and transport.job["queue"] == "go"
+    )
     assert app.tasks == {}
 
 
-def test_many(app: App, wire: Recorder) -> None:
+def test_enqueue_many_sends_jobs_in_ordered_batches(app: App, transport: RecordingTransport) -> None:
     @app.task
     def add(a: int, b: int) -> int:
         return a + b
 
     assert len(add.enqueue_many((n, 1) for n in range(2500))) == 2500
-    frames = [json.loads(argument) for verb, argument in wire.asked]
-    assert [verb for verb, _ in wire.asked] == ["PUSHB"] * 3
+    frames = [json.loads(argument) for command, argument in transport.requests]
+    assert [command for command, _ in transport.requests] == ["PUSHB"] * 3
     assert [job["args"] for frame in frames for job in frame] == [[n, 1] for n in range(2500)]
     with pytest.raises(TypeError, match="tuple"):
         add.enqueue_many(["ab"])
 
 
-def test_frames_have_an_end(app: App, wire: Recorder) -> None:
-    """A broker takes lines of 1 MB."""
+def test_enqueue_many_keeps_requests_below_broker_line_limit(app: App, transport: RecordingTransport) -> None:
 
     @app.task
     def keep(text: str) -> None: ...
 
     keep.enqueue_many([("x" * 200_000,)] * 20)
-    assert all(len(argument) < 1_000_000 for _, argument in wire.asked)
-    assert sum(len(json.loads(argument)) for _, argument in wire.asked) == 20
+    assert all(len(argument) < 1_000_000 for _, argument in transport.requests)
+    assert sum(len(json.loads(argument)) for _, argument in transport.requests) == 20
 
 
-# --- which calls are good ---
+# --- argument validation ---
 
 
-def test_calls_are_checked_when_they_are_enqueued(app: App, wire: Recorder) -> None:
+def test_enqueue_rejects_arguments_that_do_not_fit_signature(app: App, transport: RecordingTransport) -> None:
     @app.task
     def mail(to: str, body: str, *, cc: str = "") -> None: ...
 
-    for args, kwargs, said in [
+    for args, kwargs, message in [
         (("a",), {}, "missing a required argument: 'body'"),
         (("a", "b", "c"), {}, "too many positional arguments"),
         (("a", "b"), {"bcc": "d"}, "unexpected keyword argument 'bcc'"),
         (("a", "b"), {"to": "d"}, "multiple values for argument 'to'"),
     ]:
-        with pytest.raises(TypeError, match=said) as caught:
+        with pytest.raises(TypeError, match=message) as caught:
             mail.enqueue(*args, **kwargs)  # type: ignore[arg-type, call-arg]
         assert str(caught.value).startswith("mail(to: str")
-    assert wire.asked == []
+    assert transport.requests == []
 
 
-def test_unsupported_argument_is_named(app: App, wire: Recorder) -> None:
+def test_serialization_error_names_unsupported_argument(app: App, transport: RecordingTransport) -> None:
     @app.task
     def mail(to: Any, *more: Any, **others: Any) -> None: ...
 
-    circle: list[Any] = []
-    circle.append(circle)
+    cycle: list[Any] = []
+    cycle.append(cycle)
     for args, kwargs, name in [
         ((object(),), {}, "to"),
         (("a", "b", {print: 3}), {}, "more"),
         (("a",), {"body": {"x": [print]}}, "body"),
-        ((circle,), {}, "to"),
+        ((cycle,), {}, "to"),
     ]:
         for enqueue in (mail.enqueue, lambda *a, **k: app.enqueue_many([mail.job(1), mail.job(*a, **k)])):
-            with pytest.raises(Unsendable, match=f"mail: argument '{name}': "):
+            with pytest.raises(SerializationError, match=f"mail: argument '{name}': "):
                 enqueue(*args, **kwargs)
-    assert wire.asked == []
+    assert transport.requests == []
 
 
-# --- types that JSON does not have ---
+# --- non-JSON types ---
 
 
 class Colour(Enum):
@@ -302,7 +305,7 @@ class Order(BaseModel):
     day: date
 
 
-def test_annotated_arguments_arrive_as_they_were(app: App) -> None:
+def test_annotated_arguments_keep_their_types(app: App) -> None:
     got: list[Any] = []
 
     @app.task(track=True)
@@ -317,7 +320,7 @@ def test_annotated_arguments_arrive_as_they_were(app: App) -> None:
         order: Order,
         days: dict[int, date],
         *pairs: tuple[int, str],
-        tags: set[str] = None,  # type: ignore[assignment]  # noqa: RUF013 (as people write it)
+        tags: set[str] = None,  # type: ignore[assignment]  # noqa: RUF013 (implicit Optional is under test)
         **more: Decimal,
     ) -> tuple[date, ...]:
         got.append((when, delay, price, id, data, colour, point, order, days, *pairs, tags, more))
@@ -343,29 +346,28 @@ def test_annotated_arguments_arrive_as_they_were(app: App) -> None:
     assert got[1] == (*values, None, {})
 
 
-# --- other ways to write arguments ---
+# --- codecs ---
 
 
-def test_msgpack(app: App, wire: Recorder) -> None:
+def test_msgpack_codec_round_trips_arguments_and_result(app: App, transport: RecordingTransport) -> None:
     @app.task(codec="msgpack", track=True)
     def keep(data: Any, *, when: Any) -> Any:
         return data, when
 
     when = datetime(2026, 1, 2, tzinfo=UTC)
     keep.enqueue(b"\0\1", when=when)
-    assert len(wire.job["args"]) == 1 and isinstance(wire.job["args"][0], str)
-    assert wire.job["custom"] == {"track": 1, "codec": "msgpack"}
+    assert len(transport.job["args"]) == 1 and isinstance(transport.job["args"][0], str)
+    assert transport.job["custom"] == {"track": 1, "codec": "msgpack"}
     with app.eager():
         assert keep.enqueue(b"\0\1", when=when).get() == (b"\0\1", when)
 
 
-def test_a_codec_of_the_users(wire: Recorder) -> None:
-    """As one that encrypts: results too, and what the next in a chain gets of them."""
+def test_custom_codec_encodes_arguments_and_workflow_results(transport: RecordingTransport) -> None:
     app = App(
-        codecs={"turned": Codec(lambda value: json.dumps(value).encode()[::-1], lambda data: json.loads(data[::-1]))}
+        codecs={"reversed": Codec(lambda value: json.dumps(value).encode()[::-1], lambda data: json.loads(data[::-1]))}
     )
 
-    @app.task(codec="turned", track=True)
+    @app.task(codec="reversed", track=True)
     def secret(n: int) -> str:
         return f"secret {n}"
 
@@ -380,10 +382,10 @@ def test_a_codec_of_the_users(wire: Recorder) -> None:
         assert "secret" not in str([job.args for job in broker.jobs])
 
 
-# --- flows ---
+# --- workflows ---
 
 
-def test_a_chain_on_the_wire(app: App, wire: Recorder) -> None:
+def test_chain_is_sent_as_one_job_with_nested_steps(app: App, transport: RecordingTransport) -> None:
     @app.task
     def load(path: str) -> None: ...
 
@@ -392,19 +394,19 @@ def test_a_chain_on_the_wire(app: App, wire: Recorder) -> None:
 
     clean = app.task(name="clean", takes_result=False)(lambda: None)
     handle = chain(load.job("a"), shrink.job(2), clean.job()).enqueue()
-    job = wire.job
+    job = transport.job
     second, third = job["custom"]["then"]
     assert job["args"] == ["a"] and "queue" not in job
     assert second["args"] == [2] and second["queue"] == "b" and second["custom"] == {"takes_result": True, "track": 60}
     assert third == {"jid": handle.id, "jobtype": "clean", "args": []}
-    # who asks for the last result must hear of an earlier failure
+    # Tracking the last step also tracks earlier ones, so that their failures can be reported.
     chain(load.job("a"), chain(shrink.job(2))).enqueue()
-    assert wire.job["custom"]["track"] == 60
+    assert transport.job["custom"]["track"] == 60
     with pytest.raises(TypeError, match="too many"):
         chain(load.job("a"), load.job("b")).enqueue()
 
 
-def test_a_chord_on_the_wire(app: App) -> None:
+def test_chord_is_sent_as_batch_with_callbacks(app: App) -> None:
     @app.task
     def part(n: int) -> None: ...
 
@@ -414,10 +416,10 @@ def test_a_chord_on_the_wire(app: App) -> None:
     @app.task
     def over() -> None: ...
 
-    wire = Recorder(BATCH=b"b-1")
-    with app.using(wire):
+    transport = RecordingTransport(BATCH=b"b-1")
+    with app.using(transport):
         handle = chord(group(part.job(1), part.job(2)), whole.job(), complete=over.job()).enqueue()
-    (_, new), (bulk, jobs), commit = wire.asked
+    (_, new), (bulk, jobs), commit = transport.requests
     assert new.startswith(b"NEW ") and bulk == "PUSHB" and commit == ("BATCH", b"COMMIT b-1")
     callbacks = json.loads(new[4:])
     assert callbacks["success"] == {"jid": handle.id, "jobtype": "whole", "args": [], "custom": {"takes_result": True}}
@@ -425,8 +427,7 @@ def test_a_chord_on_the_wire(app: App) -> None:
     assert [(job["args"], job["custom"]["bid"]) for job in json.loads(jobs)] == [([n], "b-1") for n in (1, 2)]
 
 
-def test_a_chain_in_a_chord_on_the_wire(app: App) -> None:
-    """Its first job alone names the batch. Who asks for the callback's result hears of a failure of each."""
+def test_chain_in_chord_is_one_batch_member_with_tracked_steps(app: App) -> None:
 
     @app.task
     def load(path: str) -> None: ...
@@ -437,16 +438,16 @@ def test_a_chain_in_a_chord_on_the_wire(app: App) -> None:
     @app.task(track=60)
     def whole(parts: list[Any]) -> None: ...
 
-    wire = Recorder(BATCH=b"b-1")
-    with app.using(wire):
+    transport = RecordingTransport(BATCH=b"b-1")
+    with app.using(transport):
         chord([chain(load.job("a"), shrink.job())], whole.job()).enqueue()
-    [first] = json.loads(wire.asked[1][1])
+    [first] = json.loads(transport.requests[1][1])
     [second] = first["custom"].pop("then")
     del first["custom"]["enqueue_token"], first["custom"]["enqueue_token_ttl"]
     assert first["custom"] == {"bid": "b-1", "track": 60} and second["custom"] == {"takes_result": True, "track": 60}
 
 
-def test_flows_run(app: App) -> None:
+def test_workflows_return_results_in_eager_mode(app: App) -> None:
     @app.task(track=True)
     def add(a: int, b: int) -> int:
         return a + b
@@ -469,7 +470,7 @@ def test_flows_run(app: App) -> None:
 # --- schedules ---
 
 
-def test_schedules(app: App) -> None:
+def test_schedules_are_set_and_removed_on_broker(app: App) -> None:
     @app.task(cron="30 2 * * *", tz="Europe/Berlin")
     def report(day: str = "today") -> None: ...
 
@@ -489,7 +490,7 @@ def test_schedules(app: App) -> None:
         }
         hourly = broker.schedules_set["hourly"]
         assert hourly["every"] == 3600 and "cron" not in hourly
-        assert hourly["job"]["custom"]["then"] == [{"jobtype": "report", "args": []}]  # no jid: each time is another
+        assert hourly["job"]["custom"]["then"] == [{"jobtype": "report", "args": []}]  # Each tick gets a new jid.
         app.unschedule("hourly")
         assert [schedule["name"] for schedule in app.broker.schedules()] == ["report"]
         with pytest.raises(ValueError, match="expires"):
@@ -499,7 +500,7 @@ def test_schedules(app: App) -> None:
 # --- middleware ---
 
 
-def test_around_enqueue(app: App, wire: Recorder) -> None:
+def test_enqueue_middleware_wraps_and_modifies_each_job(app: App, transport: RecordingTransport) -> None:
     seen: list[str] = []
 
     @app.around_enqueue
@@ -513,13 +514,13 @@ def test_around_enqueue(app: App, wire: Recorder) -> None:
     def work() -> None: ...
 
     work.enqueue()
-    assert wire.job["custom"] == {"priority": 5, "tenant": 1}
+    assert transport.job["custom"] == {"priority": 5, "tenant": 1}
     work.enqueue_many([(), ()])
-    assert [job["custom"]["tenant"] for job in json.loads(wire.asked[-1][1])] == [3, 4]
+    assert [job["custom"]["tenant"] for job in json.loads(transport.requests[-1][1])] == [3, 4]
     assert seen == ["before work", "after", "before work", "before work", "after", "after"]
 
 
-def test_around_runs(app: App) -> None:
+def test_run_middleware_nests_in_order_and_sees_exceptions(app: App) -> None:
     seen: list[Any] = []
 
     @app.around_run
@@ -551,10 +552,10 @@ def test_around_runs(app: App) -> None:
     assert seen == [*start, "done", *start, ("division by zero",)]
 
 
-# --- tests of programs that enqueue ---
+# --- eager mode ---
 
 
-def test_eager(app: App) -> None:
+def test_eager_mode_honours_run_and_raises_options(app: App) -> None:
     @app.task(track=True)
     def flaky(until: int) -> int:
         current().progress(50, "half")
@@ -572,7 +573,7 @@ def test_eager(app: App) -> None:
     with app.eager(raises=False):
         handle = flaky.enqueue(0)
         assert handle.state == "dead" and handle.progress == (50, "half")
-        with pytest.raises(JobFailed, match="Discard: no use") as caught:
+        with pytest.raises(JobFailedError, match="Discard: no use") as caught:
             handle.get()
         assert caught.value.state == "dead"
     with app.eager(run=False) as broker:
@@ -581,26 +582,26 @@ def test_eager(app: App) -> None:
         with pytest.raises(TimeoutError, match="still enqueued"):
             handle.get(0.01)
         assert handle.cancel() == "unknown"
-        with pytest.raises(Refused, match="FLUSH"):
+        with pytest.raises(RejectedError, match="FLUSH"):
             broker.call("FLUSH")
 
 
-def test_a_task_is_still_a_function(app: App) -> None:
+def test_task_can_be_called_directly(app: App) -> None:
     @app.task
     def add(a: int, b: int = 2) -> int:
         """Adds."""
-        current().progress(50)  # of no job: it goes nowhere
+        current().progress(50)  # Outside a job, progress is ignored.
         return a + b + current().attempt
 
     assert add(1) == 4 and add.__doc__ == "Adds." and add.__name__ == "add"
 
 
-def test_results_that_nobody_keeps(app: App) -> None:
+def test_get_raises_value_error_for_untracked_task(app: App) -> None:
     with app.eager(), pytest.raises(ValueError, match="track=True"):
         app.task(name="p")(lambda: None).enqueue().get()
 
 
-def test_awaiting(app: App) -> None:
+def test_aenqueue_and_aget_return_result(app: App) -> None:
     @app.task(track=True)
     def add(a: int, b: int) -> int:
         return a + b
@@ -612,10 +613,10 @@ def test_awaiting(app: App) -> None:
         assert asyncio.run(program()) == 3
 
 
-# --- finding an App ---
+# --- loading and configuration ---
 
 
-def test_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_load_imports_app_from_working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "sdk_example_jobs.py").write_text("from fastcore.tasks import App\napp = App()\nother = 5\n")
     program = "from fastcore.tasks import App; print(App.load('sdk_example_jobs:app') is App.load('sdk_example_jobs'))"
     ran = subprocess.run([sys.executable, "-P", "-c", program], cwd=tmp_path, capture_output=True, text=True)
@@ -625,8 +626,8 @@ def test_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         App.load("sdk_example_jobs:other")
 
 
-def test_the_url_comes_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("FASTCORE_TASKS_URL", "tcp://127.0.0.1:1")  # nobody may listen there
+def test_broker_url_defaults_to_environment_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FASTCORE_TASKS_URL", "tcp://127.0.0.1:1")  # A closed port.
     app = App(timeout=0.1)
-    with pytest.raises(Unavailable, match=r"tcp://127\.0\.0\.1:1: "):
+    with pytest.raises(UnavailableError, match=r"tcp://127\.0\.0\.1:1: "):
         app.task(name="p")(lambda: None).enqueue()

@@ -1,4 +1,4 @@
-"""Running a job: what is reported of each way to end, what a task knows of its job, event loops, traces."""
+"""Job execution: outcomes, the job context, event loops and tracing."""
 
 import asyncio
 import json
@@ -17,12 +17,12 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from fastcore.tasks import App, Discard, Retry, Snooze, Unavailable, current
+from fastcore.tasks import App, Discard, Retry, Snooze, UnavailableError, current
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks._internal.execution import execute, execute_async
-from fastcore.tasks.context import runs
+from fastcore.tasks.context import active_contexts
 from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 
 SECONDS = 20.0
 
@@ -33,40 +33,39 @@ def app() -> Iterator[App]:
     eventloop.stop()
 
 
-def received(name: str, *args: Any, **members: Any) -> Received:
-    """As FETCHB has it."""
+def received(name: str, *args: Any, **members: Any) -> ReceivedJob:
+    """Build a job as FETCHB would return it."""
     custom = {"fencing_token": 7, **members.pop("custom", {})}
     job = {"jid": "j1", "jobtype": name, "args": args, "created_at": "2026-01-01T00:00:00.000Z", "custom": custom}
-    return msgspec.json.decode(json.dumps({**job, **members}), type=Received)
+    return msgspec.json.decode(json.dumps({**job, **members}), type=ReceivedJob)
 
 
-def told(outcome: Any) -> dict[str, Any]:
-    """As REPORT has it."""
+def to_wire(outcome: Any) -> dict[str, Any]:
+    """Return an outcome as it appears in REPORT."""
     return dict(json.loads(msgspec.json.encode(outcome)))
 
 
-# --- how it ended ---
+# --- outcomes ---
 
 
-def test_results_are_told_where_somebody_takes_them(app: App) -> None:
+def test_result_is_reported_only_for_tracked_and_workflow_jobs(app: App) -> None:
     @app.task
     def add(a: int, b: int) -> int:
         return a + b
 
-    assert told(execute(app, received("add", 1, 2))) == {"jid": "j1", "token": 7}
+    assert to_wire(execute(app, received("add", 1, 2))) == {"jid": "j1", "token": 7}
     for custom in ({"track": 60}, {"bid": "b"}, {"then": [{"jobtype": "next", "args": []}]}):
-        assert told(execute(app, received("add", 1, 2, custom=custom))) == {"jid": "j1", "token": 7, "result": 3}
+        assert to_wire(execute(app, received("add", 1, 2, custom=custom))) == {"jid": "j1", "token": 7, "result": 3}
 
 
-def test_a_result_that_json_cannot_say(app: App) -> None:
-    """It was done: doing it again would not help."""
+def test_unserializable_result_fails_tracked_job_without_retry(app: App) -> None:
     app.task(name="thing")(object)
     assert isinstance(execute(app, received("thing")), Done)
     outcome = execute(app, received("thing", custom={"track": 60}))
-    assert isinstance(outcome, Failed) and outcome.final and "it was done, but" in outcome.message
+    assert isinstance(outcome, Failed) and outcome.final and "the task succeeded, but" in outcome.message
 
 
-def test_a_failure_says_where(app: App) -> None:
+def test_failure_has_truncated_traceback_without_sdk_frames(app: App) -> None:
     @app.task
     def outer(text: str) -> None:
         try:
@@ -92,25 +91,25 @@ def test_a_failure_says_where(app: App) -> None:
     assert len(outcome.backtrace) == 50 and outcome.backtrace[-1] == "TimeoutError: at the bottom"
 
 
-def test_errors_that_cannot_be_written(app: App) -> None:
-    class Silent(Exception):
+def test_exception_with_broken_message_is_still_reported(app: App) -> None:
+    class UnprintableError(Exception):
         def __str__(self) -> str:
             raise RuntimeError("no text")
 
-    for error in (Silent(), ValueError("half a pair: \ud800")):
+    for error in (UnprintableError(), ValueError("half a pair: \ud800")):
 
         def task(error: Exception = error) -> None:
             raise error
 
         outcome = execute(app, received(app.task(name=type(error).__name__)(task).name))
-        assert isinstance(outcome, Failed) and told(outcome)["message"] in (
-            "its text cannot be made: RuntimeError('no text')",
+        assert isinstance(outcome, Failed) and to_wire(outcome)["message"] in (
+            "str() of the exception failed: RuntimeError('no text')",
             "half a pair: ?",
         )
 
 
-def test_other_ends(app: App) -> None:
-    def ending(error: BaseException) -> Any:
+def test_control_exceptions_map_to_outcomes_and_exits_propagate(app: App) -> None:
+    def outcome_of(error: BaseException) -> Any:
         def task() -> None:
             raise error
 
@@ -119,42 +118,42 @@ def test_other_ends(app: App) -> None:
         app.tasks.clear()
         return outcome
 
-    snoozed = ending(Snooze(5))
-    assert isinstance(snoozed, Released) and told(snoozed) == {"jid": "j1", "token": 7, "delay": 5}
-    retried = ending(Retry("busy", in_=30))
+    snoozed = outcome_of(Snooze(5))
+    assert isinstance(snoozed, Released) and to_wire(snoozed) == {"jid": "j1", "token": 7, "delay": 5}
+    retried = outcome_of(Retry("busy", in_=30))
     assert (retried.errtype, retried.message, retried.retry_in, retried.final) == ("Retry", "busy", 30, False)
     retry = Retry(in_=30)
     retry.__cause__ = OSError("no route")
-    caused = ending(retry)
+    caused = outcome_of(retry)
     assert (caused.errtype, caused.message, caused.retry_in) == ("OSError", "no route", 30)
-    discarded = ending(Discard("no such user"))
+    discarded = outcome_of(Discard("no such user"))
     assert (discarded.errtype, discarded.message, discarded.final) == ("Discard", "no such user", True)
-    assert ending(asyncio.CancelledError()).errtype == "asyncio.exceptions.CancelledError"
-    for outside in (KeyboardInterrupt(), SystemExit(1), GreenletExit()):
-        with pytest.raises(type(outside)):
-            ending(outside)
-    assert runs == {}
+    assert outcome_of(asyncio.CancelledError()).errtype == "asyncio.exceptions.CancelledError"
+    for exit_error in (KeyboardInterrupt(), SystemExit(1), GreenletExit()):
+        with pytest.raises(type(exit_error)):
+            outcome_of(exit_error)
+    assert active_contexts == {}
 
 
-def test_jobs_that_cannot_be_run(app: App) -> None:
+def test_unknown_task_and_wrong_arguments_fail_job(app: App) -> None:
     @app.task
     def known(a: int) -> None: ...
 
     unknown = execute(app, received("other"))
-    assert isinstance(unknown, Failed) and not unknown.final  # another worker may have it
-    assert unknown.errtype == "UnknownTask" and "no task 'other'; it has known" in unknown.message
+    assert isinstance(unknown, Failed) and not unknown.final  # Another worker may know the task.
+    assert unknown.errtype == "UnknownTaskError" and "unknown task 'other'; registered tasks: known" in unknown.message
     wrong = execute(app, received("known", 1, 2))
     assert isinstance(wrong, Failed) and wrong.errtype == "TypeError" and "known()" in wrong.message
 
 
-# --- what a task knows ---
+# --- job context ---
 
 
-def test_the_context(app: App) -> None:
+def test_context_exposes_id_attempt_token_deadline_and_cancellation(app: App) -> None:
     seen: dict[str, Any] = {}
 
     @app.task
-    def look() -> None:
+    def probe() -> None:
         context = current()
         seen.update(
             id=context.id,
@@ -163,23 +162,23 @@ def test_the_context(app: App) -> None:
             left=context.deadline - time.time(),
             cancelled=context.cancelled,
         )
-        runs["j1"].cancelled = True  # as a worker does that hears of it
+        active_contexts["j1"].cancelled = True  # Simulate the worker delivering a cancellation.
         seen["later"] = current().cancelled
 
-    execute(app, received("look", reserve_for=90))
+    execute(app, received("probe", reserve_for=90))
     assert 80 < seen.pop("left") <= 90
     assert seen == {"id": "j1", "attempt": 1, "token": 7, "cancelled": False, "later": True}
-    execute(app, received("look", failure={"retry_count": 1, "errtype": "E", "next_at": "x"}))
+    execute(app, received("probe", failure={"retry_count": 1, "errtype": "E", "next_at": "x"}))
     assert seen["attempt"] == 3 and 1700 < seen["left"] <= 1800
 
 
-def test_progress_is_told_now_and_then(app: App) -> None:
+def test_progress_is_throttled_and_broker_errors_are_ignored(app: App) -> None:
     sent: list[dict[str, Any]] = []
 
     class Broker:
-        def call(self, verb: str, argument: bytes = b"") -> bytes | None:
+        def call(self, command: str, argument: bytes = b"") -> bytes | None:
             sent.append(json.loads(argument.removeprefix(b"SET ")))
-            raise Unavailable("away")  # the work matters more
+            raise UnavailableError("unreachable")  # This must not fail the job.
 
     @app.task
     def rows() -> None:
@@ -191,21 +190,21 @@ def test_progress_is_told_now_and_then(app: App) -> None:
     assert sent == [{"jid": "j1", "percent": number, "desc": f"row {number}"} for number in (0, 100)]
 
 
-def test_progress_does_not_hold_up_an_event_loop(app: App) -> None:
-    answered, told_ = threading.Event(), threading.Event()
+def test_progress_does_not_block_event_loop(app: App) -> None:
+    replied, requested = threading.Event(), threading.Event()
 
     class Broker:
-        def call(self, verb: str, argument: bytes = b"") -> bytes | None:
-            told_.set()
-            assert answered.wait(SECONDS)
+        def call(self, command: str, argument: bytes = b"") -> bytes | None:
+            requested.set()
+            assert replied.wait(SECONDS)
             return b"OK"
 
     @app.task
     async def work() -> None:
         current().progress(50)
-        while not told_.is_set():
+        while not requested.is_set():
             await asyncio.sleep(0.001)
-        answered.set()
+        replied.set()
 
     with app.using(Broker()):
         assert isinstance(asyncio.run(execute_async(app, received("work"))), Done)
@@ -239,7 +238,7 @@ from fastcore.tasks import App
 from fastcore.tasks import current
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks._internal.execution import execute
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 
 app = App()
 ids = set()
@@ -251,7 +250,7 @@ async def meet():
         await asyncio.sleep(0.001)
 
 others = gevent.spawn(lambda: [gevent.sleep(0.001) for _ in range(5)])
-runs = [gevent.spawn(execute, app, Received(str(n), "meet", [])) for n in range(3)]
+runs = [gevent.spawn(execute, app, ReceivedJob(str(n), "meet", [])) for n in range(3)]
 gevent.joinall([others, *runs], timeout=20, raise_error=True)
 assert all(type(run.value).__name__ == "Done" for run in runs), [run.value for run in runs]
 eventloop.stop()
@@ -259,7 +258,7 @@ print(sorted(ids))
 """
 
 
-def test_async_tasks_in_greenlets() -> None:
+def test_async_tasks_run_concurrently_under_gevent() -> None:
     ran = subprocess.run(
         [sys.executable, "-c", GREENLETS],
         capture_output=True,
@@ -269,7 +268,7 @@ def test_async_tasks_in_greenlets() -> None:
     assert ran.stdout == "['0', '1', '2']\n", ran.stderr
 
 
-def test_in_an_event_loop(app: App) -> None:
+def test_execute_async_isolates_jobs_and_propagates_only_outer_cancellation(app: App) -> None:
     @app.task
     async def add(a: int, b: int) -> int:
         await asyncio.sleep(0)
@@ -280,7 +279,7 @@ def test_in_an_event_loop(app: App) -> None:
         return 5
 
     @app.task
-    async def given_up() -> None:
+    async def times_out() -> None:
         await asyncio.wait_for(asyncio.Event().wait(), 0.001)
 
     @app.task
@@ -296,9 +295,9 @@ def test_in_an_event_loop(app: App) -> None:
     async def program() -> None:
         jobs = [received("add", n, 1, jid=f"j{n}", custom={"track": 1}) for n in range(50)]
         outcomes = await asyncio.gather(*(execute_async(app, job) for job in jobs))
-        assert [told(outcome)["result"] for outcome in outcomes] == list(range(1, 51))
-        assert told(await execute_async(app, received("plain", custom={"track": 1})))["result"] == 5
-        assert (await execute_async(app, received("given_up"))).errtype == "TimeoutError"  # type: ignore[union-attr]
+        assert [to_wire(outcome)["result"] for outcome in outcomes] == list(range(1, 51))
+        assert to_wire(await execute_async(app, received("plain", custom={"track": 1})))["result"] == 5
+        assert (await execute_async(app, received("times_out"))).errtype == "TimeoutError"  # type: ignore[union-attr]
         outcome = await execute_async(app, received("cancelled_inside"))
         assert isinstance(outcome, Failed) and outcome.errtype.endswith("CancelledError")
         running = asyncio.create_task(execute_async(app, received("endless")))
@@ -308,13 +307,13 @@ def test_in_an_event_loop(app: App) -> None:
             await running
 
     asyncio.run(program())
-    assert runs == {}
+    assert active_contexts == {}
 
 
 # --- traces ---
 
 
-def test_a_trace_goes_on(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trace_context_propagates_through_nested_jobs(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     exporter = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
@@ -330,18 +329,18 @@ def test_a_trace_goes_on(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     with app.eager() as broker:
         with provider.get_tracer("test").start_as_current_span("request") as request:
             first.enqueue()
-        above = request.get_span_context()
-        parent = f"00-{above.trace_id:032x}-{above.span_id:016x}-{above.trace_flags:02x}"
+        request_span = request.get_span_context()
+        parent = f"00-{request_span.trace_id:032x}-{request_span.span_id:016x}-{request_span.trace_flags:02x}"
         assert broker.jobs[0].custom["traceparent"] == parent
     spans = {span.name: span for span in exporter.get_finished_spans()}
     assert set(spans) == {"request", "process first", "process second"}
-    assert {span.context.trace_id for span in spans.values()} == {above.trace_id}
-    assert spans["process first"].parent.span_id == above.span_id
+    assert {span.context.trace_id for span in spans.values()} == {request_span.trace_id}
+    assert spans["process first"].parent.span_id == request_span.span_id
     assert spans["process second"].parent.span_id == spans["process first"].context.span_id
     assert spans["process second"].attributes["messaging.destination.name"] == "q"
 
 
-WITHOUT = """
+WITHOUT_OPENTELEMETRY = """
 import sys
 from fastcore.tasks import App
 app = App()
@@ -353,17 +352,17 @@ def second(): pass
 def first(): second.enqueue()
 
 from fastcore.tasks._internal.execution import execute
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 with app.eager() as broker:
-    execute(app, Received("1", "first", [], custom={"traceparent": "00-%s-%s-01" % ("a" * 32, "b" * 16)}))
+    execute(app, ReceivedJob("1", "first", [], custom={"traceparent": "00-%s-%s-01" % ("a" * 32, "b" * 16)}))
 assert "opentelemetry" not in sys.modules and "pydantic" not in sys.modules
 print(broker.jobs[0].custom["traceparent"])
 """
 
 
-def test_a_trace_goes_through_programs_that_do_not_trace() -> None:
+def test_traceparent_propagates_without_opentelemetry() -> None:
     ran = subprocess.run(
-        [sys.executable, "-c", WITHOUT],
+        [sys.executable, "-c", WITHOUT_OPENTELEMETRY],
         capture_output=True,
         text=True,
         timeout=60,

@@ -1,4 +1,4 @@
-"""The embedded store does what every store does."""
+"""Runs the store contract against the embedded store."""
 
 from collections.abc import Callable, Iterator
 
@@ -7,13 +7,13 @@ import pytest
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import JobStore, StoreRules
-from tests.support.contracts.tasks_bench import Open
+from tests.support.contracts.tasks_bench import OpenStore
 from tests.support.contracts.tasks_store import StoreContract
 
 
 class TestEmbeddedStore(StoreContract):
     @pytest.fixture
-    def open_store(self) -> Iterator[Open]:
+    def open_store(self) -> Iterator[OpenStore]:
         disk = SimDisk(1)
         opened: list[EmbeddedStore] = []
 

@@ -1,4 +1,4 @@
-"""The broker that lives in tests: its time passes as the test says, and everything else is as elsewhere."""
+"""The in-process test broker and its simulated clock."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.tasks import App, JobFailed, NotUnique, Snooze, chain, current
+from fastcore.tasks import App, JobFailedError, NotUniqueError, Snooze, chain, current
 from fastcore_services.tasks.testing import Broker
 from tests.support.processes import ROOT
 
@@ -22,7 +22,7 @@ START = datetime(2027, 1, 1, tzinfo=UTC)
 
 @pytest.fixture
 def app() -> App:
-    return App("tcp://127.0.0.1:1")  # nobody is there
+    return App("tcp://127.0.0.1:1")  # A closed port.
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def seen() -> list[float]:
 @pytest.fixture
 def broker(app: App, seen: list[float]) -> Iterator[Broker]:
     @app.task(track=86_400)
-    def look() -> int:
+    def probe() -> int:
         seen.append(app.clock() - START.timestamp())
         return len(seen)
 
@@ -42,8 +42,7 @@ def broker(app: App, seen: list[float]) -> Iterator[Broker]:
         yield broker
 
 
-def test_the_page(tmp_path: Path) -> None:
-    """Its files are what they say, and its tests pass."""
+def test_examples_in_testing_docs_pass(tmp_path: Path) -> None:
     files = re.findall(r"^In `(\S+)`:\n\n```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
     for name, text in files:
         (tmp_path / name).write_text(text)
@@ -57,12 +56,12 @@ def test_the_page(tmp_path: Path) -> None:
     assert ran.returncode == 0 and "5 passed" in ran.stdout, ran.stdout + ran.stderr
 
 
-def test_time_stands_still_until_it_is_moved(app: App, broker: Broker, seen: list[float]) -> None:
-    look = app.tasks["look"]
-    look.enqueue()
-    look.enqueue_in(10)
-    look.enqueue_at(datetime(2027, 1, 1, 0, 1, tzinfo=UTC))
-    assert seen == [] and [job.jobtype for job in broker.jobs()] == ["look"] and len(broker.jobs("scheduled")) == 2
+def test_delayed_jobs_run_only_when_clock_advances(app: App, broker: Broker, seen: list[float]) -> None:
+    probe = app.tasks["probe"]
+    probe.enqueue()
+    probe.enqueue_in(10)
+    probe.enqueue_at(datetime(2027, 1, 1, 0, 1, tzinfo=UTC))
+    assert seen == [] and [job.jobtype for job in broker.jobs()] == ["probe"] and len(broker.jobs("scheduled")) == 2
     assert broker.run_until_idle() == 1 and broker.run_until_idle() == 0
     broker.clock.forward(seconds=9.999)
     assert seen == [0]
@@ -74,26 +73,25 @@ def test_time_stands_still_until_it_is_moved(app: App, broker: Broker, seen: lis
         broker.clock.to(START)
 
 
-def test_who_waits_for_a_result_lets_time_pass(app: App, broker: Broker) -> None:
-    look = app.tasks["look"]
-    handle = look.enqueue_in(3600)
+def test_waiting_for_result_advances_clock(app: App, broker: Broker) -> None:
+    probe = app.tasks["probe"]
+    handle = probe.enqueue_in(3600)
     with pytest.raises(TimeoutError, match="still scheduled"):
         handle.get(timeout=600)
     assert broker.clock() == START.timestamp() + 600
     assert handle.get() == 1 and broker.clock() == START.timestamp() + 3600
-    assert [one.get(0.1) for one in look.enqueue_many([(), ()])] == [2, 3]
+    assert [one.get(0.1) for one in probe.enqueue_many([(), ()])] == [2, 3]
 
 
-def test_a_job_that_nothing_makes_end_says_why(app: App, broker: Broker) -> None:
-    handle = app.tasks["look"].options(queue="elsewhere").enqueue()
+def test_waiting_for_unreachable_job_raises_with_reason(app: App, broker: Broker) -> None:
+    handle = app.tasks["probe"].options(queue="elsewhere").enqueue()
     with pytest.raises(RuntimeError, match="no live worker fetches from the queue"):
         handle.get()
     with Broker(app, queues=["elsewhere"]):
-        assert app.tasks["look"].options(queue="elsewhere").enqueue().get() == 1
+        assert app.tasks["probe"].options(queue="elsewhere").enqueue().get() == 1
 
 
-def test_a_task_that_takes_time(app: App, seen: list[float]) -> None:
-    """Others wait for it, and what is due by the clock comes all the same."""
+def test_task_that_advances_clock_delays_other_jobs_and_can_time_out(app: App, seen: list[float]) -> None:
 
     @app.task(every=60, tz="UTC")
     def tick() -> None:
@@ -111,30 +109,30 @@ def test_a_task_that_takes_time(app: App, seen: list[float]) -> None:
         handle = long.enqueue(91)
         broker.clock.forward(minutes=2)
         assert seen == [391, 420] and handle.state == "dead"
-        with pytest.raises(JobFailed, match="ReservationExpired"):
+        with pytest.raises(JobFailedError, match="ReservationExpired"):
             handle.get()
 
 
-def test_uniqueness_expiry_and_limits(app: App, broker: Broker, seen: list[float]) -> None:
-    look = app.tasks["look"]
-    once = look.options(unique_for=60, unique_until="end")
+def test_uniqueness_expiry_and_concurrency_limit_are_enforced(app: App, broker: Broker, seen: list[float]) -> None:
+    probe = app.tasks["probe"]
+    once = probe.options(unique_for=60, unique_until="end")
     once.enqueue()
-    with pytest.raises(NotUnique):
+    with pytest.raises(NotUniqueError):
         once.enqueue()
     broker.clock.forward(seconds=61)
     once.enqueue()
     assert broker.run_until_idle() == 1
 
-    late = look.options(queue="slow", expires=30).enqueue()
+    late = probe.options(queue="slow", expires=30).enqueue()
     broker.clock.forward(seconds=31)
     assert broker.fetch(["slow"], 1, 0) == [] and late.state == "cancelled"
 
-    look.options(concurrency=2).enqueue_many([()] * 3)
+    probe.options(concurrency=2).enqueue_many([()] * 3)
     taken = broker.fetch(["default"], 10)
     assert len(taken) == 2 and len(broker.jobs("leased")) == 2
 
 
-def test_what_a_job_leads_to(app: App, broker: Broker, seen: list[float]) -> None:
+def test_get_runs_chain_steps_and_snoozed_jobs(app: App, broker: Broker, seen: list[float]) -> None:
     @app.task(track=True)
     def double(number: int) -> int:
         return 2 * number
@@ -149,7 +147,7 @@ def test_what_a_job_leads_to(app: App, broker: Broker, seen: list[float]) -> Non
     assert patient.enqueue().get() == 1 and broker.clock() == START.timestamp() + 120
 
 
-def test_failures_are_told(app: App, broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
+def test_job_failure_is_logged_with_traceback(app: App, broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
     @app.task
     def broken() -> None:
         raise KeyError("which")
@@ -159,7 +157,7 @@ def test_failures_are_told(app: App, broker: Broker, caplog: pytest.LogCaptureFi
     assert "in broken" in caplog.text and "KeyError: 'which'" in caplog.text
 
 
-def test_event_loops_and_threads(app: App, broker: Broker) -> None:
+def test_broker_works_from_async_tasks_and_threads(app: App, broker: Broker) -> None:
     @app.task(track=True)
     async def inner() -> int:
         return 1
@@ -174,7 +172,7 @@ def test_event_loops_and_threads(app: App, broker: Broker) -> None:
         return [await handle.aget() for handle in handles]
 
     assert asyncio.run(program()) == [2, 2, 2]
-    threads = [threading.Thread(target=lambda: app.tasks["look"].enqueue_many([()] * 100)) for _ in range(4)]
+    threads = [threading.Thread(target=lambda: app.tasks["probe"].enqueue_many([()] * 100)) for _ in range(4)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -182,7 +180,7 @@ def test_event_loops_and_threads(app: App, broker: Broker) -> None:
     assert broker.run_until_idle() == 400
 
 
-def test_the_app_is_as_before(app: App) -> None:
+def test_app_broker_and_clock_are_restored_on_exit(app: App) -> None:
     before = app.broker, app.clock, app.timer
     with pytest.raises(ZeroDivisionError), Broker(app):
         assert app.broker is not before[0]

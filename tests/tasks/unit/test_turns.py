@@ -1,4 +1,4 @@
-"""When the broker carries out what has come, and what has become due."""
+"""Wakeup timing of the inline executor's loop."""
 
 from collections import deque
 from contextlib import AbstractContextManager, nullcontext
@@ -13,21 +13,21 @@ from fastcore_services.tasks.data.replies import DeferredReply
 HOUR = 3600.0
 
 
-class Asking:
+class FakeConnection:
     """A connection with one request."""
 
     def __init__(self) -> None:
         self.requests = deque([b"FETCHB"])
         self.busy = self.ended = False
         self.authenticated, self.worker = True, None
-        self.heard: Any = gevent.event.AsyncResult()
+        self.replies: Any = gevent.event.AsyncResult()
 
-    def send_replies(self, answers: list[bytes]) -> None:
-        self.heard.set(answers)
+    def send_replies(self, replies: list[bytes]) -> None:
+        self.replies.set(replies)
 
 
-class Store:
-    """One job, due at 1001."""
+class FakeStore:
+    """A fake store with one job that is due at time 1001."""
 
     def __init__(self) -> None:
         self.now = 1000
@@ -40,24 +40,24 @@ class Store:
         return nullcontext()
 
     def next_due(self, queues: list[str], now: int) -> int:
-        self.now = 1001  # looking takes its time
+        self.now = 1001  # The job becomes due during this call.
         return 1001
 
     def sync(self) -> None:
         pass
 
 
-class Commands:
-    def execute(self, peer: Asking, request: bytes, now: int) -> DeferredReply:
+class FakeDispatcher:
+    def execute(self, peer: FakeConnection, request: bytes, now: int) -> DeferredReply:
         return DeferredReply(HOUR, lambda now: b"the job", b"nothing", ("q",))
 
 
-def test_a_job_that_becomes_due_during_a_turn_is_handed_out_by_the_next() -> None:
-    store, peer = Store(), Asking()
-    turns = InlineExecutor(store, Commands(), lambda: store.now)
-    turns.start()
+def test_job_due_during_one_iteration_is_delivered_by_the_next() -> None:
+    store, peer = FakeStore(), FakeConnection()
+    executor = InlineExecutor(store, FakeDispatcher(), lambda: store.now)
+    executor.start()
     try:
-        turns.on_requests(peer)
-        assert peer.heard.get(timeout=10) == [b"the job"]
+        executor.on_requests(peer)
+        assert peer.replies.get(timeout=10) == [b"the job"]
     finally:
-        turns.stop()
+        executor.stop()

@@ -1,4 +1,4 @@
-"""What the SDK sends for an argument, what it refuses, and what it makes of other clients' JSON."""
+"""Encoding and validation of task arguments, and conversion of JSON from other clients."""
 
 import base64
 import dataclasses
@@ -22,10 +22,10 @@ from django.utils.safestring import SafeString
 from hypothesis import given, settings
 from pydantic import BaseModel, ConfigDict, EmailStr, Field, SecretStr, create_model
 
-from fastcore.tasks import App, Codec, Job, JobFailed, Unsendable, chain
+from fastcore.tasks import App, Codec, Job, JobFailedError, SerializationError, chain
 from fastcore.tasks._internal.execution import execute
 from fastcore.tasks.outcome import Done, Failed
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 from fastcore_services.tasks.testing import Broker
 from tests.support.tasks import typed_jobs as jobs
 from tests.support.tasks.typed_jobs import describe
@@ -53,11 +53,11 @@ class Receiver:
         return self.received.pop()
 
     def wire(self, value: Any) -> dict[str, Any]:
-        return json.loads(msgspec.json.encode(self.task.job_of([value], {})))
+        return json.loads(msgspec.json.encode(self.task.build_job([value], {})))
 
     def run(self, job: dict[str, Any]) -> Any:
         """Return the argument that the task receives from `job`, or the failure."""
-        outcome = execute(self.app, msgspec.convert({"jid": "a", "jobtype": "take", **job}, Received))
+        outcome = execute(self.app, msgspec.convert({"jid": "a", "jobtype": "take", **job}, ReceivedJob))
         return self.received.pop() if isinstance(outcome, Done) else outcome
 
 
@@ -76,7 +76,7 @@ def test_values_round_trip_through_the_test_broker() -> None:
         assert describe(chain(jobs.identity.job(value), jobs.identity.job()).enqueue().get()) == describe(value)
 
 
-def test_plain_json_is_sent_as_it_is() -> None:
+def test_plain_json_is_sent_without_type_tags() -> None:
     value = {"a": [1, 1.0, -0.0, True, None, "é\0", 2**70], "$type": "x"}
     assert json.dumps(Receiver().wire(value)["args"]) == json.dumps([value])
     assert "custom" not in Receiver(dict[str, list[int]]).wire({"a": [1]})
@@ -176,12 +176,12 @@ REFUSED: dict[str, tuple[Any, Callable[[], Any], str]] = {
 
 @pytest.mark.parametrize("codec", [None, "msgpack"])
 @pytest.mark.parametrize("case", REFUSED)
-def test_value_that_would_change_is_refused_by_name(case: str, codec: str | None) -> None:
+def test_lossy_or_mistyped_argument_is_rejected_with_its_path(case: str, codec: str | None) -> None:
     annotation, make, message = REFUSED[case]
     receiver = Receiver(annotation, codec=codec)
     with receiver.app.eager() as broker:
         for _ in range(2):  # The first call of a task resolves its annotations, and later ones take a shortcut.
-            with pytest.raises(Unsendable, match=f"^take: argument 'value': .*{message}"):
+            with pytest.raises(SerializationError, match=f"^take: argument 'value': .*{message}"):
                 receiver.task.enqueue(make())
     assert broker.jobs == []
 
@@ -208,7 +208,7 @@ def test_two_classes_with_one_name_are_not_confused() -> None:
     for cls in (first, second):
         try:
             outcomes.add(type(receiver.send(cls(number=1))) is cls)
-        except Unsendable:
+        except SerializationError:
             outcomes.add("refused")
     assert outcomes == {True, "refused"}
 
@@ -220,7 +220,7 @@ def test_result_that_contradicts_its_annotation_fails_the_job() -> None:
     def lookup() -> list[UUID]:
         return [str(ID)]  # type: ignore[list-item]
 
-    with app.eager(), pytest.raises(JobFailed, match=r"lookup: result: at result\[0\]: must be uuid.UUID"):
+    with app.eager(), pytest.raises(JobFailedError, match=r"lookup: result: at result\[0\]: must be uuid.UUID"):
         lookup.enqueue().get()
 
 
@@ -254,11 +254,11 @@ def test_custom_codec_keeps_types_or_refuses() -> None:
     value = {1: (ID, b"")}
     assert describe(Receiver(app=App(codecs=codecs), codec="json").send(value)) == describe(value)
     assert Receiver(app=App(codecs=codecs), codec="pickle").send((jobs.Point(1.0),)) == (jobs.Point(1.0),)
-    with pytest.raises(Unsendable, match="Point is not supported"):
+    with pytest.raises(SerializationError, match="Point is not supported"):
         Receiver(app=App(codecs=codecs), codec="lossy").send(jobs.Point(1.0))
 
 
-def test_middleware_cannot_add_a_value_that_would_change() -> None:
+def test_middleware_cannot_add_non_json_argument() -> None:
     receiver = Receiver()
 
     @receiver.app.around_enqueue
@@ -266,7 +266,7 @@ def test_middleware_cannot_add_a_value_that_would_change() -> None:
         job.args = [ID]
         yield
 
-    with pytest.raises(Unsendable, match="middleware"):
+    with pytest.raises(SerializationError, match="middleware"):
         receiver.send(1)
 
 
@@ -328,7 +328,7 @@ def test_malformed_tag_fails_the_job(tag: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", ["dataclass", "model"])
-def test_queued_job_survives_a_new_optional_field_but_never_loses_one(kind: str) -> None:
+def test_decoding_allows_new_optional_field_but_not_missing_or_removed_field(kind: str) -> None:
     def version(**fields: Any) -> Any:
         if kind == "model":
             return create_model("Order", **{name: (int, default) for name, default in fields.items()})
@@ -375,7 +375,7 @@ def test_repr_of_a_job_masks_secrets(codec: str | None) -> None:
     receiver = Receiver(codec=codec)
     with receiver.app.eager() as broker:
         receiver.task.enqueue(SecretStr("hunter2"))
-    for job in (broker.jobs[0], receiver.task.job_of([SecretStr("hunter2")], {})):
+    for job in (broker.jobs[0], receiver.task.build_job([SecretStr("hunter2")], {})):
         assert "$fastcore-secret:**********'" in repr(job)
 
 
@@ -409,11 +409,11 @@ class Booking(msgspec.Struct):
 
 
 def test_struct_that_cannot_be_restored_is_refused_at_enqueue() -> None:
-    with pytest.raises(Unsendable, match=r"argument 'value'.*__post_init__"):
+    with pytest.raises(SerializationError, match=r"argument 'value'.*__post_init__"):
         Receiver(Booking).wire(Booking("2026-01-31"))
 
 
 @pytest.mark.parametrize(("name", "state"), [("bytearray", 10**8), ("Fraction", ["1e100000"])])
-def test_small_tag_cannot_ask_for_a_huge_value(name: str, state: Any) -> None:
+def test_small_tag_cannot_allocate_huge_value(name: str, state: Any) -> None:
     failure = Receiver().run({"args": [{"$fastcore": name, "value": state}], "custom": {"typed": True}})
     assert isinstance(failure, Failed) and f"cannot decode this {name}" in failure.message.replace("fractions.", "")

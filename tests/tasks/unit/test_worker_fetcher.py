@@ -5,17 +5,17 @@ from unittest.mock import Mock
 import pytest
 
 from fastcore.tasks._worker import fetcher
-from fastcore.tasks._worker.job_table import PLACES
-from fastcore.tasks._worker.prefetch import Pace
+from fastcore.tasks._worker.job_table import CAPACITY
+from fastcore.tasks._worker.prefetch import Prefetch
 from tests.support.waiting import eventually
 
 
 def test_fetches_again_when_prefetched_jobs_are_released_without_a_wake_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetcher, "Client", Mock())
-    hand = Mock(slots=1)
+    inflight = Mock(slots=1)
     # The supervisor frees the two prefetched jobs, from another process, right after the fetcher has counted them.
-    hand.counts.side_effect = lambda: (2, 0, PLACES - 2) if hand.counts.call_count == 1 else (0, 0, PLACES)
-    subject = fetcher.Fetcher(Mock(), "w", {}, ("default",), hand, Pace(1), Mock(), None, Mock())
+    inflight.counts.side_effect = lambda: (2, 0, CAPACITY - 2) if inflight.counts.call_count == 1 else (0, 0, CAPACITY)
+    subject = fetcher.Fetcher(Mock(), "w", {}, ("default",), inflight, Prefetch(1), Mock(), None, Mock())
     fetch = Mock(side_effect=lambda _: subject.stop())
     monkeypatch.setattr(subject, "_fetch", fetch)
     subject.start()

@@ -12,11 +12,11 @@ from typing import Self
 
 from fastcore.disk import SimDisk
 from fastcore.resp import Reader
-from fastcore.tasks import App, Refused
+from fastcore.tasks import App, RejectedError
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks.commands import Track, Verbs, from_json
+from fastcore.tasks.commands import Commands, JobStatus, from_json
 from fastcore.tasks.outcome import Done, Failed, Released
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.testing import work
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.data.connection import ClientConnection
@@ -58,7 +58,7 @@ class Clock:
         self._advance_to(round(moment.timestamp() * 1000))
 
 
-class Broker(Verbs):
+class Broker(Commands):
     """An in-memory broker that receives the app's jobs and runs them one at a time in the calling thread.
 
     Example:
@@ -99,14 +99,14 @@ class Broker(Verbs):
 
     # --- protocol commands ---
 
-    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
+    def call(self, command: str, argument: bytes = b"") -> bytes | None:
         """Execute a command and return its reply. A blocking command returns its timeout reply immediately."""
         with self._mutex:
-            raw = self._dispatcher.execute(self._client, b"%b %b" % (verb.encode(), argument), self.clock.ms)
-        reader = Reader(replyError=Refused.of)
+            raw = self._dispatcher.execute(self._client, b"%b %b" % (command.encode(), argument), self.clock.ms)
+        reader = Reader(replyError=RejectedError.from_reply)
         reader.feed(raw.timeout_reply if isinstance(raw, DeferredReply) else raw)
-        reply: bytes | Refused | None = reader.gets()
-        if isinstance(reply, Refused):
+        reply: bytes | RejectedError | None = reader.gets()
+        if isinstance(reply, RejectedError):
             raise reply
         return reply
 
@@ -124,21 +124,21 @@ class Broker(Verbs):
         """Run all due jobs, including those they enqueue, without advancing the clock. Return how many ran."""
         before, self._running = self._running, True
         try:
-            return work(self._app, self, self._queues, at_once=1)
+            return work(self._app, self, self._queues, batch_size=1)
         finally:
             self._running = before
 
-    def wait(self, jid: str, most: float = math.inf) -> Track:
-        """Advance the clock until the job ends or `most` seconds have passed, and return the job's status.
+    def wait(self, jid: str, timeout: float = math.inf) -> JobStatus:
+        """Advance the clock until the job ends or `timeout` seconds have passed, and return the job's status.
 
         Raises:
             RuntimeError: No timeout was given, and the job did not end within a simulated year.
         """
-        end = self.clock.ms + round(min(most * 1000, YEAR_MS))
+        end = self.clock.ms + round(min(timeout * 1000, YEAR_MS))
         self.run_until_idle()
         while not (status := self.track(jid)).is_final and self._step(end):
             self.run_until_idle()
-        if not status.is_final and most == math.inf:
+        if not status.is_final and timeout == math.inf:
             reason = self._store.explain(jid, self.clock.ms)
             raise RuntimeError(f"job {jid} would never end: {reason}")
         return status
@@ -166,7 +166,7 @@ class Broker(Verbs):
 
     # --- inspection ---
 
-    def jobs(self, state: State = "ready") -> list[Received]:
+    def jobs(self, state: State = "ready") -> list[ReceivedJob]:
         """Return the jobs in `state`, which is "ready", "scheduled", "retries", "leased" or "dead"."""
         found: list[Job] = []
         after = None
@@ -175,4 +175,4 @@ class Broker(Verbs):
             found += page.jobs
             after = page.after
             if after is None:
-                return [from_json(job.to_wire(0), type=Received) for job in found]
+                return [from_json(job.to_wire(0), type=ReceivedJob) for job in found]

@@ -1,4 +1,4 @@
-"""Where a broker listens, as users write it."""
+"""Parsing of broker URLs."""
 
 import os
 import re
@@ -16,12 +16,12 @@ class Address(NamedTuple):
     host: str
     port: int
     path: str
-    """Of a Unix socket; empty: there is none."""
+    """Unix socket path, or empty for TCP."""
     password: str
     tls: ssl.SSLContext | None
 
     def __str__(self) -> str:
-        """Without the password: this goes into logs."""
+        """Return the URL without its password, so that it is safe to log."""
         if self.path:
             return f"unix://{self.path}"
         return f"{'tls' if self.tls else 'tcp'}://{self.host}:{self.port}"
@@ -71,11 +71,12 @@ def _parse_url(url: str, tls: ssl.SSLContext | None) -> Address:
     try:
         parts = urlsplit(url)
         port = parts.port or PORT
-    except ValueError:  # Its message may quote a part of the password.
+    except ValueError:  # The original error message may contain part of the password.
         raise ValueError(f"the host or port of the broker's URL is invalid: {_masked(url)}") from None
     if parts.scheme not in SCHEMES or not (parts.path if parts.scheme == "unix" else parts.hostname):
         raise ValueError(
-            f"a broker's URL is as tcp://:password@host:7419, with tls:// or unix:///path, not {_masked(url)}"
+            "broker URL must have the form tcp://:password@host:7419, tls://host:7419 or unix:///path, not "
+            f"{_masked(url)}"
         )
     if "tls" in parts.scheme and tls is None:
         tls = ssl.create_default_context()

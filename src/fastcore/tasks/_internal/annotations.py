@@ -24,7 +24,7 @@ _CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
 
 
 def resolve(annotation: Any, namespace: dict[str, Any]) -> Any:
-    """Evaluate the strings in one annotation, so that an undefined name affects no other. Raises what `eval` does."""
+    """Evaluate one annotation on its own, so that an undefined name affects no other. Errors from `eval` propagate."""
     holder = types.SimpleNamespace(__annotations__={"value": annotation})
     return typing.get_type_hints(holder, namespace)["value"]
 
@@ -47,12 +47,12 @@ def _field_annotations(cls: type) -> dict[str, Any]:
 
 
 def _unwrap(annotation: Any) -> Any:
-    """Return what a NewType, a type alias, a type variable or a qualifier stands for."""
+    """Return the underlying type of a NewType, a type alias, a type variable or a qualifier."""
     while True:
         origin = get_origin(annotation)
         if isinstance(annotation, typing.NewType):
             annotation = annotation.__supertype__
-        elif type(annotation).__name__ == "TypeAliasType":  # of typing or of typing_extensions
+        elif type(annotation).__name__ == "TypeAliasType":  # Both typing and typing_extensions define this class.
             annotation = annotation.__value__
         elif isinstance(annotation, typing.TypeVar):
             choices = annotation.__constraints__ or (annotation.__bound__ or Any,)
@@ -108,7 +108,7 @@ def _checked_class(cls: Any) -> Any:
     if cls is Any or not isinstance(cls, type) or getattr(cls, "_is_protocol", False):
         return object
     if cls.__module__.startswith("pydantic") and derive_converter(cls) is None:
-        return object  # a marker such as EmailStr or AwareDatetime, which has no instances
+        return object  # Markers such as EmailStr and AwareDatetime have no instances.
     return _PROMOTIONS.get(cls, cls)
 
 
@@ -123,7 +123,7 @@ def compile_check(annotation: Any, compiled: dict[int, tuple[Any, Check]] | None
     compiled = {} if compiled is None else compiled
     key = id(annotation)
     if key not in compiled:
-        compiled[key] = annotation, lambda value: compiled[key][1](value)  # for references to itself
+        compiled[key] = annotation, lambda value: compiled[key][1](value)  # Placeholder for recursive annotations.
         compiled[key] = annotation, _compile(_unwrap(annotation), lambda inner: compile_check(inner, compiled))
     return compiled[key][1]
 

@@ -1,16 +1,16 @@
-"""One connection to a broker, shared by as many callers as like: threads, or greenlets where gevent has patched them.
+"""A pipelined broker connection that threads or greenlets share, using the leader/followers pattern.
 
-Nothing runs in the background. One caller writes, for those as well who come meanwhile, and one of those who have
-nothing to write reads, for all. So callers that come at the same time share packets and the broker's sync, and a single
-one pays for no switch of threads.
+There is no background thread. One caller writes all pending requests, and one waiting caller, the leader, reads replies
+for all callers. Concurrent callers therefore share packets and the broker's fsync, while a single caller needs no
+thread switch.
 
-Invariants, under `_mutex`:
- 1. `_calls` has, in the order they are written, those whose answer has not come: answers come in that order.
- 2. Of those who wait for an answer exactly one leads: it reads until it has its own, and passes the lead on. Who writes
-    does not wait: where the broker reads no more before its answers are read, somebody has to.
- 3. Once `ended` says why, nobody is left in `_calls`.
+Invariants, protected by `_mutex`:
+ 1. `_calls` holds the calls that await a reply, in the order of their requests. Replies arrive in that order.
+ 2. Exactly one waiting caller is the leader. It reads until its own reply arrives and then promotes another caller. A
+ caller that is still writing cannot lead, because the broker may stop reading until its replies are read.
+ 3. Once `error` is set, `_calls` is empty.
 
-Nothing waits while it holds the mutex, so a native lock will do for greenlets as well: they cannot meet at it.
+No caller blocks while holding the mutex, so greenlets never contend for it and a native lock is sufficient.
 """
 
 import contextlib
@@ -29,20 +29,20 @@ import msgspec
 
 from fastcore.resp import ProtocolError, Reader
 from fastcore.tasks._internal.address import Address
-from fastcore.tasks._internal.tls import Tls
-from fastcore.tasks.errors import Refused, Unavailable, WrongPassword
+from fastcore.tasks._internal.tls import TlsSession
+from fastcore.tasks.errors import AuthenticationError, RejectedError, UnavailableError
 
 CHUNK = 1 << 18
 UNSENT_MAX = 1 << 15  # Bytes that the kernel may queue. A full send buffer would hide a slow upload's progress.
-ANSWER_MAX = 1 << 30
-ROUNDS_MAX = 1_000_000  # of hashing the password; Faktory's brokers ask for 4,000 to 8,000
+REPLY_MAX = 1 << 30
+ROUNDS_MAX = 1_000_000  # Maximum password hash iterations. Faktory uses 4,000 to 8,000.
 KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
 
 _PENDING: Any = object()
 
 
-class Lost(Exception):
-    """The connection ended, or never was: nobody knows whether what was asked has been done."""
+class ConnectionLostError(Exception):
+    """The connection failed or was closed. The request may or may not have been executed."""
 
 
 def _reason(error: Exception) -> str:
@@ -50,34 +50,34 @@ def _reason(error: Exception) -> str:
 
 
 class _Call:
-    """Somebody who waits for an answer."""
+    """A request that awaits its reply."""
 
-    __slots__ = ("answer", "gone", "leads", "turn")
+    __slots__ = ("abandoned", "is_leader", "reply", "wakeup")
 
     def __init__(self) -> None:
-        self.answer: Any = _PENDING
-        self.leads = False
-        self.turn: threading.Lock | None = None
-        """Released once, when there is an answer or the lead is passed on to it; None: it does not wait."""
-        self.gone = False
-        """It was interrupted: its answer is nobody's."""
+        self.reply: Any = _PENDING
+        self.is_leader = False
+        self.wakeup: threading.Lock | None = None
+        """Released once, when the reply arrives or the caller becomes the leader. None if the caller is not waiting."""
+        self.abandoned = False
+        """Whether the caller was interrupted, so that its reply is discarded."""
 
 
-class Link:
-    """Connects when it is first used, and ends once. timeout: seconds without a sign of the broker that end it."""
+class Connection:
+    """A connection that opens on first use and never reopens. It fails if the broker stalls for `timeout` seconds."""
 
     def __init__(self, address: Address, hello: Mapping[str, Any], timeout: float):
-        self.ended: Exception | None = None
+        self.error: Exception | None = None
         self.greeting: dict[str, Any] = {}
-        """What the broker said of itself."""
+        """The fields of the broker's HI message."""
         self._address, self._hello, self._timeout = address, hello, timeout
         self._opening, self._mutex = threading.Lock(), threading.Lock()
         self._sock: socket.socket | None = None
-        self._tls: Tls | None = None
-        self._reader = Reader(replyError=Refused.of, notEnoughData=_PENDING, max_string=ANSWER_MAX)
+        self._tls: TlsSession | None = None
+        self._reader = Reader(replyError=RejectedError.from_reply, notEnoughData=_PENDING, max_string=REPLY_MAX)
         self._calls: deque[_Call] = deque()
         self._out: list[bytes] = []
-        self._writing = self._led = False
+        self._writing = self._has_leader = False
         self._uploaded_at = -math.inf
         """When a write that had to wait for the broker last made progress."""
 
@@ -86,44 +86,54 @@ class Link:
         """Whether the handshake succeeded. If not, no request has been sent."""
         return self._sock is not None
 
-    def ask(self, request: bytes, wait: float = 0.0) -> Any:
-        """The answer: bytes, None, or a Refused, which is not raised. wait: seconds the broker may let pass on purpose.
-        Raises Lost, WrongPassword."""
+    def request(self, request: bytes, wait: float = 0.0) -> Any:
+        """Send a request and return its reply: bytes, None, or a RejectedError, which is returned and not raised.
+
+        Args:
+            wait: Additional seconds to allow for a blocking command.
+
+        Raises:
+            ConnectionLostError: The connection failed.
+            AuthenticationError: The password is missing or wrong.
+        """
         if self._sock is None:
             self._open()
         call = _Call()
         with self._mutex:
-            if self.ended is not None:
-                raise self.ended
+            if self.error is not None:
+                raise self.error
             alone = not self._calls
             self._calls.append(call)
             self._out.append(request)
-            writes, self._writing = not self._writing, True
+            is_writer, self._writing = not self._writing, True
         try:
-            if writes:
+            if is_writer:
                 self._write(alone)
-            if (turn := self._take_turn(call)) is not None:
-                turn.acquire()
-            while call.answer is _PENDING:
+            if (wakeup := self._lead_or_follow(call)) is not None:
+                wakeup.acquire()
+            while call.reply is _PENDING:
                 wait = self._read(call, wait)
-        except BaseException:  # from outside, as gevent.Timeout
-            self._leave(call)
+        except BaseException:  # The caller was interrupted, for example by gevent.Timeout.
+            self._abandon(call)
             raise
-        if isinstance(call.answer, Lost):
-            raise call.answer
-        return call.answer
+        if isinstance(call.reply, ConnectionLostError):
+            raise call.reply
+        return call.reply
 
-    def end(self, why: str) -> None:
-        """Whoever waits hears of it. The descriptor is closed when the last of them has left, and not before: its
-        number must not become another's while somebody reads from it."""
+    def close(self, reason: str) -> None:
+        """Fail all pending calls and shut down the socket.
+
+        The descriptor stays open until `__del__`, so that its number cannot be reused while a caller is reading from
+        it.
+        """
         with self._mutex:
-            self._fail(Lost(why))
+            self._fail(ConnectionLostError(reason))
         if self._sock is not None:
-            with contextlib.suppress(OSError):  # it had ended by itself
+            with contextlib.suppress(OSError):  # The socket may already be disconnected.
                 self._sock.shutdown(socket.SHUT_RDWR)
 
-    def forget(self) -> None:
-        """In a forked child: the connection is its parent's, whose death an open copy would hide from the broker."""
+    def close_after_fork(self) -> None:
+        """Close a forked child's copy of the socket, which would otherwise hide the parent's death from the broker."""
         if self._sock is not None:
             os.close(self._sock.detach())
 
@@ -134,33 +144,33 @@ class Link:
     # --- opening ---
 
     def _open(self) -> None:
-        """By the first caller; others wait for it, and hear what it heard."""
+        """Connect and authenticate once. Concurrent callers wait and get the same result."""
         with self._opening:
-            if self._sock is None and self.ended is None:
+            if self._sock is None and self.error is None:
                 try:
-                    self._sock = self._greeted()
-                except Refused as error:
-                    self.ended = error
+                    self._sock = self._connect_and_handshake()
+                except RejectedError as error:
+                    self.error = error
                 except ssl.SSLCertVerificationError as error:
-                    self.ended = Unavailable(f"{self._address}: {error.verify_message}")
-                except (OSError, ProtocolError, Lost) as error:
-                    self.ended = Lost(_reason(error))
+                    self.error = UnavailableError(f"{self._address}: {error.verify_message}")
+                except (OSError, ProtocolError, ConnectionLostError) as error:
+                    self.error = ConnectionLostError(_reason(error))
                 except BaseException:
-                    self.ended = Lost("a caller was interrupted while it connected")
+                    self.error = ConnectionLostError("a caller was interrupted while connecting")
                     raise
-            if self.ended is not None:
-                raise self.ended
+            if self.error is not None:
+                raise self.error
 
-    def _greeted(self) -> socket.socket:
-        sock = self._connected()
+    def _connect_and_handshake(self) -> socket.socket:
+        sock = self._connect()
         try:
-            self._greet(sock)
+            self._handshake(sock)
         except BaseException:
             sock.close()
             raise
         return sock
 
-    def _connected(self) -> socket.socket:
+    def _connect(self) -> socket.socket:
         address = self._address
         if address.path:
             sock = socket.socket(socket.AF_UNIX)
@@ -177,57 +187,63 @@ class Link:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in KEEPALIVE:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
-        # Half of it: a connection that some router has forgotten leaves time for another one.
+        # Use half the timeout, to leave time to reconnect if a router has silently dropped the connection.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self._timeout * 500))
         return sock
 
-    def _greet(self, sock: socket.socket) -> None:
+    def _handshake(self, sock: socket.socket) -> None:
         address = self._address
         if address.tls is not None:
-            self._tls = Tls(address.tls, address.host)
-            self._tls.shake_hands(sock)
+            self._tls = TlsSession(address.tls, address.host)
+            self._tls.handshake(sock)
             self._feed(b"")  # The greeting may have arrived together with the last handshake message.
-        said = self._hear(sock)
-        if not isinstance(said, bytes) or not said.startswith(b"HI "):
-            raise Lost(f"no task queue: it did not say HI but {said!r}")
-        self.greeting = msgspec.json.decode(said[3:], type=dict[str, Any])
-        hello = {**self._hello, **self._proof()}
+        greeting = self._read_handshake_reply(sock)
+        if not isinstance(greeting, bytes) or not greeting.startswith(b"HI "):
+            raise ConnectionLostError(f"the server is not a task broker: expected a HI greeting, got {greeting!r}")
+        self.greeting = msgspec.json.decode(greeting[3:], type=dict[str, Any])
+        hello = {**self._hello, **self._password_hash()}
         line = b"HELLO %b\r\n" % msgspec.json.encode(hello)
         sock.sendall(line if self._tls is None else self._tls.encrypt(line))
-        answer = self._hear(sock)
-        if isinstance(answer, Refused):
-            if answer.code == "UNAVAILABLE":
-                raise Lost(str(answer))
-            raise WrongPassword(f"{address}: {answer}") if "pwdhash" in hello else answer
+        reply = self._read_handshake_reply(sock)
+        if isinstance(reply, RejectedError):
+            if reply.code == "UNAVAILABLE":
+                raise ConnectionLostError(str(reply))
+            raise AuthenticationError(f"{address}: {reply}") if "pwdhash" in hello else reply
 
-    def _proof(self) -> dict[str, str]:
-        """That the password is known: SHA-256, so many times, over it and a salt."""
+    def _password_hash(self) -> dict[str, str]:
+        """Return HELLO's `pwdhash` field, the iterated SHA-256 of password and salt, if the broker requires it."""
         salt, rounds = self.greeting.get("s"), int(self.greeting.get("i", 1))
         if salt is None:
             return {}
         if not self._address.password:
-            raise WrongPassword(f"{self._address} wants a password: give it in the URL, as tcp://:password@host:7419")
+            raise AuthenticationError(
+                f"{self._address} requires a password; add it to the URL, as in tcp://:password@host:7419"
+            )
         if not 1 <= rounds <= ROUNDS_MAX:
-            raise Lost(f"it wants the password hashed {rounds} times")
+            raise ConnectionLostError(
+                f"the broker's password hash iteration count must be from 1 to {ROUNDS_MAX}, not {rounds}"
+            )
         digest = f"{self._address.password}{salt}".encode()
         for _ in range(rounds):
             digest = hashlib.sha256(digest).digest()
         return {"pwdhash": digest.hex()}
 
-    def _hear(self, sock: socket.socket) -> Any:
-        while (answer := self._reader.gets()) is _PENDING:
+    def _read_handshake_reply(self, sock: socket.socket) -> Any:
+        while (reply := self._reader.gets()) is _PENDING:
             data = sock.recv(CHUNK)
             if not data:
-                raise Lost("the broker closed the connection at once")
+                raise ConnectionLostError("the broker closed the connection during the handshake")
             self._feed(data)
-        return answer
+        return reply
 
-    # --- callers ---
+    # --- sending and receiving ---
 
     def _write(self, alone: bool) -> None:
-        """What is there, until nothing is: others who come meanwhile leave theirs to this caller. Where there are
-        others, those who are about to come are let in first: callers whose answers came together go on together, and
-        one packet for all takes half the time."""
+        """Send all buffered requests, including those that other callers add in the meantime.
+
+        If other calls are pending, yield first. Callers that were woken together can then share one packet, which
+        halves the time.
+        """
         try:
             if not alone:
                 time.sleep(0)
@@ -239,7 +255,7 @@ class Link:
             with self._mutex:
                 data = b"".join(self._out)
                 self._out.clear()
-                if not data or self.ended is not None:
+                if not data or self.error is not None:
                     self._writing = False
                     return
                 if self._tls is not None:
@@ -247,9 +263,9 @@ class Link:
             try:
                 self._send(data)
             except OSError as error:
-                self.end(_reason(error))
+                self.close(_reason(error))
             except BaseException:
-                self.end("a caller was interrupted in the middle of a request")
+                self.close("a caller was interrupted in the middle of a request")
                 raise
 
     def _send(self, data: bytes) -> None:
@@ -260,17 +276,17 @@ class Link:
             sent += self._sock.send(memoryview(data)[sent:])
             self._uploaded_at = time.monotonic()
 
-    def _take_turn(self, call: _Call) -> "threading.Lock | None":
-        """What it has to wait for; None: it has its answer, or leads."""
+    def _lead_or_follow(self, call: _Call) -> "threading.Lock | None":
+        """Return the lock to wait on, or None if the call has its reply or has become the leader."""
         with self._mutex:
-            if call.answer is not _PENDING:
+            if call.reply is not _PENDING:
                 return None
-            if not self._led:
-                self._led = call.leads = True
+            if not self._has_leader:
+                self._has_leader = call.is_leader = True
                 return None
-            call.turn = threading.Lock()
-            call.turn.acquire()
-            return call.turn
+            call.wakeup = threading.Lock()
+            call.wakeup.acquire()
+            return call.wakeup
 
     def _read(self, call: _Call, wait: float) -> float:
         """Receive once, on behalf of all callers. Returns what is left of `wait`."""
@@ -279,54 +295,54 @@ class Link:
             data = self._sock.recv(CHUNK)
         except TimeoutError:
             if wait <= 0 and time.monotonic() - self._uploaded_at >= self._timeout:
-                self.end(f"no answer within {self._timeout:g} s")
+                self.close(f"no response within {self._timeout:g} s")
             return wait - self._timeout
         except OSError as error:
-            self.end(_reason(error))
+            self.close(_reason(error))
             return wait
         with self._mutex:
             try:
                 if data:
                     self._feed(data)
                 else:
-                    self._fail(Lost("the broker closed the connection"))
-                while self._calls and (answer := self._reader.gets()) is not _PENDING:
-                    self._answer(self._calls.popleft(), answer)
-            except BaseException as error:  # nobody knows any more whose the next answer is
-                self._fail(Lost(f"the answers cannot be read: {error!r}"))
+                    self._fail(ConnectionLostError("the broker closed the connection"))
+                while self._calls and (reply := self._reader.gets()) is not _PENDING:
+                    self._deliver(self._calls.popleft(), reply)
+            except BaseException as error:  # Replies can no longer be matched to their requests.
+                self._fail(ConnectionLostError(f"cannot parse the broker's reply: {error!r}"))
                 if not isinstance(error, ProtocolError | ssl.SSLError):
                     raise
-            if call.answer is not _PENDING:
-                self._pass_lead()
+            if call.reply is not _PENDING:
+                self._promote_leader()
         return wait
 
-    def _leave(self, call: _Call) -> None:
+    def _abandon(self, call: _Call) -> None:
         with self._mutex:
-            call.gone = True
-            if call.leads and call.answer is _PENDING:
-                self._pass_lead()
+            call.abandoned = True
+            if call.is_leader and call.reply is _PENDING:
+                self._promote_leader()
 
-    # --- with the mutex held, or before there are callers ---
+    # --- called with the mutex held, or during the handshake ---
 
     def _feed(self, data: bytes) -> None:
         self._reader.feed(data if self._tls is None else self._tls.decrypt(data))
 
     @staticmethod
-    def _answer(call: _Call, answer: Any) -> None:
-        call.answer = answer
-        if not call.leads and call.turn is not None:
-            call.turn.release()
+    def _deliver(call: _Call, reply: Any) -> None:
+        call.reply = reply
+        if not call.is_leader and call.wakeup is not None:
+            call.wakeup.release()
 
-    def _pass_lead(self) -> None:
+    def _promote_leader(self) -> None:
         for call in self._calls:
-            if call.turn is not None and not call.gone:
-                call.leads = True
-                call.turn.release()
+            if call.wakeup is not None and not call.abandoned:
+                call.is_leader = True
+                call.wakeup.release()
                 return
-        self._led = False
+        self._has_leader = False
 
-    def _fail(self, why: Exception) -> None:
-        if self.ended is None:
-            self.ended = why
+    def _fail(self, reason: Exception) -> None:
+        if self.error is None:
+            self.error = reason
         while self._calls:
-            self._answer(self._calls.popleft(), self.ended)
+            self._deliver(self._calls.popleft(), self.error)

@@ -29,7 +29,7 @@ _DEFAULT_FACTORIES = {"none": None, **{cls.__name__: cls for cls in (list, dict,
 
 
 class Converter(NamedTuple):
-    """`dump` returns a value that is encoded in turn, and `load` receives an equal one."""
+    """Converts one type: `dump` reduces an instance to encodable state, and `load` rebuilds it from that state."""
 
     name: str
     cls: type
@@ -46,11 +46,11 @@ def _dump_bytes(value: bytes) -> str:
     return b64encode(value).decode()
 
 
-def _dump_moment(value: datetime | time) -> Any:
+def _dump_datetime(value: datetime | time) -> Any:
     """Return ISO 8601 text. Add the zone and the fold if that text alone would lose them."""
     zone = value.tzinfo
     if zone is not None and type(zone) not in (timezone, ZoneInfo):
-        offset = zone.utcoffset(None)  # Only a zone with a fixed offset has one, such as pydantic's or pytz.UTC.
+        offset = zone.utcoffset(None)  # Only fixed-offset zones, such as pydantic's or pytz.UTC, return a value.
         if offset is None:
             raise UnsupportedValueError(f"its tzinfo must be a ZoneInfo or a fixed offset, not {type_name(type(zone))}")
         zone = timezone(offset)
@@ -61,7 +61,7 @@ def _dump_moment(value: datetime | time) -> Any:
     return [value.replace(tzinfo=None).isoformat(), zone, value.fold]
 
 
-def _load_moment(cls: Any, state: Any) -> Any:
+def _load_datetime(cls: Any, state: Any) -> Any:
     if isinstance(state, str):
         return cls.fromisoformat(state)
     text, zone, fold = state
@@ -86,41 +86,43 @@ def _dump_defaultdict(value: defaultdict[Any, Any]) -> list[Any]:
     raise UnsupportedValueError("its default_factory must be list, dict, set, int, float, str or bool")
 
 
-def _fixed(cls: type, dump: Callable[[Any], Any], load: Callable[[Any], Any] | None = None) -> Converter:
+def _builtin(cls: type, dump: Callable[[Any], Any], load: Callable[[Any], Any] | None = None) -> Converter:
     return Converter(cls.__name__, cls, dump, load or cls)
 
 
 _ADDRESSES = [
     getattr(ipaddress, f"IPv{version}{kind}") for version in "46" for kind in ("Address", "Network", "Interface")
 ]
-FIXED = [
+BUILTIN_CONVERTERS = [
     # These four are tagged only when the format cannot represent the value.
-    _fixed(int, hex, lambda text: int(text, 16)),
-    _fixed(float, repr),
-    _fixed(str, lambda text: text.encode("utf-8", "surrogatepass"), lambda data: data.decode("utf-8", "surrogatepass")),
-    _fixed(dict, lambda value: [list(pair) for pair in value.items()]),
-    *(_fixed(cls, list) for cls in (tuple, set, frozenset)),
-    *(_fixed(cls, str) for cls in (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)),
-    _fixed(bytes, _dump_bytes, b64decode),
-    _fixed(bytearray, bytes, lambda data: bytearray(memoryview(data))),  # An integer would be taken for a size.
-    _fixed(complex, lambda value: [value.real, value.imag], lambda parts: complex(*parts)),
-    _fixed(Fraction, lambda value: [value.numerator, value.denominator], lambda parts: Fraction(parts[0], parts[1])),
-    _fixed(range, lambda value: [value.start, value.stop, value.step], lambda parts: range(*parts)),
-    _fixed(date, date.isoformat, date.fromisoformat),
-    *(_fixed(cls, _dump_moment, functools.partial(_load_moment, cls)) for cls in (datetime, time)),
-    _fixed(timedelta, lambda value: [value.days, value.seconds, value.microseconds], lambda parts: timedelta(*parts)),
-    _fixed(timezone, _dump_timezone, lambda parts: timezone(*parts)),
-    _fixed(ZoneInfo, _dump_zone_info),
-    *(_fixed(cls, dict) for cls in (OrderedDict, Counter)),
-    _fixed(defaultdict, _dump_defaultdict, lambda parts: defaultdict(_DEFAULT_FACTORIES[parts[0]], parts[1])),
-    _fixed(deque, lambda value: [list(value), value.maxlen], lambda parts: deque(*parts)),
-    _fixed(msgspec.UnsetType, lambda _: None, lambda _: msgspec.UNSET),
+    _builtin(int, hex, lambda text: int(text, 16)),
+    _builtin(float, repr),
+    _builtin(
+        str, lambda text: text.encode("utf-8", "surrogatepass"), lambda data: data.decode("utf-8", "surrogatepass")
+    ),
+    _builtin(dict, lambda value: [list(pair) for pair in value.items()]),
+    *(_builtin(cls, list) for cls in (tuple, set, frozenset)),
+    *(_builtin(cls, str) for cls in (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)),
+    _builtin(bytes, _dump_bytes, b64decode),
+    _builtin(bytearray, bytes, lambda data: bytearray(memoryview(data))),  # An integer would be taken for a size.
+    _builtin(complex, lambda value: [value.real, value.imag], lambda parts: complex(*parts)),
+    _builtin(Fraction, lambda value: [value.numerator, value.denominator], lambda parts: Fraction(parts[0], parts[1])),
+    _builtin(range, lambda value: [value.start, value.stop, value.step], lambda parts: range(*parts)),
+    _builtin(date, date.isoformat, date.fromisoformat),
+    *(_builtin(cls, _dump_datetime, functools.partial(_load_datetime, cls)) for cls in (datetime, time)),
+    _builtin(timedelta, lambda value: [value.days, value.seconds, value.microseconds], lambda parts: timedelta(*parts)),
+    _builtin(timezone, _dump_timezone, lambda parts: timezone(*parts)),
+    _builtin(ZoneInfo, _dump_zone_info),
+    *(_builtin(cls, dict) for cls in (OrderedDict, Counter)),
+    _builtin(defaultdict, _dump_defaultdict, lambda parts: defaultdict(_DEFAULT_FACTORIES[parts[0]], parts[1])),
+    _builtin(deque, lambda value: [list(value), value.maxlen], lambda parts: deque(*parts)),
+    _builtin(msgspec.UnsetType, lambda _: None, lambda _: msgspec.UNSET),
 ]
 
 
 @functools.cache
-def fixed_secrets() -> list[Converter]:
-    """Return the rest of the fixed list. It is separate because importing pydantic is slow."""
+def secret_converters() -> list[Converter]:
+    """Return the built-in converters for secrets. They are created lazily because importing pydantic is slow."""
     from pydantic import SecretBytes, SecretStr
 
     return [Converter(cls.__name__, cls, cls.get_secret_value, cls, True) for cls in (SecretStr, SecretBytes)]
@@ -139,13 +141,13 @@ def tag_name(cls: type) -> str:
 def _importable_name(main: str) -> str:
     """Return the name under which other processes import the module that is this one's main program."""
     module = sys.modules.get(main)
-    if (spec := getattr(module, "__spec__", None)) is not None:  # python -m
+    if (spec := getattr(module, "__spec__", None)) is not None:  # The program was started with `python -m`.
         return str(spec.name)
     if (file := getattr(module, "__file__", None)) is None:
         return main
     path = Path(file).absolute()
-    packages = itertools.takewhile(lambda folder: (folder / "__init__.py").exists(), path.parents)
-    return ".".join(reversed([path.stem, *(folder.name for folder in packages)]))
+    packages = itertools.takewhile(lambda directory: (directory / "__init__.py").exists(), path.parents)
+    return ".".join(reversed([path.stem, *(directory.name for directory in packages)]))
 
 
 def derive_converter(cls: Any) -> Converter | None:
@@ -171,7 +173,7 @@ def derive_converter(cls: Any) -> Converter | None:
             return make(_dump_model, functools.partial(_load_model, cls))
         if issubclass(cls, pydantic.SecretStr | pydantic.SecretBytes | pydantic.Secret):
             return make(cls.get_secret_value, cls, True)
-        if cls.__module__ == pydantic.networks.__name__ and hasattr(cls, "unicode_string"):  # a URL or a DSN
+        if cls.__module__ == pydantic.networks.__name__ and hasattr(cls, "unicode_string"):  # A URL or DSN type.
             return make(str, cls)
     return None
 

@@ -1,7 +1,8 @@
-"""The event loop in which `async def` tasks run when a thread or a greenlet runs them: one for the process, so that
-they run side by side and may share what belongs to a loop, as a pool of connections.
+"""The process-wide event loop on which thread and greenlet workers run `async def` tasks.
 
-It has a thread of its own; where gevent has patched threads, that is a greenlet."""
+Sharing one loop lets tasks run concurrently and share loop-bound resources such as connection pools. The loop runs on
+its own thread, which is a greenlet if gevent has patched threading.
+"""
 
 import asyncio
 import os
@@ -17,16 +18,16 @@ _thread: threading.Thread | None = None
 
 
 def run(coroutine: Coroutine[Any, Any, R]) -> R:
-    """Waits for it."""
-    future = asyncio.run_coroutine_threadsafe(coroutine, _running())
+    """Run a coroutine on the shared loop, and block until it returns."""
+    future = asyncio.run_coroutine_threadsafe(coroutine, _get_loop())
     try:
         return future.result()
     except BaseException:
-        future.cancel()  # where the wait was interrupted, it must not go on by itself
+        future.cancel()  # The coroutine must not keep running after the wait is interrupted.
         raise
 
 
-def _running() -> asyncio.AbstractEventLoop:
+def _get_loop() -> asyncio.AbstractEventLoop:
     global _loop, _thread
     with _mutex:
         if _loop is None:
@@ -37,7 +38,7 @@ def _running() -> asyncio.AbstractEventLoop:
 
 
 def stop() -> None:
-    """Ends the loop, if there is one; a later task starts another."""
+    """Stop the loop if it is running. The next task starts a new one."""
     global _loop, _thread
     with _mutex:
         loop, thread, _loop, _thread = _loop, _thread, None, None
@@ -47,10 +48,10 @@ def stop() -> None:
         loop.close()
 
 
-def _forked() -> None:
-    """The thread is its parent's."""
+def _after_fork() -> None:
+    """Discard the parent's loop, whose thread does not exist in a forked child."""
     global _mutex, _loop, _thread
     _mutex, _loop, _thread = threading.Lock(), None, None
 
 
-os.register_at_fork(after_in_child=_forked)
+os.register_at_fork(after_in_child=_after_fork)

@@ -1,4 +1,4 @@
-"""Running a job: its task, with middleware and context, and what is reported of it."""
+"""Runs a job with its context and middleware, and converts the result or exception to an outcome."""
 
 import asyncio
 import inspect
@@ -12,71 +12,76 @@ from msgspec import Raw
 
 from fastcore.tasks._internal import eventloop
 from fastcore.tasks._internal.masking import mask_secrets
-from fastcore.tasks._internal.middleware import Entered, around
-from fastcore.tasks._internal.tracing import span_of
+from fastcore.tasks._internal.middleware import ContextFactory, apply_middleware
+from fastcore.tasks._internal.tracing import job_span
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.context import Context, Discard, Retry, Snooze
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 from fastcore.tasks.task import Task
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
 
-#: What the wire keeps.
+# The protocol's size limits for a failure report.
 ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
 
-#: Whoever runs the worker ends it: that is not the task's doing.
-_OUTSIDE = (KeyboardInterrupt, SystemExit, GreenletExit)
+# These exceptions signal a worker shutdown, not a task failure.
+_SHUTDOWN_EXCEPTIONS = (KeyboardInterrupt, SystemExit, GreenletExit)
 _COMMON_RESULTS = frozenset((type(None), bool, int, float, str, list, dict))
 _GENERATORS = (types.GeneratorType, types.AsyncGeneratorType)
-_OURS = "fastcore.tasks"
-_NOTHING: AbstractContextManager[Any] = nullcontext()
+_SDK_PACKAGE = "fastcore.tasks"
+_NULL_CONTEXT: AbstractContextManager[Any] = nullcontext()
 
 
-class UnknownTask(Exception):
-    pass
+class UnknownTaskError(Exception):
+    """The App has no task for the job's type."""
 
 
-def execute(app: "App", job: Received) -> Outcome:
-    """Runs it in this thread or greenlet. An `async def` task runs in the process's event loop for tasks, while this
-    one waits. Raises nothing that the task does, but KeyboardInterrupt, SystemExit and GreenletExit."""
+def execute(app: "App", job: ReceivedJob) -> Outcome:
+    """Run a job in the calling thread or greenlet and return its outcome.
+
+    An `async def` task runs on the shared event loop while the caller blocks. Only KeyboardInterrupt, SystemExit and
+    GreenletExit propagate; other exceptions become outcomes.
+    """
     with Context(app, job) as context:
         try:
-            task = task_of(app, job)
-            return done(task, job, run(task, context))
-        except _OUTSIDE:
+            task = find_task(app, job)
+            return outcome_from_result(task, job, run(task, context))
+        except _SHUTDOWN_EXCEPTIONS:
             raise
-        except BaseException as error:  # gevent.Timeout is one
-            return ended(job, error)
+        except BaseException as error:  # gevent.Timeout does not derive from Exception.
+            return outcome_from_error(job, error)
 
 
-async def execute_async(app: "App", job: Received) -> Outcome:
-    """As `execute`, in the running event loop; a task that is not `async def` holds it up. Cancelled, it raises
-    CancelledError, and nothing is reported."""
+async def execute_async(app: "App", job: ReceivedJob) -> Outcome:
+    """Run a job on the current event loop and return its outcome.
+
+    A synchronous task blocks the loop. If this coroutine is cancelled, CancelledError propagates.
+    """
     with Context(app, job) as context:
         try:
-            task = task_of(app, job)
+            task = find_task(app, job)
             args, kwargs = task.signature.decode(job)
-            with _surroundings(app, context):
+            with _middleware_context(app, context):
                 result = task.function(*args, **kwargs)
                 if type(result) not in _COMMON_RESULTS:
                     result = await _finish(result)
-            return done(task, job, result)
-        except _OUTSIDE:
+            return outcome_from_result(task, job, result)
+        except _SHUTDOWN_EXCEPTIONS:
             raise
         except asyncio.CancelledError as error:
-            if (here := asyncio.current_task()) is not None and here.cancelling():
+            if (current_task := asyncio.current_task()) is not None and current_task.cancelling():
                 raise
-            return ended(job, error)  # something in the task was cancelled
+            return outcome_from_error(job, error)  # An operation inside the task was cancelled, not the job itself.
         except BaseException as error:
-            return ended(job, error)
+            return outcome_from_error(job, error)
 
 
 def run(task: Task[..., Any], context: Context) -> Any:
-    """Its result. Raises what it raises."""
+    """Call the task through its middleware and return its result. Exceptions propagate."""
     args, kwargs = task.signature.decode(context.job)
-    with _surroundings(task.app, context):
+    with _middleware_context(task.app, context):
         result = task.function(*args, **kwargs)
         if type(result) in _COMMON_RESULTS or not (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
             return result
@@ -92,65 +97,65 @@ async def _finish(result: Any) -> Any:
     return result
 
 
-def task_of(app: "App", job: Received) -> Task[..., Any]:
+def find_task(app: "App", job: ReceivedJob) -> Task[..., Any]:
     try:
         return app.tasks[job.jobtype]
     except KeyError:
         known = ", ".join(sorted(app.tasks)[:10]) or "none"
-        raise UnknownTask(f"this worker has no task {job.jobtype!r}; it has {known}") from None
+        raise UnknownTaskError(f"unknown task {job.jobtype!r}; registered tasks: {known}") from None
 
 
-def _surroundings(app: "App", context: Context) -> AbstractContextManager[Any]:
-    span = span_of(context.job)
+def _middleware_context(app: "App", context: Context) -> AbstractContextManager[Any]:
+    span = job_span(context.job)
     if span is None:
-        return around(app.around_runs, [context]) if app.around_runs else _NOTHING
-    traced: list[Entered[Context]] = [lambda _: span, *app.around_runs]
-    return around(traced, [context])
+        return apply_middleware(app.run_middleware, [context]) if app.run_middleware else _NULL_CONTEXT
+    traced: list[ContextFactory[Context]] = [lambda _: span, *app.run_middleware]
+    return apply_middleware(traced, [context])
 
 
-def done(task: Task[..., Any], job: Received, result: Any) -> Outcome:
-    """The result is written down where somebody takes it."""
+def outcome_from_result(task: Task[..., Any], job: ReceivedJob, result: Any) -> Outcome:
+    """Return the outcome of a task that returned. The result is encoded only for tracked jobs and workflow steps."""
     custom = job.custom
     if not ("track" in custom or "then" in custom or "bid" in custom):
         return Done(job.jid, job.token)
     try:
-        encoded = task.signature.encode_result(result, custom.get("codec", task.terms.codec))
+        encoded = task.signature.encode_result(result, custom.get("codec", task.job_options.codec))
         return Done(job.jid, job.token, Raw(to_json(encoded)))
-    except Exception as error:  # a codec's as well
-        why = f"it was done, but its result cannot be sent: {error}"
-        return Failed(job.jid, job.token, "Unsendable", _plain(why, MESSAGE_MAX), final=True)
+    except Exception as error:  # A codec may raise any exception.
+        reason = f"the task succeeded, but its result cannot be serialized: {error}"
+        return Failed(job.jid, job.token, "SerializationError", _sanitize(reason, MESSAGE_MAX), final=True)
 
 
-def ended(job: Received, error: BaseException) -> Outcome:
-    """What raising this means."""
+def outcome_from_error(job: ReceivedJob, error: BaseException) -> Outcome:
+    """Return the outcome of a task that raised `error`."""
     if isinstance(error, Snooze):
         return Released(job.jid, job.token, error.seconds)
     retry_in = error.in_ if isinstance(error, Retry) else None
     if isinstance(error, Retry) and error.__cause__ is not None:
         error = error.__cause__
     kind = type(error)
-    is_plain = kind.__module__ == "builtins" or kind.__module__.startswith(_OURS)
-    name = kind.__qualname__ if is_plain else f"{kind.__module__}.{kind.__qualname__}"
+    omit_module = kind.__module__ == "builtins" or kind.__module__.startswith(_SDK_PACKAGE)
+    name = kind.__qualname__ if omit_module else f"{kind.__module__}.{kind.__qualname__}"
     trace = error.__traceback__
-    while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith(_OURS):
-        trace = trace.tb_next  # how it was called says nothing of the task
-    told = traceback.format_exception(kind, error, trace)
-    lines = [line for text in told for line in text.rstrip("\n").split("\n")]
+    while trace is not None and str(trace.tb_frame.f_globals.get("__name__")).startswith(_SDK_PACKAGE):
+        trace = trace.tb_next  # Omit the SDK's own frames.
+    formatted = traceback.format_exception(kind, error, trace)
+    lines = [line for text in formatted for line in text.rstrip("\n").split("\n")]
     try:
         message = str(error)
     except Exception as problem:
-        message = f"its text cannot be made: {problem!r}"
+        message = f"str() of the exception failed: {problem!r}"
     return Failed(
         job.jid,
         job.token,
-        _plain(name[-ERRTYPE_MAX:], ERRTYPE_MAX),
-        _plain(message, MESSAGE_MAX),
-        [_plain(line, LINE_MAX) for line in lines[-BACKTRACE_MAX:]],
+        _sanitize(name[-ERRTYPE_MAX:], ERRTYPE_MAX),
+        _sanitize(message, MESSAGE_MAX),
+        [_sanitize(line, LINE_MAX) for line in lines[-BACKTRACE_MAX:]],
         retry_in,
         isinstance(error, Discard),
     )
 
 
-def _plain(text: str, most: int) -> str:
-    """What UTF-8 can say of it: a report that cannot be sent would take others with it."""
-    return mask_secrets(text)[:most].encode("utf-8", "replace").decode()
+def _sanitize(text: str, max_length: int) -> str:
+    """Mask secrets, truncate, and replace invalid Unicode, which would make a whole batch of reports fail."""
+    return mask_secrets(text)[:max_length].encode("utf-8", "replace").decode()

@@ -1,4 +1,4 @@
-"""What is done around each job: functions that yield once, so that the same one serves threads and event loops."""
+"""Job middleware: generator functions that yield once, and so work for both synchronous and async tasks."""
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
@@ -8,14 +8,14 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 Middleware = Callable[[T], Iterator[None]]
-Entered = Callable[[T], AbstractContextManager[Any]]
+ContextFactory = Callable[[T], AbstractContextManager[Any]]
 
 
 @contextlib.contextmanager
-def around(entered: Iterable[Entered[T]], things: Iterable[T]) -> Iterator[None]:
-    """The first one is the outermost."""
+def apply_middleware(middleware: Iterable[ContextFactory[T]], items: Iterable[T]) -> Iterator[None]:
+    """Enter every middleware for each item. The first middleware is the outermost."""
     with contextlib.ExitStack() as stack:
-        for thing in things:
-            for enter in entered:
-                stack.enter_context(enter(thing))
+        for item in items:
+            for enter in middleware:
+                stack.enter_context(enter(item))
         yield

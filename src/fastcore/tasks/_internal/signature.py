@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from fastcore._internal.plainjson import TAG, are_plain, have_shapes
 from fastcore.tasks._internal.annotations import Check, compile_check, convert, resolve, shape_of
 from fastcore.tasks._internal.type_registry import TypeRegistry
-from fastcore.tasks._internal.values import Unsendable, ValuePathError
+from fastcore.tasks._internal.values import ValuePathError
 from fastcore.tasks.codecs import CODEC_TAG, Decoder, Encoder
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.errors import SerializationError
+from fastcore.tasks.received_job import ReceivedJob
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
@@ -54,14 +55,14 @@ class Signature:
         self._signature = inspect.signature(function)
         parameters = self._signature.parameters.values()
         self._positional = [
-            one for one in parameters if one.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+            param for param in parameters if param.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
         ]
         # A call without keywords is valid if its number of arguments is in this range, which avoids `bind`.
-        self.least = sum(one.default is Parameter.empty for one in self._positional)
-        is_variadic = any(one.kind is Parameter.VAR_POSITIONAL for one in parameters)
-        self._most = sys.maxsize if is_variadic else len(self._positional)
-        if any(one.kind is Parameter.KEYWORD_ONLY and one.default is Parameter.empty for one in parameters):
-            self.least = sys.maxsize
+        self.min_args = sum(param.default is Parameter.empty for param in self._positional)
+        is_variadic = any(param.kind is Parameter.VAR_POSITIONAL for param in parameters)
+        self._max_args = sys.maxsize if is_variadic else len(self._positional)
+        if any(param.kind is Parameter.KEYWORD_ONLY and param.default is Parameter.empty for param in parameters):
+            self.min_args = sys.maxsize
         self._resolved: _Annotations | None = None
         self.shapes: tuple[Any, ...] = ()
         """By position, the shapes of values that match the annotation. Empty until the annotations are resolved."""
@@ -70,33 +71,33 @@ class Signature:
     def types(self) -> TypeRegistry:
         return self._annotations.types
 
-    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], given: int = 0) -> Arguments:
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int = 0) -> Arguments:
         """Make arguments positional where possible, so that workers in other languages need no names.
 
         Args:
-            given: The number of leading arguments that the broker will add.
+            injected: The number of leading arguments that the broker will add.
 
         Raises:
             TypeError: The arguments do not fit the parameters.
         """
-        if not kwargs and self.least <= len(args) + given <= self._most:
+        if not kwargs and self.min_args <= len(args) + injected <= self._max_args:
             return args, kwargs
         try:
-            bound = self._signature.bind(*[None] * given, *args, **kwargs)
+            bound = self._signature.bind(*[None] * injected, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{self._name}{self._signature}: {error}") from None
-        return bound.args[given:], bound.kwargs
+        return bound.args[injected:], bound.kwargs
 
     def encode(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], given: int, codec: str | None
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], injected: int, codec: str | None
     ) -> tuple[Sequence[Any], dict[str, Any]]:
-        """Return a job's `args`, and the members of `custom` that belong to them. Raises Unsendable."""
+        """Return a job's `args`, and the members of `custom` that belong to them. Raises SerializationError."""
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
-        positional = [self._encode(encoder, annotations.at(index), value) for index, value in enumerate(args, given)]
+        positional = [self._encode(encoder, annotations.at(index), value) for index, value in enumerate(args, injected)]
         keyword = {name: self._encode(encoder, annotations.named(name), value) for name, value in kwargs.items()}
         if not are_plain(keyword):
-            raise Unsendable(f"{self._name}: argument names must be valid Unicode")
+            raise SerializationError(f"{self._name}: argument names must be valid Unicode")
         if codec is not None:
             return [encoder.pack([positional, keyword])], {"codec": codec}
         custom: dict[str, Any] = {"kwargs": keyword} if keyword else {}
@@ -104,7 +105,7 @@ class Signature:
             custom["typed"] = True
         return positional, custom
 
-    def decode(self, job: Received) -> Arguments:
+    def decode(self, job: ReceivedJob) -> Arguments:
         """Return the arguments for the function. Raises TypeError, and whatever a codec raises."""
         args, custom = job.args, job.custom
         if _ENCODING_MEMBERS.isdisjoint(custom) and have_shapes(args, self.shapes):
@@ -123,23 +124,23 @@ class Signature:
         )
 
     def encode_result(self, result: Any, codec: str | None) -> Any:
-        """Return the result as JSON values. It names its codec, so any reader can decode it. Raises Unsendable."""
+        """Return the result as JSON values. It names its codec, so any reader can decode it. Raises SerializationError."""
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
         encoded = self._encode(encoder, annotations.result, result)
         return encoded if codec is None else {TAG: CODEC_TAG, "value": [codec, encoder.pack(encoded)]}
 
     def decode_result(self, result: Any) -> Any:
-        """Raises TypeError, and whatever a codec raises."""
+        """Decode a job's result. Raises TypeError, or the codec's own errors."""
         annotations = self._annotations
         return self._decode(Decoder(annotations.types, self._app.codec), annotations.result, result)
 
     def _encode(self, encoder: Encoder, slot: _Slot, value: Any) -> Any:
         try:
-            encoded = encoder.encode(value)  # This comes first because it rejects cycles.
+            encoded = encoder.encode(value)  # Encode before checking, because encoding rejects cycles.
             slot.check(value)
         except ValuePathError as error:
-            raise Unsendable(self._describe(error, slot)) from None
+            raise SerializationError(self._describe(error, slot)) from None
         return encoded
 
     def _decode(self, decoder: Decoder | None, slot: _Slot, value: Any) -> Any:
@@ -148,7 +149,7 @@ class Signature:
             try:
                 slot.check(value)
             except ValuePathError:
-                if had_tags:  # It already has the type that it was sent with.
+                if had_tags:  # A tagged value already has its original type and must not be converted.
                     raise
             else:
                 return value
@@ -164,7 +165,9 @@ class Signature:
 
     @property
     def _annotations(self) -> _Annotations:
-        """Resolved for the first job, when every name in the module is defined. A lock would not survive a fork."""
+        """The annotations, resolved on first use, when the module's names are all defined. Lock-free for fork
+        safety.
+        """
         if self._resolved is None:
             self._resolved = self._resolve()
         return self._resolved
@@ -172,11 +175,12 @@ class Signature:
     def _resolve(self) -> _Annotations:
         parameters = self._signature.parameters
         slots = {
-            name: self._slot(name, one.annotation, is_optional=one.default is None) for name, one in parameters.items()
+            name: self._slot(name, param.annotation, is_optional=param.default is None)
+            for name, param in parameters.items()
         }
-        by_kind = {one.kind: slots[name] for name, one in parameters.items()}
+        by_kind = {param.kind: slots[name] for name, param in parameters.items()}
         unannotated = self._slot("args", Any)
-        positional = [slots[one.name] for one in self._positional]
+        positional = [slots[param.name] for param in self._positional]
         variadic = by_kind.get(Parameter.VAR_POSITIONAL, unannotated)
         keyword_kinds = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
         result = self._slot("return", self._signature.return_annotation)
@@ -184,19 +188,19 @@ class Signature:
             result = self._slot("return", (typing.get_args(result.annotation) or [Any])[-1])
         types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
         types.add_annotations([slot.annotation for slot in (*slots.values(), result)])
-        by_position = [*positional, *[variadic] * VARIADIC_FAST_MAX][: self._most]
+        by_position = [*positional, *[variadic] * VARIADIC_FAST_MAX][: self._max_args]
         self.shapes = tuple(shape_of(slot.annotation) for slot in by_position)
         return _Annotations(
             positional,
             variadic,
-            {name: slots[name] for name, one in parameters.items() if one.kind in keyword_kinds},
+            {name: slots[name] for name, param in parameters.items() if param.kind in keyword_kinds},
             by_kind.get(Parameter.VAR_KEYWORD, unannotated),
             result,
             types,
         )
 
     def _slot(self, name: str, annotation: Any, is_optional: bool = False) -> _Slot:
-        function = inspect.unwrap(getattr(self._function, "func", self._function))  # `func`: of functools.partial
+        function = inspect.unwrap(getattr(self._function, "func", self._function))  # Also unwraps functools.partial.
         module = sys.modules.get(getattr(function, "__module__", ""))
         namespace = getattr(function, "__globals__", None) or getattr(module, "__dict__", {})
         try:

@@ -1,44 +1,49 @@
-"""TLS over buffers. A thread writes while another reads, which OpenSSL's own sockets do not bear; here neither ever
-waits inside OpenSSL, and whoever calls holds a lock."""
+"""TLS over memory buffers.
+
+An SSL socket does not support one thread writing while another reads. With buffers, no call blocks inside OpenSSL, so
+callers can serialize access with a lock.
+"""
 
 import socket
 import ssl
 
-PIECE = 1 << 16
+CHUNK = 1 << 16
 
 
-class Tls:
+class TlsSession:
     def __init__(self, context: ssl.SSLContext, host: str):
-        self._came, self._goes = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._session = context.wrap_bio(self._came, self._goes, server_hostname=host or None)
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._session = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host or None)
 
-    def shake_hands(self, sock: socket.socket) -> None:
-        """Raises ssl.SSLError, OSError."""
+    def handshake(self, sock: socket.socket) -> None:
+        """Perform the TLS handshake. Raises ssl.SSLError or OSError."""
         while True:
             try:
                 self._session.do_handshake()
                 break
             except ssl.SSLWantReadError:
-                sock.sendall(self._goes.read())
-                if not (data := sock.recv(PIECE)):
-                    raise ConnectionError("closed during the TLS handshake: perhaps it does not speak TLS") from None
-                self._came.write(data)
+                sock.sendall(self._outgoing.read())
+                if not (data := sock.recv(CHUNK)):
+                    raise ConnectionError(
+                        "connection closed during the TLS handshake; check that the broker uses TLS"
+                    ) from None
+                self._incoming.write(data)
             except ssl.SSLError:
-                sock.sendall(self._goes.read())  # the alert that says why
+                sock.sendall(self._outgoing.read())  # Send the TLS alert to the broker.
                 raise
-        sock.sendall(self._goes.read())
+        sock.sendall(self._outgoing.read())
 
     def encrypt(self, data: bytes) -> bytes:
-        self._session.write(data)  # takes all: there is no end to a buffer in memory
-        return self._goes.read()
+        self._session.write(data)  # A memory BIO is unbounded, so the write is never partial.
+        return self._outgoing.read()
 
     def decrypt(self, data: bytes) -> bytes:
-        """What can be read so far. Raises ssl.SSLError."""
-        self._came.write(data)
-        pieces = []
+        """Feed received bytes and return the plaintext that is now available. Raises ssl.SSLError."""
+        self._incoming.write(data)
+        chunks = []
         try:
-            while piece := self._session.read(PIECE):
-                pieces.append(piece)
+            while chunk := self._session.read(CHUNK):
+                chunks.append(chunk)
         except ssl.SSLWantReadError:
             pass
-        return b"".join(pieces)
+        return b"".join(chunks)

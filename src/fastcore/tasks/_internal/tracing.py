@@ -1,6 +1,7 @@
-"""Traces that go on from who enqueues to who runs (W3C Trace Context).
+"""Propagation of W3C Trace Context from producers to workers.
 
-OpenTelemetry is used where the program has imported it, and is never imported here: without it nobody would look."""
+OpenTelemetry is used only if the application has already imported it.
+"""
 
 import re
 import sys
@@ -8,13 +9,13 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from fastcore.tasks.context import running
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 
 _PARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})")
 
 
 def traceparent() -> str | None:
-    """Of the span that is current here, else of the job that runs here."""
+    """Return the `traceparent` of the current span, falling back to that of the running job."""
     api: Any = sys.modules.get("opentelemetry.trace")
     if api is not None:
         span = api.get_current_span().get_span_context()
@@ -24,23 +25,23 @@ def traceparent() -> str | None:
     return None if context is None else context.traceparent
 
 
-def span_of(job: Received) -> AbstractContextManager[Any] | None:
-    """A span for its run, below the one that enqueued it; None: nobody traces here."""
+def job_span(job: ReceivedJob) -> AbstractContextManager[Any] | None:
+    """Return a consumer span that is a child of the producer's span, or None if OpenTelemetry is not in use."""
     api: Any = sys.modules.get("opentelemetry.trace")
     if api is None:
         return None
-    above = None
-    found = _PARENT.fullmatch(str(job.custom.get("traceparent")))
-    if found is not None:
-        trace, span, flags = (int(part, 16) for part in found.groups())
+    parent_context = None
+    match = _PARENT.fullmatch(str(job.custom.get("traceparent")))
+    if match is not None:
+        trace, span, flags = (int(part, 16) for part in match.groups())
         parent = api.SpanContext(trace, span, is_remote=True, trace_flags=api.TraceFlags(flags))
-        above = api.set_span_in_context(api.NonRecordingSpan(parent))
-    told = {
+        parent_context = api.set_span_in_context(api.NonRecordingSpan(parent))
+    attributes = {
         "messaging.operation.type": "process",
         "messaging.destination.name": job.queue,
         "messaging.message.id": job.jid,
     }
-    made: AbstractContextManager[Any] = api.get_tracer("fastcore.tasks").start_as_current_span(
-        f"process {job.jobtype}", context=above, kind=api.SpanKind.CONSUMER, attributes=told
+    consumer_span: AbstractContextManager[Any] = api.get_tracer("fastcore.tasks").start_as_current_span(
+        f"process {job.jobtype}", context=parent_context, kind=api.SpanKind.CONSUMER, attributes=attributes
     )
-    return made
+    return consumer_span

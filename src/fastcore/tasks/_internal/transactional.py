@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from fastcore.tasks.commands import Verbs, from_json
-from fastcore.tasks.errors import TasksError, Unavailable, WrongPassword
+from fastcore.tasks.commands import Commands, from_json
+from fastcore.tasks.errors import AuthenticationError, TasksError, UnavailableError
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -30,11 +30,11 @@ def configured_schema(schema: str | None) -> str | None:
     return None if schema is None else check_schema(schema)
 
 
-def ask_for_schema(broker: Verbs) -> str | None:
-    """Return the broker's schema, or None if the broker cannot be asked."""
+def fetch_schema(broker: Commands) -> str | None:
+    """Return the broker's schema, or None if the request fails."""
     try:
         server = from_json(broker.call("INFO") or b"{}").get("server", {})
-    except WrongPassword:
+    except AuthenticationError:
         raise
     except TasksError as error:
         log.warning("cannot ask the broker for its schema (%s); set App(schema=...) to skip this step", error)
@@ -48,7 +48,7 @@ def only_schema(row: Any) -> str:
     """Return the schema from the result of FIND_SCHEMAS. With several, a guess could reach another installation."""
     schemas = _text(row).split()
     if len(schemas) != 1:
-        raise Unavailable(
+        raise UnavailableError(
             f"no broker is reachable, and the database has {len(schemas)} task queue schemas; set App(schema=...)"
         )
     return check_schema(schemas[0])

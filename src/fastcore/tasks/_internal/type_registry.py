@@ -4,11 +4,17 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from fastcore.tasks._internal.annotations import find_classes
-from fastcore.tasks._internal.converters import FIXED, Converter, derive_converter, fixed_secrets, tag_name
+from fastcore.tasks._internal.converters import (
+    BUILTIN_CONVERTERS,
+    Converter,
+    derive_converter,
+    secret_converters,
+    tag_name,
+)
 
 
 class TypeRegistry:
-    """The fixed list and some of the application's classes.
+    """Converters for the built-in types and for registered application classes.
 
     Args:
         parent: The App's explicit registrations, which take precedence over classes found in annotations.
@@ -30,7 +36,7 @@ class TypeRegistry:
         """Implement `App.register_type`."""
         if (encode is None) != (decode is None):
             raise TypeError("encode and decode must be given together")
-        if cls in _FIXED_BY_CLASS or cls in (list, bool, type(None)):
+        if cls in _BUILTIN_BY_CLASS or cls in (list, bool, type(None)):
             raise ValueError(f"{cls.__name__} is built in and must not be registered")
         if encode is not None and decode is not None:
             converter = Converter(tag_name(cls), cls, encode, decode)
@@ -55,11 +61,13 @@ class TypeRegistry:
 
     def for_class(self, cls: type) -> Converter | None:
         """Return the converter for exactly this class, if its name leads back to it."""
-        if (converter := _FIXED_BY_CLASS.get(cls)) is not None:
+        if (converter := _BUILTIN_BY_CLASS.get(cls)) is not None:
             return converter
-        if cls.__module__ == "pydantic.types" and (found := [one for one in fixed_secrets() if one.cls is cls]):
+        if cls.__module__ == "pydantic.types" and (
+            found := [secret for secret in secret_converters() if secret.cls is cls]
+        ):
             return found[0]
-        for registry in self._own():
+        for registry in self._lookup_order():
             if (converter := registry._by_class.get(cls)) is not None:
                 return converter if self.for_name(converter.name) is converter else None
         return None
@@ -67,8 +75,10 @@ class TypeRegistry:
     def for_name(self, name: str) -> Converter | None:
         """Return the converter that decodes the tag `name`."""
         if ":" not in name:
-            return _FIXED_BY_NAME.get(name) or next((one for one in fixed_secrets() if one.name == name), None)
-        for registry in self._own():
+            return _BUILTIN_BY_NAME.get(name) or next(
+                (secret for secret in secret_converters() if secret.name == name), None
+            )
+        for registry in self._lookup_order():
             if name in registry._by_name:
                 return registry._by_name[name]
         for registry in self._others():
@@ -76,11 +86,11 @@ class TypeRegistry:
                 return registry._by_name[name]
         return None
 
-    def _own(self) -> Iterator["TypeRegistry"]:
+    def _lookup_order(self) -> Iterator["TypeRegistry"]:
         if self._parent is not None:
             yield self._parent
         yield self
 
 
-_FIXED_BY_CLASS = {converter.cls: converter for converter in FIXED}
-_FIXED_BY_NAME = {converter.name: converter for converter in FIXED}
+_BUILTIN_BY_CLASS = {converter.cls: converter for converter in BUILTIN_CONVERTERS}
+_BUILTIN_BY_NAME = {converter.name: converter for converter in BUILTIN_CONVERTERS}

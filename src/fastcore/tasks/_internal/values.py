@@ -1,16 +1,14 @@
-"""The JSON of requests, and the errors for values that cannot be sent or received."""
+"""JSON encoding of requests, and errors that locate an invalid item in a nested value."""
 
 from typing import Any, Self
 
 import msgspec
 
-PATH_MAX = 12  # steps of a path that an error shows
+from fastcore.tasks.errors import SerializationError
+
+PATH_MAX = 12  # Maximum number of path components in an error message.
 
 _encode = msgspec.json.Encoder().encode
-
-
-class Unsendable(TypeError):
-    """An argument or a result would not arrive unchanged. The message names it."""
 
 
 class ValuePathError(ValueError):
@@ -38,8 +36,8 @@ class ValuePathError(ValueError):
 
 
 def to_json(value: Any) -> bytes:
-    """Encode a request whose arguments and results have already been tagged. Raises Unsendable."""
+    """Encode a request whose arguments and results have already been tagged. Raises SerializationError."""
     try:
         return _encode(value)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise Unsendable(str(error)) from None
+        raise SerializationError(str(error)) from None

@@ -1,1 +1,1 @@
-"""`fastcore worker`: runs the jobs of an App. docs/tasks/worker.md says how its processes work together."""
+"""Implementation of `fastcore worker`: a supervisor and child processes that run jobs. See docs/tasks/worker.md."""

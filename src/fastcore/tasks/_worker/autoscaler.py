@@ -1,61 +1,76 @@
-"""Asks the broker how many children its queues need."""
+"""Autoscaling of child processes, based on the broker's SCALE recommendations."""
 
 import logging
 import math
 import threading
 import time
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks._worker.stabilization import Size
-from fastcore.tasks._worker.supervisor import Team
+from fastcore.tasks._worker.stabilization import Stabilizer
+from fastcore.tasks._worker.supervisor import ProcessGroup
 from fastcore.tasks.client import Client
 from fastcore.tasks.commands import from_json
-from fastcore.tasks.errors import Refused, Unavailable
+from fastcore.tasks.errors import RejectedError, UnavailableError
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-ASK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 
 
-class Scale(Struct):
+class ScaleReply(Struct):
     workers: int
-    there: int = 0
-    """Workers that fetch from these queues now, also on other machines."""
+    active: int = field(default=0, name="there")
+    """The number of workers, on all machines, that currently fetch from these queues."""
 
-    def share(self, ours: int) -> int:
-        """What is ours of them: machines that all started as many as are needed would start too many. Who has none yet
-        offers one."""
-        offered = max(1, ours)
-        return math.ceil(self.workers * offered / max(offered, self.there - ours + offered))
+    def share(self, local: int) -> int:
+        """Return this machine's share of the recommended workers, in proportion to its `local` workers.
+
+        Starting the full number on every machine would overshoot. A machine without workers counts as having one.
+        """
+        weight = max(1, local)
+        return math.ceil(self.workers * weight / max(weight, self.active - local + weight))
 
 
-class Scaler(threading.Thread):
-    """Sets the size of a team. wait: seconds that 19 of 20 jobs may wait."""
+class Autoscaler(threading.Thread):
+    """Periodically resizes a process group. `wait` is the target 95th percentile of queue wait time, in seconds."""
 
-    def __init__(self, team: Team, wait: float):
+    def __init__(self, process_group: ProcessGroup, wait: float):
         super().__init__(name="scaler", daemon=True)
-        self._team, self._wait = team, wait
-        self._size = Size(team.group.least, team.group.most)
+        self._process_group, self._wait = process_group, wait
+        self._stabilizer = Stabilizer(process_group.group.min_children, process_group.group.max_children)
 
     def run(self) -> None:
         client: Client | None = None
         while True:
-            time.sleep(ASK_SECONDS)
-            if not self._team.brokers:  # no child has loaded the App yet
+            time.sleep(POLL_SECONDS)
+            if not self._process_group.brokers:  # No child has loaded the App yet.
                 continue
-            client = client or Client(self._team.brokers)
-            asked = {"queues": self._team.queues, "wait": self._wait, "slots": self._team.group.slots}
+            client = client or Client(self._process_group.brokers)
+            request = {
+                "queues": self._process_group.queues,
+                "wait": self._wait,
+                "slots": self._process_group.group.slots,
+            }
             try:
-                answer = client.call("SCALE", to_json(asked))
-            except Unavailable:
-                continue  # children wait for the broker as well
-            except Refused as refused:
-                log.error("the broker does not say how many children %s needs: %s", self._team.name, refused)
+                reply = client.call("SCALE", to_json(request))
+            except UnavailableError:
+                continue  # Keep the current size until the broker is reachable.
+            except RejectedError as error:
+                log.error(
+                    "autoscaling of %s is disabled because the broker rejected SCALE: %s",
+                    self._process_group.name,
+                    error,
+                )
                 return
-            wanted = from_json(answer or b"{}", type=Scale).share(self._team.working)
-            size = self._size.settle(time.monotonic(), wanted)
-            if size != self._team.size:
-                log.info("%s: %d children instead of %d", self._team.name, size, self._team.size)
-            self._team.size = size
+            recommended = from_json(reply or b"{}", type=ScaleReply).share(self._process_group.working)
+            size = self._stabilizer.update(time.monotonic(), recommended)
+            if size != self._process_group.size:
+                log.info(
+                    "%s: scaling to %d child processes (was %d)",
+                    self._process_group.name,
+                    size,
+                    self._process_group.size,
+                )
+            self._process_group.size = size

@@ -1,4 +1,4 @@
-"""A process that runs jobs: `python -m fastcore.tasks._worker.child ORDER`, started by a supervisor."""
+"""Entry point of a process that runs jobs. The supervisor starts it with a JSON ChildConfig as its argument."""
 
 import ctypes
 import faulthandler
@@ -16,54 +16,63 @@ import msgspec
 from fastcore import logformat, logstream
 from fastcore.tasks._internal.tracing import traceparent
 from fastcore.tasks._worker import messages
-from fastcore.tasks._worker.critical_thread import vital
+from fastcore.tasks._worker.critical_thread import critical_thread
 from fastcore.tasks._worker.fetcher import Fetcher
-from fastcore.tasks._worker.inflight import Hand
-from fastcore.tasks._worker.messages import NOT_LOADED, SHOW_STACKS, Cancelled, Last, Order, Ready, Stop, Work
-from fastcore.tasks._worker.prefetch import Pace
+from fastcore.tasks._worker.inflight import InFlightJobs
+from fastcore.tasks._worker.messages import (
+    DUMP_STACKS_SIGNAL,
+    EXIT_LOAD_FAILED,
+    Cancelled,
+    ChildConfig,
+    MaxJobsReached,
+    Ready,
+    Start,
+    Stop,
+)
+from fastcore.tasks._worker.prefetch import Prefetch
 from fastcore.tasks._worker.reporter import Reporter
 from fastcore.tasks._worker.thread_pools import Pool
 from fastcore.tasks.app import App
 from fastcore.tasks.client import Client
-from fastcore.tasks.context import running, runs
-from fastcore.tasks.errors import Refused, Unavailable
+from fastcore.tasks.context import active_contexts, running
+from fastcore.tasks.errors import RejectedError, UnavailableError
 from fastcore.tasks.outcome import Failed, Outcome, Released
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 
 log = logging.getLogger("fastcore.tasks.worker")
 
 POOLS = {
-    "processes": ("thread_pools", "MainThread"),
-    "threads": ("thread_pools", "Threads"),
-    "greenlets": ("greenlet_pool", "Greenlets"),
-    "asyncio": ("asyncio_pool", "Coroutines"),
+    "processes": ("thread_pools", "MainThreadPool"),
+    "threads": ("thread_pools", "ThreadPool"),
+    "greenlets": ("greenlet_pool", "GreenletPool"),
+    "asyncio": ("asyncio_pool", "AsyncioPool"),
 }
-"""Modules and classes: a child imports its own alone, for gevent would be of no use to the others."""
+"""The module and class of each pool. They are imported lazily, so that only the greenlet pool loads gevent."""
 
 PR_SET_PDEATHSIG = 1
 
 
 def main() -> None:
-    order = msgspec.json.decode(sys.argv[1], type=Order)
-    _die_with(order.supervisor)
-    of_all = order.pool == "threads"  # elsewhere jobs run in the main thread, and other stacks are no evidence
-    faulthandler.enable(all_threads=of_all)
-    faulthandler.register(SHOW_STACKS, all_threads=of_all)
-    has_event_loop = order.pool in ("greenlets", "asyncio")
+    config = msgspec.json.decode(sys.argv[1], type=ChildConfig)
+    _exit_with_parent(config.supervisor)
+    all_threads = config.pool == "threads"  # Other pools run jobs on the main thread, so only its stack matters.
+    faulthandler.enable(all_threads=all_threads)
+    faulthandler.register(DUMP_STACKS_SIGNAL, all_threads=all_threads)
+    has_event_loop = config.pool in ("greenlets", "asyncio")
     logstream.install(helper=True, supervised=True, burst_wait=None if has_event_loop else messages.LOG_BURST_WAIT)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, _leave_it_to_the_supervisor)
+        signal.signal(number, _ignore_signal)
     try:
-        app = App.load(order.app)
+        app = App.load(config.app)
         broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))
     except Exception:
         traceback.print_exc()
-        sys.exit(NOT_LOADED)
+        sys.exit(EXIT_LOAD_FAILED)
     logformat.FORMATTER.context = _job_log_fields
-    logformat.set_format(order.log_format)
+    logformat.set_format(config.log_format)
     if not logging.root.handlers:  # The application's own logging configuration takes precedence.
-        logformat.configure(order.log_level, order.log_format)
-    Child(order, app, broker).run()
+        logformat.configure(config.log_level, config.log_format)
+    Child(config, app, broker).run()
     app.close()
 
 
@@ -76,72 +85,79 @@ def _job_log_fields() -> dict[str, object]:
 def select_brokers(app: App, urls: str | None) -> Client:
     """Return the App's client, after pointing it at `urls` if they are given. Raises ValueError."""
     if not isinstance(app.broker, Client):
-        raise ValueError("this App has no broker to take jobs from")
+        raise ValueError("the App's broker must be a network client to run a worker")
     if urls:
         app.close()
         app.broker = Client(urls, timeout=app.broker.timeout, tls=app.broker.tls)
     return app.broker
 
 
-def _leave_it_to_the_supervisor(*_: object) -> None:
-    """systemd signals all processes of a service. A function, because programs that tasks start inherit SIG_IGN."""
+def _ignore_signal(*_: object) -> None:
+    """Ignore a signal that the supervisor handles; systemd sends it to every process of the service.
+
+    SIG_IGN is not used, because the subprocesses of tasks would inherit it.
+    """
 
 
-def _die_with(supervisor: int) -> None:
-    """Nobody would beat for this process, nor end it. The kernel sends it, for a task may keep Python from noticing."""
+def _exit_with_parent(supervisor: int) -> None:
+    """Have the kernel kill this process when the supervisor dies. This works even if a task holds the GIL."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != supervisor:  # it died before
+    if os.getppid() != supervisor:  # The supervisor died before the prctl call.
         os.kill(os.getpid(), signal.SIGKILL)
 
 
 class Child:
-    def __init__(self, order: Order, app: App, broker: Client):
-        for fd in (order.control, order.ledger, *order.pipe):
+    def __init__(self, config: ChildConfig, app: App, broker: Client):
+        for fd in (config.control, config.table, *config.pipe):
             os.set_inheritable(fd, False)
         self._app = app
-        self._control = socket.socket(fileno=order.control)
-        self._hand = hand = Hand(order.ledger, order.pipe, order.slots, self._more)
-        pace = Pace(order.slots)
-        brokers, hello = broker.addresses, {"beat_timeout": order.timeout}
-        queues = order.queues or _queues(app, order.others)
-        self._reporter = Reporter(Client(brokers, wid=order.wid, hello=hello), hand, pace, self._more)
-        self._fetcher = Fetcher(brokers, order.wid, hello, queues, hand, pace, self._refuse, order.max_jobs, self._last)
-        module, name = POOLS[order.pool]
-        made = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
-        self._pool: Pool = made(app, hand, self._put)
-        self._pace = pace
-        where = [(one.host, one.port, one.path, one.password, one.tls is not None) for one in brokers]
-        messages.send(self._control, Ready(where, queues))
+        self._control = socket.socket(fileno=config.control)
+        self._inflight = inflight = InFlightJobs(config.table, config.pipe, config.slots, self._wake_fetcher)
+        prefetch = Prefetch(config.slots)
+        brokers, hello = broker.addresses, {"beat_timeout": config.timeout}
+        queues = config.queues or _default_queues(app, config.excluded_queues)
+        self._reporter = Reporter(Client(brokers, wid=config.wid, hello=hello), inflight, prefetch, self._wake_fetcher)
+        self._fetcher = Fetcher(
+            brokers, config.wid, hello, queues, inflight, prefetch, self._reject, config.max_jobs, self._on_max_jobs
+        )
+        module, name = POOLS[config.pool]
+        pool_class = getattr(importlib.import_module(f"fastcore.tasks._worker.{module}"), name)
+        self._pool: Pool = pool_class(app, inflight, self._on_outcome)
+        self._prefetch = prefetch
+        addresses = [
+            (address.host, address.port, address.path, address.password, address.tls is not None) for address in brokers
+        ]
+        messages.send(self._control, Ready(addresses, queues))
 
     def run(self) -> None:
-        """Until there is nothing left to do."""
-        vital(self._listen, "listener").start()
+        """Run jobs until the pool stops and all outcomes are reported."""
+        critical_thread(self._listen, "listener").start()
         self._pool.run()
         self._reporter.finish()
 
-    def _put(self, place: int, outcome: Outcome, seconds: float) -> None:
-        self._pace.took(seconds)
-        self._reporter.put(place, outcome, seconds)
+    def _on_outcome(self, index: int, outcome: Outcome, seconds: float) -> None:
+        self._prefetch.record_run_time(seconds)
+        self._reporter.put(index, outcome, seconds)
 
-    def _more(self) -> None:
-        self._fetcher.more()
+    def _wake_fetcher(self) -> None:
+        self._fetcher.wake()
 
-    def _refuse(self, job: Received, why: str) -> None:
-        self._reporter.put(self._hand.hold(job), Failed(job.jid, job.token, "Unreadable", why, final=True), 0.0)
+    def _reject(self, job: ReceivedJob, reason: str) -> None:
+        self._reporter.put(self._inflight.hold(job), Failed(job.jid, job.token, "Unreadable", reason, final=True), 0.0)
 
-    def _last(self) -> None:
-        messages.send(self._control, Last())
-        self._hand.finish()
+    def _on_max_jobs(self) -> None:
+        messages.send(self._control, MaxJobsReached())
+        self._inflight.finish()
 
     def _listen(self) -> None:
         while packet := self._control.recv(messages.PACKET_MAX):
             match messages.to_child(packet):
-                case Work():
+                case Start():
                     self._start()
                 case Stop():
                     self._stop()
                 case Cancelled(jid):
-                    if (run := runs.get(jid)) is not None:
+                    if (run := active_contexts.get(jid)) is not None:
                         run.cancelled = True
 
     def _start(self) -> None:
@@ -149,29 +165,31 @@ class Child:
         threading.Thread(target=self._set_schedules, name="schedules", daemon=True).start()
 
     def _stop(self) -> None:
-        """Whatever is still fetched or not begun when this process has ended, its supervisor gives back."""
+        """Stop fetching and release prefetched jobs. The supervisor releases any that remain when this process
+        exits.
+        """
         self._fetcher.stop()
-        for place in self._hand.pipe.take_back():
-            job = self._hand.jobs[place]
+        for index in self._inflight.pipe.reclaim():
+            job = self._inflight.jobs[index]
             assert job is not None
-            self._reporter.put(place, Released(job.jid, job.token), 0.0)
-        self._hand.finish()
+            self._reporter.put(index, Released(job.jid, job.token), 0.0)
+        self._inflight.finish()
 
     def _set_schedules(self) -> None:
         while True:
             try:
                 self._app.set_schedules()
                 return
-            except Unavailable:
-                continue  # it has tried for as long as a call may take
-            except (Refused, ValueError) as error:
-                log.error("a schedule could not be set: %s", error)
+            except UnavailableError:
+                continue  # The client has already backed off for its whole timeout.
+            except (RejectedError, ValueError) as error:
+                log.error("cannot install a schedule: %s", error)
                 return
 
 
-def _queues(app: App, others: tuple[str, ...]) -> tuple[str, ...]:
-    """Those of its tasks."""
-    return tuple(queue for queue in app.queues if queue not in others) or ("default",)
+def _default_queues(app: App, excluded_queues: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the App's queues, except those that are assigned to other process groups."""
+    return tuple(queue for queue in app.queues if queue not in excluded_queues) or ("default",)
 
 
 if __name__ == "__main__":

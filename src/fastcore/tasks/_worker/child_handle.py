@@ -1,4 +1,4 @@
-"""A child as its supervisor sees it: started, listened to, looked at, and accounted for when it has ended."""
+"""The supervisor's side of a child process: starting, monitoring, stopping and reaping it."""
 
 import contextlib
 import logging
@@ -19,56 +19,56 @@ from fastcore import logformat
 from fastcore.logstream import LineWriter
 from fastcore.tasks._internal.address import Brokers
 from fastcore.tasks._worker import crash_report, messages
-from fastcore.tasks._worker.heartbeat import Keeper, Report
-from fastcore.tasks._worker.job_table import DONE, FETCHED, FREE, OVERDUE, PLACES, RUNNING, Entry, Ledger, Pipe
-from fastcore.tasks._worker.messages import SHOW_STACKS, TIME_OVER, Cancelled, Order, Stop, Work
-from fastcore.tasks._worker.settings import Group, Settings
+from fastcore.tasks._worker.heartbeat import Heartbeat, Report
+from fastcore.tasks._worker.job_table import CAPACITY, DONE, FETCHED, FREE, OVERDUE, RUNNING, Entry, JobPipe, JobTable
+from fastcore.tasks._worker.messages import DUMP_STACKS_SIGNAL, TIMEOUT_SIGNAL, Cancelled, ChildConfig, Start, Stop
+from fastcore.tasks._worker.settings import GroupConfig, Settings
 from fastcore.tasks.outcome import Done, Failed, Released
 
 log = logging.getLogger("fastcore.tasks.worker")
 
 CHUNK = 1 << 16
-STUCK = 60.0  # seconds without a job and without asking for one
+STUCK_SECONDS = 60.0  # A child is stuck if it neither runs nor fetches a job for this long.
 MODULE = "fastcore.tasks._worker.child"
-STACK_SECONDS = 0.2  # for a child to write its stacks before it is killed
+STACK_SECONDS = 0.2  # Time for a child to dump its stacks before it is killed.
 
 
-class Verdict(Struct, frozen=True):
-    """Why its supervisor killed a child."""
+class ExitCause(Struct, frozen=True):
+    """Why a child exited or was killed, and how that affects its running jobs."""
 
     errtype: str
-    why: str
-    guilty: int | None = None
-    """Place of the only job whose fault it is."""
+    reason: str
+    culprit: int | None = None
+    """Table index of the only job that fails. None means all running jobs."""
     crash: bool = False
-    """Whose fault it is may not do that often."""
-    blames: bool = True
-    """It is the fault of jobs at all."""
+    """Whether the failure counts toward the job's crash limit."""
+    fails_jobs: bool = True
+    """Whether running jobs are reported as failed. If not, they are requeued."""
 
 
-STOPPED = Verdict("Stopped", "the worker was stopped", blames=False)
+STOPPED = ExitCause("Stopped", "the worker was stopped", fails_jobs=False)
 
 
-class Ending(Struct, frozen=True):
+class ExitInfo(Struct, frozen=True):
     status: int
-    """As Popen's returncode."""
-    verdict: Verdict
+    """The exit status, as in `Popen.returncode`."""
+    cause: ExitCause
     running: list[Entry]
     counts: list[int]
-    """Jobs done, failed and given back in its life."""
+    """The numbers of succeeded, failed and released jobs over the child's lifetime."""
 
     def __str__(self) -> str:
-        guilty_first = sorted(self.running, key=lambda job: job.place != self.verdict.guilty)
-        jobs = ", ".join(f"{job.jobtype} {job.jid}" for job in guilty_first[:3])
+        culprit_first = sorted(self.running, key=lambda job: job.table_index != self.cause.culprit)
+        jobs = ", ".join(f"{job.jobtype} {job.jid}" for job in culprit_first[:3])
         more = f" and {len(self.running) - 3} more" if len(self.running) > 3 else ""
-        return self.verdict.why + (f"; it ran {jobs}{more}" if jobs else "")
+        return self.cause.reason + (f"; running jobs: {jobs}{more}" if jobs else "")
 
 
 def _watch_exit(pid: int) -> int:
     """Return a file descriptor that becomes readable when the child `pid` exits.
 
     This replaces os.pidfd_open, which some CPython builds and kernels lack. The child is not reaped here, so its pid
-    cannot be reused, and is safe to signal, until `Process.account` reaps it.
+    cannot be reused, and is safe to signal, until `ChildHandle.reap` reaps it.
     """
     read, write = os.pipe()
 
@@ -81,51 +81,51 @@ def _watch_exit(pid: int) -> int:
     return read
 
 
-class Process:
-    """others: queues that other groups have."""
+class ChildHandle:
+    """Starts and controls one child process. `excluded_queues` are the queues of other process groups."""
 
-    def __init__(self, settings: Settings, group: Group, others: Sequence[str]):
+    def __init__(self, settings: Settings, group: GroupConfig, excluded_queues: Sequence[str]):
         self.group = group
         self.wid = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self.started = self._busy_at = time.monotonic()
-        self.works = False
-        """It may fetch."""
-        self.leaving = ""
-        """Why it is to go; another takes its place."""
+        self.is_active = False
+        """Whether the child has been allowed to fetch jobs."""
+        self.retire_reason = ""
+        """Why the child is being retired, or "" if it is not."""
         self.stop_requested = False
-        self.killed: Verdict | None = None
-        self.keeper: Keeper | None = None
+        self.killed: ExitCause | None = None
+        self.heartbeat: Heartbeat | None = None
         self.tail = crash_report.Tail()
         self.log = LineWriter(sys.stderr)
-        """Receives its standard error. Each child has its own, so that incomplete lines do not mix."""
+        """Receives the child's standard error. Each child has its own writer, so that incomplete lines do not mix."""
         self.flush_at: float | None = None
         """When to write the incomplete line in `log`, if there is one."""
-        self._cleanup, self._timeout = settings.cleanup, settings.timeout
-        self._late: dict[int, int] = {}
-        """By place: tokens of jobs that have been told that their time is over."""
-        self._shown = 0
+        self._cleanup, self._timeout = settings.cleanup_timeout, settings.heartbeat_timeout
+        self._timed_out: dict[int, int] = {}
+        """The fencing tokens of jobs whose timeout has been signaled, by table index."""
+        self._dumped_token = 0
         self._oom_kills = crash_report.oom_kills()
-        self._start(settings, others)
+        self._start(settings, excluded_queues)
         self.pid = self._process.pid
 
-    def _start(self, settings: Settings, others: Sequence[str]) -> None:
+    def _start(self, settings: Settings, excluded_queues: Sequence[str]) -> None:
         group = self.group
-        self.control, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.control, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.control.setblocking(False)
-        memory = Ledger.create()
+        memory = JobTable.create()
         read, self._write = os.pipe()
-        fds = theirs.fileno(), memory, read, self._write
-        order = Order(
+        fds = child_socket.fileno(), memory, read, self._write
+        config = ChildConfig(
             app=settings.app,
             wid=self.wid,
-            timeout=settings.timeout,
+            timeout=settings.heartbeat_timeout,
             queues=group.queues,
-            others=tuple(others),
+            excluded_queues=tuple(excluded_queues),
             pool=group.pool,
             slots=group.slots,
             max_jobs=settings.max_jobs,
             control=fds[0],
-            ledger=memory,
+            table=memory,
             pipe=(read, self._write),
             supervisor=os.getpid(),
             log_level=settings.log_level,
@@ -133,7 +133,7 @@ class Process:
         )
         # gevent must patch the standard library before anything is imported.
         patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
-        command = [sys.executable, "-P", "-m", *patched, MODULE, msgspec.json.encode(order).decode()]
+        command = [sys.executable, "-P", "-m", *patched, MODULE, msgspec.json.encode(config).decode()]
         environment = {**os.environ, messages.BROKER_VARIABLE: settings.broker} if settings.broker else None
         self._process = subprocess.Popen(
             command, stderr=subprocess.PIPE, pass_fds=fds, start_new_session=True, env=environment
@@ -142,15 +142,15 @@ class Process:
         self.stderr = self._process.stderr.fileno()
         os.set_blocking(self.stderr, False)
         self.exit = _watch_exit(self._process.pid)
-        self.ledger, self._pipe = Ledger(memory), Pipe(read, self._write)
-        theirs.close()
+        self.table, self._pipe = JobTable(memory), JobPipe(read, self._write)
+        child_socket.close()
         os.close(memory)
         os.close(read)
 
-    # --- what it says ---
+    # --- reading from the child ---
 
-    def hear(self) -> messages.FromChild | None:
-        """When there is something. None: that was all."""
+    def receive(self) -> messages.FromChild | None:
+        """Read one message from the readable control socket. Return None at end of file."""
         try:
             packet = self.control.recv(messages.PACKET_MAX)
         except ConnectionResetError:
@@ -158,7 +158,7 @@ class Process:
         return messages.from_child(packet) if packet else None
 
     def read_stderr(self) -> bytes:
-        """What there is; its last lines are kept."""
+        """Return the available standard error output, and keep its last lines for a crash report."""
         try:
             data = os.read(self.stderr, CHUNK)
         except BlockingIOError:
@@ -166,107 +166,110 @@ class Process:
         self.tail.feed(data)
         return data
 
-    # --- what it is told ---
+    # --- controlling the child ---
 
-    def introduce(self, brokers: Brokers) -> Keeper:
-        """It has loaded the App, and these are its brokers. When the broker knows of it, it begins to work."""
-        self.keeper = Keeper(
+    def start_heartbeat(self, brokers: Brokers) -> Heartbeat:
+        """Start sending heartbeats for the child. It may fetch jobs once the first heartbeat succeeds."""
+        self.heartbeat = Heartbeat(
             brokers,
             self.wid,
             self.pid,
             self._timeout,
-            lambda: crash_report.memory_of(self.pid) // 1024,
+            lambda: crash_report.resident_bytes(self.pid) // 1024,
             lambda jid: messages.send(self.control, Cancelled(jid)),
         )
-        return self.keeper
+        return self.heartbeat
 
     def stop(self) -> None:
-        """It ends when the jobs it has begun have ended."""
+        """Request a graceful stop: the child exits after its running jobs finish."""
         if not self.stop_requested:
             self.stop_requested = True
-            if self.works:
+            if self.is_active:
                 messages.send(self.control, Stop())
             else:
-                self.kill(STOPPED)  # it has not begun to work
+                self.kill(STOPPED)  # The child has not fetched any jobs yet.
 
-    def kill(self, verdict: Verdict) -> None:
+    def kill(self, cause: ExitCause) -> None:
         if self.killed is None:
-            self.killed = verdict
+            self.killed = cause
             os.kill(self.pid, signal.SIGKILL)
 
-    # --- what is seen of it ---
+    # --- monitoring ---
 
     @property
     def is_busy(self) -> bool:
-        """Jobs have come within the last second."""
-        return self.ledger.times[OVERDUE] > time.monotonic() - 1.0
+        """Whether the child has fetched jobs within the last second."""
+        return self.table.times[OVERDUE] > time.monotonic() - 1.0
 
     def idle_seconds(self, now: float) -> float:
-        """Since it ran a job or was given an answer when it asked for one."""
-        return now - max(self._busy_at, self.ledger.times[FETCHED])
+        """Return the seconds since the child last ran a job or completed a fetch."""
+        return now - max(self._busy_at, self.table.times[FETCHED])
 
     def is_stuck(self, now: float) -> bool:
-        """If the broker is there."""
-        return self.works and self.idle_seconds(now) > STUCK
+        """Return whether the child has stopped fetching. Only meaningful while the broker is reachable."""
+        return self.is_active and self.idle_seconds(now) > STUCK_SECONDS
 
-    def look(self, now: float) -> None:
-        if self.killed is not None or self.keeper is None:
+    def poll(self, now: float) -> None:
+        """Activate the child once it is registered, release overdue prefetched jobs, and enforce job timeouts."""
+        if self.killed is not None or self.heartbeat is None:
             return
-        if not self.works and self.keeper.heard is not None:
-            self.works = True
-            self.ledger.times[FETCHED] = now
-            messages.send(self.control, Work())
-        if self.ledger.times[OVERDUE] < now and (places := self._pipe.take_back()):
-            self._give_back(places, self.keeper)
-        for place in self.ledger.places(RUNNING):
+        if not self.is_active and self.heartbeat.last_reply_at is not None:
+            self.is_active = True
+            self.table.times[FETCHED] = now
+            messages.send(self.control, Start())
+        if self.table.times[OVERDUE] < now and (indexes := self._pipe.reclaim()):
+            self._release(indexes, self.heartbeat)
+        for index in self.table.indexes(RUNNING):
             self._busy_at = now
-            if now >= self.ledger.ends[place]:
-                self._remind(self.ledger.read(place), now - self.ledger.ends[place], self.keeper)
+            if now >= self.table.deadlines[index]:
+                self._enforce_timeout(self.table.read(index), now - self.table.deadlines[index], self.heartbeat)
 
-    def _give_back(self, places: list[int], keeper: Keeper) -> None:
-        """A job takes longer than others did. Those behind it need not wait for its end."""
-        jobs = [self.ledger.read(place) for place in places]
-        keeper.report(Report(released=[Released(job.jid, job.token) for job in jobs]))
-        for place in places:
-            self.ledger.states[place] = FREE
+    def _release(self, indexes: list[int], heartbeat: Heartbeat) -> None:
+        """Release prefetched jobs to the broker, so that a slow job does not delay them."""
+        jobs = [self.table.read(index) for index in indexes]
+        heartbeat.report(Report(released=[Released(job.jid, job.token) for job in jobs]))
+        for index in indexes:
+            self.table.states[index] = FREE
 
-    def _remind(self, job: Entry, seconds: float, keeper: Keeper) -> None:
-        """Its time has been over for so long."""
-        if self._late.get(job.place) != job.token:
-            self._late[job.place] = job.token
-            keeper.prolong(job.jid, self._cleanup)
-            os.kill(self.pid, TIME_OVER)
+    def _enforce_timeout(self, job: Entry, seconds: float, heartbeat: Heartbeat) -> None:
+        """Handle a job that is `seconds` past its deadline: signal the child, then dump its stacks, then kill it."""
+        if self._timed_out.get(job.table_index) != job.token:
+            self._timed_out[job.table_index] = job.token
+            heartbeat.extend_lease(job.jid, self._cleanup)
+            os.kill(self.pid, TIMEOUT_SIGNAL)
         elif seconds >= self._cleanup + STACK_SECONDS:
-            why = f"it went on for {self._cleanup:g} s after its time was over"
-            self.kill(Verdict("HardTimeLimit", why, guilty=job.place))
-        elif seconds >= self._cleanup and self._shown != job.token:
-            self._shown = job.token
-            os.kill(self.pid, SHOW_STACKS)
+            reason = f"job was still running {self._cleanup:g} s after its timeout"
+            self.kill(ExitCause("HardTimeLimit", reason, culprit=job.table_index))
+        elif seconds >= self._cleanup and self._dumped_token != job.token:
+            self._dumped_token = job.token
+            os.kill(self.pid, DUMP_STACKS_SIGNAL)
 
-    # --- its end ---
+    # --- exit ---
 
-    def account(self) -> Ending:
-        """It has ended: the broker hears of its jobs, and whoever runs this how it was."""
+    def reap(self) -> ExitInfo:
+        """Reap the exited child, report its jobs to the broker, and return how it exited."""
         _, status, usage = os.wait4(self.pid, 0)
         self._process.returncode = os.waitstatus_to_exitcode(status)
-        running = [self.ledger.read(place) for place in self.ledger.places(RUNNING)]
-        verdict = self.killed
-        if verdict is None:
+        running = [self.table.read(index) for index in self.table.indexes(RUNNING)]
+        cause = self.killed
+        if cause is None:
             kills = crash_report.oom_kills() - self._oom_kills
-            verdict = Verdict(*crash_report.how_it_ended(self._process.returncode, usage.ru_maxrss, kills), crash=True)
-        blamed = [job for job in running if verdict.blames and verdict.guilty in (None, job.place)]
-        if self.keeper is not None:
-            done = [self.ledger.read(place) for place in self.ledger.places(DONE)]
+            cause = ExitCause(*crash_report.describe_exit(self._process.returncode, usage.ru_maxrss, kills), crash=True)
+        failed_jobs = [job for job in running if cause.fails_jobs and cause.culprit in (None, job.table_index)]
+        if self.heartbeat is not None:
+            done = [self.table.read(index) for index in self.table.indexes(DONE)]
             failed = [
-                Failed(job.jid, job.token, verdict.errtype, verdict.why, self.tail.lines(), crash=verdict.crash)
-                for job in blamed
+                Failed(job.jid, job.token, cause.errtype, cause.reason, self.tail.lines(), crash=cause.crash)
+                for job in failed_jobs
             ]
-            # What else it had, the broker gives to others when it hears that the child has ended.
-            matters = self.ledger.count(FREE) < PLACES
-            self.keeper.report(Report([Done(job.jid, job.token) for job in done], failed, last=True, matters=matters))
-        counts = self.ledger.counts.tolist()
+            # The broker requeues the child's other jobs when it receives BYE.
+            has_jobs = self.table.count(FREE) < CAPACITY
+            self.heartbeat.report(
+                Report([Done(job.jid, job.token) for job in done], failed, last=True, has_jobs=has_jobs)
+            )
+        counts = self.table.counts.tolist()
         self._close()
-        return Ending(self._process.returncode, verdict, running, counts)
+        return ExitInfo(self._process.returncode, cause, running, counts)
 
     def _close(self) -> None:
         self.control.close()

@@ -1,17 +1,17 @@
-"""What can be said of a process that ended while it ran a job."""
+"""Diagnostics for a child process that died: exit reason, memory use and the tail of its standard error."""
 
 import resource
 import signal
 from collections import deque
 from pathlib import Path
 
-LINES = 50  # of its standard error: what the broker keeps
+LINES = 50  # Lines of standard error to keep. Matches the broker's backtrace limit.
 LINE_MAX = 1000
 PAGE = resource.getpagesize()
 
 
 class Tail:
-    """The last lines of what comes in pieces."""
+    """Keeps the last lines of a byte stream."""
 
     def __init__(self) -> None:
         self._lines: deque[bytes] = deque([b""], maxlen=LINES + 1)
@@ -25,20 +25,24 @@ class Tail:
         return [line.decode("utf-8", "replace") for line in self._lines if line][-LINES:]
 
 
-def how_it_ended(status: int, peak_kb: int, oom_kills: int) -> tuple[str, str]:
-    """A type of error and a sentence. status: as Popen's returncode. oom_kills: how many processes the kernel killed
-    meanwhile for want of memory."""
-    memory = f"it had up to {peak_kb // 1024} MB of memory"
+def describe_exit(status: int, peak_kb: int, oom_kills: int) -> tuple[str, str]:
+    """Return an error type and a message that describe a process's exit.
+
+    Args:
+        status: The exit status, as in `Popen.returncode`.
+        oom_kills: OOM kills on this machine during the process's lifetime.
+    """
+    memory = f"peak memory {peak_kb // 1024} MB"
     if status >= 0:
-        return "ProcessExited", f"its process ended itself with status {status}; {memory}"
+        return "ProcessExited", f"worker process exited with status {status}; {memory}"
     name = signal.Signals(-status).name if -status in signal.Signals.__members__.values() else f"signal {-status}"
     if -status == signal.SIGKILL and oom_kills:
-        memory += f", and the kernel killed {oom_kills} process{'es' * (oom_kills > 1)} for want of memory"
-    return name, f"its process was killed by {name}; {memory}"
+        memory += f"; the OOM killer killed {oom_kills} process{'es' * (oom_kills > 1)} on this machine"
+    return name, f"worker process was killed by {name}; {memory}"
 
 
-def memory_of(pid: int) -> int:
-    """Bytes; 0 when it has gone."""
+def resident_bytes(pid: int) -> int:
+    """Return a process's resident memory in bytes, or 0 if it has exited."""
     try:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE
     except (OSError, IndexError):
@@ -46,7 +50,7 @@ def memory_of(pid: int) -> int:
 
 
 def oom_kills() -> int:
-    """Of this machine, since it started."""
+    """Return the number of OOM kills on this machine since boot."""
     try:
         text = Path("/proc/vmstat").read_text()
     except OSError:

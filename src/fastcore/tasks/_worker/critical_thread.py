@@ -1,4 +1,4 @@
-"""Threads without which a process is of no use."""
+"""Threads whose failure terminates the process."""
 
 import os
 import threading
@@ -8,9 +8,8 @@ from collections.abc import Callable
 from fastcore import logstream
 
 
-def vital(work: Callable[[], None], name: str) -> threading.Thread:
-    """Not started yet. When `work` raises, the process ends, and its supervisor starts another: better than one that
-    lives and does nothing."""
+def critical_thread(work: Callable[[], None], name: str) -> threading.Thread:
+    """Return an unstarted thread that exits the process if `work` raises, so that the supervisor replaces the child."""
 
     def run() -> None:
         try:

@@ -1,4 +1,4 @@
-"""Gets jobs from the broker, as many as slots can begin soon."""
+"""The thread that fetches jobs from the broker for a child's idle slots."""
 
 import logging
 import random
@@ -12,27 +12,27 @@ from msgspec import Raw, Struct
 
 from fastcore.tasks._internal.address import Brokers
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks._worker.critical_thread import vital
-from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._worker.critical_thread import critical_thread
+from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import FETCHED
-from fastcore.tasks._worker.prefetch import Pace
+from fastcore.tasks._worker.prefetch import Prefetch
 from fastcore.tasks.client import Client
-from fastcore.tasks.errors import Refused, TasksError
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.errors import RejectedError, TasksError
+from fastcore.tasks.received_job import ReceivedJob
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-FETCHED_MAX = 2000  # at a time: their places fit one write into a pipe
-WAIT = 10.0  # seconds that the broker may wait for a job
+FETCHED_MAX = 2000  # Maximum jobs per fetch. Their indexes must fit into one atomic pipe write.
+WAIT = 10.0  # Long-poll timeout of a fetch, in seconds.
 RECOUNT_SECONDS = 0.1
-PAUSES = 0.05, 2.0  # before it is tried again: the first, and the longest
+RETRY_DELAYS = 0.05, 2.0  # Initial and maximum delay after a failed fetch, in seconds.
 
-_JOBS = msgspec.json.Decoder(list[Received])
+_JOBS = msgspec.json.Decoder(list[ReceivedJob])
 _RAW = msgspec.json.Decoder(list[Raw])
 
 
-class _Known(Struct):
-    """What can be read of every job: the broker has read it, too."""
+class _JobHeader(Struct):
+    """The job fields that the broker has validated, which can therefore always be decoded."""
 
     jid: str
     jobtype: str
@@ -40,8 +40,13 @@ class _Known(Struct):
 
 
 class Fetcher:
-    """refuse: gets jobs whose arguments cannot be read, and why. last: called when `most` jobs have come, if that is
-    not None."""
+    """Fetches jobs on a background thread and queues them for the pool.
+
+    Args:
+        reject: Called with each job that cannot be decoded, and the reason.
+        max_jobs: Stop after fetching this many jobs. None means no limit.
+        on_max_jobs: Called when `max_jobs` is reached.
+    """
 
     def __init__(
         self,
@@ -49,25 +54,25 @@ class Fetcher:
         wid: str,
         hello: dict[str, Any],
         queues: tuple[str, ...],
-        hand: Hand,
-        pace: Pace,
-        refuse: Callable[[Received, str], None],
-        most: int | None,
-        last: Callable[[], None],
+        inflight: InFlightJobs,
+        prefetch: Prefetch,
+        reject: Callable[[ReceivedJob, str], None],
+        max_jobs: int | None,
+        on_max_jobs: Callable[[], None],
     ):
         self._hello, self._queues, self._epoch = hello, queues, 0
-        self._hand, self._pace, self._refuse = hand, pace, refuse
-        self._left, self._last = most, last
+        self._inflight, self._prefetch, self._reject = inflight, prefetch, reject
+        self._remaining, self._on_max_jobs = max_jobs, on_max_jobs
         self._client = Client(brokers, wid=wid, hello=self._next_hello)
         self._wake = threading.Event()
         self._stopped = False
-        self._thread = vital(self._run, "fetcher")
+        self._thread = critical_thread(self._run, "fetcher")
 
     def start(self) -> None:
         self._thread.start()
 
-    def more(self) -> None:
-        """A slot has nothing to do, or there is a place for a job again."""
+    def wake(self) -> None:
+        """Wake the thread because a slot is idle or a job table entry has been freed."""
         self._wake.set()
 
     def stop(self) -> None:
@@ -77,8 +82,8 @@ class Fetcher:
 
     def _run(self) -> None:
         pause = 0.0
-        while not self._stopped and self._left != 0:
-            n = self._room()
+        while not self._stopped and self._remaining != 0:
+            n = self._wait_for_capacity()
             if not n:
                 continue
             try:
@@ -87,14 +92,15 @@ class Fetcher:
             except TasksError as error:
                 if self._stopped:
                     break
-                if isinstance(error, Refused):  # that the broker is away, the supervisor says once for all children
-                    log.error("the broker gives no jobs: %s", error)
-                    self._hand.ledger.times[FETCHED] = time.monotonic()
-                self._wake.wait(pause * random.uniform(0.5, 1.0))  # noqa: S311 (so that not all come back at once)
-                pause = min(max(PAUSES[0], pause * 2), PAUSES[1])
+                if isinstance(error, RejectedError):  # The supervisor logs an unreachable broker once for all children.
+                    log.error("the broker rejected a fetch: %s", error)
+                    self._inflight.table.times[FETCHED] = time.monotonic()
+                # (jitter)
+                self._wake.wait(pause * random.uniform(0.5, 1.0))  # noqa: S311
+                pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
                 self._client.close()
-        if self._left == 0:
-            self._last()
+        if self._remaining == 0:
+            self._on_max_jobs()
 
     def _next_hello(self) -> dict[str, Any]:
         """Return the HELLO of a new connection. The broker releases the jobs whose fetch reply was lost.
@@ -102,49 +108,50 @@ class Fetcher:
         The epoch fences requests on earlier connections, which a stalled broker may still execute.
         """
         self._epoch += 1
-        return {**self._hello, "holds": self._hand.jids(), "epoch": self._epoch}
+        return {**self._hello, "holds": self._inflight.jids(), "epoch": self._epoch}
 
-    def _room(self) -> int:
-        """How many to ask for. None: it has waited for `more`.
+    def _wait_for_capacity(self) -> int:
+        """Return how many jobs to fetch. If there is no capacity, wait for `wake` and return 0.
 
-        Not before a slot has nothing to do: while the only one of a process is busy, no job is on its way to a process
-        that may not read it for long, because a task holds the interpreter."""
+        Fetching requires an idle slot. Otherwise a running task could hold the GIL for a long time, and the fetched
+        jobs would sit unread in the socket.
+        """
         self._wake.clear()
-        parked, running, free = self._hand.counts()
-        busy = parked + running
-        if busy >= self._hand.slots or not free:
+        queued, running, free = self._inflight.counts()
+        busy = queued + running
+        if busy >= self._inflight.slots or not free:
             # The supervisor can take prefetched jobs back at any time, and cannot set an event in this process.
-            self._wake.wait(RECOUNT_SECONDS if parked else None)
+            self._wake.wait(RECOUNT_SECONDS if queued else None)
             return 0
-        room = min(self._hand.slots - busy + self._pace.ahead(), free, FETCHED_MAX)
-        return room if self._left is None else min(room, self._left)
+        capacity = min(self._inflight.slots - busy + self._prefetch.count(), free, FETCHED_MAX)
+        return capacity if self._remaining is None else min(capacity, self._remaining)
 
     def _fetch(self, n: int) -> None:
-        began = time.monotonic()
-        asked = {"n": n, "queues": self._queues, "wait": WAIT}
-        jobs = self._read(self._client.call("FETCHB", to_json(asked)) or b"[]")
-        now = self._hand.ledger.times[FETCHED] = time.monotonic()
+        started = time.monotonic()
+        request = {"n": n, "queues": self._queues, "wait": WAIT}
+        jobs = self._read(self._client.call("FETCHB", to_json(request)) or b"[]")
+        now = self._inflight.table.times[FETCHED] = time.monotonic()
         if self._stopped:
             return
         if jobs:
-            self._hand.park(jobs, self._pace.patience)
-            if self._left is not None:
-                self._left -= len(jobs)
-        elif now - began < WAIT / 2:  # who is told to be quiet gets nothing, at once
+            self._inflight.enqueue(jobs, self._prefetch.start_timeout)
+            if self._remaining is not None:
+                self._remaining -= len(jobs)
+        elif now - started < WAIT / 2:  # The broker replies immediately to a quiet worker, so avoid a busy loop.
             self._wake.wait(1.0)
 
-    def _read(self, text: bytes) -> list[Received]:
-        """One that Python cannot read, as a number like 1e999 in it, must not keep others from being done."""
+    def _read(self, text: bytes) -> list[ReceivedJob]:
+        """Decode a fetch reply. A job that cannot be decoded, such as one containing 1e999, fails only itself."""
         try:
             return _JOBS.decode(text)
         except (msgspec.DecodeError, RecursionError):
             pass
-        found = []
+        jobs = []
         for raw in _RAW.decode(text):
             try:
-                found.append(msgspec.json.decode(raw, type=Received))
+                jobs.append(msgspec.json.decode(raw, type=ReceivedJob))
             except (msgspec.DecodeError, RecursionError) as error:
-                known = msgspec.json.decode(raw, type=_Known)
-                token = int(bytes(known.custom["fencing_token"]))
-                self._refuse(Received(known.jid, known.jobtype, [], custom={"fencing_token": token}), str(error))
-        return found
+                header = msgspec.json.decode(raw, type=_JobHeader)
+                token = int(bytes(header.custom["fencing_token"]))
+                self._reject(ReceivedJob(header.jid, header.jobtype, [], custom={"fencing_token": token}), str(error))
+        return jobs

@@ -1,29 +1,31 @@
-"""Python files below the current folder, for who develops."""
+"""Detects changes to Python files under the working directory, for `--reload`."""
 
 import os
 from pathlib import Path
 
 
-class Files:
+class FileWatcher:
     def __init__(self) -> None:
-        self._newest = _newest(Path())
+        self._fingerprint = _scan(Path())
 
-    def have_changed(self) -> bool:
-        """Since it was last asked."""
-        before, self._newest = self._newest, _newest(Path())
-        return before != self._newest
+    def has_changes(self) -> bool:
+        """Return whether any file has changed since the previous call."""
+        before, self._fingerprint = self._fingerprint, _scan(Path())
+        return before != self._fingerprint
 
 
-def _newest(folder: Path) -> tuple[int, int]:
-    """When the last one was changed, and how many there are."""
+def _scan(root: Path) -> tuple[int, int]:
+    """Return the latest modification time and the number of Python files under `root`."""
     latest = count = 0
-    for place, folders, names in os.walk(folder):
-        folders[:] = [name for name in folders if not name.startswith((".", "__")) and name != "node_modules"]
+    for directory, subdirectories, names in os.walk(root):
+        subdirectories[:] = [
+            name for name in subdirectories if not name.startswith((".", "__")) and name != "node_modules"
+        ]
         if "pyvenv.cfg" in names:
-            folders.clear()
+            subdirectories.clear()
             continue
         for name in names:
             if name.endswith(".py"):
                 count += 1
-                latest = max(latest, Path(place, name).stat(follow_symlinks=False).st_mtime_ns)
+                latest = max(latest, Path(directory, name).stat(follow_symlinks=False).st_mtime_ns)
     return latest, count

@@ -1,4 +1,4 @@
-"""A greenlet for each job. The standard library has been patched before anything else was imported."""
+"""The greenlet pool, which runs each job in a greenlet. The child is started with gevent's monkey patches applied."""
 
 import time
 
@@ -6,52 +6,52 @@ import gevent
 from gevent.lock import Semaphore
 from gevent.socket import wait_read
 
-from fastcore.tasks._internal.execution import ended, execute
-from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._internal.execution import execute, outcome_from_error
+from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
-from fastcore.tasks._worker.limits import SoftTimeLimit
-from fastcore.tasks._worker.messages import TIME_OVER
-from fastcore.tasks._worker.thread_pools import Put
+from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
+from fastcore.tasks._worker.thread_pools import OutcomeCallback
 from fastcore.tasks.app import App
+from fastcore.tasks.errors import SoftTimeLimitError
 
 
-class Greenlets:
-    def __init__(self, app: App, hand: Hand, put: Put):
-        self._app, self._hand, self._put = app, hand, put
-        self._free = Semaphore(hand.slots)
+class GreenletPool:
+    def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
+        self._app, self._inflight, self._on_outcome = app, inflight, on_outcome
+        self._free = Semaphore(inflight.slots)
         self._running: dict[int, gevent.Greenlet[..., None]] = {}
-        self._told: set[int] = set()
-        """Places of jobs that know that their time is over."""
+        self._interrupted: set[int] = set()
+        """Table indexes of the jobs in which SoftTimeLimitError has been raised."""
 
     def run(self) -> None:
-        gevent.signal_handler(TIME_OVER, self._interrupt)
+        gevent.signal_handler(TIMEOUT_SIGNAL, self._interrupt)
         while True:
             self._free.acquire()
-            place = self._next()
-            if place == END:
+            index = self._next()
+            if index == END:
                 break
-            self._running[place] = gevent.spawn(self._run, place)
+            self._running[index] = gevent.spawn(self._run, index)
         gevent.joinall(list(self._running.values()))
 
     def _interrupt(self) -> None:
-        for place, greenlet in self._running.items():
-            if place not in self._told and self._hand.is_over(place):
-                self._told.add(place)
-                greenlet.kill(SoftTimeLimit(), block=False)
+        for index, greenlet in self._running.items():
+            if index not in self._interrupted and self._inflight.has_timed_out(index):
+                self._interrupted.add(index)
+                greenlet.kill(SoftTimeLimitError(), block=False)
 
     def _next(self) -> int:
-        while (place := self._hand.next_now()) is None:
-            wait_read(self._hand.pipe.fd)
-        return place
+        while (index := self._inflight.next_nowait()) is None:
+            wait_read(self._inflight.pipe.fd)
+        return index
 
-    def _run(self, place: int) -> None:
-        began = time.monotonic()
-        job = self._hand.begin(place, began)
+    def _run(self, index: int) -> None:
+        started = time.monotonic()
+        job = self._inflight.begin(index, started)
         try:
             outcome = execute(self._app, job)
         except BaseException as error:
-            outcome = ended(job, error)
-        del self._running[place]
-        self._told.discard(place)
+            outcome = outcome_from_error(job, error)
+        del self._running[index]
+        self._interrupted.discard(index)
         self._free.release()
-        self._put(place, outcome, time.monotonic() - began)
+        self._on_outcome(index, outcome, time.monotonic() - started)

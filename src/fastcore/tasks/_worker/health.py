@@ -1,4 +1,4 @@
-"""Health and figures over HTTP: a worker lives when it fetches, not when its process exists."""
+"""The worker's HTTP health and metrics endpoints. Liveness requires that the worker is still fetching jobs."""
 
 import json
 import socket
@@ -19,75 +19,83 @@ from fastcore.tasks._worker.supervisor import Supervisor
 from fastcore.tls import ServerContext
 from fastcore.wsgi import WSGIServer
 
-DEAF = 30.0  # seconds without a turn of the supervisor
+STALL_SECONDS = 30.0  # The supervisor counts as hung after this long without a loop iteration.
 CONNECTIONS_MAX = 256
 PREFIX = "fastcore_worker"
 OUTCOMES = ("done", "failed", "released")
 
 
 class Health:
-    """What a supervisor can say of itself, from another thread."""
+    """Derives health and metrics from the supervisor's state. Used from the health server's thread."""
 
     def __init__(self, supervisor: Supervisor):
         self._supervisor = supervisor
         self._mutex = threading.Lock()
         self._metrics = metrics = Metrics()
-        self._jobs = [metrics.counter(f"{PREFIX}_jobs", "Jobs that ended here", outcome=each) for each in OUTCOMES]
-        self._running = metrics.gauge(f"{PREFIX}_running_jobs", "Jobs that run now")
-        self._children = metrics.gauge(f"{PREFIX}_children", "Processes that run jobs")
-        self._memory = metrics.gauge(f"{PREFIX}_memory_bytes", "Memory of those processes")
-        self._broker = metrics.gauge(f"{PREFIX}_broker_up", "1 when the broker answers")
+        self._jobs = [metrics.counter(f"{PREFIX}_jobs", "Finished jobs, by outcome", outcome=each) for each in OUTCOMES]
+        self._running = metrics.gauge(f"{PREFIX}_running_jobs", "Jobs currently running")
+        self._children = metrics.gauge(f"{PREFIX}_children", "Child processes that run jobs")
+        self._memory = metrics.gauge(f"{PREFIX}_memory_bytes", "Total resident memory of the child processes")
+        self._broker = metrics.gauge(f"{PREFIX}_broker_up", "1 if the broker responds to heartbeats")
 
-    def why_dead(self) -> str:
-        """Empty: it lives."""
+    def liveness_failure(self) -> str:
+        """Return why the liveness check fails, or "" if it passes."""
         now, supervisor = time.monotonic(), self._supervisor
-        if now - supervisor.looked > DEAF:
-            return "the supervisor hangs"
-        working = [child for child in supervisor.children if child.works]
-        if working and not supervisor.is_silent and all(child.is_stuck(now) for child in working):
-            return "no child fetches jobs"
+        if now - supervisor.last_poll_at > STALL_SECONDS:
+            return "the supervisor loop is stalled"
+        working = [child for child in supervisor.children if child.is_active]
+        if working and not supervisor.broker_unreachable and all(child.is_stuck(now) for child in working):
+            return "all child processes have stopped fetching jobs"
         return ""
 
-    def why_not_ready(self) -> str:
-        """Empty: it is."""
+    def readiness_failure(self) -> str:
+        """Return why the readiness check fails, or "" if it passes."""
         supervisor = self._supervisor
-        if supervisor.is_silent:
-            return f"no answer from the broker at {supervisor.broker}"
-        for team in supervisor.teams:
-            if team.size and not any(child.works for child in supervisor.children if child.group is team.group):
-                return f"no child works yet for {team.name}"
+        if supervisor.broker_unreachable:
+            return f"no response from the broker at {supervisor.broker}"
+        for process_group in supervisor.process_groups:
+            if process_group.size and not any(
+                child.is_active for child in supervisor.children if child.group is process_group.group
+            ):
+                return f"no child process is ready for {process_group.name}"
         return ""
 
     def metrics(self, accept: str | None) -> tuple[str, bytes]:
-        """Content type and text."""
+        """Return the content type and body of the metrics response."""
         supervisor, children = self._supervisor, list(self._supervisor.children)
         with self._mutex:
             for number, counter in enumerate(self._jobs):
-                total = supervisor.counts[number] + sum(child.ledger.counts[number] for child in children)
+                total = supervisor.counts[number] + sum(child.table.counts[number] for child in children)
                 counter.inc(max(0, total - counter.value))
-            self._running.set(sum(child.ledger.count(RUNNING) for child in children))
+            self._running.set(sum(child.table.count(RUNNING) for child in children))
             self._children.set(len(children))
-            self._memory.set(sum(crash_report.memory_of(child.pid) for child in children))
-            self._broker.set(int(not supervisor.is_silent))
-            for how, number in supervisor.endings.copy().items():
-                ended = self._metrics.counter(f"{PREFIX}_children_ended", "Children that ended, by how", how=how)
-                ended.inc(number - ended.value)
+            self._memory.set(sum(crash_report.resident_bytes(child.pid) for child in children))
+            self._broker.set(int(not supervisor.broker_unreachable))
+            for reason, number in supervisor.exit_counts.copy().items():
+                exits = self._metrics.counter(f"{PREFIX}_child_exits", "Child process exits, by reason", reason=reason)
+                exits.inc(number - exits.value)
             logstream.publish_drops(self._metrics)
             return self._metrics.exposition(accept)
 
 
 def _application(health: Health) -> Callable[..., list[bytes]]:
     def application(environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
-        path, status, kind = environ["PATH_INFO"], "200 OK", "application/json"
+        path, status, content_type = environ["PATH_INFO"], "200 OK", "application/json"
         if path == "/metrics":
-            kind, body = health.metrics(environ.get("HTTP_ACCEPT"))
+            content_type, body = health.metrics(environ.get("HTTP_ACCEPT"))
         elif path in ("/livez", "/readyz"):
-            why, good = (health.why_dead(), "alive") if path == "/livez" else (health.why_not_ready(), "ready")
-            body = json.dumps({"status": f"not {good}", "reasons": [why]} if why else {"status": good}).encode()
-            status = "503 Service Unavailable" if why else status
+            reason, good = (
+                (health.liveness_failure(), "alive") if path == "/livez" else (health.readiness_failure(), "ready")
+            )
+            body = json.dumps({"status": f"not {good}", "reasons": [reason]} if reason else {"status": good}).encode()
+            status = "503 Service Unavailable" if reason else status
         else:
-            status, kind, body = "404 Not Found", "text/plain", b"there are /livez, /readyz and /metrics\n"
-        start_response(status, [("Content-Type", kind), ("Content-Length", str(len(body)))])
+            status, content_type, body = (
+                "404 Not Found",
+                "text/plain",
+                (b"not found; the endpoints are /livez, /readyz and /metrics\n"),
+            )
+        start_response(status, [("Content-Type", content_type), ("Content-Length", str(len(body)))])
         return [body]
 
     return application

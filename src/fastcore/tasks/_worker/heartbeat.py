@@ -1,5 +1,7 @@
-"""Speaks to the broker for a child, from a process in which no task runs: says that it lives, gives back what it cannot
-begin, and reports how it ended. Nothing a task does keeps it from that."""
+"""Sends heartbeats, job releases and the final report on behalf of a child.
+
+This runs in the supervisor, where no task can block it.
+"""
 
 import contextlib
 import logging
@@ -13,18 +15,18 @@ from msgspec import Struct
 from fastcore.tasks._internal.address import Brokers
 from fastcore.tasks._internal.values import to_json
 from fastcore.tasks.client import Client
-from fastcore.tasks.errors import Refused, TasksError, Unavailable
-from fastcore.tasks.job import time_text
+from fastcore.tasks.errors import RejectedError, TasksError, UnavailableError
+from fastcore.tasks.job import format_time
 from fastcore.tasks.outcome import Done, Failed, Released
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-BEATS = 3  # in the time after which the broker takes a child for lost
+BEATS_PER_TIMEOUT = 3  # Minimum heartbeats per heartbeat timeout.
 BEAT_SECONDS_MAX = 2.0  # A beat also reconnects. With PostgreSQL, a worker without connections has 5 s to do that.
-FIRST_ANSWER = 2.0  # seconds; without it the broker is away. Later it may be as silent as a child may
-PATIENCE_LEAST = 3.0  # seconds for an answer
-CLOCKS_DIFFER = 60.0  # seconds, at most, between here and the broker
-PAUSE = 1.0  # before what was refused is tried again
+FIRST_REPLY_SECONDS = 2.0  # Seconds to wait for the first reply before the broker counts as unreachable.
+REQUEST_TIMEOUT_MIN = 3.0  # Minimum request timeout, in seconds.
+CLOCK_SKEW_MAX = 60.0  # Assumed maximum clock skew between worker and broker, in seconds.
+RETRY_DELAY = 1.0  # Seconds before a failed request is retried.
 
 
 class Report(Struct):
@@ -32,21 +34,26 @@ class Report(Struct):
     failed: Sequence[Failed] = ()
     released: Sequence[Released] = ()
     last: bool = False
-    """The child has ended."""
-    matters: bool = True
-    """It had jobs. Otherwise it is enough that its connections are closed."""
+    """Whether this is the final report, sent after the child has exited."""
+    has_jobs: bool = True
+    """Whether the child held jobs. If not, closing its connections is sufficient."""
 
 
-class Prolong(Struct):
-    """As TRACK SET takes it."""
+class LeaseExtension(Struct):
+    """The argument of a TRACK SET command that extends a lease."""
 
     jid: str
     reserve_until: str
 
 
-class Keeper(threading.Thread):
-    """timeout: seconds of silence after which the broker gives the child's jobs to others. rss_kb: the child's memory.
-    cancelled: gets the jid of each of its jobs that is."""
+class Heartbeat(threading.Thread):
+    """The supervisor thread that communicates with the broker for one child.
+
+    Args:
+        timeout: Seconds without a heartbeat after which the broker requeues the child's jobs.
+        rss_kb: Returns the child's resident memory in KiB.
+        cancelled: Called with the id of each cancelled job.
+    """
 
     def __init__(
         self,
@@ -57,78 +64,82 @@ class Keeper(threading.Thread):
         rss_kb: Callable[[], int],
         cancelled: Callable[[str], None],
     ):
-        super().__init__(name=f"keeper of {wid}", daemon=True)
-        patience = max(PATIENCE_LEAST, timeout / BEATS)
-        self._client = Client(brokers, wid=wid, hello={"beat_timeout": timeout, "pid": pid}, timeout=patience)
+        super().__init__(name=f"heartbeat-{wid}", daemon=True)
+        request_timeout = max(REQUEST_TIMEOUT_MIN, timeout / BEATS_PER_TIMEOUT)
+        self._client = Client(brokers, wid=wid, hello={"beat_timeout": timeout, "pid": pid}, timeout=request_timeout)
         self._timeout = timeout
         self._rss_kb, self._cancelled = rss_kb, cancelled
-        self._said: queue.SimpleQueue[Report | Prolong] = queue.SimpleQueue()
+        self._outbox: queue.SimpleQueue[Report | LeaseExtension] = queue.SimpleQueue()
         self.state = ""
-        """What the broker wants of the child: nothing, "quiet", "terminate"."""
-        self.trouble = ""
-        """What was wrong when it last did not answer."""
-        self.heard: float | None = None
-        """When the broker last answered, by time.monotonic."""
-        self.owes = False
-        """Something that must not get lost when this process ends."""
-        self._begun = time.monotonic()
+        """The state that the broker requests for the child: "", "quiet" or "terminate"."""
+        self.last_error = ""
+        """The error message of the last failed heartbeat."""
+        self.last_reply_at: float | None = None
+        """Monotonic time of the last successful heartbeat."""
+        self.must_flush = False
+        """Whether the supervisor must wait for the latest report before exiting, even if the broker is unreachable."""
+        self._started_at = time.monotonic()
         self.start()
 
-    def is_heard(self, now: float) -> bool:
-        """The broker answers. now: by time.monotonic."""
-        return now - self.heard < self._timeout if self.heard else now - self._begun < FIRST_ANSWER
+    def is_broker_reachable(self, now: float) -> bool:
+        """Return whether the broker has responded recently. `now` is monotonic time."""
+        return (
+            now - self.last_reply_at < self._timeout
+            if self.last_reply_at
+            else now - self._started_at < FIRST_REPLY_SECONDS
+        )
 
     def report(self, report: Report) -> None:
-        """As soon as the broker is there."""
-        self.owes = report.matters
-        self._said.put(report)
+        """Queue a report. It is retried until the broker accepts it."""
+        self.must_flush = report.has_jobs
+        self._outbox.put(report)
 
-    def prolong(self, jid: str, seconds: float) -> None:
-        """A job's time is over, and its lease with it: it is the child's for so much longer."""
-        self._said.put(Prolong(jid, time_text(time.time() + seconds + CLOCKS_DIFFER)))
+    def extend_lease(self, jid: str, seconds: float) -> None:
+        """Extend the lease of a timed-out job by at least `seconds`, so that the task can clean up."""
+        self._outbox.put(LeaseExtension(jid, format_time(time.time() + seconds + CLOCK_SKEW_MAX)))
 
     def run(self) -> None:
         next_beat = 0.0
-        said: Report | Prolong | None = None
+        message: Report | LeaseExtension | None = None
         while True:
             now = time.monotonic()
             if now >= next_beat:
-                next_beat = now + min(self._timeout / BEATS, BEAT_SECONDS_MAX)
+                next_beat = now + min(self._timeout / BEATS_PER_TIMEOUT, BEAT_SECONDS_MAX)
                 self._beat()
-            if said is None:
+            if message is None:
                 with contextlib.suppress(queue.Empty):
-                    said = self._said.get(timeout=max(0.0, next_beat - time.monotonic()))
-            elif not self._tell(said):
-                time.sleep(PAUSE)
-            elif isinstance(said, Report) and said.last:
+                    message = self._outbox.get(timeout=max(0.0, next_beat - time.monotonic()))
+            elif not self._send(message):
+                time.sleep(RETRY_DELAY)
+            elif isinstance(message, Report) and message.last:
                 return
             else:
-                said = None
+                message = None
 
     def _beat(self) -> None:
         try:
             self.state, cancelled = self._client.beat(rss_kb=self._rss_kb())
         except TasksError as error:
-            self.trouble = str(error)
+            self.last_error = str(error)
             return
-        self.heard = time.monotonic()
+        self.last_reply_at = time.monotonic()
         for jid in cancelled:
             self._cancelled(jid)
 
-    def _tell(self, said: Report | Prolong) -> bool:
-        """False: it has to be said again."""
-        if self.heard is None:
-            return True  # the child has never had a job
+    def _send(self, message: Report | LeaseExtension) -> bool:
+        """Send a message to the broker. Return False if it must be retried."""
+        if self.last_reply_at is None:
+            return True  # The child was never registered, so it has no jobs.
         try:
-            if isinstance(said, Prolong):
-                self._client.call("TRACK", b"SET " + to_json(said))
-            elif said.done or said.failed or said.released:
-                self._client.report(said.done, said.failed, said.released)
-            if isinstance(said, Report) and said.last:
+            if isinstance(message, LeaseExtension):
+                self._client.call("TRACK", b"SET " + to_json(message))
+            elif message.done or message.failed or message.released:
+                self._client.report(message.done, message.failed, message.released)
+            if isinstance(message, Report) and message.last:
                 self._client.bye()
-        except Unavailable:
+        except UnavailableError:
             return False
-        except Refused as refused:
-            log.error("the broker takes no report: %s", refused)
-            return isinstance(said, Prolong)
+        except RejectedError as error:
+            log.error("the broker rejected a report: %s", error)
+            return isinstance(message, LeaseExtension)
         return True

@@ -1,81 +1,91 @@
-"""The jobs a child has in hand."""
+"""A child's in-flight jobs: those that it has fetched but not yet reported."""
 
 import os
 import time
 from collections.abc import Callable, Sequence
 
-from fastcore.tasks._worker.job_table import END, FREE, OVERDUE, PARKED, PLACES, RUNNING, Ledger, Pipe
+from fastcore.tasks._worker.job_table import CAPACITY, END, FREE, OVERDUE, QUEUED, RUNNING, JobPipe, JobTable
 from fastcore.tasks.context import RESERVE_SECONDS
-from fastcore.tasks.received_job import Received
+from fastcore.tasks.received_job import ReceivedJob
 
-LEASE_LEAST = 60.0  # seconds, however little time a job has
-EARLY = 2.0  # seconds before the end of its lease, for the broker has to be asked for more
+LEASE_SECONDS_MIN = 60.0  # The broker's minimum lease duration, regardless of the job's timeout.
+LEASE_MARGIN = 2.0  # Seconds before its lease expires that a job times out, which leaves time to extend the lease.
 
 
-class Hand:
-    """pipe: both ends. idle: called when a slot finds nothing to do."""
+class InFlightJobs:
+    """Tracks in-flight jobs in the shared job table and hands them to the pool's slots.
+
+    Args:
+        memory: File descriptor of the job table.
+        pipe: Read and write ends of the job pipe.
+        idle: Called when a slot finds no queued job.
+    """
 
     def __init__(self, memory: int, pipe: tuple[int, int], slots: int, idle: Callable[[], None]):
-        self.ledger, self.pipe, self.slots = Ledger(memory), Pipe(*pipe), slots
+        self.table, self.pipe, self.slots = JobTable(memory), JobPipe(*pipe), slots
         self._blocking, self._idle = pipe[0], idle
-        self.jobs: list[Received | None] = [None] * PLACES
+        self.jobs: list[ReceivedJob | None] = [None] * CAPACITY
 
-    def park(self, jobs: Sequence[Received], patience: float) -> None:
-        """For the slots. patience: seconds after which those that were not begun are taken back."""
-        book = self.ledger
-        places = book.places(FREE, len(jobs))
-        for place, job in zip(places, jobs, strict=True):
-            self.jobs[place] = job
-            book.write(place, job.jid, job.token or 0, job.jobtype)
-        book.times[OVERDUE] = time.monotonic() + patience
-        self.pipe.put(places)
+    def enqueue(self, jobs: Sequence[ReceivedJob], start_timeout: float) -> None:
+        """Queue jobs for the slots. The supervisor releases those that have not started after `start_timeout`
+        seconds.
+        """
+        table = self.table
+        indexes = table.indexes(FREE, len(jobs))
+        for index, job in zip(indexes, jobs, strict=True):
+            self.jobs[index] = job
+            table.write(index, job.jid, job.token or 0, job.jobtype)
+        table.times[OVERDUE] = time.monotonic() + start_timeout
+        self.pipe.put(indexes)
 
-    def hold(self, job: Received) -> int:
-        """Its place; no slot gets it."""
-        (place,) = self.ledger.places(FREE, 1)
-        self.jobs[place] = job
-        self.ledger.write(place, job.jid, job.token or 0, job.jobtype)
-        return place
+    def hold(self, job: ReceivedJob) -> int:
+        """Add a job to the table without queuing it, and return its index."""
+        (index,) = self.table.indexes(FREE, 1)
+        self.jobs[index] = job
+        self.table.write(index, job.jid, job.token or 0, job.jobtype)
+        return index
 
     def next(self) -> int:
-        """The place of a job that is now the caller's, or END. Waits for it."""
+        """Block until a job is queued, claim it, and return its index. Return END at shutdown."""
         try:
-            found = os.read(self.pipe.fd, 2)
+            data = os.read(self.pipe.fd, 2)
         except BlockingIOError:
             self._idle()
-            found = os.read(self._blocking, 2)
-        return int.from_bytes(found, "little")
+            data = os.read(self._blocking, 2)
+        return int.from_bytes(data, "little")
 
-    def next_now(self) -> int | None:
-        """As `next`, for event loops, which wait by themselves until `pipe.fd` can be read."""
+    def next_nowait(self) -> int | None:
+        """Claim a job like `next`, but return None instead of blocking. The caller then polls `pipe.fd`."""
         if taken := self.pipe.take(1):
             return taken[0]
         self._idle()
         return None
 
-    def begin(self, place: int, now: float) -> Received:
-        """now: by time.monotonic."""
-        job = self.jobs[place]
+    def begin(self, index: int, now: float) -> ReceivedJob:
+        """Mark a job as running, set its deadline, and return it. `now` is monotonic time."""
+        job = self.jobs[index]
         assert job is not None
         seconds = job.reserve_for or RESERVE_SECONDS
-        self.ledger.ends[place] = now + (seconds if seconds < LEASE_LEAST - EARLY else seconds - EARLY)
-        self.ledger.states[place] = RUNNING
+        self.table.deadlines[index] = now + (
+            seconds if seconds < LEASE_SECONDS_MIN - LEASE_MARGIN else seconds - LEASE_MARGIN
+        )
+        self.table.states[index] = RUNNING
         return job
 
-    def is_over(self, place: int) -> bool:
-        """The time of the job that runs there."""
-        return self.ledger.ends[place] <= time.monotonic()
+    def has_timed_out(self, index: int) -> bool:
+        """Return whether the running job at `index` has passed its deadline."""
+        return self.table.deadlines[index] <= time.monotonic()
 
     def counts(self) -> tuple[int, int, int]:
-        """Jobs not begun, jobs that run, and places for more."""
-        states = self.ledger.states.tobytes()
-        return states.count(PARKED), states.count(RUNNING), states.count(FREE)
+        """Return the numbers of queued jobs, running jobs and free table entries."""
+        states = self.table.states.tobytes()
+        return states.count(QUEUED), states.count(RUNNING), states.count(FREE)
 
     def jids(self) -> list[str]:
-        """Of all whose end the broker has not confirmed."""
-        states = self.ledger.states.tobytes()
+        """Return the ids of all jobs whose outcome the broker has not acknowledged."""
+        states = self.table.states.tobytes()
         return [job.jid for state, job in zip(states, self.jobs, strict=True) if state != FREE and job is not None]
 
     def finish(self) -> None:
-        """No more come: each slot ends when it has nothing to run."""
+        """Make every slot exit once the queued jobs have run."""
         self.pipe.put([END] * self.slots)

@@ -1,10 +1,9 @@
-"""Which jobs a child has in hand, in memory it shares with its supervisor, who can read it when the child hangs or is
-dead.
+"""A child's in-flight jobs in shared memory, which the supervisor can read even if the child hangs or dies.
 
-A job has a place from when it was fetched until what became of it is on the broker's disk. A place belongs to one at a
-time: to the fetching thread while it is FREE, to the slot that runs it, to the thread that reports it. Jobs not begun
-lie in a pipe, as numbers of their places: whoever reads a number has the job. So the supervisor can take them back from
-a child whose interpreter stands still, and neither needs a lock, nor can die holding one.
+A job occupies an entry from its fetch until the broker has stored its outcome durably. Each entry has one owner at a
+time: the fetcher while it is FREE, then the slot that runs the job, then the reporter. The indexes of queued jobs pass
+through a pipe, and reading an index claims the job. The supervisor can therefore reclaim jobs from a blocked child
+without a lock, which a dying process could leave held.
 """
 
 import array
@@ -15,101 +14,103 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
-PLACES = 4096
-SLOTS_MAX = PLACES // 2  # so that jobs can gather whose reports are on their way
-FREE, PARKED, RUNNING, DONE, ENDED = range(5)
-"""DONE: without a result, so a supervisor can report it; ENDED otherwise."""
+CAPACITY = 4096
+SLOTS_MAX = CAPACITY // 2  # Leaves half of the table for jobs whose reports are pending.
+FREE, QUEUED, RUNNING, DONE, ENDED = range(5)
+"""DONE means succeeded without a result, which the supervisor can report after a crash. ENDED is any other outcome."""
 
 _MFD_CLOEXEC = 1
-_ENTRY = struct.Struct("Q256p256p")  # p: a length, and up to 255 bytes
-_ENDS = 64
-_STATES = _ENDS + 8 * PLACES
-_ENTRIES = _STATES + PLACES
-SIZE = _ENTRIES + _ENTRY.size * PLACES
+_ENTRY = struct.Struct("Q256p256p")  # Fencing token, jid and job type. The strings have up to 255 bytes.
+_DEADLINES = 64
+_STATES = _DEADLINES + 8 * CAPACITY
+_ENTRIES = _STATES + CAPACITY
+SIZE = _ENTRIES + _ENTRY.size * CAPACITY
 
 OVERDUE, FETCHED = range(2)
 
 END = 0xFFFF
-"""In the pipe: there will be no more."""
+"""Sentinel in the job pipe that makes a slot exit."""
 
 
 class Entry(NamedTuple):
-    place: int
+    table_index: int
     jid: str
     token: int
     jobtype: str
 
 
-class Ledger:
+class JobTable:
     def __init__(self, fd: int):
         memory = mmap.mmap(fd, SIZE)
         self._entries = memoryview(memory)[_ENTRIES:]
         self.times = memoryview(memory)[:16].cast("d")
-        """By time.monotonic: when jobs in the pipe will have waited too long (OVERDUE), and when the broker answered a
-        fetch last (FETCHED)."""
+        """Monotonic times: when queued jobs must be released (OVERDUE), and when the last fetch returned (FETCHED)."""
         self.counts = memoryview(memory)[16:40].cast("Q")
-        """Jobs done, failed and given back."""
-        self.ends = memoryview(memory)[_ENDS:_STATES].cast("d")
-        """By place: when the time of a job that runs is over."""
+        """The numbers of succeeded, failed and released jobs."""
+        self.deadlines = memoryview(memory)[_DEADLINES:_STATES].cast("d")
+        """The monotonic deadline of each running job, by index."""
         self.states = memoryview(memory)[_STATES:_ENTRIES]
 
     @staticmethod
     def create() -> int:
         """Create the shared memory and return its file descriptor."""
         # Call libc directly: CPython builds that target an old glibc, such as conda-forge's, lack os.memfd_create.
-        fd: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"fastcore-ledger", _MFD_CLOEXEC)
+        fd: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"fastcore-job-table", _MFD_CLOEXEC)
         if fd < 0:
             raise OSError(ctypes.get_errno(), f"memfd_create: {os.strerror(ctypes.get_errno())}")
         os.ftruncate(fd, SIZE)
         return fd
 
-    def write(self, place: int, jid: str, token: int, jobtype: str) -> None:
-        _ENTRY.pack_into(self._entries, place * _ENTRY.size, token, jid.encode(), jobtype.encode())
-        self.states[place] = PARKED
+    def write(self, index: int, jid: str, token: int, jobtype: str) -> None:
+        _ENTRY.pack_into(self._entries, index * _ENTRY.size, token, jid.encode(), jobtype.encode())
+        self.states[index] = QUEUED
 
-    def read(self, place: int) -> Entry:
-        token, jid, jobtype = _ENTRY.unpack_from(self._entries, place * _ENTRY.size)
-        return Entry(place, jid.decode(), token, jobtype.decode("utf-8", "replace"))
+    def read(self, index: int) -> Entry:
+        token, jid, jobtype = _ENTRY.unpack_from(self._entries, index * _ENTRY.size)
+        return Entry(index, jid.decode(), token, jobtype.decode("utf-8", "replace"))
 
-    def places(self, state: int, most: int = PLACES) -> list[int]:
-        """The first `most` that are in it."""
+    def indexes(self, state: int, limit: int = CAPACITY) -> list[int]:
+        """Return the indexes of up to `limit` entries that are in `state`."""
         states = self.states.tobytes()
         found: list[int] = []
-        place = states.find(state)
-        while place >= 0 and len(found) < most:
-            found.append(place)
-            place = states.find(state, place + 1)
+        index = states.find(state)
+        while index >= 0 and len(found) < limit:
+            found.append(index)
+            index = states.find(state, index + 1)
         return found
 
     def count(self, state: int) -> int:
         return self.states.tobytes().count(state)
 
 
-class Pipe:
-    """Of jobs not begun. read, write: its ends, which stay as they are: this opens one of its own for reading, because
-    only that may be non-blocking."""
+class JobPipe:
+    """A pipe that carries the indexes of queued jobs.
+
+    The read end is reopened, so that O_NONBLOCK does not affect the caller's descriptor. The caller still owns `read`
+    and `write`.
+    """
 
     def __init__(self, read: int, write: int):
         self.fd = os.open(f"/proc/self/fd/{read}", os.O_RDONLY | os.O_NONBLOCK)
         self._write = write
 
-    def put(self, places: Sequence[int]) -> None:
-        """At most 2048 (PIPE_BUF), so they come in one piece."""
-        os.write(self._write, array.array("H", places).tobytes())
+    def put(self, indexes: Sequence[int]) -> None:
+        """Queue indexes. Pass at most 2048, so that the write is atomic (PIPE_BUF)."""
+        os.write(self._write, array.array("H", indexes).tobytes())
 
-    def take(self, most: int = PLACES) -> list[int]:
-        """Places of jobs that are now the caller's, and maybe END."""
+    def take(self, limit: int = CAPACITY) -> list[int]:
+        """Claim up to `limit` indexes without blocking. They may include END."""
         try:
-            return array.array("H", os.read(self.fd, 2 * most)).tolist()
+            return array.array("H", os.read(self.fd, 2 * limit)).tolist()
         except BlockingIOError:
             return []
 
-    def take_back(self) -> list[int]:
-        """Places of all jobs in it. END stays, for slots wait for it."""
+    def reclaim(self) -> list[int]:
+        """Claim all queued jobs and return their indexes. END sentinels stay in the pipe for the slots."""
         taken = self.take()
-        if ends := taken.count(END):
-            self.put([END] * ends)
-        return [place for place in taken if place != END]
+        if sentinels := taken.count(END):
+            self.put([END] * sentinels)
+        return [index for index in taken if index != END]
 
     def close(self) -> None:
         os.close(self.fd)

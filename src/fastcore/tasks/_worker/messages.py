@@ -1,4 +1,4 @@
-"""What a supervisor and its child say to each other, one packet a message."""
+"""The control protocol between the supervisor and a child. Each message is one packet."""
 
 import contextlib
 import signal
@@ -11,73 +11,73 @@ from fastcore.logformat import LogFormat, LogLevel
 
 PACKET_MAX = 1 << 16
 
-TIME_OVER = signal.SIGRTMIN + 5
-"""A signal, for it gets a child out of what it waits for."""
-SHOW_STACKS = signal.SIGRTMIN + 6
-"""A child writes the stacks of all its threads to standard error: without the interpreter, which may be what hangs."""
+TIMEOUT_SIGNAL = signal.SIGRTMIN + 5
+"""Notifies a child that a job has timed out. Unlike a message, a signal interrupts blocking calls."""
+DUMP_STACKS_SIGNAL = signal.SIGRTMIN + 6
+"""Makes a child dump its stacks to standard error with faulthandler, which works even if the interpreter hangs."""
 BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
-"""Overrides the App's brokers. It is not part of the Order, because URLs contain passwords and arguments are public."""
+"""Overrides the App's brokers. URLs contain passwords, so they must not appear on the child's command line."""
 LOG_BURST_WAIT = 0.5  # Seconds, for processes without an event loop. Well below the shortest heartbeat timeout.
-NOT_LOADED = 78
+EXIT_LOAD_FAILED = 78
 """Exit status of a child whose App cannot be imported: EX_CONFIG."""
 
 
 class Ready(Struct, tag=True):
-    """The App is loaded."""
+    """The child has loaded the App."""
 
     brokers: list[tuple[str, int, str, str, bool]]
     """For each broker: host, port, Unix socket path, password, and whether it uses TLS."""
     queues: tuple[str, ...]
 
 
-class Last(Struct, tag=True):
-    """The child has taken the last jobs it will."""
+class MaxJobsReached(Struct, tag=True):
+    """The child has reached `max_jobs` and has stopped fetching."""
 
 
-class Work(Struct, tag=True):
-    """The broker knows of the child: it may fetch."""
+class Start(Struct, tag=True):
+    """The child is registered with the broker and may start fetching."""
 
 
 class Stop(Struct, tag=True):
-    """No more jobs. The child ends with those it has begun."""
+    """The child must stop fetching, finish its running jobs and exit."""
 
 
 class Cancelled(Struct, tag=True):
     jid: str
 
 
-FromChild = Ready | Last
-ToChild = Work | Stop | Cancelled
+FromChild = Ready | MaxJobsReached
+ToChild = Start | Stop | Cancelled
 
 _encode = msgspec.json.Encoder().encode
 from_child = msgspec.json.Decoder(FromChild).decode
 to_child = msgspec.json.Decoder(ToChild).decode
 
 
-class Order(Struct, kw_only=True):
-    """What a child is started with, as its only argument."""
+class ChildConfig(Struct, kw_only=True):
+    """A child's configuration, passed as JSON in its only command-line argument."""
 
     app: str
     wid: str
     timeout: float
-    """Seconds of silence after which the broker takes it for lost."""
+    """Seconds without a heartbeat after which the broker considers the child dead."""
     queues: tuple[str, ...]
-    others: tuple[str, ...]
-    """Queues that other children have: not taken when `queues` is empty."""
+    excluded_queues: tuple[str, ...]
+    """The queues of other process groups, which are excluded when `queues` is empty."""
     pool: str
     slots: int
     max_jobs: int | None
     control: int
-    """File descriptors: the socket for these messages, the ledger, both ends of the pipe for jobs not begun."""
-    ledger: int
+    """File descriptor of the control socket. `table` and `pipe` are those of the job table and the job pipe."""
+    table: int
     pipe: tuple[int, int]
     supervisor: int
-    """Its process id."""
+    """The supervisor's process id."""
     log_level: LogLevel = "info"
     log_format: LogFormat = "auto"
 
 
 def send(sock: socket.socket, message: FromChild | ToChild) -> None:
-    """A message to one who is gone is nobody's."""
+    """Send a message. It is dropped if the peer has exited or the non-blocking socket is full."""
     with contextlib.suppress(BrokenPipeError, ConnectionResetError, BlockingIOError):
         sock.send(_encode(message))

@@ -1,38 +1,40 @@
-"""How many jobs a child takes at a time: so many that asking for them costs little, and no more."""
+"""Adaptive prefetching: a child fetches just enough extra jobs to amortize the round trip to the broker."""
 
-AHEAD_SECONDS = 0.01  # of work, at least
-AHEAD_MOST = 0.1  # where the broker is far away
-WAYS = 4  # to the broker and back, that the work lasts
-PATIENCE = 2  # times that: then jobs that were not begun go back. A job may take longer than others did
-WEIGHT = 1 / 32  # of the newest time
+WINDOW_SECONDS_MIN = 0.01  # Minimum amount of work to prefetch.
+WINDOW_SECONDS_MAX = 0.1  # Maximum amount of work to prefetch, however slow the broker is.
+ROUND_TRIPS = 4  # Prefetched work should last this many round trips to the broker.
+START_TIMEOUT_WINDOWS = 2  # Prefetched jobs are released if they have not started within this many prefetch windows.
+WEIGHT = 1 / 32  # Weight of the newest sample in the moving averages.
 
 
-class Pace:
+class Prefetch:
     def __init__(self, slots: int):
         self._slots = slots
         self._jobs = 0
-        self._seconds = 0.0
-        self._way = 0.0
+        self._run_time = 0.0
+        self._round_trip = 0.0
 
-    def took(self, seconds: float) -> None:
-        """A job."""
+    def record_run_time(self, seconds: float) -> None:
+        """Add a job's run time to the moving average."""
         self._jobs += 1
-        self._seconds += (seconds - self._seconds) * max(WEIGHT, 1 / self._jobs)
+        self._run_time += (seconds - self._run_time) * max(WEIGHT, 1 / self._jobs)
 
-    def answered(self, seconds: float) -> None:
-        """The broker, to something for which it does not wait."""
-        self._way += (seconds - self._way) * (WEIGHT if self._way else 1)
-
-    @property
-    def ahead_seconds(self) -> float:
-        return min(max(AHEAD_SECONDS, WAYS * self._way), AHEAD_MOST)
+    def record_round_trip(self, seconds: float) -> None:
+        """Add the latency of a non-blocking broker request to the moving average."""
+        self._round_trip += (seconds - self._round_trip) * (WEIGHT if self._round_trip else 1)
 
     @property
-    def patience(self) -> float:
-        """Seconds after which jobs that were not begun are given back."""
-        return self.ahead_seconds * PATIENCE
+    def window_seconds(self) -> float:
+        return min(max(WINDOW_SECONDS_MIN, ROUND_TRIPS * self._round_trip), WINDOW_SECONDS_MAX)
 
-    def ahead(self) -> int:
-        """Jobs to take beside those that can begin: `ahead_seconds` of work, but none before one has ended, and never
-        more than twice as many as have."""
-        return min(int(self._slots * self.ahead_seconds / max(self._seconds, 1e-6)), 2 * self._jobs)
+    @property
+    def start_timeout(self) -> float:
+        """Seconds after which prefetched jobs that have not started are released."""
+        return self.window_seconds * START_TIMEOUT_WINDOWS
+
+    def count(self) -> int:
+        """Return how many jobs to fetch beyond the idle slots.
+
+        The result covers `window_seconds` of work. As a slow start, it is at most twice the number of finished jobs.
+        """
+        return min(int(self._slots * self.window_seconds / max(self._run_time, 1e-6)), 2 * self._jobs)

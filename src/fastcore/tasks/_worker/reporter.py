@@ -1,5 +1,7 @@
-"""Tells the broker what became of jobs. What ends while it answers goes with the next report: so there are few when
-much is done, and none waits when little is."""
+"""The thread that reports job outcomes to the broker.
+
+Outcomes that arrive during a request are batched into the next one, so batching adds no delay at low load.
+"""
 
 import logging
 import threading
@@ -9,119 +11,128 @@ from collections.abc import Callable
 
 from fastcore import logformat
 from fastcore.tasks._internal.values import to_json
-from fastcore.tasks._worker.critical_thread import vital
-from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._worker.critical_thread import critical_thread
+from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import DONE, ENDED, FREE
-from fastcore.tasks._worker.prefetch import Pace
+from fastcore.tasks._worker.prefetch import Prefetch
 from fastcore.tasks.client import Client
 from fastcore.tasks.commands import FRAME_BYTES, from_json
-from fastcore.tasks.errors import Refused, Unavailable
+from fastcore.tasks.errors import RejectedError, UnavailableError
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 
 log = logging.getLogger("fastcore.tasks.worker")
 
 KINDS = {Done: ("done", 0), Failed: ("failed", 1), Released: ("released", 2)}
-"""What a report calls them, and where they are counted."""
-PAUSE = 1.0  # before what was refused is tried again
+"""For each outcome type, its key in REPORT and its index in the job table's counters."""
+RETRY_DELAY = 1.0  # Seconds before a rejected report is retried.
 
-Ended = tuple[int, Outcome, float]
-"""Its place, what became of it, and how many seconds it ran."""
+FinishedJob = tuple[int, Outcome, float]
+"""A job's table index, outcome and run time in seconds."""
 
 
 class Reporter:
-    """told: called when there are places for more jobs."""
+    """Reports outcomes in batches, and calls `on_reported` after freeing their job table entries."""
 
-    def __init__(self, client: Client, hand: Hand, pace: Pace, told: Callable[[], None]):
-        self._client, self._hand, self._pace, self._told = client, hand, pace, told
-        self._states = hand.ledger.states
-        self._ended: deque[Ended] = deque()
+    def __init__(self, client: Client, inflight: InFlightJobs, prefetch: Prefetch, on_reported: Callable[[], None]):
+        self._client, self._inflight, self._prefetch, self._on_reported = client, inflight, prefetch, on_reported
+        self._states = inflight.table.states
+        self._pending: deque[FinishedJob] = deque()
         self._wake = threading.Event()
-        self._waits = self._over = False
-        self._thread = vital(self._run, "reporter")
+        self._waiting = self._stopping = False
+        self._thread = critical_thread(self._run, "reporter")
         self._thread.start()
 
-    def put(self, place: int, outcome: Outcome, seconds: float) -> None:
-        """From any thread."""
-        self._states[place] = DONE if type(outcome) is Done and outcome.result is None else ENDED
-        self._ended.append((place, outcome, seconds))
-        if self._waits:
+    def put(self, index: int, outcome: Outcome, seconds: float) -> None:
+        """Queue an outcome for reporting. Thread-safe."""
+        self._states[index] = DONE if type(outcome) is Done and outcome.result is None else ENDED
+        self._pending.append((index, outcome, seconds))
+        if self._waiting:
             self._wake.set()
 
     def finish(self) -> None:
-        """Returns when everything has been told."""
-        self._over = True
+        """Report all pending outcomes and stop the thread."""
+        self._stopping = True
         self._wake.set()
         self._thread.join()
 
     def _run(self) -> None:
         while True:
-            ended = [self._ended.popleft() for _ in range(len(self._ended))]
-            if ended:
-                self._tell(ended)
-            elif self._over:
+            finished = [self._pending.popleft() for _ in range(len(self._pending))]
+            if finished:
+                self._send(finished)
+            elif self._stopping:
                 return
             else:
-                self._rest()
+                self._wait()
 
-    def _rest(self) -> None:
-        self._waits = True
+    def _wait(self) -> None:
+        self._waiting = True
         self._wake.clear()
-        if not self._ended and not self._over:
+        if not self._pending and not self._stopping:
             self._wake.wait()
-        self._waits = False
+        self._waiting = False
 
-    def _tell(self, ended: list[Ended]) -> None:
-        """Until the broker has answered: for hours, if it is away for so long."""
-        text = _report(ended)
+    def _send(self, finished: list[FinishedJob]) -> None:
+        """Report outcomes, retrying indefinitely while the broker is unreachable."""
+        text = _encode_report(finished)
         if len(text) > FRAME_BYTES:
-            half = len(ended) // 2
-            parts = [ended[:half], ended[half:]] if half else [[_without_result(*ended[0], len(text))]]
+            half = len(finished) // 2
+            parts = [finished[:half], finished[half:]] if half else [[_without_result(*finished[0], len(text))]]
             for part in parts:
-                self._tell(part)
+                self._send(part)
             return
-        refused = from_json(self._ask(text), type=dict[str, str])
-        for place, outcome, _ in ended:
-            self._note(place, outcome, refused)
-            self._states[place] = FREE
-        self._told()
+        rejected = from_json(self._call_with_retry(text), type=dict[str, str])
+        for index, outcome, _ in finished:
+            self._count_and_log(index, outcome, rejected)
+            self._states[index] = FREE
+        self._on_reported()
 
-    def _ask(self, text: bytes) -> bytes:
+    def _call_with_retry(self, text: bytes) -> bytes:
         while True:
-            began = time.monotonic()
+            started = time.monotonic()
             try:
-                answer = self._client.call("REPORT", text)
-            except Unavailable:
-                continue  # it has tried for as long as a call may take
-            except Refused as refused:
-                log.error("the broker takes no reports: %s", refused)
-                time.sleep(PAUSE)
+                reply = self._client.call("REPORT", text)
+            except UnavailableError:
+                continue  # The client has already backed off for its whole timeout.
+            except RejectedError as rejected:
+                log.error("the broker rejected a report: %s", rejected)
+                time.sleep(RETRY_DELAY)
                 continue
-            self._pace.answered(time.monotonic() - began)
-            return answer or b"{}"
+            self._prefetch.record_round_trip(time.monotonic() - started)
+            return reply or b"{}"
 
-    def _note(self, place: int, outcome: Outcome, refused: dict[str, str]) -> None:
-        self._hand.ledger.counts[KINDS[type(outcome)][1]] += 1
-        if type(outcome) is Done and not refused:
+    def _count_and_log(self, index: int, outcome: Outcome, rejected: dict[str, str]) -> None:
+        self._inflight.table.counts[KINDS[type(outcome)][1]] += 1
+        if type(outcome) is Done and not rejected:
             return
-        job = self._hand.jobs[place]
+        job = self._inflight.jobs[index]
         assert job is not None
         extra = {"fields": {"job_id": job.jid, "trace_id": logformat.parse_trace_id(job.custom.get("traceparent"))}}
-        if job.jid in refused:
-            log.warning("%s %s: its end came too late: %s", job.jobtype, job.jid, refused[job.jid], extra=extra)
+        if job.jid in rejected:
+            log.warning(
+                "%s %s: outcome reported after the lease ended: %s",
+                job.jobtype,
+                job.jid,
+                rejected[job.jid],
+                extra=extra,
+            )
         elif isinstance(outcome, Failed):
-            why = f"{outcome.errtype}: {outcome.message}"
-            log.warning("%s %s failed, try %d: %s", job.jobtype, job.jid, job.attempt, why, extra=extra)
+            reason = f"{outcome.errtype}: {outcome.message}"
+            log.warning("%s %s failed on attempt %d: %s", job.jobtype, job.jid, job.attempt, reason, extra=extra)
 
 
-def _report(ended: list[Ended]) -> bytes:
-    told: dict[str, list[Outcome]] = {}
-    for _, outcome, seconds in ended:
+def _encode_report(finished: list[FinishedJob]) -> bytes:
+    by_kind: dict[str, list[Outcome]] = {}
+    for _, outcome, seconds in finished:
         if not isinstance(outcome, Released):
             outcome.ran = round(seconds, 6)
-        told.setdefault(KINDS[type(outcome)][0], []).append(outcome)
-    return to_json(told)
+        by_kind.setdefault(KINDS[type(outcome)][0], []).append(outcome)
+    return to_json(by_kind)
 
 
-def _without_result(place: int, outcome: Outcome, seconds: float, size: int) -> Ended:
-    why = f"it was done, but its report has {size} bytes, and the broker takes {FRAME_BYTES}: keep the result elsewhere"
-    return place, Failed(outcome.jid, outcome.token, "Unsendable", why, final=True), seconds
+def _without_result(index: int, outcome: Outcome, seconds: float, size: int) -> FinishedJob:
+    reason = (
+        f"the task succeeded, but its report of {size} bytes exceeds the limit of {FRAME_BYTES}; store large "
+        "results externally"
+    )
+    return index, Failed(outcome.jid, outcome.token, "SerializationError", reason, final=True), seconds

@@ -1,4 +1,4 @@
-"""A supervisor with what it has beside it."""
+"""Worker startup: configures logging and limits, then runs the supervisor, health server and autoscalers."""
 
 import logging
 from collections.abc import Callable
@@ -8,14 +8,14 @@ from fastcore import logformat, logstream
 from fastcore._internal.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
 from fastcore.cpus import available_cpus
 from fastcore.tasks._worker import messages
-from fastcore.tasks._worker.autoscaler import Scaler
+from fastcore.tasks._worker.autoscaler import Autoscaler
 from fastcore.tasks._worker.settings import Settings
 from fastcore.tasks._worker.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from fastcore.tls import ServerContext
 
-SUPERVISOR_FILES = 32  # Includes those of one more child, so that children can always be replaced.
+SUPERVISOR_FILES = 32  # Reserved descriptors, including those for one extra child during a replacement.
 FILES_PER_CHILD = 8
 
 log = logging.getLogger("fastcore.tasks.worker")
@@ -27,7 +27,7 @@ def _fit_limits(settings: Settings) -> int:
     Raises:
         OSError: The configured children do not fit into the limit.
     """
-    children = sum(group.most for group in settings.groups)
+    children = sum(group.max_children for group in settings.groups)
     files = raise_file_limit(INHERITED_FILES_MAX)
     fitting = max(0, files - files // 16 - SUPERVISOR_FILES) // FILES_PER_CHILD  # 1/16 is for the health port.
     if fitting < children:
@@ -39,7 +39,7 @@ def _fit_limits(settings: Settings) -> int:
         "worker limits: CPUs %s, workers %d (concurrency %d), open-file limit %s",
         available_cpus(),
         children,
-        sum(group.most * group.slots for group in settings.groups),
+        sum(group.max_children * group.slots for group in settings.groups),
         describe_file_limit(),
     )
     return fitting + 1
@@ -59,7 +59,7 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
         from fastcore.tasks._worker import health  # Loads gevent and the HTTP server.
 
         health.serve(supervisor, *settings.health, health_tls)
-    for team in supervisor.teams:
-        if team.group.least < team.group.most:
-            Scaler(team, settings.wait).start()
+    for process_group in supervisor.process_groups:
+        if process_group.group.min_children < process_group.group.max_children:
+            Autoscaler(process_group, settings.target_wait).start()
     return supervisor.run()

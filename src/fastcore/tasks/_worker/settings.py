@@ -1,4 +1,4 @@
-"""What a supervisor is to run."""
+"""Settings of `fastcore worker`."""
 
 from typing import Literal
 
@@ -9,47 +9,48 @@ from fastcore.logformat import LogFormat, LogLevel
 Pool = Literal["processes", "threads", "greenlets", "asyncio"]
 
 
-class Group(Struct, frozen=True, kw_only=True):
-    """Children that are alike."""
+class GroupConfig(Struct, frozen=True, kw_only=True):
+    """The configuration of a group of identical child processes."""
 
     queues: tuple[str, ...] = ()
-    """The first that has a job comes first. None: those of the App's tasks that no other group has."""
+    """Queues in priority order. Empty means all of the App's queues that no other group has."""
     pool: Pool = "processes"
     slots: int = 1
-    """Jobs that a child runs at a time."""
-    least: int = 1
-    most: int = 1
-    """Children. With more than `least` the broker is asked how many it needs."""
+    """Concurrent jobs per child."""
+    min_children: int = 1
+    max_children: int = 1
+    """Autoscaling is enabled if this exceeds `min_children`."""
 
 
 class Settings(Struct, frozen=True, kw_only=True):
     app: str
-    """module:name"""
-    groups: tuple[Group, ...]
+    """The App's import path, as `module:attribute`."""
+    groups: tuple[GroupConfig, ...]
     broker: str | None = None
     """Broker URLs, separated by commas, that replace those of the App."""
-    wait: float = 5.0
-    """Seconds that 19 of 20 jobs may wait, where the number of children is not fixed."""
+    target_wait: float = 5.0
+    """Autoscaling target for the 95th percentile of queue wait time, in seconds."""
     grace: float = 25.0
-    """Seconds that jobs have when the worker is told to stop: docker and Kubernetes kill after 10 and 30."""
-    timeout: float = 15.0
-    """Seconds of silence after which the broker gives the jobs of a child to others; 3 at least."""
-    cleanup: float = 10.0
-    """Seconds between SoftTimeLimit and the end of the child."""
+    """Seconds that running jobs get at shutdown. By default, Docker sends SIGKILL after 10 and Kubernetes after 30."""
+    heartbeat_timeout: float = 15.0
+    """Seconds without a heartbeat after which the broker requeues a child's jobs. At least 3."""
+    cleanup_timeout: float = 10.0
+    """Seconds between raising SoftTimeLimitError and killing the child."""
     max_jobs: int | None = None
-    """After so many a child is replaced."""
+    """Number of jobs after which a child is replaced."""
     max_memory: int | None = None
-    """Bytes; a child that has more is replaced when its jobs have ended."""
+    """Resident bytes above which a child is replaced once its running jobs finish."""
     kill_memory: int | None = None
-    """Bytes; a child that has more is killed."""
+    """Resident bytes above which a child is killed."""
     health: tuple[str, int] | None = None
     """Host and port of /livez, /readyz, /metrics."""
     log_level: LogLevel = "info"
     log_format: LogFormat = "auto"
     ca: str | None = None
-    """PEM file: who may have signed the broker's certificate, if the system does not trust them. An App's `tls=` is for
-    its children alone, for the supervisor does not load it."""
+    """PEM file of CAs that verify the broker. The supervisor does not load the App, so it cannot use the App's
+    `tls`.
+    """
     certificate: str | None = None
-    """PEM file: what the supervisor shows a broker that wants certificates, with its key."""
+    """PEM file with the supervisor's client certificate and private key."""
     reload: bool = False
-    """Children are replaced when a file below this folder changes."""
+    """Whether to replace the children when a Python file under the working directory changes."""

@@ -1,23 +1,22 @@
-"""From the number of workers the broker wants to the number there are."""
+"""Smoothing of autoscaling recommendations."""
 
 from collections import deque
 
-CALM_SECONDS = 10.0
+SCALE_DOWN_SECONDS = 10.0
 
 
-class Size:
-    """More at once; fewer when fewer would have been enough for CALM_SECONDS. So it does not swing, and a worker that
-    was started has been of some use."""
+class Stabilizer:
+    """Scales up immediately, but down only after demand has stayed low for SCALE_DOWN_SECONDS, to avoid flapping."""
 
-    def __init__(self, least: int, most: int):
-        self.least, self.most = least, most
-        self._wanted: deque[tuple[float, int]] = deque()
+    def __init__(self, min_children: int, max_children: int):
+        self.min_children, self.max_children = min_children, max_children
+        self._window: deque[tuple[float, int]] = deque()
 
-    def settle(self, now: float, wanted: int) -> int:
-        """How many there shall be. now: seconds of any clock."""
-        while self._wanted and self._wanted[-1][1] <= wanted:
-            self._wanted.pop()
-        self._wanted.append((now, wanted))
-        while self._wanted[0][0] <= now - CALM_SECONDS:
-            self._wanted.popleft()
-        return min(max(self._wanted[0][1], self.least), self.most)
+    def update(self, now: float, recommended: int) -> int:
+        """Record a recommended process count at time `now`, in seconds, and return the count to use."""
+        while self._window and self._window[-1][1] <= recommended:
+            self._window.pop()
+        self._window.append((now, recommended))
+        while self._window[0][0] <= now - SCALE_DOWN_SECONDS:
+            self._window.popleft()
+        return min(max(self._window[0][1], self.min_children), self.max_children)

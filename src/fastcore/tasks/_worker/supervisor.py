@@ -1,5 +1,4 @@
-"""The process that starts children, watches them and speaks for them. It runs nothing of the App, so no task can keep
-it from its work."""
+"""The supervisor process. It never runs application code, so no task can block it."""
 
 import contextlib
 import logging
@@ -12,31 +11,31 @@ from collections import Counter
 
 from fastcore.tasks._internal.address import Address, describe
 from fastcore.tasks._worker import crash_report
-from fastcore.tasks._worker.child_handle import STOPPED, Ending, Process, Verdict
-from fastcore.tasks._worker.file_watcher import Files
-from fastcore.tasks._worker.heartbeat import Keeper
-from fastcore.tasks._worker.job_table import FREE, PLACES
-from fastcore.tasks._worker.messages import NOT_LOADED, Last, Ready
-from fastcore.tasks._worker.settings import Group, Settings
+from fastcore.tasks._worker.child_handle import STOPPED, ChildHandle, ExitCause, ExitInfo
+from fastcore.tasks._worker.file_watcher import FileWatcher
+from fastcore.tasks._worker.heartbeat import Heartbeat
+from fastcore.tasks._worker.job_table import CAPACITY, FREE
+from fastcore.tasks._worker.messages import EXIT_LOAD_FAILED, MaxJobsReached, Ready
+from fastcore.tasks._worker.settings import GroupConfig, Settings
 
 log = logging.getLogger("fastcore.tasks.worker")
 
-BUSY_TICK, CALM_TICK = 0.02, 0.2
-"""Seconds between looks at children: with jobs that may have to be taken back, and without."""
-CARE_SECONDS = 1.0  # between looks at memory and at the broker
-LINGER = 10.0  # for a child to end that has nothing left to do
-PAUSES = 1.0, 30.0  # before a child is started whose predecessor could not load the App
-LAST_WORDS = 100  # pieces of a dead child's standard error: what it has started may go on writing there
+BUSY_TICK, IDLE_TICK = 0.02, 0.2
+"""Seconds between polls of the children, with and without recently fetched jobs."""
+CHECK_SECONDS = 1.0  # Interval between checks of memory use and broker reachability.
+EXIT_TIMEOUT_SECONDS = 10.0  # Time that a stopping child without jobs gets to exit.
+RETRY_DELAYS = 1.0, 30.0  # Initial and maximum seconds before restarting a child that failed to load the App.
+FINAL_READS_MAX = 100  # Maximum reads of a dead child's standard error, to which its subprocesses may keep writing.
 PARTIAL_LINE_SECONDS = 0.1  # How long an incomplete line, such as a progress bar, waits for its newline.
-FAREWELL = 5.0  # in which the last reports must reach the broker
+FINAL_REPORT_SECONDS = 5.0  # How long shutdown waits for the final reports to reach the broker.
 
 
-class Team:
-    """The children of a group, and what they said of it."""
+class ProcessGroup:
+    """The runtime state of a group of identical child processes."""
 
-    def __init__(self, group: Group):
+    def __init__(self, group: GroupConfig):
         self.group = group
-        self.size = max(1, group.least)
+        self.size = max(1, group.min_children)
         self.queues = group.queues
         self.brokers: list[Address] = []
         self.working = 0
@@ -45,233 +44,261 @@ class Team:
 
     @property
     def name(self) -> str:
-        return ",".join(self.queues) or "queues of the App"
+        return ",".join(self.queues) or "the App's queues"
 
 
 class Supervisor:
-    """Raises OSError: a file is missing, or no certificate."""
+    """Starts, monitors and replaces child processes. Raises OSError if a certificate file is missing or invalid."""
 
     def __init__(self, settings: Settings, children_max: int):
         self.settings = settings
         self._children_max = children_max
         """Includes the children that are being replaced, because they still hold file descriptors."""
-        self.teams = [Team(group) for group in settings.groups]
-        self.children: list[Process] = []
-        self.endings: Counter[str] = Counter()
-        """Of children, by kind."""
+        self.process_groups = [ProcessGroup(group) for group in settings.groups]
+        self.children: list[ChildHandle] = []
+        self.exit_counts: Counter[str] = Counter()
+        """The number of child exits, by reason."""
         self.counts = [0, 0, 0]
-        """Jobs done, failed and given back by children that have ended."""
-        self.looked = time.monotonic()
+        """The numbers of succeeded, failed and released jobs of children that have exited."""
+        self.last_poll_at = time.monotonic()
         self._selector = selectors.DefaultSelector()
         self._signals: list[int] = []
-        self._next_care = 0.0
+        self._next_check = 0.0
         self._kill_at: float | None = None
-        """It is stopping; then what still runs is killed."""
+        """Monotonic time at which the remaining children are killed. None until shutdown begins."""
         self._status = 0
-        self._keepers: list[Keeper] = []
-        """Includes those of exited children, until their last reports are sent."""
+        self._heartbeats: list[Heartbeat] = []
+        """The heartbeat threads, including those of exited children until their final reports are sent."""
         self._tls = ssl.create_default_context(cafile=settings.ca)
         if settings.certificate is not None:
             self._tls.load_cert_chain(settings.certificate)
-        self._files = Files() if settings.reload else None
-        self.is_silent = False
-        """The broker does not answer."""
-        self._troubles: set[str] = set()
+        self._file_watcher = FileWatcher() if settings.reload else None
+        self.broker_unreachable = False
+        """Whether the heartbeats of all children are failing."""
+        self._logged_errors: set[str] = set()
 
     def run(self) -> int:
         """Supervise the children until shutdown, and return the exit status."""
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, lambda number, _: self._signals.append(number))
         while self._kill_at is None or self.children:
-            self._listen()
-            self._obey()
-            now = self.looked = time.monotonic()
+            self._handle_events()
+            self._handle_signals()
+            now = self.last_poll_at = time.monotonic()
             for child in self.children:
-                child.look(now)
-            if now >= self._next_care:
-                self._next_care = now + CARE_SECONDS
-                self._care(now)
+                child.poll(now)
+            if now >= self._next_check:
+                self._next_check = now + CHECK_SECONDS
+                self._run_checks(now)
             if self._kill_at is None:
-                for team in self.teams:
-                    self._resize(team, now)
+                for process_group in self.process_groups:
+                    self._resize(process_group, now)
             elif now >= self._kill_at:
                 for child in self.children:
                     child.kill(STOPPED)
-        give_up = time.monotonic() + FAREWELL
-        for keeper in self._keepers:
-            if keeper.owes or keeper.is_heard(time.monotonic()):
-                keeper.join(max(0.0, give_up - time.monotonic()))
+        deadline = time.monotonic() + FINAL_REPORT_SECONDS
+        for heartbeat in self._heartbeats:
+            if heartbeat.must_flush or heartbeat.is_broker_reachable(time.monotonic()):
+                heartbeat.join(max(0.0, deadline - time.monotonic()))
         return self._status
 
-    def renew(self, why: str) -> None:
-        """Each child goes when another is there in its place."""
-        log.info("%s: all children are replaced", why)
+    def restart_children(self, reason: str) -> None:
+        """Start a rolling restart: each child stops once its replacement is ready."""
+        log.info("%s: replacing all child processes", reason)
         for child in self.children:
-            child.leaving = child.leaving or why
-        for team in self.teams:
-            team.next_start = 0.0
+            child.retire_reason = child.retire_reason or reason
+        for process_group in self.process_groups:
+            process_group.next_start = 0.0
 
     def _stop(self, grace: float) -> None:
-        """Jobs that run have so many seconds."""
+        """Begin shutdown, allowing running jobs `grace` seconds to finish."""
         self._kill_at = time.monotonic() + grace
         for child in self.children:
             child.stop()
 
     # --- events ---
 
-    def _obey(self) -> None:
+    def _handle_signals(self) -> None:
         while self._signals:
             number = self._signals.pop(0)
             if self._kill_at is not None:
                 self._stop(0.0)
             elif number == signal.SIGHUP:
-                self.renew("SIGHUP")
+                self.restart_children("SIGHUP")
             else:
                 name, grace = signal.Signals(number).name, self.settings.grace
-                log.info("%s: jobs that run have %g s; a second signal ends them at once", name, grace)
+                log.info(
+                    "%s: shutting down; running jobs have %g s to finish, and a second signal kills them", name, grace
+                )
                 self._stop(grace)
 
-    def _listen(self) -> None:
+    def _handle_events(self) -> None:
         is_busy = any(child.is_busy for child in self.children)
         now = time.monotonic()  # Taken before reading, so that a delay in this process does not split a line.
-        for key, _ in self._selector.select(BUSY_TICK if is_busy else CALM_TICK):
-            child, react = key.data
-            if child in self.children and not react(child):  # it may have been buried in this very turn
+        for key, _ in self._selector.select(BUSY_TICK if is_busy else IDLE_TICK):
+            child, handler = key.data
+            if child in self.children and not handler(child):  # The child may have been reaped earlier in this loop.
                 self._selector.unregister(key.fileobj)
         for child in self.children:
             if child.flush_at is not None and child.flush_at <= now:
                 child.flush_at = None
                 child.log.flush()
 
-    def _hear(self, child: Process) -> bool:
-        """False: that was all."""
-        message = child.hear()
+    def _handle_message(self, child: ChildHandle) -> bool:
+        """Handle one control message from a child. Return False at end of file."""
+        message = child.receive()
         if isinstance(message, Ready):
-            team = self._team(child)
-            team.brokers = [
+            process_group = self._group_of(child)
+            process_group.brokers = [
                 Address(host, port, path, password, self._tls if tls else None)
                 for host, port, path, password, tls in message.brokers
             ]
-            team.queues, team.failures = message.queues, 0
-            self._keepers.append(child.introduce(team.brokers))
-        elif isinstance(message, Last):
-            child.leaving, child.stop_requested = f"it has had {self.settings.max_jobs} jobs", True
+            process_group.queues, process_group.failures = message.queues, 0
+            self._heartbeats.append(child.start_heartbeat(process_group.brokers))
+        elif isinstance(message, MaxJobsReached):
+            child.retire_reason, child.stop_requested = f"reached the limit of {self.settings.max_jobs} jobs", True
         return message is not None
 
-    def _pass_on(self, child: Process) -> bool:
-        """Copy the child's standard error to ours. Return False at its end."""
+    def _forward_stderr(self, child: ChildHandle) -> bool:
+        """Forward the child's standard error. Return False at end of file."""
         data = child.read_stderr()
         child.log.write(data)
         if child.flush_at is None or b"\n" in data:
             child.flush_at = None if data.endswith(b"\n") else time.monotonic() + PARTIAL_LINE_SECONDS
         return bool(data)
 
-    def _bury(self, child: Process) -> bool:
+    def _reap(self, child: ChildHandle) -> bool:
         for source in (child.exit, child.control, child.stderr):
-            with contextlib.suppress(KeyError):  # it had said all
+            with contextlib.suppress(KeyError):  # The source was already unregistered at end of file.
                 self._selector.unregister(source)
         self.children.remove(child)
-        for _ in range(LAST_WORDS):
-            if not self._pass_on(child):
+        for _ in range(FINAL_READS_MAX):
+            if not self._forward_stderr(child):
                 break
         child.log.close()
-        ending = child.account()
-        self.counts = [sum(both) for both in zip(self.counts, ending.counts, strict=True)]
-        team = self._team(child)
-        if child.keeper is None and child.killed is None:
-            self._not_loaded(team, ending)
-        elif child.stop_requested and ending.status == 0:
-            self.endings["Asked"] += 1
-            log.info("child %d has ended: %s", child.pid, child.leaving or STOPPED.why)
-        elif ending.verdict is STOPPED:
-            self.endings["Asked"] += 1
-            log.info("child %d has ended, and what it had is handed back: %s", child.pid, ending)
+        exit_info = child.reap()
+        self.counts = [sum(both) for both in zip(self.counts, exit_info.counts, strict=True)]
+        process_group = self._group_of(child)
+        if child.heartbeat is None and child.killed is None:
+            self._handle_load_failure(process_group, exit_info)
+        elif child.stop_requested and exit_info.status == 0:
+            self.exit_counts["Requested"] += 1
+            log.info("child %d exited: %s", child.pid, child.retire_reason or STOPPED.reason)
+        elif exit_info.cause is STOPPED:
+            self.exit_counts["Requested"] += 1
+            log.info("child %d was killed and its jobs will be requeued: %s", child.pid, exit_info)
         else:
-            self.endings[ending.verdict.errtype] += 1
-            log.warning("child %d: %s", child.pid, ending)
+            self.exit_counts[exit_info.cause.errtype] += 1
+            log.warning("child %d: %s", child.pid, exit_info)
         return True
 
-    def _not_loaded(self, team: Team, ending: Ending) -> None:
-        team.failures += 1
-        pause = min(PAUSES[0] * 2 ** (team.failures - 1), PAUSES[1])
-        team.next_start = time.monotonic() + pause * random.uniform(0.5, 1.0)  # noqa: S311
-        self.endings["not loaded"] += 1
-        log.error("%s could not be loaded: %s", self.settings.app, ending.verdict.why)
-        if ending.status == NOT_LOADED and not team.brokers and not self.settings.reload:
-            self._status = NOT_LOADED  # it never could: whoever started this should see it
+    def _handle_load_failure(self, process_group: ProcessGroup, exit_info: ExitInfo) -> None:
+        process_group.failures += 1
+        pause = min(RETRY_DELAYS[0] * 2 ** (process_group.failures - 1), RETRY_DELAYS[1])
+        process_group.next_start = time.monotonic() + pause * random.uniform(0.5, 1.0)  # noqa: S311
+        self.exit_counts["LoadFailed"] += 1
+        log.error("%s could not be loaded: %s", self.settings.app, exit_info.cause.reason)
+        if exit_info.status == EXIT_LOAD_FAILED and not process_group.brokers and not self.settings.reload:
+            self._status = EXIT_LOAD_FAILED  # The App has never loaded, so exit with an error instead of retrying.
             self._stop(0.0)
 
-    # --- each turn ---
+    # --- group sizing ---
 
-    def _resize(self, team: Team, now: float) -> None:
-        mine = [child for child in self.children if child.group is team.group]
-        staying = [child for child in mine if not child.leaving]
-        while len(staying) < team.size and now >= team.next_start and len(self.children) < self._children_max:
-            staying.append(self._start(team))
-        if len(staying) > team.size:
-            idle_first = sorted(staying, key=lambda child: child.ledger.count(FREE), reverse=True)
-            for child in idle_first[: len(staying) - team.size]:
-                child.leaving = "fewer are needed"
-        going = [child for child in mine if child.leaving and not child.stop_requested]
-        team.working = sum(child.works for child in staying if not child.leaving)
-        for child in going[: max(0, team.working + len(going) - team.size)]:
+    def _resize(self, process_group: ProcessGroup, now: float) -> None:
+        members = [child for child in self.children if child.group is process_group.group]
+        current = [child for child in members if not child.retire_reason]
+        while (
+            len(current) < process_group.size
+            and now >= process_group.next_start
+            and len(self.children) < self._children_max
+        ):
+            current.append(self._start(process_group))
+        if len(current) > process_group.size:
+            idle_first = sorted(current, key=lambda child: child.table.count(FREE), reverse=True)
+            for child in idle_first[: len(current) - process_group.size]:
+                child.retire_reason = "scaling down"
+        retiring = [child for child in members if child.retire_reason and not child.stop_requested]
+        process_group.working = sum(child.is_active for child in current if not child.retire_reason)
+        for child in retiring[: max(0, process_group.working + len(retiring) - process_group.size)]:
             child.stop()
 
-    def _start(self, team: Team) -> Process:
-        others = [queue for other in self.teams if other is not team for queue in other.group.queues]
-        child = Process(self.settings, team.group, others)
+    def _start(self, process_group: ProcessGroup) -> ChildHandle:
+        excluded_queues = [
+            queue for other in self.process_groups if other is not process_group for queue in other.group.queues
+        ]
+        child = ChildHandle(self.settings, process_group.group, excluded_queues)
         self.children.append(child)
-        for source, react in ((child.exit, self._bury), (child.control, self._hear), (child.stderr, self._pass_on)):
-            self._selector.register(source, selectors.EVENT_READ, (child, react))
+        for source, handler in (
+            (child.exit, self._reap),
+            (child.control, self._handle_message),
+            (child.stderr, self._forward_stderr),
+        ):
+            self._selector.register(source, selectors.EVENT_READ, (child, handler))
         return child
 
-    def _team(self, child: Process) -> Team:
-        return next(team for team in self.teams if team.group is child.group)
+    def _group_of(self, child: ChildHandle) -> ProcessGroup:
+        return next(process_group for process_group in self.process_groups if process_group.group is child.group)
 
-    # --- now and then ---
+    # --- periodic checks ---
 
-    def _care(self, now: float) -> None:
-        self._keepers = [keeper for keeper in self._keepers if keeper.is_alive()]
-        self._mind_silence(now)
-        if self._files is not None and self._files.have_changed():
-            self.renew("a file has changed")
+    def _run_checks(self, now: float) -> None:
+        self._heartbeats = [heartbeat for heartbeat in self._heartbeats if heartbeat.is_alive()]
+        self._check_broker(now)
+        if self._file_watcher is not None and self._file_watcher.has_changes():
+            self.restart_children("a file has changed")
         for child in self.children:
-            self._weigh(child)
-            if child.keeper is not None:
-                self._judge(child, child.keeper, now)
+            self._check_memory(child)
+            if child.heartbeat is not None:
+                self._check_liveness(child, child.heartbeat, now)
 
-    def _mind_silence(self, now: float) -> None:
-        keepers = [child.keeper for child in self.children if child.keeper is not None]
-        self.is_silent = bool(keepers) and not any(keeper.is_heard(now) for keeper in keepers)
-        if self.is_silent:
-            trouble = keepers[0].trouble or f"no answer yet from the task queue at {self.broker}"
-            if trouble not in self._troubles:  # each once
-                self._troubles.add(trouble)
-                log.warning("%s; jobs that run go on, and are reported later", trouble)
-        elif self._troubles:
-            self._troubles.clear()
-            log.info("the task queue at %s answers", self.broker)
+    def _check_broker(self, now: float) -> None:
+        heartbeats = [child.heartbeat for child in self.children if child.heartbeat is not None]
+        self.broker_unreachable = bool(heartbeats) and not any(
+            heartbeat.is_broker_reachable(now) for heartbeat in heartbeats
+        )
+        if self.broker_unreachable:
+            last_error = heartbeats[0].last_error or f"no response yet from the task queue at {self.broker}"
+            if last_error not in self._logged_errors:  # Log each distinct error once per outage.
+                self._logged_errors.add(last_error)
+                log.warning("%s; running jobs continue and will be reported later", last_error)
+        elif self._logged_errors:
+            self._logged_errors.clear()
+            log.info("the task queue at %s is reachable again", self.broker)
 
     @property
     def broker(self) -> str | None:
         """The brokers' addresses for messages, or None until a child has loaded the App."""
-        return next((describe(team.brokers) for team in self.teams if team.brokers), None)
+        return next(
+            (describe(process_group.brokers) for process_group in self.process_groups if process_group.brokers), None
+        )
 
-    def _judge(self, child: Process, keeper: Keeper, now: float) -> None:
-        """Whether it is still of use."""
-        if keeper.state == "terminate" and not child.leaving:
-            child.leaving = "the broker requested its termination"
-        if child.stop_requested and child.ledger.count(FREE) == PLACES and child.idle_seconds(now) > LINGER:
-            child.kill(Verdict("Lingered", "it had nothing left to do and did not end", blames=False))
-        elif child.is_stuck(now) and keeper.is_heard(now):
-            child.kill(Verdict("Stuck", "it ran no job and asked for none, though the broker was there", blames=False))
+    def _check_liveness(self, child: ChildHandle, heartbeat: Heartbeat, now: float) -> None:
+        """Retire a child if the broker requests it, and kill one that is stuck or fails to exit."""
+        if heartbeat.state == "terminate" and not child.retire_reason:
+            child.retire_reason = "the broker requested its termination"
+        if (
+            child.stop_requested
+            and child.table.count(FREE) == CAPACITY
+            and child.idle_seconds(now) > EXIT_TIMEOUT_SECONDS
+        ):
+            child.kill(
+                ExitCause("ExitTimeout", "worker process did not exit after finishing its jobs", fails_jobs=False)
+            )
+        elif child.is_stuck(now) and heartbeat.is_broker_reachable(now):
+            child.kill(
+                ExitCause(
+                    "Stuck", "worker process stopped fetching jobs although the broker is reachable", fails_jobs=False
+                )
+            )
 
-    def _weigh(self, child: Process) -> None:
+    def _check_memory(self, child: ChildHandle) -> None:
         soft, hard = self.settings.max_memory, self.settings.kill_memory
         if soft is None and hard is None:
             return
-        memory = crash_report.memory_of(child.pid)
+        memory = crash_report.resident_bytes(child.pid)
         if hard is not None and memory > hard:
-            child.kill(Verdict("MemoryLimit", f"its process had {memory >> 20} MB of memory", crash=True))
-        elif soft is not None and memory > soft and not child.leaving:
-            child.leaving = f"it has {memory >> 20} MB of memory"
+            child.kill(
+                ExitCause("MemoryLimit", f"worker process exceeded --kill-memory with {memory >> 20} MB", crash=True)
+            )
+        elif soft is not None and memory > soft and not child.retire_reason:
+            child.retire_reason = f"exceeded --max-memory with {memory >> 20} MB"

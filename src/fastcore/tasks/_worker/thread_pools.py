@@ -1,4 +1,4 @@
-"""What runs jobs in a child: its main thread, or threads. Each is a slot that takes one job after the other."""
+"""Pools that run jobs on the main thread or on several threads. Each thread is a slot that runs one job at a time."""
 
 import ctypes
 import signal
@@ -7,101 +7,101 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
-from fastcore.tasks._internal.execution import ended, execute
-from fastcore.tasks._worker.inflight import Hand
+from fastcore.tasks._internal.execution import execute, outcome_from_error
+from fastcore.tasks._worker.inflight import InFlightJobs
 from fastcore.tasks._worker.job_table import END
-from fastcore.tasks._worker.limits import SoftTimeLimit
-from fastcore.tasks._worker.messages import TIME_OVER
+from fastcore.tasks._worker.messages import TIMEOUT_SIGNAL
 from fastcore.tasks.app import App
+from fastcore.tasks.errors import SoftTimeLimitError
 from fastcore.tasks.outcome import Outcome
 
-Put = Callable[[int, Outcome, float], None]
-"""Place, what became of the job there, seconds it ran."""
+OutcomeCallback = Callable[[int, Outcome, float], None]
+"""Receives a job's table index, outcome and run time in seconds."""
 
 
 class Pool(Protocol):
     def run(self) -> None:
-        """In the main thread, until each slot has read END. At TIME_OVER it ends jobs whose time is over."""
+        """Run on the main thread until all slots have read END. TIMEOUT_SIGNAL interrupts jobs that have timed out."""
 
 
 class Slot:
-    def __init__(self, app: App, hand: Hand, put: Put):
-        self._app, self._hand, self._put = app, hand, put
-        self._place = END
-        self._is_told = False
-        """That the time of its job is over."""
+    def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
+        self._app, self._inflight, self._on_outcome = app, inflight, on_outcome
+        self._index = END
+        self._interrupted = False
+        """Whether SoftTimeLimitError has been raised in the current job."""
 
     def run(self) -> None:
-        hand = self._hand
-        while (place := hand.next()) != END:
-            began = time.monotonic()
-            job = hand.begin(place, began)
+        inflight = self._inflight
+        while (index := inflight.next()) != END:
+            started = time.monotonic()
+            job = inflight.begin(index, started)
             try:
                 try:
-                    self._place = place
+                    self._index = index
                     outcome = execute(self._app, job)
                 finally:
-                    self._leave()
-            except BaseException as error:  # SystemExit of a task, too: it is the job that ends
-                self._leave()  # SoftTimeLimit may have come while it was done
-                outcome = ended(job, error)
-            self._put(place, outcome, time.monotonic() - began)
+                    self._disarm_timeout()
+            except BaseException as error:  # Even SystemExit fails only the job, not the process.
+                self._disarm_timeout()  # SoftTimeLimitError may have interrupted the call in the `finally` block.
+                outcome = outcome_from_error(job, error)
+            self._on_outcome(index, outcome, time.monotonic() - started)
 
-    def _leave(self) -> None:
-        """From here on SoftTimeLimit is not raised any more."""
-        self._place = END
-        self._is_told = False
+    def _disarm_timeout(self) -> None:
+        """Prevent SoftTimeLimitError from being raised after this point."""
+        self._index = END
+        self._interrupted = False
 
-    def _must_be_told(self) -> bool:
-        """Once for each job."""
-        if self._is_told or self._place == END or not self._hand.is_over(self._place):
+    def _should_interrupt(self) -> bool:
+        """Return True if the current job has timed out, but only once per job."""
+        if self._interrupted or self._index == END or not self._inflight.has_timed_out(self._index):
             return False
-        self._is_told = True
+        self._interrupted = True
         return True
 
 
-class MainThread(Slot):
-    """A signal gets it out of system calls, and out of what looks for signals in C, as regular expressions do."""
+class MainThreadPool(Slot):
+    """Runs jobs on the main thread, where a signal can also interrupt system calls and regular expression matching."""
 
     def run(self) -> None:
-        signal.signal(TIME_OVER, self._interrupt)
+        signal.signal(TIMEOUT_SIGNAL, self._interrupt)
         super().run()
 
     def _interrupt(self, *_: object) -> None:
-        if self._must_be_told():
-            raise SoftTimeLimit
+        if self._should_interrupt():
+            raise SoftTimeLimitError
 
 
 class ThreadSlot(Slot):
-    def __init__(self, app: App, hand: Hand, put: Put):
-        super().__init__(app, hand, put)
-        self._mutex = threading.RLock()  # a signal may come while the main thread answers one
+    def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
+        super().__init__(app, inflight, on_outcome)
+        self._mutex = threading.RLock()  # Reentrant, because signal handlers can nest.
         self.thread = threading.Thread(target=self.run, name="slot")
 
     def interrupt(self) -> None:
-        """It is raised when the interpreter next runs this thread's code: not while it waits in C."""
+        """Raise SoftTimeLimitError in the thread if its job has timed out. This cannot interrupt a blocking C call."""
         with self._mutex:
-            if self._must_be_told():
-                self._raise(SoftTimeLimit)
+            if self._should_interrupt():
+                self._raise(SoftTimeLimitError)
 
-    def _leave(self) -> None:
+    def _disarm_timeout(self) -> None:
         with self._mutex:
-            if self._is_told:
+            if self._interrupted:
                 self._raise(None)
-            super()._leave()
+            super()._disarm_timeout()
 
     def _raise(self, error: type[BaseException] | None) -> None:
-        """None: not any more."""
+        """Set the thread's pending asynchronous exception. None clears it."""
         thread = ctypes.c_ulong(self.thread.ident or 0)
         ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(error) if error else None)
 
 
-class Threads:
-    def __init__(self, app: App, hand: Hand, put: Put):
-        self._slots = [ThreadSlot(app, hand, put) for _ in range(hand.slots)]
+class ThreadPool:
+    def __init__(self, app: App, inflight: InFlightJobs, on_outcome: OutcomeCallback):
+        self._slots = [ThreadSlot(app, inflight, on_outcome) for _ in range(inflight.slots)]
 
     def run(self) -> None:
-        signal.signal(TIME_OVER, self._interrupt)
+        signal.signal(TIMEOUT_SIGNAL, self._interrupt)
         for slot in self._slots:
             slot.thread.start()
         for slot in self._slots:

@@ -13,46 +13,49 @@ from fastcore_services.common.config.units import parse_address, parse_duration,
 from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
-    from fastcore.tasks._worker.settings import Group, Pool, Settings
+    from fastcore.tasks._worker.settings import GroupConfig, Pool, Settings
     from fastcore.tls import ServerContext
 
 T = TypeVar("T")
 
-VARIABLES = "FASTCORE_WORKER_"
+ENV_PREFIX = "FASTCORE_WORKER_"
 SLOTS: "dict[Pool, int]" = {"processes": 1, "threads": 8, "greenlets": 100, "asyncio": 100}
-"""Jobs that a process runs at a time, if nobody says how many."""
+"""Default number of concurrent jobs per process, by pool."""
 
 EXAMPLES = f"""\
-  fastcore worker --check shop.jobs:app         does it load, what are its tasks, is the broker there?
+  fastcore worker --check shop.jobs:app         list the App's tasks and test the broker connection
   fastcore worker shop.jobs:app                 a process for each CPU, one job at a time in each
   fastcore worker shop.jobs:app --pool threads --concurrency 16
-                                                for tasks that mostly wait; greenlets and asyncio for hundreds
+                                                for I/O-bound tasks; use greenlets or asyncio for hundreds of jobs
   fastcore worker shop.jobs:app --queue urgent --queue default --queue mail=threads:8
-                                                urgent before default; mail in a process of its own
-  fastcore worker shop.jobs:app --autoscale 1:20 --wait 10s
-                                                as many processes as keep 19 of 20 jobs from waiting 10 s
-  fastcore worker shop.jobs:app --reload        while you write it
+                                                urgent before default; mail in a dedicated process
+  fastcore worker shop.jobs:app --autoscale 1:20 --target-wait 10s
+                                                scale so that 19 of 20 jobs start within 10 s
+  fastcore worker shop.jobs:app --reload        restart on code changes, for development
 
-  kill -TERM <pid>    no more jobs; those that run have --grace to end, and what is left is handed back at once
-  kill -HUP <pid>     new processes, with new code; each old one goes when its jobs have ended
+  kill -TERM <pid>    stop fetching, wait up to --grace for running jobs, and requeue the rest
+  kill -HUP <pid>     reload the code in new processes; old ones exit when their jobs finish
 
 The brokers come from --broker, App("tcp://...") or FASTCORE_TASKS_URL, in that order; the default is the broker on this
 machine. With several URLs, separated by commas, the worker fails over between them. Flags that take a value
-are also environment variables, as in {VARIABLES}CONCURRENCY=4."""
+are also environment variables, as in {ENV_PREFIX}CONCURRENCY=4."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "worker", "Run the jobs of an App of fastcore.tasks.", EXAMPLES)
-    parser.add_argument("app", metavar="MODULE:APP", help="where the App is, as in shop.jobs:app")
+    parser = command(subparsers, "worker", "Run the jobs of a fastcore.tasks App.", EXAMPLES)
+    parser.add_argument("app", metavar="MODULE:APP", help="import path of the App, such as shop.jobs:app")
     parser.add_argument(
-        "--check", action="store_true", help="load it, list its tasks, look for the broker; run nothing"
+        "--check", action="store_true", help="load the App, list its tasks, test the broker connection and exit"
     )
-    parser.add_argument("--reload", action="store_true", help="start anew when a Python file below this folder changes")
+    parser.add_argument(
+        "--reload", action="store_true", help="restart when a Python file under the working directory changes"
+    )
     parser.add_argument(
         "--queue",
         action="append",
         metavar="NAME[=POOL:N]",
-        help="only from these, in this order; with a pool it has processes of its own (all queues of the App)",
+        help="queue to fetch from; repeat in priority order; =POOL:N gives it dedicated processes (default: all "
+        "of the App's queues)",
     )
     parser.add_argument(
         "--broker",
@@ -62,14 +65,35 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     )
 
     def flag(name: str, text: str, default: str | None = None, **options: Any) -> None:
-        variable = VARIABLES + name.removeprefix("--").replace("-", "_").upper()
+        variable = ENV_PREFIX + name.removeprefix("--").replace("-", "_").upper()
         parser.add_argument(name, help=text, default=os.environ.get(variable, default), **options)
 
-    flag("--pool", f"what runs jobs: {', '.join(SLOTS)} (processes)", "processes", metavar="POOL")
-    flag("--concurrency", "jobs at a time: processes, or threads and the like in each", type=_count, metavar="N")
-    flag("--workers", "processes that have threads, greenlets or asyncio (1)", type=_count, metavar="N")
-    flag("--autoscale", "processes there may be, as many as the backlog needs", type=_range, metavar="MIN:MAX")
-    flag("--wait", "what 19 of 20 jobs may wait, for --autoscale (5s)", "5s", type=_seconds, metavar="TIME")
+    flag("--pool", f"execution pool: {', '.join(SLOTS)} (default: processes)", "processes", metavar="POOL")
+    flag(
+        "--concurrency",
+        "number of processes, or concurrent jobs per process for the other pools",
+        type=_count,
+        metavar="N",
+    )
+    flag(
+        "--workers",
+        "number of processes for the threads, greenlets and asyncio pools (default: 1)",
+        type=_count,
+        metavar="N",
+    )
+    flag(
+        "--autoscale",
+        "scale the number of processes with the backlog, within this range",
+        type=_range,
+        metavar="MIN:MAX",
+    )
+    flag(
+        "--target-wait",
+        "target 95th percentile of queue wait time for --autoscale (default: 5s)",
+        "5s",
+        type=_seconds,
+        metavar="TIME",
+    )
     flag(
         "--log-level",
         "debug, info, warning, error or critical (default: info)",
@@ -84,19 +108,36 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         type=_one_of(LogFormat),
         metavar="FORMAT",
     )
-    flag("--grace", "what running jobs have after SIGTERM (25s)", "25s", type=_seconds, metavar="TIME")
     flag(
-        "--cleanup", "what a task has after its timeout, then it is killed (10s)", "10s", type=_seconds, metavar="TIME"
+        "--grace", "time for running jobs to finish after SIGTERM (default: 25s)", "25s", type=_seconds, metavar="TIME"
     )
-    flag("--timeout", "of silence, after which others get a process' jobs (15s)", "15s", type=_seconds, metavar="TIME")
-    flag("--max-jobs", "replace a process after so many", type=_count, metavar="N")
-    flag("--max-memory", "replace a process that has more, when its jobs have ended", type=_size, metavar="SIZE")
-    flag("--kill-memory", "kill a process that has more; its job has failed", type=_size, metavar="SIZE")
-    flag("--ca", "who signed the broker's certificate, if the system does not know them", metavar="FILE")
-    flag("--certificate", "with its key, if the broker wants one", metavar="FILE")
-    flag("--health", "serve /livez, /readyz and /metrics here", type=_address, metavar="HOST:PORT")
+    flag(
+        "--cleanup-timeout",
+        "time for a timed-out task to clean up before its process is killed (default: 10s)",
+        "10s",
+        type=_seconds,
+        metavar="TIME",
+    )
+    flag(
+        "--heartbeat-timeout",
+        "time without a heartbeat after which the broker requeues a process's jobs (default: 15s)",
+        "15s",
+        type=_seconds,
+        metavar="TIME",
+    )
+    flag("--max-jobs", "replace a process after this many jobs", type=_count, metavar="N")
+    flag("--max-memory", "gracefully replace a process that uses more memory than this", type=_size, metavar="SIZE")
+    flag(
+        "--kill-memory",
+        "kill a process that uses more memory than this, and fail its running jobs",
+        type=_size,
+        metavar="SIZE",
+    )
+    flag("--ca", "PEM file of CAs that verify the broker's certificate (default: the system's CAs)", metavar="FILE")
+    flag("--certificate", "PEM file with a client certificate and private key for the broker", metavar="FILE")
+    flag("--health", "serve /livez, /readyz and /metrics on this address", type=_address, metavar="HOST:PORT")
     flag("--health-certificate", "serve --health over TLS with this certificate chain", metavar="FILE")
-    flag("--health-key", "its private key, if that is in a separate file", metavar="FILE")
+    flag("--health-key", "private key for --health-certificate, if it is in a separate file", metavar="FILE")
     flag("--health-ca", "require client certificates signed by a CA in this file", metavar="FILE")
     flag("--health-tls", "the `tls` block of --health in YAML, as in '{minimum_version: \"1.3\"}'", metavar="BLOCK")
     parser.set_defaults(run=run)
@@ -104,15 +145,20 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def _count(text: str) -> int:
     if not text.isdigit() or int(text) == 0:
-        raise argparse.ArgumentTypeError(f"{text!r} is no positive number")
+        raise argparse.ArgumentTypeError(f"must be a positive integer, not {text!r}")
     return int(text)
 
 
 def _range(text: str) -> tuple[int, int]:
-    least, _, most = text.partition(":")
-    if not (least.isdigit() and most.isdigit() and int(least) <= int(most) and int(most)):
-        raise argparse.ArgumentTypeError(f"{text!r} is not MIN:MAX, as in 1:20")
-    return int(least), int(most)
+    min_children, _, max_children = text.partition(":")
+    if not (
+        min_children.isdigit()
+        and max_children.isdigit()
+        and int(min_children) <= int(max_children)
+        and int(max_children)
+    ):
+        raise argparse.ArgumentTypeError(f"must be a range MIN:MAX such as 1:20, not {text!r}")
+    return int(min_children), int(max_children)
 
 
 def _seconds(text: str) -> float:
@@ -126,7 +172,7 @@ def _size(text: str) -> int:
 def _address(text: str) -> tuple[str, int]:
     address = _read(parse_address, text)
     if address.path:
-        raise argparse.ArgumentTypeError("health is served over TCP: HOST:PORT")
+        raise argparse.ArgumentTypeError("must be a TCP address HOST:PORT, not a Unix socket")
     return address.host, address.port
 
 
@@ -151,7 +197,7 @@ def _one_of(literal: Any) -> Callable[[str], str]:
 def run(arguments: argparse.Namespace) -> int:
     from fastcore.tasks._internal.address import read_addresses
 
-    arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{VARIABLES}BROKER")
+    arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{ENV_PREFIX}BROKER")
     if arguments.broker:
         try:
             read_addresses(arguments.broker)
@@ -164,7 +210,7 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         return serve(settings(arguments), health_tls(arguments))
     except OSError as error:
-        raise CommandError(f"it cannot start: {error}", UNAVAILABLE) from None
+        raise CommandError(f"cannot start the worker: {error}", UNAVAILABLE) from None
 
 
 def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | None]":
@@ -182,7 +228,7 @@ def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | N
     from fastcore_services.common.config.tls import Tls, check_tls
     from fastcore_services.common.runtime.tls import control_context
 
-    loaded = load(Tls, VARIABLES, text=arguments.health_tls or "{}", file="--health-tls", flags=flags)
+    loaded = load(Tls, ENV_PREFIX, text=arguments.health_tls or "{}", file="--health-tls", flags=flags)
     problems = loaded.problems or [loaded.problem(*finding) for finding in check_tls(loaded.settings, ())]
     if problems:
         raise CommandError("\n".join(map(str, problems)), CONFIG)
@@ -190,7 +236,7 @@ def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | N
 
 
 def settings(arguments: argparse.Namespace) -> "Settings":
-    """Raises CommandError."""
+    """Build the worker's settings from its flags. Raises CommandError."""
     from fastcore.tasks._worker.settings import Settings
 
     if arguments.health_certificate is None and arguments.health_tls is None:
@@ -199,10 +245,10 @@ def settings(arguments: argparse.Namespace) -> "Settings":
     elif arguments.health is None:
         raise CommandError("--health-tls or --health-certificate requires --health", USAGE)
     named, groups = [], []
-    for text in arguments.queue or os.environ.get(f"{VARIABLES}QUEUE", "").split():
-        names, is_own, how = text.partition("=")
-        if is_own:
-            groups.append(_own_group(names, how))
+    for text in arguments.queue or os.environ.get(f"{ENV_PREFIX}QUEUE", "").split():
+        names, is_dedicated, spec = text.partition("=")
+        if is_dedicated:
+            groups.append(_dedicated_group(names, spec))
         else:
             named.append(names)
     main = _group(named, arguments.pool, arguments.concurrency, arguments.workers, arguments.autoscale)
@@ -213,12 +259,12 @@ def settings(arguments: argparse.Namespace) -> "Settings":
     )
 
 
-def _own_group(names: str, how: str) -> "Group":
-    pool, has_number, number = how.partition(":")
+def _dedicated_group(names: str, spec: str) -> "GroupConfig":
+    pool, has_number, number = spec.partition(":")
     try:
         jobs = _count(number) if has_number else None
     except argparse.ArgumentTypeError as error:
-        raise CommandError(f"--queue {names}={how}: {error}", USAGE) from None
+        raise CommandError(f"--queue {names}={spec}: {error}", USAGE) from None
     return _group(names.split(","), pool, jobs)
 
 
@@ -228,46 +274,52 @@ def _group(
     jobs: int | None,
     workers: int | None = None,
     scale: tuple[int, int] | None = None,
-) -> "Group":
-    """jobs: at a time."""
+) -> "GroupConfig":
+    """Build the configuration of a process group. `jobs` is its concurrency. Raises CommandError."""
     from fastcore.cpus import available_cpus
     from fastcore.tasks._worker.job_table import SLOTS_MAX
-    from fastcore.tasks._worker.settings import Group
+    from fastcore.tasks._worker.settings import GroupConfig
 
     if pool not in SLOTS:
-        raise CommandError(f"there is no pool {pool!r}; there are {', '.join(SLOTS)}", USAGE)
+        raise CommandError(f"pool must be one of {', '.join(SLOTS)}, not {pool!r}", USAGE)
     if pool == "processes":
         if workers is not None:
-            raise CommandError("--workers is for other pools; processes run one job each: --concurrency N", USAGE)
+            raise CommandError("--workers does not apply to the processes pool; use --concurrency N", USAGE)
         slots, workers = 1, jobs or available_cpus().usable
     else:
         slots, workers = jobs or SLOTS[pool], workers or 1
     if slots > SLOTS_MAX:
-        raise CommandError(f"a process runs at most {SLOTS_MAX} jobs at a time: more of them take --workers", USAGE)
-    least, most = scale or (workers, workers)
-    return Group(queues=tuple(queues), pool=pool, slots=slots, least=least, most=most)
+        raise CommandError(
+            f"concurrency must be at most {SLOTS_MAX} per process; use --workers to add processes", USAGE
+        )
+    min_children, max_children = scale or (workers, workers)
+    return GroupConfig(
+        queues=tuple(queues), pool=pool, slots=slots, min_children=min_children, max_children=max_children
+    )
 
 
-def check(place: str, urls: str | None) -> int:
-    """Prints its tasks, and whether its broker answers. Raises CommandError."""
+def check(target: str, urls: str | None) -> int:
+    """Print the App's tasks and check that its broker responds. Raises CommandError."""
     from msgspec import structs
 
     from fastcore.tasks import App, TasksError
     from fastcore.tasks._worker.child import select_brokers
 
     try:
-        app = App.load(place)
+        app = App.load(target)
         client = select_brokers(app, urls)
     except Exception as error:
         traceback.print_exc()
-        raise CommandError(f"{place} cannot be loaded: {error}", CONFIG) from None
+        raise CommandError(f"{target} cannot be loaded: {error}", CONFIG) from None
     for name, task in sorted(app.tasks.items()):
-        usual = structs.asdict(type(task.terms)())
-        said = (f"{key}={value!r}" for key, value in structs.asdict(task.terms).items() if value != usual[key])
-        print(f"{name}{inspect.signature(task.function)}  {' '.join(said)}".rstrip())
+        defaults = structs.asdict(type(task.job_options)())
+        overrides = (
+            f"{key}={value!r}" for key, value in structs.asdict(task.job_options).items() if value != defaults[key]
+        )
+        print(f"{name}{inspect.signature(task.function)}  {' '.join(overrides)}".rstrip())
     try:
         client.call("INFO")
     except TasksError as error:
         raise CommandError(str(error), UNAVAILABLE) from None
-    print(f"{place}: ok ({len(app.tasks)} tasks; the broker at {client.addresses[0]} answers)")
+    print(f"{target}: ok ({len(app.tasks)} tasks; the broker at {client.addresses[0]} is reachable)")
     return OK
