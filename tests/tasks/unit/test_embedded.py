@@ -9,7 +9,7 @@ from fastcore.disk import SimDisk
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX
 from fastcore_services.tasks.store.interface import JobStore, StoreRules, StoreUnavailableError
-from tests.support.contracts.tasks_bench import NOW, S, StoreHarness
+from tests.support.contracts.task_store.harness import NOW, S, StoreHarness
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.store.embedded import EmbeddedStore
 from fastcore_services.tasks.store.interface import JobStore, StoreRules
-from tests.support.contracts.tasks_bench import OpenStore
-from tests.support.contracts.tasks_store import StoreContract
+from tests.support.contracts.task_store.contract import StoreContract
+from tests.support.contracts.task_store.harness import OpenStore
 
 
 class TestEmbeddedStore(StoreContract):

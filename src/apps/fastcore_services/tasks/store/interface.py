@@ -1,7 +1,7 @@
 """The job store interface, used by the protocol server and the control plane.
 
 There are two implementations: `embedded` (one process, one directory) and `postgres` (many brokers, one database). Both
-use the logic in `core`, and both run the contract tests in tests/support/contracts/tasks_store.py.
+use the logic in `core`, and both run the contract tests in tests/support/contracts/task_store/contract.py.
 
 The caller supplies `now` in Unix milliseconds. Changes are durable after the next `sync`, which callers must invoke
 before replying to a client. Every method may be called from any greenlet, and may raise StoreUnavailableError.

@@ -11,12 +11,12 @@ import pytest
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import RejectedError
-from tests.support.contracts.tasks_bench import NOW, Contract, OpenStore, S, StoreHarness
-from tests.support.contracts.tasks_duplicates import Duplicates
-from tests.support.contracts.tasks_limits import Limits
-from tests.support.contracts.tasks_links import Workflows
-from tests.support.contracts.tasks_operators import Admin
-from tests.support.contracts.tasks_steps import PendingSteps
+from tests.support.contracts.task_store.admin import Admin
+from tests.support.contracts.task_store.duplicates import Duplicates
+from tests.support.contracts.task_store.harness import NOW, Contract, OpenStore, S, StoreHarness
+from tests.support.contracts.task_store.limits import Limits
+from tests.support.contracts.task_store.pending_steps import PendingSteps
+from tests.support.contracts.task_store.workflows import Workflows
 
 
 class Lifecycle(Contract):

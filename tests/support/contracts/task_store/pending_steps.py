@@ -8,7 +8,7 @@ from msgspec import Raw
 
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
-from tests.support.contracts.tasks_bench import Contract, StoreHarness
+from tests.support.contracts.task_store.harness import Contract, StoreHarness
 
 
 def step(jid: str, *then: dict[str, Any], **custom: Any) -> dict[str, Any]:

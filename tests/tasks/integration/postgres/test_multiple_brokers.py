@@ -15,7 +15,7 @@ from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.store.interface import JobStore, RejectedError, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
-from tests.support.contracts.tasks_bench import S, StoreHarness
+from tests.support.contracts.task_store.harness import S, StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually
 

@@ -7,8 +7,8 @@ import pytest
 from fastcore_services.tasks.store.interface import JobStore, StoreRules
 from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
-from tests.support.contracts.tasks_bench import OpenStore
-from tests.support.contracts.tasks_store import StoreContract
+from tests.support.contracts.task_store.contract import StoreContract
+from tests.support.contracts.task_store.harness import OpenStore
 from tests.support.postgres_server import Pooler, PostgresServer
 
 

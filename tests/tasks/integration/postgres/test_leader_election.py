@@ -20,7 +20,7 @@ from fastcore_services.tasks.store.postgres import PostgresStore
 from fastcore_services.tasks.store.postgres.membership import Membership
 from fastcore_services.tasks.store.postgres.pool import ConflictError
 from fastcore_services.tasks.store.postgres.store import now_ms
-from tests.support.contracts.tasks_bench import S, StoreHarness
+from tests.support.contracts.task_store.harness import S, StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS, eventually

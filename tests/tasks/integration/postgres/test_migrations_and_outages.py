@@ -13,7 +13,7 @@ from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.migrations import known_migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.store.postgres.rows import encode_job
-from tests.support.contracts.tasks_bench import StoreHarness
+from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually
 

@@ -3,7 +3,7 @@
 from fastcore_services.tasks.core.reports import Done, Failed
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import Filter, State
-from tests.support.contracts.tasks_bench import NOW, Contract, S, StoreHarness
+from tests.support.contracts.task_store.harness import NOW, Contract, S, StoreHarness
 
 
 class Admin(Contract):

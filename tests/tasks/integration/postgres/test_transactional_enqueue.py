@@ -19,7 +19,7 @@ from fastcore.tasks.testing import work
 from fastcore_services.tasks.store.postgres import PostgresStore, migrations
 from fastcore_services.tasks.store.postgres.pool import ConnectionPool
 from fastcore_services.tasks.testing import Broker
-from tests.support.contracts.tasks_bench import StoreHarness
+from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.waiting import eventually

@@ -11,7 +11,7 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
 from fastcore_services.tasks.core.timestamps import format_time
 from fastcore_services.tasks.store.interface import RejectedError
-from tests.support.contracts.tasks_bench import NOW, Contract, S, StoreHarness
+from tests.support.contracts.task_store.harness import NOW, Contract, S, StoreHarness
 
 
 def job(jobtype: str, **members: Any) -> bytes:

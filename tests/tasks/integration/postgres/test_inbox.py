@@ -15,7 +15,7 @@ from fastcore_services.tasks.store.interface import StoreUnavailableError, Track
 from fastcore_services.tasks.store.postgres import PostgresStore, lanes
 from fastcore_services.tasks.store.postgres.committer import Committer
 from fastcore_services.tasks.store.postgres.transaction import Transaction
-from tests.support.contracts.tasks_bench import StoreHarness
+from tests.support.contracts.task_store.harness import StoreHarness
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.control_plane import ControlPlane
 

@@ -3,7 +3,7 @@
 from typing import Any
 
 from fastcore_services.tasks.core.limits import Limit
-from tests.support.contracts.tasks_bench import Contract, S, StoreHarness
+from tests.support.contracts.task_store.harness import Contract, S, StoreHarness
 
 
 def limited(key: str, **limit: Any) -> dict[str, Any]:

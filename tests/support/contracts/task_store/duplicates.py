@@ -7,7 +7,7 @@ import pytest
 
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.store.interface import RejectedError
-from tests.support.contracts.tasks_bench import Contract, OpenStore, S, StoreHarness
+from tests.support.contracts.task_store.harness import Contract, OpenStore, S, StoreHarness
 
 
 def outcomes(harness: StoreHarness, *jobs: dict[str, Any]) -> list[str]:
