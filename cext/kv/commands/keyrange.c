@@ -225,13 +225,8 @@ static int keyrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 }
 
 const fc_command ks_keyrange_commands[] = {
-    {.name = "keyrange",
-     .arity = -3,
-     .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
-     .run = keyrange,
-     .group = "generic",
-     .since = "fastcore",
-     .syntax = "from to [REV] [WITHVALUES] [LIMIT count]",
-     .summary = "Get a lexicographic range of keys, optionally with their string values"},
+    KS_COMMAND("keyrange", -3, keyrange, "fastcore", "from to [REV] [WITHVALUES] [LIMIT count]",
+               "Get a lexicographic range of keys, optionally with their string values",
+               .flags = FC_COMMAND_READS | FC_COMMAND_ALL, .group = "generic"),
     {0},
 };

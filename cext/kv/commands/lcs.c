@@ -134,16 +134,8 @@ static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 }
 
 const fc_command ks_lcs_commands[] = {
-    {.name = "lcs",
-     .arity = -3,
-     .flags = FC_COMMAND_READS,
-     .first_key = 1,
-     .last_key = 2,
-     .key_step = 1,
-     .run = lcs,
-     .group = "string",
-     .since = "7.0.0",
-     .syntax = "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
-     .summary = "Find the longest common subsequence of two strings"},
+    KS_COMMAND("lcs", -3, lcs, "7.0.0", "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
+               "Find the longest common subsequence of two strings", .flags = FC_COMMAND_READS, .first_key = 1,
+               .last_key = 2, .key_step = 1, .group = "string"),
     {0},
 };

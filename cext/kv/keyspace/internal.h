@@ -129,4 +129,8 @@ extern const fc_command ks_string_commands[], ks_string_range_commands[], ks_num
     ks_key_commands[], ks_expire_commands[], ks_scan_commands[], ks_keyrange_commands[], ks_sort_commands[],
     ks_hash_commands[], ks_list_commands[], ks_set_commands[], ks_zset_commands[], ks_stream_commands[];
 
+/* One row of a command table. The remaining arguments initialize other fields of fc_command, such as the flags. */
+#define KS_COMMAND(name_, arity_, run_, since_, syntax_, summary_, ...) \
+    {name_, arity_, __VA_ARGS__, .run = run_, .since = since_, .syntax = syntax_, .summary = summary_}
+
 #endif

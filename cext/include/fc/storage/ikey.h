@@ -66,21 +66,4 @@ static inline int fc_ikey_compare(fc_slice a, uint64_t a_tag, fc_slice b, uint64
     return c ? c : (a_tag < b_tag) - (a_tag > b_tag);
 }
 
-/* Encode `key` into key.user.n + FC_TAG_BYTES bytes at `out`. */
-static inline void fc_ikey_encode(char *out, fc_ikey key)
-{
-    if (key.user.n)
-        memcpy(out, key.user.p, key.user.n);
-    fc_put64(out + key.user.n, key.tag);
-}
-
-/* Decode an internal key that points into `in`. Returns false if it is malformed. */
-static inline bool fc_ikey_decode(fc_slice in, fc_ikey *out)
-{
-    if (in.n < FC_TAG_BYTES || in.n > FC_KEY_MAX + FC_TAG_BYTES)
-        return false;
-    *out = (fc_ikey){{in.p, in.n - FC_TAG_BYTES}, fc_get64(in.p + in.n - FC_TAG_BYTES)};
-    return fc_tag_type(out->tag) >= FC_KEY_DELETE && fc_tag_type(out->tag) <= FC_KEY_RANGE_DELETE;
-}
-
 #endif
