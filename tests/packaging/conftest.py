@@ -1,4 +1,4 @@
-"""What a user installs: an sdist, a wheel built from that sdist, and an empty environment with that wheel.
+"""Fixtures that build an sdist, build a wheel from it, and install that wheel in an empty environment.
 
 pip installs the wheel's dependencies from the package index, so these tests need the network.
 """
@@ -14,9 +14,9 @@ from tests.support.processes import ROOT
 
 @pytest.fixture(scope="session")
 def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("dist")
-    run_checked(sys.executable, "-m", "build", "--no-isolation", "--outdir", folder, ROOT, env=build_environ())
-    return folder
+    directory = tmp_path_factory.mktemp("dist")
+    run_checked(sys.executable, "-m", "build", "--no-isolation", "--outdir", directory, ROOT, env=build_environ())
+    return directory
 
 
 @pytest.fixture(scope="session")

@@ -1,4 +1,4 @@
-"""Compiling against the toolkit as somebody else does: from the installed wheel, with its headers, linking nothing."""
+"""Third-party Cython code compiles against the installed wheel, using its headers and linking no library."""
 
 import shutil
 from pathlib import Path
@@ -12,7 +12,7 @@ from tests.support.processes import ROOT
 PROJECT = Path(__file__).parent / "cimport_project"
 pytestmark = pytest.mark.timeout(900)
 
-#: Build what is in this folder in place, each .pyx a module of its own.
+# A setup.py that builds each .pyx file in its directory as a separate module.
 SETUP = """
 from pathlib import Path
 from Cython.Build import cythonize
@@ -35,18 +35,19 @@ def installed(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Installa
     return installation
 
 
-def test_the_headers_are_where_get_include_says(installed) -> None:
-    folder = installed.run("-c", "import fastcore; print(fastcore.get_include())").strip()
-    assert Path(folder) == installed.site / "fastcore/include"
+def test_get_include_returns_a_directory_with_all_public_headers(installed) -> None:
+    directory = installed.run("-c", "import fastcore; print(fastcore.get_include())").strip()
+    assert Path(directory) == installed.site / "fastcore/include"
     wanted = {header.name: header.read_text() for header in ROOT.glob("cext/include/fc/*/*.h")}
-    assert {header.name: header.read_text() for header in Path(folder, "fc").glob("*/*.h")} == wanted
+    assert {header.name: header.read_text() for header in Path(directory, "fc").glob("*/*.h")} == wanted
     here = Path(fastcore.get_include(), "fc")
-    assert {header.name: header.read_text() for header in here.glob("*/*.h")} == wanted, "in the source tree too"
+    assert {header.name: header.read_text() for header in here.glob("*/*.h")} == wanted, (
+        "get_include() must also work in the source tree"
+    )
 
 
-def test_every_pxd_cimports(installed, tmp_path: Path) -> None:
-    """Compiles and imports: a .pxd that names a header of ours needs it there, one whose inline functions call our C would
-    leave a symbol behind that nobody has."""
+def test_every_pxd_can_be_cimported_from_the_wheel(installed, tmp_path: Path) -> None:
+    """Compiling detects missing headers. Importing detects inline functions that call unexported C symbols."""
     modules = [name for name in toolkit_modules(".pxd") if "._" not in name]  # Packages re-export the others.
     assert len(modules) > 8
     for module in modules:
@@ -59,10 +60,10 @@ def test_every_pxd_cimports(installed, tmp_path: Path) -> None:
     installed.run("-c", f"import {names}", cwd=tmp_path, env={**installed.environ, "LD_BIND_NOW": "1"})
 
 
-def test_the_example_project(installed, tmp_path: Path) -> None:
+def test_example_project_builds_and_runs_against_the_wheel(installed, tmp_path: Path) -> None:
     project = tmp_path / "project"
     shutil.copytree(PROJECT, project, ignore=shutil.ignore_patterns("*.c", "*.so", "build"))
     installed.run("setup.py", "-q", "build_ext", "--inplace", cwd=project)
-    for user in ("use_edge.py", "use_door.py"):
-        said = installed.run(user, cwd=project, env={**installed.environ, "LD_BIND_NOW": "1"})
-        assert said.split() == ["ok", str(installed.site / "fastcore/__init__.py")]
+    for script in ("use_edge.py", "use_admission.py"):
+        output = installed.run(script, cwd=project, env={**installed.environ, "LD_BIND_NOW": "1"})
+        assert output.split() == ["ok", str(installed.site / "fastcore/__init__.py")]

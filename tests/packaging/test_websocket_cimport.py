@@ -1,4 +1,4 @@
-"""What docs/toolkit/websocket.md promises to Cython: cimport the parser, override its hooks, link nothing."""
+"""Cython code can cimport the WebSocket parser and override its hooks, as docs/toolkit/websocket.md describes."""
 
 import subprocess
 import sys
@@ -53,7 +53,7 @@ whole.received(data)
 expected = [(1, True, True, b"short"), ("ping", 0, b"p"), (1, True, True, text.encode()), (2, True, True, b"ab"),
             (8, 1000, b"bye")]
 assert whole.seen == expected, whole.seen
-assert data != stream and b"short" in data  # unmasked where it lay
+assert data != stream and b"short" in data  # The payload was unmasked in place.
 bytewise = Counter(deflate=deflate)
 for byte in stream:
     bytewise.received(bytearray([byte]))
@@ -87,7 +87,7 @@ print("ok")
 """
 
 
-def test_a_subclass_in_cython(tmp_path: Path) -> None:
+def test_cython_subclass_of_frame_parser_receives_frames_through_its_hooks(tmp_path: Path) -> None:
     (tmp_path / "counter.pyx").write_text(COUNTER)
     (tmp_path / "build.py").write_text(
         "from Cython.Build import cythonize\n"

@@ -1,4 +1,4 @@
-"""What is in the sdist and in the wheel, and that it runs where there is no compiler."""
+"""The contents of the sdist and the wheel, and running the wheel on a machine without a compiler."""
 
 import re
 import sysconfig
@@ -12,10 +12,10 @@ from fastcore_services.cli.main import COMMANDS
 from tests.support.installation import SERVICE_CHECKS, Installation, toolkit_modules
 from tests.support.processes import ROOT
 
-pytestmark = pytest.mark.timeout(900)  # the first of them waits for a whole build
+pytestmark = pytest.mark.timeout(900)  # The first test waits for a complete build.
 
 
-def test_the_sdist_has_what_building_needs(built: Path) -> None:
+def test_sdist_contains_all_sources_and_no_binaries(built: Path) -> None:
     (sdist,) = built.glob("*.tar.gz")
     with tarfile.open(sdist) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
@@ -25,7 +25,7 @@ def test_the_sdist_has_what_building_needs(built: Path) -> None:
     assert not [name for name in names if name.endswith((".so", ".o"))]
 
 
-def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> None:
+def test_wheel_contains_stubs_headers_and_ui_files_but_no_generated_c(built: Path) -> None:
     (wheel,) = built.glob("*.whl")
     names = {re.sub(r"^[^/]+\.data/(pure|plat)lib/", "", name) for name in zipfile.ZipFile(wheel).namelist()}
     assert {
@@ -52,7 +52,7 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
         assert f"fastcore/{module}.c" not in names
 
 
-def test_it_installs_and_runs_without_a_compiler(installed: Installation, tmp_path: Path) -> None:
+def test_wheel_installs_and_runs_without_a_compiler(installed: Installation, tmp_path: Path) -> None:
     bare = {"PATH": str(installed.home / "bin"), "HOME": str(tmp_path), "CC": "/nonexistent"}
     modules = [
         "fastcore",

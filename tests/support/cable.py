@@ -1,4 +1,4 @@
-"""A connection that can be cut."""
+"""A TCP relay whose connections a test can break."""
 
 import contextlib
 import socket
@@ -7,13 +7,13 @@ import threading
 from tests.support.waiting import SECONDS
 
 
-class Cable:
-    """Passes on what comes to `port` to another port of this machine, and back, while it is whole."""
+class BreakableRelay:
+    """Forwards connections from `port` to the local port `to`."""
 
     def __init__(self, to: int):
         self._to = to
-        self._is_whole = True
-        self._ends: set[socket.socket] = set()
+        self._is_connected = True
+        self._sockets: set[socket.socket] = set()
         self._lock = threading.Lock()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
@@ -21,15 +21,15 @@ class Cable:
         self._thread.start()
 
     def cut(self) -> None:
-        """All connections break, and new ones too until `mend`."""
+        """Close all connections, and close new ones immediately until `restore` is called."""
         with self._lock:
-            self._is_whole = False
-            for end in self._ends:
+            self._is_connected = False
+            for sock in self._sockets:
                 with contextlib.suppress(OSError):
-                    end.shutdown(socket.SHUT_RDWR)
+                    sock.shutdown(socket.SHUT_RDWR)
 
-    def mend(self) -> None:
-        self._is_whole = True
+    def restore(self) -> None:
+        self._is_connected = True
 
     def close(self) -> None:
         self.cut()
@@ -40,27 +40,27 @@ class Cable:
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:
-                near, _ = self._listener.accept()
+                client, _ = self._listener.accept()
                 with self._lock:
-                    if not self._is_whole:
-                        near.close()
+                    if not self._is_connected:
+                        client.close()
                         continue
-                    far = socket.create_connection(("127.0.0.1", self._to))
-                    self._ends |= {near, far}
-                for one, other in ((near, far), (far, near)):
-                    threading.Thread(target=self._pass_on, args=[one, other], daemon=True).start()
+                    server = socket.create_connection(("127.0.0.1", self._to))
+                    self._sockets |= {client, server}
+                for source, destination in ((client, server), (server, client)):
+                    threading.Thread(target=self._forward, args=[source, destination], daemon=True).start()
 
-    def _pass_on(self, one: socket.socket, other: socket.socket) -> None:
+    def _forward(self, source: socket.socket, destination: socket.socket) -> None:
         with contextlib.suppress(OSError):
-            while data := one.recv(65536):
-                other.sendall(data)
+            while data := source.recv(65536):
+                destination.sendall(data)
         with contextlib.suppress(OSError):
-            other.shutdown(socket.SHUT_RDWR)
+            destination.shutdown(socket.SHUT_RDWR)
         with self._lock:
-            self._ends.discard(one)
-        one.close()
+            self._sockets.discard(source)
+        source.close()
 
-    def __enter__(self) -> "Cable":
+    def __enter__(self) -> "BreakableRelay":
         return self
 
     def __exit__(self, *_: object) -> None:

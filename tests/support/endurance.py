@@ -1,8 +1,9 @@
-"""How long the tests go on that may go on for long, and what a process holds.
+"""Settings for soak and leak tests, and measurement of this process's memory.
 
-In the suite they take seconds; FASTCORE_SOAK_SECONDS, FASTCORE_SOAK_RUNS and FASTCORE_LEAK_OPERATIONS make the same tests
-minutes, hundreds and millions. FASTCORE_SEED is the first seed of those that have one. ru_maxrss is of no use to them: it is the peak of a process's life, so after a test that held more it does not
-move, and the next test that looks at it cannot fail.
+By default these tests take seconds. FASTCORE_SOAK_SECONDS, FASTCORE_SOAK_RUNS and FASTCORE_LEAK_OPERATIONS make them
+longer, and FASTCORE_SEED sets the first seed.
+
+Do not measure memory with ru_maxrss. It is the peak over the life of the process, so an earlier test can hide a leak.
 """
 
 import contextlib
@@ -18,42 +19,48 @@ from tests.support.seeds import SEED
 
 SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "3"))
 LEAK_OPERATIONS = int(os.environ.get("FASTCORE_LEAK_OPERATIONS", "200000"))
-#: For tests that go on for SOAK_SECONDS: those, and what any test is given.
+# Timeout for tests that run for SOAK_SECONDS.
 SOAK_TIMEOUT = pytest.mark.timeout(SOAK_SECONDS + 120)
-#: For tests that look at resident memory: what is freed stays in the address sanitizer's quarantine.
-NOT_SANITIZED = pytest.mark.skipif("libasan" in os.environ.get("LD_PRELOAD", ""), reason="quarantined memory")
+# Marks tests that measure resident memory, which AddressSanitizer inflates by keeping freed blocks in quarantine.
+NOT_SANITIZED = pytest.mark.skipif(
+    "libasan" in os.environ.get("LD_PRELOAD", ""), reason="AddressSanitizer retains freed memory"
+)
 PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
-def seeds(few: int) -> range:
-    """Of runs that chance decides: `few` in the suite."""
-    return range(SEED, SEED + int(os.environ.get("FASTCORE_SOAK_RUNS", few)))
+def seeds(default_count: int) -> range:
+    """Return the seeds for a randomized test. FASTCORE_SOAK_RUNS overrides their number."""
+    return range(SEED, SEED + int(os.environ.get("FASTCORE_SOAK_RUNS", default_count)))
 
 
 @contextlib.contextmanager
 def repeatable(seed: int, history: Path, lines: Iterable[bytes] = ()) -> Iterator[None]:
-    """What fails in it says where its history is, and how it is run again. lines: of a history that is not in a file yet."""
+    """Annotate any failure in the block with the path of its history and the command that reproduces it.
+
+    Args:
+        lines: Content to write to `history` on failure, unless the test writes that file itself.
+    """
     try:
         yield
-    except BaseException as problem:
+    except BaseException as error:
         if lines:
             history.write_bytes(b"".join(lines))
         test = os.environ["PYTEST_CURRENT_TEST"].rpartition(" ")[0]
-        problem.add_note(f"history: {history}")
-        problem.add_note(f"again: FASTCORE_SEED={seed} FASTCORE_SOAK_RUNS=1 .venv/bin/python -m pytest '{test}'")
+        error.add_note(f"history: {history}")
+        error.add_note(f"to reproduce: FASTCORE_SEED={seed} FASTCORE_SOAK_RUNS=1 .venv/bin/python -m pytest '{test}'")
         raise
 
 
-def resident() -> int:
-    """Bytes of memory this process holds now, what the cycle collector frees not counted."""
+def resident_bytes() -> int:
+    """Run the garbage collector, and return the resident memory of this process in bytes."""
     gc.collect()
     return int(Path("/proc/self/statm").read_text().split()[1]) * PAGE
 
 
-def peak(work: Callable[[], object]) -> int:
-    """How many bytes more than before it this process held at most during the work."""
-    before = resident()
-    Path("/proc/self/clear_refs").write_text("5")  # proc(5): the peak (VmHWM) starts anew from what is held now
+def peak_memory_growth(work: Callable[[], object]) -> int:
+    """Call `work`, and return the peak increase in resident memory during the call, in bytes."""
+    before = resident_bytes()
+    Path("/proc/self/clear_refs").write_text("5")  # Resets the peak (VmHWM) to the current size; see proc(5).
     work()
     found = re.search(r"^VmHWM:\s+(\d+) kB", Path("/proc/self/status").read_text(), re.MULTILINE)
     assert found

@@ -9,16 +9,16 @@ SLEEP_WORKAROUND = "import select, time\ntime.sleep = lambda seconds: select.sel
 class FakeClock:
     """Pass `environment` to the process. Its monotonic clock is not affected, as when an operator sets the time."""
 
-    def __init__(self, folder: Path, offset_seconds: int = 0) -> None:
+    def __init__(self, directory: Path, offset_seconds: int = 0) -> None:
         libraries = list(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
         assert libraries, "libfaketime is not installed; run tools/system-packages test"
-        folder.mkdir()
-        (folder / "sitecustomize.py").write_text(SLEEP_WORKAROUND)
-        self._file = folder / "offset"
+        directory.mkdir()
+        (directory / "sitecustomize.py").write_text(SLEEP_WORKAROUND)
+        self._file = directory / "offset"
         self.environment = {
             "LD_PRELOAD": str(libraries[0]),
             "FAKETIME_TIMESTAMP_FILE": str(self._file),
-            "PYTHONPATH": str(folder),
+            "PYTHONPATH": str(directory),
             "FAKETIME_NO_CACHE": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
             "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # Otherwise timed waits return at once, and threads spin.

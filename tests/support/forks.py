@@ -1,11 +1,11 @@
-"""Calling in a forked child."""
+"""Runs a function in a forked child process."""
 
 import os
 from collections.abc import Callable
 
 
-def forked(function: Callable[[], object]) -> int:
-    """The exit code of a forked child that calls it: 0 when it returned."""
+def run_in_child(function: Callable[[], object]) -> int:
+    """Call `function` in a forked child. Return the child's exit code, which is 0 if the function returned."""
     pid = os.fork()
     if pid == 0:
         code = 1
@@ -17,8 +17,8 @@ def forked(function: Callable[[], object]) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
-def child(function: Callable[[], object], expected: type[BaseException]) -> int:
-    """The exit code of a forked child that calls it: 0 when it raised what is expected."""
+def expect_error_in_child(function: Callable[[], object], expected: type[BaseException]) -> int:
+    """Call `function` in a forked child. Return the child's exit code, which is 0 if the function raised `expected`."""
     pid = os.fork()
     if pid == 0:
         code = 1

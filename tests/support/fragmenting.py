@@ -39,9 +39,9 @@ class Pki:
         self._ca.issue_cert("127.0.0.1", "localhost").private_key_and_cert_chain_pem.write_to_path(fresh)
         fresh.replace(self.pem)
 
-    def block(self, more: str = "") -> str:
-        """Return a `tls` block in YAML. `more` are further keys."""
-        return f"{{certificate: {self.pem}, key: {self.pem}, {more}}}"
+    def block(self, extra: str = "") -> str:
+        """Return a `tls` block in YAML. `extra` holds additional keys."""
+        return f"{{certificate: {self.pem}, key: {self.pem}, {extra}}}"
 
     def client(self, *protocols: str) -> ssl.SSLContext:
         return self._context(ssl.Purpose.SERVER_AUTH, protocols)
@@ -133,7 +133,7 @@ class _Connection:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server, None if server else "127.0.0.1")
         self._established = False
         self._truncated = True
-        """Until close_notify arrives. An end without it is passed on as a reset."""
+        """True until close_notify arrives. An end of stream without it is forwarded as a TCP reset."""
         self._queues = {plain: bytearray(), secure: bytearray()}
         self._reading, self._writing = {plain, secure}, {plain, secure}
         self._decrypt()

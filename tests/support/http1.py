@@ -15,21 +15,21 @@ from tests.support.waiting import SECONDS
 
 
 class Fields(list[tuple[str, str]]):
-    """Header or trailer fields in their order; names as they were written."""
+    """Header or trailer fields, in their original order and letter case."""
 
     def all(self, name: str) -> list[str]:
         return [value for key, value in self if key.lower() == name.lower()]
 
     def get(self, name: str) -> str | None:
-        """The value of a field that must not come twice."""
+        """Return the value of a field, or None if it is absent. Fail if it occurs more than once."""
         values = self.all(name)
-        assert len(values) <= 1, f"{name} came {len(values)} times: {values}"
+        assert len(values) <= 1, f"{name} occurs {len(values)} times: {values}"
         return values[0] if values else None
 
 
 @dataclass
 class Message:
-    """A request or an answer as it stood on the wire."""
+    """A parsed HTTP request or response."""
 
     start: str
     fields: Fields
@@ -54,74 +54,74 @@ class Message:
         return self.fields.get(name)
 
 
-class EndOfStream(AssertionError):
-    """The peer closed where bytes were expected; `got` had come by then."""
+class EndOfStreamError(AssertionError):
+    """The peer closed the connection while more bytes were expected. `partial` holds the unread bytes."""
 
-    def __init__(self, got: bytes):
-        super().__init__(f"closed after {got!r}")
-        self.got = got
+    def __init__(self, partial: bytes):
+        super().__init__(f"the connection was closed after {partial!r}")
+        self.partial = partial
 
 
 class Wire:
-    """A socket with a buffer and a record of every byte that came."""
+    """A buffered socket that records every received byte in `received`."""
 
     def __init__(self, sock: socket.socket):
         self.sock = sock
         self.sock.settimeout(SECONDS)
-        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # pieces go out as they were sent
+        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Do not coalesce separate sends.
         self.received = bytearray()
-        self._used = 0
+        self._read_offset = 0
 
     def send(self, data: bytes) -> None:
         self.sock.sendall(data)
 
-    def _more(self) -> bool:
+    def _receive(self) -> bool:
         data = self.sock.recv(1 << 20)
         self.received += data
         return bool(data)
 
     def read(self, n: int) -> bytes:
-        while len(self.received) - self._used < n:
-            if not self._more():
-                raise EndOfStream(bytes(self.received[self._used :]))
-        self._used += n
-        return bytes(self.received[self._used - n : self._used])
+        while len(self.received) - self._read_offset < n:
+            if not self._receive():
+                raise EndOfStreamError(bytes(self.received[self._read_offset :]))
+        self._read_offset += n
+        return bytes(self.received[self._read_offset - n : self._read_offset])
 
-    def forget(self) -> None:
-        """Drops the record of what was read: for wires that go on for long."""
-        del self.received[: self._used]
-        self._used = 0
+    def discard_read(self) -> None:
+        """Remove the bytes that have been read from `received`, to bound the memory of a long-lived connection."""
+        del self.received[: self._read_offset]
+        self._read_offset = 0
 
-    def read_until(self, mark: bytes) -> bytes:
-        while (at := self.received.find(mark, self._used)) < 0:
-            if not self._more():
-                raise EndOfStream(bytes(self.received[self._used :]))
-        return self.read(at + len(mark) - self._used)
+    def read_until(self, delimiter: bytes) -> bytes:
+        while (at := self.received.find(delimiter, self._read_offset)) < 0:
+            if not self._receive():
+                raise EndOfStreamError(bytes(self.received[self._read_offset :]))
+        return self.read(at + len(delimiter) - self._read_offset)
 
     def read_rest(self) -> bytes:
-        """Everything up to the peer's FIN."""
-        while self._more():
+        """Read until the peer closes the connection."""
+        while self._receive():
             pass
-        return self.read(len(self.received) - self._used)
+        return self.read(len(self.received) - self._read_offset)
 
     def pending(self) -> bytes:
-        """What came and was not read yet, without waiting."""
+        """Return the bytes that have arrived but have not been read, without blocking."""
         self.sock.setblocking(False)
         with contextlib.suppress(BlockingIOError, ConnectionResetError):
-            while self._more():
+            while self._receive():
                 pass
         self.sock.settimeout(SECONDS)
-        return bytes(self.received[self._used :])
+        return bytes(self.received[self._read_offset :])
 
     def ended(self) -> bool:
-        """Waits for the end of the connection; true when nothing but the end came."""
+        """Wait until the peer closes or resets the connection. Return True if no unread bytes remain."""
         try:
             return self.read_rest() == b""
         except ConnectionResetError:
-            return len(self.received) == self._used
+            return len(self.received) == self._read_offset
 
     def was_reset(self) -> bool:
-        """Waits for the end; true when it was a reset."""
+        """Wait until the connection ends, and return whether the peer reset it."""
         try:
             self.read_rest()
         except ConnectionResetError:
@@ -190,11 +190,12 @@ class Wire:
 
 
 def get(path: str = "/", *lines: str, version: str = "1.1", method: str = "GET") -> bytes:
-    """A request without a body."""
+    """Build a request without a body. `lines` are header lines."""
     host = [] if any(line.lower().startswith("host:") for line in lines) else ["Host: a.test"]
     return "\r\n".join([f"{method} {path} HTTP/{version}", *host, *lines, "", ""]).encode("latin-1")
 
 
-def answer(body: bytes = b"ok", *lines: str, status: str = "200 OK") -> bytes:
+def build_response(body: bytes = b"ok", *lines: str, status: str = "200 OK") -> bytes:
+    """Build a response with a Content-Length header. `lines` are additional header lines."""
     head = [f"HTTP/1.1 {status}", f"Content-Length: {len(body)}", *lines, "", ""]
     return "\r\n".join(head).encode("latin-1") + body

@@ -1,4 +1,4 @@
-"""An issuer of tokens that rotates its keys, fails and hangs, and gateways that believe it."""
+"""A fake identity provider that can rotate keys, fail and hang, and helpers for gateways that trust it."""
 
 import contextlib
 import hashlib
@@ -21,14 +21,18 @@ DIGEST = hashlib.sha256(KEY.encode()).hexdigest()
 
 
 class Issuer:
-    """Publishes JWK Sets, and answers questions about tokens with what it `says`. mode: ok, fail, or hang until `release`."""
+    """Serves a JWK Set and a token introspection endpoint.
+
+    Attributes:
+        mode: "ok", "fail" to respond with 500, or "hang" to delay JWK Set responses until `release` is called.
+    """
 
     def __init__(self) -> None:
         self.keys = [jwk(rsa_key(0), kid="a")]
         self.mode = "ok"
         self.fetches = 0
-        self.questions: list[tuple[str, bytes]] = []
-        self.says: dict[str, Any] = {"active": True, "sub": "alice", "scope": "read"}
+        self.introspection_requests: list[tuple[str, bytes]] = []
+        self.introspection_response: dict[str, Any] = {"active": True, "sub": "alice", "scope": "read"}
         self.released = threading.Event()
         issuer = self
 
@@ -45,10 +49,10 @@ class Issuer:
                     self.wfile.write(body)
 
             def do_POST(self) -> None:
-                issuer.questions.append(
+                issuer.introspection_requests.append(
                     (self.headers["Authorization"], self.rfile.read(int(self.headers["Content-Length"])))
                 )
-                body = json.dumps(issuer.says).encode()
+                body = json.dumps(issuer.introspection_response).encode()
                 self.send_response(500 if issuer.mode == "fail" else 200)
                 self.send_header("Content-Length", str(len(body)))
                 self.end_headers()
@@ -84,7 +88,12 @@ def settings(
     more: str = "",
     log: str = "{path: '-', subject: true}",
 ) -> str:
-    """log: "off" where there are many lines: those of two workers in one pipe are whole only while they are few."""
+    """Return a gateway configuration with JWT and API key providers, and routes that use them.
+
+    Args:
+        log: The `access_log` setting. Use "off" under heavy load, when lines from two workers can interleave in the
+            pipe.
+    """
     return f"""
 access_log: {log}
 auth:
@@ -111,7 +120,8 @@ routes:
 """
 
 
-def made(key: int = 0, kid: str | None = "a", **claims: Any) -> str:
+def make_token(key: int = 0, kid: str | None = "a", **claims: Any) -> str:
+    """Return an RS256 token that expires in ten minutes, signed with RSA key number `key`."""
     header = {"kid": kid} if kid else {}
     return token("RS256", rsa_key(key), header, **{"exp": time.time() + 600, **claims}).decode()
 
@@ -124,29 +134,29 @@ numbers = itertools.count(1)
 last = 0
 
 
-def ask(gateway: Gateway, path: str, *lines: str) -> Message:
-    """Its number goes along, so that it can be found among what an upstream gets from two workers."""
+def send_tagged(gateway: Gateway, path: str, *lines: str) -> Message:
+    """Send a GET request with a unique X-Number header, by which `last_request` finds it at the upstream."""
     global last
     last = next(numbers)
     return gateway.request(get(path, *lines, f"X-Number: {last}"))
 
 
 def last_request(upstream: RawUpstream) -> str:
-    """The head of what was asked last, as the upstream got it."""
+    """Return the request line and headers of the most recently sent request, as the upstream received them."""
     mark = f"\r\nX-Number: {last}\r\n"
     heads = [head for wire in upstream.wires for head in bytes(wire.received).decode("latin-1").split("\r\n\r\n")]
     return next(head for head in heads if mark in f"{head}\r\n")
 
 
-def revoke(gateway: Gateway, **what: str) -> tuple[int, dict[str, Any]]:
+def revoke(gateway: Gateway, **selector: str) -> tuple[int, dict[str, Any]]:
     connection = http.client.HTTPConnection("127.0.0.1", gateway.control, timeout=SECONDS)
     with contextlib.closing(connection):
-        connection.request("POST", "/tokens/revoke", json.dumps(what), {"Content-Type": "application/json"})
-        answer = connection.getresponse()
-        return answer.status, json.loads(answer.read())
+        connection.request("POST", "/tokens/revoke", json.dumps(selector), {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())
 
 
-def settled(gateway: Gateway) -> dict[str, float]:
-    """Figures once no exchange is under way."""
+def auth_metrics(gateway: Gateway) -> dict[str, float]:
+    """Wait until the gateway is idle, and return its authentication metrics."""
     gateway.wait_idle()
     return {name: value for name, value in gateway.metrics().items() if name.startswith("auth_")}

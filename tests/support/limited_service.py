@@ -22,7 +22,7 @@ def file_limit(soft: int, hard: int) -> list[str]:
 
 
 class LimitedService(ServiceProcess):
-    """Runs `service` behind `prefix`, a command that applies the limits and then executes its arguments."""
+    """Runs `service` through `prefix`, a command that applies the limits and then executes its arguments."""
 
     def __init__(self, service: str, directory: Path, settings: str, prefix: Sequence[str], stock: bool = False):
         self.port, control = free_ports(2)

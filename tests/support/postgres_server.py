@@ -1,5 +1,4 @@
-"""A PostgreSQL server of a test's own, and a pooler before it: in folders of their own, on free ports, as a user without
-rights."""
+"""Temporary PostgreSQL and PgBouncer servers, which run on free ports as an unprivileged user."""
 
 import contextlib
 import os
@@ -15,48 +14,53 @@ import psycopg
 from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually
 
-DEBIAN = Path("/usr/lib/postgresql")  # has a folder for each version, and none of them is on the path
+DEBIAN = Path("/usr/lib/postgresql")  # Has one subdirectory per version; none of them is on PATH.
 
 
 def binary(name: str) -> str | Path:
     newest = max(DEBIAN.glob(f"*/bin/{name}"), key=lambda path: float(path.parts[4]), default=None)
     found = shutil.which(name, path=f"{os.environ.get('PATH', '')}:/usr/sbin") or newest
-    assert found, f"{name} is not installed; tools/system-packages test says how to get it"
+    assert found, f"{name} is not installed; run tools/system-packages test"
     return found
 
 
-def plain_user() -> pwd.struct_passwd | None:
-    """Whom to run servers as that refuse root; None: this is not root."""
+def unprivileged_user() -> pwd.struct_passwd | None:
+    """Return the user for servers that refuse to run as root, or None if the tests do not run as root."""
     if os.geteuid() != 0:
         return None
     names = {entry.pw_name: entry for entry in pwd.getpwall()}
     return names.get("postgres") or names["nobody"]
 
 
-def folder_for(user: pwd.struct_passwd | None, name: str) -> Path:
-    """Not below pytest's own folders, which are closed to other users."""
-    folder = Path(tempfile.mkdtemp(prefix=f"{name}-"))
+def make_directory_for(user: pwd.struct_passwd | None, name: str) -> Path:
+    """Create a temporary directory owned by `user`. Other users cannot enter pytest's temporary directories."""
+    directory = Path(tempfile.mkdtemp(prefix=f"{name}-"))
     if user is not None:
-        os.chown(folder, user.pw_uid, user.pw_gid)
-    return folder
+        os.chown(directory, user.pw_uid, user.pw_gid)
+    return directory
 
 
-def identity(user: pwd.struct_passwd | None) -> dict[str, object]:
-    """For Popen."""
+def run_as(user: pwd.struct_passwd | None) -> dict[str, object]:
+    """Return the Popen arguments that run a process as `user`."""
     return {} if user is None else {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
 
 
 class PostgresServer:
-    """Running after construction; `stop()` and `start()` keep what was committed. durable: also when the machine fails."""
+    """A PostgreSQL server that starts on construction. Committed data survives `stop()` and `start()`.
+
+    Args:
+        durable: Enable fsync.
+        settings: Additional postgresql.conf settings.
+    """
 
     def __init__(self, *, durable: bool = False, **settings: object):
-        self._user = plain_user()
-        self.folder = folder_for(self._user, "postgres")
+        self._user = unprivileged_user()
+        self.directory = make_directory_for(self._user, "postgres")
         subprocess.run(
             [
                 binary("initdb"),
                 "-D",
-                self.folder / "data",
+                self.directory / "data",
                 "-U",
                 "tester",
                 "-A",
@@ -68,14 +72,14 @@ class PostgresServer:
             ],
             check=True,
             stdout=subprocess.DEVNULL,
-            cwd=self.folder,
-            **identity(self._user),  # type: ignore[call-overload]
+            cwd=self.directory,
+            **run_as(self._user),  # type: ignore[call-overload]
         )
         (self.port,) = free_ports(1)
         self.settings = {
             "port": self.port,
             "listen_addresses": "127.0.0.1",
-            "unix_socket_directories": self.folder,
+            "unix_socket_directories": self.directory,
             "fsync": "on" if durable else "off",
             "max_connections": 200,
             **settings,
@@ -85,27 +89,27 @@ class PostgresServer:
 
     def start(self) -> None:
         options = [word for name, value in self.settings.items() for word in ("-c", f"{name}={value}")]
-        with (self.folder / "log").open("ab") as log:
+        with (self.directory / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                [binary("postgres"), "-D", self.folder / "data", *options],
+                [binary("postgres"), "-D", self.directory / "data", *options],
                 stdout=log,
                 stderr=log,
-                cwd=self.folder,
-                **identity(self._user),  # type: ignore[call-overload]
+                cwd=self.directory,
+                **run_as(self._user),  # type: ignore[call-overload]
             )
         try:
-            eventually(self._answers, "postgres answers")
+            eventually(self._is_ready, "PostgreSQL to accept connections")
         except AssertionError:
-            raise AssertionError((self.folder / "log").read_text()) from None
+            raise AssertionError((self.directory / "log").read_text()) from None
 
-    def _answers(self) -> bool:
+    def _is_ready(self) -> bool:
         assert self.process.poll() is None
         with contextlib.suppress(psycopg.OperationalError), psycopg.connect(self.dsn):
             return True
         return False
 
     def stop(self, number: int = signal.SIGINT) -> None:
-        """SIGINT: connections are cut. SIGQUIT: as a crash, which is recovered from at the next start."""
+        """Stop the server. SIGINT is a fast shutdown; SIGQUIT simulates a crash, so the next start runs recovery."""
         self.process.send_signal(number)
         self.process.wait(SECONDS)
 
@@ -117,10 +121,10 @@ class PostgresServer:
     def close(self) -> None:
         if self.process.poll() is None:
             self.stop(signal.SIGQUIT)
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
-    def forget(self, schema: str) -> None:
-        """As it was when it was made: that takes a tenth of the time."""
+    def reset_schema(self, schema: str) -> None:
+        """Reset the task tables in `schema` to their initial content. This is ten times as fast as recreating them."""
         with psycopg.connect(self.dsn, options=f"-c search_path={schema}") as connection:
             rows = connection.execute(
                 "SELECT tablename FROM pg_tables WHERE schemaname = %s"
@@ -135,27 +139,27 @@ class PostgresServer:
 
 
 class Pooler:
-    """pgbouncer, which gives a client another session of the server for each transaction."""
+    """PgBouncer in transaction pooling mode, in which each transaction may use a different server session."""
 
     def __init__(self, server: PostgresServer):
-        user = plain_user()
-        self.folder = folder_for(user, "pgbouncer")
+        user = unprivileged_user()
+        self.directory = make_directory_for(user, "pgbouncer")
         (self.port,) = free_ports(1)
-        settings = self.folder / "pgbouncer.ini"
+        settings = self.directory / "pgbouncer.ini"
         settings.write_text(
             f"[databases]\n* = host=127.0.0.1 port={server.port} user=tester\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
             "auth_type = any\npool_mode = transaction\ndefault_pool_size = 5\nmax_client_conn = 500\n"
         )
         self.dsn = server.dsn.replace(f"port={server.port}", f"port={self.port}")
-        with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen([binary("pgbouncer"), settings], stdout=log, stderr=log, **identity(user))  # type: ignore[call-overload]
+        with (self.directory / "log").open("ab") as log:
+            self.process = subprocess.Popen([binary("pgbouncer"), settings], stdout=log, stderr=log, **run_as(user))  # type: ignore[call-overload]
         try:
-            eventually(self._answers, "pgbouncer answers")
+            eventually(self._is_ready, "PgBouncer to accept connections")
         except AssertionError:
-            raise AssertionError((self.folder / "log").read_text()) from None
+            raise AssertionError((self.directory / "log").read_text()) from None
 
-    def _answers(self) -> bool:
+    def _is_ready(self) -> bool:
         with contextlib.suppress(psycopg.OperationalError), psycopg.connect(self.dsn):
             return True
         return False
@@ -163,4 +167,4 @@ class Pooler:
     def close(self) -> None:
         self.process.kill()
         self.process.wait(SECONDS)
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)

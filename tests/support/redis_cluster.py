@@ -1,4 +1,4 @@
-"""A Redis Cluster of a test's own, without replicas."""
+"""A temporary Redis Cluster without replicas."""
 
 import time
 from pathlib import Path
@@ -11,15 +11,15 @@ SLOTS = 16384
 
 
 class RedisCluster:
-    """Running after construction, its slots spread evenly over the nodes."""
+    """Starts on construction, with the hash slots spread evenly over the nodes."""
 
-    def __init__(self, folder: Path, nodes: int = 2):
+    def __init__(self, directory: Path, nodes: int = 2):
         self.nodes: list[RedisServer] = []
         for number in range(nodes):
-            place = folder / f"node-{number}"
-            place.mkdir()
+            node_directory = directory / f"node-{number}"
+            node_directory.mkdir()
             (bus,) = free_ports(1)
-            self.nodes.append(RedisServer(place, {"cluster-enabled": "yes", "cluster-port": str(bus)}))
+            self.nodes.append(RedisServer(node_directory, {"cluster-enabled": "yes", "cluster-port": str(bus)}))
             client = self.nodes[-1].client()
             client.execute_command(
                 "CLUSTER", "ADDSLOTSRANGE", number * SLOTS // nodes, (number + 1) * SLOTS // nodes - 1
@@ -38,7 +38,9 @@ class RedisCluster:
             node.close()
 
     def move(self, slot: int, pause: float) -> None:
-        """To the next node, with its keys, as redis-cli does. pause: seconds before and after the keys go."""
+        """Migrate `slot` to the next node as redis-cli does, sleeping `pause` seconds before and after moving its
+        keys.
+        """
         source = slot * len(self.nodes) // SLOTS
         target = (source + 1) % len(self.nodes)
         old, new = self.nodes[source].client(), self.nodes[target].client()

@@ -1,4 +1,4 @@
-"""A redis-server of a test's own: on a free port, in a folder of its own, without persistence."""
+"""A temporary redis-server on a free port, without persistence."""
 
 import contextlib
 import shutil
@@ -15,32 +15,37 @@ from tests.support.ports import free_ports
 
 
 class RedisServer:
-    """Running after construction; `stop()` ends it, `start()` runs it again on the same port, empty. What is entered into
-    `clients` is closed with the server.
+    """Starts on construction. After `stop()`, `start()` restarts the server on the same port with no keys.
 
-    more: settings of redis.conf beyond ours."""
+    Contexts entered into `clients` are closed with the server.
 
-    def __init__(self, folder: Path, more: Mapping[str, str] = MappingProxyType({})) -> None:
+    Args:
+        settings: Additional redis.conf settings.
+    """
+
+    def __init__(self, directory: Path, settings: Mapping[str, str] = MappingProxyType({})) -> None:
         command = shutil.which("redis-server")
-        assert command, "redis-server is not installed; tools/system-packages test says how to get it"
+        assert command, "redis-server is not installed; run tools/system-packages test"
         self.command = command
-        self.folder = folder
-        self.more = more
+        self.directory = directory
+        self.settings = settings
         self.clients = contextlib.ExitStack()
         for attempt in range(5):
             (self.port,) = free_ports(1)
             if self._run():
                 break
-            assert attempt < 4, f"redis-server does not start: {(folder / 'redis.log').read_text()[-2000:]}"
+            assert attempt < 4, f"redis-server failed to start: {(directory / 'redis.log').read_text()[-2000:]}"
         self.url = f"redis://127.0.0.1:{self.port}/0"
 
     def _run(self) -> bool:
-        ours = {"port": self.port, "bind": "127.0.0.1", "save": "", "dir": self.folder, "logfile": "redis.log"}
-        words = [str(word) for name, value in {**ours, **self.more}.items() for word in (f"--{name}", value)]
-        self.process = subprocess.Popen([self.command, *words])
+        defaults = {"port": self.port, "bind": "127.0.0.1", "save": "", "dir": self.directory, "logfile": "redis.log"}
+        arguments = [
+            str(word) for name, value in {**defaults, **self.settings}.items() for word in (f"--{name}", value)
+        ]
+        self.process = subprocess.Popen([self.command, *arguments])
         with redis.Redis(port=self.port, socket_timeout=5) as client:
-            until = time.monotonic() + 20
-            while self.process.poll() is None and time.monotonic() < until:
+            deadline = time.monotonic() + 20
+            while self.process.poll() is None and time.monotonic() < deadline:
                 with contextlib.suppress(redis.ConnectionError):
                     return bool(client.ping())
                 time.sleep(0.01)
@@ -48,10 +53,10 @@ class RedisServer:
         return False
 
     def start(self) -> None:
-        assert self._run(), "redis-server does not start again"
+        assert self._run(), "redis-server failed to restart"
 
     def freeze(self) -> None:
-        """It keeps its connections and answers nothing."""
+        """Suspend the server, so that its connections stay open but receive no replies."""
         self.process.send_signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
@@ -62,7 +67,7 @@ class RedisServer:
         self.process.wait()
 
     def close(self) -> None:
-        """For good, and its clients: a socket that is left to the collector is a warning, and so an error."""
+        """Stop the server and close its clients. An unclosed socket would fail the test with a ResourceWarning."""
         self.clients.close()
         self.thaw()
         self.stop()

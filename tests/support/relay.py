@@ -1,4 +1,4 @@
-"""What lies between a client and a server, and what goes wrong there."""
+"""A TCP relay that can simulate silent packet loss."""
 
 import contextlib
 import socket
@@ -6,15 +6,14 @@ import threading
 
 
 class Relay:
-    """Forwards connections to a port of this machine. `swallow()`: those that are open stay so, and nothing comes through
-    them any more; new ones are forwarded."""
+    """Forwards connections to a local port."""
 
     def __init__(self, port: int):
         self._to = port
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         self._open: list[tuple[socket.socket, socket.socket]] = []
-        self._swallowed: set[socket.socket] = set()
+        self._blackholed: set[socket.socket] = set()
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._threads[0].start()
 
@@ -30,30 +29,33 @@ class Relay:
                 client.close()
             else:
                 self._open.append((client, server))
-                for one, other in ((client, server), (server, client)):
-                    self._threads.append(threading.Thread(target=self._forward, args=[one, other], daemon=True))
+                for source, destination in ((client, server), (server, client)):
+                    self._threads.append(
+                        threading.Thread(target=self._forward, args=[source, destination], daemon=True)
+                    )
                     self._threads[-1].start()
 
-    def _forward(self, one: socket.socket, other: socket.socket) -> None:
+    def _forward(self, source: socket.socket, destination: socket.socket) -> None:
         with contextlib.suppress(OSError):
-            while data := one.recv(65536):
-                if one not in self._swallowed:
-                    other.sendall(data)
-        if one not in self._swallowed:
-            for end in (one, other):
+            while data := source.recv(65536):
+                if source not in self._blackholed:
+                    destination.sendall(data)
+        if source not in self._blackholed:
+            for sock in (source, destination):
                 with contextlib.suppress(OSError):
-                    end.shutdown(socket.SHUT_RDWR)
+                    sock.shutdown(socket.SHUT_RDWR)
 
-    def swallow(self) -> None:
-        self._swallowed.update(end for pair in self._open for end in pair)
+    def blackhole(self) -> None:
+        """Discard all further traffic on the current connections, but keep them open. New connections still work."""
+        self._blackholed.update(sock for pair in self._open for sock in pair)
 
     def close(self) -> None:
         self._listener.shutdown(socket.SHUT_RDWR)
-        for end in (end for pair in self._open for end in pair):
+        for sock in (sock for pair in self._open for sock in pair):
             with contextlib.suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         for thread in self._threads:
             thread.join()
         self._listener.close()
-        for end in (end for pair in self._open for end in pair):
-            end.close()
+        for sock in (sock for pair in self._open for sock in pair):
+            sock.close()

@@ -1,4 +1,4 @@
-"""A service of the `fastcore` command as its users run it."""
+"""Runs a service in a subprocess through the `fastcore` command."""
 
 import contextlib
 import json
@@ -15,7 +15,12 @@ from tests.support.waiting import SECONDS, eventually
 
 
 class ServiceProcess:
-    """`fastcore <command> -c <file>`, whose control plane is on the port `control`; `start` again after `kill`."""
+    """Runs `fastcore <command> -c <file>`. The service can be started again after `stop` or `kill`.
+
+    Args:
+        control: The port of the control plane.
+        environment: Additional environment variables.
+    """
 
     token = ""
     """The bearer token for the control plane, if it needs one."""
@@ -23,12 +28,11 @@ class ServiceProcess:
     def __init__(
         self, command: str, file: Path, control: int, environment: dict[str, str] | None = None, start: bool = True
     ):
-        """environment: of its process, besides this one's."""
         self.file, self.control = file, control
         self._command, self._environment = command, environment or {}
         self.log: list[str] = []
         self.up = threading.Event()
-        """Set while it is not being killed or started."""
+        """Set while the service is running and ready."""
         if start:
             self.start()
 
@@ -64,7 +68,7 @@ class ServiceProcess:
 
     def ready(self) -> bool:
         if self.process.poll() is not None:
-            raise AssertionError("the service ended:\n" + "".join(self.log))
+            raise AssertionError("the service exited:\n" + "".join(self.log))
         try:
             return self.get("/readyz")["status"] == "ready"
         except OSError:
@@ -72,28 +76,28 @@ class ServiceProcess:
 
     def get(self, path: str) -> Any:
         request = urllib.request.Request(f"http://127.0.0.1:{self.control}{path}", headers=self._authorization())
-        with urllib.request.urlopen(request, timeout=SECONDS) as answer:  # noqa: S310
-            body = answer.read().decode()
-        return json.loads(body) if "json" in answer.headers["content-type"] else body
+        with urllib.request.urlopen(request, timeout=SECONDS) as response:  # noqa: S310
+            body = response.read().decode()
+        return json.loads(body) if "json" in response.headers["content-type"] else body
 
     def _authorization(self) -> dict[str, str]:
         return {"Authorization": f"Bearer {self.token}"} if self.token else {}
 
-    def post(self, path: str, sent: Any) -> Any:
-        return self.ask("POST", path, sent)
+    def post(self, path: str, body: Any) -> Any:
+        return self.request("POST", path, body)
 
-    def ask(self, method: str, path: str, sent: Any = None) -> Any:
+    def request(self, method: str, path: str, body: Any = None) -> Any:
         request = urllib.request.Request(
             f"http://127.0.0.1:{self.control}{path}",
-            None if sent is None else json.dumps(sent).encode(),
+            None if body is None else json.dumps(body).encode(),
             {"Content-Type": "application/json", **self._authorization()},
             method=method,
         )
-        with urllib.request.urlopen(request, timeout=SECONDS) as answer:  # noqa: S310
-            return json.loads(answer.read() or b"null")
+        with urllib.request.urlopen(request, timeout=SECONDS) as response:  # noqa: S310
+            return json.loads(response.read() or b"null")
 
     def kill(self) -> None:
-        """Everything of it, as a power cut would (but for the kernel)."""
+        """Send SIGKILL to all processes of the service."""
         self.up.clear()
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)

@@ -1,4 +1,6 @@
-"""Tokens for tests, made by hand: what libraries refuse to write is what readers must refuse to read."""
+"""Builds JWTs without a JWT library, so that tests can also create the invalid tokens that libraries refuse to
+encode.
+"""
 
 import base64
 import functools
@@ -45,24 +47,24 @@ def sign(alg: str, key: Any, data: bytes) -> bytes:
         return hmac.new(key, data, getattr(hashlib, f"sha{alg[2:]}")).digest()
     if alg == "EdDSA":
         return bytes(key.sign(data))
-    used = HASHES[alg[2:]]
+    digest = HASHES[alg[2:]]
     if alg.startswith("RS"):
-        return bytes(key.sign(data, padding.PKCS1v15(), used))
+        return bytes(key.sign(data, padding.PKCS1v15(), digest))
     if alg.startswith("PS"):
-        return bytes(key.sign(data, padding.PSS(padding.MGF1(used), used.digest_size), used))
-    r, s = decode_dss_signature(key.sign(data, ec.ECDSA(used)))
+        return bytes(key.sign(data, padding.PSS(padding.MGF1(digest), digest.digest_size), digest))
+    r, s = decode_dss_signature(key.sign(data, ec.ECDSA(digest)))
     n = (key.key_size + 7) // 8
     return r.to_bytes(n, "big") + s.to_bytes(n, "big")
 
 
 def claims(**changes: Any) -> dict[str, Any]:
-    """Good ones; None takes one away."""
-    made = {"iss": ISSUER, "aud": AUDIENCE, "sub": "alice", "exp": NOW + 600, **changes}
-    return {name: value for name, value in made.items() if value is not None}
+    """Return valid claims with `changes` applied. A value of None removes the claim."""
+    merged = {"iss": ISSUER, "aud": AUDIENCE, "sub": "alice", "exp": NOW + 600, **changes}
+    return {name: value for name, value in merged.items() if value is not None}
 
 
 def raw(header: bytes, payload: bytes, key: Any = SECRET, alg: str = "HS256") -> bytes:
-    """Signed whatever stands in it."""
+    """Return a signed token with exactly this header and payload, even if they are malformed."""
     signed = b64(header) + b"." + b64(payload)
     return signed + b"." + b64(sign(alg, key, signed))
 
@@ -73,7 +75,7 @@ def token(alg: str = "HS256", key: Any = None, header: dict[str, Any] | None = N
 
 
 def jwk(key: Any, **members: Any) -> dict[str, Any]:
-    """The public key as a JWK."""
+    """Return the public part of `key` as a JWK."""
 
     def number(value: int, size: int = 0) -> str:
         return b64(value.to_bytes(size or (value.bit_length() + 7) // 8, "big")).decode()

@@ -1,4 +1,4 @@
-"""The tours of the documentation, typed as they stand there."""
+"""Runs the commands of a tutorial in the documentation, and checks their output."""
 
 import contextlib
 import doctest
@@ -14,14 +14,18 @@ from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS, eventually
 
 
-class Tour:
-    """In `folder`, with the files of the page. moved: addresses in it, and which are ours instead."""
+class Tutorial:
+    """A tutorial page. The files that it lists are created in `directory`, where its commands also run.
 
-    def __init__(self, page: str, folder: Path, moved: Mapping[str, str], environment: Mapping[str, str]):
+    Args:
+        replacements: Text substitutions for the page, such as free ports instead of the default ones.
+    """
+
+    def __init__(self, page: str, directory: Path, replacements: Mapping[str, str], environment: Mapping[str, str]):
         self._text = (ROOT / page).read_text()
-        for address, ours in moved.items():
-            self._text = self._text.replace(address, ours)
-        self._folder = folder
+        for old, new in replacements.items():
+            self._text = self._text.replace(old, new)
+        self._directory = directory
         self._environment = {
             **os.environ,
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -29,38 +33,44 @@ class Tour:
             **environment,
         }
         for name, text in self._find(r"In `(\S+)`:\n\n```\w+\n(.*?)^```"):
-            (folder / name).write_text(text)
+            (directory / name).write_text(text)
 
     def _find(self, pattern: str) -> list[tuple[str, str]]:
         return re.findall(pattern, self._text, re.DOTALL | re.MULTILINE)
 
     def commands(self) -> list[tuple[str, str]]:
-        """Each with what it prints."""
+        """Return each command of the page's console blocks with its expected output."""
         blocks = re.findall(r"^```console\n(.*?)^```", self._text, re.DOTALL | re.MULTILINE)
         return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", "".join(blocks), re.MULTILINE)
 
-    def walk(self, terminals: Mapping[str, Callable[[], object]]) -> None:
-        """terminals: beginnings of commands that have one of their own, each with what says that it is ready."""
+    def run(self, background: Mapping[str, Callable[[], object]]) -> None:
+        """Run all commands in order.
+
+        Args:
+            background: Maps the prefix of each long-running command to a check that it is ready.
+        """
         checker = doctest.OutputChecker()
-        with contextlib.ExitStack() as open_ones:
+        with contextlib.ExitStack() as stack:
             for command, expected in self.commands():
-                ready = next((ready for start, ready in terminals.items() if command.startswith(start)), None)
+                ready = next((ready for start, ready in background.items() if command.startswith(start)), None)
                 if ready is not None:
-                    open_ones.enter_context(self._terminal(command, expected))
+                    stack.enter_context(self._run_in_background(command, expected))
                     eventually(ready, command, 3 * SECONDS)
                     continue
-                ran = subprocess.run(
-                    ["bash", "-c", command], cwd=self._folder, env=self._environment, capture_output=True, text=True
+                result = subprocess.run(
+                    ["bash", "-c", command], cwd=self._directory, env=self._environment, capture_output=True, text=True
                 )
-                said = ran.stdout.rstrip("\n") + "\n"
-                assert checker.check_output(expected, said, doctest.ELLIPSIS), (command, said, ran.stderr)
+                output = result.stdout.rstrip("\n") + "\n"
+                assert checker.check_output(expected, output, doctest.ELLIPSIS), (command, output, result.stderr)
 
     @contextlib.contextmanager
-    def _terminal(self, command: str, expected: str) -> Iterator[None]:
-        """Runs it until the end of the tour, and stops it. By then it has printed what is expected."""
-        log = self._folder / f"{command.split()[1]}.log"
+    def _run_in_background(self, command: str, expected: str) -> Iterator[None]:
+        """Run `command` in the background during the block. Then wait for its expected output and stop it."""
+        log = self._directory / f"{command.split()[1]}.log"
         with log.open("w") as out:
-            process = subprocess.Popen(command.split(), cwd=self._folder, env=self._environment, stdout=out, stderr=out)
+            process = subprocess.Popen(
+                command.split(), cwd=self._directory, env=self._environment, stdout=out, stderr=out
+            )
         try:
             yield
             eventually(lambda: expected in log.read_text(), f"{expected!r} from {command}")

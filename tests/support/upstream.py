@@ -7,23 +7,25 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from tests.support.http1 import EndOfStream, Wire
+from tests.support.http1 import EndOfStreamError, Wire
 from tests.support.waiting import SECONDS
 
 Handler = Callable[[Wire], None]
-ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+OK_RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
-def answer_forever(wire: Wire) -> None:
-    """Answers every request with "ok"."""
+def respond_ok_forever(wire: Wire) -> None:
+    """Respond to every request with status 200 and the body "ok"."""
     while True:
         wire.read_request()
-        wire.send(ANSWER)
+        wire.send(OK_RESPONSE)
 
 
 class RawUpstream:
-    """A listening socket. Either the test takes connections by hand with `accept`, or `serve` runs a handler in a thread
-    for each. What came over every connection is kept in `wires`."""
+    """A listening socket. Call `accept` for one connection, or `serve` to handle each connection in its own thread.
+
+    `wires` keeps all accepted connections, with the bytes that they received.
+    """
 
     def __init__(self, host: str = "127.0.0.1", backlog: int = 1024, port: int = 0, tls: ssl.SSLContext | None = None):
         self._tls = tls
@@ -41,8 +43,8 @@ class RawUpstream:
         self.wires.append(wire)
         return wire
 
-    def nobody_came(self) -> bool:
-        """True when no connection waits to be accepted."""
+    def no_pending_connection(self) -> bool:
+        """Return True if no connection is waiting to be accepted."""
         self.listener.settimeout(0)
         try:
             self.wires.append(Wire(self.listener.accept()[0]))
@@ -52,7 +54,7 @@ class RawUpstream:
             self.listener.settimeout(SECONDS)
         return False
 
-    def serve(self, handler: Handler = answer_forever) -> "RawUpstream":
+    def serve(self, handler: Handler = respond_ok_forever) -> "RawUpstream":
         self.listener.settimeout(None)
         self._spawn(self._accept_forever, handler)
         return self
@@ -76,11 +78,11 @@ class RawUpstream:
             try:
                 wire.sock = self._tls.wrap_socket(wire.sock, server_side=True)
             except OSError:
-                return  # a gateway that does not trust us
+                return  # The handshake fails if the gateway does not trust the certificate.
         try:
             with wire:
                 handler(wire)
-        except (EndOfStream, OSError):
+        except (EndOfStreamError, OSError):
             pass
         except BaseException as error:
             self.errors.append(error)

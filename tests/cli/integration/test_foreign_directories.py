@@ -21,7 +21,7 @@ from fastcore_services.realtime.collab.store import Store as DocumentStore
 from fastcore_services.realtime.config.collab import CollabLimits
 from tests.support.foreign_directories import fingerprint, make_leveldb
 from tests.support.ports import free_ports
-from tests.support.postgres_server import binary, folder_for, identity, plain_user
+from tests.support.postgres_server import binary, make_directory_for, run_as, unprivileged_user
 from tests.support.redis_server import RedisServer
 from tests.support.service_process import ServiceProcess
 
@@ -46,9 +46,9 @@ def make_redis(directory: Path) -> None:
 
 
 def make_postgresql(directory: Path) -> None:
-    user = plain_user()
-    created = folder_for(user, "postgres")
-    subprocess.run([binary("initdb"), "--no-sync", created], check=True, capture_output=True, cwd="/", **identity(user))
+    user = unprivileged_user()
+    created = make_directory_for(user, "postgres")
+    subprocess.run([binary("initdb"), "--no-sync", created], check=True, capture_output=True, cwd="/", **run_as(user))
     shutil.move(created, directory)
 
 

@@ -6,8 +6,8 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.support.ports import free_ports
-from tests.support.tour import Tour
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.tour import Tutorial
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS
 
 
@@ -38,7 +38,7 @@ def test_service_examples_print_the_documented_output(tmp_path: Path) -> None:
     probes["fastcore worker"] = probes["fastcore tasks"]
 
     with closing(RawUpstream()) as upstream:
-        upstream.serve(answer_forever)
+        upstream.serve(respond_ok_forever)
         replacements = {
             "127.0.0.1:9100": upstream.address,
             "127.0.0.1:8080": listen["gateway"],
@@ -46,6 +46,6 @@ def test_service_examples_print_the_documented_output(tmp_path: Path) -> None:
             "127.0.0.1:8000": listen["realtime"],
             "-p 6380": f"-p {listen['kv'].rpartition(':')[2]}",
         }
-        tour = Tour("README.md", tmp_path, replacements, environment)
-        assert len(tour.commands()) == 9
-        tour.walk(probes)
+        tutorial = Tutorial("README.md", tmp_path, replacements, environment)
+        assert len(tutorial.commands()) == 9
+        tutorial.run(probes)

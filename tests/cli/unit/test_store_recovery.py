@@ -15,7 +15,7 @@ import pytest
 from fastcore import lsm, wal
 from fastcore.disk import Disk, SimDisk
 from fastcore_services.cli.main import main
-from tests.support.forks import child
+from tests.support.forks import expect_error_in_child
 from tests.support.log_damage import flip_bit_in
 from tests.support.toolkit.lsm_stores import SMALL
 
@@ -193,9 +193,9 @@ def test_both_steps_that_verify_prints_work(path: Path, tmp_path: Path, capsys: 
     subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True)
     assert read(tmp_path / "restored") == FLUSHED | LOGGED
     assert read(path).items() >= LOGGED.items()
-    assert not lsm.verify(tmp_path / "my store.before").sound
+    assert not lsm.verify(tmp_path / "my store.before").ok
     shutil.rmtree(path / "lost", ignore_errors=True)
-    assert lsm.verify(path).sound
+    assert lsm.verify(path).ok
 
 
 def test_advice_for_damaged_backups_works(path: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -226,7 +226,7 @@ def test_advice_for_locked_store_works(path: Path, tmp_path: Path, capsys: pytes
     with lsm.Store(path, **OPTIONS) as store:
         assert command("verify", path) == 2
         assert "stop the program that has it open, or let it call Store.verify()" in capsys.readouterr().err
-        assert store.verify().sound and store.backup(tmp_path / "backups").number == 1
+        assert store.verify().ok and store.backup(tmp_path / "backups").number == 1
         store.checkpoint(tmp_path / "checkpoint")
     assert command("verify", path) == 0
 
@@ -274,7 +274,7 @@ def test_forked_child_can_open_the_directory_after_the_parent_closed_it(module: 
 
 def test_forked_child_does_not_release_the_parents_lock(tmp_path: Path) -> None:
     with Disk(tmp_path) as disk, disk.lock("LOCK") as lock:
-        assert child(lambda: (lock.close(), disk.lock("LOCK")), BlockingIOError) == 0
+        assert expect_error_in_child(lambda: (lock.close(), disk.lock("LOCK")), BlockingIOError) == 0
 
 
 def test_read_only_store_works_after_fixing_disk_and_reopening() -> None:

@@ -27,7 +27,7 @@ from tests.support.processes import children
 from tests.support.realtime.process import OPEN
 from tests.support.redis_server import RedisServer
 from tests.support.tasks.broker_process import Peer
-from tests.support.upstream import ANSWER, RawUpstream, answer_forever
+from tests.support.upstream import OK_RESPONSE, RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 full = pytest.mark.full
@@ -172,7 +172,7 @@ def test_every_admitted_gateway_client_gets_an_upstream_connection(stack: contex
         assert gateway.ready()
         for wire in busy:
             wire.read_request()
-            wire.send(ANSWER)
+            wire.send(OK_RESPONSE)
         assert {client.read_response().status for client in admitted} == {200}
     assert len(admitted) == gateway.connection_limit()
 
@@ -195,8 +195,8 @@ def test_http2_streams_leave_upstream_connections_for_other_clients(
         wire.read_request()
         if b"/slow" in wire.received:
             released.wait()
-        wire.send(ANSWER)
-        answer_forever(wire)
+        wire.send(OK_RESPONSE)
+        respond_ok_forever(wire)
 
     slow, healthy = RawUpstream().serve(respond), RawUpstream()
     gateway = start_gateway(stack, tmp_path, 256, slow, healthy)
@@ -210,7 +210,7 @@ def test_http2_streams_leave_upstream_connections_for_other_clients(
     streams += [(newcomer, newcomer.send_request(http2_frames.request("/1"))) for _ in range(2)]
     for wire in [healthy.accept() for _ in range(len(clients) + 2)]:
         wire.read_request()
-        wire.send(ANSWER)
+        wire.send(OK_RESPONSE)
     assert {client.read_response().status for client in clients} == {200}
     streams[200][0].wire.close()  # Cancels requests while they wait.
     del streams[200:300]

@@ -50,7 +50,7 @@ def echo_in_chunks(wire: Wire) -> None:
         body = wire.read_request().body.decode()
         chunks = "".join(f"{len(piece):x}\r\n{piece}\r\n" for piece in pieces(body))
         wire.send(f"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n".encode())
-        wire.forget()
+        wire.discard_read()
 
 
 def echo_messages(connection: ServerConnection) -> None:
@@ -148,7 +148,7 @@ def test_kv_cluster_replicates_over_peer_links(pki: Pki, tmp_path: Path, transfe
 
         cluster = KvCluster(tmp_path, settings=f"peer_tls: {pki.block(f'ca_file: {pki.ca_file}')}\n", via=via)
         stack.callback(cluster.stop)
-        eventually(lambda: all(node.get("/status")["connected"] == 2 for node in cluster.living))
+        eventually(lambda: all(node.get("/status")["connected"] == 2 for node in cluster.running))
         connections = [relay.connections for relay in relays]
         with cluster.leader().client(host="127.0.0.1") as client:
             for text in payloads(transfers):

@@ -19,7 +19,7 @@ from fastcore_services.kv.backup.client import Connection
 from tests.support.fragmenting import Pki
 from tests.support.gateway import http2_frames
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Wire, answer, get
+from tests.support.http1 import Wire, build_response, get
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.realtime.process import OPEN, RealtimeProcess
@@ -65,12 +65,12 @@ def slow(sock: socket.socket) -> Wire:
 def serve_sized(wire: Wire) -> None:
     while True:
         request = wire.read_request()
-        wire.send(answer(bytes(int(request.target.partition("?")[2]))))
+        wire.send(build_response(bytes(int(request.target.partition("?")[2]))))
 
 
 def read_slowly(wire: Wire) -> None:
     wire.sock = SlowSocket(wire.sock)  # type: ignore[assignment]
-    wire.send(answer(b"%d" % len(wire.read_request().body)))
+    wire.send(build_response(b"%d" % len(wire.read_request().body)))
 
 
 @dataclass

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.fragmenting import Pki
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Wire, answer, get
+from tests.support.http1 import Wire, build_response, get
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.tasks.broker_process import BrokerProcess
@@ -70,7 +70,7 @@ def serve(wire: Wire) -> None:
             wire.send(b"HTTP/1.1 413 Content Too Large\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
             wire.sock.close()
             return
-        wire.send(answer(bytes(200_000) + b"end"))
+        wire.send(build_response(bytes(200_000) + b"end"))
 
 
 @dataclass

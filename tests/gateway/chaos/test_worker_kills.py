@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.gateway.http2_frames import Client as Http2Client
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
-from tests.support.http1 import EndOfStream, Wire, get
+from tests.support.http1 import EndOfStreamError, Wire, get
 from tests.support.processes import children
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
@@ -61,7 +61,7 @@ def origin(wire: Wire) -> None:
     while True:
         request = wire.read_request()
         path = request.start.split()[1]
-        wire.forget()
+        wire.discard_read()
         if path == "/tunnel":
             wire.send(b"HTTP/1.1 101 Go on\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n")
             wire.send(wire.read(4))
@@ -110,10 +110,10 @@ class Client(threading.Thread):
                 try:
                     status = getattr(self, kind)(wire)
                     self.seen[kind, f"{status // 100}xx"] += bool(status)
-                except (ConnectionError, EndOfStream):
+                except (ConnectionError, EndOfStreamError):
                     self.lost[kind] += 1
                     kind = "left"
-                wire.forget()
+                wire.discard_read()
                 if kind in ("tunnel", "left"):
                     wire.close()
                     wire = None

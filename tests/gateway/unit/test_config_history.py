@@ -15,7 +15,7 @@ from fastcore_services.gateway.config.restart_required import changes_needing_ne
 from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_yield
 from fastcore_services.gateway.reload.compiler import handle_request
 from fastcore_services.gateway.reload.history import History
-from tests.support.forks import forked
+from tests.support.forks import run_in_child
 
 TEXT = """\
 control_token: secret
@@ -56,7 +56,7 @@ def test_the_last_is_in_force(history: History) -> None:
 def test_who_runs_what(history: History) -> None:
     history.record_running(3)
     assert history.running() == {os.getpid(): 3}
-    assert forked(lambda: history.record_running(2)) == 0
+    assert run_in_child(lambda: history.record_running(2)) == 0
     assert len(list(history.directory.glob("running-*"))) == 2
     assert history.running() == {os.getpid(): 3}  # the other is dead, and swept away
     assert len(list(history.directory.glob("running-*"))) == 1

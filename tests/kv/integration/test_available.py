@@ -1,4 +1,4 @@
-"""Keys that can always be written, on real nodes that do not hear of each other for a while."""
+"""Leaderless keys on real nodes: partitions, restarts, backups and node removal."""
 
 import os
 import signal
@@ -33,16 +33,16 @@ leaderless:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
     cluster = KvCluster(tmp_path_factory.mktemp("available"), settings=SETTINGS)
     yield cluster
-    only(cluster, *cluster.nodes)
+    run_only(cluster, *cluster.nodes)
     cluster.stop()
 
 
-def has_met_all(node: KvProcess) -> bool:
+def has_joined_partitions(node: KvProcess) -> bool:
     return "fastcore_kv_leaderless_joining_partitions 0\n" in node.get("/metrics")
 
 
-def only(cluster: KvCluster, *running: int) -> None:
-    """The others stand still: what they would hear waits in the network."""
+def run_only(cluster: KvCluster, *running: int) -> None:
+    """Resume the given nodes and suspend all others. Messages to a suspended node wait in its socket buffers."""
     for number, node in cluster.nodes.items():
         os.killpg(node.process.pid, signal.SIGCONT if number in running else signal.SIGSTOP)
 
@@ -59,7 +59,7 @@ def test_http_request_whose_path_looks_like_a_leaderless_key_closes_the_connecti
     ids=["once", "script"],
 )
 def test_a_leaderless_key_is_not_written_to_the_raft_log(cluster: KvCluster, command: tuple[Any, ...]) -> None:
-    """No GET would ever find the value there."""
+    """GET reads such a key from the leaderless store, so it would never find the value."""
     with (
         cluster.leader().client() as client,
         pytest.raises(redis.ResponseError, match="Leaderless keys cannot be used"),
@@ -67,43 +67,45 @@ def test_a_leaderless_key_is_not_written_to_the_raft_log(cluster: KvCluster, com
         client.execute_command(*command)
 
 
-def test_both_sides_of_a_partition_write(cluster: KvCluster) -> None:
+def test_writes_on_both_sides_of_a_partition_are_merged(cluster: KvCluster) -> None:
     one, two, three = (node.client(protocol=2, decode_responses=False) for node in cluster.nodes.values())
     for node in cluster.nodes.values():
-        eventually(partial(has_met_all, node), "a node that has met the others")
+        eventually(partial(has_joined_partitions, node), "the node to join its partitions")
     for client in one, two, three:
         client.incr("views:page")
     assert one.set("last:gone", "x")
     eventually(lambda: three.get("last:gone") == b"x", "the value at another node")
 
-    only(cluster, 1)
+    run_only(cluster, 1)
     assert one.incrby("views:page", 10) >= 10
     assert one.execute_command("SET", "cart:7", "left")
     assert one.sadd("tags:a", "red") == 1
     assert one.delete("last:gone") == 1
     with pytest.raises(redis.exceptions.ClusterDownError):
         one.set("sure:a", "x")
-    only(cluster, 3)
+    run_only(cluster, 3)
     assert three.incrby("views:page", 100) >= 100
     assert three.execute_command("SET", "cart:7", "right")
     assert three.sadd("tags:a", "blue") == 1
-    only(cluster, 1, 2, 3)
+    run_only(cluster, 1, 2, 3)
 
-    def seen(client: "redis.Redis") -> Any:
+    def read_all(client: "redis.Redis") -> Any:
         values = client.execute_command("SIBLINGS", "cart:7")[1:]
         return client.get("views:page"), sorted(values), client.smembers("tags:a"), client.get("last:gone")
 
     expected = b"113", [b"left", b"right"], {b"red", b"blue"}, None
-    eventually(lambda: [seen(client) for client in (one, two, three)] == [expected] * 3, "equal nodes", 10)
+    eventually(
+        lambda: [read_all(client) for client in (one, two, three)] == [expected] * 3, "the nodes to converge", 10
+    )
     with pytest.raises(redis.ResponseError, match="CONFLICT"):
         two.get("cart:7")
     context = two.execute_command("SIBLINGS", "cart:7")[0]
     assert two.execute_command("SET", "cart:7", "both", "SEEN", context)
-    eventually(lambda: three.get("cart:7") == b"both", "the value that takes the place of both")
+    eventually(lambda: three.get("cart:7") == b"both", "the value that resolves the conflict")
 
 
-def test_ordinary_clients(cluster: KvCluster) -> None:
-    """In the order they asked in, beside keys that have a leader."""
+def test_leaderless_keys_work_in_pipelines_but_reject_transactions_and_other_types(cluster: KvCluster) -> None:
+    """Replies stay in request order when leaderless commands are mixed with other commands."""
     client = next(iter(cluster.nodes.values())).client()
     with client.pipeline(transaction=False) as pipe:
         pipe.set("last:a", "1", ex=100).get("last:a").ttl("last:a").incr("views:b").echo("between").mget(
@@ -116,8 +118,7 @@ def test_ordinary_clients(cluster: KvCluster) -> None:
         pipe.set("last:a", 1).execute()
 
 
-def test_values_survive_a_restart(tmp_path: Path) -> None:
-    """Of a node that stands alone."""
+def test_leaderless_keys_survive_a_crash_of_a_standalone_node(tmp_path: Path) -> None:
     node = KvProcess(tmp_path, SETTINGS)
     with node.client() as client:
         assert client.set("last:a", "kept") and client.incrby("views:a", 5) == 5
@@ -130,14 +131,16 @@ def test_values_survive_a_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """From a node to a cluster in which nobody has all, and from there, with a node dead, to another."""
+def test_backup_and_restore_include_leaderless_keys(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """The keys move from a standalone node to a cluster in which no node holds them all, and back while one node is
+    down.
+    """
     settings = SETTINGS + "  - {prefix: 'two:', kind: counter, n: 2, w: 2}\nwrite: memory\n"
     spread = [f"two:{number}" for number in range(200)]
-    crowded = [f"last:{{one part}}{number}" for number in range(1100)]  # more than is named at once
+    same_partition = [f"last:{{one part}}{number}" for number in range(1100)]  # More than one scan page.
 
-    def run(verb: str, folder: str, node: KvProcess) -> str:
-        main(["kv", verb, str(tmp_path / folder), "--port", str(node.port)])
+    def run(command: str, directory: str, node: KvProcess) -> str:
+        main(["kv", command, str(tmp_path / directory), "--port", str(node.port)])
         return "".join(capsys.readouterr())
 
     with ExitStack() as running:
@@ -148,7 +151,7 @@ def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str])
         with first.client() as client, client.pipeline(transaction=False) as pipe:
             for number, key in enumerate(spread):
                 pipe.incrby(key, number)
-            for key in crowded:
+            for key in same_partition:
                 pipe.set(key, key)
             pipe.set("led", 1).set("last:ends", "", ex=3600).set("last:gone", 1).delete("last:gone")
             pipe.set("cart:7", "left").set("cart:7", "right").sadd("tags:a", "red", "blue").execute()
@@ -160,7 +163,7 @@ def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str])
         assert "restored" in run("restore", "second", last)
         with last.client(decode_responses=False) as client:
             assert [*map(int, client.mget(spread))] == [*range(len(spread))]
-            assert client.mget(crowded) == [key.encode() for key in crowded]
+            assert client.mget(same_partition) == [key.encode() for key in same_partition]
             assert client.get("last:ends") == b"" and 3000 < client.ttl("last:ends") <= 3601
             assert client.execute_command("SIBLINGS", "cart:7")[1:] == [b"left", b"right"]
             assert client.smembers("tags:a") == {b"red", b"blue"} and not client.exists("last:gone")
@@ -172,34 +175,34 @@ def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str])
 
 @pytest.mark.full
 def test_a_node_is_not_removed_before_others_have_its_keys(tmp_path: Path) -> None:
-    """Each key is on one node. Who is to get some of them is away, while no group needs him."""
+    """Each key has one replica. A node that must receive some of the keys is down, but no Raft group depends on it."""
     cluster = KvCluster(tmp_path, 4, "replicas: 1\nleaderless: [{prefix: 'one:', kind: counter, n: 1}]\n")
     keys = [f"one:{number}" for number in range(200)]
     try:
         for node in cluster.nodes.values():
-            eventually(partial(has_met_all, node), "a node that has met the others")
-        asked = cluster.leader()
-        leaving, away = [node["id"] for node in asked.get("/cluster")["nodes"] if not node["replicas"]][:2]
-        with asked.client() as client:
+            eventually(partial(has_joined_partitions, node), "the node to join its partitions")
+        leader = cluster.leader()
+        leaving, down = [node["id"] for node in leader.get("/cluster")["nodes"] if not node["replicas"]][:2]
+        with leader.client() as client:
             for key in keys:
                 client.incr(key)
 
-        def shown() -> Any:
-            return next(node for node in asked.get("/cluster")["nodes"] if node["id"] == leaving)
+        def leaving_node_view() -> Any:
+            return next(node for node in leader.get("/cluster")["nodes"] if node["id"] == leaving)
 
-        eventually(lambda: shown()["leaderless_keys"], "its keys are known")
-        cluster.nodes[away].kill()
-        asked.post(f"/cluster/nodes/{leaving}/drain", {})
-        eventually(lambda: shown()["state"] == "draining", "it is being drained")
+        eventually(lambda: leaving_node_view()["leaderless_keys"], "the leaving node to report its keys")
+        cluster.nodes[down].kill()
+        leader.post(f"/cluster/nodes/{leaving}/drain", {})
+        eventually(lambda: leaving_node_view()["state"] == "draining", "the node to start draining")
         with pytest.raises(HTTPError, match="409") as refused:
-            asked.post(f"/cluster/nodes/{leaving}/remove", {})
+            leader.post(f"/cluster/nodes/{leaving}/remove", {})
         refused.value.close()
         cluster.start()
-        assert main(["kv", "remove", "-c", str(asked.file), str(leaving)]) == 0
+        assert main(["kv", "remove", "-c", str(leader.file), str(leaving)]) == 0
         cluster.nodes[leaving].kill()
-        for node in cluster.living:
-            eventually(partial(has_met_all, node), "a node that has its new parts")
-        with asked.client() as client:
+        for node in cluster.running:
+            eventually(partial(has_joined_partitions, node), "the node to receive its new partitions")
+        with leader.client() as client:
             assert client.mget(keys) == ["1"] * len(keys)
     finally:
         cluster.stop()

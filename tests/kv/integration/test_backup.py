@@ -1,4 +1,4 @@
-"""`fastcore kv backup` and `restore`, between stores of different shapes, while clients write."""
+"""`fastcore kv backup` and `restore` between standalone nodes and clusters, including under concurrent writes."""
 
 import subprocess
 import sys
@@ -19,7 +19,7 @@ KEYS = 2000
 
 
 @pytest.fixture
-def alone(tmp_path: Path) -> Iterator[KvProcess]:
+def standalone(tmp_path: Path) -> Iterator[KvProcess]:
     process = KvProcess(tmp_path)
     yield process
     process.stop()
@@ -27,23 +27,23 @@ def alone(tmp_path: Path) -> Iterator[KvProcess]:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[KvCluster]:
-    made = KvCluster(tmp_path, count=3, groups=5)
-    made.wait_until_level()
-    yield made
-    made.stop()
+    cluster = KvCluster(tmp_path, count=3, groups=5)
+    cluster.wait_until_balanced()
+    yield cluster
+    cluster.stop()
 
 
-def fastcore(*words: Any) -> "subprocess.CompletedProcess[str]":
+def fastcore(*arguments: Any) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
-        [sys.executable, "-m", "fastcore_services.cli.main", "kv", *map(str, words)],
+        [sys.executable, "-m", "fastcore_services.cli.main", "kv", *map(str, arguments)],
         capture_output=True,
         text=True,
         timeout=120,
     )
 
 
-def done(*words: Any) -> str:
-    result = fastcore(*words)
+def run_checked(*arguments: Any) -> str:
+    result = fastcore(*arguments)
     assert result.returncode == 0, result.stderr
     return result.stdout
 
@@ -54,7 +54,8 @@ def fill(client: Any) -> None:
         pipeline.set(f"key:{number}", f"value {number}")
     pipeline.execute()
     client.rpush("list", *range(500))
-    client.hset("hash", mapping={str(number): "x" * 200 for number in range(500)})  # more than a pack
+    # Too large for the compact encoding.
+    client.hset("hash", mapping={str(number): "x" * 200 for number in range(500)})
     client.zadd("scores", {"a": 1.5, "b": float("-inf")})
     client.set("ends", "soon", px=3_600_000)
     client.set("long", "x" * 3_000_000)
@@ -70,55 +71,60 @@ def check(client: Any) -> None:
     assert client.strlen("long") == 3_000_000
 
 
-def of_cluster(cluster: KvCluster) -> "redis.RedisCluster":
+def cluster_client(cluster: KvCluster) -> "redis.RedisCluster":
     return redis.RedisCluster("127.0.0.1", cluster.nodes[1].port, decode_responses=True)
 
 
 @pytest.mark.full
-def test_a_node_becomes_a_cluster_and_back(alone: KvProcess, cluster: KvCluster, tmp_path: Path) -> None:
-    with alone.client() as client:
+def test_backup_moves_keys_from_a_standalone_node_to_a_cluster_and_back(
+    standalone: KvProcess, cluster: KvCluster, tmp_path: Path
+) -> None:
+    with standalone.client() as client:
         fill(client)
-    assert "2,005 keys" in done("backup", tmp_path / "first", "--port", alone.port)
-    done("restore", tmp_path / "first", "--port", cluster.nodes[2].port)
-    with of_cluster(cluster) as client:
+    assert "2,005 keys" in run_checked("backup", tmp_path / "first", "--port", standalone.port)
+    run_checked("restore", tmp_path / "first", "--port", cluster.nodes[2].port)
+    with cluster_client(cluster) as client:
         check(client)
-    done("backup", tmp_path / "second", "--port", cluster.nodes[3].port)
+    run_checked("backup", tmp_path / "second", "--port", cluster.nodes[3].port)
     assert len(list((tmp_path / "second").glob("*.copy"))) == 5
-    with alone.client() as client:
-        refused = fastcore("restore", tmp_path / "second", "--port", alone.port)
+    with standalone.client() as client:
+        refused = fastcore("restore", tmp_path / "second", "--port", standalone.port)
         assert refused.returncode == 1 and "already has keys" in refused.stderr
         client.flushall()
-        done("restore", tmp_path / "second", "--port", alone.port)
+        run_checked("restore", tmp_path / "second", "--port", standalone.port)
         check(client)
 
 
 @pytest.mark.full
-def test_leaders_change_while_keys_are_restored(alone: KvProcess, cluster: KvCluster, tmp_path: Path) -> None:
-    """Every command comes to somebody who does not lead its slot any more."""
-    with alone.client() as client:
+def test_restore_follows_redirects_after_leader_changes(
+    standalone: KvProcess, cluster: KvCluster, tmp_path: Path
+) -> None:
+    """The client's slot map is rotated, so that every command first goes to the wrong node."""
+    with standalone.client() as client:
         client.mset({f"key:{number}": number for number in range(200)})
-    done("backup", tmp_path / "backup", "--port", alone.port)
+    run_checked("backup", tmp_path / "backup", "--port", standalone.port)
     store = StoreClient(("127.0.0.1", cluster.nodes[1].port))
-    places = sorted({place for _, _, place in store.leaders})
+    addresses = sorted({address for _, _, address in store.leaders})
     store.leaders = [
-        (first, last, places[(places.index(place) + 1) % len(places)]) for first, last, place in store.leaders
+        (first, last, addresses[(addresses.index(address) + 1) % len(addresses)])
+        for first, last, address in store.leaders
     ]
     restore(tmp_path / "backup", store)
     store.close()
-    with of_cluster(cluster) as client:
+    with cluster_client(cluster) as client:
         assert [client.get(f"key:{number}") for number in range(200)] == [str(number) for number in range(200)]
 
 
-def test_what_was_answered_before_is_in_it(alone: KvProcess, tmp_path: Path) -> None:
-    """And of what follows a beginning, none of it with a gap: it is the state of one moment."""
+def test_backup_under_load_is_consistent_and_has_all_earlier_writes(standalone: KvProcess, tmp_path: Path) -> None:
+    """Of the writes made during the backup, it must contain a prefix without gaps."""
     stop = threading.Event()
 
     def write() -> None:
-        with alone.client() as client:
+        with standalone.client() as client:
             while not stop.is_set():
                 client.rpush("numbers", client.incr("count"))
 
-    with alone.client() as client:
+    with standalone.client() as client:
         fill(client)
         writer = threading.Thread(target=write)
         writer.start()
@@ -126,46 +132,46 @@ def test_what_was_answered_before_is_in_it(alone: KvProcess, tmp_path: Path) -> 
             while int(client.get("count") or 0) < 100:
                 pass
             before = int(client.get("count"))
-            done("backup", tmp_path / "backup", "--port", alone.port)
+            run_checked("backup", tmp_path / "backup", "--port", standalone.port)
         finally:
             stop.set()
             writer.join()
         client.flushall()
-        done("restore", tmp_path / "backup", "--port", alone.port)
+        run_checked("restore", tmp_path / "backup", "--port", standalone.port)
         count, numbers = int(client.get("count")), client.lrange("numbers", 0, -1)
     assert count >= before
     assert [*map(int, numbers)] in ([*range(1, count + 1)], [*range(1, count)])
 
 
 @pytest.mark.full
-def test_backup_needs_an_empty_directory_or_a_new_volume(alone: KvProcess, tmp_path: Path) -> None:
+def test_backup_needs_an_empty_directory_or_a_new_volume(standalone: KvProcess, tmp_path: Path) -> None:
     (tmp_path / "volume" / "lost+found").mkdir(parents=True)
-    with alone.client() as client:
+    with standalone.client() as client:
         fill(client)
-        done("backup", tmp_path / "volume", "--port", alone.port)
-        again = fastcore("backup", tmp_path / "volume", "--port", alone.port)
+        run_checked("backup", tmp_path / "volume", "--port", standalone.port)
+        again = fastcore("backup", tmp_path / "volume", "--port", standalone.port)
         assert again.returncode == 1 and "use a new directory for each backup" in again.stderr
-        done("backup", tmp_path / "new", "--port", alone.port)
+        run_checked("backup", tmp_path / "new", "--port", standalone.port)
         client.flushall()
-        done("restore", tmp_path / "volume", "--port", alone.port)
+        run_checked("restore", tmp_path / "volume", "--port", standalone.port)
         check(client)
 
 
 @pytest.mark.full
-def test_damage_is_found_before_anything_is_restored(alone: KvProcess, tmp_path: Path) -> None:
-    with alone.client() as client:
+def test_damage_is_found_before_anything_is_restored(standalone: KvProcess, tmp_path: Path) -> None:
+    with standalone.client() as client:
         fill(client)
-        done("backup", tmp_path / "backup", "--port", alone.port)
-        assert "verified" in done("backup", "--verify", tmp_path / "backup")
+        run_checked("backup", tmp_path / "backup", "--port", standalone.port)
+        assert "verified" in run_checked("backup", "--verify", tmp_path / "backup")
         file = tmp_path / "backup/0.copy"
         data = bytearray(file.read_bytes())
         data[len(data) // 2] ^= 1
         file.write_bytes(data)
         client.flushall()
-        for words in (
+        for arguments in (
             ("backup", "--verify", tmp_path / "backup"),
-            ("restore", tmp_path / "backup", "--port", alone.port),
+            ("restore", tmp_path / "backup", "--port", standalone.port),
         ):
-            found = fastcore(*words)
+            found = fastcore(*arguments)
             assert found.returncode == 1 and "0.copy: the snapshot is damaged" in found.stderr
         assert client.dbsize() == 0

@@ -1,4 +1,4 @@
-"""`fastcore kv bench` says what happened: on one node, on a cluster whose leader goes, and on what is no store."""
+"""`fastcore kv bench` against a standalone node, a cluster that loses its leader, and an unreachable server."""
 
 import json
 import threading
@@ -15,8 +15,9 @@ from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually
 
 
-def test_one_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    kv = KvProcess(tmp_path, "password: secret\nlimits: {memory: 10MB}\nwrite: memory\n")  # whatever the disk is like
+def test_bench_reports_throughput_errors_and_missing_keys(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    # With `write: memory`, the result does not depend on the speed of the disk.
+    kv = KvProcess(tmp_path, "password: secret\nlimits: {memory: 10MB}\nwrite: memory\n")
     command = ["kv", "bench", "--port", str(kv.port), "--clients", "8", "--keys", "100"]
     command += ["--warmup", "0.05", "--seconds", "0.95"]  # Longer than a pause of the process.
     password = tmp_path / "password"
@@ -50,21 +51,21 @@ def test_one_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.full
-def test_a_cluster_whose_leader_stops(tmp_path: Path) -> None:
-    """The load goes on where the keys are then. A node that is asked for a key of another says who has it."""
+def test_bench_continues_after_the_leader_stops(tmp_path: Path) -> None:
+    """In cluster mode the load generator follows MOVED redirects. Otherwise it counts them as errors."""
     cluster = KvCluster(tmp_path)
     try:
         leader, follower = cluster.leader(), cluster.followers()[0]
-        alone = respload.run("127.0.0.1", follower.port, keys=10, duration=0.1, fill=False)
-        assert alone["errors"].keys() == {"MOVED"} and not alone["rate"]
+        without_redirects = respload.run("127.0.0.1", follower.port, keys=10, duration=0.1, fill=False)
+        assert without_redirects["errors"].keys() == {"MOVED"} and not without_redirects["rate"]
 
         seen: list[int] = []
 
-        def stop_when_it_runs() -> None:
+        def stop_leader_under_load() -> None:
             eventually(lambda: seen, "load")
             leader.stop()
 
-        stopping = threading.Thread(target=stop_when_it_runs)
+        stopping = threading.Thread(target=stop_leader_under_load)
         stopping.start()
         report = respload.run(
             "127.0.0.1",
@@ -82,7 +83,7 @@ def test_a_cluster_whose_leader_stops(tmp_path: Path) -> None:
         cluster.stop()
 
 
-def test_what_is_no_store(capsys: pytest.CaptureFixture[str]) -> None:
+def test_bench_fails_on_unreachable_server_or_invalid_options(capsys: pytest.CaptureFixture[str]) -> None:
     port = str(free_ports(1)[0])
     assert main(["kv", "bench", "--port", port]) == UNAVAILABLE
     assert f"cannot reach 127.0.0.1:{port}" in capsys.readouterr().err

@@ -56,7 +56,7 @@ def local_keys(node: KvProcess) -> set[str]:
 
 
 def node_ids(node: KvProcess) -> set[int]:
-    return {one["id"] for one in node.get("/cluster")["nodes"]}
+    return {member["id"] for member in node.get("/cluster")["nodes"]}
 
 
 def assert_is_waiting(node: KvProcess) -> None:
@@ -79,8 +79,8 @@ def test_empty_nodes_wait_until_they_are_bootstrapped_once(make_cluster: Callabl
     assert_is_waiting(cluster.nodes[1])
     with ThreadPoolExecutor() as pool:
         assert 0 in list(pool.map(bootstrap, cluster.nodes.values()))
-    eventually(lambda: all(node.ready() for node in cluster.living), "all nodes are ready", 60)
-    [cluster_id] = {node.get("/cluster")["cluster_id"] for node in cluster.living}
+    eventually(lambda: all(node.ready() for node in cluster.running), "all nodes are ready", 60)
+    [cluster_id] = {node.get("/cluster")["cluster_id"] for node in cluster.running}
     assert node_ids(cluster.nodes[3]) == {1, 2, 3}
     assert f"Bootstrapped cluster {cluster_id}" in capsys.readouterr().out
     assert bootstrap(cluster.nodes[2]) == 1
@@ -126,7 +126,7 @@ def test_wiped_majority_does_not_start_a_second_history(make_cluster: Callable[.
     for node in wiped:
         node.wait_for_line("waiting to be admitted")
     assert bootstrap(wiped[0]) == 1
-    assert not any(node.ready() for node in cluster.living)
+    assert not any(node.ready() for node in cluster.running)
     assert not local_keys(wiped[0]) and not local_keys(wiped[1])
 
     for node in wiped:
@@ -134,34 +134,36 @@ def test_wiped_majority_does_not_start_a_second_history(make_cluster: Callable[.
     shutil.rmtree(wiped[0].data)
     wiped[0].data.with_suffix(".lost").rename(wiped[0].data)
     cluster.start()
-    eventually(lambda: all(local_keys(node) == old for node in cluster.living), "the original history on all nodes", 60)
+    eventually(
+        lambda: all(local_keys(node) == old for node in cluster.running), "the original history on all nodes", 60
+    )
 
 
 @pytest.mark.full
 def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Callable[..., KvCluster]) -> None:
-    ours, theirs = make_cluster(), make_cluster()
-    new, old = write_keys(ours, "new", 60), write_keys(theirs, "old", 20)
-    theirs.stop()
-    misplaced = ours.nodes[3]
+    cluster, other_cluster = make_cluster(), make_cluster()
+    new, old = write_keys(cluster, "new", 60), write_keys(other_cluster, "old", 20)
+    other_cluster.stop()
+    misplaced = cluster.nodes[3]
     misplaced.kill()
     shutil.rmtree(misplaced.data)
-    theirs.nodes[3].data.rename(misplaced.data)
+    other_cluster.nodes[3].data.rename(misplaced.data)
     misplaced.launch()
 
     misplaced.wait_for_line("cluster ID mismatch: this data directory belongs to cluster")
-    ours.nodes[1].wait_for_line("cannot connect to node 3 .*different cluster")
-    ours.nodes[1].wait_for_line("refusing node 3")
+    cluster.nodes[1].wait_for_line("cannot connect to node 3 .*different cluster")
+    cluster.nodes[1].wait_for_line("refusing node 3")
     assert not misplaced.ready()
     assert "cluster ID mismatch" in misplaced.get("/diagnostics")[0]["problem"]
-    new |= write_keys(ours, "later", 1)
+    new |= write_keys(cluster, "later", 1)
     assert not local_keys(misplaced) & new
 
-    # The instruction: move the directory away and start the node again.
+    # Follow the advice in the error: move the directory away and start the node again.
     misplaced.stop()
-    misplaced.data.rename(theirs.nodes[3].data)
+    misplaced.data.rename(other_cluster.nodes[3].data)
     misplaced.launch()
-    theirs.start()
-    eventually(lambda: local_keys(theirs.nodes[3]) == old, "the directory still works in its own cluster")
+    other_cluster.start()
+    eventually(lambda: local_keys(other_cluster.nodes[3]) == old, "the directory still works in its own cluster")
     eventually(lambda: local_keys(misplaced) == new, "the node has rejoined", 60)
 
 
@@ -194,12 +196,12 @@ def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monke
     nodes: list[KvProcess] = []
 
     def add_node(*arguments: str) -> KvProcess:
-        folder = tmp_path / str(len(nodes))
+        directory = tmp_path / str(len(nodes))
         monkeypatch.setattr("fastcore_services.cli.kv.setup.PORTS", tuple(free_ports(3)))
-        assert main(["kv", *arguments, "--dir", str(folder)]) == 0
-        lines = (folder / "kv.yaml").read_text().splitlines(keepends=True)
+        assert main(["kv", *arguments, "--dir", str(directory)]) == 0
+        lines = (directory / "kv.yaml").read_text().splitlines(keepends=True)
         own = "".join(line for line in lines if not line.startswith(("listen", "control", "data")))
-        nodes.append(KvProcess(tmp_path, own + SMALL + LEADERLESS, folder / "data"))
+        nodes.append(KvProcess(tmp_path, own + SMALL + LEADERLESS, directory / "data"))
         return nodes[-1]
 
     try:
@@ -241,11 +243,11 @@ def test_cluster_survives_new_addresses_of_all_nodes(make_cluster: Callable[...,
         node.file.write_text("".join(x.replace("127.0.0.1", "127.0.1.1") if x.startswith("peer") else x for x in lines))
         node.file.write_text(node.file.read_text() + f"announce: 127.0.0.1:{node.port}\n")  # `listen` is unchanged.
     cluster.start()
-    for node in cluster.living:
+    for node in cluster.running:
         node.wait_for_line("node 2 changed its peer address from 127.0.0.1:.* to 127.0.1.1:")
-    eventually(lambda: all("127.0.1.1" in one["address"] for one in cluster.nodes[1].get("/cluster")["nodes"]))
+    eventually(lambda: all("127.0.1.1" in member["address"] for member in cluster.nodes[1].get("/cluster")["nodes"]))
     keys |= write_keys(cluster, "later", 1)
-    eventually(lambda: all(local_keys(node) == keys for node in cluster.living))
+    eventually(lambda: all(local_keys(node) == keys for node in cluster.running))
 
 
 def without_cluster_id(data: Path) -> None:

@@ -1,4 +1,4 @@
-"""Celery and cluster clients take the store for their Redis."""
+"""Celery and the Redis Cluster client of redis-py work with a standalone node."""
 
 import subprocess
 import sys
@@ -20,8 +20,10 @@ def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
 
 
 @pytest.mark.full
-def test_celery(kv: KvProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tasks, groups, a chord (which is Lua scripts), one for later, and a question to all workers."""
+def test_celery_works_with_kv_as_broker_and_result_backend(
+    kv: KvProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Covers a task, a group, a chord, a delayed task and a broadcast to all workers."""
     monkeypatch.setenv("KV_URL", f"redis://127.0.0.1:{kv.port}/0")
     from celery import chord, group
 
@@ -47,7 +49,7 @@ def test_celery(kv: KvProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         assert chord([add.s(i, i) for i in range(10)], total.s())().get(timeout=SECONDS) == 90
         assert add.apply_async((1, 1), countdown=0.2).get(timeout=SECONDS) == 2
         workers = app.control.ping(timeout=SECONDS, limit=1)
-        assert [answer for worker in workers for answer in worker.values()] == [{"ok": "pong"}]
+        assert [reply for worker in workers for reply in worker.values()] == [{"ok": "pong"}]
     finally:
         worker.terminate()
         worker.wait(SECONDS)

@@ -1,4 +1,4 @@
-"""A client that was written for Redis, unmodified: redis-py in both protocols."""
+"""Unmodified redis-py works with a standalone node, over RESP2 and RESP3."""
 
 import threading
 from collections.abc import Iterator
@@ -25,8 +25,8 @@ def client(kv: KvProcess, request: pytest.FixtureRequest) -> Iterator["redis.Red
         yield client
 
 
-def test_a_pipeline_answers_in_order(client: "redis.Redis") -> None:
-    """Reads between writes see what was written before them, and not what comes after."""
+def test_pipeline_replies_are_in_request_order(client: "redis.Redis") -> None:
+    """A read sees the earlier writes of its pipeline, but not the later ones."""
     pipe = client.pipeline(transaction=False)
     for number in range(2000):
         pipe.set("k", number)
@@ -35,11 +35,11 @@ def test_a_pipeline_answers_in_order(client: "redis.Redis") -> None:
     assert pipe.execute() == [x for number in range(2000) for x in (True, str(number), str(number))]
 
 
-def test_a_transaction_sees_what_was_watched(kv: KvProcess, client: "redis.Redis") -> None:
+def test_watch_prevents_lost_updates_between_concurrent_transactions(kv: KvProcess, client: "redis.Redis") -> None:
     def increment(_: int) -> None:
-        with kv.client() as mine:
+        with kv.client() as connection:
             for _ in range(25):
-                mine.transaction(
+                connection.transaction(
                     lambda pipe: (value := int(pipe.get("n")), pipe.multi(), pipe.set("n", value + 1)), "n"
                 )
 
@@ -49,7 +49,7 @@ def test_a_transaction_sees_what_was_watched(kv: KvProcess, client: "redis.Redis
     assert client.get("n") == "100"
 
 
-def test_subscribers_get_what_is_published(client: "redis.Redis") -> None:
+def test_channel_and_pattern_subscribers_receive_published_messages(client: "redis.Redis") -> None:
     with client.pubsub(ignore_subscribe_messages=True) as first, client.pubsub() as second:
         first.subscribe("news")
         second.psubscribe("n*")
@@ -61,21 +61,21 @@ def test_subscribers_get_what_is_published(client: "redis.Redis") -> None:
         message = second.get_message(timeout=SECONDS)
         assert (message["type"], message["pattern"], message["channel"]) == ("pmessage", "n*", "news")
         assert client.publish("other", "x") == 0
-    eventually(lambda: client.pubsub_channels() == [], "left")
+    eventually(lambda: client.pubsub_channels() == [], "the subscriptions to end")
 
 
-def test_who_waits_for_a_key_is_served_in_turn(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blpop_serves_blocked_clients_in_arrival_order(kv: KvProcess, client: "redis.Redis") -> None:
     found: list[tuple[int, object]] = []
 
     def wait(number: int) -> None:
-        with kv.client() as mine:
-            found.append((number, mine.blpop(["q", f"q{number}"], timeout=SECONDS)[1]))
+        with kv.client() as connection:
+            found.append((number, connection.blpop(["q", f"q{number}"], timeout=SECONDS)[1]))
 
     threads = []
     for number in range(6):
         threads.append(threading.Thread(target=wait, args=[number]))
         threads[-1].start()
-        eventually(lambda number=number: client.info()["blocked_clients"] == number + 1, "waiting")
+        eventually(lambda number=number: client.info()["blocked_clients"] == number + 1, "the client to block")
     client.rpush("q5", "own")
     threads[5].join()
     client.rpush("q", "a")
@@ -91,23 +91,23 @@ def test_who_waits_for_a_key_is_served_in_turn(kv: KvProcess, client: "redis.Red
     assert client.lrange("q", 0, -1) == ["f"]
 
 
-def test_who_reads_a_stream_waits_for_more(kv: KvProcess, client: "redis.Redis") -> None:
+def test_xadd_wakes_all_clients_blocked_in_xread(kv: KvProcess, client: "redis.Redis") -> None:
     client.xadd("s", {"n": 1})
     assert not client.xread({"s": "$"}, block=10)
     with kv.client() as other, ThreadPoolExecutor(2) as pool:
-        waiting = [pool.submit(one.xread, {"s": "$"}, block=int(SECONDS * 1000)) for one in (client, other)]
+        waiting = [pool.submit(reader.xread, {"s": "$"}, block=int(SECONDS * 1000)) for reader in (client, other)]
         with kv.client() as third:
-            eventually(lambda: third.info("clients")["blocked_clients"] == 2, "waiting")
+            eventually(lambda: third.info("clients")["blocked_clients"] == 2, "the client to block")
             added = third.xadd("s", {"n": 2})
-        assert all(added in str(one.result()) for one in waiting)
+        assert all(added in str(future.result()) for future in waiting)
 
 
-def test_keys_of_other_types_do_not_count_for_who_waits(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blocked_client_ignores_keys_of_another_type(kv: KvProcess, client: "redis.Redis") -> None:
     with kv.client() as first, kv.client() as second, ThreadPoolExecutor(2) as pool:
         list_item = pool.submit(first.blpop, ["a", "b"], SECONDS)
-        eventually(lambda: client.info()["blocked_clients"] == 1, "waiting")
+        eventually(lambda: client.info()["blocked_clients"] == 1, "the client to block")
         member = pool.submit(second.bzpopmin, "b", SECONDS)
-        eventually(lambda: client.info()["blocked_clients"] == 2, "waiting")
+        eventually(lambda: client.info()["blocked_clients"] == 2, "the client to block")
         client.set("a", "x")
         client.zadd("b", {"m": 1})
         assert member.result()[:2] in (("b", "m"), ["b", "m"])
@@ -116,7 +116,7 @@ def test_keys_of_other_types_do_not_count_for_who_waits(kv: KvProcess, client: "
         assert list(list_item.result()) == ["b", "i"]
 
 
-def test_pausing(kv: KvProcess, client: "redis.Redis") -> None:
+def test_client_pause_write_delays_writes_but_not_reads(kv: KvProcess, client: "redis.Redis") -> None:
     client.set("k", 1)
     client.client_pause(int(SECONDS * 1000), all=False)
     with kv.client() as other, ThreadPoolExecutor(1) as pool:
@@ -133,40 +133,39 @@ def test_commands_and_errors_are_counted(client: "redis.Redis") -> None:
         with pytest.raises(redis.ResponseError):
             client.execute_command(*command)
     counts, errors = client.info("commandstats"), client.info("errorstats")
-    assert [counts["cmdstat_incr"][what] for what in ("calls", "failed_calls", "rejected_calls")] == [1, 1, 1]
+    assert [counts["cmdstat_incr"][field] for field in ("calls", "failed_calls", "rejected_calls")] == [1, 1, 1]
     assert counts["cmdstat_set"]["calls"] == 1
     assert errors == {"errorstat_ERR": {"count": 3}, "errorstat_WRONGTYPE": {"count": 1}}
 
 
-def test_waiting_ends_with_its_time_or_by_command(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blocking_command_ends_on_timeout_or_client_unblock(kv: KvProcess, client: "redis.Redis") -> None:
     assert client.blpop("nothing", timeout=0.05) is None
     assert client.bzpopmin("nothing", timeout=0.05) is None
     with kv.client() as other, ThreadPoolExecutor(1) as pool:
         number = other.client_id()
         waiting = pool.submit(other.blpop, "nothing", SECONDS)
-        eventually(lambda: client.info()["blocked_clients"] == 1, "waiting")
+        eventually(lambda: client.info()["blocked_clients"] == 1, "the client to block")
         assert client.client_unblock(number, error=True)
         with pytest.raises(redis.ResponseError, match="UNBLOCKED"):
             waiting.result()
 
 
-def test_who_has_gone_gets_nothing(kv: KvProcess, client: "redis.Redis") -> None:
-    """An element goes to the next client, not to one whose connection ended while it waited."""
-    gone = kv.client()
-    connection = gone.connection_pool.get_connection()
+def test_blpop_skips_disconnected_client(kv: KvProcess, client: "redis.Redis") -> None:
+    disconnected = kv.client()
+    connection = disconnected.connection_pool.get_connection()
     connection.send_command("BLPOP", "q", 0)
-    eventually(lambda: client.info()["blocked_clients"] == 1, "waiting")
+    eventually(lambda: client.info()["blocked_clients"] == 1, "the client to block")
     connection.disconnect()
-    gone.close()
-    eventually(lambda: client.info()["blocked_clients"] == 0, "gone")
+    disconnected.close()
+    eventually(lambda: client.info()["blocked_clients"] == 0, "the disconnect")
     client.rpush("q", "x")
     assert client.lrange("q", 0, -1) == ["x"]
 
 
-def test_connections_tell_of_themselves(kv: KvProcess, client: "redis.Redis") -> None:
+def test_client_info_and_command_introspection_work(kv: KvProcess, client: "redis.Redis") -> None:
     client.client_setname("me")
-    (mine,) = [entry for entry in client.client_list() if entry["name"] == "me"]
-    assert mine["lib-name"].startswith("redis-py") and int(mine["id"]) == client.client_id()
+    (info,) = [entry for entry in client.client_list() if entry["name"] == "me"]
+    assert info["lib-name"].startswith("redis-py") and int(info["id"]) == client.client_id()
     with kv.client(client_name="victim") as victim:
         number = victim.client_id()
         assert client.client_kill_filter(_id=number) == 1
@@ -176,7 +175,7 @@ def test_connections_tell_of_themselves(kv: KvProcess, client: "redis.Redis") ->
     assert {"get", "exec", "publish"} <= set(client.command())
 
 
-def test_a_client_that_does_not_read_is_closed(kv: KvProcess, client: "redis.Redis") -> None:
+def test_subscriber_that_does_not_read_is_disconnected(kv: KvProcess, client: "redis.Redis") -> None:
     with kv.client() as lazy:
         subscriber = lazy.pubsub()
         subscriber.subscribe("flood")
@@ -185,14 +184,14 @@ def test_a_client_that_does_not_read_is_closed(kv: KvProcess, client: "redis.Red
         subscriber.close()
 
 
-def test_locks_belong_to_who_has_taken_them(client: "redis.Redis") -> None:
-    mine, other = (client.lock("lock", timeout=SECONDS, blocking=False) for _ in range(2))
-    assert mine.acquire() and not other.acquire()
-    assert mine.extend(SECONDS) and SECONDS < client.ttl("lock") <= 2 * SECONDS
-    assert mine.reacquire() and client.ttl("lock") <= SECONDS
-    client.set("lock", "somebody else's")
+def test_redis_py_lock_can_only_be_released_by_its_owner(client: "redis.Redis") -> None:
+    lock, other = (client.lock("lock", timeout=SECONDS, blocking=False) for _ in range(2))
+    assert lock.acquire() and not other.acquire()
+    assert lock.extend(SECONDS) and SECONDS < client.ttl("lock") <= 2 * SECONDS
+    assert lock.reacquire() and client.ttl("lock") <= SECONDS
+    client.set("lock", "another owner")
     with pytest.raises(redis.exceptions.LockNotOwnedError):
-        mine.release()
+        lock.release()
     client.delete("lock")
     assert other.acquire()
     other.release()

@@ -10,7 +10,7 @@ import pytest
 import redis
 
 from tests.support.fake_clock import FakeClock
-from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.cluster import KvCluster, RedirectingClient
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
 
@@ -18,7 +18,7 @@ HOUR, DAY = 3600, 86_400
 LEADERLESS = "leaderless: [{prefix: 'free:', kind: register}]\n"
 
 
-def trouble(node: KvProcess) -> str:
+def diagnostics(node: KvProcess) -> str:
     return str(node.get("/diagnostics"))
 
 
@@ -75,11 +75,11 @@ def test_keys_expire_on_time_after_the_clock_was_ahead(node: KvProcess, clock: F
         assert client.get("short") is None
         assert client.pexpiretime("long") == deadline
         assert client.ttl("too-long") > HOUR
-        client.expire("too-long", 1)  # the documented repair
+        client.expire("too-long", 1)  # This is the documented remedy.
         eventually(lambda: not client.exists("too-long"), "the repaired key to expire")
         assert client.xadd("stream", {"n": 2}) > last_id
-    eventually(lambda: "The clock jumped back by 86" in trouble(node), "the report")
-    assert "reset other TTLs with EXPIRE" in trouble(node)
+    eventually(lambda: "The clock jumped back by 86" in diagnostics(node), "the report")
+    assert "reset other TTLs with EXPIRE" in diagnostics(node)
     eventually(lambda: "the clock jumped back by 86" in "".join(node.log), "the log line")
     assert "fastcore_kv_clock_jumps_total 0" not in node.get("/metrics")
 
@@ -87,7 +87,7 @@ def test_keys_expire_on_time_after_the_clock_was_ahead(node: KvProcess, clock: F
 @pytest.mark.parametrize(
     "read", [pytest.param("command"), pytest.param("transaction", marks=pytest.mark.full)], ids=str
 )
-def test_key_that_was_read_as_expired_stays_gone_after_a_crash(node: KvProcess, clock: FakeClock, read: str) -> None:
+def test_key_that_was_read_as_expired_stays_expired_after_a_crash(node: KvProcess, clock: FakeClock, read: str) -> None:
     with node.client() as client:
         client.set("lock", 1, ex=HOUR)
         clock.set(DAY)
@@ -113,7 +113,7 @@ def test_keys_expire_on_time_after_the_clock_was_behind(node: KvProcess, clock: 
 
 @pytest.mark.full
 @pytest.mark.parametrize("node", [LEADERLESS], ids=["register"], indirect=True)
-def test_leaderless_writes_count_after_the_clock_was_ahead(node: KvProcess, clock: FakeClock) -> None:
+def test_leaderless_writes_take_effect_after_the_clock_was_ahead(node: KvProcess, clock: FakeClock) -> None:
     clock.set(DAY)
     with node.client() as client:
         client.set("free:key", "ahead")
@@ -160,36 +160,36 @@ def test_cluster_outvotes_the_wrong_clock_of_its_leader(
 ) -> None:
     leader = cluster.leader()
     [clock] = [clocks[number] for number, node in cluster.nodes.items() if node is leader]
-    with closing(Follower(cluster)) as run:
+    with closing(RedirectingClient(cluster)) as run:
         run("SET", "session", 1, "EX", HOUR)
         clock.set(offset)
-        eventually(lambda: "the node uses the cluster's time" in trouble(leader), "the report")
+        eventually(lambda: "the node uses the cluster's time" in diagnostics(leader), "the report")
         assert 0 < run("TTL", "session") <= HOUR
         for now in run("TIME")[0], run("EVAL", "return redis.call('time')[1]", 1, "session"):
             assert abs(int(now) - time.time()) < HOUR
         expires_on_time(run, "during")
         expires_on_time(run, "free:during")
         clock.set(0)
-        eventually(lambda: "the node uses the cluster's time" not in trouble(leader), "the report to end")
+        eventually(lambda: "the node uses the cluster's time" not in diagnostics(leader), "the report to end")
         expires_on_time(run, "after")
         assert run("EXISTS", "session", "session") == 2
 
 
 @pytest.mark.full
 def test_replicas_agree_after_all_clocks_were_ahead(cluster: KvCluster, clocks: dict[int, FakeClock]) -> None:
-    with closing(Follower(cluster)) as run:
+    with closing(RedirectingClient(cluster)) as run:
         run("SET", "short", 1, "EX", HOUR)
         run("SET", "long", 1, "EX", 3 * DAY)
         for clock in clocks.values():
             clock.set(DAY)
         eventually(lambda: run("GET", "short") is None, "the cluster to accept the new time")
-        eventually(lambda: all("jumped forward" in trouble(node) for node in cluster.living), "the reports")
+        eventually(lambda: all("jumped forward" in diagnostics(node) for node in cluster.running), "the reports")
         run("SET", "free:key", "ahead")
     for number, node in cluster.nodes.items():
         node.kill()
         clocks[number].set(0)
     cluster.start()
-    with closing(Follower(cluster)) as run:
+    with closing(RedirectingClient(cluster)) as run:
         expires_on_time(run, "key")
         expires_on_time(run, "free:new")
         run("SET", "free:key", "corrected")
@@ -197,4 +197,4 @@ def test_replicas_agree_after_all_clocks_were_ahead(cluster: KvCluster, clocks: 
         keys = ["short", "long", "key"]
         expected = [run("PEXPIRETIME", key) for key in keys]
     assert expected[0] == -2
-    eventually(lambda: all(deadlines(node, keys) == expected for node in cluster.living), "equal replicas")
+    eventually(lambda: all(deadlines(node, keys) == expected for node in cluster.running), "equal replicas")

@@ -1,4 +1,4 @@
-"""Several nodes keep the same keys: what was answered stays answered, whoever dies."""
+"""Replication and failover in a three-node cluster with one data group."""
 
 import contextlib
 import os
@@ -17,9 +17,9 @@ from redis.cluster import RedisCluster
 from fastcore_services.cli.main import main
 from fastcore_services.kv.backup.client import StoreClient
 from fastcore_services.kv.cluster import node_record
-from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.cluster import KvCluster, RedirectingClient
 from tests.support.kv.process import KvProcess
-from tests.support.models.linearizable import Operation, wrong_keys
+from tests.support.models.linearizable import Operation, non_linearizable_keys
 from tests.support.waiting import SECONDS, eventually
 
 WRITERS = 6
@@ -28,38 +28,38 @@ KEYS = [f"k{i}" for i in range(4)]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    made = KvCluster(tmp_path_factory.mktemp("kv"), settings="snapshot: {log_size: 1MB}\n")
-    yield made
-    made.stop()
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), settings="snapshot: {log_size: 1MB}\n")
+    yield cluster
+    cluster.stop()
 
 
 class Worker(threading.Thread):
-    """Reads and writes what others do as well, and keeps what it was told."""
+    """Reads and writes keys that it shares with other workers, and records each operation in `history`."""
 
     def __init__(self, cluster: KvCluster, seed: int, stop: threading.Event):
         super().__init__(daemon=True)
-        self.say, self.stop, self.chance = Follower(cluster), stop, random.Random(seed)
+        self.send, self.stop, self.rng = RedirectingClient(cluster), stop, random.Random(seed)
         self.seed, self.count = seed, 0
         self.history: list[Operation] = []
 
     def run(self) -> None:
         while not self.stop.is_set():
-            key, kind = self.chance.choice(KEYS), self.chance.choice(["get", "get", "set", "swap"])
+            key, kind = self.rng.choice(KEYS), self.rng.choice(["get", "get", "set", "swap"])
             self.count += 1
             value = f"{self.seed}.{self.count}"
             command = {"get": ("GET", key), "set": ("SET", key, value), "swap": ("GETSET", key, value)}[kind]
             called = time.monotonic()
             try:
-                answer = self.say(*command)
+                reply = self.send(*command)
             except redis.RedisError as error:
                 assert isinstance(error, redis.ConnectionError | redis.TimeoutError) or "UNKNOWN" in str(error), error
                 self.history.append(Operation(key, kind, value, called=called))
             else:
-                self.history.append(Operation(key, kind, value, answer, called, time.monotonic()))
-        self.say.close()
+                self.history.append(Operation(key, kind, value, reply, called, time.monotonic()))
+        self.send.close()
 
 
-def test_a_leaders_death_is_not_in_the_history(cluster: KvCluster) -> None:
+def test_history_stays_linearizable_when_the_leader_is_killed(cluster: KvCluster) -> None:
     leader = cluster.leader()
     stop = threading.Event()
     workers = [Worker(cluster, seed, stop) for seed in range(WRITERS)]
@@ -70,10 +70,15 @@ def test_a_leaders_death_is_not_in_the_history(cluster: KvCluster) -> None:
     leader.kill()
 
     def written_again() -> list[float]:
-        every = [one for worker in workers for one in list(worker.history)]
-        return [one.returned for one in every if one.kind == "set" and one.called > killed and one.is_known]
+        operations = [operation for worker in workers for operation in list(worker.history)]
+        return [
+            operation.returned
+            for operation in operations
+            if operation.kind == "set" and operation.called > killed and operation.is_known
+        ]
 
-    eventually(written_again, "written again")  # how soon, perf/load/kv/failover.py tells: votes wait for the disk
+    # The failover time depends on the disk, because votes are synced. perf/load/kv/failover.py measures it.
+    eventually(written_again, "a write after the failover")
     counts = [len(worker.history) for worker in workers]
     eventually(
         lambda: all(len(worker.history) > count + 100 for worker, count in zip(workers, counts, strict=True)), "more"
@@ -82,16 +87,16 @@ def test_a_leaders_death_is_not_in_the_history(cluster: KvCluster) -> None:
     for worker in workers:
         worker.join(SECONDS)
     leader.start()
-    history = [one for worker in workers for one in worker.history]
+    history = [operation for worker in workers for operation in worker.history]
     assert len(history) > 1000
-    assert not wrong_keys(history)
+    assert not non_linearizable_keys(history)
 
 
 def test_status_reports_a_dead_node_as_degraded(cluster: KvCluster, capsys: pytest.CaptureFixture[str]) -> None:
     cluster.start()
     status = ["kv", "status", "-c", str(cluster.leader().file)]
     eventually(lambda: main(status) == 0, "a healthy cluster")
-    victim = next(node for node in cluster.living if str(node.file) not in status)
+    victim = next(node for node in cluster.running if str(node.file) not in status)
     victim.kill()
     eventually(lambda: main(status) == 1 and "is down." in capsys.readouterr().out, "the failure is reported")
     assert main(status) == 1 and "The cluster is healthy" not in capsys.readouterr().out
@@ -99,30 +104,29 @@ def test_status_reports_a_dead_node_as_degraded(cluster: KvCluster, capsys: pyte
     eventually(lambda: main(status) == 0, "a healthy cluster")
 
 
-def test_who_was_asleep_does_not_tell_what_was(cluster: KvCluster) -> None:
-    """A leader that stood still finds a question when it wakes, and does not know yet that another leads."""
-    asleep, others = cluster.leader(), cluster.followers()
-    with asleep.client() as client, ThreadPoolExecutor() as pool:
+def test_deposed_leader_serves_no_stale_read_after_a_pause(cluster: KvCluster) -> None:
+    """The read is already waiting when the old leader resumes, before it has learned of the new leader."""
+    paused, others = cluster.leader(), cluster.followers()
+    with paused.client() as client, ThreadPoolExecutor() as pool:
         client.set("k", "old")
-        os.killpg(asleep.process.pid, signal.SIGSTOP)
+        os.killpg(paused.process.pid, signal.SIGSTOP)
         try:
-            answer = pool.submit(client.get, "k")
-            new = eventually(lambda: next((node for node in others if leads(node)), None), "another leads")
+            reply = pool.submit(client.get, "k")
+            new = eventually(lambda: next((node for node in others if is_leader(node)), None), "a new leader")
             with new.client() as other:
                 other.set("k", "new")
         finally:
-            os.killpg(asleep.process.pid, signal.SIGCONT)
+            os.killpg(paused.process.pid, signal.SIGCONT)
         with pytest.raises((redis.exceptions.MovedError, redis.exceptions.TryAgainError)):
-            answer.result(SECONDS)
+            reply.result(SECONDS)
 
 
-def leads(node: KvProcess) -> bool:
+def is_leader(node: KvProcess) -> bool:
     with node.client() as client:
         return client.role()[0] == "master"
 
 
-def test_cluster_clients_follow(cluster: KvCluster) -> None:
-    """redis-py's, unmodified, while nodes are restarted gracefully: it sees no error."""
+def test_cluster_client_sees_no_errors_during_graceful_restarts(cluster: KvCluster) -> None:
     with RedisCluster(host="127.0.0.1", port=cluster.leader().port, decode_responses=True) as client:
         stop, done = threading.Event(), [0]
         failed: list[Exception] = []
@@ -149,7 +153,7 @@ def test_cluster_clients_follow(cluster: KvCluster) -> None:
         assert int(client.get("counter")) == done[0]
 
 
-def test_who_waits_and_who_listens(cluster: KvCluster) -> None:
+def test_redirects_transactions_pubsub_and_blocking_commands_work_in_a_cluster(cluster: KvCluster) -> None:
     leader, follower = cluster.leader(), cluster.followers()[0]
     with leader.client() as client, follower.client() as other, ThreadPoolExecutor() as pool:
         with pytest.raises(redis.exceptions.MovedError) as moved:
@@ -175,49 +179,49 @@ def test_who_waits_and_who_listens(cluster: KvCluster) -> None:
 
         client.delete("queue")
         served = pool.submit(client.blpop, ["queue"], SECONDS)
-        eventually(lambda: client.info("clients")["blocked_clients"], "waits")
+        eventually(lambda: client.info("clients")["blocked_clients"], "the client to block")
         client.rpush("queue", "job")
         assert served.result(SECONDS) == ["queue", "job"]
         assert client.blpop(["queue"], 0.05) is None
-        waits = pool.submit(client.blpop, ["queue"], SECONDS)
-        eventually(lambda: client.info("clients")["blocked_clients"], "waits")
+        blocked = pool.submit(client.blpop, ["queue"], SECONDS)
+        eventually(lambda: client.info("clients")["blocked_clients"], "the client to block")
         leader.stop()
         with pytest.raises(redis.ResponseError, match="UNBLOCKED"):
-            waits.result(SECONDS)
+            blocked.result(SECONDS)
     leader.start()
 
 
-def test_who_was_away_catches_up_and_few_refuse(cluster: KvCluster) -> None:
-    away = cluster.followers()[0]
-    away.kill()
+def test_restarted_follower_catches_up_by_snapshot_and_minority_rejects_commands(cluster: KvCluster) -> None:
+    lagging = cluster.followers()[0]
+    lagging.kill()
     leader = cluster.leader()
     with leader.client() as client:
         client.flushall()
         for part in range(30):
             client.mset({f"{{key:{part}}}:{i}": f"{i}" * 100 for i in range(500)})
         client.set("short", "lived", px=1)
-        eventually(lambda: "kv_snapshots_written_total 0" not in leader.get("/metrics"), "copied")
+        eventually(lambda: "kv_snapshots_written_total 0" not in leader.get("/metrics"), "a snapshot")
         client.set("last", "one")
-    away.start()
-    with away.client() as client:
+    lagging.start()
+    with lagging.client() as client:
         client.readonly()
         eventually(lambda: client.get("last") == "one", "caught up")
-        eventually(lambda: client.dbsize() == 30 * 500 + 1, "what ended is gone")
+        eventually(lambda: client.dbsize() == 30 * 500 + 1, "the expired key to be removed")
         assert client.get("{key:7}:77") == "77" * 100
-    assert "kv_snapshots_received_total 1" in away.get("/metrics")
+    assert "kv_snapshots_received_total 1" in lagging.get("/metrics")
 
-    for node in cluster.living:
+    for node in cluster.running:
         node.kill()
     cluster.start()
     with cluster.leader().client() as client:
-        eventually(lambda: client.dbsize() == 30 * 500 + 1, "what ended is gone")
+        eventually(lambda: client.dbsize() == 30 * 500 + 1, "the expired key to be removed")
         assert client.get("{key:29}:499") == "499" * 100
 
     follower, *others = cluster.followers()
     for node in [cluster.leader(), *others]:
         node.kill()
     with follower.client() as client:
-        eventually(lambda: follower.get("/status")["groups_without_leader"], "nobody leads")
+        eventually(lambda: follower.get("/status")["groups_without_leader"], "the loss of the leader")
         for command in (["SET", "k", "1"], ["GET", "last"]):
             with pytest.raises(redis.exceptions.ClusterDownError):
                 client.execute_command(*command)
@@ -240,37 +244,37 @@ def test_wait_counts_only_replicas_that_have_a_local_write(cluster: KvCluster) -
         node.kill()
 
 
-def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
-    """A write that its leader alone had (`local`) is gone when another leads, also from the old leader's memory."""
+def test_unreplicated_local_write_is_rolled_back_after_failover(cluster: KvCluster) -> None:
+    """The write must also disappear from the memory of the old leader."""
     cluster.start()
     leader, followers = cluster.leader(), cluster.followers()
     with leader.client() as client:
         client.execute_command("CONSISTENCY", "WRITE", "local")
-        client.set("kept", "by all")
+        client.set("kept", "replicated")
         assert client.wait(2, int(SECONDS * 1000)) == 2
         for node in followers:
             os.killpg(node.process.pid, signal.SIGKILL)
-        client.set("lost", "here alone")
-        client.set("kept", "here alone")
+        client.set("lost", "leader only")
+        client.set("kept", "leader only")
         client.execute_command("CONSISTENCY", "READ", "any")
-        assert client.get("lost") == "here alone"
+        assert client.get("lost") == "leader only"
         os.killpg(leader.process.pid, signal.SIGSTOP)
         for node in followers:
             node.kill()
         cluster.start()
-        new = eventually(lambda: next((node for node in followers if leads(node)), None), "another leads")
+        new = eventually(lambda: next((node for node in followers if is_leader(node)), None), "a new leader")
         with new.client() as other:
-            assert other.get("lost") is None and other.get("kept") == "by all"
+            assert other.get("lost") is None and other.get("kept") == "replicated"
             other.set("later", 1)
         os.killpg(leader.process.pid, signal.SIGCONT)
 
         def follows() -> bool:
-            with contextlib.suppress(redis.exceptions.MovedError):  # while he goes back to his copy
+            with contextlib.suppress(redis.exceptions.MovedError):  # The node redirects while it reloads its snapshot.
                 return bool(client.get("later") == "1")
             return False
 
-        eventually(follows, "it follows")
-        assert client.get("lost") is None and client.get("kept") == "by all"
+        eventually(follows, "the old leader to catch up")
+        assert client.get("lost") is None and client.get("kept") == "replicated"
         with pytest.raises(redis.ResponseError, match=r"UNKNOWN .* lost leadership"):
             client.wait(2, 100)
         assert client.wait(0, 100) == 0, "the error is reported once"
@@ -278,15 +282,15 @@ def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
 
 
 @pytest.mark.full
-def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
-    """Its first file is a pipe here, so it reads for as long as we like."""
+def test_node_replies_loading_while_it_starts(tmp_path: Path) -> None:
+    """The first file that the node reads is replaced by a FIFO, so the test controls how long loading takes."""
     node = KvCluster(tmp_path, 1, "replicas: 1\n").nodes[1]
     node.stop()
     file = node.data / node_record.NAME
     file.rename(kept := tmp_path / "kept")
     os.mkfifo(file)
 
-    def is_sent_away() -> bool:
+    def is_loading() -> bool:
         try:
             client.get("a")
         except redis.ConnectionError as error:
@@ -295,8 +299,8 @@ def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
 
     with ThreadPoolExecutor() as pool, node.client() as client:
         started = pool.submit(node.start)
-        eventually(is_sent_away, "LOADING")
-        with pytest.raises(ConnectionError):  # to a backup it is a node that is away
+        eventually(is_loading, "LOADING")
+        with pytest.raises(ConnectionError):  # The backup client treats a loading node as unreachable.
             StoreClient(("127.0.0.1", node.port))
         with file.open("wb") as pipe:
             pipe.write(kept.read_bytes())

@@ -1,4 +1,4 @@
-"""Clients of Redis Cluster, unmodified, go to whoever has a key."""
+"""Unmodified Redis Cluster clients and tools work with a cluster."""
 
 import subprocess
 from collections.abc import Iterator
@@ -15,9 +15,9 @@ from tests.support.waiting import SECONDS, eventually
 
 @pytest.fixture(scope="module")
 def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """Of one of three nodes, each of which leads some groups: clients find the others."""
+    """Start three nodes that each lead some groups, and yield the port of one. Clients discover the others."""
     cluster = KvCluster(tmp_path_factory.mktemp("kv"), groups=8)
-    cluster.wait_until_level()
+    cluster.wait_until_balanced()
     with cluster.nodes[1].client() as client:
         eventually(lambda: sum("master" in node["flags"] for node in client.cluster("NODES").values()) == 3, "masters")
     yield cluster.nodes[1].port
@@ -31,12 +31,12 @@ def client(port: int, request: pytest.FixtureRequest) -> Iterator[RedisCluster]:
         yield client
 
 
-def test_redis_py(client: RedisCluster) -> None:
+def test_redis_py_runs_pipelines_scans_scripts_and_locks_on_a_cluster(client: RedisCluster) -> None:
     pipe = client.pipeline()
     for n in range(200):
         pipe.set(f"k{n}", n)
         pipe.get(f"k{n}")
-    assert pipe.execute() == [answer for n in range(200) for answer in (True, str(n))]
+    assert pipe.execute() == [reply for n in range(200) for reply in (True, str(n))]
     assert client.mget_nonatomic([f"k{n}" for n in range(200)]) == [str(n) for n in range(200)]
     assert len(set(client.scan_iter("k*"))) == 200
     assert client.register_script("return redis.call('INCR', KEYS[1])")(keys=["k7"]) == 8
@@ -44,12 +44,12 @@ def test_redis_py(client: RedisCluster) -> None:
         assert lock.owned() and not client.lock("lock").acquire(blocking=False)
 
 
-def test_a_transaction_of_redis_py(client: RedisCluster) -> None:
+def test_redis_py_runs_a_transaction_within_one_slot(client: RedisCluster) -> None:
     client.set("{a}n", 1)
     assert client.transaction(lambda pipe: (pipe.multi(), pipe.incr("{a}n"), pipe.get("{a}n")), "{a}n") == [2, "2"]
 
 
-def test_redis_py_publishes(client: RedisCluster) -> None:
+def test_redis_py_receives_global_and_sharded_pubsub_messages(client: RedisCluster) -> None:
     with client.pubsub(ignore_subscribe_messages=True) as listener:
         listener.subscribe("news")
         listener.get_message(timeout=SECONDS)
@@ -61,34 +61,34 @@ def test_redis_py_publishes(client: RedisCluster) -> None:
         assert listener.get_sharded_message(timeout=SECONDS)["data"] == "to some"
 
 
-def test_the_keys_of_a_slot(client: RedisCluster) -> None:
+def test_keys_in_a_slot_can_be_counted_and_listed(client: RedisCluster) -> None:
     client.mset_nonatomic({"{a}1": 1, "{a}2": 2, "b": 3})
     slot = client.keyslot("a")
     assert client.cluster_countkeysinslot(slot) == 2
     assert sorted(client.cluster_get_keys_in_slot(slot, 10)) == ["{a}1", "{a}2"]
 
 
-def test_who_waits(port: int, client: RedisCluster) -> None:
+def test_writes_wake_cluster_clients_blocked_in_xread_and_blpop(port: int, client: RedisCluster) -> None:
     with RedisCluster(host="127.0.0.1", port=port, decode_responses=True) as other, ThreadPoolExecutor(2) as pool:
         client.xadd("s", {"n": 1})
         entry = pool.submit(other.xread, {"s": "$"}, block=int(SECONDS * 1000))
-        eventually(lambda: waiting(client, "s") == 1, "waiting")
+        eventually(lambda: count_blocked(client, "s") == 1, "the client to block")
         added = client.xadd("s", {"n": 2})
         assert added in str(entry.result())
         item = pool.submit(other.blpop, "{s}q", SECONDS)
-        eventually(lambda: waiting(client, "s") == 1, "waiting")
+        eventually(lambda: count_blocked(client, "s") == 1, "the client to block")
         client.rpush("{s}q", "x")
         assert list(item.result()) == ["{s}q", "x"]
 
 
-def waiting(client: RedisCluster, key: str) -> int:
-    """How many clients wait at the node that has it."""
+def count_blocked(client: RedisCluster, key: str) -> int:
+    """Return the number of blocked clients on the node that serves `key`."""
     count = client.info("clients", target_nodes=client.get_node_from_key(key))["blocked_clients"]
     assert isinstance(count, int)
     return count
 
 
-def test_redis_cli(port: int) -> None:
+def test_redis_cli_follows_redirects_and_passes_cluster_check(port: int) -> None:
     address = f"127.0.0.1:{port}"
     assert run("redis-cli", port, "-c", "set", "a", "1") == "OK\n"
     assert run("redis-cli", port, "-c", "get", "a") == "1\n"
@@ -97,13 +97,13 @@ def test_redis_cli(port: int) -> None:
     assert run("redis-cli", port, "--cluster", "call", address, "ping").count("PONG") == 3
 
 
-def test_redis_benchmark(port: int) -> None:
-    told = run("redis-benchmark", port, "--cluster", "-n", "200", "-c", "6", "-q", "-t", "set,get,incr,mset")
-    assert "rror" not in told and told.count(" requests per second") == 4, told
+def test_redis_benchmark_runs_in_cluster_mode_without_errors(port: int) -> None:
+    output = run("redis-benchmark", port, "--cluster", "-n", "200", "-c", "6", "-q", "-t", "set,get,incr,mset")
+    assert "rror" not in output and output.count(" requests per second") == 4, output
 
 
 @pytest.mark.parametrize("library", ["ioredis", "node-redis"])
-def test_clients_of_node(port: int, library: str) -> None:
+def test_nodejs_clients_work_in_cluster_mode(port: int, library: str) -> None:
     with RedisCluster(host="127.0.0.1", port=port) as client:
         client.flushall(target_nodes=RedisCluster.PRIMARIES)
     command = node.command("redis_clients.js", library, "cluster", str(port))

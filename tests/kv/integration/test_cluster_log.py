@@ -23,7 +23,7 @@ def test_failure_and_return_of_a_node_are_logged(tmp_path: Path) -> None:
         survivor.wait_for_line("changing the voters from")
         survivor.wait_for_line("removing the replica on node 4")
         for pattern in ("sent a snapshot to node", "installed a snapshot from node"):
-            eventually(lambda text=pattern: any(text in "".join(node.log) for node in cluster.living), pattern)
+            eventually(lambda text=pattern: any(text in "".join(node.log) for node in cluster.running), pattern)
         victim.start()
         survivor.wait_for_line("INFO node 4 is up")
     finally:

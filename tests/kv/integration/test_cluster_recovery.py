@@ -28,27 +28,32 @@ FAKE_SSH = 'ssh() { echo "$@"; read status; return $status; }\n'
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[KvCluster]:
-    made = KvCluster(tmp_path, settings=SMALL, groups=2)
+    cluster = KvCluster(tmp_path, settings=SMALL, groups=2)
     try:
-        made.retry("SET", "key", "kept")
-        yield made
+        cluster.retry("SET", "key", "kept")
+        yield cluster
     finally:
-        made.kill()
+        cluster.kill()
 
 
 def kv(node: KvProcess, *arguments: str) -> int:
     return main(["kv", *arguments, "-c", str(node.file)])
 
 
-def join(member: KvProcess, folder: Path) -> KvProcess:
+def join(member: KvProcess, directory: Path) -> KvProcess:
     [port], seed = free_ports(1), member.get("/cluster")["nodes"][0]["address"]
     settings = f"join: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n{SMALL}"
-    return KvProcess(folder, settings)
+    return KvProcess(directory, settings)
 
 
-def wait_for_advice(node: KvProcess, what: str, do: str) -> None:
+def wait_for_advice(node: KvProcess, problem: str, advice: str) -> None:
     eventually(
-        lambda: any(what in one["problem"] and do in one["advice"] for one in node.get("/diagnostics")), what, 60
+        lambda: any(
+            problem in diagnostic["problem"] and advice in diagnostic["advice"]
+            for diagnostic in node.get("/diagnostics")
+        ),
+        problem,
+        60,
     )
 
 
@@ -69,7 +74,7 @@ def test_rolling_restart_waits_while_the_cluster_is_degraded(cluster: KvCluster)
                 host, program, *_ = line.split()
                 node, status = cluster.nodes[int(host[-1])], 0
                 if program == "systemctl":
-                    assert len(cluster.living) == 3, "a node was restarted while another one was down"
+                    assert len(cluster.running) == 3, "a node was restarted while another one was down"
                     node.stop()
                     node.launch()
                     restarted.append(int(host[-1]))
@@ -207,7 +212,7 @@ def test_cluster_survives_and_reports_clocks_that_are_a_day_off(tmp_path: Path, 
         cluster.kill()
 
 
-def test_failed_node_gets_its_place_back_when_it_is_started(cluster: KvCluster) -> None:
+def test_node_marked_as_failed_rejoins_when_it_is_started(cluster: KvCluster) -> None:
     first, third = cluster.nodes[1], cluster.nodes[3]
     assert_recovers(cluster, first)
     third.stop()

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from tests.support.kv import damage
-from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.cluster import KvCluster, RedirectingClient
 from tests.support.kv.damage import contents, failed_start, flip_byte, follow_advice, kv_command
 from tests.support.waiting import eventually
 
@@ -30,8 +30,8 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
     def start(count: int = 3, settings: str = "", groups: int = 2) -> KvCluster:
         clusters.append(cluster := KvCluster(tmp_path, count, SETTINGS + settings, groups))
-        cluster.wait_until_level()
-        with contextlib.closing(Follower(cluster)) as call:
+        cluster.wait_until_balanced()
+        with contextlib.closing(RedirectingClient(cluster)) as call:
             for key, value in VALUES.items():
                 call("SET", key, value)
         return cluster
@@ -42,13 +42,13 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 
 def read_values(cluster: KvCluster) -> dict[str, Any]:
-    with contextlib.closing(Follower(cluster)) as call:
+    with contextlib.closing(RedirectingClient(cluster)) as call:
         return {key: value for key in VALUES if (value := call("GET", key)) is not None}
 
 
 def assert_replicas_match(cluster: KvCluster) -> None:
     cluster.wait_until_replicated()
-    verified = kv_command("verify", "-c", cluster.living[0].file)
+    verified = kv_command("verify", "-c", cluster.running[0].file)
     assert verified.returncode == 0, verified.stdout
 
 
@@ -168,7 +168,7 @@ def test_entry_that_crashes_every_replica_is_skipped_on_all_or_none(
     cluster = start(groups=1)
     with cluster.leader().client() as client, contextlib.suppress(redis.RedisError):
         client.set("poison", damage.POISON)
-    crashed = eventually(lambda: [node for node in cluster.nodes.values() if node not in cluster.living], seconds=60)
+    crashed = eventually(lambda: [node for node in cluster.nodes.values() if node not in cluster.running], seconds=60)
     assert crashed
     log = damage.log_after_exit(crashed[0])
     entry = re.findall(r"twice while applying log entry (1:\d+:\d+)", log)[0]
@@ -202,7 +202,7 @@ def test_entry_that_crashes_one_replica_cannot_be_skipped_on_the_others(
 ) -> None:
     cluster = start(groups=1)
     healthy, faulty = cluster.nodes[1], cluster.nodes[3]
-    with contextlib.closing(Follower(cluster)) as call:
+    with contextlib.closing(RedirectingClient(cluster)) as call:
         call("SET", "poison", damage.POISON)
     assert_replicas_match(cluster)
     faulty.stop()
@@ -228,7 +228,9 @@ def test_survivor_of_a_lost_majority_starts_a_new_cluster(start: Start, tmp_path
     for node in wiped, stale:
         node.kill()
     shutil.rmtree(wiped.data)
-    eventually(lambda: "--force-new-cluster" in str(survivor.get("/diagnostics")), "the survivor names the way out")
+    eventually(
+        lambda: "--force-new-cluster" in str(survivor.get("/diagnostics")), "the diagnostics to recommend a new cluster"
+    )
     survivor.stop()
 
     before = contents(survivor.data)

@@ -59,12 +59,12 @@ class Servers:
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     build_node()
-    folder, peer_ports = tmp_path_factory.mktemp("fuzz"), free_ports(3)
+    directory, peer_ports = tmp_path_factory.mktemp("fuzz"), free_ports(3)
     with contextlib.ExitStack() as stack:
-        redis = stack.enter_context(contextlib.closing(RedisServer(folder, {"databases": "1"})))
+        redis = stack.enter_context(contextlib.closing(RedisServer(directory, {"databases": "1"})))
         nodes = []
         for number in range(4):
-            nodes.append(SanitizedNode(folder / f"node-{number}", number, peer_ports))
+            nodes.append(SanitizedNode(directory / f"node-{number}", number, peer_ports))
             stack.callback(nodes[-1].stop)
         yield Servers(redis, nodes[0], nodes[1:])
 
@@ -124,23 +124,28 @@ def is_election_error(reply: Reply) -> bool:
 
 def run_cases(servers: Servers, cases: list[Case], protocol: int, succeeded: Counter[str]) -> bool:
     """Run the cases everywhere and compare the replies. Return False if an election interrupted them."""
-    requests = [request for case in cases for request in case.ours]
+    requests = [request for case in cases for request in case.requests]
     results = {
         "standalone node": run_pipeline(servers.standalone.port, requests, protocol),
         "cluster": run_pipeline(servers.leader().port, requests, protocol),
     }
     if any(map(is_election_error, results["cluster"])):
         return False
-    reference = run_pipeline(servers.redis.port, [request for case in cases for request in case.theirs], protocol)
+    reference = run_pipeline(
+        servers.redis.port, [request for case in cases for request in case.redis_requests], protocol
+    )
     for server, replies in results.items():
-        ours_left, theirs_left = iter(replies), iter(reference)
+        remaining_actual, remaining_expected = iter(replies), iter(reference)
         for case in cases:
-            ours, theirs = list(islice(ours_left, len(case.ours))), list(islice(theirs_left, len(case.theirs)))
-            assert case_matches(case, ours, theirs, protocol), (
-                f"seed {SEED}, {server}, RESP{protocol}, {case.wrapper}: {[c.words for c in case.commands]!r:.2000}\n"
-                f"fastcore: {ours!r:.2000}\nRedis: {theirs!r:.2000}"
+            actual, expected = (
+                list(islice(remaining_actual, len(case.requests))),
+                list(islice(remaining_expected, len(case.redis_requests))),
             )
-            if len(case.commands) == 1 and case.wrapper in ("plain", "blocking") and ours[0][0] != "-":
+            assert case_matches(case, actual, expected, protocol), (
+                f"seed {SEED}, {server}, RESP{protocol}, {case.wrapper}: {[c.words for c in case.commands]!r:.2000}\n"
+                f"fastcore: {actual!r:.2000}\nRedis: {expected!r:.2000}"
+            )
+            if len(case.commands) == 1 and case.wrapper in ("plain", "blocking") and actual[0][0] != "-":
                 succeeded[case.commands[0].spec.name] += 1
     return True
 

@@ -1,6 +1,7 @@
-"""Whole conversations with a real Redis and with ours: every byte of the answers is the same.
+"""Sends the same command sequences to fastcore and to a real Redis, and compares the replies byte for byte.
 
-They are about what the server does itself; what commands do to keys is compared elsewhere."""
+The sequences cover connection and server commands. test_command_fuzz.py covers data commands.
+"""
 
 import re
 import shlex
@@ -15,7 +16,7 @@ from tests.support.kv.process import KvProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS
 
-CONVERSATIONS = """
+SESSIONS = """
 PING
 PING hi
 PING a b
@@ -243,8 +244,8 @@ RAW = [
     b"x" * 70_000,
 ]
 
-DIFFERENT = [(re.compile(rb"(\$2\r\nid\r\n):\d+"), rb"\1:0")]
-"""What cannot be the same: ids of connections."""
+MASKS = [(re.compile(rb"(\$2\r\nid\r\n):\d+"), rb"\1:0")]
+"""Masks connection IDs, which differ between the servers."""
 
 
 def request(line: str) -> bytes:
@@ -252,53 +253,55 @@ def request(line: str) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
-def answers(port: int, sent: bytes) -> bytes:
-    """Everything until the server closes."""
-    got = bytearray()
+def exchange(port: int, sent: bytes) -> bytes:
+    """Send `sent`, and return everything that the server sends before it closes the connection."""
+    received = bytearray()
     with socket.create_connection(("127.0.0.1", port), SECONDS) as sock:
         sock.sendall(sent)
         if b"QUIT" not in sent:
             sock.shutdown(socket.SHUT_WR)
         while chunk := sock.recv(1 << 16):
-            got += chunk
-    for pattern, replacement in DIFFERENT:
-        got = bytearray(pattern.sub(replacement, got))
-    return bytes(got)
+            received += chunk
+    for pattern, replacement in MASKS:
+        received = bytearray(pattern.sub(replacement, received))
+    return bytes(received)
 
 
 @pytest.fixture(scope="module", params=["plain", OVER_TLS])
-def both(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
-    folder = tmp_path_factory.mktemp("kv")
-    pki = Pki(folder) if request.param == "tls" else None
-    kv = KvProcess(folder, f"tls: {pki.block()}\n" if pki else "")
-    theirs = RedisServer(folder)
+def ports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
+    directory = tmp_path_factory.mktemp("kv")
+    pki = Pki(directory) if request.param == "tls" else None
+    kv = KvProcess(directory, f"tls: {pki.block()}\n" if pki else "")
+    server = RedisServer(directory)
     with fragmented(kv, pki):
-        yield kv.port, theirs.port
-    theirs.close()
+        yield kv.port, server.port
+    server.close()
     kv.stop()
 
 
 @pytest.mark.parametrize(
-    "said", [part.strip() for part in CONVERSATIONS.split("\n\n")], ids=lambda said: said.split()[0]
+    "session", [part.strip() for part in SESSIONS.split("\n\n")], ids=lambda session: session.split()[0]
 )
-def test_conversation(both: tuple[int, int], said: str) -> None:
-    ours, theirs = both
-    sent = b"".join(map(request, [*said.splitlines(), "RESET", "QUIT"]))
-    assert answers(ours, sent) == answers(theirs, sent)
+def test_replies_to_command_sequence_match_redis(ports: tuple[int, int], session: str) -> None:
+    kv_port, redis_port = ports
+    sent = b"".join(map(request, [*session.splitlines(), "RESET", "QUIT"]))
+    assert exchange(kv_port, sent) == exchange(redis_port, sent)
 
 
 @pytest.fixture(scope="module")
 def clustered(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """A node of a cluster, with all keys in eight groups."""
+    """Yield the port of a single-node cluster with eight groups."""
     cluster = KvCluster(tmp_path_factory.mktemp("kv"), count=1, groups=8)
     yield cluster.nodes[1].port
     cluster.stop()
 
 
 @pytest.mark.parametrize("sent", RAW, ids=lambda sent: repr(sent[:20]))
-def test_bytes(both: tuple[int, int], clustered: int, sent: bytes) -> None:
-    """Also what is no request: one error, and the connection ends."""
-    ours, theirs = both
-    expected = answers(theirs, sent)
-    assert answers(ours, sent) == expected
-    assert answers(clustered, sent) == expected
+def test_replies_to_inline_and_malformed_requests_match_redis(
+    ports: tuple[int, int], clustered: int, sent: bytes
+) -> None:
+    """A malformed request gets one error, and then the connection is closed."""
+    kv_port, redis_port = ports
+    expected = exchange(redis_port, sent)
+    assert exchange(kv_port, sent) == expected
+    assert exchange(clustered, sent) == expected

@@ -50,7 +50,7 @@ def test_half_closed_client_gets_earlier_replies_and_does_not_block(kv: KvProces
             assert replies.read() == b"+OK\r\n"
 
 
-def test_disconnect_is_noticed_behind_a_full_input_buffer(kv: KvProcess) -> None:
+def test_disconnect_is_noticed_when_the_input_buffer_is_full(kv: KvProcess) -> None:
     with connect(kv) as worker, kv.client() as client:
         received = client.info()["total_net_input_bytes"]
         worker.sendall(b"BLPOP nothing 0\r\n" + b"PING\r\n" * 174_763)
@@ -59,7 +59,7 @@ def test_disconnect_is_noticed_behind_a_full_input_buffer(kv: KvProcess) -> None
     wait_until_alone(kv)
 
 
-def test_pipeline_behind_a_full_input_buffer_continues_after_the_blocking_command(kv: KvProcess) -> None:
+def test_pipeline_that_fills_the_input_buffer_continues_after_the_blocking_command(kv: KvProcess) -> None:
     with connect(kv) as worker, worker.makefile("rb") as replies, kv.client() as client:
         received = client.info()["total_net_input_bytes"]
         worker.sendall(b"BLPOP later 0\r\n" + b"PING\r\n" * 174_763)

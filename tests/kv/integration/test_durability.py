@@ -1,4 +1,4 @@
-"""What the store has answered is there, whatever happens to its process."""
+"""A standalone node keeps acknowledged writes across crashes and restarts."""
 
 import itertools
 import random
@@ -26,19 +26,21 @@ def kv(tmp_path: Path) -> Iterator[KvProcess]:
 
 
 class Writer(threading.Thread):
-    """Writes numbers, each once, until its node is gone. Keeps what was answered, and what it does not know about."""
+    """Writes increasing numbers until the connection fails, and tracks the last one sent and the last one
+    acknowledged.
+    """
 
     def __init__(self, kv: KvProcess, name: str, begin: int):
         super().__init__(daemon=True)
         self.kv, self.key = kv, name
-        self.answered = begin
-        self.asked = begin
+        self.acknowledged = begin
+        self.sent = begin
 
     def run(self) -> None:
         with self.kv.client() as client:
             try:
-                for number in itertools.count(self.answered + 1):
-                    self.asked = number
+                for number in itertools.count(self.acknowledged + 1):
+                    self.sent = number
                     pipe = client.pipeline(transaction=number % 2 == 0)
                     pipe.set(self.key, number)
                     pipe.rpush(f"{self.key}:all", number)
@@ -46,16 +48,16 @@ class Writer(threading.Thread):
                     pipe.zadd(f"{self.key}:scores", {str(number): number})
                     pipe.hset(f"{self.key}:hash", str(number), "x" * (number % 500))
                     pipe.execute()
-                    self.answered = number
+                    self.acknowledged = number
             except redis.ConnectionError:
                 pass
 
 
-def test_what_somebody_has_waited_for_is_gone(kv: KvProcess) -> None:
-    """The log has his command, which was about a list behind a key of another type."""
+def test_element_popped_by_a_blocked_client_stays_removed_after_a_crash(kv: KvProcess) -> None:
+    """The logged BLPOP must replay correctly, although its first key has become a string in the meantime."""
     with kv.client() as client, kv.client() as other, ThreadPoolExecutor(1) as pool:
         item = pool.submit(other.blpop, ["a", "b"], SECONDS)
-        eventually(lambda: client.info()["blocked_clients"] == 1, "waiting")
+        eventually(lambda: client.info()["blocked_clients"] == 1, "the client to block")
         client.set("a", "x")
         client.rpush("b", "first", "second")
         assert list(item.result()) == ["b", "first"]
@@ -65,48 +67,48 @@ def test_what_somebody_has_waited_for_is_gone(kv: KvProcess) -> None:
         assert client.lrange("b", 0, -1) == ["second"]
 
 
-def test_what_was_answered_survives_kill(kv: KvProcess) -> None:
-    """Several times, with copies made and the log cut meanwhile."""
-    answered = [0] * WRITERS
-    chance = random.Random(8)
+def test_acknowledged_writes_survive_sigkill(kv: KvProcess) -> None:
+    """The node is killed three times, while it takes snapshots and truncates its log."""
+    acknowledged = [0] * WRITERS
+    rng = random.Random(8)
     for _ in range(3):
-        writers = [Writer(kv, f"w{i}", answered[i]) for i in range(WRITERS)]
+        writers = [Writer(kv, f"w{i}", acknowledged[i]) for i in range(WRITERS)]
         for writer in writers:
             writer.start()
-        target = min(answered) + chance.randint(100, 300)
-        eventually(lambda writers=writers, target=target: min(w.answered for w in writers) >= target, "written")
+        target = min(acknowledged) + rng.randint(100, 300)
+        eventually(lambda writers=writers, target=target: min(w.acknowledged for w in writers) >= target, "written")
         kv.kill()
         for writer in writers:
             writer.join()
         kv.start()
         with kv.client() as client:
             for i, writer in enumerate(writers):
-                there = int(client.get(writer.key) or 0)
-                assert writer.answered <= there <= writer.asked
-                everything = [str(number) for number in range(1, there + 1)]
+                stored = int(client.get(writer.key) or 0)
+                assert writer.acknowledged <= stored <= writer.sent
+                everything = [str(number) for number in range(1, stored + 1)]
                 found = client.lrange(f"{writer.key}:all", 0, -1)
                 # Without a transaction the end of a pipeline may be missing, and nothing else.
                 assert found in (everything, everything[:-1])
-                assert len(found) >= writer.answered
+                assert len(found) >= writer.acknowledged
                 for count in (
                     client.scard(f"{writer.key}:set"),
                     client.zcard(f"{writer.key}:scores"),
                     client.hlen(f"{writer.key}:hash"),
                 ):
-                    assert writer.answered <= count <= there
-                answered[i] = there
-                # From here on all are alike again.
+                    assert writer.acknowledged <= count <= stored
+                acknowledged[i] = stored
+                # Complete the list, so that the next round starts from a consistent state.
                 client.delete(f"{writer.key}:all")
-                if there:
+                if stored:
                     client.rpush(f"{writer.key}:all", *everything)
-    assert list(kv.data.glob("*.copy")), "no copy was made"
+    assert list(kv.data.glob("*.copy")), "no snapshot was written"
 
 
-def test_a_restart_repeats_what_chance_has_chosen(kv: KvProcess) -> None:
+def test_log_replay_reproduces_the_random_choices_of_spop(kv: KvProcess) -> None:
     with kv.client() as client:
         client.sadd("bag", *range(1000))
         popped = {client.spop("bag") for _ in range(50)} | set(client.spop("bag", 100))
-        with client.pipeline() as pipe:  # some of its commands are in the log, some are not
+        with client.pipeline() as pipe:  # Only the writes of this transaction are logged.
             for _ in range(50):
                 pipe.scard("bag").spop("bag").echo("x")
             popped |= set(pipe.execute()[1::3])
@@ -121,8 +123,8 @@ def test_a_restart_repeats_what_chance_has_chosen(kv: KvProcess) -> None:
         assert client.get("short") is None and 0 < client.ttl("long") <= 1000
 
 
-def test_a_transaction_is_there_as_a_whole_or_not_at_all(kv: KvProcess) -> None:
-    """Two keys that only transactions change, based on each other."""
+def test_transaction_is_atomic_across_a_crash(kv: KvProcess) -> None:
+    """Concurrent transactions move units from one key to another, so the sum must not change."""
     stop = threading.Event()
 
     def transfer() -> None:
@@ -157,7 +159,7 @@ def test_a_transaction_is_there_as_a_whole_or_not_at_all(kv: KvProcess) -> None:
         assert a + b == 1000 and b > 100
 
 
-def test_memory_mode_keeps_what_was_there_at_a_graceful_end(tmp_path: Path) -> None:
+def test_memory_mode_keeps_keys_across_a_graceful_restart(tmp_path: Path) -> None:
     kv = KvProcess(tmp_path, "write: memory\n")
     with kv.client() as client:
         client.mset({f"k{i}": i for i in range(1000)})
@@ -168,7 +170,7 @@ def test_memory_mode_keeps_what_was_there_at_a_graceful_end(tmp_path: Path) -> N
     kv.stop()
 
 
-def test_a_reload_changes_settings_and_no_key(kv: KvProcess) -> None:
+def test_reload_applies_new_settings_and_keeps_keys(kv: KvProcess) -> None:
     with kv.client() as client:
         client.set("k", "v")
         kv.file.write_text(kv.file.read_text() + "limits: {clients: 77}\n")
@@ -185,15 +187,15 @@ def test_a_reload_changes_settings_and_no_key(kv: KvProcess) -> None:
 
 
 @pytest.mark.full
-def test_a_copy_alone_is_a_backup(kv: KvProcess, tmp_path: Path) -> None:
+def test_node_starts_from_a_directory_with_only_a_snapshot(kv: KvProcess, tmp_path: Path) -> None:
     with kv.client() as client:
         client.set("k", "v")
         client.bgsave()
-        (copy,) = eventually(lambda: list(kv.data.glob("*.copy")), "copied")
+        (snapshot,) = eventually(lambda: list(kv.data.glob("*.copy")), "a snapshot")
     other = tmp_path / "other"
     data = other / "restored"
     data.mkdir(parents=True)
-    shutil.copy(copy, data)
+    shutil.copy(snapshot, data)
     restored = KvProcess(other, "write: flushed\n", data=data)
     for _ in range(2):
         with restored.client() as client:
@@ -204,7 +206,7 @@ def test_a_copy_alone_is_a_backup(kv: KvProcess, tmp_path: Path) -> None:
         assert client.mget("k", "n") == ["v", "2"]
         before = set(data.glob("*.copy"))
         client.bgsave()
-        eventually(lambda: set(data.glob("*.copy")).isdisjoint(before), "copied")
+        eventually(lambda: set(data.glob("*.copy")).isdisjoint(before), "a snapshot")
     restored.stop()
     for file in data.glob("*.wal"):
         file.unlink()
@@ -212,18 +214,18 @@ def test_a_copy_alone_is_a_backup(kv: KvProcess, tmp_path: Path) -> None:
         restored.start()
 
 
-def test_damage_is_told_and_nothing_is_served(kv: KvProcess) -> None:
+def test_node_refuses_to_start_with_a_damaged_snapshot(kv: KvProcess) -> None:
     with kv.client() as client:
         client.set("k", "x" * 1000)
         client.bgsave()
-        eventually(lambda: list(kv.data.glob("*.copy")), "copied")
+        eventually(lambda: list(kv.data.glob("*.copy")), "a snapshot")
     kv.kill()
-    (copy,) = kv.data.glob("*.copy")
-    whole = copy.read_bytes()
-    copy.write_bytes(whole[:100] + bytes([whole[100] ^ 1]) + whole[101:])
-    with pytest.raises(AssertionError, match=rf"a snapshot is damaged \({copy.name}, byte"):
+    (snapshot,) = kv.data.glob("*.copy")
+    original = snapshot.read_bytes()
+    snapshot.write_bytes(original[:100] + bytes([original[100] ^ 1]) + original[101:])
+    with pytest.raises(AssertionError, match=rf"a snapshot is damaged \({snapshot.name}, byte"):
         kv.start()
-    copy.write_bytes(whole)
+    snapshot.write_bytes(original)
     kv.start()
 
 

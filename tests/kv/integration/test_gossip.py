@@ -1,4 +1,4 @@
-"""Members of a cluster on real sockets."""
+"""The gossip protocol over real UDP sockets."""
 
 import random
 from collections.abc import Iterator
@@ -19,53 +19,53 @@ QUICK = DEFAULT_OPTIONS._replace(interval=0.1, timeout=0.05)
 SECRET = b"sixteen bytes or more"
 
 
-class Watched(Gossip):
-    """One whose beliefs can be waited for."""
+class ObservedGossip(Gossip):
+    """A gossip endpoint that lets a test wait for membership changes."""
 
     def __init__(self, node: int, seeds: list[int], host: str = "127.0.0.1", secret: bytes = SECRET):
         sock = bind_socket(host, 0)
         self.port = sock.getsockname()[1]
-        places = [("localhost", port) for port in seeds]
-        member = Membership(node, Profile("127.0.0.1", self.port), random.Random(node), seeds=places, options=QUICK)
-        self.news = Event()
+        addresses = [("localhost", port) for port in seeds]
+        member = Membership(node, Profile("127.0.0.1", self.port), random.Random(node), seeds=addresses, options=QUICK)
+        self.membership_changed = Event()
         self.outsiders = Queue()
-        super().__init__(sock, member, [secret], self._tell, lambda datagram, _: self.outsiders.put(datagram))
+        super().__init__(sock, member, [secret], self._signal_change, lambda datagram, _: self.outsiders.put(datagram))
         self.start()
 
-    def _tell(self, changed: Changed) -> None:
-        self.news.set()
+    def _signal_change(self, changed: Changed) -> None:
+        self.membership_changed.set()
 
     def wait_for(self, states: dict[int, int]) -> None:
         with gevent.Timeout(20):
             while {node: update.state for node, update in self.member.members.items()} != states:
-                self.news.wait()
-                self.news.clear()
+                self.membership_changed.wait()
+                self.membership_changed.clear()
 
 
 @pytest.fixture
-def started() -> Iterator[list[Watched]]:
-    running: list[Watched] = []
+def started() -> Iterator[list[ObservedGossip]]:
+    running: list[ObservedGossip] = []
     yield running
-    for one in running:
-        one.stop()
+    for member in running:
+        member.stop()
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::"])
-def test_they_find_each_other_and_take_their_leave(started, host):
-    started.append(first := Watched(1, [], host))
-    started.append(second := Watched(2, [first.port], host))
-    started.append(third := Watched(3, [first.port], host))
-    for one in started:
-        one.wait_for({1: ALIVE, 2: ALIVE, 3: ALIVE})
+def test_members_discover_each_other_and_see_a_graceful_leave(started, host):
+    started.append(first := ObservedGossip(1, [], host))
+    started.append(second := ObservedGossip(2, [first.port], host))
+    started.append(third := ObservedGossip(3, [first.port], host))
+    for member in started:
+        member.wait_for({1: ALIVE, 2: ALIVE, 3: ALIVE})
     started.remove(second)
     second.stop()
-    for one in (first, third):
-        one.wait_for({1: ALIVE, 2: LEFT, 3: ALIVE})
+    for member in (first, third):
+        member.wait_for({1: ALIVE, 2: LEFT, 3: ALIVE})
 
 
-def test_strangers_are_not_heard(started):
-    started.append(member := Watched(1, []))
-    started.append(stranger := Watched(2, [member.port], secret=b"another secret that is long"))
+def test_unauthenticated_and_malformed_datagrams_are_rejected(started):
+    started.append(member := ObservedGossip(1, []))
+    started.append(intruder := ObservedGossip(2, [member.port], secret=b"another secret that is long"))
     body = b"no message"
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock, gevent.Timeout(20):
         for packet in (b"", b"x" * 2000, mac(SECRET, body) + body, mac(SECRET, b"\x91\xa1\xff") + b"\x91\xa1\xff"):
@@ -74,18 +74,18 @@ def test_strangers_are_not_heard(started):
             sock.sendto(packet, ("127.0.0.1", member.port))
             while member.refused == before:
                 gevent.sleep(0.01)
-        while member.refused < 8:  # the stranger goes on trying
+        while member.refused < 8:  # The node with the wrong secret keeps retrying.
             gevent.sleep(0.01)
-    assert set(member.member.members) == {1} and set(stranger.member.members) == {2}
+    assert set(member.member.members) == {1} and set(intruder.member.members) == {2}
 
 
-def test_a_secret_that_can_be_guessed():
+def test_short_secret_is_rejected():
     with bind_socket("127.0.0.1", 0) as sock, pytest.raises(ValueError, match="at least 16 bytes"):
         Gossip(sock, Membership(1, Profile("127.0.0.1", 1), random.Random(1)), [SECRET, b"short"], print)
 
 
-def test_names_that_nobody_knows(started, monkeypatch):
-    started.append(member := Watched(1, []))
+def test_message_to_an_unresolvable_host_is_counted_as_unsent(started, monkeypatch):
+    started.append(member := ObservedGossip(1, []))
 
     def unknown(*_args: object, **_kwargs: object) -> None:
         raise socket.gaierror("unknown")
@@ -98,16 +98,16 @@ def test_names_that_nobody_knows(started, monkeypatch):
 
 
 def test_node_without_a_cluster_responds_only_to_the_right_secret(started):
-    started.append(member := Watched(1, []))
+    started.append(member := ObservedGossip(1, []))
     pool = gevent.get_hub().threadpool
     assert pool.apply(probe_node, (("localhost", member.port), SECRET)) == (0, "127.0.0.1")
     with pytest.raises(TimeoutError):
         pool.apply(probe_node, (("localhost", member.port), b"another secret that is long"))
 
 
-def test_gossip_of_another_cluster_is_not_believed(started):
-    started.append(member := Watched(1, []))
-    started.append(outsider := Watched(2, [member.port]))
+def test_gossip_from_another_cluster_does_not_change_membership(started):
+    started.append(member := ObservedGossip(1, []))
+    started.append(outsider := ObservedGossip(2, [member.port]))
     member.cluster_id, outsider.cluster_id = "a" * 32, "b" * 32
     assert member.outsiders.get(timeout=20).cluster_id == "b" * 32
     assert set(member.member.members) == {1} and set(outsider.member.members) == {2}
@@ -124,6 +124,6 @@ def test_flood_of_unauthenticated_datagrams_does_not_block_the_event_loop(starte
         return (b"x" * 1000, ("127.0.0.1", 1)) if member.refused < limit else receive(sock, size)
 
     monkeypatch.setattr(socket.socket, "recvfrom", flooded)
-    started.append(member := Watched(1, []))
+    started.append(member := ObservedGossip(1, []))
     assert flooding.wait(20)
     assert 0 < member.refused < limit

@@ -1,4 +1,4 @@
-"""A cluster whose keys are cut into many groups, each led by some node, as its clients see it."""
+"""Client-visible behavior of a cluster whose keys are sharded over many Raft groups."""
 
 import threading
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.cluster import KvCluster, RedirectingClient
 from tests.support.waiting import SECONDS, eventually
 
 KEYS = 500
@@ -17,20 +17,20 @@ WRITERS = 16
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    made = KvCluster(tmp_path_factory.mktemp("kv"), groups=64)
-    made.wait_until_level()
-    yield made
-    made.stop()
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), groups=64)
+    cluster.wait_until_balanced()
+    yield cluster
+    cluster.stop()
 
 
 @pytest.fixture
 def client(cluster: KvCluster) -> "Iterator[RedisCluster]":
-    with RedisCluster(host="127.0.0.1", port=cluster.nodes[1].port, decode_responses=True) as made:
-        made.flushall()
-        yield made
+    with RedisCluster(host="127.0.0.1", port=cluster.nodes[1].port, decode_responses=True) as client:
+        client.flushall()
+        yield client
 
 
-def test_each_node_answers_for_its_share(client: "RedisCluster") -> None:
+def test_keyspace_wide_commands_cover_each_key_once_across_nodes(client: "RedisCluster") -> None:
     for number in range(KEYS):
         client.set(f"k{number}", number)
     client.set("other", "one")
@@ -53,53 +53,52 @@ def test_each_node_answers_for_its_share(client: "RedisCluster") -> None:
 
 
 def count(client: "RedisCluster") -> int:
-    """redis-py asks one node, unless told otherwise."""
+    """Return the sum of DBSIZE over all primaries. By default redis-py queries only one node."""
     return sum(client.dbsize(target_nodes=node) for node in client.get_primaries())
 
 
-def test_answers_come_in_the_order_of_requests(cluster: KvCluster) -> None:
-    """Of one connection, whichever groups are quicker."""
+def test_replies_from_different_groups_are_in_request_order(cluster: KvCluster) -> None:
     node = cluster.nodes[1]
     with node.client() as plain:
-        mine = []
+        local = []
         for number in range(1000):
             try:
                 plain.set(f"k{number}", number)
-                mine.append(number)
+                local.append(number)
             except redis.exceptions.MovedError:
                 pass
         for _ in range(20):
             pipe = plain.pipeline(transaction=False)
-            for number in mine:
+            for number in local:
                 pipe.get(f"k{number}")
                 pipe.append(f"k{number}", "")
                 pipe.echo(str(number))
-            told = pipe.execute(raise_on_error=False)
-            expected = [str(number) for number in mine]
-            assert told[2::3] == expected
-            for got, number in zip(told[::3], expected, strict=True):
-                assert got == number or isinstance(got, redis.exceptions.MovedError), (
-                    "a group may go elsewhere meanwhile"
+            replies = pipe.execute(raise_on_error=False)
+            expected = [str(number) for number in local]
+            assert replies[2::3] == expected
+            for reply, number in zip(replies[::3], expected, strict=True):
+                assert reply == number or isinstance(reply, redis.exceptions.MovedError), (
+                    "expected the value, or MOVED after a leadership transfer"
                 )
 
 
-def test_a_long_pipeline_over_all_groups(client: "RedisCluster") -> None:
-    """Most of its answers come before their turn; that must not cost more the longer it is."""
+def test_long_pipeline_across_groups_returns_correct_replies(client: "RedisCluster") -> None:
+    """Most replies are ready out of order. The cost of reordering one must not grow with the length of the pipeline."""
     node = client.get_primaries()[0]
     names = [name for name in (f"long{number}" for number in range(100_000)) if client.get_node_from_key(name) == node]
     with redis.Redis(port=node.port, decode_responses=True) as plain:
         pipe = plain.pipeline(transaction=False)
-        for place, name in enumerate(names):
-            pipe.set(name, place)
+        for index, name in enumerate(names):
+            pipe.set(name, index)
         pipe.execute(raise_on_error=False)
         for name in names:
             pipe.get(name)
-        told = pipe.execute(raise_on_error=False)
-    wrong = [got for place, got in enumerate(told) if got != str(place)]
-    assert all(isinstance(got, redis.exceptions.MovedError) or got is None for got in wrong)
+        replies = pipe.execute(raise_on_error=False)
+    wrong = [reply for index, reply in enumerate(replies) if reply != str(index)]
+    assert all(isinstance(reply, redis.exceptions.MovedError) or reply is None for reply in wrong)
 
 
-def test_one_slot_at_a_time(cluster: KvCluster, client: "RedisCluster") -> None:
+def test_multi_key_commands_and_scripts_are_limited_to_one_slot(cluster: KvCluster, client: "RedisCluster") -> None:
     with cluster.nodes[1].client() as plain:
         for command in (["MSET", "a", 1, "b", 2], ["SUNIONSTORE", "a", "b", "c"], ["WATCH", "a", "b"]):
             with pytest.raises(redis.exceptions.ClusterCrossSlotError):
@@ -115,7 +114,7 @@ def test_one_slot_at_a_time(cluster: KvCluster, client: "RedisCluster") -> None:
         client.eval("return redis.call('get', 'b')", 1, "{a}1")
 
 
-def test_who_does_not_know_says_it_again(client: "RedisCluster") -> None:
+def test_once_executes_a_retried_write_only_once(client: "RedisCluster") -> None:
     for _ in range(3):
         assert client.execute_command("ONCE", "order 17", 60_000, "INCRBY", "stock", -2) == -2
     assert client.execute_command("ONCE", "order 18", 60_000, "INCRBY", "stock", -2) == -4
@@ -124,49 +123,50 @@ def test_who_does_not_know_says_it_again(client: "RedisCluster") -> None:
             client.execute_command("ONCE", "t", 1000, *wrong)
 
 
-def test_levels(cluster: KvCluster, client: "RedisCluster") -> None:
-    """Of reads: a session goes on at another node, and never back."""
+def test_follower_serves_reads_only_at_session_and_any_levels(cluster: KvCluster, client: "RedisCluster") -> None:
+    """A session that continues on a follower must see its earlier writes."""
     node = client.get_node_from_key("k")
-    leader = next(one for one in cluster.nodes.values() if one.port == node.port)
-    follower = next(one for one in cluster.nodes.values() if one is not leader)
-    with leader.client() as here, follower.client() as there:
-        assert here.execute_command("CONSISTENCY") == {"read": "linearizable", "write": "flushed"}
+    leader = next(member for member in cluster.nodes.values() if member.port == node.port)
+    follower = next(member for member in cluster.nodes.values() if member is not leader)
+    with leader.client() as on_leader, follower.client() as on_follower:
+        assert on_leader.execute_command("CONSISTENCY") == {"read": "linearizable", "write": "flushed"}
         with pytest.raises(redis.exceptions.MovedError):
-            there.get("k")
-        assert there.execute_command("CONSISTENCY", "READ", "session") == "OK"
+            on_follower.get("k")
+        assert on_follower.execute_command("CONSISTENCY", "READ", "session") == "OK"
         for number in range(100):
-            here.set("k", number)
-            assert there.execute_command("CONSISTENCY", "AFTER", here.execute_command("CONSISTENCY", "SEEN"))
-            assert int(there.get("k")) == number
-        there.execute_command("CONSISTENCY", "READ", "any")
-        assert there.get("k") is not None
-        there.execute_command("CONSISTENCY", "READ", "default")
+            on_leader.set("k", number)
+            assert on_follower.execute_command("CONSISTENCY", "AFTER", on_leader.execute_command("CONSISTENCY", "SEEN"))
+            assert int(on_follower.get("k")) == number
+        on_follower.execute_command("CONSISTENCY", "READ", "any")
+        assert on_follower.get("k") is not None
+        on_follower.execute_command("CONSISTENCY", "READ", "default")
         with pytest.raises(redis.exceptions.MovedError):
-            there.get("k")
+            on_follower.get("k")
         for level in ("lease", "linearizable"):
-            here.execute_command("CONSISTENCY", "READ", level, "WRITE", "flushed")
-            assert here.get("k") == "99"
+            on_leader.execute_command("CONSISTENCY", "READ", level, "WRITE", "flushed")
+            assert on_leader.get("k") == "99"
         with pytest.raises(redis.ResponseError, match="expected READ"):
-            here.execute_command("CONSISTENCY", "READ", "quickly")
+            on_leader.execute_command("CONSISTENCY", "READ", "quickly")
 
 
-def test_who_waits_is_told_when_another_leads(cluster: KvCluster, client: "RedisCluster") -> None:
-    """And nothing else of the node's groups is disturbed."""
+def test_rpush_wakes_a_blocked_client_in_a_sharded_cluster(cluster: KvCluster, client: "RedisCluster") -> None:
     served: list[tuple[str, str]] = []
-    waits = threading.Thread(target=lambda: served.append(client.blpop(["queue"], SECONDS)), daemon=True)
-    waits.start()
-    eventually(lambda: any("blocked_clients 1" in node.get("/metrics") for node in cluster.living), "waits")
+    waiter = threading.Thread(target=lambda: served.append(client.blpop(["queue"], SECONDS)), daemon=True)
+    waiter.start()
+    eventually(
+        lambda: any("blocked_clients 1" in node.get("/metrics") for node in cluster.running), "the client to block"
+    )
     client.rpush("queue", "job")
-    waits.join(SECONDS)
-    assert [list(one) for one in served] == [["queue", "job"]]
+    waiter.join(SECONDS)
+    assert [list(reply) for reply in served] == [["queue", "job"]]
 
 
-def test_a_node_that_ends_breaks_no_write(cluster: KvCluster) -> None:
-    """It hands over, and stays until who wrote to it has been sent on."""
+def test_graceful_shutdown_of_a_node_fails_no_write(cluster: KvCluster) -> None:
+    """The node transfers its leaderships, and keeps running until it has redirected its writers."""
     stop, counts = threading.Event(), dict[str, int]()
 
     def write(key: str) -> None:
-        caller = Follower(cluster)
+        caller = RedirectingClient(cluster)
         counts[key] = 0
         while not stop.wait(0.02):
             assert caller("INCR", key) == counts[key] + 1
@@ -175,11 +175,11 @@ def test_a_node_that_ends_breaks_no_write(cluster: KvCluster) -> None:
 
     with ThreadPoolExecutor(WRITERS) as pool:
         writers = [pool.submit(write, f"steady {number}") for number in range(WRITERS)]
-        eventually(lambda: len(counts) == WRITERS and min(counts.values()) > 2, "all write")
+        eventually(lambda: len(counts) == WRITERS and min(counts.values()) > 2, "writes from all clients")
         try:
             cluster.nodes[3].stop()
             before = dict(counts)
-            eventually(lambda: all(counts[key] > before[key] + 2 for key in counts), "all write on")
+            eventually(lambda: all(counts[key] > before[key] + 2 for key in counts), "writes after the shutdown")
         finally:
             stop.set()
         for writer in writers:

@@ -1,4 +1,4 @@
-"""A cluster grows and shrinks while clients count: no count is lost or doubled."""
+"""No increment is lost or applied twice while nodes are added and removed."""
 
 import threading
 from collections import Counter
@@ -19,13 +19,15 @@ CLIENTS = 3
 GROUPS = 8
 
 
-class Counting(threading.Thread):
-    """redis-py's cluster client, unmodified. It says a command again when a connection breaks, which none does here."""
+class CounterClient(threading.Thread):
+    """Increments counters with the cluster client of redis-py. It would retry after a connection error, but none
+    occurs.
+    """
 
     def __init__(self, port: int, stop: threading.Event):
         super().__init__(daemon=True)
         self.client = RedisCluster(host="127.0.0.1", port=port, decode_responses=True)
-        self.stop, self.counted, self.unsure = stop, Counter[str](), Counter[str]()
+        self.stop, self.counted, self.unknown = stop, Counter[str](), Counter[str]()
         self.failed: list[Exception] = []
 
     def run(self) -> None:
@@ -39,47 +41,51 @@ class Counting(threading.Thread):
             except redis.ResponseError as error:
                 if "UNKNOWN" not in str(error):
                     self.failed.append(error)
-                self.unsure[key] += 1
+                self.unknown[key] += 1
             except redis.RedisError as error:
                 self.failed.append(error)
 
 
-def joining(folder: Path, cluster: KvCluster) -> KvProcess:
+def join_node(directory: Path, cluster: KvCluster) -> KvProcess:
     [port] = free_ports(1)
     first = cluster.nodes[1].get("/cluster")["nodes"][0]["address"]
-    return KvProcess(folder, f"join: ['{first}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n")
+    return KvProcess(
+        directory, f"join: ['{first}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n"
+    )
 
 
-def is_calm(node: KvProcess, nodes: int) -> bool:
-    told = node.get("/cluster")
-    held = [one["replicas"] for one in told["nodes"] if one["state"] != "failed"]
+def is_balanced(node: KvProcess, nodes: int) -> bool:
+    view = node.get("/cluster")
+    replica_counts = [member["replicas"] for member in view["nodes"] if member["state"] != "failed"]
     return (
-        len(held) == nodes
-        and all(one["clients"] for one in told["nodes"])
-        and not told["pending_moves"]
-        and not any(group["learners"] or not group["leader"] for group in told["groups"])
-        and max(held) - min(held) <= 1
+        len(replica_counts) == nodes
+        and all(member["clients"] for member in view["nodes"])
+        and not view["pending_moves"]
+        and not any(group["learners"] or not group["leader"] for group in view["groups"])
+        and max(replica_counts) - min(replica_counts) <= 1
     )
 
 
 @pytest.mark.full
-def test_counts_stay_exact_while_nodes_come_and_go(tmp_path: Path) -> None:
+def test_counters_stay_exact_while_nodes_join_and_leave(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, groups=GROUPS)
     first = cluster.nodes[1]
     stop = threading.Event()
-    clients = [Counting(first.port, stop) for _ in range(CLIENTS)]
+    clients = [CounterClient(first.port, stop) for _ in range(CLIENTS)]
     for client in clients:
         client.start()
-    eventually(lambda: is_calm(first, 3), "begun")
+    eventually(lambda: is_balanced(first, 3), "a balanced cluster")
 
-    cluster.nodes[4] = fourth = joining(tmp_path, cluster)
-    eventually(lambda: is_calm(first, 4), "the fourth has its share", 60)
+    cluster.nodes[4] = fourth = join_node(tmp_path, cluster)
+    eventually(lambda: is_balanced(first, 4), "replicas to move to node 4", 60)
     assert fourth.get("/status")["groups"] >= GROUPS // 2
 
     leaving = cluster.nodes[2]
     assert main(["kv", "remove", "-c", str(first.file), "2"]) == 0
-    eventually(lambda: is_calm(first, 3), "the second has left")
-    eventually(lambda: "has been removed" in str(leaving.get("/cluster")["membership_error"]), "it knows")
+    eventually(lambda: is_balanced(first, 3), "node 2 to leave")
+    eventually(
+        lambda: "has been removed" in str(leaving.get("/cluster")["membership_error"]), "node 2 to learn of its removal"
+    )
     assert leaving.get("/status")["groups"] == 0
 
     stop.set()
@@ -87,10 +93,10 @@ def test_counts_stay_exact_while_nodes_come_and_go(tmp_path: Path) -> None:
         client.join(SECONDS)
         assert not client.failed
     counted = sum((client.counted for client in clients), Counter[str]())
-    unsure = sum((client.unsure for client in clients), Counter[str]())
+    unknown = sum((client.unknown for client in clients), Counter[str]())
     assert counted.total() > COUNTERS
     for key, count in counted.items():
-        assert count <= int(clients[0].client.get(key)) <= count + unsure[key], key
+        assert count <= int(clients[0].client.get(key)) <= count + unknown[key], key
     for client in clients:
         client.client.close()
     cluster.stop()

@@ -1,4 +1,4 @@
-"""Strangers, and clients that ask for too much: each is refused by a bound, and nobody else notices."""
+"""Authentication, and the limits that protect a node from abusive clients."""
 
 import socket
 from collections.abc import Iterator
@@ -23,19 +23,19 @@ def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
     process.stop()
 
 
-def said(kv: KvProcess, sent: bytes) -> bytes:
-    """The answers, until the server closes."""
-    got = b""
+def exchange(kv: KvProcess, sent: bytes) -> bytes:
+    """Send `sent`, and return everything that the server sends before it closes the connection."""
+    received = b""
     with socket.create_connection(("127.0.0.1", kv.port), SECONDS) as sock:
         sock.sendall(sent)
         sock.shutdown(socket.SHUT_WR)
         while chunk := sock.recv(1 << 16):
-            got += chunk
-    return got
+            received += chunk
+    return received
 
 
 @pytest.mark.parametrize(
-    ("sent", "answer"),
+    ("sent", "reply"),
     [
         (b"GET k\r\n", b"-NOAUTH"),
         (b"HELLO 3\r\n", b"-NOAUTH"),
@@ -50,21 +50,21 @@ def said(kv: KvProcess, sent: bytes) -> bytes:
         (b"AUTH heron\r\nPING\r\n", b"+OK\r\n+PONG\r\n"),
     ],
 )
-def test_strangers(kv: KvProcess, sent: bytes, answer: bytes) -> None:
-    assert said(kv, sent).startswith(answer)
+def test_commands_and_large_requests_require_the_correct_password(kv: KvProcess, sent: bytes, reply: bytes) -> None:
+    assert exchange(kv, sent).startswith(reply)
 
 
 def test_a_subcommand_with_a_nul_byte_is_unknown(kv: KvProcess) -> None:
     """The reply must not depend on the memory that follows the list of subcommands."""
     words = [b"LIST\0" + b"x" * length for length in range(200)]
     sent = b"".join(b"*2\r\n$6\r\nMODULE\r\n$%d\r\n%s\r\n" % (len(word), word) for word in words)
-    assert said(kv, b"AUTH heron\r\n" + sent).count(b"-ERR unknown subcommand") == len(words)
+    assert exchange(kv, b"AUTH heron\r\n" + sent).count(b"-ERR unknown subcommand") == len(words)
 
 
-def test_requests_and_transactions_have_a_bound(kv: KvProcess) -> None:
+def test_oversized_request_or_transaction_is_rejected(kv: KvProcess) -> None:
     with kv.client(password="heron") as client, pytest.raises(redis.RedisError, match="invalid bulk length"):
         client.set("k", "x" * 70_000)
-    with kv.client(password="heron") as client:  # the other connection has ended with that
+    with kv.client(password="heron") as client:  # The protocol error closed the first connection.
         pipe = client.pipeline()
         for number in range(4):
             pipe.set(f"k{number}", "x" * 30_000)
@@ -81,18 +81,18 @@ def test_a_reply_that_is_too_long_is_an_error(kv: KvProcess) -> None:
         assert client.get("k") == "x" * 60_000
 
 
-def test_memory_has_a_bound(kv: KvProcess) -> None:
+def test_memory_limit_rejects_writes_until_keys_are_deleted(kv: KvProcess) -> None:
     with kv.client(password="heron") as client:
         with pytest.raises(redis.OutOfMemoryError):
             for number in range(200):
                 client.set(f"big{number}", "x" * 60_000)
         assert client.get("big0") == "x" * 60_000
         client.flushall()
-        eventually(lambda: client.info()["used_memory"] < 1_000_000, "given back")
+        eventually(lambda: client.info()["used_memory"] < 1_000_000, "the memory to be freed")
         client.set("k", 1)
 
 
-def test_connections_have_a_bound(kv: KvProcess) -> None:
+def test_connections_over_the_client_limit_are_rejected(kv: KvProcess) -> None:
     clients = [kv.client(password="heron") for _ in range(9)]
     try:
         with pytest.raises(redis.ConnectionError):
@@ -101,13 +101,12 @@ def test_connections_have_a_bound(kv: KvProcess) -> None:
     finally:
         for client in clients:
             client.close()
-    eventually(lambda: kv.get("/status")["clients"] == 0, "gone")
+    eventually(lambda: kv.get("/status")["clients"] == 0, "all connections to close")
     with kv.client(password="heron") as client:
         assert client.ping()
 
 
-def test_silent_connections_end(kv: KvProcess) -> None:
-    """By `timeouts.idle`, which can be changed while the node runs. Who has subscribed is silent by right."""
+def test_idle_timeout_closes_connections_except_subscribers(kv: KvProcess) -> None:
     with kv.client(password="heron") as client, client.pubsub() as subscriber:
         subscriber.subscribe("news")
         client.config_set("timeout", 1)

@@ -27,16 +27,16 @@ TO_SORT: list[list[Word]] = [
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_sorting_is_that_of_redis(server: RedisServer, protocol: int) -> None:
+def test_sort_replies_match_redis(server: RedisServer, protocol: int) -> None:
     seed = SEED
     words = KeyCommands(seed)
     with RedisTwin(server.port, protocol) as twin:
-        commands = [*TO_SORT, *[c for _ in range(2000) for c in (words.of_sort(), ["LRANGE", "sorted", 0, -1])]]
-        ours = [twin.run(*command) for command in commands]
+        commands = [*TO_SORT, *[c for _ in range(2000) for c in (words.sort_command(), ["LRANGE", "sorted", 0, -1])]]
+        actual = [twin.run(*command) for command in commands]
         for command in commands:
-            twin.theirs(*command)
-        for command, mine, theirs in zip(commands, ours, twin.answers(), strict=True):
-            assert mine == theirs, f"seed {seed}: {command}"
+            twin.queue_for_redis(*command)
+        for command, reply, expected in zip(commands, actual, twin.redis_replies(), strict=True):
+            assert reply == expected, f"seed {seed}: {command}"
 
 
 @pytest.mark.parametrize(
@@ -45,10 +45,10 @@ def test_sorting_is_that_of_redis(server: RedisServer, protocol: int) -> None:
 def test_complete_scan_returns_the_same_keys_as_redis(server: RedisServer, options: list[Word]) -> None:
     with RedisTwin(server.port, 2) as twin:
         for command in (["MSET", "a", 1, "d", 1, "bb", 1], ["SADD", "c", 1], ["SCAN", 0, "COUNT", 1000, *options]):
-            ours = twin.run(*command)
-            twin.theirs(*command)
-        assert ours is not None
-        assert sorted(ours[1][1][1]) == sorted(twin.answers()[-1][1][1][1])
+            actual = twin.run(*command)
+            twin.queue_for_redis(*command)
+        assert actual is not None
+        assert sorted(actual[1][1][1]) == sorted(twin.redis_replies()[-1][1][1][1])
 
 
 def test_string_encodings_are_named_as_in_redis(server: RedisServer) -> None:
@@ -56,6 +56,6 @@ def test_string_encodings_are_named_as_in_redis(server: RedisServer) -> None:
     with RedisTwin(server.port, 2) as twin:
         for write in [*writes, ["APPEND", "k", 1]]:
             for command in (write, ["OBJECT", "ENCODING", "k"]):
-                ours = twin.run(*command)
-                twin.theirs(*command)
-            assert ours == twin.answers()[-1], write
+                actual = twin.run(*command)
+                twin.queue_for_redis(*command)
+            assert actual == twin.redis_replies()[-1], write

@@ -17,7 +17,7 @@ from tests.support.waiting import eventually
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
 SMALL = "limits: {request: 1MB, segment: 4MB}\n"
-EVERYWHERE = "leaderless: [{prefix: 'cart:', kind: register, w: 3}]\n"
+WRITE_TO_ALL = "leaderless: [{prefix: 'cart:', kind: register, w: 3}]\n"
 
 Start = Callable[..., KvCluster]
 
@@ -48,24 +48,24 @@ def call(node: KvProcess, *command: Any) -> Any:
 
 def count_stored(node: KvProcess) -> int:
     view = node.get("/cluster")
-    return next(int(one["leaderless_keys"]) for one in view["nodes"] if one["id"] == view["node"])
+    return next(int(member["leaderless_keys"]) for member in view["nodes"] if member["id"] == view["node"])
 
 
 def advance_horizons(cluster: KvCluster, key: str) -> None:
-    """Delete a new key, and wait until the horizon of its part has made every node forget the tombstone."""
-    before = [count_stored(node) for node in cluster.living]
-    call(cluster.living[0], "SET", key, "")
-    eventually(lambda: all(count_stored(node) > count for node, count in zip(cluster.living, before, strict=True)))
-    call(cluster.living[0], "DEL", key)
-    eventually(lambda: [count_stored(node) for node in cluster.living] == before, "the tombstone is dropped", 60)
+    """Delete a new key, and wait until every node has advanced the partition's horizon and dropped the tombstone."""
+    before = [count_stored(node) for node in cluster.running]
+    call(cluster.running[0], "SET", key, "")
+    eventually(lambda: all(count_stored(node) > count for node, count in zip(cluster.running, before, strict=True)))
+    call(cluster.running[0], "DEL", key)
+    eventually(lambda: [count_stored(node) for node in cluster.running] == before, "the tombstone is dropped", 60)
 
 
 def write_old_keys(cluster: KvCluster) -> dict[str, str]:
-    """Write keys of one part that are older than its horizon."""
+    """Write keys to one partition, and advance its tombstone horizon past them."""
     values = {f"cart:{{part}}{number}": f"value-{number}-" for number in range(3)}
     for key, value in values.items():
-        call(cluster.living[0], "SET", key, value)
-    eventually(lambda: all(count_stored(node) == len(values) for node in cluster.living))
+        call(cluster.running[0], "SET", key, value)
+    eventually(lambda: all(count_stored(node) == len(values) for node in cluster.running))
     advance_horizons(cluster, "cart:{part}deleted")
     return values
 
@@ -109,7 +109,7 @@ def test_merge_combines_the_leaderless_keys_of_all_survivors(start: Start) -> No
 
 
 def test_merge_does_not_revive_a_key_whose_tombstone_was_dropped(start: Start, tmp_path: Path) -> None:
-    cluster = start(EVERYWHERE)
+    cluster = start(WRITE_TO_ALL)
     first, second, _ = cluster.nodes.values()
     values = write_old_keys(cluster)
     first.stop()
@@ -117,7 +117,7 @@ def test_merge_does_not_revive_a_key_whose_tombstone_was_dropped(start: Start, t
         store.checkpoint(tmp_path / "outdated")
     first.start()
     call(second, "DEL", deleted := values.popitem()[0])
-    eventually(lambda: all(count_stored(node) == len(values) for node in cluster.living), "no tombstone", 60)
+    eventually(lambda: all(count_stored(node) == len(values) for node in cluster.running), "no tombstone", 60)
     cluster.stop()
     (first.data / "available").rename(tmp_path / "current")
     (tmp_path / "outdated").rename(first.data / "available")
@@ -127,7 +127,7 @@ def test_merge_does_not_revive_a_key_whose_tombstone_was_dropped(start: Start, t
 
 
 def test_key_that_a_damaged_store_lost_is_not_deleted_on_the_other_nodes(start: Start) -> None:
-    cluster = start(EVERYWHERE + "replicas: 1\n")
+    cluster = start(WRITE_TO_ALL + "replicas: 1\n")
     values, damaged = write_old_keys(cluster), cluster.nodes[cluster.nodes[1].get("/cluster")["groups"][1]["leader"]]
     damaged.stop()
     flip_byte(damaged.data / "available", "*.wal", b"value-1-")
@@ -135,20 +135,20 @@ def test_key_that_a_damaged_store_lost_is_not_deleted_on_the_other_nodes(start: 
     assert "store repair" not in log, "that command would keep the horizons"
     assert follow_advice(log).returncode == 0
     damaged.start()
-    for node in damaged, *cluster.living:
+    for node in damaged, *cluster.running:
         eventually(lambda node=node: {key: call(node, "GET", key) for key in values} == values, "all keys")
 
 
 def test_replaced_directory_of_another_cluster_deletes_no_keys(start: Start, tmp_path: Path) -> None:
-    ours, theirs = start(EVERYWHERE), start(EVERYWHERE)
-    values, misplaced = write_old_keys(ours), ours.nodes[3]
-    advance_horizons(theirs, "cart:{part}deleted")
-    theirs.stop()
+    cluster, other_cluster = start(WRITE_TO_ALL), start(WRITE_TO_ALL)
+    values, misplaced = write_old_keys(cluster), cluster.nodes[3]
+    advance_horizons(other_cluster, "cart:{part}deleted")
+    other_cluster.stop()
     misplaced.stop()
     misplaced.data.rename(tmp_path / "lost")
-    theirs.nodes[3].data.rename(misplaced.data)
+    other_cluster.nodes[3].data.rename(misplaced.data)
     assert kv_command("repair", "-c", misplaced.file, "--replace").returncode == 0
     misplaced.start()
-    ours.wait_until_replicated()
-    for node in misplaced, *ours.living:
+    cluster.wait_until_replicated()
+    for node in misplaced, *cluster.running:
         eventually(lambda node=node: {key: call(node, "GET", key) for key in values} == values, "all keys")

@@ -33,21 +33,21 @@ class PeerRelay(Relay):
         self._reachable = reachable
         super().__init__(port)
 
-    def _forward(self, one: socket.socket, other: socket.socket) -> None:
+    def _forward(self, source: socket.socket, destination: socket.socket) -> None:
         with contextlib.suppress(OSError):
-            data = one.recv(RECIPIENT.stop, socket.MSG_WAITALL)
+            data = source.recv(RECIPIENT.stop, socket.MSG_WAITALL)
             recipient = int.from_bytes(data[RECIPIENT], "little")
             while data and self._reachable[recipient].wait():
-                other.sendall(data)
-                data = one.recv(65536)
+                destination.sendall(data)
+                data = source.recv(65536)
         with contextlib.suppress(OSError):
-            other.shutdown(socket.SHUT_RDWR)
+            destination.shutdown(socket.SHUT_RDWR)
 
 
 class Scenario:
     """Three nodes that start with the same election timeout."""
 
-    def __init__(self, folder: Path, election: str, stack: contextlib.ExitStack):
+    def __init__(self, directory: Path, election: str, stack: contextlib.ExitStack):
         self.reachable = {number: threading.Event() for number in (1, 2, 3)}
         self._environments = {number: {ELECTION: election} for number in self.reachable}
 
@@ -55,13 +55,13 @@ class Scenario:
             return stack.enter_context(contextlib.closing(PeerRelay(port, self.reachable))).port
 
         self.heal()
-        self.cluster = KvCluster(folder, settings=SMALL, via=via, start=False, environments=self._environments)
+        self.cluster = KvCluster(directory, settings=SMALL, via=via, start=False, environments=self._environments)
         bootstrap_nodes([node.file for node in self.cluster.nodes.values()])
         self.cluster.launch()
         stack.callback(self.cluster.kill)
         stack.callback(self.heal)
         eventually(lambda: all(node.ready() for node in self.cluster.nodes.values()), "all nodes are ready", 60)
-        self.cluster.wait_until_level()
+        self.cluster.wait_until_balanced()
 
     def heal(self) -> None:
         for event in self.reachable.values():

@@ -48,7 +48,7 @@ def node(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[KvProcess]:
     node.kill()
 
 
-def test_pipeline_stops_at_the_memory_limit_and_replays_alike_without_it(node: KvProcess) -> None:
+def test_writes_rejected_at_the_memory_limit_stay_rejected_when_replayed_without_it(node: KvProcess) -> None:
     with node.client() as client:
         assert grow(client, 10 * MB) == [True] + [False] * 19
         client.flushall()
@@ -112,7 +112,7 @@ def test_replicas_reject_the_same_commands_as_their_leader(tmp_path: Path) -> No
         with cluster.leader().client() as client:
             succeeded = grow(client, 10 * MB)
         assert sum(succeeded) == 1
-        eventually(lambda: all(existing(node) == succeeded for node in cluster.living), "equal replicas")
+        eventually(lambda: all(existing(node) == succeeded for node in cluster.running), "equal replicas")
     finally:
         cluster.stop()
 

@@ -1,4 +1,4 @@
-"""Alert rules and dashboard of the key-value store, and what its figures count."""
+"""Metrics, alert rules and dashboard of the KV service."""
 
 import re
 from collections.abc import Iterator
@@ -16,13 +16,13 @@ SMALL = "limits: {request: 1MB, segment: 4MB}\n"
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
-    """A cluster of one."""
-    made = KvCluster(tmp_path_factory.mktemp("kv"), 1, f"replicas: 1\n{SMALL}")
-    yield made.nodes[1]
-    made.stop()
+    """Start a single-node cluster."""
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), 1, f"replicas: 1\n{SMALL}")
+    yield cluster.nodes[1]
+    cluster.stop()
 
 
-def figures(node: KvProcess) -> dict[str, float]:
+def read_metrics(node: KvProcess) -> dict[str, float]:
     found = re.findall(r"^fastcore_kv_(\S+) (\S+)$", node.get("/metrics"), re.MULTILINE)
     return {name: float(value) for name, value in found}
 
@@ -36,31 +36,32 @@ class TestMonitoring(MonitoringContract):
         return text
 
 
-def test_what_happened_is_counted(node: KvProcess) -> None:
-    before = figures(node)
+def test_metrics_count_keys_hits_misses_and_syncs(node: KvProcess) -> None:
+    before = read_metrics(node)
     with node.client() as client:
         client.mset({"a": "x" * 100})
         assert (client.get("a"), client.get("b")) == ("x" * 100, None)
-        now = figures(node)
+        now = read_metrics(node)
         assert now["log_sync_seconds_count"] > before["log_sync_seconds_count"]
         assert 0 < now["log_sync_seconds_sum"] < 60
-        assert now["keys"] == now["key_hits_total"] == now["key_misses_total"] == 1, "the cluster's own is not counted"
+        assert now["keys"] == now["key_hits_total"] == now["key_misses_total"] == 1, (
+            "the cluster metadata key must not be counted"
+        )
         assert now['nodes{state="up"}'] == now["clients"] == 1 and now["disk_full"] == 0 and now["cluster_joined"] == 1
         client.config_resetstat()
         client.get("a")
-    assert figures(node)["commands_total"] > now["commands_total"], "a counter goes on"
+    assert read_metrics(node)["commands_total"] > now["commands_total"], "CONFIG RESETSTAT must not reset metrics"
 
 
-def test_segments_are_as_large_as_settings_say(node: KvProcess, tmp_path: Path) -> None:
-    """And may be others at the next start."""
-    alone = KvProcess(tmp_path, "limits: {request: 1MB, segment: 8MB}\n")
-    with alone.client() as client:
+def test_log_segment_size_is_configurable_and_can_change_at_restart(node: KvProcess, tmp_path: Path) -> None:
+    standalone = KvProcess(tmp_path, "limits: {request: 1MB, segment: 8MB}\n")
+    with standalone.client() as client:
         client.set("k", "v")
-    assert {file.stat().st_size for file in alone.data.glob("*.wal")} == {8 << 20}
-    alone.stop()
-    alone.file.write_text(alone.file.read_text().replace("segment: 8MB", "segment: 16MB"))
-    alone.start()
-    with alone.client() as client:
+    assert {file.stat().st_size for file in standalone.data.glob("*.wal")} == {8 << 20}
+    standalone.stop()
+    standalone.file.write_text(standalone.file.read_text().replace("segment: 8MB", "segment: 16MB"))
+    standalone.start()
+    with standalone.client() as client:
         assert client.get("k") == "v"
-    eventually(lambda: figures(alone)["keys"] == 1)
-    alone.stop()
+    eventually(lambda: read_metrics(standalone)["keys"] == 1)
+    standalone.stop()

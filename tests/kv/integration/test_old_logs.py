@@ -18,14 +18,14 @@ after_save: after another start, `SAVE` and a shutdown, as the error message adv
 SETTINGS = "limits: {request: 16KB, segment: 1MB}\n"
 
 
-def node_with(state: str, folder: Path) -> KvProcess:
-    data = folder / state
+def node_with(state: str, directory: Path) -> KvProcess:
+    data = directory / state
     data.mkdir(mode=0o700)
     with tarfile.open(ARCHIVE) as archive:
         for member in archive:
             if member.name.startswith(f"{state}/") and (file := archive.extractfile(member)):
-                (folder / member.name).write_bytes(file.read())
-    return KvProcess(folder, SETTINGS, data, start=False)
+                (directory / member.name).write_bytes(file.read())
+    return KvProcess(directory, SETTINGS, data, start=False)
 
 
 def test_a_log_with_a_script_is_refused_untouched(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The pages of the key-value store in a real browser: what they show and what their buttons do."""
+"""The web UI of the KV service in a real browser."""
 
 import json
 from collections.abc import Iterator
@@ -21,28 +21,28 @@ BUSY = "for i = 1, 3000000 do end return ARGV[1]"
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
     # The metadata group counts in leader balancing. With six groups, each node also leads at least one data group.
-    made = KvCluster(tmp_path_factory.mktemp("kv"), 3, f"replicas: 2\n{SMALL}", groups=6)
-    yield made
-    made.stop()
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), 3, f"replicas: 2\n{SMALL}", groups=6)
+    yield cluster
+    cluster.stop()
 
 
 @pytest.fixture(scope="module")
 def browser(cluster: KvCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    made = Browser(tmp_path_factory.mktemp("browser"))
-    made.open(f"http://127.0.0.1:{cluster.nodes[1].control}/")
-    made.wait_for("Log entries per second")
-    yield made
-    errors = made.errors
-    made.close()
+    browser = Browser(tmp_path_factory.mktemp("browser"))
+    browser.open(f"http://127.0.0.1:{cluster.nodes[1].control}/")
+    browser.wait_for("Log entries per second")
+    yield browser
+    errors = browser.errors
+    browser.close()
     assert errors == []
 
 
-def go(browser: Browser, to: str) -> None:
+def navigate(browser: Browser, to: str) -> None:
     browser.run(f"location.hash = {json.dumps('#/' + to)}")
 
 
 def press(browser: Browser, text: str, within: str) -> None:
-    """By keyboard."""
+    """Focus the button with the label `text`, and press Enter."""
     wanted = f"[...document.querySelectorAll({json.dumps(within + ' button')})].find((b) => b.innerText === {json.dumps(text)})"
     eventually(lambda: browser.run(f"!!{wanted} && ({wanted}.focus(), true)"), text)
     browser.press("Enter")
@@ -60,7 +60,7 @@ def run_slow_script(client: redis.Redis) -> None:
     eventually(is_accepted, "the node to lead a group", 60)
 
 
-def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) -> None:
+def test_node_can_be_drained_and_resumed_from_the_ui(browser: Browser, cluster: KvCluster) -> None:
     browser.wait_for("No replica moves are pending.")
     press(browser, "Drain…", "tr[data-key='3']")
     browser.wait_for("It serves until then")
@@ -69,34 +69,34 @@ def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) 
     browser.wait_for("Node 3 has been drained.")
     assert cluster.nodes[2].get("/status")["groups"] == 6
     press(browser, "Resume", "tr[data-key='3']")
-    eventually(lambda: cluster.nodes[3].get("/status")["groups"], "it gets its share")
-    go(browser, "groups")
+    eventually(lambda: cluster.nodes[3].get("/status")["groups"], "node 3 to receive replicas")
+    navigate(browser, "groups")
     browser.wait_for("slots 0 to 2729")
 
 
 @pytest.mark.full
-def test_copies(browser: Browser, cluster: KvCluster) -> None:
-    go(browser, "overview")
+def test_replica_count_can_be_changed_from_the_ui(browser: Browser, cluster: KvCluster) -> None:
+    navigate(browser, "overview")
     browser.click("2 replicas of each key…")
     browser.run("document.querySelector('dialog [name=replicas]').select()")
     browser.type("3")
     browser.press("Enter")
     browser.wait_for("3 replicas of each key…")
-    eventually(lambda: cluster.nodes[3].get("/status")["groups"] == 6, "it has all")
+    eventually(lambda: cluster.nodes[3].get("/status")["groups"] == 6, "node 3 to hold all groups")
 
 
-def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
+def test_ui_escapes_client_input_and_can_disconnect_a_client(browser: Browser, cluster: KvCluster) -> None:
     with cluster.nodes[1].client(client_name=HOSTILE.replace(" ", "/")) as client:
         run_slow_script(client)
-        go(browser, "slow")
+        navigate(browser, "slow")
         browser.wait_for(HOSTILE)
-        go(browser, "clients")
+        navigate(browser, "clients")
         browser.wait_for(HOSTILE.replace(" ", "/"))
         assert browser.run("window.owned") is None
         assert browser.run("document.querySelectorAll('main img, [onerror]').length") == 0
         press(browser, "Disconnect…", "main")
         browser.wait_for("reconnect automatically")
-        assert browser.run("document.activeElement.innerText") == "Cancel", "Enter by mistake does no harm"
+        assert browser.run("document.activeElement.innerText") == "Cancel", "Cancel must be the default button"
         browser.click("Disconnect", "dialog")
         browser.wait_for("No clients are connected.")
 
@@ -114,7 +114,7 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: 
             "slow": "for i = 1",
             "clients": "No clients",
         }.items():
-            go(browser, page)
+            navigate(browser, page)
             browser.wait_for(text)
             assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
     finally:
@@ -122,8 +122,8 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: 
 
 
 @pytest.mark.full
-def test_a_node_is_given_up(browser: Browser, cluster: KvCluster) -> None:
-    go(browser, "overview")
+def test_down_node_can_be_marked_as_failed_from_the_ui(browser: Browser, cluster: KvCluster) -> None:
+    navigate(browser, "overview")
     cluster.nodes[3].kill()
     browser.wait_for("Node 3 is down.")
     browser.click("Mark as failed…", "tr[data-key='3']")
@@ -132,13 +132,13 @@ def test_a_node_is_given_up(browser: Browser, cluster: KvCluster) -> None:
 
 
 @pytest.mark.full
-def test_a_node_that_stands_alone(tmp_path: Path) -> None:
-    alone = KvProcess(tmp_path, f"password: secret\n{SMALL}")
+def test_standalone_ui_requires_login_and_hides_the_groups_page(tmp_path: Path) -> None:
+    standalone = KvProcess(tmp_path, f"password: secret\n{SMALL}")
     browser = Browser(tmp_path / "browser")
     try:
-        with alone.client(password="secret") as client:
+        with standalone.client(password="secret") as client:
             client.set("k", "v")
-            browser.open(f"http://127.0.0.1:{alone.control}/#/clients")
+            browser.open(f"http://127.0.0.1:{standalone.control}/#/clients")
             browser.wait_for("Enter the control plane token")
             browser.run("document.querySelector('[name=token]').select()")
             browser.type("secret")
@@ -146,10 +146,10 @@ def test_a_node_that_stands_alone(tmp_path: Path) -> None:
             browser.wait_for("Disconnect…")
             browser.errors.clear()  # The 401 before the login.
             assert not browser.sees("Groups")
-            go(browser, "overview")
+            navigate(browser, "overview")
             browser.wait_for("Fsync latency")
             browser.wait_for("1\nkeys")
         assert browser.errors == []
     finally:
         browser.close()
-        alone.stop()
+        standalone.stop()

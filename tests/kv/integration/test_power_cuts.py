@@ -52,7 +52,7 @@ def test_cluster_keeps_acknowledged_writes_when_all_nodes_lose_power(tmp_path: P
         for cut in itertools.count():
             if cut % 8 == 1:
                 cluster.launch()
-                threading.Event().wait(random.uniform(0.5, 3))  # This picks a moment; it waits for nothing.
+                threading.Event().wait(random.uniform(0.5, 3))  # Cut the power at a random point of the startup.
                 Load([]).cut_after(0, [node.disk for node in cluster.nodes], cluster.kill)
                 steps["restarting"] += 1
                 continue

@@ -23,14 +23,14 @@ ORIGINAL = "leaderless: [{prefix: 'a:', kind: register, n: 3}]\n"
 def cluster(tmp_path: Path) -> Iterator[KvCluster]:
     cluster = KvCluster(tmp_path, settings="limits: {request: 1MB, segment: 4MB}\n" + ORIGINAL)
     try:
-        for node in cluster.living:
-            eventually(partial(has_met_all, node), "the nodes have met", 60)
+        for node in cluster.running:
+            eventually(partial(has_joined_partitions, node), "the node to join its partitions", 60)
         yield cluster
     finally:
         cluster.kill()
 
 
-def has_met_all(node: KvProcess) -> bool:
+def has_joined_partitions(node: KvProcess) -> bool:
     return "fastcore_kv_leaderless_joining_partitions 0\n" in node.get("/metrics")
 
 

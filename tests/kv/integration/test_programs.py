@@ -1,4 +1,4 @@
-"""Programs that were written for Redis, unmodified: redis-cli, redis-benchmark, and clients of Node.js."""
+"""Unmodified redis-cli, redis-benchmark and Node.js clients work with a standalone node."""
 
 import subprocess
 from collections.abc import Iterator
@@ -18,33 +18,32 @@ def kv(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory)
     process.stop()
 
 
-def test_redis_cli(kv: KvProcess) -> None:
-    def cli(*words: str, said: str | None = None) -> str:
-        return run("redis-cli", kv.port, *words, said=said)
+def test_redis_cli_works_in_pipe_scan_bigkeys_and_eval_modes(kv: KvProcess) -> None:
+    def cli(*arguments: str, stdin: str | None = None) -> str:
+        return run("redis-cli", kv.port, *arguments, stdin=stdin)
 
     assert cli("flushall") == "OK\n"
     assert cli("-3", "config", "get", "port") == f"port {kv.port}\n"
     assert "aof_enabled" in cli("info")
-    assert "errors: 0, replies: 1000" in cli("--pipe", said="".join(f"SET key:{n} {n}\r\n" for n in range(1000)))
+    assert "errors: 0, replies: 1000" in cli("--pipe", stdin="".join(f"SET key:{n} {n}\r\n" for n in range(1000)))
     assert len(set(cli("--scan", "--pattern", "key:*").split())) == 1000
     assert "1000 strings with 2890 bytes" in cli("--bigkeys")
-    assert cli("--eval", "/dev/stdin", "key:7", ",", "1", said="return redis.call('GET', KEYS[1]) + ARGV[1]") == "8\n"
-    assert cli(said="MULTI\nGET key:7\nEXEC\n") == "OK\nQUEUED\n7\n"
+    assert cli("--eval", "/dev/stdin", "key:7", ",", "1", stdin="return redis.call('GET', KEYS[1]) + ARGV[1]") == "8\n"
+    assert cli(stdin="MULTI\nGET key:7\nEXEC\n") == "OK\nQUEUED\n7\n"
 
 
-def test_redis_cli_knows_what_a_command_takes(kv: KvProcess) -> None:
-    """It asks the server, and shows that to who types."""
+def test_redis_cli_help_shows_command_arguments(kv: KvProcess) -> None:
+    """redis-cli builds its help from the server's reply to COMMAND DOCS."""
     assert "GETRANGE key start end" in run("redis-cli", kv.port, "help", "getrange")
 
 
-def test_redis_benchmark(kv: KvProcess) -> None:
-    """All that it measures when nobody says what."""
-    told = run("redis-benchmark", kv.port, "-n", "200", "-c", "5", "-P", "4", "-q")
-    assert "rror" not in told and told.count(" requests per second") == 20, told
+def test_default_redis_benchmark_suite_runs_without_errors(kv: KvProcess) -> None:
+    output = run("redis-benchmark", kv.port, "-n", "200", "-c", "5", "-P", "4", "-q")
+    assert "rror" not in output and output.count(" requests per second") == 20, output
 
 
 @pytest.mark.parametrize("library", ["ioredis", "node-redis"])
-def test_clients_of_node(kv: KvProcess, library: str) -> None:
+def test_nodejs_clients_work_with_a_standalone_node(kv: KvProcess, library: str) -> None:
     with kv.client() as client:
         client.flushall()
     command = node.command("redis_clients.js", library, "single", str(kv.port))

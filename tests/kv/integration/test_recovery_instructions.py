@@ -53,9 +53,14 @@ def new_cluster_settings(data: Path) -> str:
     return single_node_cluster(data, free_ports(1)[0]) + SECRET + SMALL
 
 
-def wait_for_advice(node: KvProcess, what: str, do: str) -> None:
+def wait_for_advice(node: KvProcess, problem: str, advice: str) -> None:
     eventually(
-        lambda: any(what in one["problem"] and do in one["advice"] for one in node.get("/diagnostics")), what, 60
+        lambda: any(
+            problem in diagnostic["problem"] and advice in diagnostic["advice"]
+            for diagnostic in node.get("/diagnostics")
+        ),
+        problem,
+        60,
     )
 
 
@@ -172,7 +177,7 @@ def test_standalone_node_with_a_failed_disk_keeps_acknowledged_writes_after_a_re
         assert client.get("key") == "kept" and client.set("other", "accepted")
 
 
-def test_failed_snapshot_and_repair_succeed_once_the_disk_has_room(make: Make, tmp_path: Path) -> None:
+def test_failed_snapshot_and_repair_succeed_once_disk_space_is_freed(make: Make, tmp_path: Path) -> None:
     with SmallDisk(tmp_path / "disk", 128 << 20) as disk:
         node = make(data=disk.path)
         try:
@@ -203,7 +208,7 @@ def test_failed_snapshot_and_repair_succeed_once_the_disk_has_room(make: Make, t
             node.kill()
 
 
-def test_idle_timeout_makes_room_at_the_client_limit(make: Make) -> None:
+def test_idle_timeout_frees_a_connection_at_the_client_limit(make: Make) -> None:
     node = make(SMALL.replace("}", ", clients: 1}") + "timeouts: {idle: 2s}\n")
 
     def is_served() -> bool:
@@ -213,4 +218,4 @@ def test_idle_timeout_makes_room_at_the_client_limit(make: Make) -> None:
 
     with node.client() as idle:
         idle.ping()
-        eventually(is_served, "room for another client")
+        eventually(is_served, "another client to be accepted")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.cluster import KvCluster, RedirectingClient
 from tests.support.kv.damage import forge_snapshots, kv_command, take_snapshot
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
@@ -19,13 +19,13 @@ SETTINGS = "limits: {request: 1MB, segment: 4MB}\nchecksum_interval: 1s\n"
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[KvCluster]:
-    made = KvCluster(tmp_path, settings=SETTINGS)
-    yield made
-    made.stop()
+    cluster = KvCluster(tmp_path, settings=SETTINGS)
+    yield cluster
+    cluster.stop()
 
 
 def test_replicas_match_under_local_writes_and_expiring_keys(cluster: KvCluster) -> None:
-    cluster.wait_until_level()
+    cluster.wait_until_balanced()
     leader, stop = cluster.leader(), threading.Event()
 
     def write() -> None:
@@ -46,11 +46,11 @@ def test_replicas_match_under_local_writes_and_expiring_keys(cluster: KvCluster)
     assert [check.returncode for check in checks] == [0, 0, 0], checks
     results = [json.loads(check.stdout)[1]["checksums"] for check in checks]
     assert all(len(result) == 3 for result in results) and len({result["1"] for result in results}) == 3
-    assert not any("mismatch" in line for node in cluster.living for line in node.log)
+    assert not any("mismatch" in line for node in cluster.running for line in node.log)
 
 
 def test_checksums_continue_in_a_group_that_only_serves_reads(cluster: KvCluster) -> None:
-    cluster.wait_until_level()
+    cluster.wait_until_balanced()
     leader = cluster.leader()
     with leader.client() as client:
         client.set("key", "value")
@@ -61,7 +61,7 @@ def test_checksums_continue_in_a_group_that_only_serves_reads(cluster: KvCluster
 
 
 def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) -> None:
-    call = Follower(cluster)
+    call = RedirectingClient(cluster)
     call("SET", "key", "original value")
     call.close()
     healthy, diverged = cluster.nodes[1], cluster.nodes[3]
@@ -74,8 +74,8 @@ def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) ->
     assert any("replica checksum mismatch in group 1" in line for line in healthy.log)
     assert "\nfastcore_kv_diverged_groups 1" in healthy.get("/metrics")
     for name in "status", "verify":
-        shown = kv_command(name, "-c", healthy.file)
-        assert shown.returncode == 1 and "Replicas differ" in shown.stdout and "kv repair --replace" in shown.stdout
+        result = kv_command(name, "-c", healthy.file)
+        assert result.returncode == 1 and "Replicas differ" in result.stdout and "kv repair --replace" in result.stdout
 
     diverged.stop()
     assert kv_command("repair", "--replace", "-c", diverged.file).returncode == 0
@@ -90,7 +90,7 @@ def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) ->
 
 def test_correct_replica_starts_a_new_cluster_if_no_checksum_has_a_majority(cluster: KvCluster) -> None:
     cluster.retry("SET", "key", "original value")
-    for node in cluster.living:
+    for node in cluster.running:
         take_snapshot(node, b"original value")
     cluster.stop()
     for number in 2, 3:
@@ -107,7 +107,7 @@ def test_correct_replica_starts_a_new_cluster_if_no_checksum_has_a_majority(clus
             client.readonly()
             return client.get("key")
 
-    assert [node for node in cluster.living if read_locally(node) == "original value"] == [good]
+    assert [node for node in cluster.running if read_locally(node) == "original value"] == [good]
     cluster.stop()
     for node in cluster.nodes.values():
         assert (

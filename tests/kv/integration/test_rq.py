@@ -1,4 +1,4 @@
-"""RQ takes the store for its Redis."""
+"""The RQ job queue works with a standalone node in place of Redis."""
 
 import os
 import signal
@@ -17,8 +17,7 @@ from tests.support.waiting import SECONDS, eventually
 pytestmark = pytest.mark.full
 
 
-def test_rq(tmp_path: Path) -> None:
-    """Jobs, one that depends on another, one that is tried again, and one for later."""
+def test_rq_runs_plain_dependent_retried_and_scheduled_jobs(tmp_path: Path) -> None:
     kv = KvProcess(tmp_path)
     options = ["--with-scheduler", "--url", f"redis://127.0.0.1:{kv.port}"]
     with (tmp_path / "worker.log").open("w") as log:

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
-from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.cluster import KvCluster, RedirectingClient
 from tests.support.kv.process import KvProcess
 from tests.support.kv.redis_twin import Word
 from tests.support.kv.scripts import SOON_BUSY, Pending, wait_until_busy
@@ -20,17 +20,17 @@ from tests.support.waiting import eventually
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    made = KvCluster(tmp_path_factory.mktemp("kv"), settings=SOON_BUSY)
-    yield made
-    made.stop()
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), settings=SOON_BUSY)
+    yield cluster
+    cluster.stop()
 
 
 @pytest.fixture
-def call(cluster: KvCluster) -> Iterator[Follower]:
+def call(cluster: KvCluster) -> Iterator[RedirectingClient]:
     """Send commands to the current leader."""
     cluster.start()
-    with contextlib.closing(Follower(cluster)) as follower:
-        yield follower
+    with contextlib.closing(RedirectingClient(cluster)) as client:
+        yield client
 
 
 def read_locally(node: KvProcess, *command: Any) -> Any:
@@ -40,7 +40,7 @@ def read_locally(node: KvProcess, *command: Any) -> Any:
 
 
 def wait_for_replicas(cluster: KvCluster, key: str, value: str | None) -> None:
-    eventually(lambda: all(read_locally(node, "GET", key) == value for node in cluster.living), f"{key} is replicated")
+    eventually(lambda: all(read_locally(node, "GET", key) == value for node in cluster.running), f"{key} is replicated")
 
 
 @contextlib.contextmanager
@@ -54,7 +54,7 @@ def frozen(*nodes: KvProcess) -> Iterator[None]:
             os.killpg(node.process.pid, signal.SIGCONT)
 
 
-def test_replicas_agree_whatever_their_script_caches_hold(cluster: KvCluster, call: Follower) -> None:
+def test_replicas_agree_whatever_their_script_caches_hold(cluster: KvCluster, call: RedirectingClient) -> None:
     call("SET", "{a}m", "x" * 1_000_000)
     for node in cluster.followers():
         with node.client() as client:
@@ -65,7 +65,9 @@ def test_replicas_agree_whatever_their_script_caches_hold(cluster: KvCluster, ca
     wait_for_replicas(cluster, "{a}c", "1")
 
 
-def test_replicas_agree_on_results_that_depend_on_addresses(cluster: KvCluster, call: Follower) -> None:
+def test_replicas_agree_on_script_results_that_depend_on_memory_addresses(
+    cluster: KvCluster, call: RedirectingClient
+) -> None:
     script = """
         local t, s = {}, tostring({})
         for i = 1, 30 do t[{id = i}] = 1 end
@@ -76,27 +78,31 @@ def test_replicas_agree_on_results_that_depend_on_addresses(cluster: KvCluster, 
     wait_for_replicas(cluster, "address", call("EVAL", script, 1, "address"))
 
 
-def test_replicas_agree_on_results_that_depend_on_time_and_chance(cluster: KvCluster, call: Follower) -> None:
+def test_replicas_agree_on_script_results_that_depend_on_time_and_randomness(
+    cluster: KvCluster, call: RedirectingClient
+) -> None:
     script = "return redis.call('append', KEYS[1], redis.call('randomkey') .. redis.call('time')[2] .. math.random())"
-    call("SET", "chance", "")
-    assert call("EVAL", script, 1, "chance") > 0
-    wait_for_replicas(cluster, "chance", call("GET", "chance"))
+    call("SET", "random", "")
+    assert call("EVAL", script, 1, "random") > 0
+    wait_for_replicas(cluster, "random", call("GET", "random"))
 
 
-def test_a_failing_script_harms_no_replica(cluster: KvCluster, call: Follower) -> None:
+def test_a_failing_script_harms_no_replica(cluster: KvCluster, call: RedirectingClient) -> None:
     with pytest.raises(redis.ResponseError, match="too many results"):
         call("EVAL", "redis.call('set', KEYS[1], 1) return {unpack({1,2,3},0,2147483647)}", 1, "failing")
     wait_for_replicas(cluster, "failing", "1")
 
 
-def test_a_follower_runs_read_only_scripts(cluster: KvCluster, call: Follower) -> None:
+def test_a_follower_runs_read_only_scripts(cluster: KvCluster, call: RedirectingClient) -> None:
     call("SET", "read", "value")
     wait_for_replicas(cluster, "read", "value")
     for node in cluster.followers():
         assert read_locally(node, "EVAL_RO", "return redis.call('get', KEYS[1])", 1, "read") == "value"
 
 
-def test_uncommitted_effects_are_invisible_and_vanish_with_the_leadership(cluster: KvCluster, call: Follower) -> None:
+def test_uncommitted_effects_are_invisible_and_vanish_with_the_leadership(
+    cluster: KvCluster, call: RedirectingClient
+) -> None:
     script = "redis.call('set', KEYS[1], 'lost') redis.call('publish', 'news', 'lost') return 1"
     call("SET", "contested", "committed")
     wait_for_replicas(cluster, "contested", "committed")
@@ -123,7 +129,9 @@ def test_uncommitted_effects_are_invisible_and_vanish_with_the_leadership(cluste
         assert subscriber.reply()[1][2] == ("$", b"first")
 
 
-def test_a_running_script_is_rolled_back_when_the_leadership_is_lost(cluster: KvCluster, call: Follower) -> None:
+def test_a_running_script_is_rolled_back_when_the_leadership_is_lost(
+    cluster: KvCluster, call: RedirectingClient
+) -> None:
     call("SET", "looping", "committed")
     leader, followers = cluster.leader(), cluster.followers()
     with (
@@ -138,11 +146,11 @@ def test_a_running_script_is_rolled_back_when_the_leadership_is_lost(cluster: Kv
 
 
 @pytest.mark.full
-def test_a_leader_keeps_its_term_while_a_script_loops(cluster: KvCluster, call: Follower) -> None:
+def test_a_leader_keeps_its_term_while_a_script_loops(cluster: KvCluster, call: RedirectingClient) -> None:
     call("SET", "term", "1")
     leader = cluster.leader()
     with leader.client() as client:
-        client.config_set("busy-reply-threshold", 4000)  # several election timeouts
+        client.config_set("busy-reply-threshold", 4000)  # Longer than several election timeouts.
         with Pending(leader, ("EVAL", "while true do end", 1, "term")) as sent:
             wait_until_busy(client)
             assert leader.ready()
@@ -152,7 +160,7 @@ def test_a_leader_keeps_its_term_while_a_script_loops(cluster: KvCluster, call: 
 
 
 @pytest.mark.full
-def test_a_script_on_a_follower_sees_one_state_and_is_stopped(cluster: KvCluster, call: Follower) -> None:
+def test_a_script_on_a_follower_sees_one_state_and_is_stopped(cluster: KvCluster, call: RedirectingClient) -> None:
     call("SET", "stable", "before")
     wait_for_replicas(cluster, "stable", "before")
     follower = cluster.followers()[0]
@@ -166,7 +174,7 @@ def test_a_script_on_a_follower_sees_one_state_and_is_stopped(cluster: KvCluster
 
 
 @pytest.mark.full
-def test_a_rule_applies_to_every_key_of_a_request(tmp_path: Path) -> None:
+def test_consistency_rule_applies_to_every_key_of_a_request(tmp_path: Path) -> None:
     key = "money:{a}"
     rules = "write: local\nread: any\nrules: [{prefix: 'money:', write: flushed, read: linearizable}]\n"
     writes: list[list[tuple[Word, ...]]] = [

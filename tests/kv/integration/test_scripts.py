@@ -75,7 +75,7 @@ SCRIPTS = [
 
 
 def outcome(client: "redis.Redis", script: str) -> object:
-    """Redis adds which script it was and where; what comes before that is what clients look at."""
+    """Return the script's result, or its error without the script hash and line number that Redis appends."""
     try:
         return client.eval(script, 1, "k", "v", "w")
     except redis.ResponseError as error:
@@ -103,13 +103,13 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator["redis.Redis"]:
     server.close()
 
 
-def test_scripts_answer_as_in_redis(client: "redis.Redis", real: "redis.Redis") -> None:
+def test_script_results_match_redis(client: "redis.Redis", real: "redis.Redis") -> None:
     for script in SCRIPTS:
-        found, wanted = outcome(client, script), outcome(real, script)
-        if script.startswith("syntax"):  # other words in other versions of Redis
-            assert type(found) is type(wanted) is str
+        actual, expected = outcome(client, script), outcome(real, script)
+        if script.startswith("syntax"):  # The wording differs between Redis versions.
+            assert type(actual) is type(expected) is str
         else:
-            assert found == wanted, script
+            assert actual == expected, script
 
 
 @pytest.mark.parametrize("number", ["1798194185171391", "2^53", "-100000000000000", "0.1", "1/3", "1e17", "1e300"])
@@ -163,12 +163,12 @@ def test_pattern_matching_agrees_with_redis(client: "redis.Redis", real: "redis.
         for _ in range(5000)
     ]
     args = [word for case in cases for word in case]
-    for case, found, wanted in zip(cases, client.eval(script, 0, *args), real.eval(script, 0, *args), strict=True):
-        assert found == wanted, case
+    for case, actual, expected in zip(cases, client.eval(script, 0, *args), real.eval(script, 0, *args), strict=True):
+        assert actual == expected, case
 
 
 def test_random_effects_are_the_same_after_a_restart(kv: KvProcess) -> None:
-    """Time, chance, and the order in which a set tells its members."""
+    """The script depends on the time, random numbers, and the iteration order of sets and Lua tables."""
     script = """
         for i = 1, 200 do redis.call('sadd', 's', math.random(1000000)) end
         redis.call('set', 'popped', table.concat(redis.call('spop', 's', 20), ' '))
@@ -190,7 +190,7 @@ def test_random_effects_are_the_same_after_a_restart(kv: KvProcess) -> None:
         assert client.mget("popped", "members", "time", "pairs") == second
 
 
-def test_scripts_in_pipelines_and_transactions(kv: KvProcess) -> None:
+def test_scripts_run_in_pipelines_and_transactions(kv: KvProcess) -> None:
     with kv.client() as client, client.pubsub(ignore_subscribe_messages=True) as subscriber:
         subscriber.subscribe("news")
         assert subscriber.get_message(timeout=SECONDS) is None
@@ -240,7 +240,7 @@ def test_replies_stay_in_order_when_a_pipeline_needs_several_entries(kv: KvProce
     assert replies == [reply for n in range(1, 41, 2) for reply in (n, n + 1, True, str(n + 1))]
 
 
-def test_watch_notices_a_script_that_wrote_and_no_other(kv: KvProcess, client: "redis.Redis") -> None:
+def test_watch_is_triggered_only_by_a_script_that_changes_the_key(kv: KvProcess, client: "redis.Redis") -> None:
     client.set("watched", 1)
     transaction = ("MULTI",), ("EVAL", "return redis.call('incr', 'n')", 0), ("EXEC",)
     for script, expected in [
@@ -255,14 +255,14 @@ def test_watch_notices_a_script_that_wrote_and_no_other(kv: KvProcess, client: "
     assert client.get("n") == "1"
 
 
-def test_a_script_serves_a_blocked_client_only_with_what_it_leaves(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blocked_client_gets_only_elements_left_after_a_script_ends(kv: KvProcess, client: "redis.Redis") -> None:
     with Pending(kv, ("BLPOP", "queue", 0)) as blocked:
         eventually(lambda: client.info("clients")["blocked_clients"] == 1, "the client is blocked")
         assert client.eval("redis.call('rpush', 'queue', 'a', 'b') return redis.call('lpop', 'queue')", 0) == "a"
         assert blocked.reply() == ("*", [("$", b"queue"), ("$", b"b")])
 
 
-def test_a_pop_that_a_script_enables_is_durable_when_it_is_answered(kv: KvProcess, client: "redis.Redis") -> None:
+def test_blpop_woken_by_a_script_is_durable_once_acknowledged(kv: KvProcess, client: "redis.Redis") -> None:
     with Pending(kv, ("BLPOP", "jobs", 0)) as blocked:
         eventually(lambda: client.info("clients")["blocked_clients"] == 1, "the client is blocked")
         client.eval("redis.call('rpush', 'jobs', 'a', 'b')", 0)
@@ -288,7 +288,7 @@ def test_a_script_does_not_see_keys_expire_while_it_runs(client: "redis.Redis") 
 @pytest.mark.parametrize(
     "write", [("INCR", "n"), ("EVAL", "return redis.call('incr', 'n')", 0)], ids=["plain", "script"]
 )
-def test_an_unflushed_write_is_answered_while_a_snapshot_is_pending(
+def test_unflushed_write_is_acknowledged_while_a_snapshot_is_pending(
     kv: KvProcess, client: "redis.Redis", write: tuple[str | int, ...]
 ) -> None:
     with Pending(kv, ("CONSISTENCY", "WRITE", "local"), ("BGSAVE",), write) as sent:

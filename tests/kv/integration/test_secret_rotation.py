@@ -44,10 +44,12 @@ def writes_to_all_replicas(node: KvProcess) -> bool:
             return False
 
 
-def test_cluster_stays_healthy_and_keeps_its_keys(cluster: KvCluster, tmp_path: Path) -> None:
-    for node in cluster.living:
+def test_rolling_secret_rotation_keeps_the_cluster_healthy_and_its_keys(cluster: KvCluster, tmp_path: Path) -> None:
+    for node in cluster.running:
         eventually(
-            lambda node=node: "leaderless_joining_partitions 0\n" in node.get("/metrics"), "the nodes have met", 60
+            lambda node=node: "leaderless_joining_partitions 0\n" in node.get("/metrics"),
+            "the node to join its partitions",
+            60,
         )
     cluster.retry("SET", "ordinary", "kept")
     cluster.retry("SET", "a:leaderless", "kept")

@@ -149,7 +149,7 @@ def test_damaged_last_record_is_corruption_after_clean_stop(start: Start, cluste
         pytest.param(False, "available/", id="leaderless", marks=pytest.mark.full),
     ],
 )
-def test_tail_cut_after_kill_is_logged(start: Start, clustered: bool, directory: str) -> None:
+def test_truncation_of_a_torn_log_tail_is_logged(start: Start, clustered: bool, directory: str) -> None:
     node = start(LEADERLESS if directory else "", clustered=clustered, prefix="cart:")
     node.kill()
     (segment,) = (node.data / directory).glob("*.wal")
@@ -181,7 +181,7 @@ def test_advice_for_damaged_or_missing_leaderless_keys_works(start: Start) -> No
 
 
 @pytest.mark.full
-def test_full_disk_and_its_end_are_logged(tmp_path: Path) -> None:
+def test_full_disk_and_recovery_are_logged(tmp_path: Path) -> None:
     with SmallDisk(tmp_path / "disk", 128 << 20) as disk:
         node = KvProcess(tmp_path, SMALL, data=disk.path)
         try:
@@ -192,7 +192,7 @@ def test_full_disk_and_its_end_are_logged(tmp_path: Path) -> None:
                     for number in range(2000):
                         client.set(str(number), "x" * 60_000)
                 eventually(lambda: "the disk is full" in "".join(node.log), "the error")
-                assert any("Free disk space" in one["advice"] for one in node.get("/diagnostics"))
+                assert any("Free disk space" in diagnostic["advice"] for diagnostic in node.get("/diagnostics"))
                 disk.free()
                 eventually(lambda: "the disk is no longer full" in "".join(node.log), "the recovery")
                 assert client.set("again", "x" * 60_000)

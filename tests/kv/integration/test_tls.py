@@ -1,4 +1,4 @@
-"""TLS towards clients and among nodes, with the programs that people have."""
+"""TLS for client connections and between nodes."""
 
 import socket
 import ssl
@@ -18,15 +18,17 @@ from tests.support.waiting import SECONDS, eventually
 CA = trustme.CA()
 
 
-def issue(folder: Path, stem: str, ca: trustme.CA = CA) -> str:
-    """{certificate, key, ca_file} as YAML. Files with the same stem are written over."""
-    made = ca.issue_cert("127.0.0.1", "localhost")
-    files = {"certificate": made.cert_chain_pems[0], "key": made.private_key_pem, "ca_file": CA.cert_pem}
+def issue(directory: Path, stem: str, ca: trustme.CA = CA) -> str:
+    """Write a new certificate, its key and the CA file, replacing any with the same stem. Return the YAML `tls`
+    block.
+    """
+    issued = ca.issue_cert("127.0.0.1", "localhost")
+    files = {"certificate": issued.cert_chain_pems[0], "key": issued.private_key_pem, "ca_file": CA.cert_pem}
     for name, blob in files.items():
-        fresh = folder / f"{stem}-{name}.new"
+        fresh = directory / f"{stem}-{name}.new"
         blob.write_to_path(fresh)
-        fresh.replace(folder / f"{stem}-{name}.pem")
-    return "{" + ", ".join(f"{name}: {folder}/{stem}-{name}.pem" for name in files) + "}"
+        fresh.replace(directory / f"{stem}-{name}.pem")
+    return "{" + ", ".join(f"{name}: {directory}/{stem}-{name}.pem" for name in files) + "}"
 
 
 @pytest.fixture
@@ -54,26 +56,26 @@ def test_unfinished_handshake_is_closed_without_a_password(tmp_path: Path) -> No
         kv.stop()
 
 
-def test_clients_by_tls(kv: KvProcess, tmp_path: Path) -> None:
+def test_mutual_tls_accepts_only_clients_with_a_certificate(kv: KvProcess, tmp_path: Path) -> None:
     issue(tmp_path, "client")
-    shown, key, authorities = (tmp_path / f"client-{name}.pem" for name in ("certificate", "key", "ca_file"))
-    options = {"ssl": True, "ssl_ca_certs": str(authorities)}
-    with kv.client(ssl_certfile=str(shown), ssl_keyfile=str(key), **options) as client:
+    certificate, key, ca_file = (tmp_path / f"client-{name}.pem" for name in ("certificate", "key", "ca_file"))
+    options = {"ssl": True, "ssl_ca_certs": str(ca_file)}
+    with kv.client(ssl_certfile=str(certificate), ssl_keyfile=str(key), **options) as client:
         pipe = client.pipeline(transaction=False)
         for number in range(1000):
             pipe.set(f"key:{number}", "x" * 1000)
         assert all(pipe.execute())
         assert len("".join(client.mget([f"key:{number}" for number in range(1000)]))) == 1_000_000
-    said = subprocess.run(
+    result = subprocess.run(
         [
             "redis-cli",
             "-p",
             str(kv.port),
             "--tls",
             "--cacert",
-            authorities,
+            ca_file,
             "--cert",
-            shown,
+            certificate,
             "--key",
             key,
             "get",
@@ -83,10 +85,10 @@ def test_clients_by_tls(kv: KvProcess, tmp_path: Path) -> None:
         text=True,
         timeout=SECONDS,
     )
-    assert said.stdout.strip() == "x" * 1000, said.stderr
-    both = tmp_path / "both.pem"
-    both.write_text(shown.read_text() + key.read_text())
-    made = subprocess.run(
+    assert result.stdout.strip() == "x" * 1000, result.stderr
+    combined = tmp_path / "both.pem"
+    combined.write_text(certificate.read_text() + key.read_text())
+    backup = subprocess.run(
         [
             sys.executable,
             "-m",
@@ -97,36 +99,36 @@ def test_clients_by_tls(kv: KvProcess, tmp_path: Path) -> None:
             "--port",
             str(kv.port),
             "--ca",
-            authorities,
+            ca_file,
             "--cert",
-            both,
+            combined,
         ],
         capture_output=True,
         text=True,
         timeout=SECONDS,
     )
-    assert "1,000 keys" in made.stdout, made.stderr
-    for stranger in (kv.client(), kv.client(**options)):  # plain, and without a certificate
-        with stranger, pytest.raises((redis.ConnectionError, redis.TimeoutError)):
-            stranger.ping()
+    assert "1,000 keys" in backup.stdout, backup.stderr
+    for rejected in (kv.client(), kv.client(**options)):  # Without TLS, and without a client certificate.
+        with rejected, pytest.raises((redis.ConnectionError, redis.TimeoutError)):
+            rejected.ping()
 
 
-def test_a_new_certificate_is_used_at_once(kv: KvProcess, tmp_path: Path) -> None:
+def test_renewed_certificate_is_used_without_a_restart(kv: KvProcess, tmp_path: Path) -> None:
     context = ssl.create_default_context(cafile=str(tmp_path / "node-ca_file.pem"))
     issue(tmp_path, "client")
     context.load_cert_chain(tmp_path / "client-certificate.pem", tmp_path / "client-key.pem")
 
-    def shown() -> bytes | None:
+    def served_certificate() -> bytes | None:
         plain = socket.create_connection(("127.0.0.1", kv.port), SECONDS)
         with context.wrap_socket(plain, server_hostname="127.0.0.1") as secured:
             return secured.getpeercert(binary_form=True)
 
-    before = shown()
+    before = served_certificate()
     issue(tmp_path, "node")
-    eventually(lambda: shown() != before, "the new certificate")
+    eventually(lambda: served_certificate() != before, "the new certificate")
 
 
-def test_nodes_by_tls(tmp_path: Path) -> None:
+def test_cluster_replicates_over_peer_tls(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, settings=f"peer_tls: {issue(tmp_path, 'peer')}\n")
     try:
         with redis.RedisCluster("127.0.0.1", cluster.nodes[1].port, decode_responses=True) as client:

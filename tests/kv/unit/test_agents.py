@@ -1,5 +1,7 @@
-"""Clusters whose nodes join, die, come back, are cut off and leave: each runs the real agent, on raft groups and a
-network that are simulated (models.kv_world.py, which also says what must never be done)."""
+"""The cluster agent under joins, crashes, partitions and removals.
+
+Raft and the network are simulated by tests/support/models/kv_world.py, which also checks the safety rules.
+"""
 
 from collections import Counter
 from math import ceil, floor
@@ -16,40 +18,42 @@ from fastcore_services.kv.cluster.node_record import Record
 from tests.support.models.kv_world import World
 
 
-def newcomer(number: int, zone: int = 0) -> Node:
+def new_node(number: int, zone: int = 0) -> Node:
     return Node(number, f"host{number}", 6382, f"host{number}:6380", zone=f"zone{zone}")
 
 
 def settle(world: World, seconds: float = 600) -> None:
-    assert world.run(seconds, world.is_settled), "it does not come to rest"
+    assert world.run(seconds, world.is_settled), "the cluster did not converge"
 
 
 def submit(world: World, node: int, command: Command) -> str:
-    """By way of this node, until somebody knows what has become of it."""
-    answers: list[tuple[int, str]] = []
-    while not answers or not answers[-1][0]:
-        count = len(answers)
-        world.running[node].agent.submit(command, lambda epoch, refused: answers.append((epoch, refused)))
-        assert world.run(60, lambda count=count: len(answers) > count), "no answer"
+    """Submit a command through `node`, retrying until its outcome is known. Return the rejection reason, or an empty
+    string.
+    """
+    replies: list[tuple[int, str]] = []
+    while not replies or not replies[-1][0]:
+        count = len(replies)
+        world.running[node].agent.submit(command, lambda epoch, refused: replies.append((epoch, refused)))
+        assert world.run(60, lambda count=count: len(replies) > count), "the command got no reply"
         world.run(0.5)
-    return answers[-1][1]
+    return replies[-1][1]
 
 
-def is_level(world: World) -> bool:
+def is_balanced(world: World) -> bool:
     led = Counter(group.leader for group in world.groups.values())
     nodes = [node.id for node in world.latest().usable()]
     share = len(world.groups) / len(nodes)
     return all(floor(share) <= led[node] <= ceil(share) for node in nodes)
 
 
-def test_a_cluster_begins_and_its_leaders_are_levelled():
+def test_new_cluster_converges_and_balances_its_leaders():
     world = World(1)
-    world.found(3, groups=16)
+    world.start_cluster(3, groups=16)
     settle(world, 30)
-    assert world.run(30, lambda: is_level(world))
+    assert world.run(30, lambda: is_balanced(world))
     cluster = world.latest()
     assert {node.clients for node in cluster.nodes.values()} == {f"host{i}:6380" for i in (1, 2, 3)}
-    assert all(len(process.host.placed) == 16 for process in world.running.values())
+    assert all(len(process.host.slot_map) == 16 for process in world.running.values())
 
 
 def test_nodes_with_empty_directories_wait_for_the_bootstrap():
@@ -73,7 +77,7 @@ def test_bootstrap_requires_equal_settings():
     world = World(2)
     world.start_peers(3, groups=4)
     world.kill(3)
-    world.start(world.says[3], BootstrapPlan(list(world.says.values()), 5, 3))
+    world.start(world.node_configs[3], BootstrapPlan(list(world.node_configs.values()), 5, 3))
     world.run(10)
     with pytest.raises(BootstrapError, match=r"must be the same on node 3: it has .*groups: 5.* has .*groups: 4"):
         world.running[1].agent.bootstrap()
@@ -91,13 +95,13 @@ def test_concurrent_bootstraps_create_one_cluster(seed):
         world.running[2].agent.bootstrap()
 
 
-def test_nodes_join_and_one_leaves():
+def test_joining_nodes_get_replicas_and_a_drained_node_can_be_removed():
     world = World(3)
-    world.found(3, groups=16)
+    world.start_cluster(3, groups=16)
     for number in (4, 5):
-        world.start(newcomer(number))
+        world.start(new_node(number))
     settle(world)
-    assert world.run(60, lambda: is_level(world)), "newcomers lead as well"
+    assert world.run(60, lambda: is_balanced(world)), "new nodes must lead groups too"
     cluster = world.latest()
     held = {number: len(cluster.held_by(number)) for number in cluster.nodes}
     assert sum(held.values()) == 3 * 17 and set(held.values()) <= {10, 11}
@@ -109,21 +113,21 @@ def test_nodes_join_and_one_leaves():
     world.run(5)
     assert "removed" in world.running[2].agent.membership_error() and not world.running[2].host.open
     world.kill(2)
-    world.start(world.says[2])
+    world.start(world.node_configs[2])
     world.run(20)
-    assert 2 not in world.latest().nodes, "who has been removed stays so"
+    assert 2 not in world.latest().nodes, "a removed node must not rejoin"
 
 
 @pytest.mark.parametrize("seconds", [0.3, 1, 30])
 def test_wiped_node_rejoins_under_a_new_id(seconds):
     """The model fails if a node votes in a group whose log it has lost, even right after the bootstrap."""
     world = World(4)
-    world.found(3, groups=4)
+    world.start_cluster(3, groups=4)
     world.run(seconds)
     node = 2
     for _ in range(2):
         world.wipe(node)
-        world.start(replace(world.says.pop(node), id=2), world.plan)
+        world.start(replace(world.node_configs.pop(node), id=2), world.plan)
         assert world.run(120, lambda node=node: world.is_settled() and node not in world.latest().nodes)
         [node] = set(world.latest().nodes) - {1, 3}
         assert world.latest().nodes[node].alias == 2 and len(world.running[node].host.open) == 5
@@ -131,28 +135,28 @@ def test_wiped_node_rejoins_under_a_new_id(seconds):
 
 def test_second_machine_with_the_number_of_a_live_node_does_not_evict_it():
     world = World(4)
-    world.found(3, groups=4)
+    world.start_cluster(3, groups=4)
     settle(world)
     world.records[9] = Record(9, "another directory", alias=2)
-    world.start(newcomer(9))
+    world.start(new_node(9))
     settle(world)
     assert {node.id for node in world.latest().usable()} == {1, 2, 3, 9}
 
 
 def test_nodes_can_swap_addresses():
     world = World(4)
-    world.found(3, groups=4)
+    world.start_cluster(3, groups=4)
     settle(world)
     for node, other in ((1, 2), (2, 1)):
         world.kill(node)
-        world.start(replace(world.says[node], host=f"host{other}"), world.plan)
+        world.start(replace(world.node_configs[node], host=f"host{other}"), world.plan)
     settle(world)
     assert [node.host for node in world.latest().usable()] == ["host2", "host1", "host3"]
 
 
 def test_node_that_has_just_died_can_be_marked_as_failed():
     world = World(5)
-    world.found(4, groups=4)
+    world.start_cluster(4, groups=4)
     settle(world)
     victim = next(node for node in (3, 4) if node != world.groups[META].leader)
     world.kill(victim)
@@ -160,9 +164,9 @@ def test_node_that_has_just_died_can_be_marked_as_failed():
     assert not world.run(10, lambda: not world.latest().nodes[victim].failed)
 
 
-def test_who_was_given_up_stays_so_whoever_leads():
+def test_node_stays_marked_as_failed_across_leader_changes():
     world = World(5)
-    world.found(4, groups=4)
+    world.start_cluster(4, groups=4)
     settle(world)
     world.kill(4)
     assert world.run(60, lambda: world.latest().nodes[4].failed)
@@ -172,38 +176,38 @@ def test_who_was_given_up_stays_so_whoever_leads():
         world.elect(group, next(node for node in sorted(group.voters) if node != group.leader and node != 4))
         world.run(5, lambda: returned.append(not world.latest().nodes[4].failed) or False)
     assert not any(returned)
-    world.start(world.says[4])
+    world.start(world.node_configs[4])
     settle(world, 60)
 
 
 events = st.lists(
-    st.tuples(st.sampled_from(["join", "kill", "start", "drain", "copies", "cut", "heal"]), st.integers(0, 999)),
+    st.tuples(st.sampled_from(["join", "kill", "start", "drain", "replicas", "cut", "heal"]), st.integers(0, 999)),
     max_size=8,
 )
 
 
 @settings(max_examples=20, deadline=None)
-@example(387, 6, 3, [])  # a leader who has missed a document must not undo it (copies.Copies.unsure)
+@example(387, 6, 3, [])  # A leader with stale metadata must not undo a newer membership change.
 @given(st.integers(0, 2**32), st.integers(3, 6), st.integers(1, 3), events)
-def test_whatever_happens_it_comes_to_rest(seed, nodes, zones, happens):
+def test_cluster_converges_after_random_faults_and_membership_changes(seed, nodes, zones, scenario):
     world = World(seed)
-    world.found(nodes, groups=8, zones=zones)
-    for kind, number in happens:
+    world.start_cluster(nodes, groups=8, zones=zones)
+    for kind, number in scenario:
         world.run(number / 40)
-        known = sorted(world.says)
-        one = known[number % len(known)]
+        known = sorted(world.node_configs)
+        node_id = known[number % len(known)]
         match kind:
             case "join" if len(known) < 9:
-                world.start(newcomer(max(known) + 1, number % zones))
+                world.start(new_node(max(known) + 1, number % zones))
             case "kill" if len(world.running) == len(known):
-                world.kill(one)
+                world.kill(node_id)
             case "start":
                 start_all(world)
-            case "drain" | "copies" if one in world.running:
-                command = Drain(one) if kind == "drain" else Replicate((3, 5)[number % 2])
-                world.running[one].agent.submit(command, lambda epoch, refused: None)
+            case "drain" | "replicas" if node_id in world.running:
+                command = Drain(node_id) if kind == "drain" else Replicate((3, 5)[number % 2])
+                world.running[node_id].agent.submit(command, lambda epoch, refused: None)
             case "cut":
-                world.cut.add(frozenset((one, known[number // 7 % len(known)])))
+                world.cut.add(frozenset((node_id, known[number // 7 % len(known)])))
             case "heal":
                 world.cut.clear()
     start_all(world)
@@ -212,14 +216,14 @@ def test_whatever_happens_it_comes_to_rest(seed, nodes, zones, happens):
 
 
 def start_all(world: World) -> None:
-    for node in set(world.says) - set(world.running):
-        world.start(world.says[node], world.plan if world.plan and node in world.plan.nodes else None)
+    for node in set(world.node_configs) - set(world.running):
+        world.start(world.node_configs[node], world.plan if world.plan and node in world.plan.nodes else None)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_who_is_cut_off_for_long_is_replaced_and_returns(seed):
+def test_partitioned_node_loses_its_replicas_and_gets_replicas_again_after_healing(seed):
     world = World(seed)
-    world.found(5, groups=16)
+    world.start_cluster(5, groups=16)
     settle(world)
     world.cut = {frozenset((1, other)) for other in (2, 3, 4, 5)}
     assert world.run(300, lambda: not any(1 in group.members for group in world.latest().groups.values()))

@@ -16,7 +16,7 @@ from tests.support.seeds import SEED
 
 NOW = 1_000_000_000_000
 MANY = [f"item-{number:040}" for number in range(3000)]
-PAIRS = [status for number, item in enumerate(MANY) for status in (number, item)]
+PAIRS = [word for number, item in enumerate(MANY) for word in (number, item)]
 
 
 def checksum(keyspace: Keyspace, now: int = NOW) -> int | None:
@@ -71,7 +71,7 @@ def test_checksum_describes_its_starting_point_while_commands_continue() -> None
         edits: list[list[Any]] = [["LPOP", "L"], ["SREM", "S", item], ["HSET", "H", 7, item], ["ZADD", "Z", 1, item]]
         return rng.choice([*edits, ["SADD", "S", MANY[0]], ["RENAME", "H", "H2"], ["RENAME", "H2", "H"]])
 
-    draws = [keys.of_strings, keys.of_any, collections.command, change_large]
+    draws = [keys.string_command, keys.generic_command, collections.command, change_large]
     reference, stepped, now = Keyspace(), Keyspace(), NOW
     for _ in range(30):
         for command in large:
@@ -80,10 +80,10 @@ def test_checksum_describes_its_starting_point_while_commands_continue() -> None
         expected, results = checksum(reference, now), []
         for result in stepped.checksum(now, step_bytes=3000):
             results.append(result)
-            statuses = [status if isinstance(status, bytes | int) else str(status) for status in rng.choice(draws)()]
+            words = [word if isinstance(word, bytes | int) else str(word) for word in rng.choice(draws)()]
             now += rng.randrange(200)
             for keyspace in reference, stepped:
-                keyspace.run(*statuses, now=now, chance=now)
+                keyspace.run(*words, now=now, seed=now)
             stepped.sweep()
         assert len(results) > 50 and results[-1] == expected
         for keyspace in reference, stepped:

@@ -19,7 +19,7 @@ def exchange(times: dict[int, float], delay: float) -> list[dict[int, float]]:
 
 
 @pytest.mark.parametrize("skew", [86400, -86400, 1])
-def test_all_nodes_name_the_skewed_one(skew: float) -> None:
+def test_all_nodes_identify_the_node_with_the_skewed_clock(skew: float) -> None:
     assert exchange({1: 1e9, 2: 1e9 + skew, 3: 1e9}, delay=0) == [{1: 0, 2: skew, 3: 0}] * 3
 
 

@@ -1,4 +1,4 @@
-"""A cluster from its beginning: founded, joined, drained, restarted."""
+"""The life cycle of a cluster, with the real runtime on simulated Raft groups."""
 
 import time
 from collections.abc import Iterator
@@ -9,18 +9,18 @@ import pytest
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.metadata.commands import Drain
 from fastcore_services.kv.cluster.view import build_view
-from tests.support.models.kv_live import Live
+from tests.support.models.kv_live import InProcessCluster
 
 
 @pytest.fixture
-def live(tmp_path: Path) -> Iterator[Live]:
-    made = Live(tmp_path)
-    yield made
-    made.close()
+def live(tmp_path: Path) -> Iterator[InProcessCluster]:
+    live = InProcessCluster(tmp_path)
+    yield live
+    live.close()
 
 
-def test_a_cluster_from_its_beginning(live: Live) -> None:
-    first, second = live.found(2)
+def test_nodes_can_bootstrap_join_drain_and_restart(live: InProcessCluster) -> None:
+    first, second = live.start_cluster(2)
     seed = first.agent.me.port
     third = live.start("third", 0, seed)
     live.wait(lambda: live.world.is_settled())
@@ -32,13 +32,15 @@ def test_a_cluster_from_its_beginning(live: Live) -> None:
     epoch, refused = third.submit(Drain(1))
     assert epoch and not refused
     live.wait(lambda: second.agent.cluster and not second.agent.cluster.held_by(1))
-    shown = {node.id: node for node in build_view(second.agent, second.members, time.monotonic()).nodes}
-    assert (shown[1].state, shown[2].state, shown[2].replicas) == ("drained", "up", 3)
+    views = {node.id: node for node in build_view(second.agent, second.members, time.monotonic()).nodes}
+    assert (views[1].state, views[2].state, views[2].replicas) == ("drained", "up", 3)
 
     # While the metadata still changes, the file can be one version ahead of the agent.
     live.wait(lambda: live.world.is_settled() and not third.agent.unsaved)
-    known = third.agent.me.id
-    live.stop(known)
-    assert node_record.load(live.folder / "third") == third.agent.record
-    again = live.start("third", third.agent.me.port, seed)
-    assert again.agent.me.id == known and len(live.world.running[known].host.open) == 3, "before anybody answers"
+    node_id = third.agent.me.id
+    live.stop(node_id)
+    assert node_record.load(live.directory / "third") == third.agent.record
+    restarted = live.start("third", third.agent.me.port, seed)
+    assert restarted.agent.me.id == node_id and len(live.world.running[node_id].host.open) == 3, (
+        "a restarted node must open its groups without waiting for peers"
+    )

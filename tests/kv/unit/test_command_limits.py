@@ -39,7 +39,7 @@ def test_set_operation_rejects_many_repetitions_of_a_large_key(command: list[str
 
 
 @pytest.mark.parametrize("command", [["SDIFFSTORE", "d"], ["ZDIFFSTORE", "d", 51]], ids=str)
-def test_difference_of_a_large_set_and_many_small_ones(command: list[str]) -> None:
+def test_difference_of_a_large_set_and_many_small_ones_is_allowed(command: list[str]) -> None:
     keyspace = Keyspace()
     keyspace.run("SADD", "large", *range(1000))
     for i in range(50):
@@ -47,7 +47,7 @@ def test_difference_of_a_large_set_and_many_small_ones(command: list[str]) -> No
     assert keyspace.run(*command, "large", *range(50)) == b":950\r\n"
 
 
-def test_expired_keys_stay_gone_when_time_moves_back() -> None:
+def test_expired_keys_stay_expired_when_time_moves_back() -> None:
     keyspace = Keyspace()
     keyspace.run("SET", "short", 1, "PX", 10, now=1000)
     keyspace.run("SET", "long", 1, "PX", 10**9, now=1000)

@@ -1,4 +1,4 @@
-"""Commands that change a cluster's document, and those that are refused."""
+"""Validation and effects of the commands that change the cluster metadata."""
 
 import msgspec
 import pytest
@@ -22,8 +22,8 @@ from fastcore_services.kv.cluster.placement.targets import initial_metadata
 NODES = [Node(i, f"10.0.0.{i}", 6382, directory_id=f"disk{i}") for i in (1, 2, 3)]
 
 
-def small() -> Cluster:
-    """Two groups of all slots on two nodes, and a third that holds nothing."""
+def small_cluster() -> Cluster:
+    """Return a cluster with two data groups on nodes 1 and 2, and no replicas on node 3."""
     groups = {0: Group((1, 2), (1, 2)), 1: Group((1, 2), (1, 2), (0, 99)), 2: Group((1, 2), (1, 2), (100, SLOTS - 1))}
     return Cluster(7, 2, {node.id: node for node in NODES}, groups)
 
@@ -44,36 +44,39 @@ def small() -> Cluster:
         (SkipEntry(1, 9, 2, (1,)), "node 2 has not requested to skip the entry"),
     ],
 )
-def test_refusals(command, reason):
+def test_invalid_metadata_command_is_rejected_with_a_reason(command, reason):
     with pytest.raises(CommandRejectedError, match=reason):
-        apply(small(), commands.decode(commands.encode(command)))
+        apply(small_cluster(), commands.decode(commands.encode(command)))
 
 
 @pytest.mark.parametrize(
     "new", [Node(4, "10.0.0.1", 6382), Node(4, "10.0.0.4", 6382, alias=1)], ids=["address", "number"]
 )
-def test_new_node_in_the_place_of_an_old_one_replaces_it(new):
-    cluster = apply(small(), Join(new))
+def test_new_node_with_the_address_or_number_of_an_old_one_replaces_it(new):
+    cluster = apply(small_cluster(), Join(new))
     assert [node.id for node in cluster.nodes.values() if node.failed and node.replaced] == [1]
     assert apply(cluster, Join(NODES[0])).nodes[1] == NODES[0]
 
 
-def test_as_many_nodes_must_stay_as_there_are_copies():
-    drained = apply(small(), Drain(3))
+def test_drain_is_rejected_if_fewer_nodes_than_replicas_would_remain():
+    drained = apply(small_cluster(), Drain(3))
     with pytest.raises(CommandRejectedError, match="2 nodes are needed for 2 replicas"):
         apply(drained, Drain(2))
 
 
-def test_who_comes_back_stays_what_it_was():
-    cluster = apply(apply(small(), Drain(3)), Fail(3))
-    back = apply(cluster, Join(msgspec.structs.replace(NODES[2], host="10.0.0.9", weight=2)))
-    assert (back.epoch, back.nodes[3]) == (10, Node(3, "10.0.0.9", 6382, directory_id="disk3", weight=2, draining=True))
-    assert apply(back, Join(back.nodes[3])) is back, "nothing new, no new epoch"
-    assert apply(back, Remove(7)) is back, "it is not there: done already"
+def test_rejoining_node_keeps_its_draining_state():
+    cluster = apply(apply(small_cluster(), Drain(3)), Fail(3))
+    rejoined = apply(cluster, Join(msgspec.structs.replace(NODES[2], host="10.0.0.9", weight=2)))
+    assert (rejoined.epoch, rejoined.nodes[3]) == (
+        10,
+        Node(3, "10.0.0.9", 6382, directory_id="disk3", weight=2, draining=True),
+    )
+    assert apply(rejoined, Join(rejoined.nodes[3])) is rejoined, "a join that changes nothing must not create an epoch"
+    assert apply(rejoined, Remove(7)) is rejoined, "removing an unknown node must have no effect"
 
 
 @pytest.mark.parametrize("host", ["", "a b", "a\n", "x" * 254])
-def test_addresses_that_would_break_what_clients_read(host):
+def test_join_with_an_invalid_host_name_is_rejected(host):
     with pytest.raises(msgspec.ValidationError, match=r"\$\.node\.host"):
         commands.decode(commands.encode(Join(Node(4, host, 1))))
 
@@ -88,7 +91,7 @@ def test_every_slot_has_one_group():
 
 
 def test_failed_member_that_missed_a_skip_is_excluded_until_it_is_removed():
-    cluster = small()
+    cluster = small_cluster()
     for command in Move(1, 0, (1, 2), (3,)), Fail(3), SkipEntry(1, 9, 2, (1, 2)), Move(1, 1, (1, 2)):
         cluster = apply(cluster, command)
     assert apply(cluster, SkipEntry(1, 9, 2, ())) is cluster

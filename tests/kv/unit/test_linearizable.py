@@ -1,4 +1,4 @@
-"""The judge of histories is judged: by histories that are known to be good or bad, and by trying all orders."""
+"""Tests the linearizability checker against known histories and against a brute-force search."""
 
 import itertools
 import math
@@ -8,29 +8,36 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.models.linearizable import Operation, first_wrong, is_linearizable, queue, register, wrong_keys
+from tests.support.models.linearizable import (
+    Operation,
+    first_violation,
+    is_linearizable,
+    non_linearizable_keys,
+    queue,
+    register,
+)
 
 
-def op(kind: str, argument: object, answer: object, called: float, returned: float = math.inf) -> Operation:
-    return Operation("k", kind, argument, answer, called, returned)
+def op(kind: str, argument: object, reply: object, called: float, returned: float = math.inf) -> Operation:
+    return Operation("k", kind, argument, reply, called, returned)
 
 
 GOOD = {
-    "a read sees a write that is under way": [op("set", 1, None, 0, 10), op("get", None, 1, 1, 2)],
-    "or does not yet": [op("set", 1, None, 0, 10), op("get", None, None, 1, 2)],
-    "an unknown write may have happened late": [
+    "read sees a concurrent write": [op("set", 1, None, 0, 10), op("get", None, 1, 1, 2)],
+    "read misses a concurrent write": [op("set", 1, None, 0, 10), op("get", None, None, 1, 2)],
+    "unacknowledged write takes effect late": [
         op("set", 1, None, 0),
         op("get", None, None, 1, 2),
         op("get", None, 1, 3, 4),
     ],
-    "or never": [op("set", 1, None, 0), op("get", None, None, 100, 101)],
-    "two at once, in either order": [
+    "unacknowledged write never takes effect": [op("set", 1, None, 0), op("get", None, None, 100, 101)],
+    "concurrent writes in either order": [
         op("set", 1, None, 0, 10),
         op("set", 2, None, 0, 10),
         op("get", None, 2, 11, 12),
         op("get", None, 2, 13, 14),
     ],
-    "a cas that lost": [
+    "one of two concurrent cas fails": [
         op("set", 1, None, 0, 1),
         op("cas", (1, 2), True, 2, 5),
         op("cas", (1, 3), False, 2, 5),
@@ -38,47 +45,49 @@ GOOD = {
     ],
 }
 BAD = {
-    "a read from the past": [op("set", 1, None, 0, 1), op("set", 2, None, 2, 3), op("get", None, 1, 4, 5)],
-    "a write that is lost": [op("set", 1, None, 0, 1), op("get", None, None, 2, 3)],
-    "seen, and then not any more": [
+    "stale read": [op("set", 1, None, 0, 1), op("set", 2, None, 2, 3), op("get", None, 1, 4, 5)],
+    "lost write": [op("set", 1, None, 0, 1), op("get", None, None, 2, 3)],
+    "value disappears after it was read": [
         op("set", 1, None, 0, 10),
         op("get", None, 1, 1, 2),
         op("get", None, None, 3, 4),
     ],
-    "an unknown write undone": [
+    "unacknowledged write is undone after it was read": [
         op("set", 1, None, 0, 1),
         op("set", 2, None, 2),
         op("get", None, 2, 3, 4),
         op("get", None, 1, 5, 6),
     ],
-    "two who both won": [op("cas", (None, 1), True, 0, 5), op("cas", (None, 2), True, 0, 5)],
-    "an increment that is lost": [op("add", 1, 1, 0, 5), op("add", 1, 1, 0, 5)],
+    "two conflicting cas both succeed": [op("cas", (None, 1), True, 0, 5), op("cas", (None, 2), True, 0, 5)],
+    "lost increment": [op("add", 1, 1, 0, 5), op("add", 1, 1, 0, 5)],
 }
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_good(name: str) -> None:
+def test_linearizable_history_is_accepted(name: str) -> None:
     assert is_linearizable(GOOD[name])
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_bad(name: str) -> None:
+def test_non_linearizable_history_is_rejected(name: str) -> None:
     assert not is_linearizable(BAD[name])
 
 
-def by_trying(history: list[Operation]) -> bool:
-    """All orders that time allows, with any of the unknown ones left out."""
-    known = [one for one in history if one.is_known]
-    unknown = [one for one in history if not one.is_known and one.kind != "get"]
+def brute_force_check(history: list[Operation]) -> bool:
+    """Check linearizability by trying every order that respects real time, with every subset of the unacknowledged
+    writes.
+    """
+    known = [operation for operation in history if operation.is_known]
+    unknown = [operation for operation in history if not operation.is_known and operation.kind != "get"]
     for n in range(len(unknown) + 1):
         for happened in itertools.combinations(unknown, n):
             for order in itertools.permutations([*known, *happened]):
                 if any(b.returned < a.called for a, b in itertools.combinations(order, 2)):
                     continue
                 state: object = None
-                for one in order:
-                    right, state = register(state, one)
-                    if not right:
+                for operation in order:
+                    is_valid, state = register(state, operation)
+                    if not is_valid:
                         break
                 else:
                     return True
@@ -96,34 +105,34 @@ operations = st.one_of(
 
 
 @given(st.lists(st.tuples(operations, times, st.one_of(times, st.just(math.inf))), max_size=5))
-def test_as_trying_all_orders(drawn: list[tuple[tuple[str, object, object], int, float]]) -> None:
-    history = [op(kind, argument, answer, at, at + 0.5 + lasts) for (kind, argument, answer), at, lasts in drawn]
-    assert is_linearizable(history) == by_trying(history)
+def test_checker_agrees_with_brute_force_search(drawn: list[tuple[tuple[str, object, object], int, float]]) -> None:
+    history = [op(kind, argument, reply, at, at + 0.5 + duration) for (kind, argument, reply), at, duration in drawn]
+    assert is_linearizable(history) == brute_force_check(history)
 
 
 @given(st.integers(0, 10_000))
-def test_long_histories_of_a_real_register(seed: int) -> None:
-    """Each operation happens at some moment between its call and its return; then one answer is made older."""
-    dice = random.Random(seed)
-    moments = sorted((dice.uniform(0, 100), number) for number in range(150))
+def test_checker_finds_the_first_violation_in_a_long_history(seed: int) -> None:
+    """The history is linearizable by construction, until two operations with impossible replies are appended."""
+    rng = random.Random(seed)
+    moments = sorted((rng.uniform(0, 100), number) for number in range(150))
     history = []
     state: dict[int, object] = {}
     for at, number in moments:
-        key, called, returned = dice.randrange(3), at - dice.uniform(0, 3), at + dice.uniform(0, 3)
-        if dice.random() < 0.5:
+        key, called, returned = rng.randrange(3), at - rng.uniform(0, 3), at + rng.uniform(0, 3)
+        if rng.random() < 0.5:
             history.append(Operation(key, "get", None, state.get(key), called, returned))
         else:
             history.append(Operation(key, "swap", number, state.get(key), called, returned))
             state[key] = number
-    assert not wrong_keys(history)
-    last = max((one for one in history if one.kind == "get"), key=lambda one: one.called)
+    assert not non_linearizable_keys(history)
+    last = max((operation for operation in history if operation.kind == "get"), key=lambda operation: operation.called)
     late = Operation(last.key, "get", None, "never written", 200, 201)
     after = Operation(last.key, "swap", 1, "never written, too", 202, 203)
-    [(key, found)] = wrong_keys([*history, late, after]).items()
-    assert key == last.key and first_wrong(found) is late
+    [(key, found)] = non_linearizable_keys([*history, late, after]).items()
+    assert key == last.key and first_violation(found) is late
 
 
-def test_lists() -> None:
+def test_queue_model_rejects_wrong_pop_and_push_replies() -> None:
     history = [
         op("push", 1, 1, 0, 2),
         op("push", 2, 2, 0, 2),

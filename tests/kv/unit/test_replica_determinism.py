@@ -1,5 +1,6 @@
-"""Copies of a keyspace that hear the same commands are the same, whatever their hash tables are like: what a replicated log
-stands on."""
+"""Replicas that apply the same commands reach the same state, whatever their hash seeds. Log replication relies on
+this.
+"""
 
 import random
 
@@ -12,25 +13,25 @@ COMMANDS = 20_000
 IN_TABLE_ORDER = {"KEYS", "SCAN"}
 
 
-def test_the_same_commands_make_the_same_keyspace() -> None:
+def test_same_commands_produce_the_same_keyspace_on_all_replicas() -> None:
     seed = SEED
-    keys, collections, chance = KeyCommands(seed), CollectionCommands(seed), random.Random(seed)
-    draws = [keys.of_strings, keys.of_any, keys.of_sort, collections.command, collections.command]
-    copies = [Keyspace(seed=bytes([n]) * 16) for n in range(2)]
+    keys, collections, rng = KeyCommands(seed), CollectionCommands(seed), random.Random(seed)
+    draws = [keys.string_command, keys.generic_command, keys.sort_command, collections.command, collections.command]
+    replicas = [Keyspace(seed=bytes([n]) * 16) for n in range(2)]
     now = 1_000_000_000_000
     for index in range(1, COMMANDS):
-        words = [w if isinstance(w, bytes | int) else str(w) for w in chance.choice(draws)()]
-        now += chance.randrange(2000)
-        number = chance.getrandbits(64)
-        replies = [copy.run(*words, now=now, index=index, chance=number) for copy in copies]
+        words = [w if isinstance(w, bytes | int) else str(w) for w in rng.choice(draws)()]
+        now += rng.randrange(2000)
+        number = rng.getrandbits(64)
+        replies = [replica.run(*words, now=now, index=index, seed=number) for replica in replicas]
         if words[0] not in IN_TABLE_ORDER:
             assert replies[0] == replies[1], f"seed {seed}: {words}"
         if index % 100 == 0:
-            copies[index // 100 % 2].sweep()  # one has given back what the other has not
-        if index % 5000 == 0:  # who comes later gets a copy, and goes on like the others
-            late = Keyspace()
-            for piece in copies[0].copy():
-                late.load(piece)
-            assert late.index == copies[0].index
-            copies[1] = late
-    assert sorted(copies[0].run("KEYS", "*", now=now) or b"") == sorted(copies[1].run("KEYS", "*", now=now) or b"")
+            replicas[index // 100 % 2].sweep()  # The replicas free expired keys at different times.
+        if index % 5000 == 0:  # A replica that starts from a snapshot must behave like the others.
+            restored = Keyspace()
+            for chunk in replicas[0].snapshot():
+                restored.load(chunk)
+            assert restored.index == replicas[0].index
+            replicas[1] = restored
+    assert sorted(replicas[0].run("KEYS", "*", now=now) or b"") == sorted(replicas[1].run("KEYS", "*", now=now) or b"")

@@ -19,7 +19,9 @@ from fastcore_services.kv.config import load_settings
         ("password", 511, None),
     ],
 )
-def test_length_is_checked(tmp_path: Path, name: str, suffix: str, length: int, message: str | None) -> None:
+def test_secret_that_is_too_short_or_too_long_is_rejected(
+    tmp_path: Path, name: str, suffix: str, length: int, message: str | None
+) -> None:
     (file := tmp_path / "secret").write_text(secret := "s" * length)
     text = f"node: 1\npeers: ['1=h:1']\n{name}{suffix}: {file if suffix else secret}\n"
     if name != "peer_secret":

@@ -1,4 +1,4 @@
-"""A doorkeeper's inner loop: who may come in, who is known, who has been here longest, who must go when."""
+"""Admission control built on the cdef APIs of the toolkit's rate limiter, caches, skip list and timer wheel."""
 
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
@@ -13,7 +13,7 @@ from fastcore.timers cimport TimerWheel
 from fastcore.websocket cimport FrameParser
 
 
-cdef class Door:
+cdef class AdmissionControl:
     cdef RateLimiter limiter
     cdef LRUCache names
     cdef SkipList arrivals
@@ -26,10 +26,10 @@ cdef class Door:
         self.wheel = TimerWheel(tick=1)
 
     def admit(self, str caller, uint64_t now_ns):
-        """The name under which the caller is known, or None: too often."""
-        cdef fc_gcra_result answer
+        """Return the caller's display name, or None if the caller exceeds the rate limit."""
+        cdef fc_gcra_result result
         cdef PyObject *known
-        if not self.limiter.check(self.limiter.print_of(caller), 1, now_ns, &answer) or not answer.allowed:
+        if not self.limiter.check(self.limiter.print_of(caller), 1, now_ns, &result) or not result.allowed:
             return None
         known = self.names.look(caller)
         if known == NULL:
@@ -42,12 +42,12 @@ cdef class Door:
     def first(self):
         return self.arrivals.take_end(False)
 
-    def leave(self, int now):
+    def expire(self, int now):
         return self.wheel.advance_ticks(now, -1)
 
 
 def due(JobIndex index, str queue, uint64_t now):
-    """Whether a job is due, asked without making one an object."""
+    """Return whether a job is due, without creating a Python object for it."""
     cdef fc_job job
     cdef unsigned int number = index.need_queue(queue)
     return index.next_job(&number, 1, FC_JOB_FAIR, now, &job)

@@ -13,7 +13,7 @@ from fastcore.http import RequestParser
 
 
 cdef class Edge:
-    """Counts requests in shared memory and says which node serves them."""
+    """Counts requests in shared memory and selects the node that serves each."""
 
     cdef readonly Region region
     cdef Metrics metrics
@@ -28,17 +28,17 @@ cdef class Edge:
         self.requests = self.metrics.counter("requests", "seen by the edge")
         self.nodes = Maglev(nodes)
         self.parser = RequestParser()
-        # A section of the shared region, straight as memory: a byte for each node. It pins the region for good.
+        # A raw pointer into the shared region, with one byte per node. Taking it pins the region permanently.
         self.marks = self.region.address("marks", 64, 64)
 
     def serve(self, bytes data):
-        """(node, content length, checksum) of the request in data."""
+        """Return the node, content length and header checksum of the request in `data`."""
         cdef Request request = self.parser.parse_head(data)
         cdef uint32_t number
         cdef bytes path = request.part(request.head.path)
         number = self.nodes.find(self.nodes.position(path, len(path)), NULL)
         self.marks[number] += 1
-        # Any class of ours whose struct is declared in a .pxd can be looked into: a counter's row and cell.
+        # Fields that a .pxd declares, such as a counter's cell, can be accessed directly.
         self.metrics.row()[self.requests.cell] += 1
         length = request.head.content_length if request.head.framing == FC_BODY_LENGTH else None
         return self.nodes.names[number], length, crc(0, data, request.head_bytes)
@@ -50,8 +50,8 @@ cdef class Edge:
         return self.requests.value
 
 
-def turns(Reactor reactor, int n):
-    """Events handled in n turns of the reactor's loop, entered without an attribute lookup."""
+def run_iterations(Reactor reactor, int n):
+    """Run `n` iterations of the reactor through its C API, and return the number of events handled."""
     cdef int handled = 0, i
     for i in range(n):
         handled += reactor.run_once(0)

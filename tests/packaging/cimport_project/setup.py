@@ -3,10 +3,10 @@ from setuptools import Extension, setup
 
 import fastcore
 
-# Headers are all it takes: what is called goes through fastcore's modules, so there is no library to link.
+# Only the headers are needed. Calls go through fastcore's extension modules, so there is no library to link.
 setup(
     ext_modules=cythonize(
-        [Extension(name, [f"{name}.pyx"], include_dirs=[fastcore.get_include()]) for name in ("edge", "door")],
+        [Extension(name, [f"{name}.pyx"], include_dirs=[fastcore.get_include()]) for name in ("edge", "admission")],
         compiler_directives={"language_level": 3},
     )
 )

@@ -10,7 +10,7 @@ import centrifuge
 import pytest
 from centrifuge import handlers
 
-from tests.support.cable import Cable
+from tests.support.cable import BreakableRelay
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.npm_clients import NpmClients
 from tests.support.realtime.process import ALLOWED, OPEN, RealtimeProcess
@@ -154,7 +154,7 @@ class TestNpm:
 
     def test_server_side_subscriptions_deliver_and_recover(self, server: RealtimeProcess, npm: NpmClients) -> None:
         claims = {"channels": ["given"], "subs": {"kept:given": {"info": {"role": "reader"}, "data": {"hi": 1}}}}
-        with Cable(server.port) as cable:
+        with BreakableRelay(server.port) as cable:
             url = server.url.replace(str(server.port), str(cable.port))
             client = npm.client(url, token=signed(sub="carl", **claims))
             subscribed = {}
@@ -178,7 +178,7 @@ class TestNpm:
             cable.cut()
             client.wait("connecting")
             server.api("publish", channel="kept:given", data=2)
-            cable.mend()
+            cable.restore()
             again = client.wait("subscribed", lambda event: event["channel"] == "kept:given")
             assert again["wasRecovering"]
             assert again["recovered"]
@@ -187,14 +187,14 @@ class TestNpm:
     def test_publications_arrive_once_and_in_order_across_reconnects(
         self, server: RealtimeProcess, npm: NpmClients
     ) -> None:
-        with Cable(server.port) as cable:
+        with BreakableRelay(server.port) as cable:
             client = npm.client(server.url.replace(str(server.port), str(cable.port)))
             subscription = client.subscribe("cut", recoverable=True)
             for n in range(30):
                 if n % 10 == 5:
                     cable.cut()
                 if n % 10 == 8:
-                    cable.mend()
+                    cable.restore()
                 server.api("publish", channel="cut", data=n)
             assert subscription.data(30) == list(range(30))
 

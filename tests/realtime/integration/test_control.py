@@ -128,13 +128,15 @@ def test_admin_disconnect_closes_clients_and_is_audited(
     server: RealtimeProcess, ann: list[Client], tmp_path: Path
 ) -> None:
     with server.connect() as other:
-        assert server.ask("DELETE", f"/connections/{ann[0].connect_result['client']}?code=3011") == {"disconnected": 1}
+        assert server.request("DELETE", f"/connections/{ann[0].connect_result['client']}?code=3011") == {
+            "disconnected": 1
+        }
         assert _closed_with(ann[0]) == 3011
-        assert server.ask("DELETE", "/users/ann/connections") == {"disconnected": len(ann) - 1}
+        assert server.request("DELETE", "/users/ann/connections") == {"disconnected": len(ann) - 1}
         assert {_closed_with(client) for client in ann[1:]} == {3503}
         assert other.command("presence_stats", channel="news")["presence_stats"]["num_clients"] == 0
     with pytest.raises(urllib.error.HTTPError, match="404"):
-        server.ask("DELETE", f"/connections/{ann[0].connect_result['client']}")
+        server.request("DELETE", f"/connections/{ann[0].connect_result['client']}")
     lines = [json.loads(line) for line in (server.file.parent / "audit").read_text().splitlines()][-3:]
     assert [(line["method"], line["status"], line["number"]) for line in lines] == [
         ("DELETE", 200, 1),

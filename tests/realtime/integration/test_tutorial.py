@@ -6,14 +6,16 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.ports import free_ports
-from tests.support.tour import Tour
+from tests.support.tour import Tutorial
 from tests.support.waiting import SECONDS
 
 
 def test_tutorial_commands_work_as_documented(tmp_path: Path) -> None:
     port, control = (f"127.0.0.1:{port}" for port in free_ports(2))
     settings = {"FASTCORE_REALTIME_LISTEN": port, "FASTCORE_REALTIME_CONTROL": control}
-    tour = Tour("docs/realtime/index.md", tmp_path, {"127.0.0.1:8000": port, "127.0.0.1:8001": control}, settings)
+    tutorial = Tutorial(
+        "docs/realtime/index.md", tmp_path, {"127.0.0.1:8000": port, "127.0.0.1:8001": control}, settings
+    )
 
     def get(path: str) -> Any:
         headers = {"Authorization": "Bearer the-key-of-your-backend"}
@@ -24,5 +26,5 @@ def test_tutorial_commands_work_as_documented(tmp_path: Path) -> None:
         except OSError:
             return None
 
-    assert len(tour.commands()) == 5
-    tour.walk({"fastcore realtime": lambda: get("/readyz"), "python listen.py": lambda: get("/channels")})
+    assert len(tutorial.commands()) == 5
+    tutorial.run({"fastcore realtime": lambda: get("/readyz"), "python listen.py": lambda: get("/channels")})

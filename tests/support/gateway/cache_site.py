@@ -10,7 +10,7 @@ from typing import Any
 from tests.support.gateway.cache_users import AUTH
 from tests.support.gateway.config_api import post
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS
 
@@ -62,7 +62,9 @@ class Origin:
             while True:
                 request = wire.read_request()
                 seen = {"upstream": name, "target": request.target, **dict(request.fields)}
-                wire.send(self.handler(request) if self.handler else answer(json.dumps(seen).encode(), *self.headers))
+                wire.send(
+                    self.handler(request) if self.handler else build_response(json.dumps(seen).encode(), *self.headers)
+                )
 
         return RawUpstream().serve(serve)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import hpack
 
-from tests.support.http1 import EndOfStream, Wire
+from tests.support.http1 import EndOfStreamError, Wire
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
@@ -188,7 +188,7 @@ class Client:
         try:
             while True:
                 self._read()
-        except (EndOfStream, ConnectionError):
+        except (EndOfStreamError, ConnectionError):
             return True
 
     def __enter__(self) -> "Client":

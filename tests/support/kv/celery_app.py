@@ -1,4 +1,4 @@
-"""A Celery application, for the test that runs it; KV_URL is its broker, and where results go."""
+"""The Celery application of test_celery.py. KV_URL is its broker and result backend."""
 
 import os
 

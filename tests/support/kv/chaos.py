@@ -1,7 +1,10 @@
-"""A cluster of the key-value store whose nodes, disks and network fail, as a seed has it, and what its clients say of it.
+"""Injects seeded node, disk and network faults into a KV cluster, and checks the history that its clients record.
 
-`python -m tests.support.kv.chaos FOLDER SEED ROUND...` is a program, for it needs a network and mounts of its own: `run` starts it. A round is
-a fault, or several at the same time, joined by `+`. Its last line is the verdict; the folder keeps history and logs.
+    python -m tests.support.kv.chaos DIRECTORY SEED ROUND...
+
+This is a separate program because it needs its own network and mount namespaces; tests start it with `run`. A round is
+the name of a fault, or several simultaneous faults joined by `+`. The last line of output is the result as JSON. The
+history and the node logs are left in DIRECTORY.
 """
 
 import contextlib
@@ -19,151 +22,171 @@ import redis
 
 from fastcore_services.cli.kv.verify import collect_checksums
 from fastcore_services.common.runtime.exits import CommandError
-from tests.support.kv import chaos_leaderless as available
-from tests.support.kv.chaos_clients import KEYS, Caller, Client, judge, read
-from tests.support.kv.hosts import Fault, Host, cut, join, make_hosts, together
-from tests.support.models.linearizable import Operation, first_wrong, wrong_keys
+from tests.support.kv import chaos_leaderless
+from tests.support.kv.chaos_clients import KEYS, Client, RetryingConnection, apply_to_model, read
+from tests.support.kv.hosts import Fault, Host, combine_faults, cut, join, make_hosts
+from tests.support.models.linearizable import Operation, first_violation, non_linearizable_keys
 from tests.support.namespaces import UNSHARE
 from tests.support.waiting import SECONDS, eventually
 
 WRITERS, READERS = 8, 4
-SETTINGS = "snapshot: {log_size: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n" + available.SETTINGS
+SETTINGS = "snapshot: {log_size: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n" + chaos_leaderless.SETTINGS
 WIPE, CLOCK_JUMP = "disk wiped", "clocks jump"
 JUMPS = [-86_400, -3600, -5, 5, 3600, 86_400]
-"""Seconds."""
+"""Offsets of clock jumps, in seconds."""
 REPLICATED_WITHIN = 90.0
 LARGE = 300_000
-"""Bytes of a value where disks are to fill up: each log has two segments of 81 MB before it asks for room."""
+"""Value size in bytes for runs with full disks. A log fills two preallocated 81 MB segments before it needs more
+space.
+"""
 FULL_WITHIN = 20.0
 HEALED_WITHIN = 15.0
-"""Seconds until every client has written again. An election takes two, a start of a node some more where others work, too."""
+"""Seconds allowed until every client writes again. An election takes 2 s, and a restart under load takes longer."""
 
 
-class Verdict(msgspec.Struct):
+class ChaosResult(msgspec.Struct):
     operations: int
     lease_reads: int
     unknown: int
     refused: int
-    """Because a disk was full, or its log had failed."""
-    silence: float
-    """The longest time in which no write was answered: seconds."""
-    healed: float
+    """Number of writes rejected because a disk was full or had failed."""
+    longest_write_gap: float
+    """Longest interval without an acknowledged write, in seconds."""
+    recovery_seconds: float
     """Seconds after the last fault until every client had written again."""
-    equal: float
-    """Seconds after it until all nodes were seen to have the same available keys; at least `healed`."""
+    convergence_seconds: float
+    """Seconds after the last fault until all nodes had the same leaderless keys."""
     problems: list[str]
 
 
 class Chaos:
-    def __init__(self, folder: Path, seed: int, rounds: Sequence[str]):
-        self._dice, self._folder = Random(seed), folder
-        self._diary: list[tuple[float, str]] = []
-        count, groups = self._dice.choice([3, 5]), self._dice.choice([1, 8])
-        replicas = self._dice.choice([3, count])
+    def __init__(self, directory: Path, seed: int, rounds: Sequence[str]):
+        self._rng, self._directory = Random(seed), directory
+        self._fault_log: list[tuple[float, str]] = []
+        count, groups = self._rng.choice([3, 5]), self._rng.choice([1, 8])
+        replicas = self._rng.choice([3, count])
         settings = SETTINGS + f"groups: {groups}\nreplicas: {replicas}\n"
-        self.hosts = make_hosts(folder, count, settings, any(CLOCK_JUMP in faults for faults in rounds))
+        self.hosts = make_hosts(directory, count, settings, any(CLOCK_JUMP in faults for faults in rounds))
         padding = LARGE if any("full" in faults for faults in rounds) else 0
         self._kbit = 50_000 if padding else 1000
         self.clients = [
             Client(self.hosts, name, seed, padding, only_reads=name >= WRITERS) for name in range(WRITERS + READERS)
         ]
-        self._stayers = [available.Stayer(host) for host in self.hosts]
-        for client in [*self.clients, *self._stayers]:
+        self._leaderless_writers = [chaos_leaderless.LeaderlessWriter(host) for host in self.hosts]
+        for client in [*self.clients, *self._leaderless_writers]:
             client.start()
-        self._all_write("the cluster begins", 60)
-        eventually(lambda: all(stayer.keys and stayer.counted for stayer in self._stayers), "the nodes have met", 60)
+        self._wait_for_writes("the first write of every client", 60)
+        eventually(
+            lambda: all(writer.keys and writer.counted for writer in self._leaderless_writers),
+            "the first leaderless writes on every node",
+            60,
+        )
 
-    def _all_count(self) -> None:
-        """Twice: the first may have been on its way."""
-        before = {stayer: stayer.counted for stayer in self._stayers}
-        eventually(lambda: all(one.counted > count + 1 for one, count in before.items()), "each side takes writes", 60)
+    def _wait_for_increments(self) -> None:
+        """Wait for two more leaderless increments on each node. The first may have been sent before the fault."""
+        before = {writer: writer.counted for writer in self._leaderless_writers}
+        eventually(
+            lambda: all(writer.counted > count + 1 for writer, count in before.items()),
+            "leaderless writes on both sides of the partition",
+            60,
+        )
 
-    def _written(self, client: Client) -> float:
-        """When its last write was answered."""
-        writes = (one.returned for one in reversed(client.history) if one.kind != "get" and one.is_known)
+    def _last_write_time(self, client: Client) -> float:
+        """Return the time of the client's last acknowledged write."""
+        writes = (
+            operation.returned
+            for operation in reversed(client.history)
+            if operation.kind != "get" and operation.is_known
+        )
         return next(writes, 0.0)
 
-    def _all_write(self, what: str, seconds: float) -> float:
-        begun = time.monotonic()
+    def _wait_for_writes(self, description: str, seconds: float) -> float:
+        start = time.monotonic()
 
         def done() -> bool:
-            self._look_after()
-            return all(self._written(client) > begun for client in self.clients[:WRITERS])
+            self._supervise()
+            return all(self._last_write_time(client) > start for client in self.clients[:WRITERS])
 
-        eventually(done, what, seconds)
-        return time.monotonic() - begun
+        eventually(done, description, seconds)
+        return time.monotonic() - start
 
-    def _look_after(self) -> None:
+    def _supervise(self) -> None:
         for host in self.hosts:
-            host.look_after()
-        for client in [*self.clients, *self._stayers]:
-            if client.problem:
-                raise client.problem
+            host.supervise()
+        for client in [*self.clients, *self._leaderless_writers]:
+            if client.error:
+                raise client.error
 
-    def _go_on(self, seconds: float) -> None:
-        until = time.monotonic() + seconds
-        while time.monotonic() < until:
-            self._look_after()
+    def _run_for(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            self._supervise()
             time.sleep(0.05)
 
     # --- faults ---
 
-    def cause(self, faults: str) -> None:
-        """For longer than elections and leases take."""
-        with contextlib.ExitStack() as all_of_them:
+    def inject(self, faults: str) -> None:
+        """Inject one round of faults, keep them active for longer than an election or a lease, and then heal them."""
+        with contextlib.ExitStack() as stack:
             for fault in sorted(faults.split("+"), key=lambda fault: fault != WIPE):
-                self._note(fault)
-                all_of_them.enter_context(FAULTS[fault](self))
-                self._go_on(self._dice.uniform(0, 1))
-            self._go_on(self._dice.uniform(2, 2.5))
+                self._record(fault)
+                stack.enter_context(FAULTS[fault](self))
+                self._run_for(self._rng.uniform(0, 1))
+            self._run_for(self._rng.uniform(2, 2.5))
             if faults in ("leader in majority", "leader in minority"):
-                self._all_count()
-            self._note("healing")
-        self._note("healed")
+                self._wait_for_increments()
+            self._record("healing")
+        self._record("healed")
         self._healed_at = time.monotonic()
-        self._go_on(self._dice.uniform(0, 1))
+        self._run_for(self._rng.uniform(0, 1))
 
-    def _note(self, what: str) -> None:
-        self._diary.append((time.monotonic(), what))
+    def _record(self, description: str) -> None:
+        self._fault_log.append((time.monotonic(), description))
 
-    def any(self) -> Host:
-        return self._dice.choice(self.hosts)
+    def random_host(self) -> Host:
+        return self._rng.choice(self.hosts)
 
-    def some(self) -> list[Host]:
-        return self._dice.sample(self.hosts, self._dice.randint(1, len(self.hosts)))
+    def random_hosts(self) -> list[Host]:
+        return self._rng.sample(self.hosts, self._rng.randint(1, len(self.hosts)))
 
     def leader(self) -> Host:
-        """Of some keys. Any, when nobody leads."""
-        key = self._dice.choice(KEYS)
-        return next((host for host in self.hosts if host.leads(key)), self.any())
+        """Return the leader for a random key, or a random node if that key has no leader."""
+        key = self._rng.choice(KEYS)
+        return next((host for host in self.hosts if host.leads(key)), self.random_host())
 
-    def part(self, with_leader: int) -> Fault:
-        """So many with the leader, himself included, and the rest."""
+    def partition(self, leader_side: int) -> Fault:
+        """Partition the cluster in two. `leader_side` is the number of nodes on the leader's side, including the
+        leader.
+        """
         leader = self.leader()
-        others = self._dice.sample([host for host in self.hosts if host is not leader], len(self.hosts) - 1)
-        return cut([leader, *others[: with_leader - 1]], others[with_leader - 1 :])
+        others = self._rng.sample([host for host in self.hosts if host is not leader], len(self.hosts) - 1)
+        return cut([leader, *others[: leader_side - 1]], others[leader_side - 1 :])
 
-    def part_but_one(self) -> Fault:
-        """One node reaches all, the others only their half."""
-        _, *others = self._dice.sample(self.hosts, len(self.hosts))
+    def partition_with_bridge(self) -> Fault:
+        """Partition the cluster into two halves, and one node that can reach both."""
+        _, *others = self._rng.sample(self.hosts, len(self.hosts))
         return cut(others[::2], others[1::2])
 
-    def unheard(self, speaker: Host) -> Fault:
-        return speaker.unheard_by(self.hosts)
+    def drop_outgoing(self, sender: Host) -> Fault:
+        return sender.drop_packets_to(self.hosts)
 
-    def deaf(self, listener: Host) -> Fault:
-        return together(host.unheard_by([listener]) for host in self.hosts)
+    def drop_incoming(self, receiver: Host) -> Fault:
+        return combine_faults(host.drop_packets_to([receiver]) for host in self.hosts)
 
     def slow(self) -> Fault:
-        return together(host.slow(self._dice.randrange(self._kbit // 5, 2 * self._kbit)) for host in self.some())
+        return combine_faults(
+            host.slow(self._rng.randrange(self._kbit // 5, 2 * self._kbit)) for host in self.random_hosts()
+        )
 
     @contextlib.contextmanager
     def fill(self) -> Iterator[None]:
-        """All disks, until somebody is told so. With another fault there may be too few writes for that."""
-        with together([host.full() for host in self.hosts]):
-            before, until = self._refused(), time.monotonic() + FULL_WITHIN
-            while self._refused() == before and time.monotonic() < until:
-                self._go_on(0.1)
+        """Fill all disks and wait for a rejected write. The wait is bounded, because another fault may block most
+        writes.
+        """
+        with combine_faults([host.full() for host in self.hosts]):
+            before, deadline = self._refused(), time.monotonic() + FULL_WITHIN
+            while self._refused() == before and time.monotonic() < deadline:
+                self._run_for(0.1)
             yield
 
     def _refused(self) -> int:
@@ -171,8 +194,8 @@ class Chaos:
 
     @contextlib.contextmanager
     def join(self) -> Iterator[None]:
-        """Keys move to it, while clients go on."""
-        self.hosts.append(join(self.hosts, self._folder, SETTINGS))
+        """Add a node, so that replicas move to it under load."""
+        self.hosts.append(join(self.hosts, self._directory, SETTINGS))
         yield
 
     @contextlib.contextmanager
@@ -184,21 +207,21 @@ class Chaos:
         """
         self._wait_until_replicated()
         with contextlib.ExitStack() as paused:
-            for stayer in self._stayers:
-                paused.enter_context(stayer.pause)
-            assert not (problems := self._available_problems()), problems
+            for writer in self._leaderless_writers:
+                paused.enter_context(writer.pause)
+            assert not (problems := self._leaderless_problems()), problems
             self.leader().wipe()
         yield
 
     def jump_clocks(self) -> Fault:
-        hosts = dict.fromkeys([self.leader(), *self.some()])
-        return together([host.clock_jumped(self._dice.choice(JUMPS)) for host in hosts])
+        hosts = dict.fromkeys([self.leader(), *self.random_hosts()])
+        return combine_faults([host.clock_jumped(self._rng.choice(JUMPS)) for host in hosts])
 
     def _wait_until_replicated(self) -> None:
         """Wait until exactly the running nodes are members, and no replica is being moved."""
 
         def is_settled() -> bool:
-            self._look_after()
+            self._supervise()
             try:
                 views = [host.control().cluster() for host in self.hosts]
             except CommandError:  # A node is starting.
@@ -216,46 +239,52 @@ class Chaos:
     @contextlib.contextmanager
     def flap(self) -> Iterator[None]:
         for _ in range(10):
-            with self.any().unheard_by(self.some()):
-                self._go_on(self._dice.uniform(0, 0.4))
-            self._go_on(self._dice.uniform(0, 0.2))
+            with self.random_host().drop_packets_to(self.random_hosts()):
+                self._run_for(self._rng.uniform(0, 0.4))
+            self._run_for(self._rng.uniform(0, 0.2))
         yield
 
-    # --- the end ---
+    # --- final checks ---
 
-    def verdict(self) -> Verdict:
-        for stayer in self._stayers:
-            stayer.stop.set()
-        healed = self._all_write("every client writes again", HEALED_WITHIN)
+    def check(self) -> ChaosResult:
+        for writer in self._leaderless_writers:
+            writer.stop.set()
+        healed = self._wait_for_writes("every client writes again", HEALED_WITHIN)
         for client in self.clients:
             client.stop.set()
-        for client in [*self.clients, *self._stayers]:
+        for client in [*self.clients, *self._leaderless_writers]:
             client.join()
-        problems = self._available_problems()
-        equal = time.monotonic() - self._healed_at
-        last = self._last()
-        history = [one for client in self.clients for one in client.history] + last
-        problems += [_explain(found) for found in wrong_keys(history, judge).values()]
-        problems += self._unlike({one.key: one.answer for one in last})
+        problems = self._leaderless_problems()
+        convergence_seconds = time.monotonic() - self._healed_at
+        last = self._final_reads()
+        history = [operation for client in self.clients for operation in client.history] + last
+        problems += [_explain(found) for found in non_linearizable_keys(history, apply_to_model).values()]
+        problems += self._replica_differences({operation.key: operation.reply for operation in last})
         problems += self._checksum_problems()
-        answered = sorted(one.returned for one in history if one.kind != "get" and one.is_known)
+        acknowledged_at = sorted(
+            operation.returned for operation in history if operation.kind != "get" and operation.is_known
+        )
         leasing = [client for client in self.clients if client.caller.read_level == "lease"]
-        return Verdict(
+        return ChaosResult(
             operations=len(history),
-            lease_reads=sum(one.kind == "get" and one.is_known for client in leasing for one in client.history),
-            unknown=sum(not one.is_known for one in history),
+            lease_reads=sum(
+                operation.kind == "get" and operation.is_known for client in leasing for operation in client.history
+            ),
+            unknown=sum(not operation.is_known for operation in history),
             refused=self._refused(),
-            silence=max(after - before for before, after in itertools.pairwise(answered)),
-            healed=healed,
-            equal=equal,
+            longest_write_gap=max(after - before for before, after in itertools.pairwise(acknowledged_at)),
+            recovery_seconds=healed,
+            convergence_seconds=convergence_seconds,
             problems=problems,
         )
 
-    def _available_problems(self) -> list[str]:
-        """Those that time does not heal."""
-        until = time.monotonic() + SECONDS
-        while (found := list(available.wrong(self.hosts, self._stayers))) and time.monotonic() < until:
-            self._go_on(0.1)
+    def _leaderless_problems(self) -> list[str]:
+        """Wait for the leaderless keys to converge, and return the inconsistencies that remain after the timeout."""
+        deadline = time.monotonic() + SECONDS
+        while (
+            found := list(chaos_leaderless.find_inconsistencies(self.hosts, self._leaderless_writers))
+        ) and time.monotonic() < deadline:
+            self._run_for(0.1)
         return found
 
     def _checksum_problems(self) -> Iterator[str]:
@@ -269,101 +298,109 @@ class Chaos:
         for host in self.hosts:
             yield from (line for line in host.log.read_text().splitlines() if "checksum mismatch" in line)
 
-    def _last(self) -> list[Operation]:
-        """All that was acknowledged must be there."""
-        caller, found = Caller(self.hosts, 0), list[Operation]()
+    def _final_reads(self) -> list[Operation]:
+        """Read every key once more, so that a lost acknowledged write shows up in the history."""
+        caller, found = RetryingConnection(self.hosts, 0), list[Operation]()
         for key in KEYS:
             called = time.monotonic()
-            answer = caller.do(lambda say, key=key: read(say, key))
-            found.append(Operation(key, "get", None, answer, called, time.monotonic()))
+            reply = caller.execute(lambda send, key=key: read(send, key))
+            found.append(Operation(key, "get", None, reply, called, time.monotonic()))
         caller.close()
         return found
 
-    def _unlike(self, values: dict[str, Any]) -> Iterator[str]:
-        """All copies are the same, once they have heard of everything."""
+    def _replica_differences(self, values: dict[str, Any]) -> Iterator[str]:
+        """Yield a message for each node whose replicas do not converge to `values`."""
         for host in self.hosts:
             found: dict[str, Any] = {}
 
             def same(host: Host = host, found: dict[str, Any] = found) -> bool:
-                self._look_after()
-                with contextlib.suppress(redis.ConnectionError):  # it starts
-                    found.update(_copies_of(host))
+                self._supervise()
+                with contextlib.suppress(redis.ConnectionError):  # The node is still starting.
+                    found.update(_read_local_replicas(host))
                     return found.items() <= values.items()
                 return False
 
             try:
                 eventually(same)
             except AssertionError:
-                yield f"node {host.number} has {found}, others {values}"
+                yield f"node {host.number} has {found}, expected {values}"
 
     def close(self) -> None:
-        """The folder keeps who heard what, between the faults."""
+        """Kill the nodes, and write all operations and faults to the file `history` in time order."""
         for host in self.hosts:
             host.kill()
-        heard = [(one.called, str(one)) for client in self.clients for one in list(client.history)]
-        lines = [f"{at:.6f} {what}\n" for at, what in sorted(self._diary + heard)]
-        (self._folder / "history").write_text("".join(lines))
+        operations = [
+            (operation.called, str(operation)) for client in self.clients for operation in list(client.history)
+        ]
+        lines = [f"{at:.6f} {description}\n" for at, description in sorted(self._fault_log + operations)]
+        (self._directory / "history").write_text("".join(lines))
 
 
 FAULTS: dict[str, Callable[[Chaos], Fault]] = {
     "a node joins": lambda chaos: chaos.join(),
     "leader paused": lambda chaos: chaos.leader().paused(),
-    "leader unheard": lambda chaos: chaos.unheard(chaos.leader()),
-    "leader deaf": lambda chaos: chaos.deaf(chaos.leader()),
+    "leader cannot send": lambda chaos: chaos.drop_outgoing(chaos.leader()),
+    "leader cannot receive": lambda chaos: chaos.drop_incoming(chaos.leader()),
     "leader killed": lambda chaos: chaos.leader().killed(),
-    "leader in majority": lambda chaos: chaos.part(len(chaos.hosts) // 2 + 1),
+    "leader in majority": lambda chaos: chaos.partition(len(chaos.hosts) // 2 + 1),
     "disk fails": lambda chaos: chaos.leader().failing(),
-    "disks stall": lambda chaos: together([host.stalling() for host in chaos.some()]),
-    "leader in minority": lambda chaos: chaos.part(len(chaos.hosts) // 2),
-    "some killed": lambda chaos: together([host.killed() for host in chaos.some()]),
-    "some paused": lambda chaos: together([host.paused() for host in chaos.some()]),
-    "a disk full": lambda chaos: chaos.any().full(),
+    "disks stall": lambda chaos: combine_faults([host.stalling() for host in chaos.random_hosts()]),
+    "leader in minority": lambda chaos: chaos.partition(len(chaos.hosts) // 2),
+    "some killed": lambda chaos: combine_faults([host.killed() for host in chaos.random_hosts()]),
+    "some paused": lambda chaos: combine_faults([host.paused() for host in chaos.random_hosts()]),
+    "a disk full": lambda chaos: chaos.random_host().full(),
     "links flap": lambda chaos: chaos.flap(),
     "links slow": lambda chaos: chaos.slow(),
-    "halves with a bridge": lambda chaos: chaos.part_but_one(),
+    "halves with a bridge": lambda chaos: chaos.partition_with_bridge(),
     "disks full": lambda chaos: chaos.fill(),
     WIPE: lambda chaos: chaos.wipe(),
     CLOCK_JUMP: lambda chaos: chaos.jump_clocks(),
 }
 
 
-def _copies_of(host: Host) -> dict[str, Any]:
-    """What that node itself has."""
+def _read_local_replicas(host: Host) -> dict[str, Any]:
+    """Return the values in the node's own replicas."""
     found = {}
     with host.client(SECONDS) as client:
         client.readonly()
         for key in KEYS:
-            with contextlib.suppress(redis.ResponseError):  # others have it
+            with contextlib.suppress(redis.ResponseError):  # This node has no replica of the key.
                 found[key] = read(client.execute_command, key)
     return found
 
 
 def _explain(found: list[Operation]) -> str:
-    wrong = first_wrong(found, judge)
-    around = sorted((one for one in found if abs(one.called - wrong.called) < 0.1), key=lambda one: one.called)
-    return "\n".join([f"{wrong} cannot be explained; around it:", *map(str, around)])
+    wrong = first_violation(found, apply_to_model)
+    around = sorted(
+        (operation for operation in found if abs(operation.called - wrong.called) < 0.1),
+        key=lambda operation: operation.called,
+    )
+    return "\n".join([f"{wrong} is not linearizable; operations near it:", *map(str, around)])
 
 
-def run(folder: Path, seed: int, rounds: Sequence[str], seconds: float) -> Verdict:
-    """In a process with a network and mounts of its own, whose end is that of its nodes. Raises AssertionError with what it
-    has printed."""
-    own = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
+def run(directory: Path, seed: int, rounds: Sequence[str], seconds: float) -> ChaosResult:
+    """Run the rounds in a subprocess with its own network, mount and PID namespaces, so that no node outlives it.
+
+    Raises:
+        AssertionError: The subprocess failed. The message holds its output.
+    """
+    unshare = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
     done = subprocess.run(
-        [*own, sys.executable, "-m", __name__, str(folder), str(seed), *rounds],
+        [*unshare, sys.executable, "-m", __name__, str(directory), str(seed), *rounds],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         timeout=seconds,
     )
     assert done.returncode == 0, done.stdout.decode()
-    return msgspec.json.decode(done.stdout.splitlines()[-1], type=Verdict)
+    return msgspec.json.decode(done.stdout.splitlines()[-1], type=ChaosResult)
 
 
-def main(folder: str, seed: str, *rounds: str) -> None:
-    chaos = Chaos(Path(folder), int(seed), rounds)
+def main(directory: str, seed: str, *rounds: str) -> None:
+    chaos = Chaos(Path(directory), int(seed), rounds)
     try:
         for faults in rounds:
-            chaos.cause(faults)
-        print(msgspec.json.encode(chaos.verdict()).decode())
+            chaos.inject(faults)
+        print(msgspec.json.encode(chaos.check()).decode())
     finally:
         chaos.close()
 

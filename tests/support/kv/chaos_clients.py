@@ -1,4 +1,6 @@
-"""Clients of a cluster that has faults, each with its diary: what it asked, what it heard, and when."""
+"""Clients for the chaos test. Each records its requests, their replies and their times for the linearizability
+check.
+"""
 
 import threading
 import time
@@ -12,13 +14,14 @@ import redis
 from tests.support.kv.hosts import PASSWORD, PORT, Host
 from tests.support.models.linearizable import Operation, State, queue, register
 
-PATIENCE = [1.0, 6.0]
-"""Seconds that clients wait for an answer, by turns. Who is patient still waits when a node wakes that was paused, and
-hears what that one believes."""
+REPLY_TIMEOUTS = [1.0, 6.0]
+"""Reply timeouts in seconds, assigned to clients in rotation. The long one outlasts the pause of a node, so the client
+receives any stale reply that the node sends when it resumes.
+"""
 READ_LEVELS = ["linearizable", "linearizable", "lease", "lease"]
-"""By client number, so that each level occurs with each patience. Both must be linearizable."""
+"""Assigned by client number, so that each level occurs with each timeout. Both levels must be linearizable."""
 PAUSE_SECONDS = 0.01
-"""The most that a client waits before it asks again. So a run has thousands of operations, not more than can be judged."""
+"""Maximum delay between requests. It limits a run to some thousand operations, which the checker can handle."""
 REGISTERS, COUNTERS, LISTS = [f"r{n}" for n in range(4)], ["c0", "c1"], ["l0"]
 KEYS = [*REGISTERS, *COUNTERS, *LISTS]
 KINDS = {
@@ -41,72 +44,78 @@ return redis.call('DECRBY', counter, amount - 1)
 """Adds 1 to a counter by way of values that differ in every execution. They are chained into a trace key, so replicas
 that computed them separately would have different checksums for good."""
 
-Say = Callable[..., Any]
+Send = Callable[..., Any]
 
 
-def judge(state: State, operation: Operation) -> tuple[bool, State]:
+def apply_to_model(state: State, operation: Operation) -> tuple[bool, State]:
     return (queue if operation.key in LISTS else register)(state, operation)
 
 
-class Unknown(Exception):
-    """It may have happened, or not, or happen later."""
+class UnknownOutcomeError(Exception):
+    """The command may have been executed, may still be executed later, or may never be."""
 
 
-class Caller:
-    """Goes where it is sent, and asks again only what was surely not done."""
+class RetryingConnection:
+    """Follows redirects, and retries only commands that were certainly not executed.
 
-    """number: of this one."""
+    Args:
+        number: Selects the first node, the timeout and the read level.
+    """
 
     def __init__(self, hosts: Sequence[Host], number: int):
         self._ips = [host.ip for host in hosts]
         self._ip = self._ips[number % len(hosts)]
-        self._patience = PATIENCE[number % len(PATIENCE)]
+        self._timeout = REPLY_TIMEOUTS[number % len(REPLY_TIMEOUTS)]
         self.read_level = READ_LEVELS[number % len(READ_LEVELS)]
         self._connection: redis.Connection | None = None
         self.refused = 0
-        """How often a disk was full, or the log had failed."""
+        """Number of writes rejected because a disk was full or had failed."""
 
-    def do(self, work: Callable[[Say], Any]) -> Any:
-        """`work` says commands; only the last one changes anything. Raises Unknown."""
+    def execute(self, work: Callable[[Send], Any]) -> Any:
+        """Call `work` with a function that sends a command. Only its last command may change data.
+
+        Raises:
+            UnknownOutcomeError: It is not known whether the last command was executed.
+        """
         while True:
             try:
                 connection = self._connected()
             except (redis.ConnectionError, redis.TimeoutError, redis.ResponseError):
-                self._turn()
+                self._switch_node()
             else:
                 try:
-                    return work(partial(_say, connection))
+                    return work(partial(_send, connection))
                 except redis.exceptions.MovedError as moved:
                     self.close()
                     self._ip = moved.host
                 except redis.ResponseError as error:
                     if str(error).startswith("UNKNOWN"):
-                        raise Unknown from None
+                        raise UnknownOutcomeError from None
                     if str(error).startswith("MISCONF"):
                         self.refused += 1
                     elif not str(error).startswith("BUSY") and not isinstance(
                         error, redis.exceptions.TryAgainError | redis.exceptions.ClusterDownError
                     ):
                         raise
-                    self._turn()
+                    self._switch_node()
                 except (redis.ConnectionError, redis.TimeoutError):
-                    self._turn()
-                    raise Unknown from None
+                    self._switch_node()
+                    raise UnknownOutcomeError from None
 
     def _connected(self) -> "redis.Connection":
         if self._connection is None:
-            made = redis.Connection(
-                self._ip, PORT, password=PASSWORD, decode_responses=True, socket_timeout=self._patience
+            connection = redis.Connection(
+                self._ip, PORT, password=PASSWORD, decode_responses=True, socket_timeout=self._timeout
             )
-            made.connect()
-            self._connection = made
-            _say(made, "CONSISTENCY", "READ", self.read_level)
+            connection.connect()
+            self._connection = connection
+            _send(connection, "CONSISTENCY", "READ", self.read_level)
         return self._connection
 
-    def _turn(self) -> None:
-        """To another node, and not at once: all may be without a leader."""
+    def _switch_node(self) -> None:
+        """Switch to the next node after a short delay, which avoids a busy loop while there is no leader."""
         self.close()
-        known = self._ips.index(self._ip) if self._ip in self._ips else -1  # one that has joined later
+        known = self._ips.index(self._ip) if self._ip in self._ips else -1  # Nodes that joined later are not listed.
         self._ip = self._ips[(known + 1) % len(self._ips)]
         time.sleep(PAUSE_SECONDS)
 
@@ -116,99 +125,104 @@ class Caller:
             self._connection = None
 
 
-def _say(connection: "redis.Connection", *command: Any) -> Any:
+def _send(connection: "redis.Connection", *command: Any) -> Any:
     connection.send_command(*command)
     return connection.read_response()
 
 
 class Client(threading.Thread):
-    """padding: bytes that values are longer by. only_reads: it stays where it is answered, while writers soon turn away
-    from a leader who has lost the others; so it hears what that one still believes."""
+    """Sends random operations and records them in `history`.
+
+    Args:
+        padding: Bytes to append to each register value.
+        only_reads: Send no writes. A writer soon leaves an isolated leader, but a reader stays as long as it gets
+            replies, and so exposes stale reads.
+    """
 
     def __init__(self, hosts: Sequence[Host], name: int, seed: int, padding: int, only_reads: bool):
         super().__init__(daemon=True)
-        self._dice, self._id, self._padding = Random(f"{seed} {name}"), name, "." * padding
+        self._rng, self._id, self._padding = Random(f"{seed} {name}"), name, "." * padding
         self._count, self._only_reads = 0, only_reads
         self._seen: dict[str, str] = {}
-        self.caller, self.history = Caller(hosts, name), list[Operation]()
+        self.caller, self.history = RetryingConnection(hosts, name), list[Operation]()
         self.stop = threading.Event()
-        self.problem: Exception | None = None
+        self.error: Exception | None = None
 
     def run(self) -> None:
         try:
-            while not self.stop.wait(self._dice.uniform(0, PAUSE_SECONDS)):
-                key = self._dice.choice(KEYS)
-                self._ask(key, "get" if self._only_reads else self._dice.choice(KINDS[key[0]]))
-        except Exception as problem:
-            self.problem = problem
+            while not self.stop.wait(self._rng.uniform(0, PAUSE_SECONDS)):
+                key = self._rng.choice(KEYS)
+                self._run_operation(key, "get" if self._only_reads else self._rng.choice(KINDS[key[0]]))
+        except Exception as error:
+            self.error = error
         self.caller.close()
 
-    def _ask(self, key: str, kind: str) -> None:
-        argument, work = self._work(key, kind)
+    def _run_operation(self, key: str, kind: str) -> None:
+        argument, work = self._build_operation(key, kind)
         called = time.monotonic()
         try:
-            answer = self.caller.do(work)
-        except Unknown:
+            reply = self.caller.execute(work)
+        except UnknownOutcomeError:
             self.history.append(Operation(key, kind, argument, called=called))
         else:
-            self.history.append(Operation(key, kind, argument, answer, called, time.monotonic()))
+            self.history.append(Operation(key, kind, argument, reply, called, time.monotonic()))
 
-    def _work(self, key: str, kind: str) -> tuple[Any, Callable[[Say], Any]]:
-        """What it is to the model, and what is to be said for it."""
+    def _build_operation(self, key: str, kind: str) -> tuple[Any, Callable[[Send], Any]]:
+        """Return the operation's argument for the model, and a function that sends its commands."""
         self._count += 1
         new = f"{self._id}.{self._count}"
         if kind == "get":
-            return None, lambda say: self._read(say, key)
-        if kind == "add" and self._dice.random() < 0.5:
+            return None, lambda send: self._read(send, key)
+        if kind == "add" and self._rng.random() < 0.5:
             keys = key, f"{{{key}}}trace", f"{{{key}}}members", f"{{{key}}}sample"
-            return 1, lambda say: say("EVAL", RANDOM_INCREMENT, len(keys), *keys)
+            return 1, lambda send: send("EVAL", RANDOM_INCREMENT, len(keys), *keys)
         if kind == "add":
-            return 1, lambda say: say("INCR", key)
+            return 1, lambda send: send("INCR", key)
         if kind == "push":
-            return new, lambda say: say("RPUSH", key, new)
-        if kind == "pop" and self._dice.random() < 0.5:
-            return None, lambda say: say("EVAL", "return redis.call('LPOP', KEYS[1])", 1, key)
+            return new, lambda send: send("RPUSH", key, new)
+        if kind == "pop" and self._rng.random() < 0.5:
+            return None, lambda send: send("EVAL", "return redis.call('LPOP', KEYS[1])", 1, key)
         if kind == "pop":
-            return None, lambda say: say("LPOP", key)
+            return None, lambda send: send("LPOP", key)
         if kind == "set":
-            return new, lambda say: say("SET", key, new + self._padding) and None
+            return new, lambda send: send("SET", key, new + self._padding) and None
         if kind == "swap":
-            return new, lambda say: _plain(say("SET", key, new + self._padding, "GET"))
+            return new, lambda send: _strip_padding(send("SET", key, new + self._padding, "GET"))
         expected = self._seen.get(key, "nothing")
-        way = self._dice.choice([self._by_option, self._by_script, self._by_watching])
-        return (expected, new), lambda say: way(say, key, expected + self._padding, new + self._padding)
+        compare_and_set = self._rng.choice([self._cas_with_ifeq, self._cas_with_script, self._cas_with_watch])
+        return (expected, new), lambda send: compare_and_set(send, key, expected + self._padding, new + self._padding)
 
-    def _read(self, say: Say, key: str) -> Any:
-        found = read(say, key)
+    def _read(self, send: Send, key: str) -> Any:
+        found = read(send, key)
         if key in REGISTERS and found:
             self._seen[key] = found
         return found
 
-    def _by_option(self, say: Say, key: str, expected: str, new: str) -> bool:
-        return say("SET", key, new, "IFEQ", expected) is not None
+    def _cas_with_ifeq(self, send: Send, key: str, expected: str, new: str) -> bool:
+        return send("SET", key, new, "IFEQ", expected) is not None
 
-    def _by_script(self, say: Say, key: str, expected: str, new: str) -> bool:
-        return say("EVAL", CAS, 1, key, expected, new) is not None
+    def _cas_with_script(self, send: Send, key: str, expected: str, new: str) -> bool:
+        return send("EVAL", CAS, 1, key, expected, new) is not None
 
-    def _by_watching(self, say: Say, key: str, expected: str, new: str) -> bool:
+    def _cas_with_watch(self, send: Send, key: str, expected: str, new: str) -> bool:
         while True:
-            say("WATCH", key)
-            if say("GET", key) != expected:
-                say("UNWATCH")
+            send("WATCH", key)
+            if send("GET", key) != expected:
+                send("UNWATCH")
                 return False
-            say("MULTI")
-            say("SET", key, new)
-            if say("EXEC") is not None:
+            send("MULTI")
+            send("SET", key, new)
+            if send("EXEC") is not None:
                 return True
 
 
-def _plain(value: str | None) -> str | None:
+def _strip_padding(value: str | None) -> str | None:
     return value and value.rstrip(".")
 
 
-def read(say: Say, key: str) -> Any:
-    """As the model has it."""
+def read(send: Send, key: str) -> Any:
+    """Read a key, and convert its value to the representation of the model."""
     if key in LISTS:
-        return tuple(say("LRANGE", key, 0, -1))
-    found = _plain(say("GET", key))
+        return tuple(send("LRANGE", key, 0, -1))
+    found = _strip_padding(send("GET", key))
     return int(found) if found and key in COUNTERS else found

@@ -1,4 +1,4 @@
-"""Clients of keys that can always be written, in a cluster that has faults, and what must be there in the end."""
+"""Clients that write leaderless keys during the chaos test, and the check that those keys converge."""
 
 import itertools
 import threading
@@ -16,89 +16,93 @@ leaderless:
   - {prefix: 'tags:', kind: set}
   - {prefix: 'last:', kind: register}
 """
-"""Each node has the counter, so no partition keeps one from counting. The others are forwarded, and move."""
+"""Every node has a replica of the counter, so increments succeed in any partition. Commands on the other keys may be
+forwarded, and their replicas move when nodes join.
+"""
 COUNTER, SET = "count:all", "tags:all"
 PAUSE_SECONDS = 0.2
-NOT_DONE = "CLUSTERDOWN", "MISCONF", "BUSY"
+REJECTIONS = "CLUSTERDOWN", "MISCONF", "BUSY"
 
 
-class Stayer(threading.Thread):
-    """Stays with one node, on whichever side that is. He counts, and makes members and keys, half of which he deletes."""
+class LeaderlessWriter(threading.Thread):
+    """Writes to one node only. It increments the counter, and adds set members and keys, half of which it deletes
+    again.
+    """
 
     def __init__(self, host: Host):
         super().__init__(daemon=True)
         self._host, self._client = host, host.client(3)
-        self.counted = self.perhaps_counted = 0
+        self.counted = self.unknown_increments = 0
         self.members: dict[str, bool] = {}
-        """Those whose fate he was told: are they there?"""
+        """Whether each member must exist at the end. Members with an unknown outcome are not listed."""
         self.keys: dict[str, bool] = {}
         self.stop, self.pause = threading.Event(), threading.Lock()
-        self.problem: Exception | None = None
+        self.error: Exception | None = None
 
     def run(self) -> None:
         try:
             for number in itertools.takewhile(lambda _: not self.stop.wait(PAUSE_SECONDS), itertools.count()):
                 with self.pause:
                     self._write(number)
-        except Exception as problem:
-            self.problem = problem
+        except Exception as error:
+            self.error = error
         self._client.close()
 
     def _write(self, number: int) -> None:
-        answer = self._say("INCR", COUNTER)
-        self.counted += bool(answer)
-        self.perhaps_counted += answer is None
-        name, stays = f"last:{self._host.number}.{number}", number % 2 == 0
-        if self._say("SADD", SET, name) and (stays or self._say("SREM", SET, name)):
-            self.members[name] = stays
-        if self._say("SET", name, "x") and (stays or self._say("DEL", name)):
-            self.keys[name] = stays
+        reply = self._send("INCR", COUNTER)
+        self.counted += bool(reply)
+        self.unknown_increments += reply is None
+        name, is_kept = f"last:{self._host.number}.{number}", number % 2 == 0
+        if self._send("SADD", SET, name) and (is_kept or self._send("SREM", SET, name)):
+            self.members[name] = is_kept
+        if self._send("SET", name, "x") and (is_kept or self._send("DEL", name)):
+            self.keys[name] = is_kept
 
-    def _say(self, *command: str) -> Any:
-        """None: nobody knows. False: it was not done."""
+    def _send(self, *command: str) -> Any:
+        """Return the reply, False if the command was rejected, or None if its outcome is unknown."""
         try:
             return self._client.execute_command(*command)
         except (redis.ConnectionError, redis.TimeoutError):
             return None
         except redis.ResponseError as error:
-            if isinstance(error, redis.exceptions.ClusterDownError) or str(error).startswith(NOT_DONE):
+            if isinstance(error, redis.exceptions.ClusterDownError) or str(error).startswith(REJECTIONS):
                 return False
             if str(error).startswith("UNKNOWN"):
                 return None
             raise
 
 
-class Seen(NamedTuple):
-    """What a node answers."""
+class NodeData(NamedTuple):
+    """The leaderless data as read from one node."""
 
     counter: int
     members: frozenset[str]
     keys: frozenset[str]
 
 
-def _seen_at(host: Host, keys: list[str]) -> Seen:
+def _read_node(host: Host, keys: list[str]) -> NodeData:
     with host.client(SECONDS) as client:
-        there = frozenset(itertools.compress(keys, client.mget(keys)))
-        return Seen(int(client.get(COUNTER) or 0), frozenset(client.smembers(SET)), there)
+        present = frozenset(itertools.compress(keys, client.mget(keys)))
+        return NodeData(int(client.get(COUNTER) or 0), frozenset(client.smembers(SET)), present)
 
 
-def wrong(hosts: Sequence[Host], stayers: Sequence[Stayer]) -> Iterator[str]:
-    """Nothing, once the nodes have heard of each other."""
-    members = {name: stays for stayer in stayers for name, stays in stayer.members.items()}
-    keys = {name: stays for stayer in stayers for name, stays in stayer.keys.items()}
+def find_inconsistencies(hosts: Sequence[Host], writers: Sequence[LeaderlessWriter]) -> Iterator[str]:
+    """Yield a message for each difference between nodes and each lost write. There are none after convergence."""
+    members = {name: is_kept for writer in writers for name, is_kept in writer.members.items()}
+    keys = {name: is_kept for writer in writers for name, is_kept in writer.keys.items()}
     try:
-        first, *others = [_seen_at(host, list(keys)) for host in hosts]
+        first, *others = [_read_node(host, list(keys)) for host in hosts]
     except redis.RedisError as error:
-        yield f"available keys cannot be read: {error}"
+        yield f"leaderless keys cannot be read: {error}"
         return
     for host, other in zip(hosts[1:], others, strict=True):
         if other != first:
             differ = first.counter - other.counter, first.members ^ other.members, first.keys ^ other.keys
             yield f"nodes 1 and {host.number} differ by {differ}"
-    least = sum(stayer.counted for stayer in stayers)
-    if not least <= first.counter <= least + sum(stayer.perhaps_counted for stayer in stayers):
-        yield f"the counter is {first.counter} after {least} increments"
-    for what, told, there in (("member", members, first.members), ("key", keys, first.keys)):
-        for name, stays in told.items():
-            if (name in there) != stays:
-                yield f"{what} {name} {'is lost' if stays else 'has come back'}"
+    minimum = sum(writer.counted for writer in writers)
+    if not minimum <= first.counter <= minimum + sum(writer.unknown_increments for writer in writers):
+        yield f"the counter is {first.counter} after {minimum} increments"
+    for kind, expected, present in (("member", members, first.members), ("key", keys, first.keys)):
+        for name, is_kept in expected.items():
+            if (name in present) != is_kept:
+                yield f"{kind} {name} {'is lost' if is_kept else 'has reappeared'}"

@@ -1,4 +1,4 @@
-"""Several nodes that keep the same keys, and clients that go where they are sent."""
+"""A KV cluster of local processes, and a client that follows its redirects."""
 
 import contextlib
 from collections.abc import Callable
@@ -23,16 +23,18 @@ def single_node_cluster(data: Path, peer_port: int) -> str:
 
 
 class KvCluster:
-    """One group of keys, so that one node leads. settings: YAML for each node.
+    """Runs `count` nodes. With the default of one data group, a single node leads all keys.
 
-    via: Given a node's peer port, returns the port at which the other nodes reach it.
-    start: False only writes the settings files; the cluster is neither bootstrapped nor started.
-    environments: Additional environment variables by node number.
+    Args:
+        settings: Additional YAML for each node.
+        via: Given a node's peer port, returns the port at which the other nodes reach it.
+        start: False only writes the settings files; the cluster is neither bootstrapped nor started.
+        environments: Additional environment variables by node number.
     """
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         count: int = 3,
         settings: str = "",
         groups: int = 1,
@@ -45,9 +47,9 @@ class KvCluster:
 
         def node(number: int) -> KvProcess:
             own = f"node: {number}\npeer_listen: 127.0.0.1:{ports[number - 1]}\n"
-            own += "timeouts: {stall: 10s}\n"  # who leads goes on leading, whatever else this machine's disk has to do
+            own += "timeouts: {stall: 10s}\n"  # A busy disk must not make the leader step down.
             return KvProcess(
-                folder,
+                directory,
                 f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\ngroups: {groups}\n{settings}",
                 start=False,
                 environment=(environments or {}).get(number),
@@ -55,18 +57,18 @@ class KvCluster:
 
         self.nodes = {number: node(number) for number in range(1, count + 1)}
         if start:
-            bootstrap_nodes([one.file for one in self.nodes.values()])
-            self._together(KvProcess.start, self.nodes.values())
+            bootstrap_nodes([member.file for member in self.nodes.values()])
+            self._in_parallel(KvProcess.start, self.nodes.values())
 
-    def _together(self, act: Callable[[Any], Any], what: Any) -> list[Any]:
-        """A node is ready when there is a leader, which takes most of them."""
+    def _in_parallel(self, action: Callable[[Any], Any], nodes: Any) -> list[Any]:
+        """Call `action` on the nodes in parallel. A node only becomes ready once a majority is running."""
         with ThreadPoolExecutor() as pool:
-            return list(pool.map(act, what))
+            return list(pool.map(action, nodes))
 
     def start(self) -> None:
-        """All that do not live."""
-        living = self.living
-        self._together(lambda node: node.start(), [node for node in self.nodes.values() if node not in living])
+        """Start all nodes that are not running."""
+        running = self.running
+        self._in_parallel(lambda node: node.start(), [node for node in self.nodes.values() if node not in running])
 
     def launch(self) -> None:
         """Start all nodes without waiting until they are ready."""
@@ -78,38 +80,40 @@ class KvCluster:
             node.kill()
 
     def stop(self) -> None:
-        self._together(lambda node: node.stop() if node.process.poll() is None else node.kill(), self.nodes.values())
+        self._in_parallel(lambda node: node.stop() if node.process.poll() is None else node.kill(), self.nodes.values())
 
     @property
-    def living(self) -> list[KvProcess]:
+    def running(self) -> list[KvProcess]:
         return [node for node in self.nodes.values() if node.process.poll() is None]
 
     def leader(self) -> KvProcess:
-        """When there is one."""
+        """Wait until exactly one node leads data groups, and return it."""
 
-        def found() -> KvProcess | None:
-            leading = [node for node in self.living if node.get("/status")["led_groups"]]
+        def find_leader() -> KvProcess | None:
+            leading = [node for node in self.running if node.get("/status")["led_groups"]]
             return leading[0] if len(leading) == 1 else None
 
-        node = eventually(found, "a leader")
+        node = eventually(find_leader, "a leader")
         assert isinstance(node, KvProcess)
         return node
 
-    def wait_until_level(self) -> None:
-        """Each node leads its share, and all know it: from then on no group changes hands."""
+    def wait_until_balanced(self) -> None:
+        """Wait until leaders are evenly spread and all nodes agree on them. No leadership transfers follow after
+        that.
+        """
 
-        def is_level() -> bool:
-            first, *others = [[group["leader"] for group in node.get("/cluster")["groups"]] for node in self.living]
+        def is_balanced() -> bool:
+            first, *others = [[group["leader"] for group in node.get("/cluster")["groups"]] for node in self.running]
             leads = [first.count(number) for number in self.nodes]
             return all(first) and all(other == first for other in others) and max(leads) - min(leads) <= 1
 
-        eventually(is_level, "leaders are spread", 60)
+        eventually(is_balanced, "leaders are spread", 60)
 
     def retry(self, *command: Any) -> Any:
         """Send an idempotent command to the running nodes until one of them executes it, and return the reply."""
 
         def attempt() -> list[Any]:
-            for node in self.living:
+            for node in self.running:
                 with node.client(socket_timeout=5) as client, contextlib.suppress(redis.RedisError):
                     return [client.execute_command(*command)]
             return []
@@ -120,7 +124,7 @@ class KvCluster:
         """Wait until exactly the running nodes are members, and no replica is being moved."""
 
         def is_settled() -> bool:
-            views = [node.get("/cluster") for node in self.living]
+            views = [node.get("/cluster") for node in self.running]
             running = {view["node"] for view in views}
             return all(
                 {node["id"] for node in view["nodes"]} == running
@@ -135,12 +139,15 @@ class KvCluster:
 
     def followers(self) -> list[KvProcess]:
         leader = self.leader()
-        return [node for node in self.living if node is not leader]
+        return [node for node in self.running if node is not leader]
 
 
-class Follower:
-    """Says each command once, and again only when it was surely not done. With redis-py's own cluster client a write may
-    be done twice, after a connection broke: then no history could be judged."""
+class RedirectingClient:
+    """Follows redirects, and retries only commands that were certainly not executed.
+
+    The cluster client of redis-py may repeat a write after a connection error, which would invalidate the recorded
+    history.
+    """
 
     def __init__(self, cluster: KvCluster):
         self._clients = {node.port: node.client(socket_timeout=5) for node in cluster.nodes.values()}
@@ -153,13 +160,13 @@ class Follower:
             except redis.exceptions.MovedError as moved:
                 self._port = moved.port
             except (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError, redis.BusyLoadingError):
-                self._turn()
+                self._switch_node()
             except redis.ConnectionError as error:
-                self._turn()
+                self._switch_node()
                 if "refused" not in str(error):
                     raise
 
-    def _turn(self) -> None:
+    def _switch_node(self) -> None:
         ports = list(self._clients)
         self._port = ports[(ports.index(self._port) + 1) % len(ports)]
 

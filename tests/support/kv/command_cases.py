@@ -35,12 +35,12 @@ FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd"}
 
 @dataclass
 class Case:
-    """`ours` and `theirs` are the requests to fastcore and to Redis; `theirs` is empty if Redis is no reference."""
+    """One test case. `redis_requests` is empty if Redis cannot serve as the reference for it."""
 
     wrapper: str
     commands: list[Command]
-    ours: list[list[Word]]
-    theirs: list[list[Word]]
+    requests: list[list[Word]]
+    redis_requests: list[list[Word]]
 
 
 def is_data_command(spec: Spec) -> bool:
@@ -78,7 +78,10 @@ def _is_lexical(command: Command) -> bool:
 
 def _has_random_result(command: Command) -> bool:
     name = command.spec.name
-    if name in ("sort", "sort_ro"):  # Redis leaves the order of equal weights and of sets open; see test_keys.py.
+    if name in (
+        "sort",
+        "sort_ro",
+    ):  # Redis leaves the order of equal weights and of sets open; see test_sort_scan_object.py.
         return command.has_token(b"BY", b"STORE")
     if name in ("xadd", "xtrim"):  # "~" allows any number of entries to stay.
         return b"*" in command.words or command.has_token(b"~")
@@ -142,19 +145,21 @@ class CaseGenerator:
         return [Case("setup", [], requests, requests)]
 
     def _wrap(self, wrapper: str, commands: list[Command]) -> Case:
-        ours: list[list[Word]] = [list(command.words) for command in commands]
-        theirs = ours
+        requests: list[list[Word]] = [list(command.words) for command in commands]
+        redis_requests = requests
         if wrapper == "multi":
-            ours = theirs = [["MULTI"], *ours, ["EXEC"]]
+            requests = redis_requests = [["MULTI"], *requests, ["EXEC"]]
         elif wrapper == "script":
-            ours = theirs = [["EVAL", SCRIPT, 1, "{a}", *(word for words in ours for word in (len(words), *words))]]
+            requests = redis_requests = [
+                ["EVAL", SCRIPT, 1, "{a}", *(word for words in requests for word in (len(words), *words))]
+            ]
         elif wrapper == "once":
             self._tokens += 1
-            ours = [["ONCE", self._tokens, 10**10, *ours[0]]] * 2
+            requests = [["ONCE", self._tokens, 10**10, *requests[0]]] * 2
         elif "blocking" in commands[0].spec.flags:  # Redis would round the timeout up to 100 ms.
-            wrapper, theirs = "blocking", [["MULTI"], *ours, ["EXEC"]]
+            wrapper, redis_requests = "blocking", [["MULTI"], *requests, ["EXEC"]]
         has_reference = all(self._has_reference(command, wrapper) for command in commands)
-        return Case(wrapper, commands, ours, theirs if has_reference else [])
+        return Case(wrapper, commands, requests, redis_requests if has_reference else [])
 
 
 def _shape(reply: Reply) -> Any:
@@ -188,37 +193,41 @@ def normalize(name: str, reply: Reply) -> Any:
     return _with_floats(reply) if name.lstrip("b").startswith("z") else reply
 
 
-def replies_match(command: Command, ours: Reply, theirs: Reply) -> bool:
+def replies_match(command: Command, actual: Reply, expected: Reply) -> bool:
     name = command.spec.name
-    if ours == theirs:
+    if actual == expected:
         return True
     if name.partition("|")[0] in IMPLEMENTATION_DEFINED:
-        return (ours[0] == "-") == (theirs[0] == "-") or name in ("object|freq", "object|idletime")
-    if "-" in (ours[0], theirs[0]):  # SORT parses weights as C does.
-        return name.startswith("sort") and {ours[0], theirs[0]} != {"-"} and "converted into" in repr((ours, theirs))
+        return (actual[0] == "-") == (expected[0] == "-") or name in ("object|freq", "object|idletime")
+    if "-" in (actual[0], expected[0]):  # SORT parses weights as C does.
+        return (
+            name.startswith("sort")
+            and {actual[0], expected[0]} != {"-"}
+            and "converted into" in repr((actual, expected))
+        )
     if name in TIME_TOLERANCE:
-        return min(ours[1], theirs[1]) >= 0 and abs(ours[1] - theirs[1]) < TIME_TOLERANCE[name]
+        return min(actual[1], expected[1]) >= 0 and abs(actual[1] - expected[1]) < TIME_TOLERANCE[name]
     if command.has_token(b"ALPHA") and command.has_token(b"GET", b"LIMIT"):  # These expose ties; see normalize.
-        return ours[0] == theirs[0] and (ours[0] != "*" or len(ours[1]) == len(theirs[1]))
+        return actual[0] == expected[0] and (actual[0] != "*" or len(actual[1]) == len(expected[1]))
     if _has_random_result(command):
-        return ours[0] == theirs[0] if name.startswith("sort") else _shape(ours) == _shape(theirs)
-    return bool(normalize(name, ours) == normalize(name, theirs))
+        return actual[0] == expected[0] if name.startswith("sort") else _shape(actual) == _shape(expected)
+    return bool(normalize(name, actual) == normalize(name, expected))
 
 
-def case_matches(case: Case, ours: list[Reply], theirs: list[Reply], protocol: int) -> bool:
+def case_matches(case: Case, actual: list[Reply], expected: list[Reply], protocol: int) -> bool:
     """Return whether fastcore's replies to a case agree with those of Redis."""
-    if case.wrapper == "once" and ours[0] != ours[1]:
+    if case.wrapper == "once" and actual[0] != actual[1]:
         return False
-    if not theirs or case.wrapper == "setup":
+    if not expected or case.wrapper == "setup":
         return True
-    mine, reference = ours[-1], theirs[-1]
-    if case.wrapper == "once" and (protocol == 3 or b"'once'" in repr(mine).encode()):  # ONCE always replies in RESP2.
-        return (mine[0] == "-") == (reference[0] == "-")
+    reply, reference = actual[-1], expected[-1]
+    if case.wrapper == "once" and (protocol == 3 or b"'once'" in repr(reply).encode()):  # ONCE always replies in RESP2.
+        return (reply[0] == "-") == (reference[0] == "-")
     if case.wrapper == "blocking":
-        reference = theirs[1] if theirs[1][0] == "-" else reference[1][0]
-        if mine[1] is None:
+        reference = expected[1] if expected[1][0] == "-" else reference[1][0]
+        if reply[1] is None:
             return reference[1] is None
-    elif case.wrapper in ("multi", "script") and mine[0] == reference[0] == "*":
-        pairs = zip(case.commands, mine[1], reference[1], strict=True)
+    elif case.wrapper in ("multi", "script") and reply[0] == reference[0] == "*":
+        pairs = zip(case.commands, reply[1], reference[1], strict=True)
         return all(replies_match(*pair) for pair in pairs)
-    return replies_match(case.commands[0], mine, reference)
+    return replies_match(case.commands[0], reply, reference)

@@ -106,7 +106,7 @@ class Command:
 
 
 class CommandGenerator:
-    """All keys share one hash slot."""
+    """Generates random commands whose keys all share one hash slot."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -154,10 +154,10 @@ class CommandGenerator:
                 self._command.add(argument["name"], self._value(argument["name"]))
 
     def _key(self) -> Word:
-        group, chance = self._command.spec.group, self.random.random()
-        if group not in KEY_GROUPS or chance < 0.05:
+        group, roll = self._command.spec.group, self.random.random()
+        if group not in KEY_GROUPS or roll < 0.05:
             group = self.random.choice(KEY_GROUPS)
-        return b"{a}\x00\r\n" if chance > 0.99 else f"{{a}}{group}{self.random.randrange(4)}"
+        return b"{a}\x00\r\n" if roll > 0.99 else f"{{a}}{group}{self.random.randrange(4)}"
 
     def _value(self, name: str) -> Word:
         spec, choice = self._command.spec, self.random.choice

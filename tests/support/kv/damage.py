@@ -27,8 +27,8 @@ POISON = "p" * 77_777
 """A value that crashes the processes that start after `preload_poison`."""
 
 
-def preload_poison(folder: Path, monkeypatch: pytest.MonkeyPatch, mode: str = "crash") -> None:
-    library = folder / "poison.so"
+def preload_poison(directory: Path, monkeypatch: pytest.MonkeyPatch, mode: str = "crash") -> None:
+    library = directory / "poison.so"
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("poison.c")], check=True)
     monkeypatch.setenv("LD_PRELOAD", str(library))
     monkeypatch.setenv("FASTCORE_POISON", mode)
@@ -74,7 +74,7 @@ def follow_advice(text: str, containing: str = "--data") -> subprocess.Completed
 
 
 def log_after_exit(node: KvProcess) -> str:
-    """Wait until a node gives up by itself, and return its log."""
+    """Wait until a node exits with an error, and return its log."""
     assert node.process.wait(2 * SECONDS) != 0
     node.kill()
     return "".join(node.log)

@@ -1,5 +1,5 @@
-/* Preloaded into a node: as long as the file that FASTCORE_FAILING_DISK names is there, writes and syncs fail, or wait
- * if it says so ("stalls"). */
+/* An LD_PRELOAD library that injects disk faults. While the file named by FASTCORE_FAILING_DISK exists, writes and
+ * syncs block if it contains "stalls", and fail with EIO if it contains "fails". */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

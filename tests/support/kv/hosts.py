@@ -1,6 +1,6 @@
-"""Nodes of the key-value store on hosts of their own: each has an address, links that fail, and a disk that does, too.
+"""Simulated hosts for KV nodes. Each has its own network namespace and disk, into which tests can inject faults.
 
-The process that makes them needs a network and mounts of its own (`unshare --net --mount`), with which all of it is gone.
+The calling process must run under `unshare --net --mount`, so that everything is removed when it exits.
 """
 
 import argparse
@@ -23,37 +23,43 @@ from tests.support.fake_clock import FakeClock
 from tests.support.waiting import SECONDS
 
 PORT, PEER_PORT, CONTROL_PORT = 6380, 6382, 6381
-PASSWORD, PEER_SECRET = "of the clients", "what the nodes know"
+PASSWORD, PEER_SECRET = "client password", "shared peer secret"
 CONTROL_TOKEN = "token-of-the-control-plane"
 DISK_BYTES = 380 << 20
-"""The log has three segments of 81 MB from the start, that of available keys three of 16."""
+"""Fits the preallocated segments: three of 81 MB for the Raft log, and three of 16 MB for the leaderless store."""
 TIMEOUTS = [("400ms", "150ms"), ("1500ms", "400ms"), ("600ms", "250ms")]
 """Values of `timeouts.election` and `timeouts.stall`. Neighbours differ, and each restart takes the next pair."""
 SHIM = "failing_disk.so"
-NOBODY = "02:00:00:00:00:00"
+UNUSED_MAC = "02:00:00:00:00:00"
 
 
-def _run(*command: object, then: str | None = None) -> None:
-    subprocess.run([str(word) for word in command], input=then, text=True, check=True)
+def _run(*command: object, stdin: str | None = None) -> None:
+    subprocess.run([str(word) for word in command], input=stdin, text=True, check=True)
 
 
 class Host:
-    """A node, its folder and its place in the network. `settings`: YAML.
+    """One node with its own tmpfs and network namespace.
 
-    fake_clock: Whether `clock_jumped` must work. It slows every clock call down.
+    Args:
+        settings: Additional YAML for the node.
+        fake_clock: Whether `clock_jumped` must work. It slows every clock call down.
     """
 
-    def __init__(self, number: int, folder: Path, settings: str, fake_clock: bool = False):
-        self._clock = FakeClock(folder / f"n{number}.clock") if fake_clock else None
+    def __init__(self, number: int, directory: Path, settings: str, fake_clock: bool = False):
+        self._clock = FakeClock(directory / f"n{number}.clock") if fake_clock else None
         self._process: subprocess.Popen[bytes] | None = None
-        self._deaf = Counter[str]()
+        self._blocked_ips = Counter[str]()
         self._timeouts = itertools.islice(itertools.cycle(TIMEOUTS), number, None)
         self.number, self.ip, self.name = number, f"10.0.0.{number}", f"n{number}"
-        self._disk, self.file, self.log = folder / self.name, folder / f"{self.name}.yaml", folder / f"{self.name}.log"
-        self._broken, self._shim = folder / f"{self.name}.broken", folder / SHIM
+        self._disk, self.file, self.log = (
+            directory / self.name,
+            directory / f"{self.name}.yaml",
+            directory / f"{self.name}.log",
+        )
+        self._broken, self._shim = directory / f"{self.name}.broken", directory / SHIM
         self._filler = self._disk / "filler"
         self.is_down = False
-        """As a fault wants it: else it is started again."""
+        """True while a fault keeps the node stopped. Otherwise `supervise` restarts it."""
         self._disk.mkdir()
         _run("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", self._disk)
         _run("ip", "netns", "add", self.name)
@@ -69,7 +75,7 @@ class Host:
             f"data: {self._disk / 'kv'}\n{settings}"
         )
 
-    # --- its process ---
+    # --- process faults ---
 
     def start(self) -> None:
         self.is_down = False
@@ -104,8 +110,8 @@ class Host:
                 start_new_session=True,
             )
 
-    def look_after(self) -> None:
-        """To be called all the time."""
+    def supervise(self) -> None:
+        """Restart the node if it has exited, and keep a full disk full. Call this periodically."""
         if not self.is_down:
             self.start()
         if self._filler.exists():
@@ -154,7 +160,7 @@ class Host:
             return True
         return False
 
-    # --- its disk ---
+    # --- disk faults ---
 
     def wipe(self) -> None:
         """Restart the node with an empty disk and unchanged settings."""
@@ -166,10 +172,10 @@ class Host:
     def full(self) -> Iterator[None]:
         self._fill()
         yield
-        self._filler.unlink(missing_ok=True)  # another fault may have ended first
+        self._filler.unlink(missing_ok=True)  # An overlapping fault may have removed it already.
 
     def _fill(self) -> None:
-        """With what the node gives back, too: else it gets by."""
+        """Use up all free space, including any that the node has freed since the last call."""
         with self._filler.open("ab", buffering=0) as file, contextlib.suppress(OSError):
             while file.write(bytes(1 << 20)):
                 pass
@@ -182,74 +188,79 @@ class Host:
 
     @contextlib.contextmanager
     def failing(self) -> Iterator[None]:
-        """What has failed is not tried again by this process, so it is to make room for another."""
+        """Make disk writes fail. The node is restarted afterwards, because it never retries after an I/O error."""
         self._broken.write_text("fails")
         yield
         self._broken.unlink(missing_ok=True)
         self.kill()
         self.start()
 
-    # --- its links ---
+    # --- network faults ---
 
     @contextlib.contextmanager
-    def unheard_by(self, others: Iterable["Host"]) -> Iterator[None]:
-        """What it says to others does not arrive: it goes to a station that is not there."""
+    def drop_packets_to(self, others: Iterable["Host"]) -> Iterator[None]:
+        """Drop all packets from this host to `others`, by mapping their addresses to an unused MAC address."""
         ips = [other.ip for other in others if other is not self]
-        self._neighbours(f"replace {ip} lladdr {NOBODY} nud permanent dev eth0" for ip in ips)
-        self._deaf.update(ips)
+        self._neighbours(f"replace {ip} lladdr {UNUSED_MAC} nud permanent dev eth0" for ip in ips)
+        self._blocked_ips.update(ips)
         yield
-        self._deaf.subtract(ips)
-        self._neighbours(f"delete {ip} dev eth0" for ip in ips if not self._deaf[ip])  # else another fault goes on
+        self._blocked_ips.subtract(ips)
+        # Keep the entries that an overlapping fault still needs.
+        self._neighbours(f"delete {ip} dev eth0" for ip in ips if not self._blocked_ips[ip])
 
     def _neighbours(self, changes: Iterable[str]) -> None:
-        _run("ip", "-n", self.name, "-batch", "-", then="".join(f"neighbour {change}\n" for change in changes))
+        _run("ip", "-n", self.name, "-batch", "-", stdin="".join(f"neighbour {change}\n" for change in changes))
 
     @contextlib.contextmanager
     def slow(self, kbit: int) -> Iterator[None]:
-        """What it says waits for up to half a second, and is lost where more would have to wait."""
+        """Limit outgoing traffic to `kbit` kbit/s. Packets that would be queued for more than 500 ms are dropped."""
         device = ["tc", "-n", self.name, "qdisc"]
         _run(*device, "add", "dev", "eth0", "root", "tbf", "rate", f"{kbit}kbit", "burst", "16kb", "latency", "500ms")
         yield
         _run(*device, "delete", "dev", "eth0", "root")
 
 
-def make_hosts(folder: Path, count: int, settings: str, fake_clocks: bool = False) -> list[Host]:
-    """That begin a cluster, on one switch with this process. Others may `join` them."""
-    _run("gcc", "-shared", "-fPIC", "-O1", "-o", folder / SHIM, Path(__file__).parent / "failing_disk.c")
-    _run("mount", "-t", "tmpfs", "tmpfs", "/run")  # `ip netns` keeps its names there
+def make_hosts(directory: Path, count: int, settings: str, fake_clocks: bool = False) -> list[Host]:
+    """Bootstrap and start a cluster of `count` hosts, which a network bridge connects to this process."""
+    _run("gcc", "-shared", "-fPIC", "-O1", "-o", directory / SHIM, Path(__file__).parent / "failing_disk.c")
+    _run("mount", "-t", "tmpfs", "tmpfs", "/run")  # `ip netns` stores its namespaces in /run.
     _run("ip", "link", "set", "lo", "up")
     _run("ip", "link", "add", "switch", "type", "bridge")
     _run("ip", "address", "add", "10.0.0.100/24", "dev", "switch")
     _run("ip", "link", "set", "switch", "up")
     numbers = range(1, count + 1)
     peers = ", ".join(f"{number}=10.0.0.{number}:{PEER_PORT}" for number in numbers)
-    hosts = [Host(number, folder, f"node: {number}\npeers: [{peers}]\n{settings}", fake_clocks) for number in numbers]
+    hosts = [
+        Host(number, directory, f"node: {number}\npeers: [{peers}]\n{settings}", fake_clocks) for number in numbers
+    ]
     bootstrap_nodes([host.file for host in hosts])
     for host in hosts:
         host.start()
     return hosts
 
 
-def join(hosts: Sequence[Host], folder: Path, settings: str) -> Host:
-    """One more, that gets its share of the keys."""
+def join(hosts: Sequence[Host], directory: Path, settings: str) -> Host:
+    """Start a new host that joins the cluster of `hosts`."""
     known = ", ".join(f"'{host.ip}:{PEER_PORT}'" for host in hosts)
-    host = Host(len(hosts) + 1, folder, f"join: [{known}]\n{settings}")
+    host = Host(len(hosts) + 1, directory, f"join: [{known}]\n{settings}")
     host.start()
     return host
 
 
 Fault = contextlib.AbstractContextManager[None]
-"""It lasts as long as its context."""
+"""A context manager that injects a fault on entry and heals it on exit."""
 
 
 @contextlib.contextmanager
-def together(faults: Iterable[Fault]) -> Iterator[None]:
-    with contextlib.ExitStack() as all_of_them:
+def combine_faults(faults: Iterable[Fault]) -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
         for fault in faults:
-            all_of_them.enter_context(fault)
+            stack.enter_context(fault)
         yield
 
 
-def cut(some: Collection[Host], others: Collection[Host]) -> Fault:
-    """Between them nothing arrives. This process reaches all."""
-    return together(host.unheard_by(away) for hosts, away in ((some, others), (others, some)) for host in hosts)
+def cut(side: Collection[Host], others: Collection[Host]) -> Fault:
+    """Drop all packets between the two sets of hosts. The test process can still reach both."""
+    return combine_faults(
+        host.drop_packets_to(unreachable) for hosts, unreachable in ((side, others), (others, side)) for host in hosts
+    )

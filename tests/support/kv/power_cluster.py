@@ -170,7 +170,9 @@ class Writer:
         return int(reply[0] or 0) if reply else -1
 
     def _settle(self, key: str, value: str | None, possible: set[str | None]) -> None:
-        assert value in possible, f"{key} is {value!s:.8}, expected one of {[f'{one!s:.8}' for one in possible]}"
+        assert value in possible, (
+            f"{key} is {value!s:.8}, expected one of {[f'{candidate!s:.8}' for candidate in possible]}"
+        )
         self._possible[key] = {value}
 
     def _execute(self, command: str, key: str, *arguments: str) -> list[Any]:

@@ -1,4 +1,4 @@
-"""The key-value store as its users run it, with the clients they have."""
+"""Runs a KV node in a subprocess."""
 
 import re
 from pathlib import Path
@@ -12,21 +12,24 @@ from tests.support.waiting import SECONDS, eventually
 
 
 class KvProcess(ServiceProcess):
-    """settings: YAML, besides addresses and the folder of the keys.
+    """A node on free ports.
 
-    data: that folder, if it is not to be one of its own."""
+    Args:
+        settings: Additional YAML, without `listen`, `control` and `data`.
+        data: The data directory. The default is a new subdirectory of `directory`.
+    """
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         settings: str = "",
         data: Path | None = None,
         start: bool = True,
         environment: dict[str, str] | None = None,
     ):
         self.port, control = free_ports(2)
-        self.data = data or folder / f"kv-{self.port}"
-        file = folder / f"kv-{self.port}.yaml"
+        self.data = data or directory / f"kv-{self.port}"
+        file = directory / f"kv-{self.port}.yaml"
         file.write_text(
             f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{control}'\ndata: {self.data}\n{settings}"
         )
@@ -40,7 +43,7 @@ class KvProcess(ServiceProcess):
             raise AssertionError(f"{error}:\n{''.join(self.log)}") from None
 
     def client(self, protocol: int = 3, **options: Any) -> "redis.Redis":
-        """redis-py's; its own retries are off, so that a test sees each failure."""
+        """Return a redis-py client with retries disabled, so that the test sees every failure."""
         return redis.Redis(
             port=self.port,
             protocol=protocol,

@@ -1,4 +1,4 @@
-"""What comes with Redis, as its users call it."""
+"""Runs the command-line tools of Redis, such as redis-cli."""
 
 import re
 import shutil
@@ -7,10 +7,10 @@ import subprocess
 from tests.support.waiting import SECONDS
 
 
-def run(name: str, port: int, *words: str, said: str | None = None) -> str:
-    """What the program prints, without its colours. said: its standard input."""
+def run(name: str, port: int, *arguments: str, stdin: str | None = None) -> str:
+    """Run the tool `name` against `port`, and return its output without color codes."""
     program = shutil.which(name)
-    assert program, f"{name} is not installed; tools/system-packages test says how to get it"
-    command = [program, "-p", str(port), *words]
-    done = subprocess.run(command, input=said, capture_output=True, text=True, timeout=SECONDS)
-    return re.sub(r"\x1b\[[0-9;]*m", "", done.stdout + done.stderr)
+    assert program, f"{name} is not installed; run tools/system-packages test"
+    command = [program, "-p", str(port), *arguments]
+    result = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=SECONDS)
+    return re.sub(r"\x1b\[[0-9;]*m", "", result.stdout + result.stderr)

@@ -1,4 +1,4 @@
-"""Our keyspace and a real redis-server side by side: both get the same commands, and must answer the same."""
+"""Runs the same commands on a Keyspace and on a real redis-server, so that tests can compare the replies."""
 
 import socket
 from typing import Any, Self
@@ -7,13 +7,13 @@ from fastcore.keyspace import Keyspace
 
 Word = bytes | str | int | float
 Reply = tuple[str, Any]
-"""The type's byte, and what it holds: bytes, an int or float, None, or a list of replies (maps: of pairs)."""
+"""The RESP type character and the value: bytes, an int, a float, None, or a list of replies (of pairs, for a map)."""
 
 SCALARS = {":": int, ",": float, "#": lambda text: text == b"t"}
 
 
 def read_reply(text: bytes, at: int = 0) -> tuple[Reply, int] | None:
-    """The reply that begins at this place and where it ends; None: it is not complete."""
+    """Parse the reply at offset `at`. Return it with its end offset, or None if it is incomplete."""
     end = text.find(b"\r\n", at)
     if end < 0:
         return None
@@ -40,17 +40,16 @@ def words_of(words: tuple[Word, ...]) -> list[bytes]:
 
 
 class RedisTwin:
-    """Commands are run by ours at once and noted for Redis, which gets them together: `replies` of both are then there to be
-    compared. `protocol` is that of both."""
+    """A Keyspace and a connection to Redis that both use the RESP version `protocol`."""
 
     def __init__(self, port: int, protocol: int) -> None:
         self.protocol = protocol
-        self.ours = Keyspace()
+        self.keyspace = Keyspace()
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=20)
         self.requests: list[bytes] = []
-        self.theirs("HELLO", protocol)
-        self.theirs("FLUSHALL")
-        self.answers()
+        self.queue_for_redis("HELLO", protocol)
+        self.queue_for_redis("FLUSHALL")
+        self.redis_replies()
 
     def __enter__(self) -> Self:
         return self
@@ -59,20 +58,20 @@ class RedisTwin:
         self.socket.close()
 
     def run(self, *words: Word) -> Reply | None:
-        """What ours answers; None: it waits."""
-        text = self.ours.run(*words_of(words), protocol=self.protocol)  # type: ignore[arg-type]
+        """Run a command on the Keyspace. Return the reply, or None if the command would block."""
+        text = self.keyspace.run(*words_of(words), protocol=self.protocol)  # type: ignore[arg-type]
         if text is None:
             return None
         reply = read_reply(text)
-        assert reply is not None and reply[1] == len(text), f"{words}: not one reply, but {text!r}"
+        assert reply is not None and reply[1] == len(text), f"{words}: expected exactly one reply, got {text!r}"
         return reply[0]
 
-    def theirs(self, *words: Word) -> None:
+    def queue_for_redis(self, *words: Word) -> None:
         texts = words_of(words)
         self.requests.append(b"*%d\r\n" % len(texts) + b"".join(b"$%d\r\n%b\r\n" % (len(t), t) for t in texts))
 
-    def answers(self) -> list[Reply]:
-        """Sends Redis what was noted for it, and returns its replies."""
+    def redis_replies(self) -> list[Reply]:
+        """Send the queued commands to Redis, and return its replies."""
         wanted = len(self.requests)
         self.socket.sendall(b"".join(self.requests))
         self.requests.clear()

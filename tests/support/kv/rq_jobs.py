@@ -1,4 +1,4 @@
-"""What RQ's worker runs, for the test that gives it work."""
+"""The job functions of test_rq.py."""
 
 from rq import get_current_job
 
@@ -8,7 +8,7 @@ def add(a: int, b: int) -> int:
 
 
 def fail_once() -> int:
-    """How many retries are left, once one is spent."""
+    """Fail on the first attempt. On the second, return the number of retries left."""
     job = get_current_job()
     assert job is not None and job.retries_left is not None
     if job.retries_left == 2:

@@ -1,11 +1,12 @@
-"""Does an operation, done many times, leave anything behind?
+"""Detects memory and reference leaks by repeating each registered operation many times.
 
     python -m tests.support.leaks [MODULE...] [--operations N]
 
-Prints `module | operation | times | references | blocks | malloc bytes | resident KiB`, the middle three as growth for
-each operation, and ends with 1 if one grew. References (to None and True as well) are counted by a debug interpreter
-only, and only for modules built for it: `make refs`. Any interpreter counts blocks of Python's allocator and bytes of
-malloc; resident memory says what those do not, such as mappings. N is FASTCORE_LEAK_OPERATIONS, or 200,000.
+Prints the growth in references, Python allocator blocks and malloc bytes per call, and the total growth of resident
+memory, which also covers mappings. The exit status is 1 if an operation leaks.
+
+References, including those to None and True, are counted only by a debug interpreter with modules built for it; see
+`make refs`. N defaults to FASTCORE_LEAK_OPERATIONS, or 200,000.
 """
 
 import argparse
@@ -20,10 +21,10 @@ from pathlib import Path
 from tests.support.leaks.table import OPERATIONS, Operation
 
 DEFAULT = 200_000
-#: Growth that is none: caches that fill up, free lists, the reader of these figures itself.
+# Fixed allowance for growth that is not a leak: caches, free lists and the measurement itself.
 ALLOWED_ONCE = {"references": 100, "blocks": 100, "malloc": 64 << 10, "resident": 4 << 20}
-#: And by operation: one object in every hundred would be a leak, a byte of C memory for every one as well.
-ALLOWED_EACH = {"references": 0.01, "blocks": 0.01, "malloc": 1.0, "resident": 1.0}
+# Additional allowance per call: one object per hundred calls, or one byte per call.
+ALLOWED_PER_CALL = {"references": 0.01, "blocks": 0.01, "malloc": 1.0, "resident": 1.0}
 
 
 class _Mallinfo2(ctypes.Structure):
@@ -45,7 +46,7 @@ class _Mallinfo2(ctypes.Structure):
 
 
 def malloc_bytes() -> int:
-    """Bytes that malloc has given out and not got back (glibc 2.33 or newer; 0 elsewhere)."""
+    """Return the bytes currently allocated by malloc, or 0 without glibc 2.33 or newer."""
     function = getattr(ctypes.CDLL(None), "mallinfo2", None)
     if function is None:
         return 0
@@ -55,22 +56,25 @@ def malloc_bytes() -> int:
 
 
 def counted_references() -> int:
-    """What a debug interpreter counts (0 otherwise), but for references to the types that Cython's modules share: each
-    generator of Cython 3.3 leaves one to its type behind when it goes. A number, and no memory."""
+    """Return the total reference count of a debug interpreter, or 0 on a release build.
+
+    References to Cython's shared types are excluded. In Cython 3.3 each generator leaks a reference to its type, which
+    costs no memory.
+    """
     shared = [vars(module).values() for name, module in sys.modules.items() if name.startswith("_cython_")]
     to_types = sum(sys.getrefcount(value) for values in shared for value in values if isinstance(value, type))
     return getattr(sys, "gettotalrefcount", lambda: to_types)() - to_types
 
 
 @dataclass(frozen=True)
-class Held:
+class MemoryUsage:
     references: int
     blocks: int
     malloc: int
     resident: int
 
     @classmethod
-    def now(cls) -> "Held":
+    def now(cls) -> "MemoryUsage":
         # The interpreter's attribute cache keeps up to 4,096 name strings alive, and fills too slowly for the warm-up.
         (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()
         gc.collect()
@@ -79,7 +83,7 @@ class Held:
         resident = int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
         return cls(references, sys.getallocatedblocks(), malloc, resident)
 
-    def since(self, earlier: "Held") -> dict[str, int]:
+    def since(self, earlier: "MemoryUsage") -> dict[str, int]:
         return {field.name: getattr(self, field.name) - getattr(earlier, field.name) for field in fields(self)}
 
 
@@ -90,46 +94,46 @@ def repeat(operation: Operation, times: int) -> None:
 
 
 def growth(operation: Operation, times: int) -> dict[str, int]:
-    """What the operation, done this often after it has been warmed up, holds more than before."""
+    """Warm up the operation, run it `times` times, and return the increase of each memory measure."""
     repeat(operation, max(times // 10, 20))
-    Held.now()
-    before = Held.now()
+    MemoryUsage.now()
+    before = MemoryUsage.now()
     repeat(operation, times)
-    return Held.now().since(before)
+    return MemoryUsage.now().since(before)
 
 
 def leaks(grown: dict[str, int], times: int) -> list[str]:
-    return [name for name, more in grown.items() if more > ALLOWED_ONCE[name] + ALLOWED_EACH[name] * times]
+    return [name for name, increase in grown.items() if increase > ALLOWED_ONCE[name] + ALLOWED_PER_CALL[name] * times]
 
 
 def main() -> int:
     here = Path(__file__).parent
     known = sorted(path.stem for path in here.glob("*.py") if path.stem not in ("__main__", "table"))
     parser = argparse.ArgumentParser(
-        prog="python -m tests.support.leaks", description="what do operations leave behind?"
+        prog="python -m tests.support.leaks", description="Check operations for memory and reference leaks."
     )
-    parser.add_argument("modules", nargs="*", metavar="MODULE", help=f"of {' '.join(known)}; all without")
+    parser.add_argument("modules", nargs="*", metavar="MODULE", help=f"any of {' '.join(known)} (default: all)")
     parser.add_argument(
         "--operations", type=int, default=int(os.environ.get("FASTCORE_LEAK_OPERATIONS", DEFAULT)), metavar="N"
     )
-    chosen = parser.parse_args()
-    if unknown := set(chosen.modules) - set(known):
+    arguments = parser.parse_args()
+    if unknown := set(arguments.modules) - set(known):
         parser.error(f"no operations for {' '.join(sorted(unknown))}")
-    for module in chosen.modules or known:
+    for module in arguments.modules or known:
         importlib.import_module(f"tests.support.leaks.{module}")
     print("module | operation | times | references | blocks | malloc bytes | resident KiB")
     found = 0
     for operation in OPERATIONS:
-        times = max(chosen.operations // operation.weight, 20)
+        times = max(arguments.operations // operation.weight, 20)
         grown = growth(operation, times)
-        if leaks(grown, times):  # a leak goes on; free lists that fill up do so once
-            grown = {name: min(more, grown[name]) for name, more in growth(operation, times).items()}
-        each = [f"{grown[name] / times:.3f}" for name in ("references", "blocks", "malloc")]
+        if leaks(grown, times):  # Measure again: a leak keeps growing, but free lists fill only once.
+            grown = {name: min(increase, grown[name]) for name, increase in growth(operation, times).items()}
+        per_call = [f"{grown[name] / times:.3f}" for name in ("references", "blocks", "malloc")]
         if not hasattr(sys, "gettotalrefcount"):
-            each[0] = "-"
+            per_call[0] = "-"
         bad = leaks({**grown, "references": 0} if operation.foreign else grown, times)
         found += bool(bad)
-        cells = [operation.module, operation.what, str(times), *each, str(grown["resident"] >> 10)]
+        cells = [operation.module, operation.description, str(times), *per_call, str(grown["resident"] >> 10)]
         print(" | ".join(cells) + (f"   LEAK: {', '.join(bad)}" if bad else ""), flush=True)
     return 1 if found else 0
 

@@ -1,11 +1,9 @@
-"""The list of what is tried: each file beside this one names the operations of one module.
+"""The registry of operations for the leak check. Each other file in this package registers those of one module.
 
-    @operation("what it does")
-    def anything() -> None: ...
+    @operation("set and delete a key")
+    def set_and_delete() -> None: ...
 
-An operation leaves the world as it found it; whatever it needs is made once, at import. `weight` says how many plain
-operations it is worth (one that makes a megabyte table is run less often). `foreign`: compiled code of others takes part
-(gevent), whose references a debug interpreter sees go but not come; they are shown and not judged.
+An operation must release everything that it creates. Long-lived objects are created once, at import.
 """
 
 from collections.abc import Callable
@@ -15,7 +13,7 @@ from dataclasses import dataclass
 @dataclass(frozen=True)
 class Operation:
     module: str
-    what: str
+    description: str
     run: Callable[[], object]
     weight: int
     foreign: bool = False
@@ -25,10 +23,18 @@ OPERATIONS: list[Operation] = []
 
 
 def operation(
-    what: str, weight: int = 1, foreign: bool = False
+    description: str, weight: int = 1, foreign: bool = False
 ) -> Callable[[Callable[[], object]], Callable[[], object]]:
+    """Return a decorator that registers an operation.
+
+    Args:
+        weight: The relative cost of one call. The number of repetitions is divided by it.
+        foreign: The operation uses third-party extensions such as gevent. A debug interpreter miscounts their
+            references, so the reference count is printed but not checked.
+    """
+
     def add(function: Callable[[], object]) -> Callable[[], object]:
-        OPERATIONS.append(Operation(function.__module__.rpartition(".")[2], what, function, weight, foreign))
+        OPERATIONS.append(Operation(function.__module__.rpartition(".")[2], description, function, weight, foreign))
         return function
 
     return add

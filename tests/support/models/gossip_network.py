@@ -1,4 +1,4 @@
-"""Members of a cluster (fastcore_services.kv.cluster.gossip.membership) in a simulated network: one seed, one course of events."""
+"""A deterministic network simulator for the gossip membership protocol."""
 
 import heapq
 from collections import defaultdict, deque
@@ -10,7 +10,7 @@ from fastcore_services.kv.cluster.gossip.updates import ALIVE, DEAD, SUSPECT, Me
 
 TICK = 0.1
 INBOX = 500
-"""Messages that wait for a member who is busy; what comes then is lost, as in a socket's buffer."""
+"""Maximum number of messages queued for a paused member. Any excess is lost, as in a socket buffer."""
 
 
 class Network:
@@ -22,11 +22,11 @@ class Network:
         self.inboxes: dict[int, deque[tuple[Message, tuple[str, int]]]] = defaultdict(lambda: deque(maxlen=INBOX))
         self.busy_until: dict[int, float] = defaultdict(float)
         self.broken: set[tuple[int, int]] = set()
-        """From whom to whom nothing gets through."""
+        """The (sender, receiver) pairs whose messages are dropped."""
         self.side: dict[int, int] = defaultdict(int)
-        """Members on different sides of a partition do not hear each other."""
+        """Each member's side of a partition. Messages between different sides are dropped."""
         self.deaths: list[tuple[int, MemberUpdate]] = []
-        """Who believed it, and what."""
+        """One (observer, update) pair for each time that a member marked another as dead."""
         self.sent = 0
 
     def at(self, seconds: float, action: Callable[[], None]) -> None:
@@ -34,23 +34,23 @@ class Network:
         heapq.heappush(self.events, (self.now + seconds, self.order, action))
 
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False) -> float:
-        """How long it took."""
-        begin, end, look = self.now, self.now + seconds, self.now
+        """Run for `seconds`, or until `until()` is true. Return the simulated time that has elapsed."""
+        begin, end, next_check = self.now, self.now + seconds, self.now
         while self.events[0][0] <= end:
             self.now, _, action = heapq.heappop(self.events)
             action()
-            if self.now >= look:
-                look = self.now + TICK
+            if self.now >= next_check:
+                next_check = self.now + TICK
                 if until():
                     return self.now - begin
         self.now = end
         return seconds
 
     def start(self, node: int, *, seeds: Iterable[int] = (1,), incarnation: int = 0) -> None:
-        places = [(f"h{seed}", 1) for seed in seeds]
+        addresses = [(f"h{seed}", 1) for seed in seeds]
         random = Random(self.random.random())
         self.members[node] = member = Membership(
-            node, Profile(f"h{node}", 1), random, incarnation=incarnation, seeds=places, options=self.options
+            node, Profile(f"h{node}", 1), random, incarnation=incarnation, seeds=addresses, options=self.options
         )
         self.at(self.random.random() * TICK, lambda: self._tick(node, member))
 
@@ -58,7 +58,7 @@ class Network:
         del self.members[node]
 
     def pause(self, node: int, seconds: float) -> None:
-        """It does not run, as under a debugger, or when others have the processor."""
+        """Suspend a member, as CPU starvation or a debugger would."""
         self.busy_until[node] = self.now + seconds
 
     def _tick(self, node: int, member: Membership) -> None:
@@ -68,22 +68,22 @@ class Network:
             self.at(busy, lambda: self._tick(node, member))
             return
         inbox = self.inboxes[node]
-        if self.random.random() < 0.5:  # what a process sees first after a pause is chance
-            self._do(node, member.step(self.now))
+        if self.random.random() < 0.5:  # After a pause, timers may fire before or after queued messages are read.
+            self._execute(node, member.step(self.now))
         while inbox:
-            self._do(node, member.step(self.now, *inbox.popleft()))
-        self._do(node, member.step(self.now))
+            self._execute(node, member.step(self.now, *inbox.popleft()))
+        self._execute(node, member.step(self.now))
         self.at(TICK, lambda: self._tick(node, member))
 
-    def _do(self, node: int, actions: list) -> None:
+    def _execute(self, node: int, actions: list) -> None:
         for action in actions:
             if isinstance(action, Changed):
                 if action.now.state == DEAD:
                     self.deaths.append((node, action.now))
             else:
-                self.carry(node, action)
+                self.transmit(node, action)
 
-    def carry(self, source: int, send: Send) -> None:
+    def transmit(self, source: int, send: Send) -> None:
         target = int(send.to[0][1:])
         self.sent += 1
         if self.random.random() < self.loss:
@@ -95,16 +95,16 @@ class Network:
             if self.busy_until[target] > self.now:
                 self.inboxes[target].append((send.message, (f"h{source}", 1)))
             else:
-                self._do(target, self.members[target].step(self.now, send.message, (f"h{source}", 1)))
+                self._execute(target, self.members[target].step(self.now, send.message, (f"h{source}", 1)))
 
         self.at(self.random.expovariate(1 / 0.002), arrive)
 
-    # --- what is believed --------------------------------------------------------------------------------------------
+    # --- convergence ---
 
-    def agree(self) -> bool:
-        """All know that all members are up, and that nobody else is."""
+    def has_converged(self) -> bool:
+        """Return whether every member sees exactly the running members as alive, and suspects none."""
         return all(
-            {one.node for one in member.members.values() if one.state == ALIVE} == self.members.keys()
-            and not any(one.state == SUSPECT for one in member.members.values())
+            {update.node for update in member.members.values() if update.state == ALIVE} == self.members.keys()
+            and not any(update.state == SUSPECT for update in member.members.values())
             for member in self.members.values()
         )

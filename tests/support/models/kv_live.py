@@ -1,5 +1,6 @@
-"""Nodes of a cluster in this process: agents as a node runs them, with greenlets, files, names and gossip on real sockets.
-Only what is under them is a model (kv_world.py)."""
+"""An in-process cluster that runs the real agent, greenlets, files and gossip sockets on the simulated Raft groups of
+kv_world.py.
+"""
 
 import time
 from collections.abc import Callable
@@ -21,36 +22,44 @@ from tests.support.ports import free_ports
 SECRET = b"sixteen bytes or more"
 
 
-class Live:
-    """Nodes in this process, and a world that goes on as time does."""
+class InProcessCluster:
+    """In-process nodes on a simulation that advances in real time."""
 
-    def __init__(self, folder: Path):
-        self.folder, self.world = folder, World(1)
+    def __init__(self, directory: Path):
+        self.directory, self.world = directory, World(1)
         self.nodes: dict[int, ClusterRuntime] = {}
-        self._went_on = Event()
+        self._ticked = Event()
         self._clock = gevent.spawn(self._tick)
 
     def _tick(self) -> None:
         began = time.monotonic()
         while True:
             self.world.run(time.monotonic() - began - self.world.now)
-            self._went_on.set()
-            self._went_on.clear()
+            self._ticked.set()
+            self._ticked.clear()
             gevent.sleep(0.01)
 
     def start(self, name: str, port: int, *seeds: int) -> ClusterRuntime:
-        folder = self.folder / name
-        known = node_record.load(folder) or node_record.create(folder, 0)
-        (folder / node_record.SERVER_ID_FILE).touch()
-        host = Host(self.world, known.node)
+        directory = self.directory / name
+        record = node_record.load(directory) or node_record.create(directory, 0)
+        (directory / node_record.SERVER_ID_FILE).touch()
+        host = Host(self.world, record.node)
         sock = bind_socket("127.0.0.1", port)
-        agent = Agent(host, Node(known.node, "localhost", sock.getsockname()[1], f"{name}:6380"), known, None)
-        places = [("127.0.0.1", seed) for seed in seeds]
+        agent = Agent(host, Node(record.node, "localhost", sock.getsockname()[1], f"{name}:6380"), record, None)
+        addresses = [("127.0.0.1", seed) for seed in seeds]
         running = ClusterRuntime(
-            host, agent, folder, sock, [SECRET], places, lambda: ResourceUsage(0, 0, 0), stall=10, restart=lambda: None
+            host,
+            agent,
+            directory,
+            sock,
+            [SECRET],
+            addresses,
+            lambda: ResourceUsage(0, 0, 0),
+            stall=10,
+            restart=lambda: None,
         )
         running.host = host  # type: ignore[attr-defined]
-        self.nodes[known.node] = self.world.running[known.node] = running
+        self.nodes[record.node] = self.world.running[record.node] = running
         running.start()
         return running
 
@@ -58,16 +67,16 @@ class Live:
         del self.world.running[node]
         self.nodes.pop(node).stop()
 
-    def wait(self, what: Callable[[], object]) -> None:
+    def wait(self, condition: Callable[[], object]) -> None:
         with gevent.Timeout(30):
-            while not what():
-                self._went_on.wait()
+            while not condition():
+                self._ticked.wait()
 
-    def found(self, count: int, groups: int = 2, replicas: int = 2) -> list[ClusterRuntime]:
+    def start_cluster(self, count: int, groups: int = 2, replicas: int = 2) -> list[ClusterRuntime]:
         ports = free_ports(count)
-        nodes = {self.folder / f"node{i}": Node(i, "localhost", port) for i, port in enumerate(ports, 1)}
+        nodes = {self.directory / f"node{i}": Node(i, "localhost", port) for i, port in enumerate(ports, 1)}
         bootstrap_directories(nodes, groups, replicas)
-        return [self.start(folder.name, node.port) for folder, node in nodes.items()]
+        return [self.start(directory.name, node.port) for directory, node in nodes.items()]
 
     def close(self) -> None:
         for node in list(self.nodes):

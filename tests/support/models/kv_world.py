@@ -1,5 +1,8 @@
-"""Nodes of the key-value store as their cluster sees them: raft groups without logs or elections, whose members come,
-go and lead as raft would have it, and a network that is slow and loses texts. It checks what the cluster must not do."""
+"""A deterministic simulation for testing the KV cluster agent.
+
+It models the membership changes and leadership of Raft groups without running Raft, on a network that delays and drops
+messages. Assertions in the model check the safety rules that agents must follow.
+"""
 
 import contextlib
 import heapq
@@ -19,43 +22,43 @@ from fastcore_services.kv.cluster.node_record import Record
 from fastcore_services.kv.cluster.placement.planner import PlannerOptions
 from fastcore_services.kv.cluster.placement.targets import compute_goals
 
-BEAT = 0.1
-"""Seconds; then a leader hears of its members, or others choose another."""
-PACE = PlannerOptions(max_moves=4, failure_timeout=20, down_timeout=5)
+STEP_INTERVAL = 0.1
+"""Seconds between simulated Raft steps. In each step a group replicates, or elects a leader."""
+PLANNER_OPTIONS = PlannerOptions(max_moves=4, failure_timeout=20, down_timeout=5)
 
 
 class Group:
     def __init__(self, voters: set[int]):
         self.initial_voters = frozenset(voters)
         self.voters, self.learners = voters, set[int]()
-        self.wanted: tuple[set[int], set[int]] | None = None
-        """A change that is under way."""
+        self.pending_change: tuple[set[int], set[int]] | None = None
+        """The voters and learners of the membership change in progress."""
         self.leader, self.term = 0, 0
-        self.has: dict[int, int] = {}
-        """How much of the log each copy has; those that are not here are not open."""
+        self.progress: dict[int, int] = {}
+        """Replication progress by node. Nodes without a replica are not listed."""
         self.log: list[bytes] = []
-        """Documents, in group 0."""
-        self.forgotten: set[int] = set()
-        """Who had a copy once, and has deleted it."""
+        """Successive versions of the cluster metadata. Only group 0 has entries."""
+        self.lost_replicas: set[int] = set()
+        """Nodes that have deleted or lost their replica."""
 
     @property
     def members(self) -> set[int]:
-        return self.voters | self.learners | (set.union(*self.wanted) if self.wanted else set())
+        return self.voters | self.learners | (set.union(*self.pending_change) if self.pending_change else set())
 
     def is_majority(self, nodes: Collection[int]) -> bool:
-        configurations = [self.voters, *([self.wanted[0]] if self.wanted else [])]
+        configurations = [self.voters, *([self.pending_change[0]] if self.pending_change else [])]
         return all(2 * len(voters & set(nodes)) > len(voters) for voters in configurations)
 
 
 class Host:
-    """`fastcore_services.kv.cluster.host.Host` of one process."""
+    """The simulated `fastcore_services.kv.cluster.host.Host` of one node."""
 
     def __init__(self, world: "World", id: int):
         self.world, self.id = world, id
         self.open: set[int] = set()
-        self.believed: dict[int, tuple[int, int]] = {}
-        """Leader and term of each group."""
-        self.placed: Sequence[tuple[int, int, int, Collection[int]]] = ()
+        self.known_leaders: dict[int, tuple[int, int]] = {}
+        """The leader and term of each group, as last seen by this node."""
+        self.slot_map: Sequence[tuple[int, int, int, Collection[int]]] = ()
         self.peers: set[int] = set()
 
     def set_cluster_id(self, cluster_id: str) -> None:
@@ -76,40 +79,40 @@ class Host:
     def drop_peer(self, id: int) -> None:
         self.peers.discard(id)
 
-    def send_message(self, to: int, text: bytes) -> None:
+    def send_message(self, to: int, message: bytes) -> None:
         for node in [to] if to else [node for node in self.world.running if node != self.id]:
-            self.world.send(self.id, node, text)
+            self.world.send(self.id, node, message)
 
     def open_group(self, number: int, initial_voters: Collection[int] = ()) -> None:
         assert number not in self.open
         if initial_voters:
             group = self.world.groups.setdefault(number, Group(set(initial_voters)))
-            assert group.initial_voters == set(initial_voters), "two beginnings of one group"
+            assert group.initial_voters == set(initial_voters), "the group was created twice with different voters"
         group = self.world.groups[number]
-        if self.id not in group.has:
-            votes = self.id in group.voters and self.id in group.forgotten
-            assert not votes, f"node {self.id} votes in group {number}, and has forgotten what it promised"
-            group.has[self.id] = 0
+        if self.id not in group.progress:
+            votes = self.id in group.voters and self.id in group.lost_replicas
+            assert not votes, f"node {self.id} is a voter of group {number}, but has lost its Raft state"
+            group.progress[self.id] = 0
         self.open.add(number)
 
     def drop_group(self, number: int) -> None:
         group = self.world.groups[number]
-        voters = group.voters | (group.wanted[0] if group.wanted else set())
+        voters = group.voters | (group.pending_change[0] if group.pending_change else set())
         assert self.id not in voters, f"node {self.id} has dropped group {number}, in which it votes"
         self.open.discard(number)
-        self.believed.pop(number, None)
-        del group.has[self.id]
-        group.forgotten.add(self.id)
+        self.known_leaders.pop(number, None)
+        del group.progress[self.id]
+        group.lost_replicas.add(self.id)
 
     @property
     def stored_groups(self) -> list[int]:
-        return [number for number, group in self.world.groups.items() if self.id in group.has]
+        return [number for number, group in self.world.groups.items() if self.id in group.progress]
 
     def set_slot_map(self, groups: Sequence[tuple[int, int, int, Collection[int]]]) -> None:
-        self.placed = groups
+        self.slot_map = groups
 
     def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None:
-        self.sharing = set(nodes)
+        self.leaderless_nodes = set(nodes)
 
     def stats(self) -> dict[str, int]:
         return {"leaderless_keys": 0}
@@ -127,22 +130,22 @@ class Host:
         return [self._member(number, self.world.groups[number]) for number in sorted(self.open)]
 
     def _member(self, number: int, group: Group) -> GroupState:
-        leader, term = self.believed.get(number, (0, 0))
+        leader, term = self.known_leaders.get(number, (0, 0))
         leads = leader == self.id
-        old = group.voters if group.wanted else set()
-        voters, learners = group.wanted or (group.voters, group.learners)
+        old = group.voters if group.pending_change else set()
+        voters, learners = group.pending_change or (group.voters, group.learners)
         roles = dict.fromkeys(old, "old voter") | dict.fromkeys(voters, "voter") | dict.fromkeys(learners, "learner")
-        up = [node for node in group.members if self.world.reaches(self.id, node) and node in group.has]
-        ready = [node for node in up if group.has[node] == len(group.log) + 1]
+        up = [node for node in group.members if self.world.reaches(self.id, node) and node in group.progress]
+        ready = [node for node in up if group.progress[node] == len(group.log) + 1]
         return {
             "number": number,
             "leader": leader,
             "term": term,
             "members": roles,
-            "changing": group.wanted is not None,
+            "changing": group.pending_change is not None,
             "up": up if leads else [],
             "ready": ready if leads else [],
-            "commit_index": group.has[self.id],
+            "commit_index": group.progress[self.id],
             "keys": 0,
             "bytes": 0,
             "checksum_index": 0,
@@ -151,38 +154,42 @@ class Host:
 
     def _led(self, number: int) -> Group:
         group = self.world.groups[number]
-        if (group.leader, group.term) != self.believed.get(number) or group.leader != self.id or group.wanted:
+        if (
+            (group.leader, group.term) != self.known_leaders.get(number)
+            or group.leader != self.id
+            or group.pending_change
+        ):
             raise BlockingIOError
         return group
 
     def change_members(self, number: int, voters: Collection[int], learners: Collection[int]) -> None:
         group = self._led(number)
-        assert set(voters) <= group.voters | group.learners, "who votes has learnt"
-        group.wanted = set(voters), set(learners)
+        assert set(voters) <= group.voters | group.learners, "a new voter must be a learner first"
+        group.pending_change = set(voters), set(learners)
 
     def transfer_leadership(self, number: int, to: int) -> None:
         group = self._led(number)
         if to not in group.voters:
-            raise ValueError("no voter")
-        if self.world.reaches(self.id, to) and group.has.get(to) == group.has[self.id]:
+            raise ValueError("the new leader must be a voter")
+        if self.world.reaches(self.id, to) and group.progress.get(to) == group.progress[self.id]:
             self.world.elect(group, to)
 
     def call(self, number: int, args: Sequence[bytes], callback: Callable[[bytes], object]) -> None:
-        """Happens a little later; sometimes nobody knows whether it has."""
-        group, chance = self.world.groups[number], self.world.random
+        """Run a command after a random delay. Some calls fail with TRYAGAIN, or take effect but reply UNKNOWN."""
+        group, rng = self.world.groups[number], self.world.random
 
-        def happen() -> None:
+        def execute() -> None:
             reply = b"-MOVED 0 elsewhere\r\n"
             if group.leader == self.id and group.is_majority(self.world.reached(self.id)):
                 reply = self._run(group, args)
-                if chance.random() < 0.1:
+                if rng.random() < 0.1:
                     reply = b"-UNKNOWN it may have happened\r\n"
-            self.world.at(chance.uniform(0, 0.05), lambda: self.world.running.get(self.id) and callback(reply))
+            self.world.at(rng.uniform(0, 0.05), lambda: self.world.running.get(self.id) and callback(reply))
 
-        if chance.random() < 0.05:
+        if rng.random() < 0.05:
             callback(b"-TRYAGAIN\r\n")
         else:
-            self.world.at(chance.uniform(0, 0.05), happen)
+            self.world.at(rng.uniform(0, 0.05), execute)
 
     def _run(self, group: Group, args: Sequence[bytes]) -> bytes:
         latest = group.log[-1] if group.log else None
@@ -200,24 +207,24 @@ class Host:
     @property
     def metadata(self) -> bytes | None:
         group = self.world.groups.get(META)
-        has = group.has.get(self.id, 0) if group and META in self.open else 0
-        return group.log[has - 2] if group and has > 1 else None
+        progress = group.progress.get(self.id, 0) if group and META in self.open else 0
+        return group.log[progress - 2] if group and progress > 1 else None
 
 
 class Process:
-    """An agent and what it runs on."""
+    """An agent and its simulated host."""
 
     def __init__(self, world: "World", record: Record, plan: BootstrapPlan | None):
         self.host = Host(world, record.node)
-        self.agent = Agent(self.host, world.says[record.node], record, plan, PACE)
+        self.agent = Agent(self.host, world.node_configs[record.node], record, plan, PLANNER_OPTIONS)
         self.plan = plan
 
-    def receive(self, sender: int, text: bytes) -> None:
-        if self.agent.receive(sender, text):
-            self.host.world.at(0, self._extra)
+    def receive(self, sender: int, message: bytes) -> None:
+        if self.agent.receive(sender, message):
+            self.host.world.at(0, self._extra_tick)
 
-    def _extra(self) -> None:
-        """A turn besides those that the agent has wanted."""
+    def _extra_tick(self) -> None:
+        """Run an unscheduled tick of the agent."""
         if self.host.world.running.get(self.host.id) is self:
             self.agent.tick(self.host.world.now)
 
@@ -229,27 +236,27 @@ class World:
         self._count = count()
         self.groups: dict[int, Group] = {}
         self.running: dict[int, Any] = {}
-        """Each has a host, an agent, and is told texts, as Process."""
+        """The running nodes by ID. Like Process, each has `host`, `agent` and `receive`."""
         self.records: dict[int, Record] = {}
-        """What is on the disks."""
-        self.says: dict[int, Node] = {}
+        """The record that each node has saved to disk."""
+        self.node_configs: dict[int, Node] = {}
         self.plan: BootstrapPlan | None = None
-        self._arrives: dict[tuple[int, int], float] = {}
+        self._last_arrival: dict[tuple[int, int], float] = {}
         self.cut: set[frozenset[int]] = set()
-        """Pairs that do not hear each other."""
+        """Pairs of nodes that cannot reach each other."""
         self.epochs: dict[int, int] = {}
-        self.at(0, self._beat)
+        self.at(0, self._step_groups)
 
-    def at(self, seconds: float, act: Callable[[], object]) -> None:
-        heapq.heappush(self._events, (self.now + seconds, next(self._count), act))
+    def at(self, seconds: float, action: Callable[[], object]) -> None:
+        heapq.heappush(self._events, (self.now + seconds, next(self._count), action))
 
     def run(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
-        end, look = self.now + seconds, self.now
+        end, next_check = self.now + seconds, self.now
         while self._events[0][0] <= end:
-            self.now, _, act = heapq.heappop(self._events)
-            act()
-            if self.now >= look:
-                look = self.now + BEAT
+            self.now, _, action = heapq.heappop(self._events)
+            action()
+            if self.now >= next_check:
+                next_check = self.now + STEP_INTERVAL
                 if until():
                     return True
         self.now = end
@@ -264,7 +271,7 @@ class World:
         for node in named:
             self.start(replace(node, clients=f"host{node.id}:6380", zone=f"zone{node.id % zones}"), self.plan)
 
-    def found(self, nodes: int, groups: int, replicas: int = 3, zones: int = 1) -> None:
+    def start_cluster(self, nodes: int, groups: int, replicas: int = 3, zones: int = 1) -> None:
         """Start nodes and bootstrap them."""
         self.start_peers(nodes, groups, replicas, zones)
         assert self.run(30, lambda: self.bootstrap(nodes))
@@ -275,11 +282,11 @@ class World:
             self.running[node].agent.bootstrap()
         return bool(self.records[node].cluster_id)
 
-    def start(self, says: Node, plan: BootstrapPlan | None = None) -> None:
-        self.says[says.id] = says
-        record = self.records.setdefault(says.id, Record(says.id, f"{self.random.getrandbits(64):x}"))
-        process = self.running[says.id] = Process(self, record, plan)
-        self.at(self.random.random(), lambda: self._turn(process))
+    def start(self, config: Node, plan: BootstrapPlan | None = None) -> None:
+        self.node_configs[config.id] = config
+        record = self.records.setdefault(config.id, Record(config.id, f"{self.random.getrandbits(64):x}"))
+        process = self.running[config.id] = Process(self, record, plan)
+        self.at(self.random.random(), lambda: self._tick(process))
 
     def wipe(self, node: int) -> None:
         """Kill a node and erase its disk."""
@@ -287,13 +294,13 @@ class World:
         del self.records[node]
         self.epochs.pop(node, None)
         for group in self.groups.values():
-            group.has.pop(node, None)
-            group.forgotten.add(node)
+            group.progress.pop(node, None)
+            group.lost_replicas.add(node)
 
     def kill(self, node: int) -> None:
         del self.running[node]
 
-    def _turn(self, process: Process) -> None:
+    def _tick(self, process: Process) -> None:
         agent = process.agent
         if self.running.get(agent.me.id) is not process:
             return
@@ -302,13 +309,13 @@ class World:
             agent.mark_saved(record)
             if record.node != agent.me.id:
                 del self.running[agent.me.id], self.records[agent.me.id]
-                self.start(replace(self.says.pop(agent.me.id), id=record.node), process.plan)
+                self.start(replace(self.node_configs.pop(agent.me.id), id=record.node), process.plan)
                 return
             epoch = record.cluster.epoch if record.cluster else 0
-            assert epoch >= self.epochs.get(record.node, 0), "documents never go back"
+            assert epoch >= self.epochs.get(record.node, 0), "the metadata epoch must never decrease"
             self.epochs[record.node] = epoch
         self._invite(agent)
-        self.at(agent.tick(self.now), lambda: self._turn(process))
+        self.at(agent.tick(self.now), lambda: self._tick(process))
 
     def _invite(self, agent: Agent) -> None:
         """Do what gossip does for a node that has no cluster."""
@@ -320,29 +327,29 @@ class World:
 
     # --- network -----------------------------------------------------------------------------------------------------
 
-    def _is_cut(self, one: int, other: int) -> bool:
-        return frozenset((one, other)) in self.cut
+    def _is_cut(self, node_id: int, other: int) -> bool:
+        return frozenset((node_id, other)) in self.cut
 
-    def reaches(self, one: int, other: int) -> bool:
-        if one not in self.running or other not in self.running or self._is_cut(one, other):
+    def reaches(self, node_id: int, other: int) -> bool:
+        if node_id not in self.running or other not in self.running or self._is_cut(node_id, other):
             return False
-        return bool(self.running[one].agent.record.cluster_id == self.running[other].agent.record.cluster_id)
+        return bool(self.running[node_id].agent.record.cluster_id == self.running[other].agent.record.cluster_id)
 
     def reached(self, node: int) -> list[int]:
         return [other for other in self.running if self.reaches(node, other)]
 
-    def send(self, sender: int, to: int, text: bytes) -> None:
+    def send(self, sender: int, to: int, message: bytes) -> None:
         if not self.reaches(sender, to) or self.random.random() < self.loss:
             return
         process = self.running[to]
         cluster_id = process.agent.record.cluster_id
-        # in order, as on a connection
-        when = max(self.now + self.random.expovariate(100), self._arrives.get((sender, to), 0))
-        self._arrives[sender, to] = when
+        # Messages between two nodes arrive in order, as over TCP.
+        when = max(self.now + self.random.expovariate(100), self._last_arrival.get((sender, to), 0))
+        self._last_arrival[sender, to] = when
 
         def arrive() -> None:
             if self.running.get(to) is process and process.agent.record.cluster_id == cluster_id:
-                process.receive(sender, text)
+                process.receive(sender, message)
 
         self.at(when - self.now, arrive)
 
@@ -351,49 +358,53 @@ class World:
     def elect(self, group: Group, leader: int) -> None:
         group.leader, group.term = leader, group.term + 1
 
-    def _beat(self) -> None:
+    def _step_groups(self) -> None:
         for number, group in self.groups.items():
-            able = [node for node in group.has if number in self._open(node)]
-            if group.leader not in able or not group.is_majority([n for n in able if self.reaches(group.leader, n)]):
-                self._choose(group, able)
+            active = [node for node in group.progress if number in self._open(node)]
+            if group.leader not in active or not group.is_majority(
+                [n for n in active if self.reaches(group.leader, n)]
+            ):
+                self._run_election(group, active)
             if group.leader:
-                self._lead(number, group, [node for node in able if self.reaches(group.leader, node)])
-        self.at(BEAT, self._beat)
+                self._replicate(number, group, [node for node in active if self.reaches(group.leader, node)])
+        self.at(STEP_INTERVAL, self._step_groups)
 
     def _open(self, node: int) -> set[int]:
         return self.running[node].host.open if node in self.running else set()
 
-    def _choose(self, group: Group, able: list[int]) -> None:
+    def _run_election(self, group: Group, active: list[int]) -> None:
         group.leader = 0
-        voters = (group.voters | (group.wanted[0] if group.wanted else set())) & set(able)
-        fit = [
+        voters = (group.voters | (group.pending_change[0] if group.pending_change else set())) & set(active)
+        candidates = [
             node
             for node in voters
             if group.is_majority(reached := [other for other in voters if self.reaches(node, other)])
-            and group.has[node] >= max(group.has[other] for other in reached)
+            and group.progress[node] >= max(group.progress[other] for other in reached)
         ]
-        if fit:
-            self.elect(group, self.random.choice(sorted(fit)))
+        if candidates:
+            self.elect(group, self.random.choice(sorted(candidates)))
 
-    def _lead(self, number: int, group: Group, followers: list[int]) -> None:
+    def _replicate(self, number: int, group: Group, followers: list[int]) -> None:
         for node in followers:
             if self.random.random() < 0.7:
-                group.has[node] = len(group.log) + 1
-                self.running[node].host.believed[number] = group.leader, group.term
-        if group.wanted and self.random.random() < 0.5:
-            voters, learners = group.wanted
-            assert voters - group.voters <= set(group.has), f"group {number}: a new voter has no copy"
-            group.voters, group.learners, group.wanted = voters, learners, None
+                group.progress[node] = len(group.log) + 1
+                self.running[node].host.known_leaders[number] = group.leader, group.term
+        if group.pending_change and self.random.random() < 0.5:
+            voters, learners = group.pending_change
+            assert voters - group.voters <= set(group.progress), f"group {number}: a new voter has no replica"
+            group.voters, group.learners, group.pending_change = voters, learners, None
             if group.leader not in voters:
-                self._choose(group, followers)
+                self._run_election(group, followers)
 
-    # --- how it should end -------------------------------------------------------------------------------------------
+    # --- convergence ---
 
     def latest(self) -> Cluster:
         return state.decode(self.groups[META].log[-1])
 
     def is_settled(self) -> bool:
-        """All who run know the same, have what they are to have, and nothing is under way."""
+        """Return whether all running nodes have the latest metadata and their assigned replicas, and no change is
+        pending.
+        """
         if META not in self.groups or not self.groups[META].log or len(self.groups) < len(self.latest().groups):
             return False
         cluster = self.latest()
@@ -401,7 +412,7 @@ class World:
             return False
         for number, group in cluster.groups.items():
             real = self.groups[number]
-            if group.learners or set(group.voters) != set(group.goal) or real.wanted or not real.leader:
+            if group.learners or set(group.voters) != set(group.goal) or real.pending_change or not real.leader:
                 return False
             if (real.voters, real.learners) != (set(group.voters), set(group.learners)):
                 return False

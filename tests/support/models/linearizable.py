@@ -1,12 +1,12 @@
-"""Could these answers have come from one copy of the data, that did one thing after the other?
+"""A linearizability checker.
 
-A history is linearizable (Herlihy and Wing, 1990) when each operation can be given a moment between its call and its
-return so that all answers are right in that order. The search is that of Wing and Gong with Lowe's memory of states
-already tried ("Testing for linearizability", 2017). Keys do not touch each other, so each has a search of its own: that
-is what makes long histories cheap.
+A history is linearizable (Herlihy and Wing, 1990) if each operation can be assigned a point in time between its call
+and its return such that all replies are correct in that order. The search is the Wing and Gong algorithm with Lowe's
+cache of visited states ("Testing for linearizability", 2017). Keys are independent and are checked separately, which
+keeps long histories cheap.
 
-An operation whose outcome nobody knows (a time-out, a broken connection) may have happened at any time after its call,
-or never: `returned` is math.inf then. One at the end of time is as good as one that never happened.
+An operation with an unknown outcome, such as one that timed out, has `returned` set to math.inf. It may take effect at
+any time after its call. Ordering it last is equivalent to it never taking effect.
 """
 
 import math
@@ -18,7 +18,7 @@ from typing import Any
 
 State = Any
 Step = Callable[[State, "Operation"], tuple[bool, State]]
-"""Is the operation's answer right in this state, and which state follows?"""
+"""A sequential model. It returns whether the operation's reply is correct in the given state, and the next state."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,10 +26,10 @@ class Operation:
     key: Any
     kind: str
     argument: Any = None
-    answer: Any = None
+    reply: Any = None
     called: float = 0.0
     returned: float = math.inf
-    """math.inf: nobody knows whether it happened."""
+    """The time of the reply, or math.inf if the outcome is unknown."""
 
     @property
     def is_known(self) -> bool:
@@ -37,120 +37,134 @@ class Operation:
 
 
 def register(value: State, operation: Operation) -> tuple[bool, State]:
-    """A key: `get`; `set`; `swap` (answers the old value); `cas` with (expected, new), which answers whether it did;
-    `add`, which answers the sum."""
+    """Apply an operation to the model of a register.
+
+    The kinds are `get`, `set`, `swap` (returns the old value), `cas` (takes (expected, new) and returns whether it
+    succeeded) and `add` (returns the sum).
+    """
     kind, argument, known = operation.kind, operation.argument, operation.is_known
     if kind == "get":
-        return operation.answer == value, value
+        return operation.reply == value, value
     if kind == "set":
         return True, argument
     if kind == "swap":
-        return not known or operation.answer == value, argument
+        return not known or operation.reply == value, argument
     if kind == "cas":
         expected, new = argument
         done = value == expected
-        return not known or operation.answer == done, new if done else value
+        return not known or operation.reply == done, new if done else value
     assert kind == "add", kind
     total = (value or 0) + argument
-    return not known or operation.answer == total, total
+    return not known or operation.reply == total, total
 
 
 def queue(value: State, operation: Operation) -> tuple[bool, State]:
-    """A key with a list: `push`, which answers its length; `pop`, which answers what was first; `get`, a tuple of all."""
+    """Apply an operation to the model of a FIFO queue.
+
+    The kinds are `push` (returns the new length), `pop` (returns the first item) and `get` (returns all items as a
+    tuple).
+    """
     kind, known, items = operation.kind, operation.is_known, value or ()
     if kind == "push":
         items = (*items, operation.argument)
-        return not known or operation.answer == len(items), items
+        return not known or operation.reply == len(items), items
     if kind == "pop":
-        return not known or operation.answer == (items[0] if items else None), items[1:]
+        return not known or operation.reply == (items[0] if items else None), items[1:]
     assert kind == "get", kind
-    return operation.answer == items, items
+    return operation.reply == items, items
 
 
 @dataclass(eq=False, slots=True)
 class _Event:
-    """A call or a return, in a list that events are taken out of and put back into."""
+    """A call or return event in a doubly linked list."""
 
     operation: Operation
     bit: int = 0
-    back: "_Event | None" = None
-    """Of a call: its return."""
-    before: "_Event" = field(init=False)
-    after: "_Event | None" = field(init=False, default=None)
+    return_event: "_Event | None" = None
+    """For a call, the matching return event. None for a return."""
+    previous: "_Event" = field(init=False)
+    next: "_Event | None" = field(init=False, default=None)
 
-    def take_out(self) -> None:
-        for event in (self, self.back):
+    def unlink(self) -> None:
+        for event in (self, self.return_event):
             assert event is not None
-            event.before.after = event.after
-            if event.after is not None:
-                event.after.before = event.before
+            event.previous.next = event.next
+            if event.next is not None:
+                event.next.previous = event.previous
 
-    def put_back(self) -> None:
-        for event in (self.back, self):
+    def relink(self) -> None:
+        for event in (self.return_event, self):
             assert event is not None
-            event.before.after = event
-            if event.after is not None:
-                event.after.before = event
+            event.previous.next = event
+            if event.next is not None:
+                event.next.previous = event
 
 
 def _events(operations: Sequence[Operation]) -> _Event:
-    """The list's head; what follows is in the order of time, calls before returns of the same moment."""
+    """Link all events in time order, and return the sentinel head. At equal times, calls come before returns."""
     ordered: list[tuple[float, int, int, _Event]] = []
     for number, operation in enumerate(operations):
-        back = _Event(operation)
-        ordered.append((operation.called, 0, number, _Event(operation, 1 << number, back)))
-        ordered.append((operation.returned, 1, number, back))
+        return_event = _Event(operation)
+        ordered.append((operation.called, 0, number, _Event(operation, 1 << number, return_event)))
+        ordered.append((operation.returned, 1, number, return_event))
     head = last = _Event(Operation(None, ""))
-    for *_, event in sorted(ordered, key=lambda one: one[:3]):
-        last.after, event.before = event, last
+    for *_, event in sorted(ordered, key=lambda entry: entry[:3]):
+        last.next, event.previous = event, last
         last = event
     return head
 
 
 def is_linearizable(operations: Sequence[Operation], step: Step = register, state: State = None) -> bool:
-    """Of one key."""
-    head = _events([one for one in operations if one.is_known or one.kind != "get"])
+    """Return whether the operations, which must all be on one key, are linearizable."""
+    head = _events([operation for operation in operations if operation.is_known or operation.kind != "get"])
     done = 0
-    tried: set[tuple[int, State]] = set()
+    visited: set[tuple[int, State]] = set()
     order: list[tuple[_Event, State]] = []
-    event = head.after
+    event = head.next
     while event is not None:
-        if event.back is None:
-            # Somebody returns who has not had his moment: the last one's was wrong.
+        if event.return_event is None:
+            # An operation returns before it has been linearized, so backtrack.
             if not order:
                 return False
             event, state = order.pop()
             done ^= event.bit
-            event.put_back()
-            event = event.after
+            event.relink()
+            event = event.next
             continue
-        is_right, following = step(state, event.operation)
-        if is_right and (done | event.bit, following) not in tried:
-            tried.add((done | event.bit, following))
+        is_valid, next_state = step(state, event.operation)
+        if is_valid and (done | event.bit, next_state) not in visited:
+            visited.add((done | event.bit, next_state))
             order.append((event, state))
             done |= event.bit
-            state = following
-            event.take_out()
-            event = head.after
+            state = next_state
+            event.unlink()
+            event = head.next
         else:
-            event = event.after
+            event = event.next
     return True
 
 
-def first_wrong(operations: Sequence[Operation], step: Step = register, state: State = None) -> Operation:
-    """Of one key whose answers cannot be explained: all those before this one's can."""
-    answered = sorted((one for one in operations if one.is_known), key=lambda one: one.returned)
+def first_violation(operations: Sequence[Operation], step: Step = register, state: State = None) -> Operation:
+    """Return the operation whose reply first makes the history of one key non-linearizable."""
+    completed = sorted(
+        (operation for operation in operations if operation.is_known), key=lambda operation: operation.returned
+    )
 
-    def is_explained(count: int) -> bool:
-        now = answered[count - 1].returned
-        seen = [one if one.returned <= now else replace(one, returned=math.inf) for one in operations]
-        return is_linearizable([one for one in seen if one.called <= now], step, state)
+    def is_prefix_linearizable(count: int) -> bool:
+        now = completed[count - 1].returned
+        seen = [
+            operation if operation.returned <= now else replace(operation, returned=math.inf)
+            for operation in operations
+        ]
+        return is_linearizable([operation for operation in seen if operation.called <= now], step, state)
 
-    return answered[bisect_left(range(1, len(answered)), True, key=lambda count: not is_explained(count))]
+    return completed[bisect_left(range(1, len(completed)), True, key=lambda count: not is_prefix_linearizable(count))]
 
 
-def wrong_keys(history: Iterable[Operation], step: Step = register, state: State = None) -> dict[Any, list[Operation]]:
-    """Operations by key, of the keys whose answers cannot be explained."""
+def non_linearizable_keys(
+    history: Iterable[Operation], step: Step = register, state: State = None
+) -> dict[Any, list[Operation]]:
+    """Return the operations of each key whose history is not linearizable."""
     by_key: defaultdict[Any, list[Operation]] = defaultdict(list)
     for operation in history:
         by_key[operation.key].append(operation)

@@ -1,11 +1,11 @@
-// Clients of npm's centrifuge, unmodified, driven over standard input and output: a JSON object a line.
+// Drives unmodified centrifuge clients through standard input and output, with one JSON object per line.
 //
-//   {"client":1,"make":{"url":URL,"options":{...}}}                 options.getToken and getData: true to be asked for them
-//   {"client":1,"call":7,"method":"publish","arguments":[...]}      answered by {"call":7,"result":..} or {"call":7,"error":..}
-//   {"client":1,"channel":"news","make":{"options":{...}}}          a subscription; then calls with "channel" are for it
-//   {"ask":3,"result":..}                                           an answer to {"ask":3,"for":"getToken",...}
+//   {"client":1,"make":{"url":URL,"options":{...}}}                 creates a client; getToken or getData: true enables that callback
+//   {"client":1,"call":7,"method":"publish","arguments":[...]}      replies {"call":7,"result":..} or {"call":7,"error":..}
+//   {"client":1,"channel":"news","make":{"options":{...}}}          creates a subscription, the target of calls with "channel"
+//   {"callback":3,"result":..}                                      the result for {"callback":3,"for":"getToken",...}
 //
-// Whatever a client or subscription tells of is a line with its "event".
+// Each event of a client or subscription is written as a line with an "event" field.
 
 const readline = require("readline");
 const { Centrifuge } = require("centrifuge");
@@ -18,46 +18,46 @@ const EVENTS = [
 
 const write = (line) => process.stdout.write(JSON.stringify(line) + "\n");
 const clients = new Map();
-const asked = new Map();
+const callbacks = new Map();
 
-function ask(about) {
-  const number = asked.size + 1;
-  write({ ask: number, ...about });
-  return new Promise((resolve) => asked.set(number, resolve));
+function invokeCallback(source) {
+  const number = callbacks.size + 1;
+  write({ callback: number, ...source });
+  return new Promise((resolve) => callbacks.set(number, resolve));
 }
 
-function withCallbacks(options, about) {
-  const made = { ...options };
-  for (const name of ["getToken", "getData"]) if (made[name]) made[name] = (context) => ask({ ...about, for: name, context });
-  return made;
+function withCallbacks(options, source) {
+  const result = { ...options };
+  for (const name of ["getToken", "getData"]) if (result[name]) result[name] = (context) => invokeCallback({ ...source, for: name, context });
+  return result;
 }
 
-function tell(emitter, about) {
-  for (const event of EVENTS) emitter.on(event, (context) => write({ ...about, event, context }));
+function forwardEvents(emitter, source) {
+  for (const event of EVENTS) emitter.on(event, (context) => write({ ...source, event, context }));
   return emitter;
 }
 
-async function call(target, { client, call, method, arguments: given = [] }) {
+async function call(target, { client, call, method, arguments: args = [] }) {
   try {
-    write({ client, call, result: (await target[method](...given)) ?? null });
+    write({ client, call, result: (await target[method](...args)) ?? null });
   } catch (error) {
     write({ client, call, error: { code: error.code, message: error.message } });
   }
 }
 
 readline.createInterface({ input: process.stdin }).on("line", (line) => {
-  const order = JSON.parse(line);
-  const { client, channel, make } = order;
-  if (order.ask) {
-    asked.get(order.ask)(order.result);
+  const command = JSON.parse(line);
+  const { client, channel, make } = command;
+  if (command.callback) {
+    callbacks.get(command.callback)(command.result);
   } else if (make && channel) {
     const subscription = clients.get(client).newSubscription(channel, withCallbacks(make.options, { client, channel }));
-    tell(subscription, { client, channel });
+    forwardEvents(subscription, { client, channel });
   } else if (make) {
     const options = { websocket: WebSocket, minReconnectDelay: 20, maxReconnectDelay: 200, ...make.options };
-    clients.set(client, tell(new Centrifuge(make.url, withCallbacks(options, { client })), { client }));
+    clients.set(client, forwardEvents(new Centrifuge(make.url, withCallbacks(options, { client })), { client }));
   } else {
-    const maker = clients.get(client);
-    call(channel ? maker.getSubscription(channel) : maker, order);
+    const instance = clients.get(client);
+    call(channel ? instance.getSubscription(channel) : instance, command);
   }
 }).on("close", () => process.exit());

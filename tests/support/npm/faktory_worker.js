@@ -1,5 +1,5 @@
-// npm's faktory-worker as a program: `work URL` runs jobs until it is stopped, `push URL NAME ARGS OPTIONS` sends one,
-// `tidy URL` sends fifty for later and takes them back.
+// A command line for faktory-worker. `work URL` runs jobs until it is stopped, `push URL NAME ARGS OPTIONS` enqueues one,
+// and `tidy URL` schedules 50 jobs and then discards them.
 
 const { appendFileSync, existsSync, writeFileSync } = require("fs");
 const faktory = require("faktory-worker");

@@ -1,5 +1,5 @@
-// npm's clients of Redis do what applications do with them: `ioredis|node-redis single|cluster PORT`. The status is 0 when
-// every answer was right. In a cluster keys with one {tag} are together.
+// Runs typical commands through a Node.js Redis client. Arguments: `ioredis|node-redis single|cluster PORT`.
+// The exit status is 0 if every reply is correct. Keys that are used together share a {tag}, and so a hash slot.
 
 const assert = require("assert");
 const { once } = require("events");
@@ -36,9 +36,9 @@ async function ioredis(mode) {
   assert.deepEqual(await popped, ["{io}q", "job"]);
 
   await other.subscribe("io-news");
-  const heard = once(other, "message");
+  const received = once(other, "message");
   await client.publish("io-news", "hello");
-  assert.deepEqual(await heard, ["io-news", "hello"]);
+  assert.deepEqual(await received, ["io-news", "hello"]);
 
   if (mode === "single") {
     const found = [];
@@ -75,9 +75,9 @@ async function nodeRedis(mode) {
   await other.rPush("{node}q", "job");
   assert.deepEqual({ ...(await popped) }, { key: "{node}q", element: "job" });
 
-  const heard = new Promise((hear) => other.subscribe("node-news", hear).then(() => client.publish("node-news", "hello")));
-  assert.equal(await heard, "hello");
-  const shard = new Promise((hear) => other.sSubscribe("{node}", hear).then(() => client.sPublish("{node}", "near")));
+  const received = new Promise((resolve) => other.subscribe("node-news", resolve).then(() => client.publish("node-news", "hello")));
+  assert.equal(await received, "hello");
+  const shard = new Promise((resolve) => other.sSubscribe("{node}", resolve).then(() => client.sPublish("{node}", "near")));
   assert.equal(await shard, "near");
 
   if (mode === "single") {

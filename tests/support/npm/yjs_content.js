@@ -122,7 +122,7 @@ class RandomEdits {
   }
 
   editText(text, at, count) {
-    // Yjs splits a surrogate pair locally, and tells nobody, if formatting it changes nothing. New values avoid that.
+    // Yjs splits a surrogate pair locally, without sending an update, if formatting it changes nothing. New values avoid that.
     const attributes = () => ({ [this.pick(["bold", "link"])]: this.call(() => this.serial++, () => [this.serial++]) });
     const embed = () => this.call(() => ({ z: 1e300, a: [this.pick(WORDS), "\ud83d", null] }), () => new Y.Map());
     this.call(

@@ -1,9 +1,9 @@
-// An editor of a text: npm's yjs and y-websocket, unmodified, driven over standard input and output: a JSON object a line.
+// A text editor on unmodified yjs and y-websocket, driven through standard input and output with one JSON object per line.
 //
 //   node yjs_editor.js URL ROOM [PARAMETERS]
-//   {"call":1,"do":"insert","with":[0,"words"]}   answered by {"call":1,"result":..}: see `calls`
+//   {"call":1,"do":"insert","with":[0,"words"]}   replies {"call":1,"result":..}; see `calls`
 //
-// What the provider tells of is a line with its "event": status, sync, closed, denied.
+// Each provider event is written as a line with an "event" field: status, sync, closed or denied.
 
 const readline = require("readline");
 const WebSocket = require("ws");
@@ -21,15 +21,15 @@ const provider = new WebsocketProvider(url, room, doc, {
 });
 for (const event of ["status", "sync", "closed"]) provider.on(event, (context) => write({ event, context }));
 
-const any = (below) => Math.floor(Math.random() * below);
+const randomInt = (below) => Math.floor(Math.random() * below);
 let typing = null;
 
 function typeSomething() {
   if (text.length > 2000 || (text.length && Math.random() < 0.3)) {
-    const at = any(text.length);
-    text.delete(at, Math.min(text.length - at, 1 + any(text.length > 2000 ? 500 : 20)));
+    const at = randomInt(text.length);
+    text.delete(at, Math.min(text.length - at, 1 + randomInt(text.length > 2000 ? 500 : 20)));
   } else {
-    text.insert(any(text.length + 1), String.fromCharCode(97 + any(26)).repeat(1 + any(5)));
+    text.insert(randomInt(text.length + 1), String.fromCharCode(97 + randomInt(26)).repeat(1 + randomInt(5)));
   }
 }
 
@@ -39,16 +39,16 @@ const calls = {
   text: () => text.toString(),
   id: () => doc.clientID,
   pending: () => doc.store.pendingStructs !== null || doc.store.pendingDs !== null,
-  say: (state) => provider.awareness.setLocalState(state),
-  people: () => Object.fromEntries(provider.awareness.getStates()),
+  setAwareness: (state) => provider.awareness.setLocalState(state),
+  awareness: () => Object.fromEntries(provider.awareness.getStates()),
   cut: () => provider.ws && provider.ws.terminate(),
   disconnect: () => provider.disconnect(),
   connect: () => provider.connect(),
   type: (pause) => { typing = setInterval(typeSomething, pause); },
-  rest: () => clearInterval(typing),
+  stopTyping: () => clearInterval(typing),
 };
 
 readline.createInterface({ input: process.stdin }).on("line", (line) => {
-  const { call, do: name, with: given = [] } = JSON.parse(line);
-  write({ call, result: calls[name](...given) ?? null });
+  const { call, do: name, with: args = [] } = JSON.parse(line);
+  write({ call, result: calls[name](...args) ?? null });
 }).on("close", () => process.exit());

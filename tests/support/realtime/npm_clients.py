@@ -96,9 +96,9 @@ class NpmClients:
         with self._process.stdout as lines:
             for line in lines:
                 message = json.loads(line)
-                if "ask" in message:
+                if "callback" in message:
                     callback = self._callbacks[message["client"], message.get("channel", ""), message["for"]]
-                    self.send(ask=message["ask"], result=callback(message["context"]))
+                    self.send(callback=message["callback"], result=callback(message["context"]))
                     continue
                 with self._changed:
                     if "call" in message:

@@ -46,27 +46,27 @@ def test_http_api_manages_jobs_queues_and_schedules_end_to_end(broker: BrokerPro
         assert broker.get(f"/jobs/{jid}")["failure"]["backtrace"] == ["line"]
         assert broker.post(f"/jobs/{jid}/kill", {})["state"] == "dead"
         assert [job["jid"] for job in broker.get("/jobs?state=dead&order=newest&text=broke")] == [jid]
-        broker.ask("PUT", "/queues/mail/pause")
+        broker.request("PUT", "/queues/mail/pause")
         assert broker.post("/bulk/retry", {"state": "dead", "queue": "mail"}) == {"changed": 1, "after": None}
         assert "paused" in broker.get(f"/jobs/{jid}")["reasons"][0]
         [queue] = [queue for queue in broker.get("/queues") if queue["name"] == "mail"]
         assert (queue["ready"], queue["paused"], queue["workers"], queue["failed"]) == (1, True, 1, 1)
-        broker.ask("DELETE", "/queues/mail/pause")
-        broker.ask("PUT", "/queues/mail/limit", {"concurrency": 2})
+        broker.request("DELETE", "/queues/mail/pause")
+        broker.request("PUT", "/queues/mail/limit", {"concurrency": 2})
         assert broker.get("/queues/mail")["limit"]["concurrency"] == 2
         assert peer.fetch("mail") is not None
         assert peer.call("REPORT", {"done": [{"jid": jid, "result": 5}]}) == b"{}"
         assert (broker.get(f"/jobs/{jid}")["state"], broker.get(f"/jobs/{jid}")["result"]) == ("success", 5)
-        broker.ask("PUT", "/schedules/s", {"every": 86_400, "job": {"jobtype": "t", "args": []}})
+        broker.request("PUT", "/schedules/s", {"every": 86_400, "job": {"jobtype": "t", "args": []}})
         scheduled_jid = broker.post("/schedules/s/run", {})["jid"]
         assert broker.post(f"/jobs/{scheduled_jid}/cancel", {})["state"] == "cancelled"
-        broker.ask("DELETE", "/schedules/s")
+        broker.request("DELETE", "/schedules/s")
         assert broker.get("/schedules") == [] and broker.counts() == {}
         eventually(lambda: sum(broker.get("/statistics")["done"]) > 0, "the completed job in the statistics")
         assert 'fastcore_tasks_done_jobs_total{queue="mail"} 1' in broker.get("/metrics")
         assert 'fastcore_tasks_wait_seconds_count{queue="mail"} 2' in broker.get("/metrics")
         broker.post("/jobs", [{"jobtype": "t", "args": [number], "queue": "mail"} for number in range(120)])
-        broker.ask("DELETE", "/queues/mail")
+        broker.request("DELETE", "/queues/mail")
         assert broker.counts() == {}
 
 
@@ -77,7 +77,7 @@ def test_later_step_of_a_chain_is_pending(broker: BrokerProcess) -> None:
     assert broker.get("/why?jid=last")["reasons"] == ["the job is a workflow step that waits for first"]
     with pytest.raises(urllib.error.HTTPError, match="409"):
         broker.post("/jobs/last/cancel", {})
-    broker.ask("DELETE", "/jobs/first")
+    broker.request("DELETE", "/jobs/first")
 
 
 def test_hostile_values_do_not_affect_the_store(broker: BrokerProcess) -> None:

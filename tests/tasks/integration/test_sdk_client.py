@@ -21,7 +21,7 @@ import trustme
 from fastcore.tasks import App, AuthenticationError, RejectedError, UnavailableError
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import NotUniqueError
-from tests.support.forks import forked
+from tests.support.forks import run_in_child
 from tests.support.fragmenting import Pki
 from tests.support.ports import free_ports
 
@@ -489,7 +489,7 @@ def test_forked_child_opens_its_own_connection(serve: Callable[..., FakeBroker])
             client.call("PUSH")
             client.call("PUSH")
 
-        assert forked(child) == 0
+        assert run_in_child(child) == 0
         client.call("PUSH")
     assert len(greetings) == 2 and greetings[0] == os.getpid() != greetings[1]
 

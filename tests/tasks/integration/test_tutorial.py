@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 from tests.support.ports import free_ports
-from tests.support.tour import Tour
+from tests.support.tour import Tutorial
 
 
 def test_tutorial_commands_produce_documented_output(tmp_path: Path) -> None:
@@ -14,10 +14,10 @@ def test_tutorial_commands_produce_documented_output(tmp_path: Path) -> None:
         "FASTCORE_TASKS_CONTROL": control,
         "FASTCORE_TASKS_URL": f"tcp://{port}",
     }
-    tour = Tour("docs/tasks/index.md", tmp_path, {"127.0.0.1:7420": control}, settings)
+    tutorial = Tutorial("docs/tasks/index.md", tmp_path, {"127.0.0.1:7420": control}, settings)
 
     def ready() -> bytes:
         return subprocess.run(["curl", "-sf", f"{control}/readyz"], capture_output=True).stdout
 
-    assert len(tour.commands()) == 6
-    tour.walk({"fastcore tasks": ready, "fastcore worker": ready})
+    assert len(tutorial.commands()) == 6
+    tutorial.run({"fastcore tasks": ready, "fastcore worker": ready})

@@ -151,7 +151,7 @@ def test_ui_creates_runs_and_removes_schedule(browser: Browser, broker: BrokerPr
 def test_ui_escapes_html_in_job_data(browser: Browser, broker: BrokerProcess) -> None:
     quoted = urllib.parse.quote(HOSTILE, safe="")
     schedule = {"every": 86_400, "job": {"jobtype": HOSTILE, "args": []}, "tz": "UTC"}
-    broker.ask("PUT", f"/schedules/{quoted}", schedule)
+    broker.request("PUT", f"/schedules/{quoted}", schedule)
     with broker.connect(HOSTILE, hostname=HOSTILE, labels=[HOSTILE]) as peer:
         members = {
             "jobtype": HOSTILE,
@@ -172,7 +172,7 @@ def test_ui_escapes_html_in_job_data(browser: Browser, broker: BrokerProcess) ->
             assert browser.run("window.owned") is None, page
             assert browser.run("document.querySelectorAll('main img, main script, [onerror]').length") == 0, page
             assert browser.run("[...document.links].every((link) => /^https?:$/.test(link.protocol))"), page
-    broker.ask("DELETE", f"/schedules/{quoted}")
+    broker.request("DELETE", f"/schedules/{quoted}")
 
 
 @pytest.mark.full

@@ -15,7 +15,7 @@ from fastcore_services.gateway.auth.revocation_file import RevocationFile
 from fastcore_services.gateway.auth.revocations import tag
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
-from tests.support.issuers import DIGEST, KEY, Issuer, ask, bearer, made, revoke, settings, settled
+from tests.support.issuers import DIGEST, KEY, Issuer, auth_metrics, bearer, make_token, revoke, send_tagged, settings
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -38,7 +38,7 @@ def parked(gateway: Gateway, times: int) -> None:
 
 
 def test_equal_tokens_wait_for_one_verdict(hanging: Gateway, issuer: Issuer) -> None:
-    credential = bearer(made())
+    credential = bearer(make_token())
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(hanging.connect()) for _ in range(20)]
         for client in clients:
@@ -47,43 +47,43 @@ def test_equal_tokens_wait_for_one_verdict(hanging: Gateway, issuer: Issuer) -> 
         issuer.release()
         for client in clients:
             assert [client.read_response().status for _ in range(2)] == [200, 200]
-    figures = settled(hanging)
+    figures = auth_metrics(hanging)
     assert figures["auth_verified_total"] == 1 and figures["auth_cache_hits_total"] == 20
 
 
 def test_many_tokens_nobody_has_seen(gateway: Gateway) -> None:
     """More than are judged in one turn, while other requests go on."""
-    before = settled(gateway)
-    credentials = [bearer(made(jti=f"pipelined-{number}")) for number in range(400)]
+    before = auth_metrics(gateway)
+    credentials = [bearer(make_token(jti=f"pipelined-{number}")) for number in range(400)]
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in range(8)]
         for place, client in enumerate(clients):
             client.send(b"".join(get("/token", credential) for credential in credentials[place::8]))
         for _ in range(10):
-            assert ask(gateway, "/open").status == 200
+            assert send_tagged(gateway, "/open").status == 200
         for client in clients:
             assert [client.read_response().status for _ in range(50)] == [200] * 50
-    figures = settled(gateway)
+    figures = auth_metrics(gateway)
     assert figures["auth_verified_total"] - before["auth_verified_total"] == 400
     assert figures["auth_parked_total"] - before["auth_parked_total"] == 400
 
 
 def test_many_clients_with_tokens_nobody_has_seen(gateway: Gateway) -> None:
-    before = settled(gateway)
-    credentials = [bearer(made(jti=f"concurrent-{number}")) for number in range(200)]
+    before = auth_metrics(gateway)
+    credentials = [bearer(make_token(jti=f"concurrent-{number}")) for number in range(200)]
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in credentials]
         for client, credential in zip(clients, credentials, strict=True):
             client.send(get("/token", credential))
         assert [client.read_response().status for client in clients] == [200] * 200
-    assert settled(gateway)["auth_verified_total"] - before["auth_verified_total"] == 200
+    assert auth_metrics(gateway)["auth_verified_total"] - before["auth_verified_total"] == 200
 
 
 def test_when_too_many_wait_others_are_turned_away(hanging: Gateway, issuer: Issuer) -> None:
     with hanging.connect() as client:
-        client.send(get("/token", bearer(made())))
+        client.send(get("/token", bearer(make_token())))
         parked(hanging, 1)
-        answer = ask(hanging, "/token", bearer(made(jti="another")))
+        answer = send_tagged(hanging, "/token", bearer(make_token(jti="another")))
         assert answer.status == 503 and answer["retry-after"] == "1"
         assert hanging.access_of("/token")["error"] == "auth_busy"
         issuer.release()
@@ -94,14 +94,14 @@ def test_when_too_many_wait_others_are_turned_away(hanging: Gateway, issuer: Iss
 def test_a_parked_client_goes_away(hanging: Gateway, issuer: Issuer, upstream: RawUpstream, how: str) -> None:
     client = hanging.connect()
     # With a body still to come, so that a mere end of its sending is an end of the request.
-    client.send(get("/token", bearer(made()), "Content-Length: 5", method="POST"))
+    client.send(get("/token", bearer(make_token()), "Content-Length: 5", method="POST"))
     parked(hanging, 1)
     client.reset() if how == "reset" else client.close()
     if how == "reset":
         assert hanging.access_of("/token")["error"] == "client_closed"
         hanging.wait_idle()
     issuer.release()
-    eventually(lambda: ask(hanging, "/token", bearer(made(jti="next"))).status == 200)
+    eventually(lambda: send_tagged(hanging, "/token", bearer(make_token(jti="next"))).status == 200)
     hanging.wait_idle()
     assert b"POST" not in upstream.received or how == "close"
 
@@ -111,10 +111,10 @@ def test_the_total_timeout_counts_while_parked(
 ) -> None:
     issuer.mode = "hang"
     gateway = start_gateway(settings(issuer, upstream, route="timeouts: {total: 300ms}"))
-    answer = ask(gateway, "/token", bearer(made()))
+    answer = send_tagged(gateway, "/token", bearer(make_token()))
     assert answer.status == 503 and "verification timed out" in answer.problem["detail"]
     issuer.release()
-    eventually(lambda: ask(gateway, "/token", bearer(made())).status == 200)
+    eventually(lambda: send_tagged(gateway, "/token", bearer(make_token())).status == 200)
 
 
 @pytest.mark.parametrize("chunked", [False, True])
@@ -124,7 +124,7 @@ def test_a_body_waits_with_its_request(hanging: Gateway, issuer: Issuer, upstrea
     sent = b"%x\r\n%s\r\n0\r\n\r\n" % (len(body), body) if chunked else body
     with hanging.connect() as client:
         sender = threading.Thread(
-            target=client.send, args=(get("/token", bearer(made()), framing, method="POST") + sent,)
+            target=client.send, args=(get("/token", bearer(make_token()), framing, method="POST") + sent,)
         )
         sender.start()
         parked(hanging, 1)
@@ -137,7 +137,7 @@ def test_a_body_waits_with_its_request(hanging: Gateway, issuer: Issuer, upstrea
 
 def test_stopping_ends_parked_requests(hanging: Gateway) -> None:
     with hanging.connect() as client:
-        client.send(get("/token", bearer(made())))
+        client.send(get("/token", bearer(make_token())))
         parked(hanging, 1)
         assert hanging.stop(signal.SIGQUIT) == 0
         assert client.was_reset() or client.received == b""
@@ -147,43 +147,45 @@ def test_stopping_ends_parked_requests(hanging: Gateway) -> None:
 
 
 def test_a_token_expires_while_it_is_remembered(gateway: Gateway) -> None:
-    before = settled(gateway)
+    before = auth_metrics(gateway)
     expires = int(time.time() + 2.5)
-    credential = bearer(made(exp=expires))
+    credential = bearer(make_token(exp=expires))
     seen = []
     sent = time.time()
-    while (answer := ask(gateway, "/token", credential)).status == 200:
+    while (answer := send_tagged(gateway, "/token", credential)).status == 200:
         seen.append(sent)
         sent = time.time()
     assert answer.status == 401 and "expired" in answer.problem["detail"]
     assert len(seen) > 2 and seen[-1] < expires + 0.1 and time.time() >= expires
-    assert settled(gateway)["auth_cache_hits_total"] - before["auth_cache_hits_total"] >= len(seen) - 1
+    assert auth_metrics(gateway)["auth_cache_hits_total"] - before["auth_cache_hits_total"] >= len(seen) - 1
 
 
 @pytest.mark.parametrize("kind", ["token", "jti", "sub"])
 def test_a_revoked_token_is_refused_by_all_workers_at_once(gateway: Gateway, kind: str) -> None:
     jti, subject = f"id-{kind}", f"user-{kind}"
-    credential, other = made(jti=jti, sub=subject, iat=time.time() - 5), made(jti="2", sub="bob")
+    credential, other = make_token(jti=jti, sub=subject, iat=time.time() - 5), make_token(jti="2", sub="bob")
     for known in (credential, other):
-        assert ask(gateway, "/token", bearer(known)).status == 200
+        assert send_tagged(gateway, "/token", bearer(known)).status == 200
     status, answer = revoke(gateway, **{kind: {"token": credential, "jti": jti, "sub": subject}[kind]})
     assert status == 200 and answer["revoked"] == kind
     for _ in range(20):
-        answer = ask(gateway, "/token", bearer(credential))
+        answer = send_tagged(gateway, "/token", bearer(credential))
         assert answer.status == 401 and "revoked" in answer.problem["detail"]
-        assert ask(gateway, "/token", bearer(other)).status == 200
+        assert send_tagged(gateway, "/token", bearer(other)).status == 200
     if kind == "sub":  # who logs in again is welcome
-        assert ask(gateway, "/token", bearer(made(sub=subject, iat=time.time() + 1, nbf=None, jti="3"))).status in (
+        assert send_tagged(
+            gateway, "/token", bearer(make_token(sub=subject, iat=time.time() + 1, nbf=None, jti="3"))
+        ).status in (
             200,
             401,
         )
 
 
 def test_an_api_key_is_revoked(gateway: Gateway) -> None:
-    assert ask(gateway, "/either", f"X-API-Key: {KEY}").status == 200
+    assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 200
     assert revoke(gateway, token=KEY)[0] == 200
-    assert ask(gateway, "/either", f"X-API-Key: {KEY}").status == 401
-    assert ask(gateway, f"/link?key={KEY}").status == 401
+    assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 401
+    assert send_tagged(gateway, f"/link?key={KEY}").status == 401
 
 
 def test_what_cannot_be_revoked(gateway: Gateway) -> None:
@@ -200,14 +202,14 @@ def test_a_reload_forgets_what_other_settings_decided(
 ) -> None:
     text = settings(issuer, upstream)
     gateway = start_gateway(text, workers=2)
-    assert ask(gateway, "/either", f"X-API-Key: {KEY}").status == 200
-    assert ask(gateway, "/token", bearer(made())).status == 200
+    assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 200
+    assert send_tagged(gateway, "/token", bearer(make_token())).status == 200
     gateway.write(text.replace(DIGEST, "0" * 64))
     gateway.process.send_signal(signal.SIGHUP)
-    eventually(lambda: [ask(gateway, "/either", f"X-API-Key: {KEY}").status for _ in range(8)] == [401] * 8)
-    before = settled(gateway)["auth_verified_total"]
-    assert ask(gateway, "/token", bearer(made(exp=time.time() + 599))).status == 200
-    assert settled(gateway)["auth_verified_total"] == before + 1
+    eventually(lambda: [send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status for _ in range(8)] == [401] * 8)
+    before = auth_metrics(gateway)["auth_verified_total"]
+    assert send_tagged(gateway, "/token", bearer(make_token(exp=time.time() + 599))).status == 200
+    assert auth_metrics(gateway)["auth_verified_total"] == before + 1
 
 
 @pytest.mark.full
@@ -215,21 +217,23 @@ def test_revocations_outlive_the_gateway(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
     text = settings(issuer, upstream, auth=f"revocations: {tmp_path / 'revoked'}")
-    gone, kept = made(sub="gone", iat=time.time() - 10), made(sub="kept", jti="7")
+    gone, kept = make_token(sub="gone", iat=time.time() - 10), make_token(sub="kept", jti="7")
     gateway = start_gateway(text, workers=2)
-    assert {ask(gateway, "/token", bearer(each)).status for each in (gone, kept)} == {200}
+    assert {send_tagged(gateway, "/token", bearer(each)).status for each in (gone, kept)} == {200}
     assert revoke(gateway, sub="gone")[0] == 200
     assert revoke(gateway, jti="8")[0] == 200
     gateway.stop()
     again = start_gateway(text, workers=2)
-    assert [ask(again, "/token", bearer(each)).status for each in (gone, kept)] == [401, 200]
-    assert ask(again, "/token", bearer(made(sub="other", jti="8"))).status == 401
-    assert ask(again, "/token", bearer(made(sub="gone", iat=time.time()))).status == 200  # logged in again
+    assert [send_tagged(again, "/token", bearer(each)).status for each in (gone, kept)] == [401, 200]
+    assert send_tagged(again, "/token", bearer(make_token(sub="other", jti="8"))).status == 401
+    assert (
+        send_tagged(again, "/token", bearer(make_token(sub="gone", iat=time.time()))).status == 200
+    )  # logged in again
     (tmp_path / "revoked").unlink()
     (tmp_path / "revoked").mkdir()
     status, told = revoke(again, jti="7")
     assert (status, "not saved" in told["detail"]) == (500, True)
-    assert ask(again, "/token", bearer(kept)).status == 401
+    assert send_tagged(again, "/token", bearer(kept)).status == 401
 
 
 @pytest.mark.full
@@ -239,16 +243,16 @@ def test_worker_accepts_no_credentials_until_it_can_read_the_revocations(
     """The master's check of the file does not cover a replacement worker, or one that runs as another user."""
     file = tmp_path / "revoked"
     gateway = start_gateway(settings(issuer, upstream, auth=f"revocations: {file}"), workers=1)
-    revoked, valid = bearer(made(jti="revoked")), bearer(made(jti="valid"))
+    revoked, valid = bearer(make_token(jti="revoked")), bearer(make_token(jti="valid"))
     RevocationFile(str(tmp_path / "saved")).append(tag("jti", "main", "revoked"), time.time(), time.time() + 600)
     file.symlink_to(tmp_path)  # Unlike missing permissions, a directory also stops root.
     os.kill(gateway.worker, signal.SIGKILL)
     gateway.wait_log("auth.revocations: ")
-    assert [ask(gateway, "/token", each).status for each in (revoked, valid)] == [503, 503]
-    assert ask(gateway, "/open").status == 200 and gateway.get("/readyz")[0] == 503
+    assert [send_tagged(gateway, "/token", each).status for each in (revoked, valid)] == [503, 503]
+    assert send_tagged(gateway, "/open").status == 200 and gateway.get("/readyz")[0] == 503
     (tmp_path / "saved").replace(file)
     eventually(lambda: gateway.get("/readyz")[0] == 200, "ready")
-    assert [ask(gateway, "/token", each).status for each in (revoked, valid)] == [401, 200]
+    assert [send_tagged(gateway, "/token", each).status for each in (revoked, valid)] == [401, 200]
 
 
 @pytest.mark.full
@@ -259,8 +263,10 @@ def test_more_saved_revocations_than_the_table_holds_are_enforced(
     marks = [tag("jti", "main", str(number)).hex() for number in range(10_000)]
     file.write_text("".join(json.dumps({"mark": mark, **times}) + "\n" for mark in marks))
     gateway = start_gateway(settings(issuer, upstream, auth=f"revocations: {file}"), workers=2)
-    assert {ask(gateway, "/token", bearer(made(jti=str(number)))).status for number in range(0, 10_000, 250)} == {401}
-    assert ask(gateway, "/token", bearer(made(jti="valid"))).status == 200
+    assert {
+        send_tagged(gateway, "/token", bearer(make_token(jti=str(number)))).status for number in range(0, 10_000, 250)
+    } == {401}
+    assert send_tagged(gateway, "/token", bearer(make_token(jti="valid"))).status == 200
     assert revoke(gateway, jti="valid")[0] == 507
 
 
@@ -276,7 +282,10 @@ def test_revocation_survives_a_restart_after_a_reload_sets_the_file(
     eventually(lambda: RevocationFile(str(tmp_path / "revoked")).load(time.time()), "the revocation is saved")
     gateway.stop()
     restarted = start_gateway(text, workers=1)
-    assert [ask(restarted, "/token", bearer(made(jti=each))).status for each in ("revoked", "valid")] == [401, 200]
+    assert [send_tagged(restarted, "/token", bearer(make_token(jti=each))).status for each in ("revoked", "valid")] == [
+        401,
+        200,
+    ]
 
 
 @pytest.mark.full

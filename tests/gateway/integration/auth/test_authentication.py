@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
-from tests.support.issuers import KEY, Issuer, ask, bearer, last_request, made, settings, settled
+from tests.support.issuers import KEY, Issuer, auth_metrics, bearer, last_request, make_token, send_tagged, settings
 from tests.support.upstream import RawUpstream
 
 
@@ -27,15 +27,15 @@ def gateway(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: Raw
 
 
 def test_a_known_token_costs_no_cryptography_in_any_worker(gateway: Gateway) -> None:
-    credential = bearer(made())
-    assert ask(gateway, "/token", credential).status == 200
+    credential = bearer(make_token())
+    assert send_tagged(gateway, "/token", credential).status == 200
     for _ in range(60):  # each on a connection of its own: both workers get some
-        assert ask(gateway, "/token", credential).status == 200
+        assert send_tagged(gateway, "/token", credential).status == 200
     with gateway.connect() as client:
         for _ in range(40):
             client.send(get("/token", credential))
             assert client.read_response().status == 200
-    figures = settled(gateway)
+    figures = auth_metrics(gateway)
     assert figures["auth_verified_total"] == 1  # counted by Python, whenever it judges a token to be good
     assert figures["auth_parked_total"] == 1
     assert figures["auth_cache_hits_total"] == 100
@@ -44,14 +44,14 @@ def test_a_known_token_costs_no_cryptography_in_any_worker(gateway: Gateway) -> 
 
 
 def test_a_bad_token_is_looked_at_once(gateway: Gateway) -> None:
-    damaged = made()[:-8] + "AAAAAAAA"
+    damaged = make_token()[:-8] + "AAAAAAAA"
     for _ in range(20):
-        answer = ask(gateway, "/token", bearer(damaged))
+        answer = send_tagged(gateway, "/token", bearer(damaged))
         assert answer.status == 401
         assert answer["www-authenticate"] == (
             'Bearer realm="fastcore", error="invalid_token", error_description="the token\'s signature is invalid"'
         )
-    figures = settled(gateway)
+    figures = auth_metrics(gateway)
     assert figures["auth_parked_total"] == 1 and figures["auth_verified_total"] == 0
     assert figures['auth_refused_total{reason="signature"}'] == 20
 
@@ -60,23 +60,27 @@ def test_what_clients_are_told(shared: tuple[Gateway, RawUpstream]) -> None:
     gateway, _ = shared
 
     def told(path: str, *lines: str) -> tuple[int, str, str | None]:
-        answer = ask(gateway, path, *lines)
+        answer = send_tagged(gateway, path, *lines)
         return answer.status, answer.problem["type"].removeprefix("urn:fastcore:problem:"), answer["www-authenticate"]
 
     assert told("/token") == (401, "unauthenticated", 'Bearer realm="fastcore"')  # RFC 6750, 3.1: no error code
     assert told("/token", "Authorization: Basic YTpi") == (401, "unauthenticated", 'Bearer realm="fastcore"')
     assert told("/scoped") == (401, "unauthenticated", 'Bearer realm="fastcore", scope="read"')
     assert told("/link") == (401, "unauthenticated", 'ApiKey realm="fastcore"')
-    status, kind, challenge = told("/two", bearer(made(scope="write")))
+    status, kind, challenge = told("/two", bearer(make_token(scope="write")))
     assert (status, kind) == (403, "insufficient-scope")
     assert challenge == (
         'Bearer realm="fastcore", error="insufficient_scope", '
         'error_description="the credential lacks a scope that this route requires", '
         'scope="read write"'
     )
-    for lines in ((bearer("a b"),), (bearer(made()), bearer(made())), (bearer(made()), "Authorization: Basic x")):
+    for lines in (
+        (bearer("a b"),),
+        (bearer(make_token()), bearer(make_token())),
+        (bearer(make_token()), "Authorization: Basic x"),
+    ):
         assert told("/token", *lines) == (400, "bad-request", 'Bearer error="invalid_request"')
-    expired = told("/token", bearer(made(exp=time.time() - 10)))
+    expired = told("/token", bearer(make_token(exp=time.time() - 10)))
     assert (
         expired[0] == 401
         and expired[2]
@@ -88,29 +92,29 @@ def test_what_clients_are_told(shared: tuple[Gateway, RawUpstream]) -> None:
 
 def test_scopes_are_asked_for(shared: tuple[Gateway, RawUpstream]) -> None:
     gateway, _ = shared
-    assert ask(gateway, "/scoped", bearer(made(scope="read other"))).status == 200
-    assert ask(gateway, "/two", bearer(made(scope="read write"))).status == 200
-    assert ask(gateway, "/scoped", bearer(made(scope="reader"))).status == 403
-    assert ask(gateway, "/scoped", bearer(made(scope="reader")), f"X-API-Key: {KEY}").status == 200
+    assert send_tagged(gateway, "/scoped", bearer(make_token(scope="read other"))).status == 200
+    assert send_tagged(gateway, "/two", bearer(make_token(scope="read write"))).status == 200
+    assert send_tagged(gateway, "/scoped", bearer(make_token(scope="reader"))).status == 403
+    assert send_tagged(gateway, "/scoped", bearer(make_token(scope="reader")), f"X-API-Key: {KEY}").status == 200
 
 
 def test_providers_are_asked_in_order(shared: tuple[Gateway, RawUpstream]) -> None:
     gateway, upstream = shared
-    assert ask(gateway, "/either", f"X-API-Key: {KEY}").status == 200
-    assert ask(gateway, "/either", bearer(made(sub="tom")), f"X-API-Key: {KEY}").status == 200
+    assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 200
+    assert send_tagged(gateway, "/either", bearer(make_token(sub="tom")), f"X-API-Key: {KEY}").status == 200
     assert "\r\nX-User: tom\r\n" in last_request(upstream)
-    assert ask(gateway, "/either", bearer("a.b.c"), f"X-API-Key: {KEY}").status == 200
+    assert send_tagged(gateway, "/either", bearer("a.b.c"), f"X-API-Key: {KEY}").status == 200
     assert "\r\nX-User: alice\r\n" in last_request(upstream)
-    assert ask(gateway, "/either", bearer("a.b.c"), "X-API-Key: wrong").status == 401
+    assert send_tagged(gateway, "/either", bearer("a.b.c"), "X-API-Key: wrong").status == 401
 
 
 def test_anonymous_where_it_is_allowed(gateway: Gateway, upstream: RawUpstream) -> None:
-    assert ask(gateway, "/maybe", "X-User: root").status == 200
+    assert send_tagged(gateway, "/maybe", "X-User: root").status == 200
     assert "x-user" not in last_request(upstream).lower()
-    assert ask(gateway, "/maybe", bearer(made())).status == 200
+    assert send_tagged(gateway, "/maybe", bearer(make_token())).status == 200
     assert "\r\nX-User: alice\r\n" in last_request(upstream)
-    assert ask(gateway, "/maybe", bearer(made()[:-8] + "AAAAAAAA")).status == 401  # a bad one is not none
-    assert settled(gateway)["auth_anonymous_total"] == 1
+    assert send_tagged(gateway, "/maybe", bearer(make_token()[:-8] + "AAAAAAAA")).status == 401  # a bad one is not none
+    assert auth_metrics(gateway)["auth_anonymous_total"] == 1
 
 
 FORGED = (
@@ -126,8 +130,8 @@ FORGED = (
 @pytest.mark.parametrize("path", ["/token", "/maybe", "/open", "/either"])
 def test_nobody_forges_what_targets_are_told(shared: tuple[Gateway, RawUpstream], path: str) -> None:
     gateway, upstream = shared
-    credential = [] if path in ("/open", "/maybe") else [bearer(made(roles=["a", "b\r\nX-User: root"]))]
-    assert ask(gateway, path, *FORGED, *credential).status == 200
+    credential = [] if path in ("/open", "/maybe") else [bearer(make_token(roles=["a", "b\r\nX-User: root"]))]
+    assert send_tagged(gateway, path, *FORGED, *credential).status == 200
     head = last_request(upstream)
     assert "root" not in head.replace("%0D%0AX-User: root", "")
     if credential:
@@ -146,15 +150,15 @@ def test_a_trailer_does_not_forge_either(shared: tuple[Gateway, RawUpstream]) ->
 
 
 def test_credentials_stay_here_and_out_of_the_log(gateway: Gateway, upstream: RawUpstream) -> None:
-    credential = made()
-    assert ask(gateway, "/token?a=1&key=x", bearer(credential)).status == 200
-    assert ask(gateway, "/either", f"X-API-Key: {KEY}", "x_api_key: other").status == 400
-    assert ask(gateway, "/either", f"X-API-Key: {KEY}").status == 200
-    assert ask(gateway, f"/link?a=1&key={KEY}&b=2").status == 200
+    credential = make_token()
+    assert send_tagged(gateway, "/token?a=1&key=x", bearer(credential)).status == 200
+    assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}", "x_api_key: other").status == 400
+    assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 200
+    assert send_tagged(gateway, f"/link?a=1&key={KEY}&b=2").status == 200
     assert "GET /link?a=1&b=2 HTTP" in last_request(upstream)
-    assert ask(gateway, f"/link?key={KEY}").status == 200
+    assert send_tagged(gateway, f"/link?key={KEY}").status == 200
     assert "GET /link HTTP" in last_request(upstream)
-    assert ask(gateway, f"/nowhere?key={KEY}&x").status == 404
+    assert send_tagged(gateway, f"/nowhere?key={KEY}&x").status == 404
     lines = [gateway.next_access() for _ in range(6)]  # of two workers, in any order
     assert {line["query"] for line in lines if "key" in line.get("query", "")} == {
         "a=1&key=***", "a=1&key=***&b=2", "key=***", "key=***&x",
@@ -188,9 +192,9 @@ def test_the_rest_of_a_query_goes_on_as_it_came(shared: tuple[Gateway, RawUpstre
     gateway, upstream = shared
     rest = query[1:]
     for asked in (f"?key={KEY}&{rest}", f"?{rest}&key={KEY}"):
-        assert ask(gateway, f"/link{asked}").status == 200
+        assert send_tagged(gateway, f"/link{asked}").status == 200
         assert last_request(upstream).startswith(f"GET /link?{rest} HTTP")
-    assert ask(gateway, f"/either{query}", f"X-API-Key: {KEY}").status == 200
+    assert send_tagged(gateway, f"/either{query}", f"X-API-Key: {KEY}").status == 200
     assert last_request(upstream).startswith(f"GET /either{query} HTTP")
 
 
@@ -201,6 +205,6 @@ def test_the_credential_goes_on_where_that_is_set(
         "headers: {X-User: sub, X-Roles", "forward: true\n      headers: {X-User: sub, X-Roles"
     )
     gateway = start_gateway(text)
-    credential = made()
-    assert ask(gateway, "/token", bearer(credential)).status == 200
+    credential = make_token()
+    assert send_tagged(gateway, "/token", bearer(credential)).status == 200
     assert bearer(credential) in last_request(upstream)

@@ -8,7 +8,17 @@ from pathlib import Path
 
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
-from tests.support.issuers import KEY, Issuer, ask, bearer, last_request, made, revoke, settings, settled
+from tests.support.issuers import (
+    KEY,
+    Issuer,
+    auth_metrics,
+    bearer,
+    last_request,
+    make_token,
+    revoke,
+    send_tagged,
+    settings,
+)
 from tests.support.tokens import jwk, rsa_key
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
@@ -16,27 +26,27 @@ from tests.support.waiting import eventually
 
 def test_keys_rotate(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream) -> None:
     gateway = start_gateway(settings(issuer, upstream, jwt="jwks_refresh: 200ms"), workers=2)
-    old, new = bearer(made()), bearer(made(1, "b"))
-    assert ask(gateway, "/token", old).status == 200
-    assert ask(gateway, "/token", new).status == 401
+    old, new = bearer(make_token()), bearer(make_token(1, "b"))
+    assert send_tagged(gateway, "/token", old).status == 200
+    assert send_tagged(gateway, "/token", new).status == 401
     issuer.keys = [jwk(rsa_key(0), kid="a"), jwk(rsa_key(1), kid="b")]
-    eventually(lambda: ask(gateway, "/token", bearer(made(1, "b", jti=str(time.time())))).status == 200)
-    assert ask(gateway, "/token", old).status == 200
+    eventually(lambda: send_tagged(gateway, "/token", bearer(make_token(1, "b", jti=str(time.time())))).status == 200)
+    assert send_tagged(gateway, "/token", old).status == 200
     issuer.keys = [jwk(rsa_key(1), kid="b")]
     # Remembered or not: the key is withdrawn, and with it the token, once both workers have noticed.
-    eventually(lambda: [ask(gateway, "/token", old).status for _ in range(8)] == [401] * 8)
-    assert ask(gateway, "/token", bearer(made(1, "b"))).status == 200
+    eventually(lambda: [send_tagged(gateway, "/token", old).status for _ in range(8)] == [401] * 8)
+    assert send_tagged(gateway, "/token", bearer(make_token(1, "b"))).status == 200
 
 
 def test_a_key_that_is_new_is_fetched_when_a_token_names_it(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     gateway = start_gateway(settings(issuer, upstream))
-    assert ask(gateway, "/token", bearer(made())).status == 200
+    assert send_tagged(gateway, "/token", bearer(make_token())).status == 200
     issuer.keys.append(jwk(rsa_key(1), kid="b"))
     before = issuer.fetches
     threading.Event().wait(0.11)  # the least time between two fetches
-    assert ask(gateway, "/token", bearer(made(1, "b"))).status == 200
+    assert send_tagged(gateway, "/token", bearer(make_token(1, "b"))).status == 200
     assert issuer.fetches == before + 1
 
 
@@ -47,20 +57,22 @@ def test_made_up_kids_do_not_hammer_the_issuer(
     gateway = start_gateway(text, workers=2)
     eventually(lambda: issuer.fetches == 2)
     for number in range(30):
-        assert ask(gateway, "/token", bearer(made(0, f"made-up-{number}"))).status == 401
+        assert send_tagged(gateway, "/token", bearer(make_token(0, f"made-up-{number}"))).status == 401
     assert issuer.fetches == 2
-    assert settled(gateway)['auth_refused_total{reason="unknown_key"}'] == 30
+    assert auth_metrics(gateway)['auth_refused_total{reason="unknown_key"}'] == 30
 
 
 def test_old_keys_serve_while_the_issuer_fails(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream
 ) -> None:
     gateway = start_gateway(settings(issuer, upstream, jwt="jwks_refresh: 100ms"))
-    assert ask(gateway, "/token", bearer(made())).status == 200
+    assert send_tagged(gateway, "/token", bearer(make_token())).status == 200
     issuer.mode = "fail"
     gateway.wait_log("the previous keys stay in use")
-    assert ask(gateway, "/token", bearer(made(jti="never seen"))).status == 200
-    answer = ask(gateway, "/token", bearer(made(1, "b")))  # may be a good key of tomorrow: nobody can tell now
+    assert send_tagged(gateway, "/token", bearer(make_token(jti="never seen"))).status == 200
+    answer = send_tagged(
+        gateway, "/token", bearer(make_token(1, "b"))
+    )  # may be a good key of tomorrow: nobody can tell now
     assert answer.status == 503 and answer["retry-after"] == "1" and answer.problem["type"].endswith("auth-unavailable")
     provider = gateway.get("/auth")[1][0]
     assert "500" in provider["error"] and provider["keys"] == [{"kid": "a", "alg": "RS256"}]
@@ -74,11 +86,11 @@ def test_an_issuer_that_hangs_holds_up_nobody_else(
     issuer.mode = "hang"
     gateway = start_gateway(settings(issuer, upstream))
     with gateway.connect() as parked:
-        parked.send(get("/token", bearer(made())))
+        parked.send(get("/token", bearer(make_token())))
         eventually(lambda: gateway.metrics()["auth_parked_total"] == 1)
         for _ in range(20):
-            assert ask(gateway, "/open").status == 200
-            assert ask(gateway, "/either", f"X-API-Key: {KEY}").status == 200
+            assert send_tagged(gateway, "/open").status == 200
+            assert send_tagged(gateway, "/either", f"X-API-Key: {KEY}").status == 200
         assert parked.pending() == b""
         issuer.release()
         assert parked.read_response().status == 200
@@ -89,10 +101,10 @@ def test_without_keys_nothing_is_decided(
 ) -> None:
     issuer.mode = "hang"
     gateway = start_gateway(settings(issuer, upstream, jwt="jwks_timeout: 300ms"))
-    answer = ask(gateway, "/token", bearer(made()))
+    answer = send_tagged(gateway, "/token", bearer(make_token()))
     assert answer.status == 503 and answer["www-authenticate"] is None
     issuer.release()
-    eventually(lambda: ask(gateway, "/token", bearer(made())).status == 200)
+    eventually(lambda: send_tagged(gateway, "/token", bearer(make_token())).status == 200)
 
 
 def test_the_authorization_server_is_asked_once(
@@ -106,22 +118,22 @@ def test_the_authorization_server_is_asked_once(
     )
     gateway = start_gateway(text, workers=2)
     for _ in range(20):
-        assert ask(gateway, "/opaque", bearer("opaque+token/1==")).status == 200
-    assert issuer.questions == [
+        assert send_tagged(gateway, "/opaque", bearer("opaque+token/1==")).status == 200
+    assert issuer.introspection_requests == [
         (
             "Basic " + base64.b64encode(b"gw:s%3Acret").decode(),
             b"token=opaque%2Btoken%2F1%3D%3D&token_type_hint=access_token",
         )
     ]
     assert "\r\nX-User: alice\r\n" in last_request(upstream)
-    issuer.says = {"active": False}
+    issuer.introspection_response = {"active": False}
     for _ in range(5):
-        answer = ask(gateway, "/opaque", bearer("other"))
+        answer = send_tagged(gateway, "/opaque", bearer("other"))
         assert answer.status == 401 and "not active" in answer.problem["detail"]
-    assert len(issuer.questions) == 2
+    assert len(issuer.introspection_requests) == 2
     issuer.mode = "fail"
-    assert ask(gateway, "/opaque", bearer("third")).status == 503
-    issuer.mode, issuer.says = "ok", {"active": True, "sub": "bob"}
-    assert ask(gateway, "/opaque", bearer("third")).status == 403  # and is not remembered as failed
+    assert send_tagged(gateway, "/opaque", bearer("third")).status == 503
+    issuer.mode, issuer.introspection_response = "ok", {"active": True, "sub": "bob"}
+    assert send_tagged(gateway, "/opaque", bearer("third")).status == 403  # and is not remembered as failed
     assert revoke(gateway, token="opaque+token/1==")[0] == 200
-    assert ask(gateway, "/opaque", bearer("opaque+token/1==")).status == 401
+    assert send_tagged(gateway, "/opaque", bearer("opaque+token/1==")).status == 401

@@ -19,7 +19,7 @@ import pytest
 from tests.support.gateway.cache_users import ANN, AUTH, BOB
 from tests.support.gateway.config_api import post
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.seeds import SEED
 from tests.support.upstream import RawUpstream
 
@@ -75,7 +75,7 @@ class Origin:
 
     def _respond(self, name: str, request: Message) -> bytes:
         if self.failing:
-            return answer(b"", status="503 Service Unavailable")
+            return build_response(b"", status="503 Service Unavailable")
         resource = unquote(request.target.partition("?")[0]).rpartition("/")[2]
         used = ["Host", "X-Forwarded-Proto", "X-Forwarded-Host", *VARY]
         used += ["Cookie"] if resource in PERSONAL else []
@@ -90,7 +90,7 @@ class Origin:
         lines += ["Content-Type: text/plain", f"Cache-Tag: {','.join(TAGS)},{resource}"]
         if request[condition] == value:
             return self._not_modified(lines)
-        return answer(body, *lines, f"X-Step: {self.step}")
+        return build_response(body, *lines, f"X-Step: {self.step}")
 
     def _not_modified(self, lines: list[str]) -> bytes:
         """Return a 304 in which each of the 200's headers is kept, omitted, or replaced by a middleware's default."""

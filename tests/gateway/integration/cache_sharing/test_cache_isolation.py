@@ -14,7 +14,7 @@ from tests.support.gateway.cache_site import PROXY, ROUTES, SHARED, Origin, Site
 from tests.support.gateway.cache_users import ANN, BOB
 from tests.support.gateway.config_api import post, put
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Message, Wire, answer
+from tests.support.http1 import Message, Wire, build_response
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, token
 from tests.support.waiting import eventually
 
@@ -106,7 +106,7 @@ def test_request_with_method_override_bypasses_cache(site: Site, path: str, name
 def test_hit_without_body_is_not_decompressed(
     site: Site, origin: Origin, body: bytes, lines: tuple[str, ...], status: int
 ) -> None:
-    origin.handler = lambda request: answer(body, SHARED, "Content-Encoding: gzip")
+    origin.handler = lambda request: build_response(body, SHARED, "Content-Encoding: gzip")
     site.request("/decompressed")
     response = site.request("/decompressed", *lines)
     assert (response.status, is_hit(response)) == (status, True)
@@ -464,7 +464,7 @@ def test_write_through_uncached_route_invalidates(site: Site, origin: Origin, lo
 
 @pytest.mark.parametrize("soft", [False, True])
 def test_tag_purge_applies_to_response_in_flight(site: Site, origin: Origin, soft: bool) -> None:
-    with in_flight(site, origin, answer(b"old", SHARED, f"Cache-Tag: {site.host}")):
+    with in_flight(site, origin, build_response(b"old", SHARED, f"Cache-Tag: {site.host}")):
         site.purge(tag=site.host, soft=soft)
     assert not site.hits("/x")
     assert site.hits("/x")
@@ -473,7 +473,7 @@ def test_tag_purge_applies_to_response_in_flight(site: Site, origin: Origin, sof
 def test_purged_entry_is_not_served_when_upstream_fails(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5")
     site.request("/x")
-    with in_flight(site, origin, answer(status="503 Service Unavailable")) as received:
+    with in_flight(site, origin, build_response(status="503 Service Unavailable")) as received:
         site.purge(url=f"http://{site.host}/x")
     assert received[0].status == 503
 
@@ -486,7 +486,7 @@ LARGE = 7_000_000
 
 def serve_large(origin: Origin) -> bytes:
     body = bytes(range(251)) * (LARGE // 251)
-    origin.handler = lambda request: answer(body, SHARED)
+    origin.handler = lambda request: build_response(body, SHARED)
     return body
 
 
@@ -498,7 +498,7 @@ def test_download_finishes_after_its_entry_is_gone(site: Site, origin: Origin, e
     with site.send("/x") as whole, site.send("/x", "Range: bytes=70000-") as part:
         heads = whole.read_head(), part.read_head()
         assert all(map(is_hit, heads))
-        origin.handler = lambda request: answer(bytes(1_000_000), SHARED)
+        origin.handler = lambda request: build_response(bytes(1_000_000), SHARED)
         if event == "purged":
             site.purge(all=True)
         elif event == "evicted":

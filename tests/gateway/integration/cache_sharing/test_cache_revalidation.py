@@ -7,7 +7,7 @@ from email.utils import formatdate
 import pytest
 
 from tests.support.gateway.cache_site import SHARED, Origin, Site, in_flight, is_hit
-from tests.support.http1 import answer
+from tests.support.http1 import build_response
 
 
 def not_modified(*lines: str) -> bytes:
@@ -17,7 +17,7 @@ def not_modified(*lines: str) -> bytes:
 def test_vary_added_by_304_applies_to_renewed_entry(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
     site.request("/x", "X-A: 1")
-    origin.handler = lambda request: answer(
+    origin.handler = lambda request: build_response(
         b"", SHARED, "Vary: X-A", status="304 Not Modified" if request["If-None-Match"] else "200 OK"
     )
     assert site.request("/x", "X-A: 1").status == 200
@@ -69,12 +69,12 @@ def test_304_renews_entry_only_if_its_validators_match(
     site: Site, origin: Origin, stored: tuple[str, ...], validators: tuple[str, ...], body: bytes
 ) -> None:
     """After a rollback, Django responds to If-Modified-Since with a 304 that has an earlier Last-Modified."""
-    origin.handler = lambda request: answer(b"old", SHARED, *stored)
+    origin.handler = lambda request: build_response(b"old", SHARED, *stored)
     site.request("/x")
     origin.handler = lambda request: (
         not_modified(*validators)
         if request["If-None-Match"] or request["If-Modified-Since"]
-        else answer(b"new", SHARED)
+        else build_response(b"new", SHARED)
     )
     assert site.request("/x", "Cache-Control: no-cache").body == body
     response = site.request("/x")
@@ -97,7 +97,7 @@ def test_entry_purged_during_revalidation_is_fetched_again(site: Site, origin: O
     site.request("/x")
     with in_flight(site, origin, not_modified(*lines)) as received:
         site.purge(url=f"http://{site.host}/x")
-        origin.handler = lambda request: answer(b"new")
+        origin.handler = lambda request: build_response(b"new")
     assert received[0].body == b"new"
 
 
@@ -135,7 +135,7 @@ def test_personal_response_without_lifetime_is_never_served_stale(
     """Express sends files with `public, max-age=0`, also behind a login."""
     origin.headers = (expired, 'ETag: "1"')
     site.request(path, "Cookie: session=ann")
-    origin.handler = lambda request: answer(status=f"{status} Error")
+    origin.handler = lambda request: build_response(status=f"{status} Error")
     assert site.request(path, *lines).status == status
 
 
@@ -158,7 +158,7 @@ def test_response_without_lifetime_is_not_revalidated_for_another_user(
     origin.handler = lambda request: (
         not_modified()
         if request["If-Modified-Since"] or request["If-None-Match"]
-        else answer(str(request[credential]).encode(), f"Cache-Control: {control}", validator)
+        else build_response(str(request[credential]).encode(), f"Cache-Control: {control}", validator)
     )
     for user in (first, second):
         assert site.request("/x", *([f"{credential}: {user}"] if user else [])).body.decode() == str(user)
@@ -190,7 +190,7 @@ def test_validators_replace_client_conditions_in_forwarded_request(site: Site, o
 
 def test_if_match_is_evaluated_by_upstream(site: Site, origin: Origin) -> None:
     site.fill("/x")
-    origin.handler = lambda request: answer(status="412 Precondition Failed")
+    origin.handler = lambda request: build_response(status="412 Precondition Failed")
     assert site.request("/x", 'If-Match: "old"', "Range: bytes=1-").status == 412
     assert site.hits("/x")
 
@@ -203,14 +203,14 @@ def test_client_forced_refresh_does_not_wait_for_other_requests(site: Site) -> N
 def test_failed_refresh_does_not_make_next_request_wait(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5")
     site.request("/wait")
-    origin.handler = lambda request: answer(status="503 Service Unavailable")
+    origin.handler = lambda request: build_response(status="503 Service Unavailable")
     assert [site.request("/wait").status for _ in range(2)] == [200, 200]
 
 
 def test_response_with_only_an_etag_is_not_shared(site: Site, origin: Origin) -> None:
     """The ETag may be a version number, which is the same in different tenants' documents."""
     origin.handler = lambda request: (
-        not_modified() if request["If-None-Match"] else answer(str(request["X-Tenant"]).encode(), 'ETag: "1"')
+        not_modified() if request["If-None-Match"] else build_response(str(request["X-Tenant"]).encode(), 'ETag: "1"')
     )
     assert [site.request("/x", f"X-Tenant: {tenant}").body for tenant in "ab"] == [b"a", b"b"]
 
@@ -227,14 +227,14 @@ def test_client_or_route_cannot_skip_revalidation_of_response_without_lifetime(
     """nginx sends files with only an ETag, also where it restricts them to certain addresses."""
     origin.headers = (control, 'ETag: "1"')
     site.request(path)
-    origin.handler = lambda request: answer(status=f"{status} Error")
+    origin.handler = lambda request: build_response(status=f"{status} Error")
     assert site.request(path, *lines).status == status
 
 
 def test_upstream_can_allow_stale_use_of_response_without_lifetime(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: max-age=0, stale-if-error=60", 'ETag: "1"')
     site.request("/x")
-    origin.handler = lambda request: answer(status="503 Service Unavailable")
+    origin.handler = lambda request: build_response(status="503 Service Unavailable")
     assert site.request("/x").status == 200
 
 
@@ -242,10 +242,10 @@ def test_upstream_can_allow_stale_use_of_response_without_lifetime(site: Site, o
 def test_request_neither_waits_for_nor_shares_revalidation_of_response_without_lifetime(
     site: Site, origin: Origin, path: str
 ) -> None:
-    origin.handler = lambda request: answer(b"ann", "Cache-Control: max-age=0", 'ETag: "ann"')
+    origin.handler = lambda request: build_response(b"ann", "Cache-Control: max-age=0", 'ETag: "ann"')
     site.request(path)
     with in_flight(site, origin, b"HTTP/1.1 304 Not Modified\r\n\r\n", path) as received:
-        origin.handler = lambda request: answer(b"bob", "Cache-Control: max-age=0", 'ETag: "bob"')
+        origin.handler = lambda request: build_response(b"bob", "Cache-Control: max-age=0", 'ETag: "bob"')
         assert site.request(path).body == b"bob"
     assert received[0].body == b"ann"
 
@@ -257,9 +257,11 @@ def test_304_does_not_renew_error_or_redirect(
     site: Site, origin: Origin, status: str, validator: str, control: str
 ) -> None:
     """With `error_page 404 /index.html`, nginx sends the same ETag in a 404 and in a 200."""
-    origin.handler = lambda request: answer(b"", f"Cache-Control: {control}", "Age: 20", validator, status=status)
+    origin.handler = lambda request: build_response(
+        b"", f"Cache-Control: {control}", "Age: 20", validator, status=status
+    )
     site.request("/x")
     origin.handler = lambda request: (
-        not_modified(validator) if request["If-None-Match"] or request["If-Modified-Since"] else answer()
+        not_modified(validator) if request["If-None-Match"] or request["If-Modified-Since"] else build_response()
     )
     assert site.request("/x").status == 200

@@ -18,8 +18,8 @@ from fastcore_services.common.runtime.process_directory import memory_directory
 from fastcore_services.gateway.reload.history import PREFIX
 from tests.support.gateway.config_api import control, post, put
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Wire, answer, get
-from tests.support.issuers import ISSUER, Issuer, made
+from tests.support.http1 import Wire, build_response, get
+from tests.support.issuers import ISSUER, Issuer, make_token
 from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.service_process import ServiceProcess
@@ -43,7 +43,7 @@ def named(name: bytes) -> Callable[[Wire], None]:
                 while data := wire.sock.recv(4096):
                     wire.send(data)
                 return
-            wire.send(answer(name))
+            wire.send(build_response(name))
 
     return serve
 
@@ -387,7 +387,7 @@ def test_authentication_follows(start_gateway: Callable[..., Gateway], targets: 
         assert put(gateway, text)[0] == 200
         return gateway.request(get("/first", *lines)).status
 
-    bearer = f"Authorization: Bearer {made(scope='read')}"
+    bearer = f"Authorization: Bearer {make_token(scope='read')}"
     assert asked("read", bearer) == 200
     assert asked("read") == 401
     assert asked("write", bearer) == 403

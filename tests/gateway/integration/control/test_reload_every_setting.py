@@ -30,7 +30,7 @@ from fastcore_services.gateway.config.restart_required import RESTART_ONLY, chan
 from tests.support.gateway.http2_target import Http2Target
 from tests.support.gateway.process import HOOKS_DIRECTORY
 from tests.support.gateway.setting_values import BASE, CHANGES, JWKS, Change
-from tests.support.http1 import Wire, answer, get
+from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.service_process import ServiceProcess
 from tests.support.upstream import RawUpstream
@@ -66,8 +66,10 @@ def echo(name: str, wire: Wire) -> None:
         request = wire.read_request()
         headers = [[key, value] for key, value in request.fields if key.lower() not in VOLATILE]
         seen = {"target": name, "start": request.start, "headers": headers, "body": request.body.decode()}
-        wire.send(answer(json.dumps(seen).encode(), "Content-Type: application/json", "Cache-Control: no-store"))
-        wire.forget()
+        wire.send(
+            build_response(json.dumps(seen).encode(), "Content-Type: application/json", "Cache-Control: no-store")
+        )
+        wire.discard_read()
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from tests.support.browser import Browser
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import eventually
 
 SETTINGS = """\
@@ -43,7 +43,7 @@ def rows(browser: Browser, section: str) -> list[list[str]]:
 
 @pytest.fixture
 def gateway(start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream]) -> Gateway:
-    upstream = make_upstream().serve(answer_forever)
+    upstream = make_upstream().serve(respond_ok_forever)
     (none,) = free_ports(1)
     made = start_gateway(SETTINGS.format(address=upstream.address, none=none))
     assert [made.request(get(path)).status for path in ("/", "/", "/broken")] == [200, 429, 502]

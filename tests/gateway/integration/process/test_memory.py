@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.gateway.process import ASAN, Gateway
 from tests.support.http1 import Wire, get
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 MB = 1 << 20
@@ -36,7 +36,7 @@ def bulk() -> Iterator[RawUpstream]:
 
 @pytest.fixture(scope="module")
 def small() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(answer_forever)
+    made = RawUpstream().serve(respond_ok_forever)
     yield made
     made.close()
 

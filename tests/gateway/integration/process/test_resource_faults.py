@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.gateway.process import ASAN, Gateway
-from tests.support.http1 import answer, get
+from tests.support.http1 import build_response, get
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 Start = Callable[..., Gateway]
@@ -42,7 +42,7 @@ def test_target_that_comes_back(start_gateway: Start) -> None:
         target, _ = listener.accept()
         with target:
             target.recv(4096)
-            target.sendall(answer())
+            target.sendall(build_response())
             assert client.read_response().body == b"ok", "the only target is tried though it was down"
             assert health(gateway) == "up"
             target.shutdown(socket.SHUT_WR)
@@ -50,7 +50,7 @@ def test_target_that_comes_back(start_gateway: Start) -> None:
 
 
 def test_full_disk(start_gateway: Start, make_upstream: Make) -> None:
-    upstream = make_upstream().serve(answer_forever)
+    upstream = make_upstream().serve(respond_ok_forever)
     gateway = start_gateway(settings(upstream.address, "access_log: /dev/full"))
     for _ in range(20):
         assert gateway.request(get()).body == b"ok"
@@ -65,7 +65,7 @@ def test_full_disk(start_gateway: Start, make_upstream: Make) -> None:
 
 @pytest.mark.skipif(ASAN, reason="the sanitizer's symbolizer needs descriptors of its own")
 def test_out_of_descriptors(start_gateway: Start, make_upstream: Make) -> None:
-    upstream = make_upstream().serve(answer_forever)
+    upstream = make_upstream().serve(respond_ok_forever)
 
     def limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (80, 80))
@@ -134,7 +134,7 @@ def test_taken_port(start_gateway: Start, tmp_path: Path) -> None:
     ],
 )
 def test_broken_settings_on_reload(start_gateway: Start, make_upstream: Make, broken: str, word: str) -> None:
-    upstream = make_upstream().serve(answer_forever)
+    upstream = make_upstream().serve(respond_ok_forever)
     good = settings(upstream.address)
     gateway = start_gateway(good)
     gateway.write(broken if broken.startswith("routes") else good + broken)
@@ -146,7 +146,7 @@ def test_broken_settings_on_reload(start_gateway: Start, make_upstream: Make, br
 
 
 def test_reload_finishes_what_is_under_way(start_gateway: Start, make_upstream: Make) -> None:
-    old, new = make_upstream(), make_upstream().serve(answer_forever)
+    old, new = make_upstream(), make_upstream().serve(respond_ok_forever)
     gateway = start_gateway(settings(old.address))
     worker = gateway.worker
     with gateway.connect() as client, gateway.connect() as idle:
@@ -157,7 +157,7 @@ def test_reload_finishes_what_is_under_way(start_gateway: Start, make_upstream: 
             gateway.process.send_signal(signal.SIGHUP)
             eventually(lambda: gateway.worker != worker)
             assert idle.ended(), "the old worker drains"
-            target.send(answer(b"late"))
+            target.send(build_response(b"late"))
             got = client.read_response()
         assert (got.body, got["connection"]) == (b"late", "close")
         assert client.ended()
@@ -174,7 +174,7 @@ def test_stop_waits_for_what_is_under_way(start_gateway: Start, make_upstream: M
             gateway.process.send_signal(signal.SIGTERM)
             gateway.wait_log("Handling signal: term")
             assert idle.ended()
-            target.send(answer(b"last"))
+            target.send(build_response(b"last"))
             got = client.read_response()
         assert (got.body, got["connection"]) == (b"last", "close")
         assert client.ended()

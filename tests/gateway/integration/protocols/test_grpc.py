@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.gateway.http2_frames import HEADERS, Client, request
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import answer
+from tests.support.http1 import build_response
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.upstream import RawUpstream
@@ -178,7 +178,7 @@ def test_timeouts_that_are_none(gateway: Gateway, route: tuple[str, RawUpstream]
         stream = client.send_request(request(f"{prefix}/x", *more, method="POST"))
         target = upstream.accept()
         target.read_request()
-        target.send(answer(b"", "Content-Type: application/grpc", "grpc-status: 0"))
+        target.send(build_response(b"", "Content-Type: application/grpc", "grpc-status: 0"))
         assert client.read_response(stream)["grpc-status"] == "0"
 
 

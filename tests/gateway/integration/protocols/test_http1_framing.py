@@ -13,9 +13,9 @@ import pytest
 
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import EndOfStream, Message, Wire, answer, get
+from tests.support.http1 import EndOfStreamError, Message, Wire, build_response, get
 from tests.support.ports import free_ports
-from tests.support.upstream import ANSWER, RawUpstream
+from tests.support.upstream import OK_RESPONSE, RawUpstream
 from tests.support.waiting import SECONDS
 
 SETTINGS = """
@@ -84,11 +84,13 @@ def client(gateway: Gateway) -> Iterator[Wire]:
 @pytest.fixture(autouse=True)
 def nothing_left(gateway: Gateway, upstream: RawUpstream) -> Iterator[None]:
     yield
-    assert upstream.nobody_came()
+    assert upstream.no_pending_connection()
     gateway.wait_idle()
 
 
-def exchange(client: Wire, upstream: RawUpstream, request: bytes, reply: bytes = ANSWER) -> tuple[Message, Message]:
+def exchange(
+    client: Wire, upstream: RawUpstream, request: bytes, reply: bytes = OK_RESPONSE
+) -> tuple[Message, Message]:
     """The request as the upstream saw it and the answer as the client did."""
     client.send(request)
     with upstream.accept() as target:
@@ -127,7 +129,9 @@ def test_304_may_say_how_long_the_200_would_be(client: Wire, upstream: RawUpstre
 
 
 def test_empty_body(client: Wire, upstream: RawUpstream) -> None:
-    seen, got = exchange(client, upstream, b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n", answer(b""))
+    seen, got = exchange(
+        client, upstream, b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n", build_response(b"")
+    )
     assert seen["content-length"] == "0"
     assert got["content-length"] == "0"
 
@@ -227,7 +231,7 @@ def test_pipelined_requests_are_answered_in_order(client: Wire, upstream: RawUps
     for i in range(5):
         with upstream.accept() as target:
             assert target.read_head().target == f"/p{i}"
-            target.send(answer(str(i).encode()))
+            target.send(build_response(str(i).encode()))
     assert [client.read_response().body for _ in range(5)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
@@ -235,10 +239,10 @@ def test_pipelined_behind_a_body(client: Wire, upstream: RawUpstream) -> None:
     client.send(b"POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody" + get("/b"))
     with upstream.accept() as target:
         assert target.read_request().body == b"body"
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
     with upstream.accept() as target:
         assert target.read_request().start == "GET /b HTTP/1.1"
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
     assert client.read_response().status == client.read_response().status == 200
 
 
@@ -253,7 +257,7 @@ def test_request_split_at_every_byte(gateway: Gateway, upstream: RawUpstream) ->
             with upstream.accept() as target:
                 seen = target.read_request()
                 assert (seen.start, seen.body, seen.trailers) == ("POST /s?q=1 HTTP/1.1", b"abc", [("T", "1")]), at
-                target.send(ANSWER)
+                target.send(OK_RESPONSE)
             assert client.read_response().body == b"ok", at
 
 
@@ -277,7 +281,7 @@ def test_answer_split_at_every_byte(gateway: Gateway, pooled: RawUpstream, reply
             got = client.read_response()
             assert (got.start, got["x-a"], got.body) == ("HTTP/1.1 200 Fine", "b", b"hello"), at
             assert [found.status for found in got.interim] == ([103] if b"103" in reply else [])
-        assert pooled.nobody_came(), "one connection serves them all"
+        assert pooled.no_pending_connection(), "one connection serves them all"
         target.close()
 
 
@@ -295,7 +299,7 @@ def test_answer_before_the_end_of_the_request(client: Wire, upstream: RawUpstrea
     client.send(b"POST /early HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\nbegin")
     with upstream.accept() as target:
         target.read_head()
-        target.send(answer(b"no", status="403 Forbidden"))
+        target.send(build_response(b"no", status="403 Forbidden"))
         got = client.read_response()
     assert (got.status, got["connection"]) == (403, "close")
     client.finish()
@@ -308,7 +312,7 @@ def test_answer_of_a_target_that_stops_reading(gateway: Gateway, upstream: RawUp
         client.send(b"POST /early HTTP/1.1\r\nHost: a\r\nContent-Length: 50000000\r\n\r\n")
         target = upstream.accept()
         target.read_head()
-        target.send(answer(b"no", "Connection: close", status="413 Content Too Large"))
+        target.send(build_response(b"no", "Connection: close", status="413 Content Too Large"))
         sender = threading.Thread(target=_send_all, args=(client, b"x" * 50_000_000))
         sender.start()
         target.close()
@@ -334,7 +338,7 @@ def test_expect_100_continue_is_answered_by_the_target(client: Wire, upstream: R
         assert client.read_head().status == 100
         client.send(b"body")
         assert target.read(4) == b"body"
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
         assert client.read_response().body == b"ok"
     assert exchange(client, upstream, get())[1].status == 200
 
@@ -343,7 +347,7 @@ def test_expect_100_continue_refused_by_the_target(client: Wire, upstream: RawUp
     client.send(b"PUT /e HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
     with upstream.accept() as target:
         target.read_head()
-        target.send(answer(b"", status="417 Expectation Failed"))
+        target.send(build_response(b"", status="417 Expectation Failed"))
         got = client.read_response()
     assert got.status == 417
     assert got["connection"] == "close", "the client may send the body or not: no next request can be told from it"
@@ -351,22 +355,22 @@ def test_expect_100_continue_refused_by_the_target(client: Wire, upstream: RawUp
 
 def test_interim_answers_pass(client: Wire, upstream: RawUpstream) -> None:
     hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\nConnection: x\r\nX: y\r\n\r\n" * 2
-    _, got = exchange(client, upstream, get("/hints"), b"HTTP/1.1 102 Processing\r\n\r\n" + hints + ANSWER)
+    _, got = exchange(client, upstream, get("/hints"), b"HTTP/1.1 102 Processing\r\n\r\n" + hints + OK_RESPONSE)
     assert [found.status for found in got.interim] == [102, 103, 103]
     assert got.interim[1].fields == [("Link", "</a>")]
 
 
 def test_interim_answers_do_not_go_to_http10(client: Wire, upstream: RawUpstream) -> None:
     hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
-    assert exchange(client, upstream, get("/hints", version="1.0"), hints + ANSWER)[1].interim == []
+    assert exchange(client, upstream, get("/hints", version="1.0"), hints + OK_RESPONSE)[1].interim == []
 
 
 def test_100_nobody_asked_for_is_dropped(client: Wire, upstream: RawUpstream) -> None:
-    assert exchange(client, upstream, get(), b"HTTP/1.1 100 Continue\r\n\r\n" + ANSWER)[1].interim == []
+    assert exchange(client, upstream, get(), b"HTTP/1.1 100 Continue\r\n\r\n" + OK_RESPONSE)[1].interim == []
 
 
 def test_interim_answers_have_an_end(client: Wire, upstream: RawUpstream) -> None:
-    _, got = exchange(client, upstream, get(), b"HTTP/1.1 102 Processing\r\n\r\n" * 33 + ANSWER)
+    _, got = exchange(client, upstream, get(), b"HTTP/1.1 102 Processing\r\n\r\n" * 33 + OK_RESPONSE)
     assert got.status == 502
 
 
@@ -378,7 +382,7 @@ def test_hop_by_hop_fields_end_here(client: Wire, upstream: RawUpstream) -> None
         "/", "Connection: X-Mine, close-it", "X-Mine: 1", "Keep-Alive: timeout=5", "Proxy-Connection: keep-alive",
         "TE: gzip", "Upgrade-Insecure-Requests: 1", "X-Other: 2",
     )  # fmt: skip
-    reply = answer(
+    reply = build_response(
         b"ok", "Connection: X-Theirs", "X-Theirs: 1", "Keep-Alive: timeout=9", "Proxy-Connection: x", "Upgrade: h2c",
         "X-Kept: 3", "Set-Cookie: a=1", "Set-Cookie: b=2",
     )  # fmt: skip
@@ -410,7 +414,7 @@ def test_connection_cannot_name_what_others_rely_on(
 
 
 def test_via_is_added_on_both_sides(client: Wire, upstream: RawUpstream) -> None:
-    seen, got = exchange(client, upstream, get("/", "Via: 1.0 first"), answer(b"ok", "Via: 1.1 last"))
+    seen, got = exchange(client, upstream, get("/", "Via: 1.0 first"), build_response(b"ok", "Via: 1.1 last"))
     assert seen.fields.all("via") == ["1.0 first", "1.1 gw1"]
     assert got.fields.all("via") == ["1.1 last", "1.1 gw1"]
 
@@ -424,7 +428,7 @@ def test_a_loop_is_broken(client: Wire) -> None:
 
 def test_date_is_added_when_missing(client: Wire, upstream: RawUpstream) -> None:
     assert exchange(client, upstream, get())[1]["date"].endswith(" GMT")
-    assert exchange(client, upstream, get(), answer(b"ok", "Date: then"))[1]["date"] == "then"
+    assert exchange(client, upstream, get(), build_response(b"ok", "Date: then"))[1]["date"] == "then"
 
 
 # --- who the client is ---
@@ -585,7 +589,7 @@ def test_body_limit_of_a_route(gateway: Gateway, upstream: RawUpstream) -> None:
             b"POST /small HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nb\r\nhello world\r\n0\r\n\r\n"
         )
         assert client.read_response().status == 413
-        with upstream.accept() as target, pytest.raises(EndOfStream):
+        with upstream.accept() as target, pytest.raises(EndOfStreamError):
             target.read_request()
 
 
@@ -594,13 +598,13 @@ def test_body_limit_of_a_route(gateway: Gateway, upstream: RawUpstream) -> None:
 
 def test_large_headers_pass(client: Wire, upstream: RawUpstream) -> None:
     big = "v" * 20_000
-    seen, got = exchange(client, upstream, get("/", f"X-Big: {big}"), answer(b"ok", f"X-Big: {big}"))
+    seen, got = exchange(client, upstream, get("/", f"X-Big: {big}"), build_response(b"ok", f"X-Big: {big}"))
     assert seen["x-big"] == got["x-big"] == big
 
 
 def test_too_large_a_header_in_an_answer(client: Wire, upstream: RawUpstream) -> None:
-    assert exchange(client, upstream, get(), answer(b"ok", f"X-Big: {'v' * 40_000}"))[1].status == 502
-    assert exchange(client, upstream, get(), answer(b"ok", *["X: y"] * 300))[1].status == 502
+    assert exchange(client, upstream, get(), build_response(b"ok", f"X-Big: {'v' * 40_000}"))[1].status == 502
+    assert exchange(client, upstream, get(), build_response(b"ok", *["X: y"] * 300))[1].status == 502
 
 
 @pytest.mark.parametrize("version", ["1.1", "1.0"])
@@ -693,17 +697,17 @@ def test_bytes_before_a_refusal_are_a_request(client: Wire, upstream: RawUpstrea
     client.send(UPGRADE + get("/innocent"))
     with upstream.accept() as target:
         target.read_head()
-        target.send(answer(b"no", status="426 Upgrade Required"))
+        target.send(build_response(b"no", status="426 Upgrade Required"))
         assert client.read_response().status == 426
         assert target.pending() == b""
     with upstream.accept() as target:
         assert target.read_head().target == "/innocent"
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
     assert client.read_response().status == 200
 
 
 def test_426_offers_its_upgrade(client: Wire, upstream: RawUpstream) -> None:
-    reply = answer(b"", "Upgrade: websocket", "Connection: upgrade", status="426 Upgrade Required")
+    reply = build_response(b"", "Upgrade: websocket", "Connection: upgrade", status="426 Upgrade Required")
     got = exchange(client, upstream, get(), reply)[1]
     assert (got["upgrade"], got["connection"]) == ("websocket", "upgrade")
 

@@ -29,7 +29,7 @@ from tests.support.gateway.http2_frames import (
     request,
 )
 from tests.support.gateway.process import ASAN, Gateway
-from tests.support.http1 import Wire, answer, get
+from tests.support.http1 import Wire, build_response, get
 from tests.support.processes import stopped_children
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
@@ -51,8 +51,8 @@ def echo(wire: Wire) -> None:
             trailers = "".join(f"{name}: {value}\r\n" for name, value in asked.trailers)
             wire.send(f"0\r\n{trailers}\r\n".encode())
         else:
-            wire.send(answer(asked.body, f"X-Head: {said}"))
-        wire.forget()
+            wire.send(build_response(asked.body, f"X-Head: {said}"))
+        wire.discard_read()
 
 
 def head_of(got: Any) -> list[str]:
@@ -114,7 +114,7 @@ def test_many_at_once_end_in_any_order(shared: Gateway, upstreams: dict[str, Raw
             wire = upstream.accept()
             targets[wire.read_request().target] = wire
         for number in (3, 0, 4, 1, 2):
-            targets[f"/concurrent/{number}"].send(answer(b"%d" % number))
+            targets[f"/concurrent/{number}"].send(build_response(b"%d" % number))
             assert client.read_response(streams[number]).body == b"%d" % number
 
 
@@ -184,7 +184,7 @@ def test_100_continue(shared: Gateway, upstreams: dict[str, RawUpstream]) -> Non
         assert client.until(lambda f: f.type == HEADERS).fields == [(":status", "100")]
         client.data(stream, b"body", ends=True)
         assert target.read(len(b"4\r\nbody\r\n0\r\n\r\n")) == b"4\r\nbody\r\n0\r\n\r\n"
-        target.send(answer())
+        target.send(build_response())
         assert client.read_response(stream).body == b"ok"
 
 
@@ -200,7 +200,7 @@ def test_an_answer_before_the_body_is_whole(start_gateway: Callable[..., Gateway
         other = client.send_request(request("/other"))
         target = upstream.accept()
         target.read_request()
-        target.send(answer())
+        target.send(build_response())
         assert client.read_response(other).body == b"ok"
 
 
@@ -347,7 +347,7 @@ def test_one_stream_stands_still(start_gateway: Callable[..., Gateway], make_ups
     def serve(wire: Wire) -> None:
         asked = wire.read_request()
         if asked.target != "/large":
-            wire.send(answer(b"x" * 30_000))
+            wire.send(build_response(b"x" * 30_000))
             return
         wire.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n")
         while True:
@@ -399,7 +399,7 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
         other = client.send_request(request("/other"))
         second = upstream.accept()
         second.read_request()
-        second.send(answer())
+        second.send(build_response())
         assert client.read_response(other).body == b"ok"
         target.read(sent)
         client.until(lambda f: f.type == WINDOW_UPDATE and f.stream == stream)
@@ -418,7 +418,7 @@ def test_more_streams_than_allowed(start_gateway: Callable[..., Gateway], make_u
         for _ in range(3):
             target = upstream.accept()
             target.read_request()
-            target.send(answer())
+            target.send(build_response())
         assert [client.read_response(stream).status for stream in streams[:3]] == [200] * 3
 
 
@@ -459,7 +459,7 @@ def test_deadlines(start_gateway: Callable[..., Gateway], make_upstream: Any) ->
     with client:
         target = upstream.accept()
         target.read_request()
-        target.send(answer(b"x" * 1000))
+        target.send(build_response(b"x" * 1000))
         assert client.read_response(stream).reset == CANCEL
 
 
@@ -475,7 +475,7 @@ def test_draining(start_gateway: Callable[..., Gateway], make_upstream: Any) -> 
         assert client.read_goaway().last_stream == (1 << 31) - 1
         last = client.read_goaway()
         assert (last.last_stream, last.code) == (stream, NO_ERROR)
-        target.send(answer())
+        target.send(build_response())
         assert client.read_response(stream).body == b"ok"
         assert client.ended()
     assert gateway.process.wait(SECONDS) == 0

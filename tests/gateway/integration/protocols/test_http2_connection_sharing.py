@@ -11,7 +11,7 @@ import pytest
 from tests.support.gateway import http2_frames as h2
 from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Wire, answer, get
+from tests.support.http1 import Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
@@ -33,7 +33,7 @@ http {{
 
 
 def echo(wire: Wire) -> None:
-    wire.send(answer(wire.read_request().body))
+    wire.send(build_response(wire.read_request().body))
 
 
 def post(path: str, body: bytes, chunked: bool = False) -> bytes:
@@ -105,7 +105,7 @@ def test_connection_error_ends_no_other_request(gateway: Gateway, held: RawUpstr
         with held.accept() as application:
             application.read_request()
             gateway.request(attack)
-            application.send(answer(b"paid"))
+            application.send(build_response(b"paid"))
             assert victim.read_response().body == b"paid"
 
 
@@ -120,7 +120,7 @@ def test_grpc_request_trailers_end_no_other_request(gateway: Gateway, held: RawU
             attacker.data(stream, b"abc")
             attacker.wire.send(attacker.head(stream, [("x-sum", "6")]))
             assert attacker.read_response(stream).body == b"abc"
-            application.send(answer(b"paid"))
+            application.send(build_response(b"paid"))
             assert victim.read_response().body == b"paid"
 
 

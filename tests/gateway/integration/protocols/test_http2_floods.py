@@ -29,8 +29,8 @@ from tests.support.gateway.http2_frames import (
     request,
 )
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import EndOfStream
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.http1 import EndOfStreamError
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 BURST = 100
@@ -39,7 +39,7 @@ FRAMES = 50_000
 
 @pytest.fixture(scope="module")
 def upstream() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(answer_forever)
+    made = RawUpstream().serve(respond_ok_forever)
     yield made
     made.close()
 
@@ -177,7 +177,7 @@ def test_nothing_but_noise(gateway: Gateway) -> None:
         with gateway.connect() as wire:
             wire.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((seed * 7 + i * i) % 256 for i in range(500)))
             wire.finish()
-            with contextlib.suppress(EndOfStream, ConnectionResetError):
+            with contextlib.suppress(EndOfStreamError, ConnectionResetError):
                 wire.read_rest()
     with Client(gateway.connect()) as client:
         assert client.get().status == 200

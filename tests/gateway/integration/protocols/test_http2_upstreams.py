@@ -24,7 +24,7 @@ from tests.support.gateway.http2_frames import (
 from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
-from tests.support.upstream import answer_forever
+from tests.support.upstream import respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 
@@ -273,12 +273,12 @@ def test_a_slow_client_holds_up_its_own_stream_only(start_gateway: Callable[...,
         left = size
         while left:
             left -= len(slow.read(min(left, 1 << 20)))
-            slow.forget()
+            slow.discard_read()
     assert gateway.request(get("/other")).body == b"ok"
 
 
 def test_a_target_without_http2(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    gateway = start_gateway(settings(make_upstream().serve(answer_forever).address))
+    gateway = start_gateway(settings(make_upstream().serve(respond_ok_forever).address))
     for _ in range(2):
         assert gateway.request(get()).status == 502
 
@@ -367,7 +367,7 @@ def test_a_target_that_does_not_agree(
     start_gateway: Callable[..., Gateway], make_upstream: Any, tmp_path: Path, protocols: tuple[str, ...]
 ) -> None:
     tls, trust = context(tmp_path, *protocols)
-    with contextlib.closing(make_upstream(tls=tls).serve(answer_forever)) as upstream:
+    with contextlib.closing(make_upstream(tls=tls).serve(respond_ok_forever)) as upstream:
         gateway = start_gateway(settings(upstream.address, upstream=trust))
         got = gateway.request(get())
         assert got.status == 502

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import EndOfStream, Message, Wire, answer, get
+from tests.support.http1 import EndOfStreamError, Message, Wire, build_response, get
 from tests.support.http_cases import REQUESTS, RESPONSES, Case
-from tests.support.upstream import ANSWER, RawUpstream, answer_forever
+from tests.support.upstream import OK_RESPONSE, RawUpstream, respond_ok_forever
 
 INNOCENT = get("/innocent")
 
@@ -25,7 +25,7 @@ FEWER_THAN_OURS = "more fields than the limit"
 @pytest.fixture(scope="module")
 def echo() -> Iterator[RawUpstream]:
     """Answers everything it is sent and remembers it: for requests that must not come."""
-    made = RawUpstream().serve(answer_forever)
+    made = RawUpstream().serve(respond_ok_forever)
     yield made
     made.close()
 
@@ -72,7 +72,7 @@ def answers_in(received: bytes) -> list[Message]:
             return False
 
     wire, found = Replay(), []
-    with contextlib.suppress(EndOfStream):
+    with contextlib.suppress(EndOfStreamError):
         while True:
             found.append(wire.read_response())
     return found
@@ -134,7 +134,7 @@ def test_answer_is_refused(gateway: Gateway, scripted: RawUpstream, case: Case) 
                 target.finish()
             try:
                 got = client.read_response()
-            except (EndOfStream, ConnectionResetError, AssertionError):
+            except (EndOfStreamError, ConnectionResetError, AssertionError):
                 assert case.where == "body", bytes(client.received)
                 assert not client.received.endswith(b"0\r\n\r\n")
             else:
@@ -143,14 +143,14 @@ def test_answer_is_refused(gateway: Gateway, scripted: RawUpstream, case: Case) 
             assert target.ended(), "the connection must be given up"
 
 
-SECOND = answer(b"poison")
+SECOND = build_response(b"poison")
 
 
 @pytest.mark.parametrize(
     "reply",
     [
-        ANSWER + SECOND,
-        ANSWER + b"\r\n",
+        OK_RESPONSE + SECOND,
+        OK_RESPONSE + b"\r\n",
         b"HTTP/1.1 204 No Content\r\n\r\n" + SECOND,
         b"HTTP/1.1 304 Not Modified\r\nContent-Length: 6\r\n\r\npoison",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n" + SECOND,
@@ -179,7 +179,7 @@ def test_connection_is_not_used_again(gateway: Gateway, scripted: RawUpstream, r
             client.send(get("/scripted"))
             with scripted.accept() as other:
                 other.read_request()
-                other.send(ANSWER)
+                other.send(OK_RESPONSE)
                 assert client.read_response().body == b"ok"
                 other.send(b"x")  # makes the gateway drop it, so that the next test begins with an empty pool
                 assert other.ended()
@@ -191,13 +191,13 @@ def test_body_behind_the_answer_to_head(gateway: Gateway, scripted: RawUpstream)
         client.send(get("/scripted", method="HEAD"))
         with scripted.accept() as target:
             target.read_request()
-            target.send(answer(b"poison"))
+            target.send(build_response(b"poison"))
             assert client.read_response("HEAD")["content-length"] == "6"
             assert target.ended()
         client.send(get("/scripted"))
         with scripted.accept() as target:
             target.read_request()
-            target.send(answer(b"fresh", "Connection: close"))
+            target.send(build_response(b"fresh", "Connection: close"))
             assert client.read_response().body == b"fresh"
 
 
@@ -206,14 +206,14 @@ def test_bytes_on_an_idle_connection_drop_it(gateway: Gateway, scripted: RawUpst
         client.send(get("/scripted"))
         target = scripted.accept()
         target.read_request()
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
         assert client.read_response().body == b"ok"
         target.send(SECOND)
         assert target.ended(), "nobody asked for this"
         client.send(get("/scripted"))
         with scripted.accept() as other:
             other.read_request()
-            other.send(answer(b"fresh", "Connection: close"))
+            other.send(build_response(b"fresh", "Connection: close"))
             assert client.read_response().body == b"fresh"
 
 
@@ -223,11 +223,11 @@ def test_answer_before_the_request_is_not_the_answer(gateway: Gateway, scripted:
         client.send(get("/scripted"))
         target = scripted.accept()
         target.read_request()
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
         client.read_response()
         client.send(b"POST /scripted HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbo")
         target.read_head()
-        target.send(answer(b"early"))
+        target.send(build_response(b"early"))
         got = client.read_response()
         assert (got.body, got["connection"]) == (b"early", "close")
         assert target.read_rest() == b"bo", "its request was never complete, so nothing may follow on it"

@@ -18,9 +18,9 @@ import trustme
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import PREFACE, Client, request
 from tests.support.gateway.process import ASAN, Gateway
-from tests.support.http1 import EndOfStream, Wire, get
+from tests.support.http1 import EndOfStreamError, Wire, get
 from tests.support.ports import free_ports
-from tests.support.upstream import Handler, RawUpstream, answer_forever
+from tests.support.upstream import Handler, RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: api.test\r\n\r\n"
@@ -78,7 +78,7 @@ def place(tmp_path: Path) -> Place:
 
 @pytest.fixture
 def serving() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(answer_forever)
+    made = RawUpstream().serve(respond_ok_forever)
     yield made
     made.close()
 
@@ -122,7 +122,7 @@ class SharedGateway:
             f"tls: {{listen: ['127.0.0.1:{pki.port}'], certificates: [{pki.issue('server', 'api.test')}]}}\n"
         )
 
-    def serve_tls(self, name: str, handler: Handler = answer_forever) -> RawUpstream:
+    def serve_tls(self, name: str, handler: Handler = respond_ok_forever) -> RawUpstream:
         """Start the TLS target `name` with the certificate that the test has issued under the same name."""
         self.contexts[name].load_cert_chain(*self.pki.pair(name))
         return self.upstreams[name].serve(handler)
@@ -189,7 +189,7 @@ def test_curl_and_versions(start_gateway: Callable[..., Gateway], place: Place, 
 
 def test_http2_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> None:
     """Agreed on by ALPN: whoever agreed speaks it, and whoever did not may not (RFC 9113 3.2, 3.3)."""
-    upstream = RawUpstream().serve(answer_forever)
+    upstream = RawUpstream().serve(respond_ok_forever)
     with contextlib.closing(upstream):
         gateway = start_gateway(settings(place, upstream))
         command = ["curl", "-sS", "--cacert", place.authorities, "--resolve", f"api.test:{place.port}:127.0.0.1"]
@@ -206,7 +206,7 @@ def test_http2_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> 
         with place.connect(context=context) as wire:
             wire.send(REQUEST)
             assert wire.read(9)[3] == 4  # SETTINGS, then the end: this is no preface
-            with contextlib.suppress(EndOfStream, ssl.SSLError, ConnectionResetError):
+            with contextlib.suppress(EndOfStreamError, ssl.SSLError, ConnectionResetError):
                 wire.read_rest()
         context.set_alpn_protocols(["http/1.1"])
         with place.connect(context=context) as wire:
@@ -217,7 +217,7 @@ def test_http2_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> 
 def test_who_asks_over_http2(start_gateway: Callable[..., Gateway], place: Place) -> None:
     """The certificate of the connection is that of every request on it."""
     place.issue("alice", "alice.test", common_name="alice")
-    upstream = RawUpstream().serve(answer_forever)
+    upstream = RawUpstream().serve(respond_ok_forever)
     more = "auth: {providers: {mutual: {certificates: {}, headers: {X-User: sub}}}}\n"
     with contextlib.closing(upstream):
         text = settings(
@@ -520,7 +520,7 @@ def test_what_we_show_to_targets(shared: SharedGateway) -> None:
 
 def test_checks_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> None:
     place.issue("target", "127.0.0.1")
-    with contextlib.closing(RawUpstream(tls=target_context(place, "target")).serve(answer_forever)) as upstream:
+    with contextlib.closing(RawUpstream(tls=target_context(place, "target")).serve(respond_ok_forever)) as upstream:
         text = upstream_settings(upstream, f"{{ca_file: {place.authorities}}}, health_check: {{path: /well}}")
         start_gateway(text)
         assert b"GET /well " in upstream.received

@@ -15,7 +15,7 @@ import pytest
 from tests.support.gateway.process import Gateway
 from tests.support.gateway.rate_limits import check_bound, count, parsed, post_control, statuses
 from tests.support.http1 import get
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import eventually
 
 SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "3"))
@@ -25,7 +25,7 @@ QUOTA_EXCEEDED = "https://iana.org/assignments/http-problem-types#quota-exceeded
 
 @pytest.fixture(scope="module")
 def serving() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(answer_forever)
+    made = RawUpstream().serve(respond_ok_forever)
     yield made
     made.close()
 
@@ -321,7 +321,7 @@ def test_places_of_a_killed_worker_come_back(
         os.kill(gateway.worker, signal.SIGKILL)
         assert client.read_rest() == b""
     gateway.wait_log("Booting worker", 2)
-    target.serve(answer_forever)
+    target.serve(respond_ok_forever)
     eventually(lambda: gateway.request(get("/")).status == 200, "the dead worker's place is free")
 
 

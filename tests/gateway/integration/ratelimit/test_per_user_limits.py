@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from tests.support.gateway.process import Gateway
-from tests.support.issuers import Issuer, ask, bearer, made, settings
+from tests.support.issuers import Issuer, bearer, make_token, send_tagged, settings
 from tests.support.upstream import RawUpstream
 
 
@@ -13,8 +13,8 @@ def test_each_user_has_a_count_of_his_own(
     text = settings(issuer, upstream, more="- {path: /counted, upstream: u, auth: main, rate_limits: [mine]}")
     gateway = start_gateway("rate_limits: {mine: {rate: 2, period: 1h, by: [user]}}\n" + text, workers=2)
     for name in ("alice", "bob"):  # the first request of each waits for a verdict, the others are known
-        token = bearer(made(sub=name))
-        assert [ask(gateway, "/counted", token).status for _ in range(4)] == [200, 200, 429, 429]
-    other = bearer(made(sub="alice", jti="another token, the same user"))
-    assert ask(gateway, "/counted", other).status == 429
-    assert ask(gateway, "/counted").status == 401
+        token = bearer(make_token(sub=name))
+        assert [send_tagged(gateway, "/counted", token).status for _ in range(4)] == [200, 200, 429, 429]
+    other = bearer(make_token(sub="alice", jti="another token, the same user"))
+    assert send_tagged(gateway, "/counted", other).status == 429
+    assert send_tagged(gateway, "/counted").status == 401

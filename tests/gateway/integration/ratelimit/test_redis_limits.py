@@ -15,7 +15,7 @@ from tests.support.gateway.process import Gateway
 from tests.support.gateway.rate_limits import check_bound, count, parsed, post_control, statuses
 from tests.support.http1 import get
 from tests.support.redis_server import RedisServer
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import eventually
 
 SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "4"))
@@ -23,7 +23,7 @@ SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "4"))
 
 @pytest.fixture(scope="module")
 def serving() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(answer_forever)
+    made = RawUpstream().serve(respond_ok_forever)
     yield made
     made.close()
 

@@ -13,16 +13,16 @@ from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import CANCEL, RST_STREAM, Client, request
 from tests.support.gateway.http2_target import Http2Target
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.ports import free_ports
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 
 class Recorder:
     """A target that keeps what it was asked, and answers `said`; `hold`: not before it is set."""
 
-    def __init__(self, upstream: RawUpstream, said: bytes = answer()):
+    def __init__(self, upstream: RawUpstream, said: bytes = build_response()):
         self.asked: list[Message] = []
         self.said = said
         self.hold = threading.Event()
@@ -34,7 +34,7 @@ class Recorder:
         while True:
             got = wire.read_request()
             self.asked.append(got)
-            wire.forget()
+            wire.discard_read()
             assert self.hold.wait(SECONDS)
             wire.send(self.said)
 
@@ -50,7 +50,7 @@ def shadow(make_upstream: Any) -> Recorder:
 
 @pytest.fixture
 def serving(make_upstream: Any) -> Recorder:
-    return Recorder(make_upstream(), answer(b"served"))
+    return Recorder(make_upstream(), build_response(b"served"))
 
 
 def settings(serving: str, shadow: str, mirror: str = "shadow", more: str = "", route: str = "") -> str:
@@ -106,7 +106,7 @@ def route(unused_routes: list[Route]) -> Route:
 
 
 def test_copies_are_whole(route: Route) -> None:
-    serving, shadow = Recorder(route.primary, answer(b"served")), Recorder(route.shadow)
+    serving, shadow = Recorder(route.primary, build_response(b"served")), Recorder(route.shadow)
     body = os.urandom(300_000)
     chunked = b"4\r\nwiki\r\n5\r\npedia\r\n0\r\n\r\n"
     requests = [
@@ -134,7 +134,7 @@ def test_copies_are_whole(route: Route) -> None:
     ],
 )
 def test_whatever_the_copy_is_answered(route: Route, said: bytes) -> None:
-    Recorder(route.primary, answer(b"served"))
+    Recorder(route.primary, build_response(b"served"))
     shadow = Recorder(route.shadow, said)
     for number in range(3):
         assert route.gateway.request(get(route.path)).body == b"served"
@@ -148,7 +148,7 @@ def test_a_target_that_fails(route: Route, said: bytes) -> None:
         wire.read_request()
         wire.send(said)
 
-    Recorder(route.primary, answer(b"served"))
+    Recorder(route.primary, build_response(b"served"))
     route.shadow.serve(fails)
     assert route.gateway.request(get(route.path)).body == b"served"
     eventually(lambda: route.count_mirrored() == (1, 0, 1, 0))
@@ -178,7 +178,7 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
     """The copy of a body it does not take is dropped when its share of the buffers is full; the request goes on."""
     size = 30_000_000
     deaf = make_upstream()
-    serving = Recorder(make_upstream(), answer(b"served"))
+    serving = Recorder(make_upstream(), build_response(b"served"))
     gateway = start_gateway(settings(serving.address, deaf.address))
     before = gateway.resident(gateway.worker)
     with gateway.connect() as wire:
@@ -216,7 +216,7 @@ def test_a_share_of_them(start_gateway: Callable[..., Gateway], serving: Recorde
         for _ in range(1000):
             wire.send(get())
             wire.read_response()
-            wire.forget()
+            wire.discard_read()
     assert 130 < counts(gateway)[0] < 270  # 200, give or take five and a half deviations
 
 
@@ -250,7 +250,7 @@ def test_over_http2(start_gateway: Callable[..., Gateway], serving: Recorder) ->
 
 
 def test_shares_have_copies(start_gateway: Callable[..., Gateway], make_upstream: Any, shadow: Recorder) -> None:
-    serving = make_upstream().serve(answer_forever)
+    serving = make_upstream().serve(respond_ok_forever)
     gateway = start_gateway(
         f"upstreams: {{u: {{targets: ['{serving.address}']}}, s: {{targets: ['{shadow.address}']}}}}\n"
         "routes: [{path: /, split: [u], mirror: s, rewrite: {host: upstream, add_prefix: /v2}}]\n"

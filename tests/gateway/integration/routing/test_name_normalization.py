@@ -9,7 +9,7 @@ from fastcore_services.gateway.config import load_settings
 from tests.support.gateway import http2_frames
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Message, Wire, get
-from tests.support.upstream import ANSWER, RawUpstream
+from tests.support.upstream import OK_RESPONSE, RawUpstream
 
 TRUSTED = "127.0.0.2"
 SETTINGS = """\
@@ -67,7 +67,7 @@ class Proxy:
     def _record(self, wire: Wire) -> None:
         while True:
             self.requests.append(wire.read_request())
-            wire.send(ANSWER)
+            wire.send(OK_RESPONSE)
 
     def forward(self, request: bytes, source: str = "") -> Message:
         """Send a request and return it as the upstream received it."""

@@ -8,8 +8,8 @@ import pytest
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.config_api import put
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Wire, answer, get
-from tests.support.issuers import ISSUER, Issuer, bearer, made
+from tests.support.http1 import Wire, build_response, get
+from tests.support.issuers import ISSUER, Issuer, bearer, make_token
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream
 
@@ -40,7 +40,7 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
         def serve(wire: Wire) -> None:
             while True:
                 wire.read_request()
-                wire.send(answer(name))
+                wire.send(build_response(name))
 
         return serve
 
@@ -84,7 +84,7 @@ def test_a_weight_of_nothing_gets_nothing(gateway: Gateway) -> None:
         ("/header", lambda value: ("/header", [f"X-Team: {value}"])),
         ("/cookie", lambda value: ("/cookie", [f"Cookie: a=b; id={value}"])),
         ("/query", lambda value: (f"/query?id={value}", [])),
-        ("/user", lambda value: ("/user", [bearer(made(sub=value))])),
+        ("/user", lambda value: ("/user", [bearer(make_token(sub=value))])),
     ],
 )
 def test_who_has_a_value_stays(gateway: Gateway, path: str, with_value: Callable[[str], tuple[str, list[str]]]) -> None:
@@ -126,7 +126,7 @@ def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> 
         def serve(wire: Wire, name: bytes = name) -> None:
             while True:
                 wire.read_request()
-                wire.send(answer(name))
+                wire.send(build_response(name))
 
         upstream.serve(serve)
 

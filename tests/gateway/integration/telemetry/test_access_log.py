@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import answer, get
+from tests.support.http1 import build_response, get
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import eventually
 
 PROTOCOL = (ROOT / "src/apps/fastcore_services/gateway/PROTOCOL.md").read_text()
@@ -35,7 +35,7 @@ def target() -> Iterator[RawUpstream]:
 
 @pytest.fixture(scope="module")
 def serving() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(answer_forever)
+    made = RawUpstream().serve(respond_ok_forever)
     yield made
     made.close()
 
@@ -141,7 +141,7 @@ def test_bytes_and_times(gateway: Gateway, target: RawUpstream) -> None:
         with target.accept() as wire:
             wire.read_request()
             threading.Event().wait(0.05)
-            wire.send(answer(b"y" * 5000))
+            wire.send(build_response(b"y" * 5000))
             client.read_response()
         received = len(client.received)
     line = gateway.access_of("/plain")

@@ -14,7 +14,7 @@ from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import get
 from tests.support.issuers import ISSUER, Issuer
 from tests.support.ports import free_ports
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS
 
 SETTINGS = """\
@@ -46,7 +46,7 @@ routes:
 @pytest.fixture
 def exposition(start_gateway: Callable[..., Gateway], issuer: Issuer, tmp_path: Path) -> Iterator[str]:
     """What a gateway with everything says, once it had something to count."""
-    target = RawUpstream().serve(answer_forever)
+    target = RawUpstream().serve(respond_ok_forever)
     certificate = trustme.CA().issue_cert("a.test")
     certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "a.pem")
     tls, none = free_ports(2)

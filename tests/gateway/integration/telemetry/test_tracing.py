@@ -21,9 +21,9 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 from fastcore_services.common.runtime.process_directory import is_alive
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import answer, get
+from tests.support.http1 import build_response, get
 from tests.support.ports import free_ports
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS, eventually
 
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -90,7 +90,7 @@ def collector() -> Iterator[Collector]:
 
 @pytest.fixture(scope="module")
 def target() -> Iterator[RawUpstream]:
-    made = RawUpstream().serve(answer_forever)
+    made = RawUpstream().serve(respond_ok_forever)
     yield made
     made.close()
 
@@ -298,7 +298,7 @@ def test_exporter_that_outlives_its_worker_exits_without_traceback(
             (exporter,) = children(worker := gateway.worker)
             os.kill(worker, signal.SIGKILL)
             gateway.wait_log("Booting worker", times=2)
-            connection.sendall(answer(b""))
+            connection.sendall(build_response(b""))
             eventually(lambda: not is_alive(exporter), "the exporter has exited")
     eventually(lambda: gateway.get("/readyz")[0] == 200)
     gateway.stop()  # This fails if the log contains a traceback.

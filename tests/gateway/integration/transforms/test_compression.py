@@ -13,7 +13,7 @@ import pytest
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import Client, request
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -38,7 +38,7 @@ class Origin:
     """Answers with `said`; counts."""
 
     def __init__(self) -> None:
-        self.said = answer(TEXT, *PAGE)
+        self.said = build_response(TEXT, *PAGE)
         self.asked = 0
         self.raw = RawUpstream().serve(self._serve)
 
@@ -66,7 +66,7 @@ def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
 
 @pytest.fixture(autouse=True)
 def page(origin: Origin) -> None:
-    origin.said = answer(TEXT, *PAGE)
+    origin.said = build_response(TEXT, *PAGE)
 
 
 def decoded(got: Message) -> bytes:
@@ -118,7 +118,7 @@ def test_what_the_client_takes(gateway: Gateway, accept: str, coding: str | None
 def test_whatever_its_framing(gateway: Gateway, origin: Origin, size: int, framing: str, coding: str) -> None:
     body = (os.urandom(1000).hex().encode() * (size // 2000 + 1))[:size]
     if framing == "length":
-        origin.said = answer(body, *PAGE)
+        origin.said = build_response(body, *PAGE)
     elif framing == "chunked":
         pieces = b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in (body[:700], body[700:]))
         head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -148,12 +148,12 @@ def test_over_http2_and_on_one_connection(gateway: Gateway) -> None:
 @pytest.mark.parametrize(
     "said",
     [
-        answer(TEXT, "Content-Type: image/png"),
-        answer(TEXT),
-        answer(TEXT[:1023], *PAGE),
-        answer(TEXT, *PAGE, "Content-Encoding: zstd"),
-        answer(TEXT, *PAGE, "Cache-Control: public, no-transform"),
-        answer(TEXT, *PAGE, "Content-Range: bytes 0-15999/20000", status="206 Partial Content"),
+        build_response(TEXT, "Content-Type: image/png"),
+        build_response(TEXT),
+        build_response(TEXT[:1023], *PAGE),
+        build_response(TEXT, *PAGE, "Content-Encoding: zstd"),
+        build_response(TEXT, *PAGE, "Cache-Control: public, no-transform"),
+        build_response(TEXT, *PAGE, "Content-Range: bytes 0-15999/20000", status="206 Partial Content"),
         b"HTTP/1.1 204 No Content\r\nContent-Type: text/html\r\n\r\n",
         b"HTTP/1.1 304 Not Modified\r\nContent-Type: text/html\r\n\r\n",
     ],
@@ -169,7 +169,7 @@ def test_what_is_left_alone(gateway: Gateway, origin: Origin, said: bytes) -> No
 def test_what_does_not_hold_for_other_bytes(gateway: Gateway, origin: Origin) -> None:
     """RFC 9110 8.8.3.3: a validator of what is not sent is weak, and there are no ranges of it."""
     fields = ['ETag: "v1"', "Accept-Ranges: bytes", "Content-MD5: x", "Content-Digest: sha-256=:x:", "Vary: Accept"]
-    origin.said = answer(TEXT, *PAGE, *fields)
+    origin.said = build_response(TEXT, *PAGE, *fields)
     got = ask(gateway)
     assert got["etag"] == 'W/"v1"'
     assert got["accept-ranges"] is got["content-md5"] is got["content-digest"] is None
@@ -177,14 +177,14 @@ def test_what_does_not_hold_for_other_bytes(gateway: Gateway, origin: Origin) ->
     got = ask(gateway, "")
     assert (got["etag"], got["accept-ranges"]) == ('"v1"', "bytes")
     assert ask(gateway, path="/bare")["etag"] is None  # what the route says of it holds all the same
-    origin.said = answer(TEXT, *PAGE, 'ETag: W/"v1"')
+    origin.said = build_response(TEXT, *PAGE, 'ETag: W/"v1"')
     assert ask(gateway)["etag"] == 'W/"v1"'
 
 
 def test_errors_and_heads(gateway: Gateway, origin: Origin) -> None:
-    origin.said = answer(TEXT, *PAGE, status="404 Not Found")
+    origin.said = build_response(TEXT, *PAGE, status="404 Not Found")
     assert ask(gateway)["content-encoding"] == "br"
-    origin.said = answer(TEXT, *PAGE)
+    origin.said = build_response(TEXT, *PAGE)
     got = ask(gateway, method="HEAD")
     assert (got["content-encoding"], got["content-length"], got["vary"]) == (None, str(len(TEXT)), "Accept-Encoding")
     with gateway.connect() as wire:  # nobody can send HTTP/1.0 an answer whose length is not known
@@ -198,13 +198,13 @@ def test_routes_have_their_own(gateway: Gateway, origin: Origin) -> None:
     assert ask(gateway, path="/off")["vary"] is None
     assert ask(gateway, path="/gzip")["content-encoding"] == "gzip"
     assert ask(gateway, path="/json")["content-encoding"] is None
-    origin.said = answer(b'{"a": "aaaaaaaaaaaaaaaaa"}', "Content-Type: application/json;charset=utf-8")
+    origin.said = build_response(b'{"a": "aaaaaaaaaaaaaaaaa"}', "Content-Type: application/json;charset=utf-8")
     assert ask(gateway, path="/json")["content-encoding"] == "br"
 
 
 def test_out_of_the_cache(gateway: Gateway, origin: Origin) -> None:
     """Stored once as the target sent it, and encoded for each client as it likes."""
-    origin.said = answer(TEXT, *PAGE, 'ETag: "c"', "Cache-Control: max-age=60")
+    origin.said = build_response(TEXT, *PAGE, 'ETag: "c"', "Cache-Control: max-age=60")
     before = origin.asked
     for number, (accept, coding) in enumerate([("gzip", "gzip"), ("br", "br"), ("", None), ("gzip", "gzip")]):
         got = ask(gateway, accept, "/cached/a")
@@ -220,7 +220,7 @@ def test_out_of_the_cache(gateway: Gateway, origin: Origin) -> None:
 
 def test_large_out_of_the_cache(gateway: Gateway, origin: Origin) -> None:
     body = os.urandom(300).hex().encode() * 1500  # 900 KB
-    origin.said = answer(body, *PAGE, "Cache-Control: max-age=60")
+    origin.said = build_response(body, *PAGE, "Cache-Control: max-age=60")
     for _ in range(2):
         assert decoded(ask(gateway, "gzip", "/cached/large")) == body
 
@@ -283,7 +283,7 @@ def test_a_slow_client(start_gateway: Callable[..., Gateway], make_upstream: Any
         while piece := int(wire.read_until(b"\r\n"), 16):
             got += len(inflater.decompress(wire.read(piece)))
             wire.read(2)
-            wire.forget()
+            wire.discard_read()
         assert got == size and inflater.eof
 
 
@@ -308,7 +308,7 @@ def test_no_more_at_once_than_allowed(start_gateway: Callable[..., Gateway], mak
         third.send(get("/", "Accept-Encoding: gzip"))
         target = upstream.accept()
         target.read_request()
-        target.send(answer(TEXT, *PAGE))
+        target.send(build_response(TEXT, *PAGE))
         assert decoded(third.read_response()) == TEXT
 
 

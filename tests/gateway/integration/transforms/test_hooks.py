@@ -13,8 +13,8 @@ import pytest
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import Client, request
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
-from tests.support.http1 import Message, Wire, answer, get
-from tests.support.issuers import ISSUER, Issuer, bearer, made
+from tests.support.http1 import Message, Wire, build_response, get
+from tests.support.issuers import ISSUER, Issuer, bearer, make_token
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -51,7 +51,7 @@ class Origin:
     """Answers `said`, and keeps what it was asked."""
 
     def __init__(self) -> None:
-        self.said = answer()
+        self.said = build_response()
         self.asked: list[Message] = []
         self.raw = RawUpstream().serve(self._serve)
 
@@ -61,7 +61,7 @@ class Origin:
             self.asked.append(got)
             head, mark, _ = self.said.partition(b"\r\n\r\n")
             wire.send(head + mark if got.start.startswith("HEAD") else self.said)
-            wire.forget()
+            wire.discard_read()
             if b"Connection: close" in head:
                 return
 
@@ -87,7 +87,7 @@ def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
 
 @pytest.fixture(autouse=True)
 def fresh(origin: Origin) -> None:
-    origin.said = answer()
+    origin.said = build_response()
     origin.asked.clear()
 
 
@@ -174,7 +174,7 @@ def test_bodies_that_are_too_large(gateway: Gateway, origin: Origin) -> None:
     assert gateway.request(post("/shout/", bytes(200_000))).status == 413
     assert gateway.request(chunked("/shout/", bytes(60_000), bytes(60_000))).status == 413
     assert origin.asked == []
-    origin.said = answer(bytes(2_000_000))
+    origin.said = build_response(bytes(2_000_000))
     got = gateway.request(get("/rewrite/"))
     assert (got.status, got.problem["type"]) == (500, "urn:fastcore:problem:hook-failed")
 
@@ -182,17 +182,17 @@ def test_bodies_that_are_too_large(gateway: Gateway, origin: Origin) -> None:
 def test_heads_of_answers(gateway: Gateway, origin: Origin) -> None:
     body = os.urandom(500_000)
     head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
-    for said in (answer(b""), answer(b"short"), answer(body), head + b"3\r\nabc\r\n0\r\n\r\n"):
+    for said in (build_response(b""), build_response(b"short"), build_response(body), head + b"3\r\nabc\r\n0\r\n\r\n"):
         origin.said = said
         got = gateway.request(get("/sign/"))
         assert got["x-signed"] == "200 127.0.0.1"
         assert got.body in (b"", b"short", body, b"abc")
     origin.said = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nto the end"
     assert gateway.request(get("/sign/")).body == b"to the end"
-    origin.said = answer(b"tea", "X-Teapot: 1")
+    origin.said = build_response(b"tea", "X-Teapot: 1")
     got = gateway.request(get("/sign/"))
     assert (got.status, got.body) == (418, b"tea")
-    origin.said = answer(b"12345")
+    origin.said = build_response(b"12345")
     got = gateway.request(get("/sign/", method="HEAD"), "HEAD")
     assert (got["x-signed"], got["content-length"]) == ("200 127.0.0.1", "5")
 
@@ -201,7 +201,7 @@ def test_heads_of_answers(gateway: Gateway, origin: Origin) -> None:
 def test_bodies_of_answers(gateway: Gateway, origin: Origin, framing: str) -> None:
     body = b"a secret " * 20_000
     if framing == "length":
-        origin.said = answer(body)
+        origin.said = build_response(body)
     elif framing == "chunked":
         pieces = b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in (body[:7], body[7:], b""))
         origin.said = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + pieces
@@ -213,7 +213,7 @@ def test_bodies_of_answers(gateway: Gateway, origin: Origin, framing: str) -> No
             got = wire.read_response()
             assert got.body == body.replace(b"secret", b"******")
             assert got["x-length"] == got["content-length"] == str(len(body))
-    origin.said = answer(b"")
+    origin.said = build_response(b"")
     assert gateway.request(get("/rewrite/")).body == b""
 
 
@@ -285,7 +285,7 @@ def at_gate(gate: socket.socket) -> str:
 
 def test_who_waits_holds_up_nobody(gateway: Gateway, origin: Origin, gate: socket.socket) -> None:
     """Calls that wait are greenlets side by side; other routes do not notice them."""
-    origin.said = answer(b"ok", at_gate(gate))
+    origin.said = build_response(b"ok", at_gate(gate))
     with gateway.connect() as one, gateway.connect() as two, gateway.connect() as plain:
         one.send(get("/pause/", at_gate(gate)))
         two.send(get("/pause-answer/"))
@@ -298,7 +298,7 @@ def test_who_waits_holds_up_nobody(gateway: Gateway, origin: Origin, gate: socke
 
 @pytest.mark.parametrize("path", ["pause", "pause-answer", "look"])
 def test_clients_that_go(gateway: Gateway, origin: Origin, gate: socket.socket, path: str) -> None:
-    origin.said = answer(b"ok", at_gate(gate))
+    origin.said = build_response(b"ok", at_gate(gate))
     with gateway.connect() as wire:
         if path == "look":
             wire.send(get("/look/", "Content-Length: 100", method="POST") + b"half")
@@ -367,7 +367,7 @@ def test_who_asks(start_gateway: Callable[..., Gateway], origin: Origin) -> None
         f"upstreams: {{u: {{targets: ['{origin.raw.address}'], retries: {{attempts: 0}}}}}}\n"
         "routes: [{path: /, upstream: u, auth: m, hooks: {on_request: 'hook_functions:mark'}}]\n"
     )
-    token = made(iss=ISSUER, aud="api", sub="alice")
+    token = make_token(iss=ISSUER, aud="api", sub="alice")
     assert gateway.request(get("/", bearer(token))).status == 200
     assert origin.asked[0]["x-marked"] == "GET / 127.0.0.1 alice"
     issuer.close()
@@ -382,20 +382,20 @@ def test_changes_to_json(start_gateway: Callable[..., Gateway], origin: Origin) 
         "    hooks: {on_request: 'hook_functions:add_field', on_response: 'hook_functions:sign'}\n"
     )
     kind = "Content-Type: application/json"
-    origin.said = answer(b'{"id": 1, "name": "x", "hidden": true}', kind)
+    origin.said = build_response(b'{"id": 1, "name": "x", "hidden": true}', kind)
     got = gateway.request(post("/", b'{"secret": 1, "a": 2}', kind))
     assert json.loads(origin.asked[0].body) == {"a": 2, "added": "ü", "from": "gateway"}
     assert json.loads(got.body) == {"id": 1, "label": "x"}
     assert got["x-signed"] == "200 127.0.0.1"
-    origin.said = answer(b"no json", "Content-Type: text/plain")
+    origin.said = build_response(b"no json", "Content-Type: text/plain")
     assert gateway.request(post("/", b'{"a": 2}', kind)).body == b"no json"
-    origin.said = answer(b"no json", kind)
+    origin.said = build_response(b"no json", kind)
     assert gateway.request(post("/", b'{"a": 2}', kind)).status == 500
-    origin.said = answer(gzip.compress(b'{"id": 1, "hidden": true}'), kind, "Content-Encoding: gzip")
+    origin.said = build_response(gzip.compress(b'{"id": 1, "hidden": true}'), kind, "Content-Encoding: gzip")
     got = gateway.request(post("/", b'{"a": 2}', kind, "Accept-Encoding: gzip, br"))
     assert origin.asked[-1]["accept-encoding"] == "identity", "what is to be changed is asked for plain"
     assert (got.body, got["content-encoding"]) == (b'{"id":1}', None)
-    origin.said = answer(b"\x8b", kind, "Content-Encoding: br")
+    origin.said = build_response(b"\x8b", kind, "Content-Encoding: br")
     assert gateway.request(post("/", b'{"a": 2}', kind)).status == 500, "nothing hidden passes in what cannot be read"
     assert gateway.request(post("/", b'{"a": "' + b"x" * 2000 + b'"}', kind)).status == 413
 

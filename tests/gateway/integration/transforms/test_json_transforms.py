@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 
 JSON = "Content-Type: application/json"
@@ -44,7 +44,7 @@ class Origin:
     """Sends `response`, and keeps the last request."""
 
     def __init__(self) -> None:
-        self.response = answer()
+        self.response = build_response()
         self.request: Message | None = None
         self.server = RawUpstream().serve(self._serve)
 
@@ -68,7 +68,7 @@ def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
 
 def forwarded(gateway: Gateway, origin: Origin, body: bytes, *headers: str, path: str = "/request") -> bytes | int:
     """Return the body that the upstream received, or the gateway's status if it refused the request."""
-    origin.request, origin.response = None, answer()
+    origin.request, origin.response = None, build_response()
     response = gateway.request(get(path, f"Content-Length: {len(body)}", *headers, method="POST") + body)
     return response.status if origin.request is None else origin.request.body
 
@@ -116,18 +116,18 @@ def test_response_is_transformed_or_refused_whatever_its_type(
     gateway: Gateway, origin: Origin, headers: list[str]
 ) -> None:
     for status in ("200 OK", "404 Not Found", "503 Unavailable"):
-        assert returned(gateway, origin, answer(DOCUMENT, *headers, status=status)) == TRANSFORMED
-    compressed = answer(gzip.compress(DOCUMENT, mtime=0), *headers, "Content-Encoding: gzip")
+        assert returned(gateway, origin, build_response(DOCUMENT, *headers, status=status)) == TRANSFORMED
+    compressed = build_response(gzip.compress(DOCUMENT, mtime=0), *headers, "Content-Encoding: gzip")
     assert returned(gateway, origin, compressed) == TRANSFORMED
-    assert returned(gateway, origin, answer(DOCUMENT, *headers, "Content-Encoding: br")) == 500
-    assert returned(gateway, origin, answer(DOCUMENT + b" " * (1 << 20), *headers)) == 500
+    assert returned(gateway, origin, build_response(DOCUMENT, *headers, "Content-Encoding: br")) == 500
+    assert returned(gateway, origin, build_response(DOCUMENT + b" " * (1 << 20), *headers)) == 500
     for name, body in UNPARSABLE.items():
-        assert returned(gateway, origin, answer(body, *headers)) == 500, name
+        assert returned(gateway, origin, build_response(body, *headers)) == 500, name
 
 
 @pytest.mark.parametrize("body", [b"<h1>Bad secret: 502</h1>", b"\x89PNG\r\n\x1a\n\0\0", b"[error] not found", b"1.10"])
 def test_response_without_json_passes(gateway: Gateway, origin: Origin, body: bytes) -> None:
-    assert returned(gateway, origin, answer(body, f"{TEXT}; charset=koi8-r")) == body
+    assert returned(gateway, origin, build_response(body, f"{TEXT}; charset=koi8-r")) == body
 
 
 @pytest.mark.parametrize(
@@ -145,23 +145,23 @@ def test_removed_member_in_another_data_format_is_refused(
 ) -> None:
     """A client can choose such a format with the Accept header."""
     header = f"Content-Type: {media_type}"
-    assert returned(gateway, origin, answer(body, header)) == 500
-    assert returned(gateway, origin, answer(b"<ok/>", header)) == b"<ok/>"
-    assert returned(gateway, origin, answer(b"<ok/>", header), "/projected") == 500
+    assert returned(gateway, origin, build_response(body, header)) == 500
+    assert returned(gateway, origin, build_response(b"<ok/>", header)) == b"<ok/>"
+    assert returned(gateway, origin, build_response(b"<ok/>", header), "/projected") == 500
 
 
 def test_range_is_not_forwarded_and_partial_content_is_refused(gateway: Gateway, origin: Origin) -> None:
-    origin.response = answer(DOCUMENT, JSON, "Accept-Ranges: bytes", "Content-Digest: sha-256=:AA==:")
+    origin.response = build_response(DOCUMENT, JSON, "Accept-Ranges: bytes", "Content-Digest: sha-256=:AA==:")
     got = gateway.request(get("/response", "Range: bytes=0-0,1-", 'If-Range: "v1"'))
     assert origin.request is not None and (origin.request["range"], origin.request["if-range"]) == (None, None)
     assert (got.status, got.body, got["accept-ranges"], got["content-digest"]) == (200, TRANSFORMED, None, None)
-    assert returned(gateway, origin, answer(b'"hunter2"', JSON, status="206 Partial Content")) == 500
+    assert returned(gateway, origin, build_response(b'"hunter2"', JSON, status="206 Partial Content")) == 500
 
 
 def test_failed_hook_that_passes_does_not_skip_the_transform(gateway: Gateway, origin: Origin) -> None:
     assert forwarded(gateway, origin, DOCUMENT, JSON, path="/hooked") == TRANSFORMED
-    assert returned(gateway, origin, answer(DOCUMENT, JSON), "/hooked") == TRANSFORMED
-    assert returned(gateway, origin, answer(UNPARSABLE["NaN"], JSON), "/hooked") == 500
+    assert returned(gateway, origin, build_response(DOCUMENT, JSON), "/hooked") == TRANSFORMED
+    assert returned(gateway, origin, build_response(UNPARSABLE["NaN"], JSON), "/hooked") == 500
 
 
 def test_large_document_is_transformed(gateway: Gateway, origin: Origin) -> None:

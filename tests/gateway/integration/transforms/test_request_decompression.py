@@ -11,7 +11,7 @@ import brotli
 import pytest
 
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
@@ -38,7 +38,7 @@ class Target:
     def _serve(self, wire: Wire) -> None:
         while True:
             self.got.append(wire.read_request())
-            wire.send(answer())
+            wire.send(build_response())
 
 
 @pytest.fixture(scope="module")
@@ -178,10 +178,10 @@ def test_what_unfolds_waits_for_a_slow_target(
         while piece := int(slow.read_until(b"\r\n"), 16):
             got += slow.read(piece).count(0)
             slow.read(2)
-            slow.forget()
+            slow.discard_read()
         slow.read(2)
         assert got == size
-        slow.send(answer(b"thanks"))
+        slow.send(build_response(b"thanks"))
         assert wire.read_response().body == b"thanks"
         sender.join()
         assert gateway.resident(gateway.worker) - before < 24 << 20
@@ -203,7 +203,7 @@ def test_a_target_that_answers_early_or_dies(start_gateway: Callable[..., Gatewa
             if dies:
                 busy.reset()
             else:
-                busy.send(answer(b"too much", "Connection: close", status="413 Too Large"))
+                busy.send(build_response(b"too much", "Connection: close", status="413 Too Large"))
             assert wire.read_response().status == status
             busy.close()
     gateway.wait_idle()

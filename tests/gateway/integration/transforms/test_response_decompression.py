@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.gateway.http2_frames import Client
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
@@ -67,7 +67,7 @@ def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
 
 
 def packed(coding: str, *lines: str) -> bytes:
-    return answer(PACKED[coding], *PAGE, f"Content-Encoding: {coding}", *lines)
+    return build_response(PACKED[coding], *PAGE, f"Content-Encoding: {coding}", *lines)
 
 
 def ask(gateway: Gateway, accept: str | None, path: str = "/", *lines: str, method: str = "GET") -> Message:
@@ -106,7 +106,7 @@ def test_whatever_its_framing(gateway: Gateway, origin: Origin, size: int, frami
     body = gzip.compress(text) if coding == "gzip" else brotli.compress(text)
     fields = [*PAGE, f"Content-Encoding: {coding}"]
     if framing == "length":
-        origin.said = answer(body, *fields)
+        origin.said = build_response(body, *fields)
     elif framing == "chunked":
         pieces = b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in (body[:1], body[1:7], body[7:]) if piece)
         head = "\r\n".join(["HTTP/1.1 200 OK", *fields, "Transfer-Encoding: chunked", "", ""]).encode()
@@ -136,18 +136,18 @@ def test_on_one_connection_and_over_http2(gateway: Gateway, origin: Origin) -> N
 
 def test_members_are_joined(gateway: Gateway, origin: Origin) -> None:
     """RFC 1952 2.2: a gzip file is a series of members."""
-    origin.said = answer(PACKED["gzip"] + gzip.compress(b"more"), *PAGE, "Content-Encoding: x-gzip")
+    origin.said = build_response(PACKED["gzip"] + gzip.compress(b"more"), *PAGE, "Content-Encoding: x-gzip")
     assert ask(gateway, None).body == TEXT + b"more"
 
 
 @pytest.mark.parametrize(
     "said",
     [
-        answer(PACKED["gzip"], *PAGE, "Content-Encoding: zstd"),
-        answer(PACKED["gzip"], *PAGE, "Content-Encoding: gzip, br"),
-        answer(PACKED["gzip"], *PAGE, "Content-Encoding: gzip", "Content-Encoding: br"),
+        build_response(PACKED["gzip"], *PAGE, "Content-Encoding: zstd"),
+        build_response(PACKED["gzip"], *PAGE, "Content-Encoding: gzip, br"),
+        build_response(PACKED["gzip"], *PAGE, "Content-Encoding: gzip", "Content-Encoding: br"),
         packed("gzip", "Cache-Control: no-transform"),
-        answer(
+        build_response(
             PACKED["gzip"],
             *PAGE,
             "Content-Encoding: gzip",
@@ -178,7 +178,7 @@ def test_routes_have_their_own(gateway: Gateway, origin: Origin) -> None:
         got = ask(gateway, None, path)
         assert (got["content-encoding"], got["vary"]) == ("gzip", None)
     assert ask(gateway, None, "/only").body == TEXT
-    origin.said = answer(TEXT, *PAGE)
+    origin.said = build_response(TEXT, *PAGE)
     assert ask(gateway, "gzip", "/only")["content-encoding"] is None
     assert ask(gateway, "gzip", "/only")["vary"] is None
     assert ask(gateway, "gzip", "/packs")["content-encoding"] == "gzip"
@@ -189,7 +189,7 @@ def test_out_of_the_cache(gateway: Gateway, origin: Origin, size: int) -> None:
     """Stored once as it came."""
     text = os.urandom(1000).hex().encode() * (size // 2000)
     body = gzip.compress(text)
-    origin.said = answer(body, *PAGE, "Content-Encoding: gzip", "Cache-Control: max-age=60")
+    origin.said = build_response(body, *PAGE, "Content-Encoding: gzip", "Cache-Control: max-age=60")
     before = origin.asked
     for number, accept in enumerate([None, "gzip", "", "br", "gzip"]):
         got = ask(gateway, accept, f"/cached/{size}")
@@ -208,7 +208,7 @@ def test_out_of_the_cache(gateway: Gateway, origin: Origin, size: int) -> None:
 )
 def test_what_is_not_what_it_says(gateway: Gateway, origin: Origin, framing: str, body: bytes) -> None:
     """Cut, so that nobody takes a part for the whole; and the log says whose fault it was."""
-    origin.said = answer(body, *PAGE, "Content-Encoding: gzip")
+    origin.said = build_response(body, *PAGE, "Content-Encoding: gzip")
     if framing == "close":
         head = "\r\n".join(["HTTP/1.1 200 OK", *PAGE, "Content-Encoding: gzip", "Connection: close", "", ""])
         origin.said = head.encode() + body
@@ -245,9 +245,9 @@ def test_what_unfolds_waits_for_a_slow_client(
     def serve(wire: Wire) -> None:
         while got := wire.read_request():
             wire.send(
-                answer(b"small")
+                build_response(b"small")
                 if got.start.startswith("GET /small")
-                else answer(body, f"Content-Encoding: {coding}", "Cache-Control: max-age=60")
+                else build_response(body, f"Content-Encoding: {coding}", "Cache-Control: max-age=60")
             )
 
     origin.serve(serve)
@@ -273,7 +273,7 @@ def test_what_unfolds_waits_for_a_slow_client(
             while not stop.is_set():
                 other.send(get("/small"))
                 other.read_response()
-                other.forget()
+                other.discard_read()
                 asked += 1
 
         beside = threading.Thread(target=ask_on)
@@ -283,7 +283,7 @@ def test_what_unfolds_waits_for_a_slow_client(
             assert wire.read(piece) == bytes(piece)
             got += piece
             wire.read(2)
-            wire.forget()
+            wire.discard_read()
         stop.set()
         beside.join()
         assert got == size and asked > 10

@@ -9,7 +9,7 @@ import pytest
 
 from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Wire, answer, get
+from tests.support.http1 import Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -50,7 +50,7 @@ class Held:
                 self.go.wait(self.longest)
                 self.inside -= 1
             with contextlib.suppress(OSError):
-                wire.send(answer())
+                wire.send(build_response())
 
 
 @pytest.fixture

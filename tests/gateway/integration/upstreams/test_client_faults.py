@@ -11,7 +11,7 @@ import pytest
 from tests.support.gateway import http2_frames as h2
 from tests.support.gateway.http2_target import Http2Target, ReceivedRequest
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Wire, answer, get
+from tests.support.http1 import Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import eventually
 
@@ -29,16 +29,16 @@ def serve(wire: Wire) -> None:
         if action == "close":  # as an upstream does when its own timeout for the upload expires
             return
         if action.isdigit():
-            wire.send(answer(b"", "Connection: close", status=f"{action} Error"))
+            wire.send(build_response(b"", "Connection: close", status=f"{action} Error"))
         elif action == "echo":  # as a redirect does that encodes the URL twice
-            wire.send(answer(b"", "Location: /" + "%257C" * len(request.target), status="302 Found"))
+            wire.send(build_response(b"", "Location: /" + "%257C" * len(request.target), status="302 Found"))
         elif action == "large":
-            wire.send(answer(b"x" * (8 << 20)))
+            wire.send(build_response(b"x" * (8 << 20)))
         elif action != "hang":
             if request["expect"]:
                 wire.send(b"HTTP/1.1 100 Continue\r\n\r\n")
             wire.read_body(request, False)
-            wire.send(answer())
+            wire.send(build_response())
             continue
         wire.read_rest()
         return

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.http1 import Message, Wire, build_response, get
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -40,7 +40,7 @@ class Target:
             request = wire.read_request()
             if request.target == CHECK_PATH:
                 self.checks += 1
-                wire.send(answer(b"", status=self.check))
+                wire.send(build_response(b"", status=self.check))
                 continue
             self.requests.append(request)
             if self.stale:
@@ -49,7 +49,7 @@ class Target:
             if self.hold:
                 self.released.wait(SECONDS)
                 return
-            wire.send(answer(self.address.encode(), status=self.status))
+            wire.send(build_response(self.address.encode(), status=self.status))
 
     def close(self) -> None:
         self.released.set()

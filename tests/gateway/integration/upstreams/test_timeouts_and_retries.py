@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import EndOfStream, Wire, answer, get
+from tests.support.http1 import EndOfStreamError, Wire, build_response, get
 from tests.support.ports import free_ports
 from tests.support.processes import stopped_children
-from tests.support.upstream import ANSWER, RawUpstream
+from tests.support.upstream import OK_RESPONSE, RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 HEADER, IDLE, BODY, WRITE, CONNECT, FIRST, BETWEEN, POOLED = 0.2, 0.3, 0.8, 0.3, 0.2, 0.2, 0.2, 0.2
@@ -82,7 +82,7 @@ def _named(name: bytes) -> Callable[[Wire], None]:
     def handle(wire: Wire) -> None:
         while True:
             wire.read_request()
-            wire.send(answer(name))
+            wire.send(build_response(name))
 
     return handle
 
@@ -187,7 +187,7 @@ def test_body_that_stops(hasty: Gateway, targets: dict[str, RawUpstream], head: 
         got = client.read_response()
     with targets["one"].accept() as target:
         assert got.status == 408
-        with pytest.raises(EndOfStream):
+        with pytest.raises(EndOfStreamError):
             target.read_request()
     line = hasty.access_of("/one/b")
     assert (line["status"], line["error"]) == (408, "body_timeout")
@@ -215,7 +215,7 @@ def test_client_that_half_closes_behind_its_request_is_answered(client: Wire, ta
     client.finish()
     with targets["one"].accept() as target:
         target.read_head()
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
     assert client.read_response().body == b"ok"
     assert client.ended()
 
@@ -231,7 +231,7 @@ def test_client_that_resets_ends_the_exchange(client: Wire, gateway: Gateway, ta
 
 
 def test_client_that_never_reads(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
-    long = answer(b"x" * 100_000_000)  # before the gateway waits for it
+    long = build_response(b"x" * 100_000_000)  # before the gateway waits for it
     with connect_and_send(hasty, get("/one/unread"), receive_buffer=4096):
         target = targets["one"].accept()
         target.read_head()
@@ -316,7 +316,7 @@ def test_slow_upload_is_no_fault_of_the_target(hasty: Gateway, targets: dict[str
     with connect_and_send(hasty, post("/one/slow", 20)) as client, targets["one"].accept() as target:
         trickle(client)
         assert target.read_request().body == b"x" * 20
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
         assert client.read_response().body == b"ok"
 
 
@@ -350,7 +350,7 @@ def test_connect_failure_goes_on_to_the_next_target(hasty: Gateway, targets: dic
     for _ in range(2):
         with connect_and_send(hasty, post(path, 4) + b"body") as client, targets["live"].accept() as target:
             assert target.read_request().body == b"body"
-            target.send(ANSWER)
+            target.send(OK_RESPONSE)
             assert client.read_response().status == 200
         tries.append(hasty.access_of(path).get("tries", 1))
     assert sorted(tries) == [1, 2]
@@ -361,7 +361,7 @@ def pooled(client: Wire, upstream: RawUpstream) -> Wire:
     client.send(get("/pool"))
     target = upstream.accept()
     target.read_request()
-    target.send(ANSWER)
+    target.send(OK_RESPONSE)
     assert client.read_response().body == b"ok"
     return target
 
@@ -378,7 +378,7 @@ def test_stale_connection_is_replaced(
     getattr(stale, how)()
     with targets["pool"].accept() as target:
         assert target.read_request().start == f"{method} /pool HTTP/1.1"
-        target.send(answer(b"ok", "Connection: close"))
+        target.send(build_response(b"ok", "Connection: close"))
         assert client.read_response(method).status == 200
     assert gateway.metrics()["upstream_stale_retries_total"] == before + 1
 
@@ -404,13 +404,13 @@ def test_stale_connection_is_an_error_where_repeating_is_not_safe(
     got = client.read_response()
     assert got.status == 502
     assert gateway.access_of("/pool/2")["error"] == "upstream_closed"
-    assert targets["pool"].nobody_came()
+    assert targets["pool"].no_pending_connection()
 
 
 def test_pooled_connection_is_closed_when_idle(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
     with taking(POOLED), connect_and_send(hasty, get("/pool")) as client, targets["pool"].accept() as target:
         target.read_request()
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
         assert client.read_response().body == b"ok"
         assert target.ended()
 
@@ -424,7 +424,7 @@ def test_pooled_connection_closed_by_the_target_is_noticed(
     client.send(post("/pool", 0))
     with targets["pool"].accept() as target:
         target.read_request()
-        target.send(answer(b"ok", "Connection: close"))
+        target.send(build_response(b"ok", "Connection: close"))
         assert client.read_response().status == 200
 
 
@@ -446,7 +446,7 @@ def test_retry_at_another_target(client: Wire, gateway: Gateway, targets: dict[s
     second, target = accept_either(targets)
     assert second != first
     target.read_request()
-    target.send(ANSWER)
+    target.send(OK_RESPONSE)
     target.close()
     assert client.read_response().status == 200
     line = gateway.access_of("/left-right/x")
@@ -461,8 +461,8 @@ def test_retries_have_an_end(client: Wire, gateway: Gateway, targets: dict[str, 
         target.read_request()
         target.close()
     assert client.read_response().status == 502
-    assert targets["left"].nobody_came()
-    assert targets["right"].nobody_came()
+    assert targets["left"].no_pending_connection()
+    assert targets["right"].no_pending_connection()
 
 
 @pytest.mark.parametrize(
@@ -481,8 +481,8 @@ def test_no_retry(client: Wire, targets: dict[str, RawUpstream], path: str, repl
     target.send(reply)
     target.close()
     assert client.read_response().status == 502
-    assert targets["left"].nobody_came()
-    assert targets["right"].nobody_came()
+    assert targets["left"].no_pending_connection()
+    assert targets["right"].no_pending_connection()
 
 
 # --- limits ---
@@ -501,12 +501,12 @@ def test_waiting_line(gateway: Gateway, targets: dict[str, RawUpstream]) -> None
         assert (got.status, got["retry-after"]) == (503, "1")
         assert got.problem["type"].endswith("overloaded")
         assert gateway.access_of("/narrow/3")["error"] == "overload"
-        target.send(ANSWER)
+        target.send(OK_RESPONSE)
         assert first.read_response().status == 200
         assert target.read_request().target == "/narrow/2", "the same connection serves who waited"
-        target.send(answer(b"ok", "Connection: close"))
+        target.send(build_response(b"ok", "Connection: close"))
         assert second.read_response().status == 200
-        assert targets["narrow"].nobody_came()
+        assert targets["narrow"].no_pending_connection()
         assert target.ended()
 
 
@@ -516,9 +516,9 @@ def test_wait_for_a_connection_times_out(hasty: Gateway, targets: dict[str, RawU
         with taking(CONNECT), connect_and_send(hasty, get("/narrow/2")) as second:
             assert second.read_response().status == 504
         assert hasty.access_of("/narrow/2")["error"] == "connect_timeout"
-        target.send(answer(b"ok", "Connection: close"))
+        target.send(build_response(b"ok", "Connection: close"))
         assert first.read_response().status == 200
-        assert targets["narrow"].nobody_came()
+        assert targets["narrow"].no_pending_connection()
 
 
 def test_who_waits_may_leave(gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
@@ -530,7 +530,7 @@ def test_who_waits_may_leave(gateway: Gateway, targets: dict[str, RawUpstream]) 
             eventually(lambda: gateway.metrics()["waiting_requests"] == 1)
             second.reset()
             eventually(lambda: gateway.metrics()["waiting_requests"] == 0)
-            target.send(answer(b"ok", "Connection: close"))
+            target.send(build_response(b"ok", "Connection: close"))
             assert first.read_response().status == 200
             assert target.ended()
 
@@ -566,10 +566,10 @@ def test_least_connections(gateway: Gateway, client: Wire, targets: dict[str, Ra
             name, target = accept_either(targets)
             assert name != busy
             target.read_request()
-            target.send(ANSWER)
+            target.send(OK_RESPONSE)
             target.close()
             assert client.read_response().status == 200
-        held.send(ANSWER)
+        held.send(OK_RESPONSE)
         assert holder.read_response().status == 200
         held.close()
 

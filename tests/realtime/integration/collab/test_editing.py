@@ -123,7 +123,7 @@ def test_editors_converge_despite_disconnects_and_worker_crashes(default_server:
             if iteration % 50 == 10:
                 os.kill(min(default_server.workers()), signal.SIGKILL)
         for editor in all_editors:
-            editor.do("rest")
+            editor.do("stopTyping")
             assert not any(event == "closed" for event, _ in editor.events)
         text = converged(all_editors)
     with editors(default_server, "soak", 1) as (newcomer,):
@@ -157,16 +157,16 @@ def test_awareness_states_and_departures_reach_editors_on_all_workers(server: Re
     with editors(server, "cursors", 5) as all_editors:
         names = {str(editor.do("id")): {"name": f"editor {at}", "at": at} for at, editor in enumerate(all_editors)}
         for editor, state in zip(all_editors, names.values(), strict=True):
-            editor.do("say", state)
+            editor.do("setAwareness", state)
         for editor in all_editors:
-            eventually(lambda editor=editor: editor.do("people") == names, "all names and cursors")
+            eventually(lambda editor=editor: editor.do("awareness") == names, "all names and cursors")
         with editors(server, "cursors", 1) as (newcomer,):
-            eventually(lambda: names.items() <= newcomer.do("people").items(), "the existing editors' states")
+            eventually(lambda: names.items() <= newcomer.do("awareness").items(), "the existing editors' states")
         departed = all_editors.pop()
         del names[str(departed.do("id"))]
         departed.close()
         for editor in all_editors:
-            eventually(lambda editor=editor: editor.do("people") == names, "the closed editor's state is removed")
+            eventually(lambda editor=editor: editor.do("awareness") == names, "the closed editor's state is removed")
 
 
 def test_offline_edits_are_merged_after_reconnect(server: RealtimeProcess) -> None:
@@ -270,8 +270,8 @@ def test_read_only_editor_receives_updates_but_cannot_write(server: RealtimeProc
         assert "read-only" in reader.wait("denied")
         writer.do("insert", 0, "ours")
         eventually(lambda: "ours" in reader.text, "the writer's edit")
-        reader.do("say", {"name": "Reader"})
-        eventually(lambda: {"name": "Reader"} in writer.do("people").values(), "the reader's awareness state")
+        reader.do("setAwareness", {"name": "Reader"})
+        eventually(lambda: {"name": "Reader"} in writer.do("awareness").values(), "the reader's awareness state")
         assert writer.text == "ours"
 
 

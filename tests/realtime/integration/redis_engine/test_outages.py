@@ -73,7 +73,7 @@ def test_redis_data_loss_starts_new_epoch_and_unsubscribes_positioned_clients(de
         publish_with_retry(deployment.direct, "forgotten", 1)
         assert data_of(client, "forgotten", 1) == [1]
         deployment.redis.stop()
-        for file in (deployment.redis.folder / "appendonlydir").iterdir():
+        for file in (deployment.redis.directory / "appendonlydir").iterdir():
             file.unlink()
         deployment.redis.start()
         reason = {"code": 2500, "reason": "insufficient state"}
@@ -102,7 +102,7 @@ def test_blackholed_redis_connection_is_detected_and_messages_are_replayed(deplo
         client.subscribe("swallowed", recoverable=True)
         publish_with_retry(deployment.direct, "swallowed", 1)
         assert data_of(client, "swallowed", 1) == [1]
-        deployment.relay.swallow()
+        deployment.relay.blackhole()
         begin = time.monotonic()
         publish_with_retry(deployment.direct, "swallowed", 2)
         assert data_of(client, "swallowed", 1) == [2]

@@ -75,7 +75,7 @@ def database() -> Iterator[PostgresServer]:
 
 @pytest.fixture
 def deployment(database: PostgresServer, tmp_path: Path) -> Iterator[Deployment]:
-    database.forget("fastcore")
+    database.reset_schema("fastcore")
     with ExitStack() as stack:
         yield Deployment(database, tmp_path, stack)
 

@@ -66,7 +66,7 @@ def test_resumed_former_leader_cannot_enqueue_duplicate_tick(
 ) -> None:
     # Terms follow the database's clock, so the real time between two brokers' starts would skew the simulated clocks.
     monkeypatch.setattr(Membership, "at", lambda self, now: now)
-    server.forget("fastcore")
+    server.reset_schema("fastcore")
     harnesses = [
         StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock, lease=2 * S), f"w{number}")
         for number in range(3)
@@ -122,7 +122,7 @@ class Scheduler:
 
 @pytest.mark.timeout(60 + KILLS * 5)
 def test_each_tick_is_enqueued_once_while_leader_processes_fail(server: PostgresServer) -> None:
-    server.forget("fastcore")
+    server.reset_schema("fastcore")
     store = PostgresStore(server.dsn, lease=LEASE)
     store.set_schedule(EVERY_TICK, now_ms())
     store.close()

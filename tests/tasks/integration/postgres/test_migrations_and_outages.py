@@ -27,7 +27,7 @@ def server() -> Iterator[PostgresServer]:
 
 @pytest.fixture
 def harness(server: PostgresServer) -> Iterator[StoreHarness]:
-    server.forget("fastcore")
+    server.reset_schema("fastcore")
     harness = StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock, timer=lambda: 0.0))
     yield harness
     harness.store.close()

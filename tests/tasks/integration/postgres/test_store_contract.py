@@ -35,7 +35,7 @@ class TestPostgresStore(StoreContract):
     def open_store(self, server: PostgresServer, dsn: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenStore]:
         # Workers expire by the database's clock, which does not follow the simulated one across a restart.
         monkeypatch.setattr(Membership, "at", lambda self, now: now)
-        server.forget("fastcore")
+        server.reset_schema("fastcore")
         opened: list[PostgresStore] = []
 
         def open_store(rules: StoreRules, clock: Callable[[], int]) -> JobStore:

@@ -35,7 +35,7 @@ def server() -> Iterator[PostgresServer]:
 @pytest.fixture
 def harness(server: PostgresServer) -> Iterator[StoreHarness]:
     """The installation in the default schema."""
-    server.forget("fastcore")
+    server.reset_schema("fastcore")
     harness = StoreHarness(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock))
     yield harness
     harness.store.close()
@@ -178,4 +178,4 @@ def test_upgrade_keeps_the_grant_on_push(server: PostgresServer, monkeypatch: py
     with psycopg.connect(f"{server.dsn} user=Shop") as shop:
         job = json.dumps({"jid": "a", "jobtype": "t", "args": []})
         assert shop.execute("SELECT granted.push(%s)", [[job, job]]).fetchone() == (["created", "duplicate"],)
-    server.forget("granted")
+    server.reset_schema("granted")

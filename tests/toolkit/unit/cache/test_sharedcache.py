@@ -14,7 +14,7 @@ import pytest
 from fastcore import sharedcache
 from fastcore.sharedcache import Entry, SharedCache, section_size
 from fastcore.shm import Region
-from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident
+from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 
 @pytest.fixture
@@ -461,7 +461,7 @@ def test_nothing_leaks() -> None:
                 cache.set(key, b"v", tags=5)
 
     work(LEAK_OPERATIONS // 2)
-    before = resident()
+    before = resident_bytes()
     work(LEAK_OPERATIONS)
-    assert resident() - before < 1 << 20
+    assert resident_bytes() - before < 1 << 20
     assert cache.stats().pending == 0

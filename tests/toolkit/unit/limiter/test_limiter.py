@@ -13,7 +13,7 @@ import pytest
 
 from fastcore.limiter import CAPACITY, Answer, Answers, Counts, Gcra, Quota, RateLimiter, RateLimits
 from fastcore.shm import Region, RegionError
-from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident
+from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 # --- answers ----------------------------------------------------------------------------------------------------------
 
@@ -373,6 +373,6 @@ def test_nothing_leaks() -> None:
                 Quota.parse("100/minute burst 200")
 
     use(LEAK_OPERATIONS // 4)
-    before = resident()
+    before = resident_bytes()
     use(LEAK_OPERATIONS)
-    assert resident() - before < 1 << 20
+    assert resident_bytes() - before < 1 << 20

@@ -13,7 +13,7 @@ import pytest
 
 from fastcore import resp
 from fastcore.resp import PushNotification, Reader, RequestReader, encode, pack, pack_command, pack_many
-from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, peak, resident
+from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, peak_memory_growth, resident_bytes
 
 
 def read(data: bytes, **options: Any) -> Any:
@@ -355,7 +355,7 @@ def test_a_large_string_costs_its_size() -> None:
     """500 MB in pieces of 64 KB: linear, and held once."""
     assert len(fill(1 << 20, 1 << 16)[1]) == 1 << 20
     filled: list[tuple[float, Any]] = []
-    grown = peak(lambda: filled.append(fill(500_000_000, 65536)))
+    grown = peak_memory_growth(lambda: filled.append(fill(500_000_000, 65536)))
     ((large, value),) = filled
     assert len(value) == 500_000_000
     assert large < 10  # seconds; it takes one. Copied anew for each piece, it would be 1.9 PB
@@ -409,13 +409,13 @@ def test_a_backlog_costs_its_size() -> None:
 
 
 def test_what_is_announced_takes_no_memory() -> None:
-    before = resident()
+    before = resident_bytes()
     readers = []
     for _ in range(20):
         readers.append(Reader())
         readers[-1].feed(b"*4000000000\r\n" * 100 + b"$500000000\r\nx")
         assert readers[-1].gets() is False
-    assert resident() - before < 50_000_000
+    assert resident_bytes() - before < 50_000_000
 
 
 LEAKY = (
@@ -465,10 +465,10 @@ def test_nothing_leaks(kind: str) -> None:
     rounds = LEAK_OPERATIONS // 20
     for _ in range(rounds // 4):
         leak_round(kind)
-    before, blocks = resident(), sys.getallocatedblocks()
+    before, blocks = resident_bytes(), sys.getallocatedblocks()
     for _ in range(rounds):
         leak_round(kind)
-    grown = resident() - before
+    grown = resident_bytes() - before
     assert sys.getallocatedblocks() - blocks < min(rounds, 500)  # Python's own memory, exactly
     assert grown < 1_500_000  # malloc's: the least that is ours are 192 bytes
 

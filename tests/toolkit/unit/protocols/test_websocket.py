@@ -32,7 +32,7 @@ from fastcore.websocket import (
     build_close,
     build_frame,
 )
-from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, peak
+from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, peak_memory_growth
 
 KEY = b"\x37\xfa\x21\x3d"
 SIZES = [0, 1, 125, 126, 127, 128, 65535, 65536]
@@ -361,7 +361,7 @@ def test_a_bomb_is_refused_at_the_bound():
                 parser.feed(client(2, bomb, rsv1=True))
             assert (caught.value.name, caught.value.code) == ("message_too_big", 1009)
 
-    assert peak(feed) < 10 << 20
+    assert peak_memory_growth(feed) < 10 << 20
 
 
 def test_short_messages_are_not_compressed():

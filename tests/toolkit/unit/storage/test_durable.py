@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from fastcore import directories, durable
-from tests.support.forks import forked
+from tests.support.forks import run_in_child
 from tests.support.namespaces import UNSHARE, require_namespaces
 
 NOBODY = 65534
@@ -93,7 +93,7 @@ def test_write_error_names_the_target(tmp_path: Path, size: int) -> None:
             durable.write(tmp_path / "file", bytes(size))
         assert (raised.value.errno, raised.value.filename) == (errno.EFBIG, str(tmp_path / "file"))
 
-    assert forked(write_beyond_the_limit) == 0 and not list(tmp_path.iterdir())
+    assert run_in_child(write_beyond_the_limit) == 0 and not list(tmp_path.iterdir())
 
 
 def test_special_file_is_not_replaced(tmp_path: Path) -> None:
@@ -157,7 +157,7 @@ def test_unprivileged_write_keeps_rights_or_changes_nothing(
     os.chown(file, *owner)
     file.chmod(mode)
     tmp_path.chmod(directory_mode)
-    assert forked(write_as_nobody) == 0
+    assert run_in_child(write_as_nobody) == 0
     assert [each.read_bytes() for each in tmp_path.iterdir()] == [b"new" if is_replaced else b"old"]
     assert stat.S_IMODE(file.stat().st_mode) == mode
 

@@ -18,7 +18,7 @@ from fastcore.lsm import (
     Store,
 )
 from tests.support.clock import unloaded_time
-from tests.support.forks import child
+from tests.support.forks import expect_error_in_child
 from tests.support.threads import in_thread
 from tests.support.toolkit.lsm_stores import SMALL, fill
 
@@ -377,7 +377,7 @@ def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
         store.flush,
         store.stats,
     ):
-        assert child(call, ForkedError) == 0
+        assert expect_error_in_child(call, ForkedError) == 0
 
     def close_and_go() -> None:
         nonlocal store, iterator, snapshot, batch
@@ -388,7 +388,7 @@ def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
         gc.collect()
         raise ForkedError
 
-    assert child(close_and_go, ForkedError) == 0
+    assert expect_error_in_child(close_and_go, ForkedError) == 0
     store.put(b"y", b"", sync=True)
     assert store.get(b"y") == b""
     store.close()

@@ -28,7 +28,7 @@ from fastcore.wal import (
     RecordTooLargeError,
     TruncatedError,
 )
-from tests.support.forks import child
+from tests.support.forks import expect_error_in_child
 from tests.support.threads import in_thread
 from tests.support.waiting import eventually
 
@@ -546,14 +546,14 @@ def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
         lambda: log.error,
         lambda: log.wait(1),
     ):
-        assert child(call, ForkedError) == 0
+        assert expect_error_in_child(call, ForkedError) == 0
 
     def close_and_go() -> None:
         log.close()
         assert log.closed
         raise ForkedError
 
-    assert child(close_and_go, ForkedError) == 0
+    assert expect_error_in_child(close_and_go, ForkedError) == 0
     log.append(b"y", sync=True)
     assert len(list(log.read_from())) == 2
     log.close()
@@ -569,6 +569,6 @@ def test_those_who_waited_when_it_forked() -> None:
         gevent.reinit()
         waiting.get(timeout=10)
 
-    assert child(wait_on, ForkedError) == 0
+    assert expect_error_in_child(wait_on, ForkedError) == 0
     assert waiting.get(timeout=10) == log.durable
     log.close()

@@ -28,7 +28,7 @@ from fastcore.hashing import (
     siphash13,
 )
 from fastcore.proxy.balance import Balancer
-from tests.support.endurance import NOT_SANITIZED, resident
+from tests.support.endurance import NOT_SANITIZED, resident_bytes
 from tests.support.models import hashing as model
 
 NODES = ["10.0.0.1:6379", "10.0.0.2:6379", "10.0.0.3:6379", "10.0.0.4:6379", "10.0.0.5:6379"]
@@ -439,7 +439,7 @@ def test_memory_stays():
 
     for _ in range(50):
         work()
-    before = resident()
+    before = resident_bytes()
     for _ in itertools.repeat(None, 300):
         work()
-    assert resident() - before < 2 << 20
+    assert resident_bytes() - before < 2 << 20

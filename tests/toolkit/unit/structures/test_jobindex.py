@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from fastcore.jobindex import PRIORITY_MAX, RUN_AT_MAX, Depth, Duplicate, Full, Job, JobIndex
-from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident
+from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 
 def ids(jobs):
@@ -548,8 +548,8 @@ def test_operations_leak_nothing():
         index.clear()
 
     work(50_000)
-    before, blocks = resident(), sys.getallocatedblocks()
+    before, blocks = resident_bytes(), sys.getallocatedblocks()
     work(LEAK_OPERATIONS)
-    grown = resident() - before
+    grown = resident_bytes() - before
     assert sys.getallocatedblocks() - blocks < 1000
     assert grown < 4 << 20

@@ -14,7 +14,7 @@ import pytest
 
 from fastcore.shm import Region
 from fastcore.skiplist import MAX_BYTES, SharedSkipList, SkipList, SkipListFull
-from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident
+from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 
 @pytest.fixture
@@ -312,10 +312,10 @@ def test_nothing_leaks(region: Region) -> None:
                 s.clear(), shared.clear()
 
     work(LEAK_OPERATIONS // 4)
-    before = resident()
+    before = resident_bytes()
     references = sys.gettotalrefcount() if hasattr(sys, "gettotalrefcount") else 0
     work(LEAK_OPERATIONS)
-    assert resident() - before < 2 << 20
+    assert resident_bytes() - before < 2 << 20
     if references:
         assert sys.gettotalrefcount() - references < 1000
     shared.close()

@@ -7,7 +7,7 @@ import weakref
 import pytest
 
 from fastcore.timers import Full, Timer, TimerWheel
-from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident
+from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 
 class Item:
@@ -404,9 +404,9 @@ def test_operations_leak_nothing():
         wheel.clear()
 
     work(50_000)
-    before = resident()
+    before = resident_bytes()
     blocks = sys.getallocatedblocks()
     work(LEAK_OPERATIONS)
-    grown = resident() - before
+    grown = resident_bytes() - before
     assert sys.getallocatedblocks() - blocks < 1000
     assert grown < 4 << 20
