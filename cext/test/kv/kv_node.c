@@ -1,4 +1,5 @@
-/* One key-value node without Python, so that tests/kv/integration/test_command_fuzz.py can run it under sanitizers.
+/* One key-value node without Python, so that tests/kv/integration/commands/test_command_fuzz.py can run it under
+ * sanitizers.
  *
  *     kv_node DIRECTORY PORT                           a standalone node
  *     kv_node DIRECTORY PORT ID PEER1 PEER2 PEER3      a member of a cluster with one group; PEERn are ports

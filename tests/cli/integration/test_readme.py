@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.support.ports import free_ports
-from tests.support.tour import Tutorial
+from tests.support.tutorial import Tutorial
 from tests.support.upstream import RawUpstream, respond_ok_forever
 from tests.support.waiting import SECONDS
 

@@ -1,6 +1,6 @@
 """The cluster agent under joins, crashes, partitions and removals.
 
-Raft and the network are simulated by tests/support/models/kv_world.py, which also checks the safety rules.
+Raft and the network are simulated by tests/support/models/kv_simulation.py, which also checks the safety rules.
 """
 
 from collections import Counter
@@ -15,7 +15,7 @@ from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan
 from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail, Remove, Replicate
 from fastcore_services.kv.cluster.metadata.state import META, Node
 from fastcore_services.kv.cluster.node_record import Record
-from tests.support.models.kv_world import World
+from tests.support.models.kv_simulation import World
 
 
 def new_node(number: int, zone: int = 0) -> Node:

@@ -9,7 +9,7 @@ import pytest
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.metadata.commands import Drain
 from fastcore_services.kv.cluster.view import build_view
-from tests.support.models.kv_live import InProcessCluster
+from tests.support.models.kv_in_process import InProcessCluster
 
 
 @pytest.fixture

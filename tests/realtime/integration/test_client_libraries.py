@@ -10,7 +10,7 @@ import centrifuge
 import pytest
 from centrifuge import handlers
 
-from tests.support.cable import BreakableRelay
+from tests.support.breakable_relay import BreakableRelay
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.npm_clients import NpmClients
 from tests.support.realtime.process import ALLOWED, OPEN, RealtimeProcess

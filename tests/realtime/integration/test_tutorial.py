@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.ports import free_ports
-from tests.support.tour import Tutorial
+from tests.support.tutorial import Tutorial
 from tests.support.waiting import SECONDS
 
 

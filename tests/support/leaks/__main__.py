@@ -18,7 +18,7 @@ import sys
 from dataclasses import dataclass, fields
 from pathlib import Path
 
-from tests.support.leaks.table import OPERATIONS, Operation
+from tests.support.leaks.registry import OPERATIONS, Operation
 
 DEFAULT = 200_000
 # Fixed allowance for growth that is not a leak: caches, free lists and the measurement itself.
@@ -108,7 +108,7 @@ def leaks(grown: dict[str, int], times: int) -> list[str]:
 
 def main() -> int:
     here = Path(__file__).parent
-    known = sorted(path.stem for path in here.glob("*.py") if path.stem not in ("__main__", "table"))
+    known = sorted(path.stem for path in here.glob("*.py") if path.stem not in ("__main__", "registry"))
     parser = argparse.ArgumentParser(
         prog="python -m tests.support.leaks", description="Check operations for memory and reference leaks."
     )

@@ -1,7 +1,7 @@
 from contextlib import suppress
 
 from fastcore.proxy.balance import POLICIES, Balancer
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 TARGETS = {f"10.0.0.{i}:80": 1 + i % 3 for i in range(8)}
 BALANCERS = [Balancer(policy, TARGETS) for policy in POLICIES]
@@ -15,8 +15,8 @@ def pick() -> None:
         balancer.finished(target, now_ns=9, latency_ns=4)
 
 
-@operation("balancers, and some that are refused", weight=200)
-def made() -> None:
+@operation("construct valid and invalid balancers", weight=200)
+def construct() -> None:
     for policy in POLICIES:
         Balancer(policy, TARGETS)
     for arguments in (

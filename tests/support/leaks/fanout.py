@@ -4,7 +4,7 @@ from fastcore.channels import Channels
 from fastcore.fanout import Client, ConnectionOptions, Fanout
 from fastcore.reactor import Reactor
 from fastcore.websocket import Encoder
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 REACTOR = Reactor()
 FANOUT = Fanout(REACTOR, Channels(ring=1 << 20, channels=64))

@@ -12,7 +12,7 @@ from fastcore.hashing import (
     jump_hash,
     random_key,
 )
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 NODES = {f"10.0.0.{i}:80": 1 for i in range(20)}
 PLACEMENTS = [Ring(NODES), Ring(NODES, ketama=True), Rendezvous(NODES), Maglev(NODES, slots=1021), Jump(NODES)]
@@ -43,7 +43,7 @@ def lookup() -> None:
             placement.lookup(None)
 
 
-@operation("nodes come and go", weight=200)
+@operation("add and remove nodes", weight=200)
 def changes() -> None:
     for placement in PLACEMENTS:
         placement.add("new")
@@ -66,11 +66,11 @@ def bounded() -> None:
         load.capacity("10.0.0.1:80")
         load.loads()
         with suppress(KeyError):
-            load.release("nobody")
+            load.release("missing")
 
 
 @operation("placements", weight=200)
-def made() -> None:
+def create() -> None:
     Ring(NODES)
     Rendezvous(NODES)
     Maglev(NODES, slots=1021)

@@ -2,14 +2,14 @@ from contextlib import suppress
 
 from fastcore.jobindex import Duplicate, JobIndex
 from fastcore.timers import TimerWheel
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 INDEX = JobIndex()
 WHEEL = TimerWheel()
 clock = [0.0]
 
 
-@operation("a job's life", weight=4)
+@operation("job lifecycle", weight=4)
 def job() -> None:
     INDEX.add("a job", "queue", 3, 500)
     with suppress(Duplicate):

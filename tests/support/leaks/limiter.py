@@ -2,14 +2,14 @@ from contextlib import suppress
 
 from fastcore.limiter import AdaptiveLimiter, ConcurrencyLimiter, LimitExceeded, Quota, RateLimiter, RateLimits
 from fastcore.shm import Region
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 REGION = Region(8 << 20)
 LIMITER = RateLimiter(100, 1.0, capacity=1000)
 SHARED = RateLimiter(100, 60.0, region=REGION, capacity=1000)
 BOTH = RateLimits(LIMITER, SHARED)
-PLACES = ConcurrencyLimiter(2)
-SHARED_PLACES = ConcurrencyLimiter(2, REGION)
+PERMITS = ConcurrencyLimiter(2)
+SHARED_PERMITS = ConcurrencyLimiter(2, REGION)
 
 
 @operation("checks")
@@ -34,17 +34,17 @@ def quotas() -> None:
         Quota.parse("a lot")
 
 
-@operation("places")
-def places() -> None:
-    with suppress(LimitExceeded), PLACES, PLACES, PLACES:
+@operation("permits")
+def permits() -> None:
+    with suppress(LimitExceeded), PERMITS, PERMITS, PERMITS:
         pass
 
 
-@operation("places of all processes")
-def shared_places() -> None:
-    with suppress(LimitExceeded), SHARED_PLACES, SHARED_PLACES, SHARED_PLACES:
+@operation("shared permits")
+def shared_permits() -> None:
+    with suppress(LimitExceeded), SHARED_PERMITS, SHARED_PERMITS, SHARED_PERMITS:
         pass
-    assert SHARED_PLACES.in_use == 0
+    assert SHARED_PERMITS.in_use == 0
 
 
 @operation("adaptive limits", weight=4)

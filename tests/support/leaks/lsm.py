@@ -4,7 +4,7 @@ import gevent
 
 from fastcore.disk import SimDisk
 from fastcore.lsm import ConflictError, Memtable, MemtableFullError, Store, StoreError
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 SMALL = {
     "segment_bytes": 65536,
@@ -23,14 +23,14 @@ THREADED = Store(SimDisk(2), threaded=True, **SMALL)
 for key in KEYS * 3:
     THREADED.put(key, b"v" * 100)
 THREADED.flush()
-gevent.get_hub().threadpool.maxsize = 1  # it grows by a thread now and then, which is no leak
+gevent.get_hub().threadpool.maxsize = 1  # Thread pool growth would look like a leak.
 
 
-# What is written is kept, in memory, on a simulated disk: so each time in a store of its own.
+# A simulated disk keeps written data in memory, so each write check uses a new store.
 
 
 @operation("put, get, delete in a new store", weight=200)
-def single() -> None:
+def single_keys() -> None:
     with Store(SimDisk(1), clock=lambda: 1000.0, **SMALL) as store:
         users = store.keyspace("users")
         for _ in range(10):
@@ -76,7 +76,7 @@ def scans() -> None:
     next(STORE.prefixed(b"key").scan(reverse=True, limit=1))
 
 
-@operation("snapshots and many keys", weight=20)
+@operation("snapshots and multi_get", weight=20)
 def snapshots() -> None:
     with STORE.snapshot() as snapshot:
         snapshot.multi_get(KEYS[::3])
@@ -84,8 +84,8 @@ def snapshots() -> None:
         next(iter(snapshot))
 
 
-@operation("what is refused", weight=10)
-def refused() -> None:
+@operation("invalid arguments", weight=10)
+def invalid_arguments() -> None:
     for call in (
         lambda: STORE.get("a"),
         lambda: STORE.put(b"a", 5),
@@ -101,21 +101,21 @@ def refused() -> None:
             call()
 
 
-@operation("figures", weight=10)
-def figures() -> None:
+@operation("stats", weight=10)
+def stats() -> None:
     _ = STORE.stats(), USERS.stats(), STORE.keyspaces(), STORE.approximate_size(b"a", b"z"), STORE.error, repr(STORE)
 
 
 @operation("a store on a simulated disk, closed and opened again", weight=200)
-def opened() -> None:
+def reopen() -> None:
     disk = SimDisk(1)
     with Store(disk, **SMALL) as store:
         store.put(b"a", b"1")
         store.flush()
         store.keyspace("x").put(b"b", b"2")
-        left = iter(store), store.snapshot(), store.write_batch()
+        handles = iter(store), store.snapshot(), store.write_batch()
     with suppress(StoreError):
-        left[2].put(b"a", b"")
+        handles[2].put(b"a", b"")
     Store(disk, **SMALL).drop_keyspace("x")
 
 
@@ -136,5 +136,5 @@ def memtable() -> None:
     _ = table.get(b"5"), table.get(b"5", at=1), list(table.scan(b"1", b"2", reverse=True)), len(table), table.bytes
 
 
-for _ in range(300):  # gevent's free lists fill up meanwhile
+for _ in range(300):  # Warm up gevent's free lists.
     waiting()

@@ -2,10 +2,10 @@ from contextlib import suppress
 
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 METRICS = Metrics()
-COUNTER = METRICS.counter("hits", "help", place="a")
+COUNTER = METRICS.counter("hits", "help", route="a")
 GAUGE = METRICS.gauge("level")
 HISTOGRAM = METRICS.histogram("took_seconds")
 
@@ -22,9 +22,9 @@ def counting() -> None:
         HISTOGRAM.observe("long")
 
 
-@operation("series that exist, asked for anew")
+@operation("look up existing series")
 def series() -> None:
-    METRICS.counter("hits", "help", place="a").inc()
+    METRICS.counter("hits", "help", route="a").inc()
     with suppress(ValueError, TypeError):
         METRICS.gauge("hits")
 
@@ -37,8 +37,8 @@ def reading() -> None:
     HISTOGRAM.value.quantile(0.99)
 
 
-@operation("a set of metrics in a region of its own", weight=500)
-def made() -> None:
+@operation("create a registry in a new region", weight=500)
+def create() -> None:
     region = Region()
     metrics = Metrics(region)
     metrics.counter("a").inc()

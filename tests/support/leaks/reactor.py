@@ -2,7 +2,7 @@ import socket
 from contextlib import suppress
 
 from fastcore.reactor import Connection, Protocol, Reactor, Server
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 REACTOR = Reactor()
 

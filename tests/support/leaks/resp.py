@@ -1,7 +1,7 @@
 from contextlib import suppress
 
 from fastcore.resp import ProtocolError, Reader, RequestReader, Verbatim, encode, pack, pack_many
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 READER = Reader()
 DECODING = Reader(encoding="utf-8")

@@ -3,7 +3,7 @@ from contextlib import suppress
 from fastcore._internal import regex
 from fastcore.proxy import path
 from fastcore.proxy.router import RouterBuilder
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 
 def table():
@@ -18,7 +18,7 @@ def table():
 ROUTER = table()
 
 
-@operation("match of each kind, and none")
+@operation("match each route kind and no route")
 def match() -> None:
     ROUTER.match("GET", "a.example", "/exact")
     ROUTER.match("PUT", "a.example", "/exact")
@@ -28,13 +28,13 @@ def match() -> None:
     ROUTER.match("GET", "a", "/%zz")
 
 
-@operation("a table", weight=50)
+@operation("build a route table", weight=50)
 def build() -> None:
     table()
 
 
-@operation("rules that are refused", weight=20)
-def refused() -> None:
+@operation("add invalid rules", weight=20)
+def add_invalid_rules() -> None:
     builder = RouterBuilder()
     for rule in ({"path": "a"}, {"template": "/{"}, {"regex": "("}, {"regex": r"(a)\1"}, {}):
         with suppress(ValueError, TypeError):
@@ -43,7 +43,7 @@ def refused() -> None:
         RouterBuilder(key=b"short")
 
 
-@operation("a path is normalised")
+@operation("normalize a path")
 def normalise() -> None:
     path.normalise(b"/a/../b/%7Euser")
     with suppress(ValueError):
@@ -53,7 +53,7 @@ def normalise() -> None:
 EXPRESSION = regex.compile(r"/(?P<a>\w+)/(\d+)?")
 
 
-@operation("a regular expression")
+@operation("match a regular expression")
 def expression() -> None:
     EXPRESSION.fullmatch(b"/name/42")
     EXPRESSION.search(b"none")

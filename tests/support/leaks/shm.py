@@ -2,7 +2,7 @@ import os
 from contextlib import suppress
 
 from fastcore.shm import Region, RegionError
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 REGION = Region(1 << 20)
 
@@ -19,16 +19,16 @@ def section() -> None:
             call()
 
 
-@operation("a region, made, attached, closed", weight=20)
+@operation("create, attach and close a region", weight=20)
 def region() -> None:
-    made = Region(1 << 20)
-    made.section("a", 64)
-    other = Region.attach(os.dup(made.fd))
+    created = Region(1 << 20)
+    created.section("a", 64)
+    other = Region.attach(os.dup(created.fd))
     other.section("a", 64)[0] = 1
     other.close()
-    made.close()
+    created.close()
     with suppress(ValueError):
-        made.section("a", 64)
+        created.section("a", 64)
     with suppress(ValueError):
         Region(0)
-    Region(1 << 20)  # closed by nobody
+    Region(1 << 20)  # This region is closed by deallocation.

@@ -2,14 +2,14 @@ from contextlib import suppress
 
 from fastcore.shm import Region
 from fastcore.skiplist import SharedSkipList, SkipList
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 LIST = SkipList({i: str(i) for i in range(500)})
 REGION = Region(1 << 20)
 SHARED = SharedSkipList(REGION, "list", 1 << 18, key=int, writer=True)
 
 
-@operation("keys come and go")
+@operation("insert and remove")
 def changes() -> None:
     LIST[1000] = object()
     LIST[1000] = []
@@ -40,9 +40,9 @@ def searches() -> None:
 
 @operation("lists of tuples", weight=20)
 def tuples() -> None:
-    made = SkipList({(i, "x"): i for i in range(20)})
-    made.copy().popitem()
-    made.clear()
+    skiplist = SkipList({(i, "x"): i for i in range(20)})
+    skiplist.copy().popitem()
+    skiplist.clear()
 
 
 @operation("a shared list")

@@ -5,15 +5,15 @@ import gevent
 
 from fastcore.disk import Disk, SimDisk
 from fastcore.wal import CorruptionError, Log, LogError, Record
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 SMALL = {"segment_bytes": 4096, "record_bytes_max": 1000, "buffer_bytes_max": 2048}
 LOG = Log(SimDisk(1), **SMALL)
 DAMAGED = SimDisk(1)
 with Log(DAMAGED, **SMALL) as log:
-    PLACES = [log.append(b"x" * 100, sync=True) for _ in range(10)]
-gevent.get_hub().threadpool.maxsize = 1  # it grows by a thread now and then, which is no leak
-DAMAGED.flip("0000000000000000.wal", (PLACES[4] + 50) * 8)
+    POSITIONS = [log.append(b"x" * 100, sync=True) for _ in range(10)]
+gevent.get_hub().threadpool.maxsize = 1  # Thread pool growth would look like a leak.
+DAMAGED.flip("0000000000000000.wal", (POSITIONS[4] + 50) * 8)
 
 
 @operation("append, wait, truncate", weight=4)
@@ -26,8 +26,8 @@ def append() -> None:
     _ = LOG.report(), LOG.durable, LOG.end, LOG.error
 
 
-@operation("what is refused", weight=4)
-def refused() -> None:
+@operation("invalid arguments", weight=4)
+def invalid_arguments() -> None:
     for arguments in ((b"x" * 1001,), ("text",), (b"x", 0), (b"x", 1 << 70)):
         with suppress(LogError, TypeError, ValueError, OverflowError):
             LOG.append(*arguments)
@@ -36,7 +36,7 @@ def refused() -> None:
             call()
 
 
-@operation("read all of it", weight=20)
+@operation("read all records", weight=20)
 def read() -> None:
     for _ in LOG.read_from():
         pass
@@ -62,7 +62,7 @@ def damaged() -> None:
         list(log.read_from())
 
 
-@operation("files of both disks", weight=50)
+@operation("files on real and simulated disks", weight=50)
 def files() -> None:
     for disk in (SimDisk(2), Disk("/dev/shm")):
         name = f"fastcore-leak-check-{os.getpid()}"

@@ -15,11 +15,11 @@ from fastcore.websocket import (
     client_key,
     server_handshake,
 )
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 SERVER, CLIENT = FrameParser("server"), FrameParser("client")
 OFFER = Deflate()
-PACKED, UNPACKED = Encoder("client", deflate=OFFER), FrameParser("server", deflate=OFFER)
+DEFLATE_ENCODER, DEFLATE_PARSER = Encoder("client", deflate=OFFER), FrameParser("server", deflate=OFFER)
 MESSAGE = PreparedMessage("to everybody, again and again and again and again and again and again")
 
 
@@ -34,7 +34,9 @@ def frames() -> None:
 
 @operation("compressed messages", weight=40)
 def compressed() -> None:
-    for event in UNPACKED.feed(PACKED.text("some text that repeats, repeats, repeats, repeats, repeats")):
+    for event in DEFLATE_PARSER.feed(
+        DEFLATE_ENCODER.text("some text that repeats, repeats, repeats, repeats, repeats")
+    ):
         assert event.text
     MESSAGE.frame(OFFER)
 
@@ -50,9 +52,9 @@ def broken() -> None:
 @operation("handshakes", weight=10)
 def handshakes() -> None:
     key = client_key()
-    asked = client_headers(key, protocols=["chat"], deflate=OFFER)
-    answer = server_handshake("GET", [(b"Host", b"x"), *asked], protocols=["chat"], deflate=OFFER)
-    client_handshake(key, 101, answer.headers, protocols=["chat"], deflate=OFFER)
+    request_headers = client_headers(key, protocols=["chat"], deflate=OFFER)
+    handshake = server_handshake("GET", [(b"Host", b"x"), *request_headers], protocols=["chat"], deflate=OFFER)
+    client_handshake(key, 101, handshake.headers, protocols=["chat"], deflate=OFFER)
     accept_key(key)
     with suppress(HandshakeError):
         server_handshake("POST", [])

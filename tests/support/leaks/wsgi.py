@@ -1,4 +1,4 @@
-"""Requests through the WSGI code, in gevent's hub."""
+"""Leak checks for the WSGI server, run in gevent's hub."""
 
 import logging
 import socket
@@ -7,7 +7,7 @@ import gevent
 
 from fastcore.reactor import Reactor
 from fastcore.wsgi import WSGIServer
-from tests.support.leaks.table import operation
+from tests.support.leaks.registry import operation
 
 REACTOR = Reactor()
 REACTOR.start()
@@ -29,7 +29,7 @@ CLIENT = socket.create_connection(LISTENER.getsockname())
 CLIENT.setblocking(False)
 
 
-def asked(client: socket.socket, request: bytes) -> bytes:
+def round_trip(client: socket.socket, request: bytes) -> bytes:
     client.send(request)
     for _ in range(10_000):
         gevent.sleep(0)
@@ -37,19 +37,19 @@ def asked(client: socket.socket, request: bytes) -> bytes:
             return client.recv(10_000)
         except BlockingIOError:
             continue
-    raise AssertionError("no answer")
+    raise AssertionError("no response")
 
 
 @operation("requests on one connection", weight=10, foreign=True)
-def kept() -> None:
-    assert asked(CLIENT, b"GET /a?b=c HTTP/1.1\r\nHost: a\r\nX-Y: z\r\n\r\n").startswith(b"HTTP/1.1 200")
-    assert b"okabc" in asked(CLIENT, b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc")
+def keep_alive_requests() -> None:
+    assert round_trip(CLIENT, b"GET /a?b=c HTTP/1.1\r\nHost: a\r\nX-Y: z\r\n\r\n").startswith(b"HTTP/1.1 200")
+    assert b"okabc" in round_trip(CLIENT, b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc")
 
 
-@operation("a connection whose request is refused", weight=50, foreign=True)
-def refused() -> None:
+@operation("an invalid request on a new connection", weight=50, foreign=True)
+def invalid_request() -> None:
     with socket.create_connection(LISTENER.getsockname()) as client:
         client.setblocking(False)
-        assert asked(client, b"GET /\x00 HTTP/1.1\r\n\r\n").startswith(b"HTTP/1.1 400")
+        assert round_trip(client, b"GET /\x00 HTTP/1.1\r\n\r\n").startswith(b"HTTP/1.1 400")
     for _ in range(10):
         gevent.sleep(0)

@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 from tests.support.ports import free_ports
-from tests.support.tour import Tutorial
+from tests.support.tutorial import Tutorial
 
 
 def test_tutorial_commands_produce_documented_output(tmp_path: Path) -> None:

@@ -8,13 +8,13 @@ import sys
 import pytest
 
 from tests.support.leaks import __main__ as leaks
-from tests.support.leaks.table import Operation
+from tests.support.leaks.registry import Operation
 from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.full
 
 MODULES = sorted(
-    path.stem for path in (ROOT / "tests/support/leaks").glob("*.py") if path.stem not in ("__main__", "table")
+    path.stem for path in (ROOT / "tests/support/leaks").glob("*.py") if path.stem not in ("__main__", "registry")
 )
 
 

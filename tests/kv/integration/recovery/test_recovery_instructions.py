@@ -26,7 +26,7 @@ SMALL = "limits: {request: 128KB, segment: 1MB}\n"
 SECRET = "peer_secret: a secret of all nodes\n"
 COUNTERS = "leaderless: [{prefix: 'cart:', kind: counter}]\n"
 FILLER = "f" * 60_000
-ARCHIVE = Path(__file__).parents[1] / "data" / "cluster_without_id.tar.xz"
+ARCHIVE = Path(__file__).parents[2] / "data" / "cluster_without_id.tar.xz"
 """Written by the last version without cluster IDs: `data` of a one-node cluster, and its `backup`."""
 
 Make = Callable[..., KvProcess]

@@ -13,7 +13,7 @@ from fastcore_services.cli.main import main
 from fastcore_services.kv.config import checked, load_settings
 from fastcore_services.kv.control.app import create_app
 from fastcore_services.kv.service import KvService
-from tests.support.models.kv_live import SECRET, InProcessCluster
+from tests.support.models.kv_in_process import SECRET, InProcessCluster
 from tests.support.ports import free_ports
 
 

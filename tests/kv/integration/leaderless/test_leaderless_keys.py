@@ -73,14 +73,14 @@ def test_writes_on_both_sides_of_a_partition_are_merged(cluster: KvCluster) -> N
         eventually(partial(has_joined_partitions, node), "the node to join its partitions")
     for client in one, two, three:
         client.incr("views:page")
-    assert one.set("last:gone", "x")
-    eventually(lambda: three.get("last:gone") == b"x", "the value at another node")
+    assert one.set("last:deleted", "x")
+    eventually(lambda: three.get("last:deleted") == b"x", "the value at another node")
 
     run_only(cluster, 1)
     assert one.incrby("views:page", 10) >= 10
     assert one.execute_command("SET", "cart:7", "left")
     assert one.sadd("tags:a", "red") == 1
-    assert one.delete("last:gone") == 1
+    assert one.delete("last:deleted") == 1
     with pytest.raises(redis.exceptions.ClusterDownError):
         one.set("sure:a", "x")
     run_only(cluster, 3)
@@ -91,7 +91,7 @@ def test_writes_on_both_sides_of_a_partition_are_merged(cluster: KvCluster) -> N
 
     def read_all(client: "redis.Redis") -> Any:
         values = client.execute_command("SIBLINGS", "cart:7")[1:]
-        return client.get("views:page"), sorted(values), client.smembers("tags:a"), client.get("last:gone")
+        return client.get("views:page"), sorted(values), client.smembers("tags:a"), client.get("last:deleted")
 
     expected = b"113", [b"left", b"right"], {b"red", b"blue"}, None
     eventually(
@@ -153,7 +153,7 @@ def test_backup_and_restore_include_leaderless_keys(tmp_path: Path, capsys: pyte
                 pipe.incrby(key, number)
             for key in same_partition:
                 pipe.set(key, key)
-            pipe.set("led", 1).set("last:ends", "", ex=3600).set("last:gone", 1).delete("last:gone")
+            pipe.set("led", 1).set("last:ends", "", ex=3600).set("last:deleted", 1).delete("last:deleted")
             pipe.set("cart:7", "left").set("cart:7", "right").sadd("tags:a", "red", "blue").execute()
         assert "1,304 keys" in run("backup", "first", first)
         assert "{prefix: 'last:', kind: register}" in run("restore", "first", plain)
@@ -166,7 +166,7 @@ def test_backup_and_restore_include_leaderless_keys(tmp_path: Path, capsys: pyte
             assert client.mget(same_partition) == [key.encode() for key in same_partition]
             assert client.get("last:ends") == b"" and 3000 < client.ttl("last:ends") <= 3601
             assert client.execute_command("SIBLINGS", "cart:7")[1:] == [b"left", b"right"]
-            assert client.smembers("tags:a") == {b"red", b"blue"} and not client.exists("last:gone")
+            assert client.smembers("tags:a") == {b"red", b"blue"} and not client.exists("last:deleted")
             client.flushall()
         assert "already has keys" in run("restore", "second", last)
         (tmp_path / "second/2.resp").write_bytes(b"")

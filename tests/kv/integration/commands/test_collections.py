@@ -98,8 +98,8 @@ def test_random_members_are_uniformly_distributed(draw: str, with_values: list[W
     for i in range(200):
         keyspace.run(*add(i))
     found = Counter[bytes]()
-    for chance in range(4000):
-        found.update(name for _, name in reply_of(keyspace, draw, "k", 10, seed=chance)[1])
+    for seed in range(4000):
+        found.update(name for _, name in reply_of(keyspace, draw, "k", 10, seed=seed)[1])
     assert len(found) == 200
     assert 100 < min(found.values()) < max(found.values()) < 300
 

@@ -8,7 +8,7 @@ import pytest
 from tests.support.kv.damage import contents, failed_start
 from tests.support.kv.process import KvProcess
 
-ARCHIVE = Path(__file__).parents[1] / "data" / "logs_with_script_text.tar.xz"
+ARCHIVE = Path(__file__).parents[2] / "data" / "logs_with_script_text.tar.xz"
 """Three states of one directory, written by that version with SETTINGS:
 
 without_script: after `SET plain eval`, and `INCR n` in a transaction.

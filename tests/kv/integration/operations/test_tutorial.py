@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from fastcore_services.cli.main import main
-from tests.support.tour import Tutorial
+from tests.support.tutorial import Tutorial
 
 
 def test_tutorial_commands_print_the_documented_output(tmp_path: Path) -> None:

@@ -1,5 +1,5 @@
 """An in-process cluster that runs the real agent, greenlets, files and gossip sockets on the simulated Raft groups of
-kv_world.py.
+kv_simulation.py.
 """
 
 import time
@@ -16,7 +16,7 @@ from fastcore_services.kv.cluster.gossip.node_load import ResourceUsage
 from fastcore_services.kv.cluster.gossip.transport import bind_socket
 from fastcore_services.kv.cluster.metadata.state import Node
 from fastcore_services.kv.cluster.runtime import ClusterRuntime
-from tests.support.models.kv_world import Host, World
+from tests.support.models.kv_simulation import Host, World
 from tests.support.ports import free_ports
 
 SECRET = b"sixteen bytes or more"
