@@ -104,7 +104,7 @@ class Client(Commands):
                 pause = min(max(RETRY_DELAYS[0], pause * 2), RETRY_DELAYS[1])
 
     def _fail_over(self, connection: Connection) -> None:
-        """Move to the next address, unless another caller has done so. Other calls on `connection` still get replies."""
+        """Move to the next address, unless another caller has done so. Pending calls still get their replies."""
         with self._mutex:
             if self._connection is connection:
                 self._advance()

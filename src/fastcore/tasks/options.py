@@ -68,7 +68,7 @@ class Options(Struct, frozen=True, kw_only=True):
     expires: float | datetime | None = None
     """When the job expires if it has not started: a datetime, or seconds after it is due."""
     unique_for: float | None = None
-    """Seconds during which an equivalent job is rejected with NotUniqueError. Jobs of a task are equivalent if they have the
+    """Seconds during which an equivalent job raises NotUniqueError. Jobs of a task are equivalent if they have the
     same arguments or the same `unique_key`.
     """
     unique_until: Literal["success", "start", "end"] = "success"

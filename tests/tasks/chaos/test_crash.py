@@ -1,6 +1,6 @@
 """Real brokers and workers under injected faults neither lose acknowledged jobs nor run unknown ones.
 
-By default each fault occurs once. FASTCORE_SOAK_RUNS=150 adds runs with three random faults (docs/tasks/proofs.md).
+By default each fault occurs once. FASTCORE_SOAK_RUNS=150 adds runs with three random faults (docs/tasks/guarantees.md).
 """
 
 from collections.abc import Iterator

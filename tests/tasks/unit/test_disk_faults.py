@@ -1,6 +1,6 @@
 """The broker keeps acknowledged jobs on a simulated disk that loses power, tears writes, fills up or fails.
 
-Set FASTCORE_SOAK_RUNS=1000 for a thorough run (docs/tasks/proofs.md).
+Set FASTCORE_SOAK_RUNS=1000 for a thorough run (docs/tasks/guarantees.md).
 """
 
 import contextlib

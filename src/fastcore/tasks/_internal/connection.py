@@ -7,7 +7,7 @@ thread switch.
 Invariants, protected by `_mutex`:
  1. `_calls` holds the calls that await a reply, in the order of their requests. Replies arrive in that order.
  2. Exactly one waiting caller is the leader. It reads until its own reply arrives and then promotes another caller. A
- caller that is still writing cannot lead, because the broker may stop reading until its replies are read.
+    caller that is still writing cannot lead, because the broker may stop reading until its replies are read.
  3. Once `error` is set, `_calls` is empty.
 
 No caller blocks while holding the mutex, so greenlets never contend for it and a native lock is sufficient.

@@ -124,7 +124,7 @@ class Signature:
         )
 
     def encode_result(self, result: Any, codec: str | None) -> Any:
-        """Return the result as JSON values. It names its codec, so any reader can decode it. Raises SerializationError."""
+        """Return the result as JSON values, tagged with its codec's name for readers. Raises SerializationError."""
         annotations = self._annotations
         encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
         encoded = self._encode(encoder, annotations.result, result)

@@ -37,7 +37,7 @@ def fetch_schema(broker: Commands) -> str | None:
     except AuthenticationError:
         raise
     except TasksError as error:
-        log.warning("cannot ask the broker for its schema (%s); set App(schema=...) to skip this step", error)
+        log.warning("cannot get the schema from the broker (%s); set App(schema=...) to skip this step", error)
         return None
     if not server.get("store_schema"):
         raise TasksError("enqueue_with requires a broker that stores its jobs in PostgreSQL; use enqueue instead")

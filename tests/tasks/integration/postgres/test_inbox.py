@@ -222,7 +222,7 @@ def api(harness: StoreHarness, application: Application) -> ControlPlane:
     connection.commit()
     api = ControlPlane()
     api.server.store = harness.store
-    return plane
+    return api
 
 
 def test_committed_job_can_be_cancelled_over_http(harness: StoreHarness, api: ControlPlane) -> None:
