@@ -1,17 +1,17 @@
-"""What a gateway's functions see and change: requests on their way to a target, and answers on their way to a client.
+"""The request and response objects that gateway hooks inspect and modify.
 
-    from fastcore.hooks import Answer, Request, Response
+    from fastcore.hooks import DirectResponse, Request, Response
 
-    def check(request: Request) -> Answer | None:
+    def check(request: Request) -> DirectResponse | None:
         if request.headers.get("x-color") == "pink":
-            return Answer(403, "not in pink\\n")
+            return DirectResponse(403, "pink is not allowed")
         request.headers["x-checked"] = "yes"
 
     def sign(response: Response) -> None:
         response.headers["x-signed"] = "yes"
 
-How a message is framed (Content-Length, Transfer-Encoding, Connection and their like) is not among the fields: that
-stays the gateway's. A body is there if the route asks for bodies, and may then be replaced by another.
+The gateway manages the framing headers (Content-Length, Transfer-Encoding, Connection and others) and hides them from
+hooks. A hook can read and replace the body if the route sets `request_body` or `response_body`.
 """
 
 import functools
@@ -24,9 +24,9 @@ from urllib.parse import unquote
 
 from fastcore.proxy.path import normalise
 
-__all__ = ["Answer", "Headers", "Request", "Response", "fold_header_name"]
+__all__ = ["DirectResponse", "Headers", "Request", "Response", "fold_header_name"]
 
-#: Who frames the message, and where it goes: not a function's to see or to change.
+# Framing and hop-by-hop headers, which hooks can neither read nor set.
 FRAMING = frozenset(
     {
         "connection",
@@ -52,34 +52,41 @@ def fold_header_name(name: str) -> str:
     return _PUNCTUATION.sub("-", name.lower()).strip("-")
 
 
-def _checked(name: str, value: str) -> tuple[str, str]:
+def _validate_header(name: str, value: str) -> tuple[str, str]:
     if not name or not _TOKEN.issuperset(name):
-        raise ValueError(f"{name!r} is no name of a field")
+        raise ValueError(f"invalid header name {name!r}")
     if name.lower() in FRAMING:
-        raise ValueError(f"{name} frames the message, which is the gateway's affair")
+        raise ValueError(f"hooks must not set {name}, because the gateway manages framing headers")
     if any(c in value for c in "\r\n\0") or value != value.strip(" \t"):
-        raise ValueError(f"{name}: {value!r} is no value of a field")
+        raise ValueError(
+            f"invalid value {value!r} for header {name}: it must not contain CR, LF, NUL or surrounding whitespace"
+        )
     return name, value
 
 
 class Headers(MutableMapping[str, str]):
-    """Fields in their order, by name in any letter case. What stands there several times is joined by commas when it is
-    read, and `all` has each; setting replaces all of them. Raises ValueError for what cannot stand in a head."""
+    """An ordered, case-insensitive mapping of HTTP headers.
+
+    Reading a repeated header joins its values with commas; `all` returns them separately. Setting a header replaces all
+    its values. Invalid names and values raise ValueError.
+    """
 
     _fold = staticmethod(str.lower)
 
     def __init__(self, fields: Iterable[tuple[str, str]] = ()):
-        self._fields = [_checked(name, value) for name, value in fields]
+        self._fields = [_validate_header(name, value) for name, value in fields]
 
     def all(self, name: str) -> list[str]:
+        """Return all values of the header `name`, in order."""
         folded = self._fold(name)
         return [value for key, value in self._fields if self._fold(key) == folded]
 
     def add(self, name: str, value: str) -> None:
-        """Besides those that are there."""
-        self._fields.append(_checked(name, value))
+        """Append a header, keeping existing headers with the same name."""
+        self._fields.append(_validate_header(name, value))
 
     def fields(self) -> list[tuple[str, str]]:
+        """Return all headers as (name, value) pairs, in order."""
         return list(self._fields)
 
     def __getitem__(self, name: str) -> str:
@@ -89,12 +96,12 @@ class Headers(MutableMapping[str, str]):
         return ", ".join(found)
 
     def __setitem__(self, name: str, value: str) -> None:
-        field = _checked(name, value)
+        field = _validate_header(name, value)
         folded = self._fold(name)
-        places = [place for place, (key, _) in enumerate(self._fields) if self._fold(key) == folded]
-        if places:
-            self._fields[places[0]] = field
-            self._fields = [item for place, item in enumerate(self._fields) if place not in places[1:]]
+        indexes = [index for index, (key, _) in enumerate(self._fields) if self._fold(key) == folded]
+        if indexes:
+            self._fields[indexes[0]] = field
+            self._fields = [item for index, item in enumerate(self._fields) if index not in indexes[1:]]
         else:
             self._fields.append(field)
 
@@ -125,7 +132,7 @@ class _RequestHeaders(Headers):
 
 
 class _Message:
-    """A head as text, and a body that may be missing. headers: what a function may see of the fields."""
+    """Base class for a parsed message head and an optional body. `headers` excludes the framing headers."""
 
     _headers_type = Headers
 
@@ -137,38 +144,38 @@ class _Message:
         self._chunked = any(name.lower() == "transfer-encoding" for name, _ in self._framing)
         self._has_length = any(name.lower() == "content-length" for name, _ in self._framing)
         self.headers = self._headers_type(field for field in fields if field[0].lower() not in FRAMING)
-        self._came = self.headers.fields(), body
+        self._original = self.headers.fields(), body
         self._body = body
 
     @property
     def body(self) -> bytes:
-        """Raises LookupError where the route does not ask for bodies."""
+        """The message body. Raises LookupError if the route does not buffer bodies."""
         if self._body is None:
-            raise LookupError("bodies are not gathered for this function (request_body, response_body)")
+            raise LookupError("the body is not buffered for this hook; set request_body or response_body on the route")
         return self._body
 
     @body.setter
     def body(self, value: bytes) -> None:
         if self._body is None:
-            raise LookupError("bodies are not gathered for this function (request_body, response_body)")
+            raise LookupError("the body is not buffered for this hook; set request_body or response_body on the route")
         self._body = bytes(value)
 
     def json(self) -> Any:
-        """The body, read. Raises ValueError."""
+        """Parse the body as JSON. Raise ValueError if it is invalid."""
         return json.loads(self.body)
 
     def set_json(self, value: Any) -> None:
-        """The body, written; Content-Type is left as it is."""
+        """Replace the body with `value` encoded as JSON. Content-Type is not changed."""
         self.body = json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
 
     def _changed(self) -> bool:
-        return (self.headers.fields(), self._body) != self._came
+        return (self.headers.fields(), self._body) != self._original
 
     def _text(self, start: str) -> bytes:
         framing = self._framing
         if self._body is not None:
-            gone = ("content-length", "transfer-encoding", "expect", "trailer")
-            framing = [field for field in framing if field[0].lower() not in gone]
+            dropped = ("content-length", "transfer-encoding", "expect", "trailer")
+            framing = [field for field in framing if field[0].lower() not in dropped]
             if self._body or self._has_length or self._chunked:
                 framing.append(("Content-Length", str(len(self._body))))
         lines = [start, *(f"{name}: {value}" for name, value in (*self.headers.fields(), *framing)), "", ""]
@@ -176,8 +183,14 @@ class _Message:
 
 
 class Request(_Message):
-    """A request as its target would get it. method is read-only; path (with its percent-encoding) and query (None:
-    none) may be changed. client: its address; user: who asks, as authentication found out, or None."""
+    """A request that is about to be forwarded to the upstream.
+
+    Attributes:
+        path: The percent-encoded path. A hook may change it.
+        query: The query string, or None. A hook may change it.
+        client: The client's IP address.
+        user: The authenticated user, or None.
+    """
 
     _headers_type = _RequestHeaders
 
@@ -205,40 +218,52 @@ class Request(_Message):
 
     @property
     def target(self) -> str:
+        """The path and query string."""
         return self.path if self.query is None else f"{self.path}?{self.query}"
 
     @property
     def changed(self) -> bool:
+        """Whether the path, query, headers or body have been modified."""
         return self.target != self._target or self._changed()
 
     def text(self) -> bytes:
-        """The head as it is now. Raises ValueError for a path or query that cannot stand in it."""
+        """Serialize the request head. Raise ValueError if the path or query is invalid."""
         if not self.path.startswith("/") and self.path != "*":
-            raise ValueError(f"{self.path!r} is no path")
+            raise ValueError(f"path must begin with '/', not {self.path!r}")
         if not self.target.isascii() or any(c <= " " or c == "\x7f" or c == "#" for c in self.target):
-            raise ValueError(f"{self.target!r}: percent-encode what is no visible ASCII")
+            raise ValueError(
+                f"invalid request target {self.target!r}: '#' and characters outside visible ASCII must be "
+                "percent-encoded"
+            )
         return self._text(f"{self.method} {self.target} {self._version}")
 
 
 class Response(_Message):
-    """A target's answer as the client would get it. client, user: as of a Request."""
+    """An upstream response that is about to be sent to the client.
+
+    Attributes:
+        status: The status code. A hook may change it.
+        client: The client's IP address.
+        user: The authenticated user, or None.
+    """
 
     def __init__(self, head: bytes, body: bytes | None = None, *, client: str = "", user: str | None = None):
         super().__init__(head, body)
         self._version, status, *reason = self._start.split(" ", 2)
         self.status = int(status)
-        self._said = self.status, reason[0] if reason else ""
+        self._original_status = self.status, reason[0] if reason else ""
         self.client, self.user = client, user
 
     @property
     def changed(self) -> bool:
-        return self.status != self._said[0] or self._changed()
+        """Whether the status, headers or body have been modified."""
+        return self.status != self._original_status[0] or self._changed()
 
     def text(self) -> bytes:
-        """The head as it is now. Raises ValueError for a status that ends no exchange."""
+        """Serialize the response head. Raise ValueError unless the status is between 200 and 599."""
         if not 200 <= self.status <= 599:
-            raise ValueError(f"{self.status} is no status of an answer")
-        reason = self._said[1] if self.status == self._said[0] else _reason(self.status)
+            raise ValueError(f"status must be between 200 and 599, not {self.status}")
+        reason = self._original_status[1] if self.status == self._original_status[0] else _reason(self.status)
         return self._text(f"{self._version} {self.status} {reason}")
 
 
@@ -249,22 +274,25 @@ def _reason(status: int) -> str:
         return ""
 
 
-class Answer:
-    """What a client is answered in place of its request's going on. A text is UTF-8."""
+class DirectResponse:
+    """A response that a request hook returns instead of letting the request be forwarded.
+
+    A str body is encoded as UTF-8, and its Content-Type defaults to text/plain.
+    """
 
     def __init__(self, status: int, body: bytes | str = b"", headers: Iterable[tuple[str, str]] | dict[str, str] = ()):
         if not 200 <= status <= 599:
-            raise ValueError(f"{status} is no status of an answer")
+            raise ValueError(f"status must be between 200 and 599, not {status}")
         self.status = status
         self.headers = Headers(headers.items() if isinstance(headers, dict) else headers)
         self.body = body.encode() if isinstance(body, str) else bytes(body)
         if isinstance(body, str) and body and "content-type" not in self.headers:
             self.headers["Content-Type"] = "text/plain; charset=utf-8"
         if status in (204, 304) and self.body:
-            raise ValueError(f"an answer with {status} has no body")
+            raise ValueError(f"a {status} response must not have a body")
 
     def text(self) -> bytes:
-        """The head, to the end of its last line."""
+        """Serialize the response head, without the final empty line."""
         lines = [f"HTTP/1.1 {self.status} {_reason(self.status)}"]
         lines += [f"{name}: {value}" for name, value in self.headers.fields()]
         if self.status not in (204, 304):

@@ -85,7 +85,7 @@ SYSLOG_WAIT_SHARE = 0.1  # The largest share of time that such waits may take.
 cdef uint64_t *dropped = NULL  # In shared memory. NULL until `install`.
 cdef bint is_reserving_capacity = False
 cdef object open_blocking = None  # The original FileHandler._open.
-cdef object exit_at_once = None  # The original os._exit.
+cdef object original_exit = None  # The original os._exit.
 
 
 def install(*, bint helper=False, bint supervised=False, burst_wait=None):
@@ -101,7 +101,7 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
         burst_wait: If the output accepts a whole buffer within this many seconds, a faster writer waits for it and
             loses no lines. None keeps the current value, which is initially 0.1.
     """
-    global open_blocking, exit_at_once
+    global open_blocking, original_exit
     if burst_wait is not None:
         fc_logstream_set_burst_wait(int(burst_wait * 1000))
     replaced = {}
@@ -113,7 +113,7 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
             reserve_capacity()
         logging.handlers.SysLogHandler.socket = property(_get_syslog_socket, _set_syslog_socket)
         open_blocking, logging.FileHandler._open = logging.FileHandler._open, _open_log_file
-        exit_at_once, os._exit = os._exit, _drain_and_exit  # The children of multiprocessing end this way.
+        original_exit, os._exit = os._exit, _drain_and_exit  # The children of multiprocessing end this way.
         os.register_at_fork(after_in_child=_discard_partial_lines)
         for name in ("stdout", "stderr"):
             original = getattr(sys, f"__{name}__")
@@ -389,7 +389,7 @@ def _open_log_file(handler):
 
 def _drain_and_exit(status):
     fc_logstream_drain()
-    exit_at_once(status)
+    original_exit(status)
 
 
 def _discard_partial_lines():

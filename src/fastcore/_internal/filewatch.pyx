@@ -1,11 +1,11 @@
-"""What happens in a folder, told by the kernel (inotify): no looking again and again.
+"""Watches a directory for changes with inotify.
 
-    watch = FolderWatch("/etc/app")
-    wait_until_readable(watch)          gevent.socket.wait_read(watch.fileno()), loop.add_reader, select ...
-    watch.read()                        {"app.yaml"}: complete now, or gone
+    watch = DirectoryWatch("/etc/app")
+    gevent.socket.wait_read(watch.fileno())
+    watch.read()  # {"app.yaml"}
 
-A name is told once a file has been written to its end and closed, moved in or out, linked, or deleted; a write that goes
-on is not told. On file systems that are written by other machines the kernel sees nothing of that.
+A file is reported when it is created, closed after writing, moved or deleted. Writes in progress are not reported, and
+neither are changes that other machines make on a network file system.
 """
 
 import os
@@ -13,7 +13,7 @@ import os
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport uint32_t
 
-__all__ = ["FolderWatch"]
+__all__ = ["DirectoryWatch"]
 
 
 cdef extern from "<sys/inotify.h>" nogil:
@@ -33,32 +33,36 @@ cdef extern from "<unistd.h>" nogil:
     int c_close "close"(int fd)
 
 
-cdef class FolderWatch:
-    """The names in one folder. Raises OSError when there is no such folder, or the user's share of watches is used up
-    (ENOSPC: fs.inotify.max_user_watches; EMFILE: max_user_instances)."""
+cdef class DirectoryWatch:
+    """Watches the entries of one directory.
+
+    Raises:
+        OSError: The directory does not exist, or an inotify limit is reached (ENOSPC: fs.inotify.max_user_watches;
+            EMFILE: fs.inotify.max_user_instances).
+    """
 
     cdef int fd
 
     def __cinit__(self):
         self.fd = -1
 
-    def __init__(self, folder):
-        cdef bytes path = os.fsencode(folder)
+    def __init__(self, directory):
+        cdef bytes path = os.fsencode(directory)
         self.close()
         self.fd = inotify_init1(IN_NONBLOCK | IN_CLOEXEC)
         if self.fd < 0:
-            raise OSError(errno, os.strerror(errno), folder)
+            raise OSError(errno, os.strerror(errno), directory)
         if inotify_add_watch(self.fd, path, IN_CLOSE_WRITE | IN_MOVED_TO | IN_MOVED_FROM | IN_CREATE | IN_DELETE
                              | IN_DELETE_SELF | IN_MOVE_SELF | IN_ONLYDIR) < 0:
             failed = errno
             self.close()
-            raise OSError(failed, os.strerror(failed), folder)
+            raise OSError(failed, os.strerror(failed), directory)
 
     def __dealloc__(self):
         self.close()
 
     def fileno(self):
-        """Readable when something happened. -1 once closed."""
+        """Return a descriptor that is readable while events are pending, or -1 after `close`."""
         return self.fd
 
     cpdef void close(self):
@@ -67,12 +71,14 @@ cdef class FolderWatch:
         self.fd = -1
 
     def read(self):
-        """Names that changed since the last look, without waiting; None: everything may have, because the kernel's queue
-        ran over or the folder itself has gone."""
+        """Return the set of names that changed since the last call, without blocking.
+
+        None means that any file may have changed: the event queue overflowed, or the directory was moved or deleted.
+        """
         cdef char buffer[8192]
         cdef inotify_event *event
         cdef ssize_t n, at
-        cdef bint everything = False
+        cdef bint rescan = False
         names = set()
         while True:
             n = c_read(self.fd, buffer, sizeof(buffer))
@@ -81,12 +87,12 @@ cdef class FolderWatch:
             if n < 0 and errno != EAGAIN:
                 raise OSError(errno, os.strerror(errno))
             if n <= 0:
-                return None if everything else names
+                return None if rescan else names
             at = 0
             while at < n:
                 event = <inotify_event *>(buffer + at)
                 at += <ssize_t>(sizeof(inotify_event) + event.len)
                 if event.mask & (IN_DELETE_SELF | IN_MOVE_SELF | IN_Q_OVERFLOW | IN_IGNORED):
-                    everything = True
+                    rescan = True
                 elif event.len:
-                    names.add(os.fsdecode(<bytes><char *>event.name))  # ends with 0, as the kernel pads it
+                    names.add(os.fsdecode(<bytes><char *>event.name))  # The kernel NUL-terminates the name.

@@ -1,4 +1,4 @@
-"""Runs the programs that fastcore._internal.regex makes (cext/proxy/router/regex.c)."""
+"""Bindings for the Pike VM (cext/proxy/router/regex.c), which runs programs from fastcore._internal.regex."""
 
 cimport cython
 from libc.stdlib cimport free, malloc
@@ -16,18 +16,18 @@ FULL, PREFIX, SEARCH = <int>FC_REGEX_FULL, <int>FC_REGEX_PREFIX, <int>FC_REGEX_S
 
 @cython.final
 cdef class Machine:
-    """One checked program with the memory to run it. Raises ValueError for a program that is not sound."""
+    """A validated regex program and its scratch memory. Raises ValueError for an invalid program."""
 
     def __cinit__(self, bytes program not None):
         cdef size_t n = len(program)
-        # malloc's alignment is enough for the program; that of a bytes object's data is nobody's promise
+        # Copy the program, because the data of a bytes object has no guaranteed alignment.
         self.program = malloc(n + 1)
         if self.program == NULL:
             raise MemoryError
         memcpy(self.program, <const char *>program, n)
         cdef const char *bad = fc_regex_load(&self.re, self.program, n)
         if bad != NULL:
-            raise ValueError(f"unsound program: {bad.decode()}")
+            raise ValueError(f"invalid regex program: {bad.decode()}")
         self.scratch = fc_regex_scratch_new(self.re.insts_len, self.re.groups)
         if self.scratch == NULL:
             raise MemoryError
@@ -37,15 +37,15 @@ cdef class Machine:
         free(self.program)
 
     def run(self, int mode, bytes text not None):
-        """Positions of the match and of each group, or None. `mode` is FULL, PREFIX or SEARCH."""
+        """Return the (start, end) offsets of the match and each group, or None. `mode` is FULL, PREFIX or SEARCH."""
         cdef uint32_t[FC_REGEX_SLOTS_MAX] slots
         cdef uint32_t group
         if mode not in (FULL, PREFIX, SEARCH):
-            raise ValueError(f"mode {mode} is not FULL, PREFIX or SEARCH")
-        cdef int answer = fc_regex_exec(&self.re, <fc_regex_mode>mode, text, len(text), slots, self.scratch)
-        if answer < 0:
-            raise ValueError("the text is longer than 4 GB")
-        if answer == 0:
+            raise ValueError(f"mode must be FULL, PREFIX or SEARCH, not {mode}")
+        cdef int result = fc_regex_exec(&self.re, <fc_regex_mode>mode, text, len(text), slots, self.scratch)
+        if result < 0:
+            raise ValueError("text must be shorter than 4 GB")
+        if result == 0:
             return None
         return [
             None if slots[2 * group] == FC_REGEX_UNSET else (slots[2 * group], slots[2 * group + 1])
@@ -54,5 +54,5 @@ cdef class Machine:
 
     @property
     def steps(self):
-        """Instructions examined so far."""
+        """The number of instructions executed so far."""
         return fc_regex_scratch_steps(self.scratch)

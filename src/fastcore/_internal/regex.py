@@ -1,12 +1,11 @@
-"""Regular expressions in linear time over bytes, for patterns that come from a configuration.
+"""Linear-time regular expressions over bytes, for patterns from configuration files.
 
-`compile` turns a pattern into a program for the Pike VM of cext/proxy/router/regex.c. The syntax and its meaning are those of
-Python's `re` on bytes (ASCII classes; leftmost match, greedy and lazy quantifiers): CPython's own parser reads the
-pattern and only the tree it gives is translated here, so there is no second idea of what a pattern means. What cannot
-run in linear time is refused: backreferences, lookaround, atomic groups, possessive quantifiers, conditional groups.
+`compile` translates a pattern into a program for the Pike VM in cext/proxy/router/regex.c. Patterns are parsed by
+CPython's own parser, so syntax and semantics are those of `re` on bytes (ASCII classes, leftmost match, greedy and lazy
+quantifiers). Backreferences, lookaround, atomic groups, possessive quantifiers and conditional groups are rejected.
 
-One difference: an empty iteration of a loop ends the loop, as in Perl and RE2; in rare patterns that loop over nothing
-(`(a|b*)*`) Python reports other group positions.
+There is one difference: an empty iteration ends a loop, as in Perl and RE2. For patterns that repeat an empty match,
+such as `(a|b*)*`, `re` may report different group positions.
 """
 
 import re
@@ -47,8 +46,8 @@ CATEGORIES = {
     sre.CATEGORY_NOT_WORD: ALL - WORDS,
 }
 
-# What the parser accepts and linear time does not; CPython's tree carries no positions, so `_refusals` finds them.
-REFUSED = {
+# Constructs that the Pike VM cannot run. CPython's parse tree has no positions, so errors locate them with TOKEN.
+UNSUPPORTED = {
     sre.GROUPREF: "backreferences are",
     sre.GROUPREF_EXISTS: "conditional groups are",
     sre.ASSERT: "lookaround is",
@@ -56,7 +55,7 @@ REFUSED = {
     sre.ATOMIC_GROUP: "atomic groups are",
     sre.POSSESSIVE_REPEAT: "possessive quantifiers are",
 }
-# One token of a pattern: an escape, a class as a whole, a group's opening, a quantifier with what follows it, a byte.
+# Matches one token of a pattern: an escape, a character class, a group opener, a possessive quantifier or a byte.
 TOKEN = re.compile(
     rb"(?P<ref>\\[1-9]|\(\?P=)|\\.|\[\^?\]?(?:\\.|[^\]\\])*\]|(?P<look>\(\?<?[=!])|(?P<cond>\(\?\()|(?P<atomic>\(\?>)"
     rb"|(?P<possessive>(?:[*+?]|\{\d*,?\d*\})\+)|.",
@@ -73,7 +72,7 @@ TOKEN_OF = {
 
 
 class RegexError(ValueError):
-    """A pattern that is malformed, not regular or too large; `pos` is where in the pattern, None if it is the whole."""
+    """The pattern is malformed, unsupported or too large. `pos` is the offset of the error, if it has one."""
 
     def __init__(self, message: str, pattern: str, pos: int | None = None) -> None:
         where = "" if pos is None else f" at position {pos}"
@@ -92,7 +91,7 @@ class Regex:
     ignore_case: bool
     program: bytes = field(repr=False, compare=False)
     literal: bytes = field(repr=False, compare=False)
-    """What every match of the pattern begins with."""
+    """The literal prefix of every match."""
     names: tuple[str, ...] = field(repr=False, compare=False)
     """Name of each group in order, "" for a group without one."""
     _machine: pikevm.Machine = field(repr=False, compare=False)
@@ -111,7 +110,7 @@ class Regex:
 
     @property
     def steps(self) -> int:
-        """Instructions examined by all matches so far; what the linear-time promise is about."""
+        """The number of instructions executed by all matches so far. Tests use it to verify linear running time."""
         return self._machine.steps
 
 
@@ -119,7 +118,7 @@ def compile(pattern: str, *, ignore_case: bool = False, program_max: int = PROGR
     """Compile a pattern of ASCII characters (write other bytes as ``\\xNN``); raises RegexError."""
     for pos, char in enumerate(pattern):
         if not char.isascii():
-            raise RegexError(f"{char!r} is not ASCII: write its bytes as \\xNN, found", pattern, pos)
+            raise RegexError(f"non-ASCII character {char!r} must be written as \\xNN bytes", pattern, pos)
     source = pattern.encode("ascii")
     try:
         tree = _parser.parse(source, re.IGNORECASE if ignore_case else 0)
@@ -134,20 +133,20 @@ def compile(pattern: str, *, ignore_case: bool = False, program_max: int = PROGR
     groups = tree.state.groups - 1
     if groups > pikevm.GROUPS_MAX:
         raise RegexError(
-            f"{groups} groups, the most is {pikevm.GROUPS_MAX} (use (?:...) where none is needed)", pattern
+            f"{groups} capturing groups exceed the limit of {pikevm.GROUPS_MAX} (use (?:...) instead)", pattern
         )
-    writer = _Writer(pattern, program_max)
-    writer.tree(tree, flags)
-    writer.emit(pikevm.MATCH)
+    compiler = _Compiler(pattern, program_max)
+    compiler.tree(tree, flags)
+    compiler.emit(pikevm.MATCH)
     names = [""] * groups
     for name, number in tree.state.groupdict.items():
         names[number - 1] = name
-    literal = bytes(_literal(tree, flags)[0])
-    program = writer.program(literal, names)
+    literal = bytes(_literal_prefix(tree, flags)[0])
+    program = compiler.program(literal, names)
     return Regex(pattern, ignore_case, program, literal, tuple(names), pikevm.Machine(program))
 
 
-class _Writer:
+class _Compiler:
     """Translates the parser's tree into instructions, depth first. Jumps are patched when their target is known."""
 
     def __init__(self, pattern: str, program_max: int) -> None:
@@ -157,10 +156,10 @@ class _Writer:
         self.sets: dict[frozenset[int], int] = {}
 
     def program(self, literal: bytes, names: list[str]) -> bytes:
-        """The block of bytes that fc/proxy/regex.h describes."""
+        """Serialize the program in the format of fc/proxy/regex.h."""
         named = b"".join(bytes([len(name)]) + name.encode("ascii") for name in names)
         header = (pikevm.MAGIC, len(self.insts), len(self.sets), len(names), len(literal), len(named))
-        sets = (sum(1 << byte for byte in chosen).to_bytes(32, "little") for chosen in self.sets)
+        sets = (sum(1 << byte for byte in byte_set).to_bytes(32, "little") for byte_set in self.sets)
         words = (struct.pack("=8I", *struct.unpack("<8I", bits)) for bits in sets)
         insts = (struct.pack("=BBHII", op, arg, 0, x, y) for op, arg, x, y in self.insts)
         return struct.pack("=6I", *header) + b"".join(words) + b"".join(insts) + literal + named
@@ -173,19 +172,19 @@ class _Writer:
         self.insts.append((op, arg, x, y))
         return len(self.insts) - 1
 
-    def emit_set(self, chosen: frozenset[int]) -> None:
-        if len(chosen) == 1:
-            self.emit(pikevm.BYTE, next(iter(chosen)))
+    def emit_set(self, byte_set: frozenset[int]) -> None:
+        if len(byte_set) == 1:
+            self.emit(pikevm.BYTE, next(iter(byte_set)))
         else:
-            self.emit(pikevm.SET, x=self.sets.setdefault(chosen, len(self.sets)))
+            self.emit(pikevm.SET, x=self.sets.setdefault(byte_set, len(self.sets)))
 
     def patch(self, at: int, *, first: int, second: int = 0) -> None:
         op, arg, _, _ = self.insts[at]
         self.insts[at] = (op, arg, first, second)
 
-    def refuse(self, op: Any) -> RegexError:
+    def unsupported_error(self, op: Any) -> RegexError:
         positions = (m.start() for m in TOKEN.finditer(self.pattern.encode("ascii")) if m.lastgroup == TOKEN_OF.get(op))
-        return RegexError(f"{REFUSED.get(op, f'{op} is')} not supported", self.pattern, next(positions, None))
+        return RegexError(f"{UNSUPPORTED.get(op, f'{op} is')} not supported", self.pattern, next(positions, None))
 
     def tree(self, items: Any, flags: int) -> None:
         for op, value in items:
@@ -210,7 +209,7 @@ class _Writer:
             low, high, body = value
             self.repeat(low, None if high is sre.MAXREPEAT else high, body, op is sre.MAX_REPEAT, flags)
         else:
-            raise self.refuse(op)
+            raise self.unsupported_error(op)
 
     def branch(self, choices: list[Any], flags: int) -> None:
         jumps = []
@@ -231,10 +230,10 @@ class _Writer:
         for _ in range(low if high is not None else low - 1):
             self.tree(body, flags)
             if len(self.insts) == start:
-                return  # repeats of nothing; without this `(?:){1000000000}` would loop here
+                return  # The body is empty. Without this check, `(?:){1000000000}` would hang here.
         if high is None:
-            # x* is (x+)?, not a loop around a split: with an x that can match nothing the plain loop would prefer an
-            # iteration more over the empty one (the same correction as in RE2 and Go, golang/go#46123).
+            # Compile x* as (x+)?. If x can match the empty string, a plain loop would prefer another iteration over the
+            # empty match. RE2 and Go have the same fix (golang/go#46123).
             skip = self.emit(pikevm.SPLIT) if low == 0 else None
             again = len(self.insts)
             self.tree(body, flags)
@@ -252,14 +251,14 @@ class _Writer:
 
 
 def _bytes_of(op: Any, value: Any, flags: int) -> frozenset[int]:
-    """The bytes that one single-byte item of the tree matches."""
+    """Return the set of bytes that a single-byte node of the parse tree matches."""
     if op is sre.ANY:
         return ALL if flags & re.DOTALL else ALL - frozenset(b"\n")
-    chosen = frozenset((value,)) if op in (sre.LITERAL, sre.NOT_LITERAL) else frozenset(_members(value))
+    byte_set = frozenset((value,)) if op in (sre.LITERAL, sre.NOT_LITERAL) else frozenset(_members(value))
     if flags & re.IGNORECASE:
-        chosen = frozenset(byte for one in chosen for byte in bytes((one,)).lower() + bytes((one,)).upper())
+        byte_set = frozenset(byte for one in byte_set for byte in bytes((one,)).lower() + bytes((one,)).upper())
     negated = op is sre.NOT_LITERAL or (op is sre.IN and value[0][0] is sre.NEGATE)
-    return ALL - chosen if negated else chosen
+    return ALL - byte_set if negated else byte_set
 
 
 def _members(items: Any) -> Iterator[int]:
@@ -272,14 +271,14 @@ def _members(items: Any) -> Iterator[int]:
             yield from CATEGORIES[value]
 
 
-def _literal(items: Any, flags: int) -> tuple[bytearray, bool]:
-    """What every match begins with, and whether that is all of the pattern (so that what follows it may be added)."""
+def _literal_prefix(items: Any, flags: int) -> tuple[bytearray, bool]:
+    """Return the literal prefix of `items`, and whether `items` consists only of that prefix."""
     prefix = bytearray()
     for op, value in items:
         if op is sre.LITERAL and not flags & re.IGNORECASE:
             prefix.append(value)
         elif op is sre.SUBPATTERN:
-            inner, whole = _literal(value[3], (flags | value[1]) & ~value[2])
+            inner, whole = _literal_prefix(value[3], (flags | value[1]) & ~value[2])
             prefix += inner
             if not whole:
                 return prefix, False

@@ -1,12 +1,11 @@
-"""Keep the interpreter's stack chunks instead of mapping one for each greenlet.
+"""A free list for CPython's frame stack chunks, which avoids an mmap and munmap per greenlet.
 
-CPython 3.11 and later gives each greenlet its own chunk of frame stack, 16 KB that it maps when the greenlet first calls
-Python and unmaps when it ends: two system calls, the zeroing of its pages and a flush of the TLB. On a Falcon hello world with one
-greenlet a request we measured 29,000 requests per CPU-second with that and 65,000 without. The chunks come from the
-interpreter's arena allocator, which is ours to replace (PyObject_SetArenaAllocator): what is freed in that one size is kept and handed
-out again, everything else passes through.
+Since CPython 3.11, each greenlet maps a 16 KB stack chunk on its first Python call and unmaps it on exit. That costs
+two system calls, page zeroing and a TLB flush. A Falcon hello world with one greenlet per request measured 29,000
+requests per CPU-second without the free list and 65,000 with it.
 
-The interpreter asks for and gives back arenas under the GIL, so the list needs no lock.
+This module wraps the arena allocator (PyObject_SetArenaAllocator) and reuses freed blocks of the chunk size. Other
+sizes pass through. The allocator is called with the GIL held, so the list needs no lock.
 """
 
 __all__ = ["install", "kept_chunks"]
@@ -24,44 +23,44 @@ cdef extern from "Python.h":
 cdef enum:
     CHUNK_BYTES = 16384   # DATA_STACK_CHUNK_SIZE in CPython's pystate.c
 
-cdef PyObjectArenaAllocator below
-cdef void *kept = NULL    # a list through the chunks' first words
-cdef size_t kept_count = 0, kept_max = 0
+cdef PyObjectArenaAllocator original
+cdef void *free_list = NULL    # Linked through the first word of each chunk.
+cdef size_t free_count = 0, free_max = 0
 
 
 cdef void *chunk_alloc(void *ctx, size_t size) noexcept:
-    global kept, kept_count
-    cdef void *chunk = kept
+    global free_list, free_count
+    cdef void *chunk = free_list
     if size != CHUNK_BYTES or chunk is NULL:
-        return below.alloc(below.ctx, size)
-    kept = (<void **>chunk)[0]
-    kept_count -= 1
+        return original.alloc(original.ctx, size)
+    free_list = (<void **>chunk)[0]
+    free_count -= 1
     return chunk
 
 
 cdef void chunk_free(void *ctx, void *chunk, size_t size) noexcept:
-    global kept, kept_count
-    if size != CHUNK_BYTES or kept_count >= kept_max:
-        below.free(below.ctx, chunk, size)
+    global free_list, free_count
+    if size != CHUNK_BYTES or free_count >= free_max:
+        original.free(original.ctx, chunk, size)
         return
-    (<void **>chunk)[0] = kept
-    kept = chunk
-    kept_count += 1
+    (<void **>chunk)[0] = free_list
+    free_list = chunk
+    free_count += 1
 
 
-def install(size_t most=64):
-    """From now on keep up to `most` chunks (16 KB each) of this process for the next greenlets. May be called again."""
-    global kept_max
-    cdef PyObjectArenaAllocator ours
-    if below.alloc is NULL:
-        PyObject_GetArenaAllocator(&below)
-        ours.ctx = NULL
-        ours.alloc = chunk_alloc
-        ours.free = chunk_free
-        PyObject_SetArenaAllocator(&ours)
-    kept_max = most
+def install(size_t max_chunks=64):
+    """Keep up to `max_chunks` freed chunks (16 KB each) for reuse. Call it again to change the limit."""
+    global free_max
+    cdef PyObjectArenaAllocator wrapper
+    if original.alloc is NULL:
+        PyObject_GetArenaAllocator(&original)
+        wrapper.ctx = NULL
+        wrapper.alloc = chunk_alloc
+        wrapper.free = chunk_free
+        PyObject_SetArenaAllocator(&wrapper)
+    free_max = max_chunks
 
 
 def kept_chunks():
-    """How many chunks wait to be used again."""
-    return kept_count
+    """Return the number of chunks in the free list."""
+    return free_count

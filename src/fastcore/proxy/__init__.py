@@ -1,7 +1,7 @@
-"""The reverse proxy engine: an HTTP/1.1 server on a reactor whose application is other servers.
+"""Reverse proxy engine for HTTP/1.1 and HTTP/2, running on a reactor.
 
-Python describes what is wanted - upstreams with endpoints, routes over a `fastcore.proxy.router.Router` - and the exchange of
-requests stays in C (cext/proxy). The gateway is this engine with a configuration file around it.
+Python code defines the upstreams, their endpoints and the routes (matched by a `fastcore.proxy.router.Router`).
+Requests are forwarded entirely in C (cext/proxy). The gateway is this engine plus a configuration file.
 
     proxy = Proxy(reactor)
     hello = proxy.upstream("hello")
@@ -19,12 +19,12 @@ from fastcore.proxy._proxy import (
     Adaptive,
     Authenticator,
     CachePolicy,
-    Coding,
+    Compression,
     Cors,
     Credential,
     Edit,
     Endpoint,
-    Fixed,
+    FixedResponse,
     HookCall,
     Hooks,
     Http2,
@@ -39,7 +39,7 @@ from fastcore.proxy._proxy import (
     Split,
     Tail,
     Upstream,
-    pack_verdict,
+    pack_auth_result,
 )
 
 __all__ = [
@@ -51,12 +51,12 @@ __all__ = [
     "Adaptive",
     "Authenticator",
     "CachePolicy",
-    "Coding",
+    "Compression",
     "Cors",
     "Credential",
     "Edit",
     "Endpoint",
-    "Fixed",
+    "FixedResponse",
     "HookCall",
     "Hooks",
     "Http2",
@@ -71,5 +71,5 @@ __all__ = [
     "Split",
     "Tail",
     "Upstream",
-    "pack_verdict",
+    "pack_auth_result",
 ]

@@ -151,7 +151,7 @@ cdef extern from "fc/proxy/auth.h" nogil:
                      const fc_hash_key *secret, uint32_t pending_max)
     void fc_auth_close(fc_auth *auth)
     bint fc_auth_dequeue(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential)
-    bint fc_auth_complete(fc_auth *auth, const unsigned char *key, const void *verdict, size_t n)
+    bint fc_auth_complete(fc_auth *auth, const unsigned char *key, const void *result, size_t n)
 
 
 cdef extern from "fc/proxy/edit.h" nogil:
@@ -300,7 +300,7 @@ cdef extern from "fc/proxy/proxy.h" nogil:
         uint64_t *calls
     void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
     fc_hook_call *fc_hooks_dequeue(fc_hooks *hooks)
-    void fc_hooks_complete(fc_hook_call *call, fc_hook_result verdict, fc_slice head, fc_slice body)
+    void fc_hooks_complete(fc_hook_call *call, fc_hook_result result, fc_slice head, fc_slice body)
     ctypedef struct fc_coding_policy:
         const fc_slice *types
         uint32_t types_len

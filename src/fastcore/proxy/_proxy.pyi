@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Any, Final, final
 
 from fastcore.metrics import Metrics
-from fastcore.proxy.limits import Limits, QuotaLine
+from fastcore.proxy.limits import Limits, QuotaQueue
 from fastcore.proxy.resilience import Health, Retry
 from fastcore.proxy.router import Router
 from fastcore.proxy.spans import SpanQueue
@@ -22,12 +22,12 @@ __all__ = [
     "Adaptive",
     "Authenticator",
     "CachePolicy",
-    "Coding",
+    "Compression",
     "Cors",
     "Credential",
     "Edit",
     "Endpoint",
-    "Fixed",
+    "FixedResponse",
     "HookCall",
     "Hooks",
     "Http2",
@@ -42,7 +42,7 @@ __all__ = [
     "Split",
     "Tail",
     "Upstream",
-    "pack_verdict",
+    "pack_auth_result",
 ]
 
 BALANCE: Final[dict[str, int]]
@@ -94,7 +94,7 @@ class Cors:
     max_age: int = 600
 
 @dataclass(frozen=True)
-class Fixed:
+class FixedResponse:
     status: int
     content_type: str = ""
     body: bytes = b""
@@ -136,7 +136,7 @@ class RouteAuth:
     scopes: int = 0
     scope_text: str = ""
 
-def pack_verdict(
+def pack_auth_result(
     reason: str, *, expires: float = 0, scopes: int = 0, subject: bytes = b"", fields: bytes = b""
 ) -> bytes: ...
 
@@ -155,7 +155,7 @@ class Authenticator:
         pending: int = 1024,
     ) -> None: ...
     def take(self) -> tuple[int, bytes, bytes] | None: ...
-    def settle(self, key: bytes, verdict: bytes) -> bool: ...
+    def complete(self, key: bytes, result: bytes) -> bool: ...
     @property
     def waiting(self) -> int: ...
 
@@ -165,19 +165,19 @@ class Split:
     on: tuple[str, ...] = ("random",)
 
 @dataclass(frozen=True)
-class Coding:
+class Compression:
     types: tuple[str, ...]
-    least_bytes: int = 1024
+    min_bytes: int = 1024
     gzip: int = 5
     br: int = 4
-    unpack: bool = True
-    unpack_requests: bool = False
+    decompress_responses: bool = True
+    decompress_requests: bool = False
 
 @dataclass(frozen=True)
 class Mirror:
     route: Route
     percent: float = 100.0
-    at_once: int = 100
+    max_concurrent: int = 100
 
 @dataclass(frozen=True)
 class Route:
@@ -201,11 +201,11 @@ class Route:
     query_edits: tuple[Edit, ...] = ()
     reply_edits: tuple[Edit, ...] = ()
     cors: Cors | None = None
-    fixed: Fixed | None = None
+    fixed: FixedResponse | None = None
     split: Split | None = None
     mirror: Mirror | None = None
     cache: CachePolicy | None = None
-    coding: Coding | None = None
+    coding: Compression | None = None
     hooks: RouteHooks | None = None
 
 @dataclass(frozen=True)
@@ -214,13 +214,13 @@ class RouteHooks:
     response: int | None = None
     request_body: int = 0
     response_body: int = 0
-    passes: bool = False
+    fail_open: bool = False
 
 @final
 class HookCall:
-    def go_on(self) -> None: ...
+    def proceed(self) -> None: ...
     def change(self, head: bytes, body: bytes = b"") -> None: ...
-    def answer(self, head: bytes, body: bytes = b"") -> None: ...
+    def respond(self, head: bytes, body: bytes = b"") -> None: ...
     def fail(self) -> None: ...
     @property
     def function(self) -> int: ...
@@ -240,7 +240,7 @@ class HookCall:
 @final
 class Hooks:
     reactor: Reactor
-    def __init__(self, reactor: Reactor, wake: Callable[[], object], *, waiting: int = 1024) -> None: ...
+    def __init__(self, reactor: Reactor, wake: Callable[[], object], *, max_pending: int = 1024) -> None: ...
     def take(self) -> HookCall | None: ...
     @property
     def waiting(self) -> int: ...
@@ -270,12 +270,12 @@ class Upstream:
     def set_endpoints(self, endpoints: Iterable[Endpoint]) -> None: ...
     def endpoints(self) -> list[dict[str, Any]]: ...
     @property
-    def watched(self) -> bool: ...
+    def tracks_health(self) -> bool: ...
     def health(self) -> dict[str, Any]: ...
     def touch(self) -> None: ...
-    def lead(self) -> bool: ...
-    def resign(self) -> None: ...
-    def probed(self, address: str, passed: bool) -> str | None: ...
+    def acquire_check_lease(self) -> bool: ...
+    def release_check_lease(self) -> None: ...
+    def record_check(self, address: str, passed: bool) -> str | None: ...
     def adaptive(self) -> dict[str, int] | None: ...
     @property
     def waiting(self) -> int: ...
@@ -333,7 +333,7 @@ class Proxy:
     hooks: Hooks | None
     def use_hooks(self, hooks: Hooks) -> None: ...
     def use_region(self, region: Region) -> None: ...
-    def use_quotas(self, line: QuotaLine) -> None: ...
+    def use_quotas(self, queue: QuotaQueue) -> None: ...
     def use_metrics(self, metrics: Metrics, prefix: str) -> None: ...
     authenticator: Authenticator | None
     cache: SharedCache | None
@@ -348,9 +348,9 @@ class Proxy:
         routes: Sequence[Route],
         limits: Limits | None = None,
         *,
-        claimed: Iterable[str] = (),
+        identity_headers: Iterable[str] = (),
         secret_parameters: Iterable[str] = (),
-        turn: Callable[[], object] | None = None,
+        maybe_yield: Callable[[], object] | None = None,
     ) -> None: ...
     def sweep(self) -> None: ...
     def listen(self, sock: socket.socket, tls: Context | None = None) -> None: ...

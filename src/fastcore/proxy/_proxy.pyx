@@ -15,7 +15,7 @@ from libc.string cimport memcpy, memset
 
 from fastcore.logstream cimport reserves_capacity
 from fastcore.metrics cimport Counter, Histogram, Metrics
-from fastcore.proxy.limits cimport Limits, QuotaLine
+from fastcore.proxy.limits cimport Limits, QuotaQueue
 from fastcore.reactor cimport Reactor
 from fastcore.proxy.resilience cimport (
     fc_health_acquire_leader,
@@ -42,8 +42,8 @@ from fastcore.shm import RegionError
 
 __all__ = [
     "HEALTH_SECTION",
-    "VALUE_PARTS","BALANCE", "CELLS", "REASONS", "Adaptive", "Authenticator", "CachePolicy", "Coding", "Cors", "Credential", "Edit", "Endpoint", "Fixed", "HookCall", "Hooks", "Http2", "Literal", "Mirror",
-           "Parameter", "Part", "Proxy", "Route", "RouteAuth", "RouteHooks", "Split", "Tail", "Upstream", "pack_verdict"]
+    "VALUE_PARTS","BALANCE", "CELLS", "REASONS", "Adaptive", "Authenticator", "CachePolicy", "Compression", "Cors", "Credential", "Edit", "Endpoint", "FixedResponse", "HookCall", "Hooks", "Http2", "Literal", "Mirror",
+           "Parameter", "Part", "Proxy", "Route", "RouteAuth", "RouteHooks", "Split", "Tail", "Upstream", "pack_auth_result"]
 
 
 cdef extern from *:
@@ -98,7 +98,8 @@ BALANCE = {
 
 RETRY_ON = {"reset": FC_RETRY_RESET, "timeout": FC_RETRY_TIMEOUT}
 
-# Upstreams and targets all workers can know together, of all generations alive: 1 MB. Beyond it each worker for itself.
+# Capacity of the shared health table (1 MB), in upstreams and endpoints of all live worker generations. When it is
+# full, each worker tracks further entries locally.
 cdef uint32_t HEALTH_CELLS = 8192
 HEALTH_SECTION = "gateway.health"
 
@@ -110,7 +111,7 @@ HASH_ON = {
     "query": FC_HASH_QUERY,
 }
 
-#: Counters of the engine, in the order of fc_proxy_cell: metric name without prefix, help.
+# The engine's counters as (metric name without prefix, help text), in the order of fc_proxy_cell.
 CELLS = (
     ("received_bytes", "Request body bytes received from clients"),
     ("sent_bytes", "Bytes queued for clients"),
@@ -148,21 +149,21 @@ CLASSES = ("1xx", "2xx", "3xx", "4xx", "5xx", "none")
 
 @dataclass(frozen=True)
 class Literal:
-    """A piece of a rewritten path: these bytes."""
+    """Literal text in a rewritten path."""
 
     text: str
 
 
 @dataclass(frozen=True)
 class Parameter:
-    """A piece of a rewritten path: a parameter of the route's template or group of its regex."""
+    """Part of a rewritten path that is taken from a parameter of the route's template or a group of its regex."""
 
     name: str
 
 
 @dataclass(frozen=True)
 class Tail:
-    """A piece of a rewritten path: the request's path, without `prefix` if it starts with those whole segments."""
+    """Part of a rewritten path: the request path, with `prefix` removed if it matches whole leading segments."""
 
     prefix: str
 
@@ -184,10 +185,13 @@ SPLIT_ON = {
 
 @dataclass(frozen=True)
 class Split:
-    """A route's traffic in shares: (weight, route) each, where the routes have upstreams and the same name as the whole.
+    """Weighted traffic splitting for a route.
 
-    on: ("random",), ("client_ip",), ("user",), ("header", name), ("cookie", name) or ("query", name): who has the same
-    value gets the same share, as long as the weights stay; who has none goes by chance.
+    Attributes:
+        shares: (weight, route) pairs. Each route has an upstream and the same name as the parent route.
+        on: The sticky key: ("random",), ("client_ip",), ("user",), ("header", name), ("cookie", name) or ("query",
+            name). Requests with the same key take the same branch while the weights are unchanged. Requests without a
+            key are assigned randomly.
     """
 
     shares: tuple[tuple[int, "Route"], ...]
@@ -195,40 +199,63 @@ class Split:
 
 
 @dataclass(frozen=True)
-class Coding:
-    """Answers of these media types ("text/html", or "text/" for all of text) are compressed for clients that take it, unless
-    they are known to be shorter than least_bytes. gzip: level, 0 without it; br: quality, -1 without it. unpack: answers that
-    come in gzip or br are decoded for clients that do not take it. unpack_requests: so are bodies of requests, for targets."""
+class Compression:
+    """Compression and decompression settings of a route.
+
+    Attributes:
+        types: Media types to compress if the client accepts it, such as "text/html", or "text/" for all text.
+        min_bytes: Responses that are known to be shorter are not compressed.
+        gzip: gzip level; 0 disables gzip.
+        br: Brotli quality; -1 disables Brotli.
+        decompress_responses: Decompress gzip and Brotli responses for clients that do not accept them.
+        decompress_requests: Decompress request bodies before forwarding them.
+    """
 
     types: tuple[str, ...]
-    least_bytes: int = 1024
+    min_bytes: int = 1024
     gzip: int = 5
     br: int = 4
-    unpack: bool = True
-    unpack_requests: bool = False
+    decompress_responses: bool = True
+    decompress_requests: bool = False
 
 
 @dataclass(frozen=True)
 class Mirror:
-    """Copies of a route's requests, whose answers nobody waits for. route: has an upstream and the same name. percent: of
-    the requests. at_once: copies under way in this process, beyond which there are none."""
+    """Request mirroring for a route. The mirror's responses are discarded.
+
+    Attributes:
+        route: Route for the mirrored requests. It has an upstream and the same name as the parent route.
+        percent: Percentage of requests to mirror.
+        max_concurrent: Maximum mirrored requests in flight per process. Further requests are not mirrored.
+    """
 
     route: "Route"
     percent: float = 100.0
-    at_once: int = 100
+    max_concurrent: int = 100
 
 
 @dataclass(frozen=True)
 class Route:
-    """What happens to a request that the router gave this route's index. Durations in seconds, 0: no limit.
+    """Settings for the requests that match one route.
 
-    path: pieces of the path sent on (None: as it came, without dot segments). host: "preserve", "upstream" or the host to send.
-    hash_on: for consistent hashing, ("client_ip",), ("path",), ("header", name), ("cookie", name) or ("query", name).
-    share: percent of an adaptive upstream's places that these requests may take; what is less important has less.
-    attempts: endpoints tried in all for an idempotent request that got no answer; retry: when that is.
-    limits: names of those it is under.
-    auth: who may; None: everybody. request_edits, query_edits, reply_edits, cors: what changes on the way.
-    fixed: answers instead of an upstream, which is None then. split: so do the routes of its shares.
+    Exactly one of `upstream`, `fixed` and `split` must be set. Timeouts are in seconds; 0 disables them.
+
+    Attributes:
+        path: Parts of the rewritten path. None forwards the original path without dot segments.
+        host: The Host header to send: "preserve", "upstream" or a literal value.
+        hash_on: Key for consistent hashing: ("client_ip",), ("path",), ("header", name), ("cookie", name) or ("query",
+            name).
+        share: Percentage of the upstream's adaptive concurrency limit that this route may use. Routes with a lower
+            value are shed first.
+        attempts: Maximum number of endpoints to try for one request.
+        retry: The failures that cause another attempt.
+        limits: Names of the rate and concurrency limits that apply.
+        auth: Authentication requirements. None allows all clients.
+        request_edits: Transforms of the request headers.
+        query_edits: Transforms of the query parameters.
+        reply_edits: Transforms of the response headers.
+        fixed: A response to send without contacting an upstream.
+        split: Distributes the requests over several upstreams.
     """
 
     name: str
@@ -251,18 +278,25 @@ class Route:
     query_edits: tuple[Edit, ...] = ()
     reply_edits: tuple[Edit, ...] = ()
     cors: Cors | None = None
-    fixed: Fixed | None = None
+    fixed: FixedResponse | None = None
     split: Split | None = None
     mirror: Mirror | None = None
     cache: "CachePolicy | None" = None
-    coding: Coding | None = None
+    coding: Compression | None = None
     hooks: "RouteHooks | None" = None
 
 
 @dataclass(frozen=True)
 class Http2:
-    """HTTP/2 with clients. streams: at once on a connection. Windows in bytes: what may come before its target has taken
-    it, of one stream and of all of a connection. control_burst, control_rate (per second): frames that only make work."""
+    """HTTP/2 settings for client connections.
+
+    Attributes:
+        streams: Maximum concurrent streams per connection.
+        stream_window: Flow-control receive window per stream, in bytes.
+        connection_window: Flow-control receive window per connection, in bytes.
+        control_burst: Burst size of the rate limit on control frames, which protects against floods.
+        control_rate: Sustained control frames per second.
+    """
 
     streams: int = 128
     stream_window: int = 262144
@@ -271,16 +305,16 @@ class Http2:
     control_rate: int = 100
 
 
-cdef uint32_t _ms(object seconds, str what) except? 0xffffffff:
+cdef uint32_t _ms(object seconds, str name) except? 0xffffffff:
     value = float(seconds) * 1000
     if not 0 <= value <= INT32_MAX:
-        raise ValueError(f"{what}: {seconds!r} seconds is out of range")
+        raise ValueError(f"{name} must be between 0 and {INT32_MAX // 1000} seconds, not {seconds!r}")
     return <uint32_t>value
 
 
-cdef uint32_t _count(object value, str what) except? 0xffffffff:
+cdef uint32_t _count(object value, str name) except? 0xffffffff:
     if not 0 <= value < UINT32_MAX:
-        raise ValueError(f"{what}: {value!r} is out of range")
+        raise ValueError(f"{name} must be between 0 and {UINT32_MAX - 1}, not {value!r}")
     return <uint32_t>value
 
 
@@ -290,16 +324,25 @@ include "table.pxi"
 
 
 @cython.final
-@cython.no_gc_clear  # the reactor must outlive it, also when a cycle is collected
+@cython.no_gc_clear  # The reactor must outlive this object, even when a reference cycle is collected.
 cdef class Proxy:
-    """A reverse proxy on a reactor, in this process.
+    """A reverse proxy that runs on a reactor in the current process.
 
-    name: our pseudonym in Via. trusted: networks ("10.0.0.0/8") whose forwarding
-    fields are believed. hops_max: how often Via may name us before the request counts as a loop (508).
-    log_sample: share of requests logged, 0..1. log_subject: the log says who asked. Further keyword arguments are the HTTP server's limits: header_bytes,
-    headers, url_bytes, body_bytes, body_rate_min, requests_per_connection, connections, buffer_bytes (high watermark), and
-    its timeouts in seconds: header_timeout, idle_timeout, body_timeout, write_timeout, drain_idle. http2: an Http2; None
-    speaks HTTP/1.1 only. compressions: bodies that may be compressed or unpacked at one time.
+    Sizes are in bytes and timeouts in seconds.
+
+    Args:
+        name: The proxy's pseudonym in the Via header.
+        trusted: Networks, such as "10.0.0.0/8", whose forwarding headers are trusted.
+        hops_max: How often Via may name this proxy before the request is rejected as a loop (508).
+        log_sample: Fraction of requests to write to the access log, from 0 to 1.
+        log_subject: Include the authenticated user in the access log.
+        header_bytes: Maximum size of a request head.
+        headers: Maximum number of request headers.
+        connections: Maximum number of client connections.
+        buffer_bytes: High watermark of a connection's output buffer.
+        drain_idle: How long idle connections stay open after `drain`.
+        http2: HTTP/2 settings. None serves only HTTP/1.1.
+        compressions: Maximum number of bodies that are compressed or decompressed concurrently.
     """
 
     cdef fc_proxy *handle
@@ -309,13 +352,13 @@ cdef class Proxy:
     cdef Region region
     cdef fc_health_table health
     cdef readonly Authenticator authenticator
-    cdef list contexts  # of listeners, which C points at
-    cdef dict cells     # of counters, by the route's name
-    cdef list retired   # route tables that no exchange is on any more
+    cdef list contexts  # The listeners' TLS contexts, kept alive for the C server.
+    cdef dict cells     # Metric cells by route name.
+    cdef list retired   # Route tables that no request uses any more.
     cdef readonly SharedCache cache
     cdef readonly SpanQueue spans
     cdef readonly Hooks hooks
-    cdef QuotaLine quotas
+    cdef QuotaQueue quotas
 
     def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), x_forwarded=True, forwarded=False,
                  underscores_in_headers=False,
@@ -366,7 +409,7 @@ cdef class Proxy:
             for i, network in enumerate(trusted):
                 text = str(network).encode("ascii")
                 if not fc_net_parse(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), &nets[i]):
-                    raise ValueError(f"{network!r} is no network: write 10.0.0.0/8 or 2001:db8::/32")
+                    raise ValueError(f"invalid network {network!r}: it must look like 10.0.0.0/8 or 2001:db8::/32")
             settings.trusted = nets
             settings.trusted_len = len(trusted)
             self.handle = <fc_proxy *>calloc(1, sizeof(fc_proxy))
@@ -374,7 +417,7 @@ cdef class Proxy:
                 raise MemoryError
         finally:
             PyMem_Free(nets)
-        # The same in all workers: consistent hashing must send a key to one place whoever accepted the connection.
+        # The hash key is fixed so that consistent hashing selects the same endpoint in every worker.
         self.handle.hash_key.k0 = 0x6761746577617920
         self.handle.hash_key.k1 = 0x616666696e697479
         self.reactor = reactor
@@ -390,24 +433,32 @@ cdef class Proxy:
         fc_proxy_stop(self.handle)
         fc_logfile_close(self.handle.log)
         self.handle.log = NULL
-        # Connections that were open until now go at the end of the reactor's next round, and count themselves out here.
+        # Connections that were just closed are freed at the end of the next loop iteration. They update these counters
+        # then, so the handle must not be freed before.
         if self.handle.server.stats.open == 0 and self.handle.server.stats.streams == 0:
             fc_proxy_close(self.handle)
             free(self.handle)
             self.retired.clear()
 
-    # --- what it does ---
+    # --- Configuration ---
 
     def upstream(self, str name, *, balance="round_robin", load_factor=0.0, keepalive=64, connections=0, pending=1024,
                  connect_timeout=5.0, idle_timeout=60.0, fail_timeout=1.0, buffer_bytes=131072, health=None,
                  Context tls=None, adaptive=None, http2=False):
-        """Make an upstream without endpoints yet. connections: per endpoint, 0 no limit; pending: who may wait.
-        health: a fastcore.proxy.resilience.Health; what it learns is shared with other processes after `use_region`. tls: a
-        ClientContext under every connection. adaptive: an Adaptive; None takes what comes. http2: speak it, on a few
-        connections per endpoint that all requests share; `connections` then bounds requests."""
+        """Create an upstream without endpoints. Timeouts are in seconds.
+
+        Args:
+            balance: Load-balancing policy, a key of BALANCE.
+            connections: Maximum connections per endpoint (concurrent requests with `http2`). 0 means unlimited.
+            pending: Maximum number of requests that wait for a connection.
+            health: A `fastcore.proxy.resilience.Health`. After `use_region`, processes share the health state.
+            tls: A ClientContext for all connections, or None for plaintext.
+            adaptive: Adaptive concurrency settings, or None to disable that limit.
+            http2: Multiplex requests over a few HTTP/2 connections per endpoint.
+        """
         cdef fc_adaptive_options adapt
         cdef fc_upstream_settings s = fc_upstream_settings_default()
-        cdef fc_health_settings watch
+        cdef fc_health_settings health_settings
         cdef Upstream upstream = Upstream.__new__(Upstream)
         cdef bytes encoded = name.encode()
         s.balance = <fc_balance_policy><int>BALANCE[balance]
@@ -440,39 +491,39 @@ cdef class Proxy:
             adapt.probe_ns = <uint64_t>_ms(adaptive.probe, "probe") * 1000000
             failed = fc_upstream_adapt(upstream.handle, &adapt)
             if failed:
-                raise ValueError(f"{name}: adaptive: {os.strerror(-failed)}")
+                raise ValueError(f"{name}: cannot enable adaptive concurrency: {os.strerror(-failed)}")
         if health is not None:
-            fill(&watch, health)
+            fill(&health_settings, health)
             upstream.region = self.region
-            if fc_upstream_track_health(upstream.handle, &watch, &self.health, os.getpid()) < 0:
+            if fc_upstream_track_health(upstream.handle, &health_settings, &self.health, os.getpid()) < 0:
                 raise MemoryError
         return upstream
 
     def use_region(self, Region region):
-        """Share the health of upstreams made after this with the other processes that use the region."""
+        """Share the health state of subsequently created upstreams with the other processes that use `region`."""
         cdef uint64_t size = fc_health_size(HEALTH_CELLS)
         cdef char *base
         if self.region is not None:
-            raise ValueError("a proxy uses one region")
+            raise ValueError("use_region must be called only once per proxy")
         base = region.address(HEALTH_SECTION, size, 64)
         self.region = region
         if fc_health_open(&self.health, base, size, HEALTH_CELLS) < 0:
-            raise RegionError(f"section {HEALTH_SECTION!r}: of another layout, or its lock is held")
+            raise RegionError(f"cannot open section {HEALTH_SECTION!r}: it has an incompatible layout or is locked")
 
     def use_hooks(self, Hooks hooks):
-        """Functions of routes are called through this. Before set_routes, after use_metrics."""
+        """Set the queue for hook calls. Call this after `use_metrics` and before `set_routes`."""
         self.hooks = hooks
         self.handle.hooks = &hooks.owned.hooks
         if self.handle.metrics.row is not NULL:
             hooks.owned.hooks.calls = &self.handle.metrics.row[self.handle.metrics.cell[<int>FC_CELL_HOOKS]]
 
-    def use_quotas(self, QuotaLine line not None):
-        """Requests under shared limits wait there. Before set_routes with such limits."""
-        self.quotas = line
-        self.handle.quotas = &line.owned.line
+    def use_quotas(self, QuotaQueue queue not None):
+        """Set the queue in which requests wait for distributed rate limits. Call this before `set_routes`."""
+        self.quotas = queue
+        self.handle.quotas = &queue.owned.queue
 
     def use_metrics(self, Metrics metrics, str prefix):
-        """Count into these metrics, under names that begin with `prefix`. Before set_routes, in the process that serves."""
+        """Record metrics with names that begin with `prefix`. Call this in the serving process, before `set_routes`."""
         cdef uint32_t i
         cdef Counter counter
         self.metrics, self.prefix = metrics, prefix
@@ -498,8 +549,8 @@ cdef class Proxy:
             f"{self.prefix}_request_duration_seconds", "Time from request head to last byte queued", route=route)
         return histogram.cell
 
-    cdef int count_route(self, fc_route *r, str route, Upstream upstream) except -1:
-        """Cells are looked up once for each name: a table of thousands of routes differs from the next by a few."""
+    cdef int register_route_metrics(self, fc_route *r, str route, Upstream upstream) except -1:
+        """Assign a route's metric cells. Lookups are cached by name, because a reload changes few of the routes."""
         cdef Histogram histogram
         cdef int i
         if route not in self.cells:
@@ -517,18 +568,18 @@ cdef class Proxy:
         return 0
 
     def use_auth(self, Authenticator authenticator):
-        """Who judges credentials; once, after use_metrics and before routes that ask for it."""
+        """Set the authenticator. Call this once, after `use_metrics` and before `set_routes`."""
         if self.authenticator is not None:
-            raise RuntimeError("there is one already")
+            raise RuntimeError("use_auth must be called only once per proxy")
         if self.metrics is not None:
-            authenticator.count_into(self.metrics, self.prefix)
+            authenticator.register_metrics(self.metrics, self.prefix)
         self.authenticator = authenticator
         self.handle.auth = &authenticator.owned.auth
 
     def use_cache(self, SharedCache cache):
-        """Where answers are stored; once, and before routes that have a policy for it."""
+        """Set the response cache. Call this once, before `set_routes`."""
         if self.cache is not None:
-            raise RuntimeError("there is one already")
+            raise RuntimeError("use_cache must be called only once per proxy")
         self.cache = cache
         self.handle.cache = &cache.c
 
@@ -554,39 +605,50 @@ cdef class Proxy:
                              "have at most 8192 bytes, a prefix must also end with /, and a tag must not be blank")
 
     def use_tracing(self, SpanQueue queue=None, *, double sample=0.0, bint trust=True):
-        """Stand in traces (W3C Trace Context): the context a client sent is passed on with us in between, others begin here.
+        """Enable W3C Trace Context: continue the client's trace if there is one, and otherwise start a new trace.
 
-        queue: gets what was sampled. sample: share of the traces that begin here. trust: take every client's context, or
-        that of trusted proxies alone.
+        Args:
+            queue: Receives the sampled spans.
+            sample: Fraction of new traces to sample, from 0 to 1.
+            trust: Accept the trace context of any client. If False, only that of trusted proxies is accepted.
         """
         if not 0 <= sample <= 1:
-            raise ValueError(f"sample: {sample!r} is no share between 0 and 1")
+            raise ValueError(f"sample must be between 0 and 1, not {sample!r}")
         self.spans = queue
         self.handle.tracing.on = True
         self.handle.tracing.trust = trust
         self.handle.tracing.sample = UINT64_MAX if sample == 1 else <uint64_t>(sample * 18446744073709551616.0)
         self.handle.tracing.spans = &queue.q if queue is not None else NULL
 
-    def set_routes(self, Router router, routes, Limits limits=None, *, claimed=(), secret_parameters=(), turn=None):
-        """Put a route table in force: the router's indexes count into `routes`. Exchanges finish on the old one, which
-        goes, with upstreams nobody else holds, in a `sweep` after the last of them.
+    def set_routes(self, Router router, routes, Limits limits=None, *, identity_headers=(), secret_parameters=(), maybe_yield=None):
+        """Activate a new route table.
 
-        limits: those that routes name. KeyError for a name that is none of them.
-        claimed: fields that tell upstreams who asks; clients' own are deleted on every route. secret_parameters: of the
-        query, whose values are not logged. turn: called between two routes, for who has others to serve meanwhile.
-        ValueError: a route asks for authentication, and there is no Authenticator.
+        Requests in flight finish on the old table. The first `sweep` after that frees it and its unused upstreams.
+
+        Args:
+            router: Maps each request to an index into `routes`.
+            limits: The limits that the routes refer to by name.
+            identity_headers: Headers that identify the user to upstreams. They are removed from client requests on
+                every route.
+            secret_parameters: Query parameters whose values must not be logged.
+            maybe_yield: Called after each route is built, so that the caller can yield to other work.
+
+        Raises:
+            KeyError: A route names an unknown limit.
+            ValueError: A route is invalid, or requires a prior call of `use_auth`, `use_hooks` or `use_cache`.
+            RuntimeError: A limit is distributed, and `use_quotas` has not been called.
         """
         cdef _Table table = _Table.__new__(_Table)
         routes = list(routes)
         if self.authenticator is None and any(route.auth is not None for route in routes):
-            raise ValueError("a route asks for authentication: call use_auth first")
+            raise ValueError("a route requires authentication: call use_auth first")
         if self.hooks is None and any(route.hooks is not None for route in routes):
-            raise ValueError("a route has functions: call use_hooks first")
+            raise ValueError("a route has hooks: call use_hooks first")
         if self.cache is None and any(route.cache is not None for route in routes):
-            raise ValueError("a route wants its answers stored: call use_cache first")
-        if limits is not None and limits.shares and self.quotas is None:
-            raise RuntimeError("limits across machines need use_quotas first")
-        table.fill(router, routes, list(claimed), list(secret_parameters), self, limits, turn)
+            raise ValueError("a route has a cache policy: call use_cache first")
+        if limits is not None and limits.has_shared and self.quotas is None:
+            raise RuntimeError("a rate limit is distributed: call use_quotas first")
+        table.fill(router, routes, list(identity_headers), list(secret_parameters), self, limits, maybe_yield)
         table.retired = self.retired
         self.cells = {route.name: self.cells[route.name] for route in routes if route.name in self.cells}
         if fc_proxy_set_table(self.handle, table.table) < 0:
@@ -595,12 +657,17 @@ cdef class Proxy:
         table.table.refs = 1
 
     def sweep(self):
-        """Let go of route tables that are over. To be called now and then, and never from within the engine: the last
-        exchange of a table ends while its upstream is at work."""
+        """Free the route tables that are no longer in use.
+
+        Call this periodically, but never from an engine callback: a table's last request ends while code of its
+        upstream is still on the stack.
+        """
         self.retired.clear()
 
     def listen(self, sock, Context tls=None):
-        """Accept from a listening socket, which stays the caller's and must stay open. tls: None speaks in the clear."""
+        """Accept connections on `sock`, over TLS if `tls` is given. The caller owns the socket and must keep it
+        open.
+        """
         sock.setblocking(False)
         if tls is not None:
             self.contexts.append(tls)
@@ -608,7 +675,7 @@ cdef class Proxy:
         if rc < 0:
             raise OSError(-rc, os.strerror(-rc))
 
-    # --- access log ---
+    # --- Access log ---
 
     def open_log(self, path, buffer_bytes=1 << 20):
         """Write the access log to `path`; "-" is standard output. Raises OSError if it cannot be opened."""
@@ -624,7 +691,7 @@ cdef class Proxy:
         self.handle.log = log
 
     def reopen_log(self):
-        """After rotation. OSError when the path cannot be opened; the old file stays in use then."""
+        """Reopen the access log after rotation. On failure, raise OSError and keep using the old file."""
         if self.handle.log is not NULL:
             rc = fc_logfile_reopen(self.handle.log)
             if rc < 0:
@@ -638,7 +705,7 @@ cdef class Proxy:
             fc_logfile_close(log)
 
     def log_stats(self):
-        """Lines accepted and lost, and the last write's error (0: none); None without a log."""
+        """Return the counts of accepted and dropped lines and the last write's errno, or None if no log is open."""
         cdef fc_logfile_stats s
         if self.handle.log is NULL:
             return None
@@ -646,10 +713,10 @@ cdef class Proxy:
         return {"lines": s.lines, "dropped_full": s.dropped_full, "dropped_error": s.dropped_error,
                 "last_errno": s.last_errno}
 
-    # --- the end ---
+    # --- Shutdown and statistics ---
 
     def drain(self):
-        """Stop accepting; answers say Connection: close; idle connections go after `drain_idle`."""
+        """Stop accepting, add `Connection: close` to responses, and close idle connections after `drain_idle`."""
         self.reactor.sync_clock()
         fc_http_server_drain(&self.handle.server)
 
@@ -660,12 +727,12 @@ cdef class Proxy:
 
     @property
     def connections(self):
-        """Open client connections."""
+        """The number of open client connections."""
         return self.handle.server.stats.open
 
     @property
     def active(self):
-        """Exchanges under way."""
+        """The number of requests in flight."""
         return self.handle.active
 
     @property
@@ -673,8 +740,7 @@ cdef class Proxy:
         return bool(self.handle.server.draining)
 
     def stats(self):
-        """Counters of this worker: accepted, requests, refused, open, idle, accept_errors and the last accept's errno; of
-        HTTP/2 sessions, those of them that failed, and streams that are open."""
+        """Return this worker's connection, request and HTTP/2 counters, and the errno of the last failed accept."""
         cdef fc_http_stats s = self.handle.server.stats
         return {"accepted": s.accepted, "requests": s.requests, "refused": s.refused, "open": s.open, "idle": s.idle,
                 "http2_sessions": s.h2_sessions, "http2_failed": s.h2_failed, "streams": s.streams,

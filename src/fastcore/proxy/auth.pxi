@@ -1,6 +1,6 @@
-# Who may use a route: the engine's side of authentication. What a verdict is made of is the caller's business.
+# The engine's side of authentication. The caller verifies the credentials.
 
-#: Why nobody is known: the words of fc_auth_reason, in its order. They label the counter of refusals.
+# Authentication outcomes, in the order of fc_auth_reason. They label the counter of rejected requests.
 REASONS = ("ok", "missing", "malformed", "algorithm", "unknown_key", "signature", "critical", "issuer", "audience", "expired",
            "early", "claim", "unknown", "inactive", "revoked", "scope", "unavailable", "busy")
 
@@ -9,10 +9,14 @@ SOURCES = {"bearer": FC_AUTH_BEARER, "header": FC_AUTH_HEADER, "query": FC_AUTH_
 
 @dataclass(frozen=True)
 class Credential:
-    """How a credential is presented, and the number of who judges it.
+    """The location of a credential in a request, and the provider that verifies it.
 
-    fingerprint: 16 bytes of a hash of everything a verdict depends on. source: "bearer", "header", "query" or "certificate"; name: of the
-    field or parameter. forward: it goes on to the upstream.
+    Attributes:
+        id: The provider's ID, as returned by `Authenticator.take`.
+        fingerprint: A 16-byte hash of all settings that affect the auth result.
+        source: "bearer", "header", "query" or "certificate".
+        name: Name of the header or query parameter.
+        forward: Pass the credential on to the upstream.
     """
 
     id: int
@@ -24,8 +28,14 @@ class Credential:
 
 @dataclass(frozen=True)
 class RouteAuth:
-    """Who may use a route. credentials: tried in this order. scopes: bits that a verdict must have; scope_text: their names,
-    separated by spaces, for the challenge."""
+    """The authentication requirements of a route.
+
+    Attributes:
+        credentials: Accepted credentials, in the order in which they are tried.
+        required: Reject requests without a credential.
+        scopes: Bitmask of the required scopes.
+        scope_text: The space-separated scope names for the WWW-Authenticate challenge.
+    """
 
     credentials: tuple[Credential, ...]
     required: bool = True
@@ -33,15 +43,28 @@ class RouteAuth:
     scope_text: str = ""
 
 
-def pack_verdict(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b""):
-    """A verdict as the tables hold it. reason: a word of REASONS; expires: seconds since 1970; fields: complete header lines.
-    ValueError: too long, or a line that is none."""
+def pack_auth_result(reason, *, expires=0, scopes=0, bytes subject=b"", bytes fields=b""):
+    """Serialize an auth result for the auth cache.
+
+    Args:
+        reason: One of REASONS.
+        expires: Expiry as Unix time in seconds.
+        scopes: Bitmask of the granted scopes.
+        subject: The authenticated user.
+        fields: Header lines for the upstream, each ending with CRLF.
+
+    Raises:
+        ValueError: The result is too large, or a header line is malformed.
+    """
     cdef fc_auth_result v
     memset(&v, 0, sizeof(v))
     if len(subject) + len(fields) + sizeof(v) > FC_AUTH_RESULT_MAX:
-        raise ValueError(f"subject and fields together have {len(subject) + len(fields)} bytes; {FC_AUTH_RESULT_MAX - sizeof(v)} fit")
+        raise ValueError(
+            f"subject and fields must total at most {FC_AUTH_RESULT_MAX - sizeof(v)} bytes, not "
+            f"{len(subject) + len(fields)}"
+        )
     if fields and (not fields.endswith(b"\r\n") or any(b < 32 or b == 127 for line in fields.removesuffix(b"\r\n").split(b"\r\n") for b in line)):
-        raise ValueError("fields are header lines, each with CRLF")
+        raise ValueError("fields must be header lines that end with CRLF and contain no control characters")
     v.reason = REASONS.index(reason)
     v.expires_s = max(0, int(expires))
     v.scopes = scopes
@@ -64,12 +87,17 @@ cdef void _wake_authenticator(fc_auth *auth) noexcept with gil:
 
 
 @cython.final
-@cython.no_gc_clear  # C may point at what it keeps
+@cython.no_gc_clear  # C code may hold pointers into the attributes.
 cdef class Authenticator:
-    """Verdicts on credentials, remembered in two tables that all workers share, and the line of those nobody knows yet.
+    """Looks up credentials in the shared auth caches, and queues unknown ones for verification.
 
-    Put a verdict into the table under its key, then settle() it. wake: called without arguments, on the reactor, when the
-    line begins. pending: different credentials that may wait; beyond it requests are answered 503.
+    For each credential from `take`, store the result in a cache under its key and then call `complete`.
+
+    Args:
+        verified: Cache of accepted credentials.
+        refused: Cache of rejected credentials.
+        wake: Called on the reactor, without arguments, when the queue becomes non-empty.
+        pending: Maximum number of distinct credentials that await verification. Further requests get a 503.
     """
 
     cdef owned_auth *owned
@@ -80,7 +108,7 @@ cdef class Authenticator:
 
     def __init__(self, Reactor reactor, SharedCache verified, SharedCache refused, wake, *, pending=1024):
         if self.owned is not NULL:
-            raise RuntimeError("already initialised")
+            raise RuntimeError("Authenticator is already initialized")
         self.reactor, self.verified, self.refused, self.wake = reactor, verified, refused, wake
         self.owned = <owned_auth *>calloc(1, sizeof(owned_auth))
         if self.owned is NULL or fc_auth_init(&self.owned.auth, reactor.loop, &verified.c, &refused.c,
@@ -90,13 +118,13 @@ cdef class Authenticator:
         self.owned.auth.wake = _wake_authenticator
 
     def __dealloc__(self):
-        # With a job posted the loop still points at it: a few bytes are left behind, at the end of a process.
+        # The loop points to the struct while a callback is posted. In that case it is leaked; the process is exiting.
         if self.owned is not NULL and not self.owned.auth.posted:
             fc_auth_close(&self.owned.auth)
             free(self.owned)
 
     def take(self):
-        """The next credential to judge, as (id of who judges, key, credential); None when the line is empty."""
+        """Return the next credential to verify as (provider ID, key, credential), or None if the queue is empty."""
         cdef uint32_t provider
         cdef const unsigned char *key
         cdef fc_slice credential
@@ -104,19 +132,23 @@ cdef class Authenticator:
             return None
         return provider, (<const char *>key)[:FC_AUTH_KEY_BYTES], credential.p[:credential.n]
 
-    def settle(self, bytes key, bytes verdict):
-        """Tell everybody who waits for this key; they hear it in the reactor's next round. False: nobody took it."""
+    def complete(self, bytes key, bytes result):
+        """Deliver an auth result to the requests that wait for `key`. They resume in the next loop iteration.
+
+        Returns:
+            False if no verification of `key` is in progress.
+        """
         if PyBytes_GET_SIZE(key) != FC_AUTH_KEY_BYTES:
-            raise ValueError(f"a key has {FC_AUTH_KEY_BYTES} bytes")
-        return fc_auth_complete(&self.owned.auth, <const unsigned char *>PyBytes_AS_STRING(key), PyBytes_AS_STRING(verdict),
-                              PyBytes_GET_SIZE(verdict))
+            raise ValueError(f"key must have {FC_AUTH_KEY_BYTES} bytes, not {len(key)}")
+        return fc_auth_complete(&self.owned.auth, <const unsigned char *>PyBytes_AS_STRING(key), PyBytes_AS_STRING(result),
+                              PyBytes_GET_SIZE(result))
 
     @property
     def waiting(self):
-        """Credentials that wait for a verdict now."""
+        """The number of credentials that await verification."""
         return self.owned.auth.pending_len
 
-    cdef int count_into(self, Metrics metrics, str prefix) except -1:
+    cdef int register_metrics(self, Metrics metrics, str prefix) except -1:
         cdef Counter counter
         cdef uint32_t i
         for i, (name, text) in enumerate((
@@ -134,14 +166,14 @@ cdef class Authenticator:
 
 
 cdef class _Credentials:
-    """The C side of the credentials and requirements of one route table."""
+    """Owns the C structs for the auth providers and requirements of one route table."""
 
-    cdef list kept
-    cdef dict numbers      # Credential to its place
+    cdef list references
+    cdef dict indexes      # Maps a Credential to its index in `providers`.
     cdef fc_auth_provider *providers
     cdef fc_route_auth *routes
     cdef const fc_auth_provider **order
-    cdef uint32_t used, given
+    cdef uint32_t order_used, routes_used
 
     def __dealloc__(self):
         PyMem_Free(self.providers)
@@ -151,42 +183,42 @@ cdef class _Credentials:
     cdef fc_slice slice(self, str text):
         cdef bytes data = text.encode("ascii")
         cdef fc_slice s
-        self.kept.append(data)
+        self.references.append(data)
         s.p = PyBytes_AS_STRING(data)
         s.n = PyBytes_GET_SIZE(data)
         return s
 
     cdef int prepare(self, list specs) except -1:
-        """Room for all: pointers into it must not move."""
-        cdef uint32_t i, asked = sum(spec.auth is not None for spec in specs)
-        self.kept = []
+        """Allocate all arrays at their final size, because C code keeps pointers into them."""
+        cdef uint32_t i, route_count = sum(spec.auth is not None for spec in specs)
+        self.references = []
         distinct = list(dict.fromkeys(c for spec in specs if spec.auth is not None for c in spec.auth.credentials))
-        self.numbers = {credential: place for place, credential in enumerate(distinct)}
+        self.indexes = {credential: index for index, credential in enumerate(distinct)}
         self.providers = <fc_auth_provider *>PyMem_Calloc(len(distinct) + 1, sizeof(fc_auth_provider))
-        self.routes = <fc_route_auth *>PyMem_Calloc(asked + 1, sizeof(fc_route_auth))
-        places = sum(len(spec.auth.credentials) for spec in specs if spec.auth is not None)
-        self.order = <const fc_auth_provider **>PyMem_Calloc(places + 1, sizeof(fc_auth_provider *))
+        self.routes = <fc_route_auth *>PyMem_Calloc(route_count + 1, sizeof(fc_route_auth))
+        credential_count = sum(len(spec.auth.credentials) for spec in specs if spec.auth is not None)
+        self.order = <const fc_auth_provider **>PyMem_Calloc(credential_count + 1, sizeof(fc_auth_provider *))
         if self.providers is NULL or self.routes is NULL or self.order is NULL:
             raise MemoryError
         for i, credential in enumerate(distinct):
             if len(credential.fingerprint) != 16:
-                raise ValueError("a fingerprint has 16 bytes")
+                raise ValueError(f"fingerprint must have 16 bytes, not {len(credential.fingerprint)}")
             self.providers[i].id = credential.id
             memcpy(self.providers[i].fingerprint, PyBytes_AS_STRING(credential.fingerprint), 16)
             self.providers[i].source = <fc_auth_source><int>SOURCES[credential.source]
             self.providers[i].name = self.slice(credential.name)
             self.providers[i].forward = credential.forward
-        self.used = self.given = 0
+        self.order_used = self.routes_used = 0
         return 0
 
     cdef const fc_route_auth *route(self, object spec) except NULL:
-        cdef fc_route_auth *r = &self.routes[self.given]
-        self.given += 1
-        r.providers = &self.order[self.used]
+        cdef fc_route_auth *r = &self.routes[self.routes_used]
+        self.routes_used += 1
+        r.providers = &self.order[self.order_used]
         r.providers_len = len(spec.credentials)
         for credential in spec.credentials:
-            self.order[self.used] = &self.providers[<uint32_t>self.numbers[credential]]
-            self.used += 1
+            self.order[self.order_used] = &self.providers[<uint32_t>self.indexes[credential]]
+            self.order_used += 1
         r.required = spec.required
         r.scopes = spec.scopes
         r.scope_text = self.slice(spec.scope_text)

@@ -35,6 +35,6 @@ cdef extern from "fc/proxy/balance.h" nogil:
 
 
 cdef class Balancer:
-    cdef fc_balancer *balancer  # owned by this object
+    cdef fc_balancer *balancer  # Owned by this object.
     cdef uint32_t length
     cdef int check(self, object target) except -1

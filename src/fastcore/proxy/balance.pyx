@@ -1,4 +1,4 @@
-"""Picking a target for a request (cext/include/fc/proxy/balance.h, which describes the policies)."""
+"""Load balancing. The policies are described in cext/include/fc/proxy/balance.h."""
 
 cimport cython
 from libc.stdlib cimport calloc, free
@@ -15,10 +15,17 @@ WEIGHT_MAX = FC_BALANCE_WEIGHT_MAX
 
 @cython.final
 cdef class Balancer:
-    """Picks among weighted targets, which are numbered in the order of the mapping given.
+    """Selects among weighted targets, which are identified by their position in `targets`.
 
-    targets: name to weight, 0 (never picked) to WEIGHT_MAX. tau, failed: seconds. load_factor: None or at least 1.
-    Raises ValueError for an unknown policy and for values out of their bounds.
+    Args:
+        policy: A key of POLICIES.
+        targets: Maps each name to a weight from 0 (never selected) to WEIGHT_MAX.
+        load_factor: Load bound for consistent hashing, at least 1. None disables the bound.
+        tau: Decay time constant of the latency average, in seconds.
+        failed: Latency penalty for a failed request, in seconds.
+
+    Raises:
+        ValueError: The policy is unknown, or a value is out of range.
     """
 
     def __cinit__(
@@ -36,13 +43,13 @@ cdef class Balancer:
         cdef fc_hash_key words = key_of(key)
         cdef bytes text
         if policy not in POLICIES:
-            raise ValueError(f"{policy!r} is not a policy; there are {', '.join(POLICIES)}")
+            raise ValueError(f"policy must be one of {', '.join(POLICIES)}, not {policy!r}")
         if not 1 <= len(targets) <= TARGETS_MAX:
-            raise ValueError(f"{len(targets)} targets; there can be 1 to {TARGETS_MAX}")
+            raise ValueError(f"the number of targets must be between 1 and {TARGETS_MAX}, not {len(targets)}")
         if load_factor is not None and not load_factor >= 1:
-            raise ValueError(f"the load factor is {load_factor}; it is at least 1")
+            raise ValueError(f"load_factor must be at least 1, not {load_factor}")
         if not (tau >= 1e-9 and failed >= 0):
-            raise ValueError(f"tau ({tau} s) is above 0 and failed ({failed} s) not below it")
+            raise ValueError(f"tau ({tau} s) must be positive and failed ({failed} s) must not be negative")
         options.policy = <fc_balance_policy><int>POLICIES[policy]
         options.load_factor = load_factor or 0
         options.tau_ns = <uint64_t>(tau * 1e9)
@@ -54,7 +61,7 @@ cdef class Balancer:
         try:
             for i, (name, weight) in enumerate(targets.items()):
                 if not 0 <= weight <= WEIGHT_MAX:
-                    raise ValueError(f"the weight of {name!r} is {weight}; it is 0 to {WEIGHT_MAX}")
+                    raise ValueError(f"the weight of {name!r} must be between 0 and {WEIGHT_MAX}, not {weight}")
                 text = name.encode()
                 items[i] = fc_balance_target(weight, fc_hash(&words, <const char *>text, len(text)))
             self.balancer = fc_balancer_new(&options, items, len(targets))
@@ -69,14 +76,18 @@ cdef class Balancer:
 
     cdef int check(self, object target) except -1:
         if not 0 <= target < self.length:
-            raise IndexError(f"target {target} of {self.length}")
+            raise IndexError(f"target index {target} is out of range for {self.length} targets")
         return 0
 
     def __len__(self):
         return self.length
 
     def pick(self, *, uint64_t now_ns=0, uint64_t key_hash=0, available=None):
-        """Number of the target picked, or None. available: an int with bit i set if target i may be picked; None: all."""
+        """Select a target and return its index, or None if none is available.
+
+        Args:
+            available: Bitmask in which bit i is set if target i may be selected. None allows all targets.
+        """
         cdef uint64_t[FC_BALANCE_WORDS_MAX] words
         cdef int picked
         if available is None:
@@ -88,21 +99,21 @@ cdef class Balancer:
         return None if picked < 0 else picked
 
     def started(self, target):
-        """A request went to this target."""
+        """Record that a request was sent to `target`."""
         self.check(target)
         fc_balancer_started(self.balancer, target)
 
     def finished(self, target, *, uint64_t now_ns=0, uint64_t latency_ns=0, bint failed=False):
-        """It is over; latency until the first byte of the answer or the failure."""
+        """Record the end of a request. `latency_ns` is the time to the first response byte or to the failure."""
         self.check(target)
         fc_balancer_finished(self.balancer, target, now_ns, latency_ns, failed)
 
     def active(self, target):
-        """Requests in flight to this target."""
+        """Return the number of requests in flight to `target`."""
         self.check(target)
         return fc_balancer_active(self.balancer, target)
 
     def latency_ns(self, target, *, uint64_t now_ns=0):
-        """Its decayed peak latency, 0.0 when never measured."""
+        """Return the peak EWMA latency of `target`, or 0.0 if it has never been measured."""
         self.check(target)
         return fc_balancer_latency_ns(self.balancer, target, now_ns)

@@ -1,13 +1,24 @@
-# The response cache's settings of a route (fc/proxy/freshness.h), as Python has them. Seconds.
+# Per-route settings of the response cache (fc/proxy/freshness.h).
 
 @dataclass(frozen=True)
 class CachePolicy:
-    """How a route's answers are stored and used. default_ttl: of answers that do not say; heuristic_max: bound of what
-    Last-Modified suggests; ttl_max: bound of every lifetime, 0 none; stale_while_revalidate, stale_if_error: of answers that
-    do not say; keep: how long past its time an answer is kept to be validated; item_max: bytes of a body.
+    """Response caching settings of a route. Durations are in seconds.
 
-    route_id: 16 bytes that are part of every key; routes share entries only if theirs are equal.
-    ignore_cookies: use responses without a declared lifetime for requests with cookies too."""
+    Attributes:
+        route_id: 16 bytes that are part of every cache key. Routes share entries only if their IDs are equal.
+        default_ttl: Lifetime of responses without an explicit one.
+        heuristic_max: Maximum lifetime derived from Last-Modified (RFC 9111, section 4.2.2).
+        ttl_max: Maximum lifetime of any response. 0 means unlimited.
+        stale_while_revalidate: Default for responses without that directive (RFC 5861).
+        stale_if_error: Default for responses without that directive (RFC 5861).
+        keep: How long a stale response is kept for revalidation.
+        ignore_client: Ignore Cache-Control in requests.
+        store_cookies: Allow storing responses with Set-Cookie.
+        ignore_cookies: Use responses without an explicit lifetime even for requests with cookies.
+        collapse: Collapse concurrent misses into one upstream request.
+        wait: Maximum wait of a collapsed request.
+        item_max: Maximum body size in bytes.
+    """
 
     route_id: bytes
     default_ttl: float = 0.0

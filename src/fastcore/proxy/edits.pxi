@@ -1,4 +1,4 @@
-# What a route changes in heads, and answers without an upstream (fc/proxy/edit.h): descriptions in Python, and their C side.
+# Header and query transforms, CORS and direct responses (fc/proxy/edit.h), and their conversion to C structs.
 
 VALUE_PARTS = {
     "literal": FC_VALUE_LITERAL, "param": FC_VALUE_PARAM, "client.ip": FC_VALUE_CLIENT_IP,
@@ -14,7 +14,12 @@ EDITS = {"remove": FC_EDIT_REMOVE, "rename": FC_EDIT_RENAME, "set": FC_EDIT_SET,
 
 @dataclass(frozen=True)
 class Part:
-    """A piece of a value: kind is a key of VALUE_PARTS; text the literal, or the name of what is looked up."""
+    """One part of a value template.
+
+    Attributes:
+        kind: A key of VALUE_PARTS.
+        text: The literal text, or the name of the header, cookie, parameter or claim to look up.
+    """
 
     kind: str
     text: str = ""
@@ -22,8 +27,13 @@ class Part:
 
 @dataclass(frozen=True)
 class Edit:
-    """A change of fields or query parameters of one name. kind: a key of EDITS; of "rename" the value is the new name.
-    secure_only: over TLS only."""
+    """A transform of the headers or query parameters with a given name.
+
+    Attributes:
+        kind: "remove", "rename", "set", "add" or "default".
+        value: Template of the value, or of the new name for "rename".
+        secure_only: Apply the transform only over TLS.
+    """
 
     kind: str
     name: str
@@ -33,8 +43,13 @@ class Edit:
 
 @dataclass(frozen=True)
 class Cors:
-    """Origins whose pages may read answers: as browsers send them, "https://*.example.com" for subdomains, "*" for all.
-    methods, headers: None allows what is asked for."""
+    """The CORS policy of a route.
+
+    Attributes:
+        origins: Allowed origins: exact values, "https://*.example.com" for subdomains, or "*" for all.
+        methods: Allowed methods. None allows any method that the preflight requests.
+        headers: Allowed request headers. None allows any header that the preflight requests.
+    """
 
     origins: tuple[str, ...]
     credentials: bool = False
@@ -45,8 +60,8 @@ class Cors:
 
 
 @dataclass(frozen=True)
-class Fixed:
-    """An answer that no upstream gives."""
+class FixedResponse:
+    """A response or redirect that the proxy sends without contacting an upstream."""
 
     status: int
     content_type: str = ""
@@ -55,21 +70,21 @@ class Fixed:
 
 
 @cython.final
-cdef class _Changes:
-    """The C side of the edits, CORS and fixed answer of a table's routes. What it made lives as long as it does."""
+cdef class _Policies:
+    """Builds and owns the C structs for the transforms and policies of one route table."""
 
-    cdef list kept
-    cdef list blocks  # addresses of memory, as integers
+    cdef list references
+    cdef list blocks  # Addresses of the allocations, as integers.
 
     def __cinit__(self):
-        self.kept = []
+        self.references = []
         self.blocks = []
 
     def __dealloc__(self):
         for block in self.blocks or ():
             PyMem_Free(<void *><size_t>block)
 
-    cdef void *room(self, size_t n) except NULL:
+    cdef void *allocate(self, size_t n) except NULL:
         cdef void *p = PyMem_Calloc(1, n + 1)
         if p is NULL:
             raise MemoryError
@@ -78,60 +93,60 @@ cdef class _Changes:
 
     cdef fc_slice bytes_of(self, bytes data):
         cdef fc_slice s
-        self.kept.append(data)
+        self.references.append(data)
         s.p = PyBytes_AS_STRING(data)
         s.n = PyBytes_GET_SIZE(data)
         return s
 
     cdef fc_slice slice(self, str text):
         if any(c in "\r\n\0" for c in text):
-            raise ValueError(f"{text!r}: no line ends in fields")
+            raise ValueError(f"header text must not contain CR, LF or NUL: {text!r}")
         return self.bytes_of(text.encode())
 
     cdef int value(self, fc_value *out, object parts) except -1:
-        cdef fc_value_part *made = <fc_value_part *>self.room(len(parts) * sizeof(fc_value_part))
+        cdef fc_value_part *items = <fc_value_part *>self.allocate(len(parts) * sizeof(fc_value_part))
         cdef uint32_t i
         for i, part in enumerate(parts):
-            made[i].kind = <fc_value_kind><int>VALUE_PARTS[part.kind]
-            made[i].text = self.slice(part.text)
-        out.parts = made
+            items[i].kind = <fc_value_kind><int>VALUE_PARTS[part.kind]
+            items[i].text = self.slice(part.text)
+        out.parts = items
         out.parts_len = len(parts)
         return 0
 
-    cdef const fc_edits *edits(self, object asked, fc_edit_target target) except? NULL:
-        """NULL for none."""
+    cdef const fc_edits *edits(self, object spec, fc_edit_target target) except? NULL:
+        """Convert a sequence of Edit objects. Return NULL if it is empty."""
         cdef fc_edits *edits
-        cdef fc_edit *made
+        cdef fc_edit *items
         cdef uint32_t i, k
-        if not asked:
+        if not spec:
             return NULL
-        if len(asked) > FC_EDITS_MAX:
-            raise ValueError(f"{len(asked)} changes of fields; at most {FC_EDITS_MAX} fit a route")
-        edits = <fc_edits *>self.room(sizeof(fc_edits))
-        made = <fc_edit *>self.room(len(asked) * sizeof(fc_edit))
-        for i, edit in enumerate(asked):
-            made[i].kind = <fc_edit_kind><int>EDITS[edit.kind]
-            made[i].name = self.slice(edit.name)
-            made[i].secure_only = edit.secure_only
-            self.value(&made[i].value, edit.value)
-            edits.static_size += <uint32_t>made[i].name.n + 4
-            for k in range(made[i].value.parts_len):
-                edits.static_size += <uint32_t>made[i].value.parts[k].text.n
-                edits.dynamic += made[i].value.parts[k].kind != FC_VALUE_LITERAL
-        edits.edits = made
-        edits.len = len(asked)
+        if len(spec) > FC_EDITS_MAX:
+            raise ValueError(f"a route must have at most {FC_EDITS_MAX} transforms of one kind, not {len(spec)}")
+        edits = <fc_edits *>self.allocate(sizeof(fc_edits))
+        items = <fc_edit *>self.allocate(len(spec) * sizeof(fc_edit))
+        for i, edit in enumerate(spec):
+            items[i].kind = <fc_edit_kind><int>EDITS[edit.kind]
+            items[i].name = self.slice(edit.name)
+            items[i].secure_only = edit.secure_only
+            self.value(&items[i].value, edit.value)
+            edits.static_size += <uint32_t>items[i].name.n + 4
+            for k in range(items[i].value.parts_len):
+                edits.static_size += <uint32_t>items[i].value.parts[k].text.n
+                edits.dynamic += items[i].value.parts[k].kind != FC_VALUE_LITERAL
+        edits.edits = items
+        edits.len = len(spec)
         edits.target = target
         return edits
 
-    cdef const fc_cors *cors(self, object asked) except? NULL:
+    cdef const fc_cors *cors(self, object spec) except? NULL:
         cdef fc_cors *cors
         cdef fc_origin *origins
         cdef uint32_t n = 0
-        if asked is None:
+        if spec is None:
             return NULL
-        cors = <fc_cors *>self.room(sizeof(fc_cors))
-        origins = <fc_origin *>self.room(len(asked.origins) * sizeof(fc_origin))
-        for origin in asked.origins:
+        cors = <fc_cors *>self.allocate(sizeof(fc_cors))
+        origins = <fc_origin *>self.allocate(len(spec.origins) * sizeof(fc_origin))
+        for origin in spec.origins:
             if origin == "*":
                 cors.any = True
                 continue
@@ -142,65 +157,67 @@ cdef class _Changes:
             n += 1
         cors.origins = origins
         cors.origins_len = n
-        cors.credentials = asked.credentials
-        cors.methods = self.slice(", ".join(asked.methods or ()))
-        cors.headers = self.slice(", ".join(asked.headers or ()))
-        cors.expose = self.slice(", ".join(asked.expose))
-        cors.max_age_s = _count(asked.max_age, "max_age")
+        cors.credentials = spec.credentials
+        cors.methods = self.slice(", ".join(spec.methods or ()))
+        cors.headers = self.slice(", ".join(spec.headers or ()))
+        cors.expose = self.slice(", ".join(spec.expose))
+        cors.max_age_s = _count(spec.max_age, "max_age")
         return cors
 
-    cdef const fc_route_hooks *hooks(self, object asked) except? NULL:
+    cdef const fc_route_hooks *hooks(self, object spec) except? NULL:
         cdef fc_route_hooks *hooks
-        if asked is None:
+        if spec is None:
             return NULL
-        hooks = <fc_route_hooks *>self.room(sizeof(fc_route_hooks))
-        hooks.request = -1 if asked.request is None else asked.request
-        hooks.response = -1 if asked.response is None else asked.response
-        hooks.request_body_max = _count(asked.request_body, "request_body")
-        hooks.response_body_max = _count(asked.response_body, "response_body")
-        hooks.fail_open = asked.passes
+        hooks = <fc_route_hooks *>self.allocate(sizeof(fc_route_hooks))
+        hooks.request = -1 if spec.request is None else spec.request
+        hooks.response = -1 if spec.response is None else spec.response
+        hooks.request_body_max = _count(spec.request_body, "request_body")
+        hooks.response_body_max = _count(spec.response_body, "response_body")
+        hooks.fail_open = spec.fail_open
         return hooks
 
-    cdef const fc_coding_policy *coding(self, object asked) except? NULL:
+    cdef const fc_coding_policy *coding(self, object spec) except? NULL:
         cdef fc_coding_policy *coding
         cdef fc_slice *types
         cdef uint32_t i
-        if asked is None:
+        if spec is None:
             return NULL
-        if not 0 <= asked.gzip <= 9 or not -1 <= asked.br <= 11:
-            raise ValueError(f"gzip has levels up to 9, br qualities up to 11: {asked}")
-        coding = <fc_coding_policy *>self.room(sizeof(fc_coding_policy))
-        types = <fc_slice *>self.room(len(asked.types) * sizeof(fc_slice))
-        for i, name in enumerate(asked.types):
+        if not 0 <= spec.gzip <= 9 or not -1 <= spec.br <= 11:
+            raise ValueError(f"gzip must be between 0 and 9 and br between -1 and 11: {spec}")
+        coding = <fc_coding_policy *>self.allocate(sizeof(fc_coding_policy))
+        types = <fc_slice *>self.allocate(len(spec.types) * sizeof(fc_slice))
+        for i, name in enumerate(spec.types):
             types[i] = self.slice(name)
             if types[i].n == 0:
-                raise ValueError("an empty media type")
+                raise ValueError("media type must not be empty")
         coding.types = types
-        coding.types_len = len(asked.types)
-        coding.min_bytes = asked.least_bytes
-        coding.gzip_level = asked.gzip
-        coding.br_quality = asked.br
-        coding.decompress_responses = asked.unpack
-        coding.decompress_requests = asked.unpack_requests
+        coding.types_len = len(spec.types)
+        coding.min_bytes = spec.min_bytes
+        coding.gzip_level = spec.gzip
+        coding.br_quality = spec.br
+        coding.decompress_responses = spec.decompress_responses
+        coding.decompress_requests = spec.decompress_requests
         return coding
 
-    cdef const fc_cache_policy *policy(self, object asked) except? NULL:
+    cdef const fc_cache_policy *policy(self, object spec) except? NULL:
         cdef fc_cache_policy *policy
-        if asked is None:
+        if spec is None:
             return NULL
-        policy = <fc_cache_policy *>self.room(sizeof(fc_cache_policy))
-        fill_policy(policy, asked)
+        policy = <fc_cache_policy *>self.allocate(sizeof(fc_cache_policy))
+        fill_policy(policy, spec)
         return policy
 
-    cdef const fc_direct_response *fixed(self, object asked) except? NULL:
+    cdef const fc_direct_response *fixed(self, object spec) except? NULL:
         cdef fc_direct_response *fixed
-        if asked is None:
+        if spec is None:
             return NULL
-        if len(asked.body) > FC_DIRECT_BODY_MAX:
-            raise ValueError(f"a fixed answer has {len(asked.body)} bytes; at most {FC_DIRECT_BODY_MAX} fit")
-        fixed = <fc_direct_response *>self.room(sizeof(fc_direct_response))
-        fixed.status = asked.status
-        fixed.type = self.slice(asked.content_type)
-        fixed.body = self.bytes_of(asked.body)
-        self.value(&fixed.location, asked.location)
+        if len(spec.body) > FC_DIRECT_BODY_MAX:
+            raise ValueError(
+                f"a direct response body must have at most {FC_DIRECT_BODY_MAX} bytes, not {len(spec.body)}"
+            )
+        fixed = <fc_direct_response *>self.allocate(sizeof(fc_direct_response))
+        fixed.status = spec.status
+        fixed.type = self.slice(spec.content_type)
+        fixed.body = self.bytes_of(spec.body)
+        self.value(&fixed.location, spec.location)
         return fixed

@@ -1,15 +1,22 @@
-# Functions of the operator's own: the engine's side. What runs them, and how long they may take, is the caller's business.
+# The engine's side of user-defined hooks. The caller runs the hooks and enforces their timeouts.
 
 @dataclass(frozen=True)
 class RouteHooks:
-    """Numbers of functions for a route's requests and its answers; None: none. Bodies of up to so many bytes are gathered
-    and given to them; 0: they see heads only. passes: what a function fails to do goes on as it is."""
+    """The hooks of a route.
+
+    Attributes:
+        request: ID of the request hook, or None.
+        response: ID of the response hook, or None.
+        request_body: Maximum request body to buffer for the hook, in bytes. With 0, the hook sees only the head.
+        response_body: The same limit for response bodies.
+        fail_open: Forward the message unchanged if the hook fails.
+    """
 
     request: int | None = None
     response: int | None = None
     request_body: int = 0
     response_body: int = 0
-    passes: bool = False
+    fail_open: bool = False
 
 
 cdef struct owned_hooks:
@@ -25,55 +32,63 @@ cdef void _wake_hooks(fc_hooks *hooks) noexcept with gil:
         owner.reactor.report(owner)
 
 
-cdef bytes _grown(fc_grow *g):
+cdef bytes _buffer_bytes(fc_grow *g):
     return g.p[:g.len] if g.len else b""
 
 
 @cython.final
 cdef class HookCall:
-    """A request or an answer that waits for its function. Settle it once; one that is forgotten has failed."""
+    """A request or response that is waiting for its hook.
+
+    Call exactly one of `proceed`, `change`, `respond` and `fail`. A call that is garbage-collected first counts as
+    failed.
+    """
 
     cdef fc_hook_call *call
-    cdef Hooks hooks  # must not go before
+    cdef Hooks hooks  # Keeps the queue alive.
 
     def __dealloc__(self):
         if self.call is not NULL:
-            self._settle(FC_HOOK_FAILED, b"", b"")
+            self._complete(FC_HOOK_FAILED, b"", b"")
 
-    cdef int _settle(self, fc_hook_result verdict, bytes head, bytes body) except -1:
+    cdef int _complete(self, fc_hook_result result, bytes head, bytes body) except -1:
         cdef fc_slice h, b
         cdef fc_hook_call *call = self.call
         if call is NULL:
-            raise RuntimeError("settled already")
+            raise RuntimeError("the hook call has already been completed")
         self.call = NULL
         h.p, h.n = PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head)
         b.p, b.n = PyBytes_AS_STRING(body), PyBytes_GET_SIZE(body)
-        fc_hooks_complete(call, verdict, h, b)
+        fc_hooks_complete(call, result, h, b)
         return 0
 
-    def go_on(self):
-        """As it came."""
-        self._settle(FC_HOOK_UNCHANGED, b"", b"")
+    def proceed(self):
+        """Forward the message unchanged."""
+        self._complete(FC_HOOK_UNCHANGED, b"", b"")
 
     def change(self, bytes head, bytes body=b""):
-        """Go on with this head, to its empty line, and this body where there was one. A head that frames another body counts
-        as a failure."""
-        self._settle(FC_HOOK_CHANGED, head, body)
+        """Forward the message with a new head and, if the body was buffered, a new body.
 
-    def answer(self, bytes head, bytes body=b""):
-        """Of a request: answer it. The head ends with its last line."""
-        self._settle(FC_HOOK_RESPOND, head, body)
+        `head` includes the final empty line. The call fails if its framing headers do not match the body.
+        """
+        self._complete(FC_HOOK_CHANGED, head, body)
+
+    def respond(self, bytes head, bytes body=b""):
+        """Respond to the request instead of forwarding it. `head` excludes the final empty line."""
+        self._complete(FC_HOOK_RESPOND, head, body)
 
     def fail(self):
-        self._settle(FC_HOOK_FAILED, b"", b"")
+        """Report that the hook failed."""
+        self._complete(FC_HOOK_FAILED, b"", b"")
 
     cdef fc_hook_call *waiting(self) except NULL:
         if self.call is NULL:
-            raise RuntimeError("settled already")
+            raise RuntimeError("the hook call has already been completed")
         return self.call
 
     @property
     def function(self):
+        """The hook's ID, as given in RouteHooks."""
         return self.waiting().function
 
     @property
@@ -83,68 +98,74 @@ cdef class HookCall:
 
     @property
     def response(self):
-        """Is it an answer? Otherwise a request."""
+        """True for a response, False for a request."""
         return bool(self.waiting().response)
 
     @property
     def head(self):
-        return _grown(&self.waiting().head)
+        """The start line and headers of the message."""
+        return _buffer_bytes(&self.waiting().head)
 
     @property
     def body(self):
-        """None: its function takes heads only."""
+        """The buffered body, or None if the hook receives only the head."""
         cdef fc_hook_call *call = self.waiting()
-        return _grown(&call.body) if call.has_body else None
+        return _buffer_bytes(&call.body) if call.has_body else None
 
     @property
     def client(self):
-        """Its address, as far as trusted proxies tell."""
+        """The client's IP address, taking trusted proxies into account."""
         cdef fc_hook_call *call = self.waiting()
         return call.client[:call.client_len].decode("ascii")
 
     @property
     def subject(self):
-        """Who asks, as authentication found out; empty: nobody known."""
-        return _grown(&self.waiting().subject)
+        """The authenticated user, or empty bytes for an anonymous request."""
+        return _buffer_bytes(&self.waiting().subject)
 
 
 @cython.final
-@cython.no_gc_clear  # C points at it
+@cython.no_gc_clear  # C code holds a pointer to this object.
 cdef class Hooks:
-    """The line of requests and answers that wait for functions. wake: called without arguments, on the reactor, when the line
-    begins. waiting: how many may be in line or taken; beyond it requests are answered 503."""
+    """The queue of requests and responses that are waiting for hooks.
+
+    Args:
+        wake: Called on the reactor, without arguments, when the queue becomes non-empty.
+        max_pending: Maximum number of queued and running calls. Further requests get a 503.
+    """
 
     cdef owned_hooks *owned
     cdef readonly Reactor reactor
     cdef object wake
 
-    def __init__(self, Reactor reactor, wake, *, waiting=1024):
+    def __init__(self, Reactor reactor, wake, *, max_pending=1024):
         if self.owned is not NULL:
-            raise RuntimeError("already initialised")
+            raise RuntimeError("Hooks is already initialized")
         self.owned = <owned_hooks *>calloc(1, sizeof(owned_hooks))
         if self.owned is NULL:
             raise MemoryError
         self.reactor, self.wake = reactor, wake
-        fc_hooks_init(&self.owned.hooks, reactor.loop, _count(waiting, "waiting"))
+        fc_hooks_init(&self.owned.hooks, reactor.loop, _count(max_pending, "max_pending"))
         self.owned.owner = <PyObject *>self
         self.owned.hooks.wake = _wake_hooks
 
     def __dealloc__(self):
-        # While calls are out the loop or an exchange still points at it: a few bytes are left behind, at the end of a process.
+        # The loop or a request points to the struct while calls are pending. In that case it is leaked; the process is
+        # exiting.
         if self.owned is not NULL and not self.owned.hooks.waiting and not self.owned.hooks.posted:
             free(self.owned)
 
     def take(self):
-        """The next HookCall; None when the line is empty."""
+        """Return the next HookCall, or None if the queue is empty."""
         cdef fc_hook_call *call = fc_hooks_dequeue(&self.owned.hooks)
-        cdef HookCall taken
+        cdef HookCall wrapper
         if call is NULL:
             return None
-        taken = HookCall.__new__(HookCall)
-        taken.call, taken.hooks = call, self
-        return taken
+        wrapper = HookCall.__new__(HookCall)
+        wrapper.call, wrapper.hooks = call, self
+        return wrapper
 
     @property
     def waiting(self):
-        """Calls in line, or taken and not settled."""
+        """The number of calls that are queued or running."""
         return self.owned.hooks.waiting

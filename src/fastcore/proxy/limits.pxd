@@ -1,4 +1,4 @@
-# Limits for the proxy: `limits.of(names)` is what a route in C points at.
+# C-level interface of the proxy's limits. `Limits.for_route` returns the struct that a C route points to.
 cimport cython
 from cpython.ref cimport PyObject
 from libc.stddef cimport size_t
@@ -64,12 +64,12 @@ cdef extern from "fc/proxy/quota_queue.h" nogil:
         uint32_t waiting
         bint posted
         uint64_t retry_ns
-        void (*wake)(fc_quota_queue *line) noexcept with gil
-    void fc_quota_queue_init(fc_quota_queue *line, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch)
-    uint64_t fc_quota_epoch(const fc_quota_queue *line)
-    bint fc_quota_unreachable(const fc_quota_queue *line)
-    bint fc_quota_advance_epoch(fc_quota_queue *line, uint64_t epoch)
-    fc_quota_wait *fc_quota_dequeue_all(fc_quota_queue *line)
+        void (*wake)(fc_quota_queue *queue) noexcept with gil
+    void fc_quota_queue_init(fc_quota_queue *queue, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch)
+    uint64_t fc_quota_epoch(const fc_quota_queue *queue)
+    bint fc_quota_unreachable(const fc_quota_queue *queue)
+    bint fc_quota_advance_epoch(fc_quota_queue *queue, uint64_t epoch)
+    fc_quota_wait *fc_quota_dequeue_all(fc_quota_queue *queue)
     void fc_quota_complete(fc_quota_wait *wait)
 
 
@@ -121,59 +121,59 @@ cdef extern from "fc/proxy/limit.h" nogil:
 
 
 cdef struct tables:
-    fc_limiter rates[2]    # one table, by what becomes of a request that finds no room: admitted, refused
+    fc_limiter rates[2]    # Two views of one table: when it is full, [0] admits new keys and [1] rejects them.
     fc_limiter allowances
 
 
-cdef struct owned_line:
-    fc_quota_queue line
+cdef struct owned_queue:
+    fc_quota_queue queue
     PyObject *owner
 
 
-cdef class QuotaLine
+cdef class QuotaQueue
 
 
 @cython.final
-cdef class Question:
-    cdef QuotaLine line
+cdef class QuotaRequest:
+    cdef QuotaQueue queue
     cdef uint64_t fingerprint
     cdef bint reject_when_full
     cdef readonly bytes name, key
     cdef readonly uint64_t cost, interval, span, burst, lease, debt
     cdef public uint64_t waiting
 
-    cdef void learn(self, uint64_t now, uint64_t debt) noexcept
+    cdef void record_debt(self, uint64_t now, uint64_t debt) noexcept
 
 
 @cython.final
-cdef class QuotaLine:
-    cdef owned_line *owned
+cdef class QuotaQueue:
+    cdef owned_queue *owned
     cdef tables held
     cdef Region region
     cdef Reactor reactor
     cdef object wake
     cdef uint32_t pinned
 
-    cdef Question _question(self, fc_quota_wait *wait, fc_quota_request *ask)
+    cdef QuotaRequest _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw)
 
 
 @cython.final
 cdef class Limits:
     cdef Region region
     cdef tables held
-    cdef bint shares
-    cdef fc_inflight places
+    cdef bint has_shared
+    cdef fc_inflight inflight
     cdef fc_limit *limits
-    cdef dict numbers          # name to place in `limits`
-    cdef dict routes           # names to the fc_route_limits made for them
-    cdef list kept
+    cdef dict indexes          # Maps a name to its index in `limits`.
+    cdef dict routes           # Maps a tuple of names to the address of its fc_route_limits.
+    cdef list references
     cdef uint32_t pinned
     cdef readonly tuple specs
 
-    cdef int _open_places(self) except -1
+    cdef int _open_inflight(self) except -1
     cdef list _values(self, const fc_limit *limit, spec, values)
     cdef fc_slice slice(self, str text)
     cdef int _fill(self, fc_limit *limit, object spec) except -1
     cdef int _count(self, fc_limit *limit, str name, Metrics metrics, str prefix) except -1
-    # None of no names is NULL. KeyError for a name that is no limit. It lives as long as this object.
-    cdef const fc_route_limits *of(self, tuple names) except? NULL
+    # Returns NULL if `names` is empty, and raises KeyError for an unknown name. This object owns the result.
+    cdef const fc_route_limits *for_route(self, tuple names) except? NULL

@@ -8,7 +8,7 @@ from fastcore.reactor import Reactor
 from fastcore.shm import Region
 
 __all__ = [
-    "AT_ONCE_MAX",
+    "CONCURRENT_MAX",
     "CAPACITY",
     "CAPACITY_MAX",
     "LIMITS_MAX",
@@ -17,13 +17,13 @@ __all__ = [
     "SOURCES",
     "Limit",
     "Limits",
-    "Question",
-    "QuotaLine",
+    "QuotaRequest",
+    "QuotaQueue",
 ]
 
 CAPACITY: int
 CAPACITY_MAX: int
-AT_ONCE_MAX: int
+CONCURRENT_MAX: int
 LIMITS_MAX: int
 PARTS_MAX: int
 SHARED_RATE_MAX: int
@@ -36,25 +36,25 @@ class Limit:
     rate: float = 0
     period: float = 1.0
     burst: int = 0
-    at_once: int = 0
+    max_concurrent: int = 0
     by: tuple[str, ...] = ()
     ipv4_prefix: int = 32
     ipv6_prefix: int = 64
     cost: int = 1
     dry_run: bool = False
-    tells: bool = False
-    when_full: str = "admit"
+    send_headers: bool = False
+    on_table_full: str = "admit"
     shared: bool = False
     lease: float = 0.1
-    when_gone: str = "local"
+    on_redis_error: str = "local"
 
     def scope(self) -> str: ...
-    def share(self) -> tuple[Quota, int]: ...
+    def quota_and_lease(self) -> tuple[Quota, int]: ...
     def shared_name(self) -> str: ...
     def policy(self) -> str: ...
 
 @final
-class Question:
+class QuotaRequest:
     name: bytes
     key: bytes
     cost: int
@@ -70,27 +70,27 @@ class Question:
 
 @final
 class Batch:
-    questions: list[Question]
+    requests: list[QuotaRequest]
 
     def done(self) -> None: ...
 
 @final
-class QuotaLine:
+class QuotaQueue:
     def __init__(
         self,
         reactor: Reactor,
         region: Region,
         wake: Callable[[], object],
         *,
-        waiting: int = 4096,
+        max_pending: int = 4096,
         retry: float = 1.0,
         capacity: int = ...,
     ) -> None: ...
     def take(self) -> Batch: ...
-    def lose(self, epoch: int) -> bool: ...
-    def find(self, epoch: int) -> bool: ...
+    def mark_unreachable(self, epoch: int) -> bool: ...
+    def mark_reachable(self, epoch: int) -> bool: ...
     @property
-    def gone(self) -> bool: ...
+    def unreachable(self) -> bool: ...
     @property
     def epoch(self) -> int: ...
     @property

@@ -1,10 +1,10 @@
-"""Limits on the requests of a proxy, exact over all processes that share a region.
+"""Rate and concurrency limits for the proxy, enforced exactly across all processes that share a region.
 
     limits = Limits(region, [Limit("per_ip", rate=100, period=60, burst=20, by=("ip",))])
     proxy.set_routes(router, [Route(name="all", upstream=hello, limits=("per_ip",))], limits)
 
-What counts as what, and what a refused request costs, is in cext/include/fc/proxy/limit.h. A limit that did not change keeps its
-state when it is made anew over the same region (a reload); one whose quota or keys changed starts with nothing used.
+cext/include/fc/proxy/limit.h defines how keys are built and how rejected requests are charged. An unchanged limit keeps
+its state when it is recreated on the same region, as in a reload. Changing its quota or key resets the state.
 """
 
 import hashlib
@@ -42,26 +42,27 @@ from fastcore.limiter.quota import Quota
 from fastcore.shm import RegionError
 
 __all__ = [
-    "AT_ONCE_MAX", "CAPACITY", "CAPACITY_MAX", "LIMITS_MAX", "PARTS_MAX", "SHARED_RATE_MAX", "SOURCES", "Limit", "Limits",
-    "Question", "QuotaLine",
+    "CONCURRENT_MAX", "CAPACITY", "CAPACITY_MAX", "LIMITS_MAX", "PARTS_MAX", "SHARED_RATE_MAX", "SOURCES", "Limit", "Limits",
+    "QuotaRequest", "QuotaQueue",
 ]
 
 cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
-# Live keys there is room for: 32 bytes each, of which untouched pages cost nothing.
+# Default maximum number of live keys. Each takes 32 bytes; untouched pages use no memory.
 CAPACITY = 65536
-CAPACITY_MAX = 524288  # 16 MB of the region's 64
-AT_ONCE_MAX = FC_INFLIGHT_WAYS
+CAPACITY_MAX = 524288  # 16 MB of the 64 MB region.
+CONCURRENT_MAX = FC_INFLIGHT_WAYS
 LIMITS_MAX = FC_LIMITS_MAX
-SHARED_RATE_MAX = 1_000_000  # a second: of a limit across machines, whose unit takes whole ns
+# Maximum units per second of a distributed limit, whose emission interval is in whole nanoseconds.
+SHARED_RATE_MAX = 1_000_000
 PARTS_MAX = FC_LIMIT_PARTS_MAX
 
 cdef enum:
-    HEAD_BYTES = 128     # of a limiter table, and of one of its buckets, which is for four keys
-    KEYS_OF_BUCKET = 4
+    HEAD_BYTES = 128     # Size of the limiter table's header, and also of one bucket.
+    KEYS_PER_BUCKET = 4
 
-#: What a limit counts by; those with True take a name, as in "header:X-Api-Key".
+# Sources of a limit's key. Those marked True take a name, as in "header:X-Api-Key".
 SOURCES = {
     "ip": False, "user": False, "route": False, "host": False, "header": True, "query": True, "cookie": True,
 }
@@ -76,54 +77,64 @@ cdef dict BY = {
     "cookie": FC_LIMIT_COOKIE,
 }
 
-cdef dict GONE = {"local": FC_LIMIT_FALLBACK_LOCAL, "admit": FC_LIMIT_FALLBACK_ADMIT, "refuse": FC_LIMIT_FALLBACK_REJECT}
+cdef dict FALLBACKS = {"local": FC_LIMIT_FALLBACK_LOCAL, "admit": FC_LIMIT_FALLBACK_ADMIT, "refuse": FC_LIMIT_FALLBACK_REJECT}
 
 OUTCOMES = ("admitted", "refused", "dry_run")
 
 
 @dataclass(frozen=True)
 class Limit:
-    """`rate` units every `period` seconds, at most `burst` at once (0: the rate), each request `cost` of them; or, with
-    `at_once`, so many requests in flight.
+    """A rate limit, or a concurrency limit if `max_concurrent` is set.
 
-    by: what makes a key, see SOURCES; nothing is one key for all. ipv4_prefix, ipv6_prefix: bits of an address that count.
-    dry_run: refuse nobody. tells: admitted answers carry the fields, too. when_full: "admit" or "refuse", what becomes of a
-    new key when the table has no room.
-
-    shared: counted by all machines together, see QuotaLine. lease: seconds for which units may be handed out at most.
-    when_gone: "local" (this machine counts alone), "admit" or "refuse", while nobody can be asked.
+    Attributes:
+        rate: Units allowed per `period` seconds.
+        burst: Maximum units in a burst. 0 means the same as `rate`.
+        max_concurrent: Maximum number of requests in flight.
+        by: Sources of the key; see SOURCES. If empty, all requests share one key.
+        ipv4_prefix: Leading bits of an IPv4 address that are part of the key.
+        ipv6_prefix: Leading bits of an IPv6 address that are part of the key.
+        cost: Units charged per request.
+        dry_run: Count violations without rejecting requests.
+        send_headers: Add the RateLimit headers to the responses of admitted requests too.
+        on_table_full: Whether to "admit" or "refuse" a new key when the table is full.
+        shared: Distribute the limit across machines; see QuotaQueue.
+        lease: Maximum seconds for which a machine may hold units of a distributed limit.
+        on_redis_error: Policy while Redis is unreachable: "local" (count per machine), "admit" or "refuse".
     """
 
     name: str
     rate: float = 0
     period: float = 1.0
     burst: int = 0
-    at_once: int = 0
+    max_concurrent: int = 0
     by: tuple[str, ...] = ()
     ipv4_prefix: int = 32
     ipv6_prefix: int = 64
     cost: int = 1
     dry_run: bool = False
-    tells: bool = False
-    when_full: str = "admit"
+    send_headers: bool = False
+    on_table_full: str = "admit"
     shared: bool = False
     lease: float = 0.1
-    when_gone: str = "local"
+    on_redis_error: str = "local"
 
     def scope(self):
-        """What its state depends on; a limit of requests in flight goes on counting those there are."""
-        quota = "at once" if self.at_once else Quota(self.rate, self.period, self.burst).whole() + (self.burst,)
+        """Return a string that identifies the limit's state.
+
+        It omits the value of `max_concurrent`, so requests in flight stay counted when that value changes.
+        """
+        quota = "at once" if self.max_concurrent else Quota(self.rate, self.period, self.burst).as_ratio() + (self.burst,)
         return repr((self.name, self.by, self.ipv4_prefix, self.ipv6_prefix, quota) + ((self.lease,) if self.shared else ()))
 
-    def share(self):
-        """How a shared limit is counted: its quota, and ns that an allowance lasts.
+    def quota_and_lease(self):
+        """Return the quota to enforce and the duration of a lease in nanoseconds.
 
-        In any time t the units of a GCRA are at most burst + rate * t. Units handed out may be used `lease` later, so the burst
-        is less by those of that time, at most by half. Where the time brings in not one unit, or less than 5 ms are left of it,
-        each request asks: 0.
+        GCRA admits at most burst + rate * t units in any time t. Leased units may be used up to `lease` later, so the
+        burst is reduced by the units that accrue in that time, but at most by half. If a lease would cover less than
+        one unit or 5 ms, its duration is 0 and every request goes to Redis.
         """
         quota = Quota(self.rate, self.period, self.burst)
-        rate, period_ns = quota.whole()
+        rate, period_ns = quota.as_ratio()
         interval = -(-period_ns // rate)
         units = min(int(self.lease * 1e9) // interval, quota.burst // 2) if self.shared else 0
         if units * interval < 5_000_000 or self.cost > quota.burst - units:
@@ -131,18 +142,20 @@ class Limit:
         return Quota(self.rate, self.period, quota.burst - units), units * interval
 
     def shared_name(self):
-        """What it is called where machines share it: of what its state depends on, so a changed limit starts anew."""
+        """Return the limit's name in Redis. It includes a hash of `scope()`, so a changed limit starts with no
+        usage.
+        """
         return f"{self.name}:{hashlib.sha256(self.scope().encode()).hexdigest()[:16]}"
 
     def policy(self):
-        """Its member of the field RateLimit-Policy."""
-        if self.at_once:
-            return f'"{self.name}";q={self.at_once};qu="concurrent-requests"'
-        return ratelimit_policy([Policy(self.name, self.share()[0])])
+        """Return this limit's item in the RateLimit-Policy header."""
+        if self.max_concurrent:
+            return f'"{self.name}";q={self.max_concurrent};qu="concurrent-requests"'
+        return ratelimit_policy([Policy(self.name, self.quota_and_lease()[0])])
 
 
-cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint shares) except 0:
-    """How many sections of the region have been pinned."""
+cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint has_shared) except 0:
+    """Open the limiter tables and return the number of region sections that were pinned."""
     cdef bytes seed = os.urandom(16)
     cdef fc_hash_key random
     cdef str section = f"limits.{FC_LIMITER_VERSION}"
@@ -150,27 +163,27 @@ cdef uint32_t open_tables(tables *held, Region region, uint64_t capacity, bint s
     cdef char *base
     cdef int error = 0
     if not 0 < capacity <= CAPACITY_MAX:
-        raise ValueError(f"capacity is 1 to {CAPACITY_MAX}, not {capacity}")
+        raise ValueError(f"capacity must be between 1 and {CAPACITY_MAX}, not {capacity}")
     if size:
-        capacity = (size - HEAD_BYTES) // HEAD_BYTES * KEYS_OF_BUCKET
+        capacity = (size - HEAD_BYTES) // HEAD_BYTES * KEYS_PER_BUCKET
     size = fc_limiter_size(capacity)
     memcpy(&random, PyBytes_AS_STRING(seed), sizeof(random))
     base = region.address(section, size, 0)
     error = fc_limiter_open(&held.rates[0], base, size, capacity, &random, FC_LIMITER_FULL_OPEN)
     if error == 0:
         error = fc_limiter_open(&held.rates[1], base, size, capacity, &random, FC_LIMITER_FULL_CLOSED)
-    if error == 0 and shares:
+    if error == 0 and has_shared:
         base = region.address(f"limits.allowances.{FC_LIMITER_VERSION}", size, 0)
         error = fc_limiter_open(&held.allowances, base, size, capacity, &random, FC_LIMITER_FULL_OPEN)
     if error == FC_LIMITER_EBUSY:
-        raise TimeoutError("another live process holds the lock of the limits' table")
+        raise TimeoutError("another live process holds the lock of the rate limit table")
     if error:
-        raise RegionError(f"section {section!r} is no limits' table of {size} bytes")
-    return 1 + shares
+        raise RegionError(f"section {section!r} is not a rate limit table of {size} bytes")
+    return 1 + has_shared
 
 
-cdef void _wake_line(fc_quota_queue *line) noexcept with gil:
-    cdef QuotaLine owner = <QuotaLine>(<owned_line *>line).owner
+cdef void _wake_queue(fc_quota_queue *queue) noexcept with gil:
+    cdef QuotaQueue owner = <QuotaQueue>(<owned_queue *>queue).owner
     try:
         owner.wake()
     except BaseException:
@@ -178,27 +191,39 @@ cdef void _wake_line(fc_quota_queue *line) noexcept with gil:
 
 
 @cython.final
-cdef class Question:
-    """A key of a shared limit that requests wait for. Answer it with grant or refuse.
+cdef class QuotaRequest:
+    """A request for units of one key of a distributed limit. Resolve it with `grant` or `refuse`.
 
-    name: of limit, keys and quota, the same on all machines; key: the values; cost: of a request, of which `waiting` wait.
-    interval, span: ns of a unit and of the whole burst; lease: ns. debt: ns that the key had used when last heard of."""
+    Attributes:
+        name: The limit's `shared_name()`, which is the same on all machines.
+        key: The encoded key values.
+        cost: Units per HTTP request.
+        waiting: Number of HTTP requests that wait for this key.
+        interval: Nanoseconds to replenish one unit.
+        span: Nanoseconds to replenish the whole burst.
+        lease: Lease duration in nanoseconds.
+        debt: The key's last known usage, as nanoseconds until it is fully replenished.
+    """
 
     def grant(self, uint64_t units, uint64_t until, uint64_t debt):
-        """Units to use until then (ns, of time.monotonic_ns), and what the key has used now. False: there is no room."""
+        """Grant `units` until the time `until` (`time.monotonic_ns`), and record the key's current `debt`.
+
+        Returns:
+            False if the allowance table is full.
+        """
         cdef uint64_t now = fc_monotonic_ns()
-        self.learn(now, debt)
-        return fc_allowance_grant(&self.line.held.allowances, self.fingerprint, now, units, until)
+        self.record_debt(now, debt)
+        return fc_allowance_grant(&self.queue.held.allowances, self.fingerprint, now, units, until)
 
     def refuse(self, uint64_t until, uint64_t debt):
-        """Nothing until then."""
+        """Reject the key's requests until the time `until` (`time.monotonic_ns`), and record its current `debt`."""
         cdef uint64_t now = fc_monotonic_ns()
-        self.learn(now, debt)
-        fc_allowance_refuse(&self.line.held.allowances, self.fingerprint, now, until)
+        self.record_debt(now, debt)
+        fc_allowance_refuse(&self.queue.held.allowances, self.fingerprint, now, until)
 
-    cdef void learn(self, uint64_t now, uint64_t debt) noexcept:
+    cdef void record_debt(self, uint64_t now, uint64_t debt) noexcept:
         cdef uint64_t tat = now + debt
-        fc_limiter_update(&self.line.held.rates[1 if self.reject_when_full else 0], self.fingerprint, now, _later, &tat)
+        fc_limiter_update(&self.queue.held.rates[1 if self.reject_when_full else 0], self.fingerprint, now, _later, &tat)
 
 
 cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
@@ -206,19 +231,22 @@ cdef uint64_t _later(uint64_t word, void *tat) noexcept nogil:
 
 
 @cython.final
-@cython.no_gc_clear  # it points at what waits
+@cython.no_gc_clear  # __dealloc__ needs the queue to resume the waiting requests.
 cdef class Batch:
-    """Requests that were taken from the line together. `questions` has each key once. Call done when they are answered."""
+    """HTTP requests that were dequeued together.
+
+    `requests` has one QuotaRequest per key and cost. Call `done` after resolving them.
+    """
 
     cdef fc_quota_wait *waits
-    cdef readonly list questions
-    cdef QuotaLine line  # must not go before
+    cdef readonly list requests
+    cdef QuotaQueue queue  # Keeps the queue alive.
 
     def __dealloc__(self):
         self.done()
 
     cpdef done(self):
-        """Those who waited look at what has come."""
+        """Resume the waiting HTTP requests, which then check their limits again."""
         cdef fc_quota_wait *wait = self.waits
         cdef fc_quota_wait *after
         self.waits = NULL
@@ -229,119 +257,128 @@ cdef class Batch:
 
 
 @cython.final
-@cython.no_gc_clear  # C points at it
-cdef class QuotaLine:
-    """Requests of one proxy that wait for limits which machines share, over the tables of its Limits.
+@cython.no_gc_clear  # C code holds a pointer to this object.
+cdef class QuotaQueue:
+    """The queue of a proxy's requests that wait for units of distributed rate limits.
 
-    wake: called without arguments, on the reactor, when the line begins; then `take`. waiting: requests that may wait at one
-    time, more are answered 503. retry: seconds after which who was refused while nobody can be asked may try again.
-    capacity: as for Limits."""
+    Args:
+        region: The region that the proxy's Limits use.
+        wake: Called on the reactor, without arguments, when the queue becomes non-empty.
+        max_pending: Maximum number of waiting requests. Further requests get a 503.
+        retry: Retry-After, in seconds, for requests that are rejected while Redis is unreachable.
+        capacity: Maximum number of live keys, as for Limits.
+    """
 
-    def __init__(self, Reactor reactor not None, Region region not None, wake, *, waiting=4096, double retry=1.0,
+    def __init__(self, Reactor reactor not None, Region region not None, wake, *, max_pending=4096, double retry=1.0,
                  uint64_t capacity=CAPACITY):
         cdef char *base
         if self.owned is not NULL:
-            raise RuntimeError("already initialised")
-        if not 0 < waiting < 1 << 31:
-            raise ValueError(f"waiting is 1 to {(1 << 31) - 1}, not {waiting}")
+            raise RuntimeError("QuotaQueue is already initialized")
+        if not 0 < max_pending < 1 << 31:
+            raise ValueError(f"max_pending must be between 1 and {(1 << 31) - 1}, not {max_pending}")
         self.region, self.reactor, self.wake = region, reactor, wake
         self.pinned = open_tables(&self.held, region, capacity, True)
-        self.owned = <owned_line *>calloc(1, sizeof(owned_line))
+        self.owned = <owned_queue *>calloc(1, sizeof(owned_queue))
         if self.owned is NULL:
             raise MemoryError
         base = region.address("limits.epoch", sizeof(uint64_t), 0)
         self.pinned += 1
-        fc_quota_queue_init(&self.owned.line, reactor.loop, waiting, <uint64_t *>base)
-        self.owned.line.retry_ns = <uint64_t>(retry * 1e9)
+        fc_quota_queue_init(&self.owned.queue, reactor.loop, max_pending, <uint64_t *>base)
+        self.owned.queue.retry_ns = <uint64_t>(retry * 1e9)
         self.owned.owner = <PyObject *>self
-        self.owned.line.wake = _wake_line
+        self.owned.queue.wake = _wake_queue
 
     def __dealloc__(self):
-        # While requests wait the loop or they still point at it: a few bytes are left behind, at the end of a process.
-        if self.owned is not NULL and not self.owned.line.waiting and not self.owned.line.posted:
+        # The loop or a request points to the struct while requests wait. In that case it is leaked; the process is
+        # exiting.
+        if self.owned is not NULL and not self.owned.queue.waiting and not self.owned.queue.posted:
             free(self.owned)
         while self.pinned:
             self.pinned -= 1
             self.region.unpin()
 
     def take(self):
-        """All who wait, as a Batch; it may be of nobody."""
+        """Dequeue all waiting requests and return them as a Batch, which may be empty."""
         cdef Batch batch = Batch.__new__(Batch)
-        cdef fc_quota_wait *wait = fc_quota_dequeue_all(&self.owned.line)
-        cdef Question question
+        cdef fc_quota_wait *wait = fc_quota_dequeue_all(&self.owned.queue)
+        cdef QuotaRequest request
         cdef dict found = {}
         cdef uint32_t i
-        batch.line, batch.waits = self, wait
+        batch.queue, batch.waits = self, wait
         while wait is not NULL:
             for i in range(wait.n if wait.owner is not NULL else 0):
                 at = (wait.requests[i].fingerprint, wait.requests[i].cost)
-                question = found.get(at)
-                if question is None:
-                    found[at] = question = self._question(wait, &wait.requests[i])
-                question.waiting += 1
+                request = found.get(at)
+                if request is None:
+                    found[at] = request = self._wrap_request(wait, &wait.requests[i])
+                request.waiting += 1
             wait = wait.next
-        batch.questions = list(found.values())
+        batch.requests = list(found.values())
         return batch
 
-    cdef Question _question(self, fc_quota_wait *wait, fc_quota_request *ask):
-        cdef Question question = Question.__new__(Question)
+    cdef QuotaRequest _wrap_request(self, fc_quota_wait *wait, fc_quota_request *raw):
+        cdef QuotaRequest request = QuotaRequest.__new__(QuotaRequest)
         cdef fc_gcra_result known
-        fc_limiter_peek(&self.held.rates[0], &ask.quota, ask.fingerprint, fc_monotonic_ns(), 1, &known)
-        question.line, question.fingerprint, question.reject_when_full = self, ask.fingerprint, ask.reject_when_full
-        question.name = wait.text.p[ask.name_at:ask.name_at + ask.name_len]
-        question.key = wait.text.p[ask.text_at:ask.text_at + ask.text_len] if ask.text_len else b""
-        question.cost, question.lease, question.debt = ask.cost, ask.lease_ns, known.reset_ns
-        question.interval, question.span, question.burst = ask.quota.interval, ask.quota.span, ask.quota.burst
-        return question
+        fc_limiter_peek(&self.held.rates[0], &raw.quota, raw.fingerprint, fc_monotonic_ns(), 1, &known)
+        request.queue, request.fingerprint, request.reject_when_full = self, raw.fingerprint, raw.reject_when_full
+        request.name = wait.text.p[raw.name_at:raw.name_at + raw.name_len]
+        request.key = wait.text.p[raw.text_at:raw.text_at + raw.text_len] if raw.text_len else b""
+        request.cost, request.lease, request.debt = raw.cost, raw.lease_ns, known.reset_ns
+        request.interval, request.span, request.burst = raw.quota.interval, raw.quota.span, raw.quota.burst
+        return request
 
     @property
-    def gone(self):
-        """Nobody can be asked, as far as any process knows: each limit's own policy decides."""
-        return bool(fc_quota_unreachable(&self.owned.line))
+    def unreachable(self):
+        """Whether any process has marked Redis as unreachable. Each limit's `on_redis_error` then applies."""
+        return bool(fc_quota_unreachable(&self.owned.queue))
 
     @property
     def epoch(self):
-        """It changes whenever `gone` does. What was asked in another one must not be granted."""
-        return fc_quota_epoch(&self.owned.line)
+        """A counter that changes whenever `unreachable` does. Requests from another epoch must not be granted."""
+        return fc_quota_epoch(&self.owned.queue)
 
-    def lose(self, uint64_t epoch):
-        """Nobody could be asked in this epoch: gone, for all processes. False: it had ended already."""
-        return not epoch & 1 and fc_quota_advance_epoch(&self.owned.line, epoch)
+    def mark_unreachable(self, uint64_t epoch):
+        """Mark Redis as unreachable for all processes. Return False if `epoch` has already ended."""
+        return not epoch & 1 and fc_quota_advance_epoch(&self.owned.queue, epoch)
 
-    def find(self, uint64_t epoch):
-        """Somebody answers again, for all processes."""
-        return epoch & 1 and fc_quota_advance_epoch(&self.owned.line, epoch)
+    def mark_reachable(self, uint64_t epoch):
+        """Mark Redis as reachable for all processes, unless `epoch` has already ended."""
+        return epoch & 1 and fc_quota_advance_epoch(&self.owned.queue, epoch)
 
     @property
     def waiting(self):
-        """Requests in line, or taken and not done."""
-        return self.owned.line.waiting
+        """The number of requests that are queued or in an unfinished batch."""
+        return self.owned.queue.waiting
 
 
 @cython.final
-@cython.no_gc_clear  # C may point at what it keeps
+@cython.no_gc_clear  # C code may hold pointers into the attributes.
 cdef class Limits:
-    """A set of limits over sections of a region that all processes share.
+    """A set of limits whose state is in a shared memory region. Create it in the serving process.
 
-    capacity: live keys there is room for. A region keeps the capacity it began with; `capacity` says which that is.
-    With metrics, requests are counted under `prefix`_limit_requests{limit, outcome}. Make it in the process that serves.
+    Args:
+        specs: The Limit objects.
+        capacity: Maximum number of live keys. Ignored if the region already has a table.
+        metrics: If given, requests are counted in `<prefix>_limit_requests{limit, outcome}`.
 
-    ValueError for limits out of range, RegionError when the region has no room or holds tables of another layout.
+    Raises:
+        ValueError: A limit is invalid.
+        RegionError: The region is full, or its tables have an incompatible layout.
     """
 
     def __init__(self, Region region not None, specs, *, uint64_t capacity=CAPACITY, Metrics metrics=None, str prefix=""):
         self.region = region
         self.specs = tuple(specs)
-        self.numbers, self.routes, self.kept = {}, {}, []
-        self.shares = any(spec.shared for spec in self.specs)
-        self.pinned = open_tables(&self.held, region, capacity, self.shares)
-        self._open_places()
+        self.indexes, self.routes, self.references = {}, {}, []
+        self.has_shared = any(spec.shared for spec in self.specs)
+        self.pinned = open_tables(&self.held, region, capacity, self.has_shared)
+        self._open_inflight()
         self.limits = <fc_limit *>PyMem_Calloc(len(self.specs) + 1, sizeof(fc_limit))
         if self.limits is NULL:
             raise MemoryError
         for number, spec in enumerate(self.specs):
-            if self.numbers.setdefault(spec.name, number) != number:
-                raise ValueError(f"two limits are called {spec.name!r}")
+            if self.indexes.setdefault(spec.name, number) != number:
+                raise ValueError(f"duplicate limit name {spec.name!r}")
             self._fill(&self.limits[number], spec)
             if metrics is not None:
                 self._count(&self.limits[number], spec.name, metrics, prefix)
@@ -355,21 +392,21 @@ cdef class Limits:
             self.pinned -= 1
             self.region.unpin()
 
-    cdef int _open_places(self) except -1:
+    cdef int _open_inflight(self) except -1:
         cdef char *base = self.region.address(f"limits.inflight.{FC_INFLIGHT_VERSION}", fc_inflight_size(), 0)
         cdef int error
         self.pinned += 1
-        error = fc_inflight_open(&self.places, base, os.getpid())
+        error = fc_inflight_open(&self.inflight, base, os.getpid())
         if error == FC_INFLIGHT_EBUSY:
-            raise TimeoutError("another live process holds the lock of the table of requests in flight")
+            raise TimeoutError("another live process holds the lock of the concurrency limit table")
         if error:
-            raise RegionError("the table of requests in flight has another layout")
+            raise RegionError("the concurrency limit table has an incompatible layout")
         return 0
 
     cdef fc_slice slice(self, str text):
         cdef bytes data = text.encode("ascii")
         cdef fc_slice s
-        self.kept.append(data)
+        self.references.append(data)
         s.p = PyBytes_AS_STRING(data)
         s.n = PyBytes_GET_SIZE(data)
         return s
@@ -378,49 +415,57 @@ cdef class Limits:
         cdef bytes scope = spec.scope().encode()
         cdef uint32_t i
         if len(spec.name) > FC_LIMIT_NAME_MAX or not spec.name.replace("_", "a").replace("-", "a").replace(".", "a").isalnum():
-            raise ValueError(f"{spec.name!r} is no name of a limit: 1 to {FC_LIMIT_NAME_MAX} of A-Z a-z 0-9 _ - .")
+            raise ValueError(
+                f"invalid limit name {spec.name!r}: it must have 1 to {FC_LIMIT_NAME_MAX} characters from A-Z "
+                "a-z 0-9 _ - ."
+            )
         if len(spec.by) > FC_LIMIT_PARTS_MAX:
-            raise ValueError(f"{spec.name}: a key has at most {FC_LIMIT_PARTS_MAX} parts")
+            raise ValueError(f"{spec.name}: a key must have at most {FC_LIMIT_PARTS_MAX} parts")
         if not (0 <= spec.ipv4_prefix <= 32 and 0 <= spec.ipv6_prefix <= 128):
-            raise ValueError(f"{spec.name}: a prefix is 0 to 32 bits for IPv4 and 0 to 128 for IPv6")
+            raise ValueError(f"{spec.name}: a prefix must have 0 to 32 bits for IPv4 and 0 to 128 for IPv6")
         limit.name = self.slice(spec.name)
         limit.policy = self.slice(spec.policy())
         if limit.policy.n > FC_LIMIT_POLICY_MAX:
-            raise ValueError(f"{spec.name}: its policy is longer than {FC_LIMIT_POLICY_MAX} bytes")
+            raise ValueError(f"{spec.name}: the RateLimit-Policy item must have at most {FC_LIMIT_POLICY_MAX} bytes")
         limit.key = &self.held.rates[0].key
         limit.scope = fc_hash(limit.key, PyBytes_AS_STRING(scope), PyBytes_GET_SIZE(scope))
         for i, source in enumerate(spec.by):
             kind, _, name = source.partition(":")
             if kind not in SOURCES or SOURCES[kind] != bool(name):
-                raise ValueError(f"{spec.name}: {source!r} is nothing to count by: {', '.join(SOURCES)}")
+                raise ValueError(
+                    f"{spec.name}: invalid key source {source!r}: it must be ip, user, route, host, "
+                    "header:NAME, query:NAME or cookie:NAME"
+                )
             limit.parts[i].by = <fc_limit_by><int>BY[kind]
             limit.parts[i].name = self.slice(name)
             limit.needs_user |= kind == "user"
         limit.parts_len = len(spec.by)
         limit.ipv4_bits, limit.ipv6_bits = spec.ipv4_prefix, spec.ipv6_prefix
-        limit.dry_run, limit.send_headers = spec.dry_run, spec.tells
-        limit.reject_when_full = spec.when_full == "refuse"
-        if spec.at_once:
-            if not 0 < spec.at_once <= FC_INFLIGHT_WAYS:
-                raise ValueError(f"{spec.name}: at_once is 1 to {FC_INFLIGHT_WAYS}")
-            limit.max_concurrent = spec.at_once
-            limit.inflight = &self.places
+        limit.dry_run, limit.send_headers = spec.dry_run, spec.send_headers
+        limit.reject_when_full = spec.on_table_full == "refuse"
+        if spec.max_concurrent:
+            if not 0 < spec.max_concurrent <= FC_INFLIGHT_WAYS:
+                raise ValueError(f"{spec.name}: max_concurrent must be between 1 and {FC_INFLIGHT_WAYS}")
+            limit.max_concurrent = spec.max_concurrent
+            limit.inflight = &self.inflight
             return 0
-        quota, lease = spec.share()
-        rate, period_ns = quota.whole()
+        quota, lease = spec.quota_and_lease()
+        rate, period_ns = quota.as_ratio()
         if spec.shared:
             if rate * 1_000_000_000 > SHARED_RATE_MAX * period_ns:
-                raise ValueError(f"{spec.name}: a limit across machines has a rate of at most {SHARED_RATE_MAX} a second")
+                raise ValueError(
+                    f"{spec.name}: the rate of a distributed limit must be at most {SHARED_RATE_MAX} per second"
+                )
             limit.allowances = &self.held.allowances
             limit.lease_ns = lease
             limit.shared_name = self.slice(spec.shared_name())
-            limit.on_redis_error = <fc_limit_fallback><int>GONE[spec.when_gone]
+            limit.on_redis_error = <fc_limit_fallback><int>FALLBACKS[spec.on_redis_error]
         if not 0 < spec.cost <= quota.burst:
-            raise ValueError(f"{spec.name}: a request of cost {spec.cost} would never fit into a burst of {quota.burst}")
+            raise ValueError(f"{spec.name}: cost must be between 1 and the burst of {quota.burst}, not {spec.cost}")
         if not (period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64
                 and fc_gcra_init(&limit.quota, rate, period_ns, quota.burst)):
-            raise ValueError(f"{spec.name}: the period and the time of the whole burst are at most 146 years")
-        limit.quota.back_ns = <uint64_t>-1  # the monotonic clock never steps
+            raise ValueError(f"{spec.name}: the period and the time to replenish the burst must be at most 146 years")
+        limit.quota.back_ns = <uint64_t>-1  # The monotonic clock never steps backwards.
         limit.cost = spec.cost
         limit.table = &self.held.rates[1 if limit.reject_when_full else 0]
         return 0
@@ -434,8 +479,8 @@ cdef class Limits:
             limit.cells[i] = counter.cell
         return 0
 
-    cdef const fc_route_limits *of(self, tuple names) except? NULL:
-        cdef fc_route_limits *made
+    cdef const fc_route_limits *for_route(self, tuple names) except? NULL:
+        cdef fc_route_limits *route_limits
         cdef const fc_limit **listed
         cdef uint32_t i
         if not names:
@@ -443,32 +488,36 @@ cdef class Limits:
         if names in self.routes:
             return <const fc_route_limits *><size_t>self.routes[names]
         if len(names) > FC_LIMITS_MAX:
-            raise ValueError(f"a route has at most {FC_LIMITS_MAX} limits")
-        numbers = [self.numbers[name] for name in names]
-        made = <fc_route_limits *>PyMem_Calloc(1, sizeof(fc_route_limits) + len(names) * sizeof(fc_limit *))
-        if made is NULL:
+            raise ValueError(f"a route must have at most {FC_LIMITS_MAX} limits, not {len(names)}")
+        indexes = [self.indexes[name] for name in names]
+        route_limits = <fc_route_limits *>PyMem_Calloc(1, sizeof(fc_route_limits) + len(names) * sizeof(fc_limit *))
+        if route_limits is NULL:
             raise MemoryError
-        listed = <const fc_limit **>(made + 1)
-        for i, number in enumerate(numbers):
+        listed = <const fc_limit **>(route_limits + 1)
+        for i, number in enumerate(indexes):
             listed[i] = &self.limits[<uint32_t>number]
-        made.limits = listed
-        made.len = len(names)
-        self.routes[names] = <size_t>made
-        return made
+        route_limits.limits = listed
+        route_limits.len = len(names)
+        self.routes[names] = <size_t>route_limits
+        return route_limits
 
     def reset(self, str name, values):
-        """Forget what a key of a rate has used here. True if it had used something.
+        """Reset the usage of one rate limit key on this machine, and return whether it had any.
 
-        values: text by source, as in {"ip": "192.0.2.7"}; what is left out is what a request without it counts as.
-        KeyError: no such limit. ValueError: a source the limit does not count by, no address, or a limit of requests in
-        flight, which has nothing to forget.
+        Args:
+            values: Key values by source, such as {"ip": "192.0.2.7"}. An omitted source is treated as absent from the
+                request.
+
+        Raises:
+            KeyError: The limit does not exist.
+            ValueError: A source is not part of the key, the IP address is invalid, or the limit is a concurrency limit.
         """
-        cdef fc_limit *limit = &self.limits[<uint32_t>self.numbers[name]]
+        cdef fc_limit *limit = &self.limits[<uint32_t>self.indexes[name]]
         cdef uint64_t hashes[FC_LIMIT_PARTS_MAX]
         cdef uint64_t key
         cdef bytes data
         cdef uint32_t i
-        for i, data in enumerate(self._values(limit, self.specs[self.numbers[name]], values)):
+        for i, data in enumerate(self._values(limit, self.specs[self.indexes[name]], values)):
             hashes[i] = fc_hash(limit.key, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
         key = fc_limit_fingerprint(limit, hashes)
         if limit.allowances is not NULL:
@@ -476,12 +525,14 @@ cdef class Limits:
         return fc_limiter_reset(limit.table, key, fc_monotonic_ns())
 
     def shared_key(self, str name, values):
-        """(name, key, span) of a shared limit as in a Question, to forget it where it is counted; None: it is counted here.
-        Errors as of reset."""
-        cdef fc_limit *limit = &self.limits[<uint32_t>self.numbers[name]]
+        """Return (name, key, span), as in QuotaRequest, for resetting a key in Redis; None for a local limit.
+
+        The arguments and errors are those of `reset`.
+        """
+        cdef fc_limit *limit = &self.limits[<uint32_t>self.indexes[name]]
         if limit.allowances is NULL:
             return None
-        spec = self.specs[self.numbers[name]]
+        spec = self.specs[self.indexes[name]]
         key = b"".join(struct.pack("=I", len(value)) + value for value in self._values(limit, spec, values))
         return limit.shared_name.p[:limit.shared_name.n], key, limit.quota.span
 
@@ -490,15 +541,18 @@ cdef class Limits:
         cdef bytes data
         cdef list found = []
         if limit.table is NULL:
-            raise ValueError(f"{spec.name} counts requests in flight; they end by themselves")
+            raise ValueError(f"cannot reset {spec.name}: it limits requests in flight, not a rate")
         for source in values:
             if source not in spec.by:
-                raise ValueError(f"{spec.name} does not count by {source!r} but by {', '.join(spec.by) or 'nothing'}")
+                raise ValueError(
+                    f"{spec.name} is not keyed by {source!r}; its key sources are: "
+                    f"{', '.join(spec.by) or 'none'}"
+                )
         for source in spec.by:
             data = values.get(source, "").encode("utf-8", "surrogateescape")
             if source == "ip":
                 if not fc_addr_parse(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), &address):
-                    raise ValueError(f"{values.get(source, '')!r} is no address")
+                    raise ValueError(f"invalid IP address {values.get(source, '')!r}")
                 fc_limit_mask(limit, &address)
                 data = (<char *>address.ip)[:sizeof(address.ip)]
             elif source == "host":
@@ -508,30 +562,29 @@ cdef class Limits:
 
     @property
     def capacity(self):
-        """Live keys the shared table has room for."""
+        """The maximum number of live keys in the shared table."""
         return self.held.rates[0].keys
 
     def table(self):
-        """The shared table: capacity, live keys, requests in flight under limits; and requests of this process that found
-        it full."""
+        """Return the shared table's capacity, live keys and requests in flight, and this process's `full` count."""
         cdef fc_limiter_counts counts
         with nogil:
             fc_limiter_count(&self.held.rates[0], fc_monotonic_ns(), &counts)
         return {
             "capacity": self.held.rates[0].keys,
             "live": counts.live,
-            "in_flight": fc_inflight_held(&self.places),
+            "in_flight": fc_inflight_held(&self.inflight),
             "full": self.full,
         }
 
     @property
     def full(self):
-        """Requests of this process that found the table full."""
-        return self.held.rates[0].full + self.held.rates[1].full + self.places.full
+        """The number of requests in this process that found the table full."""
+        return self.held.rates[0].full + self.held.rates[1].full + self.inflight.full
 
     def reclaim(self):
-        """Frees the places of dead processes. Returns how many."""
+        """Release the concurrency permits held by dead processes, and return their number."""
         cdef uint32_t n
         with nogil:
-            n = fc_inflight_reclaim(&self.places)
+            n = fc_inflight_reclaim(&self.inflight)
         return n

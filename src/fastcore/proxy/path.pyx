@@ -1,4 +1,4 @@
-"""Request paths in their one normal spelling (cext/proxy/router/path.c)."""
+"""Request path normalization (cext/proxy/router/path.c)."""
 
 from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t
@@ -17,10 +17,17 @@ cdef extern from "fc/proxy/path.h" nogil:
 
 
 def normalise(bytes path not None, *, bint merge_slashes=False, bint refuse_encoded_slash=False):
-    """RFC 3986 6.2.2 normal form of a path: escapes, then dot segments. The same object if it is normal already.
+    """Normalize the percent-encoding of a path and then remove its dot segments (RFC 3986, section 6.2.2).
 
-    ValueError, with the offset, for a bad escape, a NUL, a path that does not begin with "/", and with
-    `refuse_encoded_slash` for %2F and %5C. Without it they stay as they are: never a separator.
+    Args:
+        merge_slashes: Replace repeated slashes with one.
+        refuse_encoded_slash: Reject %2F and %5C. By default they are kept, and are never treated as separators.
+
+    Returns:
+        The normalized path, which is `path` itself if nothing changed.
+
+    Raises:
+        ValueError: The path has an invalid escape or a NUL, or does not begin with "/". The message has the offset.
     """
     cdef size_t n = len(path), at = 0
     cdef uint32_t flags = 0

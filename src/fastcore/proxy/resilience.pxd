@@ -1,4 +1,4 @@
-# What workers know together about upstreams and their targets, for fastcore.proxy.
+# Upstream and endpoint health state that workers share. Used by fastcore.proxy.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 

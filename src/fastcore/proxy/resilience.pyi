@@ -9,8 +9,8 @@ class Breaker:
     volume: int = 20
     window: float = 10.0
     open: float = 10.0
-    trials: int = 1
-    trial_timeout: float = 10.0
+    half_open_requests: int = 1
+    half_open_timeout: float = 10.0
 
 @dataclass(frozen=True)
 class Outlier:

@@ -1,6 +1,6 @@
-"""How an upstream is watched: checks, ejection, breakers, retries, slow start. Durations in seconds.
+"""Settings for health checks, outlier ejection, circuit breakers, retries and slow start. Durations are in seconds.
 
-The rules are in cext/include/fc/{probe,outlier,breaker,retry_budget,health}.h; `fastcore.proxy` applies them.
+The algorithms are described in cext/include/fc/proxy/{probe,outlier,breaker,retry_budget,health}.h.
 """
 
 from dataclasses import dataclass
@@ -13,23 +13,37 @@ __all__ = ["Breaker", "Health", "Outlier", "Retry", "RetryBudget"]
 
 @dataclass(frozen=True)
 class Breaker:
-    """Opens after `failures` in a row (0: not by these), or when `percent` of at least `volume` requests in `window`
-    failed (0: not by these). After `open` it lets `trials` through; one that is not heard of for `trial_timeout` is given
-    to another request."""
+    """Circuit breaker settings.
+
+    Attributes:
+        failures: Consecutive failures that open the breaker. 0 disables this trigger.
+        percent: Failure percentage within `window` seconds that opens the breaker. 0 disables this trigger.
+        volume: Minimum number of requests in the window for `percent` to apply.
+        open: Seconds until an open breaker becomes half-open.
+        half_open_requests: Trial requests admitted while half-open.
+        half_open_timeout: Seconds after which an unfinished trial is replaced by another request.
+    """
 
     failures: int = 5
     percent: int = 0
     volume: int = 20
     window: float = 10.0
     open: float = 10.0
-    trials: int = 1
-    trial_timeout: float = 10.0
+    half_open_requests: int = 1
+    half_open_timeout: float = 10.0
 
 
 @dataclass(frozen=True)
 class Outlier:
-    """Ejects a target after `failures` in a row, or when `percent` of at least `volume` requests in `interval` failed (0:
-    not by these), for `ejection`, twice as long each time up to `ejection_max`; never more than `max_percent` of all."""
+    """Outlier detection settings.
+
+    Attributes:
+        failures: Consecutive failures that eject a target. 0 disables this trigger.
+        percent: Failure percentage within `interval` seconds that ejects a target. 0 disables this trigger.
+        volume: Minimum number of requests in the interval for `percent` to apply.
+        ejection: Seconds of the first ejection. The duration doubles each time, up to `ejection_max`.
+        max_percent: Maximum percentage of targets that are ejected at the same time.
+    """
 
     failures: int = 5
     percent: int = 0
@@ -42,7 +56,7 @@ class Outlier:
 
 @dataclass(frozen=True)
 class RetryBudget:
-    """Retries are at most `percent` of the requests and `per_second` besides; `burst` can be saved up."""
+    """Limits retries to `percent` of the requests plus `per_second`. Up to `burst` unused retries accumulate."""
 
     percent: int = 20
     per_second: int = 10
@@ -51,8 +65,16 @@ class RetryBudget:
 
 @dataclass(frozen=True)
 class Health:
-    """How an upstream is watched. healthy, unhealthy: results of checks in a row that change a target's state; 0: there
-    are no checks. failures: statuses that count as failures. Target breakers stand beside the upstream's own."""
+    """Health tracking settings of an upstream.
+
+    Attributes:
+        healthy: Consecutive passed checks that mark a target healthy.
+        unhealthy: Consecutive failed checks that mark a target unhealthy. 0 disables active checks.
+        breaker: Circuit breaker for the whole upstream.
+        target_breaker: Additional circuit breaker for each target.
+        failures: Response statuses that count as failures.
+        panic_percent: Below this percentage of healthy targets, unhealthy ones are used too.
+    """
 
     healthy: int = 0
     unhealthy: int = 0
@@ -67,24 +89,29 @@ class Health:
 
 @dataclass(frozen=True)
 class Retry:
-    """When a request that reached a target is sent to another: "reset" (no byte of an answer), "timeout" (no first byte in
-    time), statuses. any_method: also methods that are not idempotent."""
+    """Conditions for retrying a request on another target after it has been sent.
+
+    Attributes:
+        on: "reset" (connection lost before the first response byte) and/or "timeout" (first-byte timeout).
+        statuses: Response statuses to retry.
+        any_method: Also retry methods that are not idempotent.
+    """
 
     on: tuple[str, ...] = ("reset",)
     statuses: tuple[int, ...] = ()
     any_method: bool = False
 
 
-cdef uint32_t _ms(object seconds, str what) except? 0xffffffff:
+cdef uint32_t _ms(object seconds, str name) except? 0xffffffff:
     value = round(float(seconds) * 1000)
     if not 0 <= value <= INT32_MAX:
-        raise ValueError(f"{what}: {seconds!r} seconds is out of range")
+        raise ValueError(f"{name} must be between 0 and {INT32_MAX // 1000} seconds, not {seconds!r}")
     return <uint32_t>value
 
 
-cdef uint32_t _number(object value, str what, uint32_t least, uint32_t most) except? 0xffffffff:
-    if not least <= value <= most:
-        raise ValueError(f"{what}: {value!r} is not {least} to {most}")
+cdef uint32_t _number(object value, str name, uint32_t minimum, uint32_t maximum) except? 0xffffffff:
+    if not minimum <= value <= maximum:
+        raise ValueError(f"{name} must be between {minimum} and {maximum}, not {value!r}")
     return <uint32_t>value
 
 
@@ -94,10 +121,10 @@ cdef int _fill_breaker(fc_breaker_settings *s, object breaker) except -1:
     s.volume = _number(breaker.volume, "volume", 1, 1 << 19)
     s.window_ms = _ms(breaker.window, "window")
     s.open_ms = _ms(breaker.open, "open")
-    s.trials = _number(breaker.trials, "trials", 1, 1023)
-    s.trial_ms = _ms(breaker.trial_timeout, "trial_timeout")
+    s.trials = _number(breaker.half_open_requests, "half_open_requests", 1, 1023)
+    s.trial_ms = _ms(breaker.half_open_timeout, "half_open_timeout")
     if s.percent and s.window_ms < 100:
-        raise ValueError(f"window: {breaker.window!r} is below 0.1")
+        raise ValueError(f"window must be at least 0.1 seconds, not {breaker.window!r}")
     return 0
 
 
@@ -148,7 +175,7 @@ cdef str _breaker_name(uint64_t word, uint64_t now_ms):
 
 
 cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms):
-    """Of what is watched only: check, ejected_for (seconds left), breaker."""
+    """Return a target's `check`, `ejected_for` (seconds left) and `breaker` states, omitting disabled features."""
     view = {}
     if s.probe.unhealthy:
         view["check"] = probe_name(fc_probe_state_of(cell.probe))
@@ -160,7 +187,7 @@ cdef dict target_view(const fc_health_settings *s, const fc_health_cell *cell, u
 
 
 cdef dict upstream_view(const fc_upstream_health *h, uint64_t now_ms):
-    """Of what is watched only: breaker, checker_pid (pid). And this worker's counts."""
+    """Return this worker's counters for an upstream, plus `breaker` and `checker_pid` if those features are enabled."""
     view = {"opened": h.opened, "stopped": h.breaker_rejections, "denied": h.retries_denied}
     if fc_breaker_enabled(&h.settings.upstream_breaker):
         view["breaker"] = _breaker_name(h.cell.breaker, now_ms)

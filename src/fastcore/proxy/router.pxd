@@ -149,7 +149,7 @@ cdef extern from "fc/proxy/router.h" nogil:
 
 
 cdef class Router:
-    cdef fc_router *table  # take a reference of your own with fc_router_ref
+    cdef fc_router *table  # Other holders must take their own reference with fc_router_ref.
     cdef fc_router_scratch *scratch
 
 

@@ -9,7 +9,7 @@ VISIBLE: Final[str]
 
 @dataclass(frozen=True)
 class Match:
-    answer: str
+    outcome: str
     index: int | None = None
     path: bytes = b""
     params: Mapping[str, bytes | None] | None = None

@@ -1,4 +1,4 @@
-"""The gateway's route table (cext/include/fc/proxy/router.h, which states the rules of precedence)."""
+"""Request routing. The precedence rules are described in cext/include/fc/proxy/router.h."""
 
 import os
 import re
@@ -27,7 +27,7 @@ METHOD_IDS = {
     b"PATCH": FC_METHOD_PATCH,
     b"QUERY": FC_METHOD_QUERY,
 }
-# Everything visible in ASCII: quoting a rule's path only touches what a client could not have sent unescaped.
+# All visible ASCII characters. In a route's path, only characters that a client must escape are percent-encoded.
 VISIBLE = "".join(map(chr, range(0x21, 0x7F)))
 # An encoded slash that would not be merged with another slash, or become a trailing one, if it were decoded.
 _INNER_ENCODED_SLASH = re.compile(rb"(?i)(?<!/)(?<!%2f)%2f(?!/|%2f|$)")
@@ -35,13 +35,17 @@ _INNER_ENCODED_SLASH = re.compile(rb"(?i)(?<!/)(?<!%2f)%2f(?!/|%2f|$)")
 
 @dataclass(frozen=True)
 class Match:
-    """What became of a request.
+    """The result of routing a request.
 
-    answer: "found", "none" (404), "method" (405 with `allowed`), "bad path" (400 with `error`) or "ambiguous" (400).
-    path: the path to forward. params: raw values by name, a regex group without a name by its number.
+    Attributes:
+        outcome: "found", "none" (404), "method" (405, see `allowed`), "bad path" (400, see `error`) or "ambiguous"
+            (400).
+        index: Index of the matched route.
+        path: The path to forward.
+        params: Undecoded path parameters by name. Unnamed regex groups are keyed by their number.
     """
 
-    answer: str
+    outcome: str
     index: int | None = None
     path: bytes = b""
     params: Mapping[str, bytes | None] | None = None
@@ -62,7 +66,7 @@ cdef object _compile_for_paths(pattern):
     try:
         return regex_module.compile("(?s)" + pattern)
     except regex_module.RegexError:
-        regex_module.compile(pattern)  # raises the error with its position in the original pattern
+        regex_module.compile(pattern)  # Raises the error with its position in the original pattern.
         raise
 
 
@@ -87,50 +91,54 @@ cdef class _Slices:
 
 @cython.final
 cdef class _Conditions:
-    """The same for header and query conditions."""
+    """An array of header and query conditions, with the bytes objects that it points into."""
 
-    cdef list alive
+    cdef list references
     cdef fc_router_cond *items
     cdef uint32_t length
 
     def __cinit__(self, headers, query):
-        self.alive = []
+        self.references = []
         self.items = <fc_router_cond *>calloc(len(headers) + len(query) + 1, sizeof(fc_router_cond))
         if self.items == NULL:
             raise MemoryError
-        for name, wanted in headers.items():
-            self.append(FC_COND_HEADER, encoded(name), wanted)
-        for name, wanted in query.items():
-            self.append(FC_COND_QUERY, encoded(name), wanted)
+        for name, condition in headers.items():
+            self.append(FC_COND_HEADER, encoded(name), condition)
+        for name, condition in query.items():
+            self.append(FC_COND_QUERY, encoded(name), condition)
 
     def __dealloc__(self):
         free(self.items)
 
-    cdef append(self, fc_cond_source source, bytes name, object wanted):
+    cdef append(self, fc_cond_source source, bytes name, object condition):
         cdef fc_router_cond *item = &self.items[self.length]
         item.source = source
         item.name = as_slice(name)
-        if isinstance(wanted, bool):
-            item.test = FC_COND_PRESENT if wanted else FC_COND_ABSENT
+        if isinstance(condition, bool):
+            item.test = FC_COND_PRESENT if condition else FC_COND_ABSENT
             text = b""
-        elif isinstance(wanted, regex_module.Regex):
+        elif isinstance(condition, regex_module.Regex):
             item.test = FC_COND_REGEX
-            text = wanted.program
+            text = condition.program
             item.program = as_slice(text)
         else:
             item.test = FC_COND_EQUALS
-            text = encoded(wanted)
+            text = encoded(condition)
             item.value = as_slice(text)
-        self.alive += [name, text]
+        self.references += [name, text]
         self.length += 1
 
 
 @cython.final
 cdef class RouterBuilder:
-    """Collects routes; `build` freezes them into a Router and uses the builder up.
+    """Collects routes and builds an immutable Router. A builder can be used only once.
 
-    key: 16 random bytes for the hashes (os.urandom if not given). path_max: bytes of a request's path. segments_max: of
-    one route. visits_max: nodes, rules and regexes that one request may have to try. bytes_max: memory of the table.
+    Args:
+        path_max: Maximum length of a request path in bytes.
+        segments_max: Maximum number of path segments in a route.
+        visits_max: Maximum number of nodes, rules and regexes that matching one request may visit.
+        bytes_max: Maximum memory of the table.
+        key: A 16-byte hash key. Random by default.
     """
 
     def __cinit__(
@@ -181,20 +189,27 @@ cdef class RouterBuilder:
         bint forwards=True,
         str name=None,
     ):
-        """Add one route; exactly one of path, prefix, template and regex (a pattern or a fastcore._internal.regex.Regex).
+        """Add a route. Exactly one of `path`, `prefix`, `template` and `regex` must be given.
 
-        headers, query: by name True (present), False (absent), a str or bytes (equals) or a Regex (matches whole).
-        guards: hashable values that name the route's protections. A request is "ambiguous" if an upstream could read it as
-        one for a route with a guard that the selected route lacks.
-        access_guards: further guards, which can deny access. They also count for an upstream that ignores letter case or a
-        trailing slash.
-        forwards: False if the route's requests reach no upstream.
-        name: for error messages, otherwise the index. Raises ValueError with the route's name and what is wrong.
+        Args:
+            index: The value of `Match.index` for this route.
+            regex: A pattern or a compiled Regex.
+            headers: Conditions by name: True (present), False (absent), str or bytes (equal), or a Regex (full match).
+            query: Conditions on query parameters, in the same form as `headers`.
+            guards: Hashable values that name the route's protections. A request is "ambiguous" if an upstream could
+                interpret it as belonging to a route with a guard that the selected route lacks.
+            access_guards: Guards that can deny access. They are also checked for upstreams that ignore letter case or a
+                trailing slash.
+            forwards: False if the route's requests never reach an upstream.
+            name: Name for error messages. Defaults to the index.
+
+        Raises:
+            ValueError: The route is invalid.
         """
         cdef fc_router_rule rule
         cdef fc_router_error error
         if self.builder == NULL:
-            raise ValueError("the builder has built its router already")
+            raise ValueError("build() has already been called on this RouterBuilder")
         label = repr(name) if name is not None else str(index)
         given = [
             (kind, text)
@@ -259,14 +274,15 @@ cdef class RouterBuilder:
         self.names[index] = label
 
     def build(self):
-        """Freeze into a Router. Raises ValueError for two routes with the same rules and for a table over its bounds.
+        """Build the Router. This releases the GIL, and takes milliseconds for thousands of routes.
 
-        Other threads run meanwhile: thousands of routes take milliseconds.
+        Raises:
+            ValueError: Two routes have the same match rules, or the table exceeds a limit.
         """
         cdef fc_router_error error
         cdef fc_router_builder *builder = self.builder
         if builder == NULL:
-            raise ValueError("the builder has built its router already")
+            raise ValueError("build() has already been called on this RouterBuilder")
         self.builder = NULL
         cdef Router router = Router.__new__(Router)
         with nogil:
@@ -284,16 +300,16 @@ cdef class RouterBuilder:
 
 @cython.final
 cdef class _Request:
-    """A request as the C side sees it, and the bytes it points into."""
+    """An fc_router_request, with the bytes objects that it points into."""
 
     cdef fc_router_request q
-    cdef list alive
+    cdef list references
     cdef bytes buf
     cdef fc_http1_field *fields
 
     def __cinit__(self, method, host, path, query, headers):
         cdef uint32_t at = 0
-        self.alive = [encoded(method), encoded(host or b""), encoded(path), encoded(query or b"")]
+        self.references = [encoded(method), encoded(host or b""), encoded(path), encoded(query or b"")]
         pairs = [(encoded(name), encoded(value)) for name, value in headers]
         self.buf = b"".join(name + value for name, value in pairs)
         self.fields = <fc_http1_field *>calloc(len(pairs) + 1, sizeof(fc_http1_field))
@@ -304,11 +320,11 @@ cdef class _Request:
             self.fields[i].value = fc_span(at + len(name), len(value))
             at += len(name) + len(value)
         self.q = fc_router_request(
-            method_id=<fc_http_method><int>METHOD_IDS.get(self.alive[0], FC_METHOD_OTHER),
-            method=as_slice(self.alive[0]),
-            host=as_slice(self.alive[1]),
-            path=as_slice(self.alive[2]),
-            query=as_slice(self.alive[3]),
+            method_id=<fc_http_method><int>METHOD_IDS.get(self.references[0], FC_METHOD_OTHER),
+            method=as_slice(self.references[0]),
+            host=as_slice(self.references[1]),
+            path=as_slice(self.references[2]),
+            query=as_slice(self.references[3]),
             fields=self.fields,
             fields_len=len(pairs),
             buf=self.buf,
@@ -323,7 +339,7 @@ cdef class _Request:
 
 @cython.final
 cdef class Router:
-    """An immutable route table; made by RouterBuilder."""
+    """An immutable route table, created by RouterBuilder."""
 
     def __cinit__(self):
         self.scratch = fc_router_scratch_new()
@@ -331,27 +347,27 @@ cdef class Router:
             raise MemoryError
 
     def __init__(self):
-        raise TypeError("a Router comes from RouterBuilder.build()")
+        raise TypeError("a Router must be created with RouterBuilder.build()")
 
     def __dealloc__(self):
         fc_router_unref(self.table)
         fc_router_scratch_free(self.scratch)
 
     def match(self, method, host, path, query=None, headers=()):
-        """Find the route of one request. headers: pairs of name and value."""
+        """Route one request and return a Match. `headers` is an iterable of (name, value) pairs."""
         cdef _Request request = _Request(method, host, path, query, headers)
         cdef fc_router_match out
         cdef fc_router_param *param
-        answer = fc_router_find(self.table, &request.q, &out, self.scratch)
-        if answer == FC_ROUTER_BAD_PATH:
+        outcome = fc_router_find(self.table, &request.q, &out, self.scratch)
+        if outcome == FC_ROUTER_BAD_PATH:
             error = fc_path_error_text(out.path_error).decode()
             return Match("bad path", error=f"{error} (at offset {out.error_at})")
         normal = out.path.p[:out.path.n]
-        if answer == FC_ROUTER_AMBIGUOUS:
+        if outcome == FC_ROUTER_AMBIGUOUS:
             return Match("ambiguous", path=normal)
-        if answer == FC_ROUTER_NONE:
+        if outcome == FC_ROUTER_NONE:
             return Match("none", path=normal)
-        if answer == FC_ROUTER_METHOD:
+        if outcome == FC_ROUTER_METHOD:
             allowed = [name.decode() for name, number in METHOD_IDS.items() if out.allowed >> number & 1]
             for i in range(out.other_methods_len):
                 allowed.append(out.other_methods[i].p[:out.other_methods[i].n].decode("utf-8", "replace"))
@@ -360,12 +376,17 @@ cdef class Router:
         for i in range(out.params_len):
             param = &out.params[i]
             name = param.name.p[:param.name.n].decode() if param.name.n else str(i + 1)
-            taken = param.value.off != FC_ROUTER_UNSET
-            params[name] = normal[param.value.off:param.value.off + param.value.len] if taken else None
+            is_set = param.value.off != FC_ROUTER_UNSET
+            params[name] = normal[param.value.off:param.value.off + param.value.len] if is_set else None
         return Match("found", out.index, normal, params)
 
     def measure(self, requests, int rounds=1):
-        """Nanoseconds per match in C alone, over requests given as tuples of match's arguments, `rounds` times each."""
+        """Benchmark the C matcher and return the mean nanoseconds per match.
+
+        Args:
+            requests: Tuples of arguments for `match`.
+            rounds: How often to match each request.
+        """
         cdef fc_router_match out
         cdef _Request request
         cdef int i
@@ -378,6 +399,6 @@ cdef class Router:
 
     @property
     def stats(self):
-        """Sizes of the table, and `visits_worst`: the most nodes, rules and regexes that one request can meet."""
+        """The table's sizes, and `visits_worst`: the most nodes, rules and regexes that one match can visit."""
         cdef fc_router_stats stats = fc_router_get_stats(self.table)
         return dict(stats)

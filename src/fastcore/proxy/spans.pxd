@@ -1,4 +1,4 @@
-# The queue of finished exchanges, for the proxy that fills it.
+# C-level interface of the span queue, which the proxy writes to.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.shm cimport Region

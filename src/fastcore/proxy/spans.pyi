@@ -16,8 +16,8 @@ class Span(NamedTuple):
     client: int
     start: int
     end: int
-    asked: int
-    answered: int
+    upstream_start: int
+    upstream_response: int
     sent_bytes: int
     status: int
     tries: int
@@ -36,4 +36,4 @@ class Span(NamedTuple):
 @disjoint_base
 class SpanQueue:
     def __init__(self, region: Region, *, slots: int = ..., section: str = ...) -> None: ...
-    def take(self, most: int = 512) -> list[Span]: ...
+    def take(self, limit: int = 512) -> list[Span]: ...

@@ -1,11 +1,11 @@
-"""What is left of sampled exchanges of the proxy (`Proxy.use_tracing`), in a shared region, until an exporter takes it.
+"""Shared memory queue that carries sampled spans from the proxy (`Proxy.use_tracing`) to an exporter.
 
     queue = SpanQueue(region)
     for span in queue.take():
         ...
 
-Many processes fill it, one empties it; nobody waits for anybody (cext/include/fc/shm/records.h). When it is full, spans are
-dropped and counted where they are made.
+The queue has many producers and one consumer, and never blocks (cext/include/fc/shm/records.h). When it is full,
+producers drop their spans and count them.
 """
 
 from typing import NamedTuple
@@ -17,14 +17,20 @@ from fastcore.shm import RegionError
 __all__ = ["Span", "SpanQueue"]
 
 SECTION = "gateway.spans"
-SLOTS = 8192  # 5 MB; a second of 8,000 sampled requests a second
+SLOTS = 8192  # 5 MB; holds one second of spans at 8,000 sampled requests per second.
 
 
 class Span(NamedTuple):
-    """One exchange. Ids are numbers, as W3C Trace Context writes them in hexadecimal; times nanoseconds since 1970.
+    """The trace data of one proxied request.
 
-    parent: 0 where the trace begins. client: the id under which the upstream was asked; 0: none was. asked, answered: of
-    the last try at the upstream, and its answer's head; 0: none. status: 0 if no answer was sent. Texts are cut to fit.
+    IDs are W3C Trace Context IDs as integers, and times are Unix nanoseconds. Long strings are truncated.
+
+    Attributes:
+        parent: ID of the parent span, or 0 for a root span.
+        client: Span ID that was sent to the upstream, or 0 if no upstream was contacted.
+        upstream_start: Start of the last upstream attempt, or 0.
+        upstream_response: Arrival of that attempt's response head, or 0.
+        status: Response status, or 0 if no response was sent.
     """
 
     trace: int
@@ -33,8 +39,8 @@ class Span(NamedTuple):
     client: int
     start: int
     end: int
-    asked: int
-    answered: int
+    upstream_start: int
+    upstream_response: int
     sent_bytes: int
     status: int
     tries: int
@@ -63,8 +69,8 @@ cdef object span_of(const fc_trace_span *s):
         client=s.client,
         start=s.start_ns,
         end=s.end_ns,
-        asked=s.upstream_start_ns,
-        answered=s.upstream_response_ns,
+        upstream_start=s.upstream_start_ns,
+        upstream_response=s.upstream_response_ns,
         sent_bytes=s.sent_bytes,
         status=s.status,
         tries=s.tries,
@@ -83,29 +89,38 @@ cdef object span_of(const fc_trace_span *s):
 
 
 cdef class SpanQueue:
-    """slots: a power of two, used when the queue is made; who comes later takes it as it is. RegionError: no room, or
-    one of another layout."""
+    """A bounded queue of spans in a shared memory region.
+
+    Args:
+        slots: Capacity. Must be a power of two, and the same in all processes.
+
+    Raises:
+        RegionError: The region is full, or the section is locked or has an incompatible layout.
+    """
 
     def __init__(self, Region region, *, slots=SLOTS, section=SECTION):
         cdef uint64_t size
         if not 0 < slots <= FC_RECORDS_SLOTS_MAX or slots & (slots - 1):
-            raise ValueError(f"slots: {slots!r} is no power of two up to {FC_RECORDS_SLOTS_MAX}")
+            raise ValueError(f"slots must be a power of two up to {FC_RECORDS_SLOTS_MAX}, not {slots!r}")
         size = fc_records_size(slots, sizeof(fc_trace_span))
         self.region = region
         error = fc_records_open(&self.q, region.address(section, size, 64), slots, sizeof(fc_trace_span))
         if error == FC_RECORDS_EBUSY:
             raise RegionError(f"section {section!r}: another process holds its lock")
         if error:
-            raise RegionError(f"section {section!r}: of another layout")
+            raise RegionError(f"section {section!r} has an incompatible layout")
 
-    def take(self, uint32_t most=512):
-        """The oldest spans that wait, without waiting for more. Another process that takes at this moment gets them."""
-        cdef fc_trace_span *room = <fc_trace_span *>PyMem_Malloc(most * sizeof(fc_trace_span))
+    def take(self, uint32_t limit=512):
+        """Remove and return up to `limit` of the oldest spans without blocking.
+
+        The list is empty if another process is taking spans at the same time.
+        """
+        cdef fc_trace_span *buffer = <fc_trace_span *>PyMem_Malloc(limit * sizeof(fc_trace_span))
         cdef uint32_t i, n
-        if room is NULL:
+        if buffer is NULL:
             raise MemoryError
         try:
-            n = fc_records_take(&self.q, room, most, fc_monotonic_ns())
-            return [span_of(&room[i]) for i in range(n)]
+            n = fc_records_take(&self.q, buffer, limit, fc_monotonic_ns())
+            return [span_of(&buffer[i]) for i in range(n)]
         finally:
-            PyMem_Free(room)
+            PyMem_Free(buffer)

@@ -1,4 +1,4 @@
-# The C side of one route table, and everything it points at.
+# Conversion of Route objects to a C route table.
 
 cdef struct owned_table:
     fc_route_table table
@@ -6,21 +6,21 @@ cdef struct owned_table:
 
 
 @cython.final
-@cython.no_gc_clear  # C may point at what it keeps
+@cython.no_gc_clear  # C code may hold pointers into the attributes.
 cdef class _Table:
-    """A route table and everything its C structs point at. While C holds the table, the table holds this object."""
+    """Owns a C route table and everything it points to. The table holds a reference to this object while in use."""
 
     cdef owned_table owned
     cdef fc_route_table *table
-    cdef list kept
-    cdef list retired  # of the proxy; where this goes at the end
+    cdef list references
+    cdef list retired  # The proxy's list, to which this table is added on release.
     cdef fc_path_part **parts
     cdef _Credentials credentials
-    cdef _Changes changes
+    cdef _Policies policies
     cdef fc_split *splits
     cdef fc_split_branch *shares
     cdef fc_mirror *mirrors
-    cdef fc_slice *names  # claimed fields, then secret parameters
+    cdef fc_slice *names  # Identity headers, followed by secret parameters.
 
     def __cinit__(self):
         memset(&self.owned, 0, sizeof(owned_table))
@@ -44,18 +44,18 @@ cdef class _Table:
     cdef fc_slice slice(self, str text):
         cdef bytes data = text.encode()
         cdef fc_slice s
-        self.kept.append(data)
+        self.references.append(data)
         s.p = PyBytes_AS_STRING(data)
         s.n = PyBytes_GET_SIZE(data)
         return s
 
-    cdef int fill(self, Router router, list routes, list claimed, list secret, Proxy proxy, Limits limits, object turn) except -1:
-        cdef uint32_t i, n, shown = len(routes)
-        self.kept = [limits]
-        # Shares stand behind all routes, where the router's indexes do not lead, and the routes of copies behind them.
+    cdef int fill(self, Router router, list routes, list identity_headers, list secret, Proxy proxy, Limits limits, object maybe_yield) except -1:
+        cdef uint32_t i, n, matchable = len(routes)
+        self.references = [limits]
+        # The array holds the routes that the router can match, then the split branches, then the mirror routes.
         mirrored = [route.mirror.route for route in routes if route.mirror is not None]
         routes = routes + [share for route in routes if route.split is not None for _, share in route.split.shares]
-        copies = len(routes)
+        first_mirror = len(routes)
         routes = routes + mirrored
         n = len(routes)
         self.table.router = fc_router_ref(router.table)
@@ -67,48 +67,50 @@ cdef class _Table:
         self.table.routes_len = n
         self.credentials = _Credentials.__new__(_Credentials)
         self.credentials.prepare(routes)
-        self.changes = _Changes.__new__(_Changes)
-        self.name_fields(claimed, secret)
+        self.policies = _Policies.__new__(_Policies)
+        self.fill_names(identity_headers, secret)
         for i in range(n):
             self.route(i, routes[i])
             if limits is not None:
-                self.table.routes[i].limits = limits.of(routes[i].limits)
+                self.table.routes[i].limits = limits.for_route(routes[i].limits)
             if proxy.metrics is not None:
-                proxy.count_route(&self.table.routes[i], routes[i].name, routes[i].upstream)
-            if turn is not None:
-                turn()
-        self.split(routes[:copies], shown)
-        self.mirror(routes, shown, copies)
+                proxy.register_route_metrics(&self.table.routes[i], routes[i].name, routes[i].upstream)
+            if maybe_yield is not None:
+                maybe_yield()
+        self.split(routes[:first_mirror], matchable)
+        self.mirror(routes, matchable, first_mirror)
         return 0
 
-    cdef int mirror(self, list routes, uint32_t shown, uint32_t next) except -1:
+    cdef int mirror(self, list routes, uint32_t matchable, uint32_t next) except -1:
         cdef uint32_t i, m = 0
         cdef fc_mirror *mirror
         self.mirrors = <fc_mirror *>PyMem_Calloc(len(routes) - next + 1, sizeof(fc_mirror))
         if self.mirrors is NULL:
             raise MemoryError
-        for i in range(shown):
+        for i in range(matchable):
             spec = routes[i].mirror
             if spec is None:
                 continue
             if spec.route.upstream is None or not 0 <= spec.percent <= 100:
-                raise ValueError(f"route {routes[i].name}: a copy has an upstream and a percentage")
+                raise ValueError(
+                    f"route {routes[i].name}: a mirror must have an upstream and a percentage between 0 and 100"
+                )
             mirror = &self.mirrors[m]
             mirror.route = &self.table.routes[next + m]
             mirror.share = <uint64_t>(spec.percent / 100 * 4294967296.0)
-            mirror.max_concurrent = _count(spec.at_once, "at_once")
+            mirror.max_concurrent = _count(spec.max_concurrent, "max_concurrent")
             self.table.routes[i].mirror = mirror
             m += 1
         return 0
 
-    cdef int split(self, list routes, uint32_t shown) except -1:
-        cdef uint32_t i, k, s = 0, next = 0, splits = sum(route.split is not None for route in routes[:shown])
+    cdef int split(self, list routes, uint32_t matchable) except -1:
+        cdef uint32_t i, k, s = 0, next = 0, splits = sum(route.split is not None for route in routes[:matchable])
         cdef fc_split *split
         self.splits = <fc_split *>PyMem_Calloc(splits + 1, sizeof(fc_split))
-        self.shares = <fc_split_branch *>PyMem_Calloc(len(routes) - shown + 1, sizeof(fc_split_branch))
+        self.shares = <fc_split_branch *>PyMem_Calloc(len(routes) - matchable + 1, sizeof(fc_split_branch))
         if self.splits is NULL or self.shares is NULL:
             raise MemoryError
-        for i in range(shown):
+        for i in range(matchable):
             if routes[i].split is None:
                 continue
             split = &self.splits[s]
@@ -119,26 +121,29 @@ cdef class _Table:
             split.shares = &self.shares[next]
             for weight, share in routes[i].split.shares:
                 if share.split is not None or share.upstream is None:
-                    raise ValueError(f"route {routes[i].name}: a share has an upstream and no shares of its own")
+                    raise ValueError(
+                        f"route {routes[i].name}: a split branch must have an upstream and must not be split "
+                        "again"
+                    )
                 self.shares[next].weight = _count(weight, "weight")
-                self.shares[next].route = &self.table.routes[shown + next]
+                self.shares[next].route = &self.table.routes[matchable + next]
                 split.total += self.shares[next].weight
                 next += 1
             if split.total == 0:
-                raise ValueError(f"route {routes[i].name}: all weights are 0")
+                raise ValueError(f"route {routes[i].name}: at least one split weight must be positive")
             self.table.routes[i].split = split
         return 0
 
-    cdef int name_fields(self, list claimed, list secret) except -1:
+    cdef int fill_names(self, list identity_headers, list secret) except -1:
         cdef uint32_t i
-        self.names = <fc_slice *>PyMem_Calloc(len(claimed) + len(secret) + 1, sizeof(fc_slice))
+        self.names = <fc_slice *>PyMem_Calloc(len(identity_headers) + len(secret) + 1, sizeof(fc_slice))
         if self.names is NULL:
             raise MemoryError
-        for i, name in enumerate(claimed + secret):
+        for i, name in enumerate(identity_headers + secret):
             self.names[i] = self.slice(name)
         self.table.identity_headers = self.names
-        self.table.identity_headers_len = len(claimed)
-        self.table.secret_parameters = self.names + len(claimed)
+        self.table.identity_headers_len = len(identity_headers)
+        self.table.secret_parameters = self.names + len(identity_headers)
         self.table.secret_parameters_len = len(secret)
         return 0
 
@@ -148,20 +153,22 @@ cdef class _Table:
         cdef uint32_t k
         r.name = self.slice(spec.name)
         if (upstream is not None) + (spec.fixed is not None) + (spec.split is not None) != 1:
-            raise ValueError(f"route {spec.name}: one of an upstream, a fixed answer and a split")
+            raise ValueError(f"route {spec.name}: exactly one of upstream, fixed and split must be set")
         if upstream is not None:
-            self.kept.append(upstream)
+            self.references.append(upstream)
             r.upstream = upstream.handle
-        r.fixed = self.changes.fixed(spec.fixed)
-        r.request_edits = self.changes.edits(spec.request_edits, FC_EDIT_REQUEST_HEADERS)
-        r.query_edits = self.changes.edits(spec.query_edits, FC_EDIT_QUERY)
-        r.reply_edits = self.changes.edits(spec.reply_edits, FC_EDIT_RESPONSE_HEADERS)
-        r.cors = self.changes.cors(spec.cors)
-        r.cache = self.changes.policy(spec.cache)
-        r.coding = self.changes.coding(spec.coding)
-        r.hooks = self.changes.hooks(spec.hooks)
+        r.fixed = self.policies.fixed(spec.fixed)
+        r.request_edits = self.policies.edits(spec.request_edits, FC_EDIT_REQUEST_HEADERS)
+        r.query_edits = self.policies.edits(spec.query_edits, FC_EDIT_QUERY)
+        r.reply_edits = self.policies.edits(spec.reply_edits, FC_EDIT_RESPONSE_HEADERS)
+        r.cors = self.policies.cors(spec.cors)
+        r.cache = self.policies.policy(spec.cache)
+        r.coding = self.policies.coding(spec.coding)
+        r.hooks = self.policies.hooks(spec.hooks)
         if spec.hooks is not None and spec.hooks.response is not None and spec.cache is not None:
-            raise ValueError(f"route {spec.name}: no function sees answers out of the cache")
+            raise ValueError(
+                f"route {spec.name}: a response hook cannot be combined with cache, because cache hits bypass it"
+            )
         self.table.has_cors |= r.cors is not NULL
         if spec.path is not None:
             self.parts[i] = <fc_path_part *>PyMem_Calloc(len(spec.path) + 1, sizeof(fc_path_part))

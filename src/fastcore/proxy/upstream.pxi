@@ -1,10 +1,13 @@
-# Where requests go: endpoints by address, and upstreams, which are sets of them (fc/proxy/upstream.h).
+# Upstreams and their endpoints (fc/proxy/upstream.h).
 
 @dataclass(frozen=True)
 class Endpoint:
-    """One address of an upstream. address: (host, port) with a numeric host, or the path of a unix socket.
+    """One server of an upstream.
 
-    label: what logs and metrics call it. host: what goes as Host to it where a route says so; the name it was found under.
+    Attributes:
+        address: (IP address, port), or the path of a Unix socket.
+        label: Name in logs and metrics. Defaults to the address.
+        host: Host header for routes with host="upstream", usually the DNS name that resolved to `address`.
     """
 
     address: tuple[str, int] | str
@@ -13,6 +16,7 @@ class Endpoint:
     host: str = ""
 
     def name(self):
+        """Return the label, or the formatted address if there is none."""
         if self.label:
             return self.label
         if isinstance(self.address, str):
@@ -21,14 +25,19 @@ class Endpoint:
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     def host_name(self):
+        """Return the Host header value for this endpoint."""
         return self.host or ("localhost" if isinstance(self.address, str) else self.name())
 
 
 @dataclass(frozen=True)
 class Adaptive:
-    """An upstream takes as many requests at once as its latency shows it can bear (cext/include/fc/base/adaptive.h), in each
-    process by itself. tolerance: how many times slower than at its best is not yet overload. window, probe: seconds; a
-    probe finds anew what its best is, by few requests for a window; 0: never."""
+    """Settings of a per-process concurrency limit that adapts to upstream latency (cext/include/fc/base/adaptive.h).
+
+    Attributes:
+        tolerance: Ratio of current to baseline latency above which the upstream counts as overloaded.
+        window: Length of a measurement window in seconds.
+        probe: Seconds between probes, which remeasure the baseline at low concurrency for one window. 0 disables them.
+    """
 
     initial: int = 20
     minimum: int = 3
@@ -39,17 +48,17 @@ class Adaptive:
 
 
 @cython.final
-@cython.no_gc_clear  # the reactor must outlive it, also when a cycle is collected
+@cython.no_gc_clear  # The reactor must outlive this object, even when a reference cycle is collected.
 cdef class Upstream:
-    """A named set of endpoints behind one balancer; made by `Proxy.upstream`."""
+    """A named, load-balanced set of endpoints, created by `Proxy.upstream`."""
 
     cdef fc_upstream *handle
     cdef object __weakref__
     cdef readonly str name
     cdef readonly str balance
-    cdef uint32_t duration_cell  # of its histogram; 0: not looked up yet
+    cdef uint32_t duration_cell  # Cell of the latency histogram; 0 until it is looked up.
     cdef Reactor reactor
-    cdef Region region  # holds what the endpoints' cells lie in
+    cdef Region region  # Keeps the endpoints' health cells mapped.
     cdef readonly Context tls
 
     def __dealloc__(self):
@@ -57,9 +66,10 @@ cdef class Upstream:
             fc_upstream_free(self.handle)
 
     def set_endpoints(self, endpoints):
-        """Replace the endpoints. Connections to those that stay are kept.
+        """Replace the endpoints. Connections to endpoints that remain are kept.
 
-        ValueError: an address that is not numeric, a unix path too long, the same address twice, or too many.
+        Raises:
+            ValueError: An address is invalid or duplicated, or there are too many endpoints.
         """
         endpoints = list(endpoints)
         cdef size_t n = len(endpoints), i
@@ -69,7 +79,7 @@ cdef class Upstream:
             raise MemoryError
         try:
             if len({endpoint.address for endpoint in endpoints}) != len(endpoints):
-                raise ValueError(f"{self.name}: the same endpoint twice")
+                raise ValueError(f"{self.name}: endpoint addresses must be unique")
             for i, endpoint in enumerate(endpoints):
                 if isinstance(endpoint.address, str):
                     text = os.fsencode(endpoint.address)
@@ -92,7 +102,7 @@ cdef class Upstream:
             self.reactor.sync_clock()
             rc = fc_upstream_set_endpoints(self.handle, specs, n)
             if rc < 0:
-                raise ValueError(f"{self.name}: endpoints refused: {os.strerror(-rc)}")
+                raise ValueError(f"{self.name}: cannot set the endpoints: {os.strerror(-rc)}")
         finally:
             PyMem_Free(specs)
 
@@ -101,7 +111,7 @@ cdef class Upstream:
         return self.reactor.loop.now_ns // 1000000
 
     def endpoints(self):
-        """Per endpoint of this worker: address, weight, up, connections (open, in_use, idle) and counts."""
+        """Return one dict per endpoint with its address, weight and health, and this worker's connection counters."""
         cdef fc_endpoint *e
         found = []
         now_ms = self.now_ms()
@@ -125,37 +135,45 @@ cdef class Upstream:
             found.append(view)
         return found
 
-    # --- what workers know together; for an upstream with `health` ---
+    # --- Health state shared between workers (requires `health`) ---
 
     @property
-    def watched(self):
+    def tracks_health(self):
+        """Whether the upstream was created with health settings."""
         return self.handle.health is not NULL
 
     def health(self):
-        """breaker and checker_pid (pid), where there are such; this worker's counts opened, stopped and denied."""
+        """Return the upstream's health state, or an empty dict if health is not tracked.
+
+        `opened`, `stopped` and `denied` count this worker's breaker openings, breaker rejections and retries denied by
+        the budget. `breaker` and `checker_pid` are present if those features are enabled.
+        """
         if self.handle.health is NULL:
             return {}
         return upstream_view(self.handle.health, self.now_ms())
 
     def touch(self):
-        """What is shared stays in use: to be called at least every half minute."""
+        """Keep the shared health entries from expiring. Call this at least every 30 seconds."""
         self.reactor.sync_clock()
         fc_upstream_touch(self.handle)
 
-    def lead(self):
-        """Does this worker make the checks for the next seconds? Asking renews it."""
+    def acquire_check_lease(self):
+        """Acquire or renew the lease for running active health checks, and return whether this worker holds it."""
         if self.handle.health is NULL:
             return False
         return fc_health_acquire_leader(self.handle.health.cell, self.handle.health.pid, self.now_ms())
 
-    def resign(self):
-        """Leave the checks to another worker."""
+    def release_check_lease(self):
+        """Release the health check lease, so that another worker can take over."""
         if self.handle.health is not NULL:
             fc_health_resign(self.handle.health.cell, self.handle.health.pid)
 
-    def probed(self, str address, bint passed):
-        """The result of a check of the endpoint with this label: "healthy" or "unhealthy" is what it now counts as; None
-        for an endpoint that has gone."""
+    def record_check(self, str address, bint passed):
+        """Record a health check result for the endpoint labelled `address`.
+
+        Returns:
+            The resulting state, "healthy" or "unhealthy", or None if there is no such endpoint.
+        """
         cdef fc_endpoint *e
         cdef bytes label = address.encode()
         if self.handle.health is NULL:
@@ -167,7 +185,9 @@ cdef class Upstream:
         return None
 
     def adaptive(self):
-        """limit, in_flight and shed (requests held back) of this process; None for one that is not adaptive."""
+        """Return this process's adaptive `limit`, `in_flight` and `shed` counts, or None if there is no adaptive
+        limit.
+        """
         if self.handle.adaptive is NULL:
             return None
         return {"limit": fc_adaptive_limit(self.handle.adaptive), "in_flight": self.handle.adaptive.inflight,
@@ -175,5 +195,5 @@ cdef class Upstream:
 
     @property
     def waiting(self):
-        """Requests that wait for a connection now."""
+        """The number of requests that are waiting for a connection."""
         return self.handle.waiting_len + self.handle.deferred_len

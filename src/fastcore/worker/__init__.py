@@ -2,15 +2,14 @@
 
     gunicorn -k fastcore.worker.FastcoreWorker yourapp:app
 
-Each listener gets a protocol. What gunicorn loads may have an attribute `fastcore_service` (see `Service`): it takes
-the listeners its data plane wants; all others serve the WSGI application through `fastcore.wsgi`. Signals keep
-gunicorn's meaning, and its settings for limits, keep-alive, proxies, hooks and logs are respected. `certfile` is not
-supported. `timeout` is only the worker's heartbeat; see BODY_TIMEOUT and WRITE_TIMEOUT for the limits on clients.
+If the application has a `fastcore_service` attribute (see `Service`), that service claims listeners for its data plane.
+All other listeners serve the WSGI application through `fastcore.wsgi`. gunicorn's signals and its settings for limits,
+keep-alive, proxies, hooks and logs work as usual. `certfile` is not supported. `timeout` is only the worker's
+heartbeat; see BODY_TIMEOUT and WRITE_TIMEOUT for client timeouts.
 
-The master makes one shared memory region before it forks: `FastcoreWorker.region`, with `FastcoreWorker.metrics` in it.
-It survives HUP because the master does, and USR2 because the new master inherits the descriptor and its number. There
-the workers also see whether their successors serve yet (`fastcore.worker.handoff`): a reload makes no connection wait for
-an application that is still being imported.
+Before it forks, the master creates one shared memory region, `FastcoreWorker.region`, which contains
+`FastcoreWorker.metrics`. The region survives SIGHUP, and also SIGUSR2 because the new master inherits its descriptor.
+During a reload, old workers keep serving until a new worker has imported the application (`fastcore.worker.handoff`).
 """
 
 from fastcore.worker._worker import REGION_BYTES, REGION_FD, REGION_PROCESSES, FastcoreWorker, Service, wsgi_server

@@ -31,7 +31,7 @@ from fastcore._internal.descriptors import RejectionReporter, raise_file_limit
 from fastcore.metrics import SLOTS_MAX, Metrics
 from fastcore.reactor import Reactor
 from fastcore.shm import DEFAULT_SIZE, Region, RegionError
-from fastcore.worker.handoff import Succession
+from fastcore.worker.handoff import Handoff
 from fastcore.wsgi import FileWrapper, WSGIServer
 
 if TYPE_CHECKING:
@@ -40,58 +40,62 @@ if TYPE_CHECKING:
 __all__ = ["FastcoreWorker", "Service"]
 
 REGION_FD = "FASTCORE_REGION_FD"
-#: How large the region is made. Pages nobody has touched cost nothing.
+# Environment variable for the size of the shared region. Untouched pages use no memory.
 REGION_BYTES = "FASTCORE_REGION_BYTES"
-#: How many processes may count there at a time; in a reload they are twice as many as there are workers.
+# Environment variable for the maximum number of processes that record metrics. A reload needs twice the worker count.
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 #: Seconds for which a client may send no part of a request body, or read no part of a response. 0 means no limit.
 #: gunicorn's `timeout` is not used, because it is the worker's heartbeat.
 BODY_TIMEOUT = "FASTCORE_BODY_TIMEOUT"
 WRITE_TIMEOUT = "FASTCORE_WRITE_TIMEOUT"
-CLIENT_TIMEOUT_SECONDS = 60.0  # as nginx's client_body_timeout and send_timeout
-SERVICE_POLL = 0.02  # seconds between looks at a draining service that reports by return value
-SUCCESSOR_POLL = 0.02  # seconds between looks whether a successor serves
+CLIENT_TIMEOUT_SECONDS = 60.0  # Same as nginx's client_body_timeout and send_timeout.
+SERVICE_POLL = 0.02  # Seconds between calls of Service.drained().
+SUCCESSOR_POLL = 0.02  # Seconds between checks for a serving replacement worker.
 
 
 class Service(Protocol):
-    """A data plane on raw sockets, as the attribute `fastcore_service` of what gunicorn loads."""
+    """A data plane on raw sockets, exposed as the `fastcore_service` attribute of the WSGI application."""
 
-    succeeds: bool
-    """Its successor can start only when it has ended, as with a file that has one opener: in a reload it does not wait
-    until the next one serves, and connections wait in the kernel's queue."""
+    exclusive: bool
+    """Whether the service must stop before its replacement can start, for example because it locks a data directory.
+
+    During a reload, new connections then wait in the listen backlog.
+    """
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        """Begin to serve on those of the listeners it wants, and return them."""
+        """Start serving on some of `listeners`, and return those. The others serve the WSGI application."""
 
     def drain(self) -> None:
-        """Stop accepting, and finish the work in flight. Unless `succeeds` is set, the listeners are closed next."""
+        """Stop accepting, and finish the work in flight. Unless `exclusive` is set, the listeners are closed next."""
 
     def drained(self) -> bool:
-        """Has everything been finished?"""
+        """Return whether all work in flight has finished."""
 
     def stop(self) -> None:
-        """The last call, drained or not: close connections that are left, write logs out."""
+        """Close the remaining connections and flush the logs. Called last, even if draining timed out."""
 
     def reopen_logs(self) -> None:
-        """Log files have been rotated."""
+        """Reopen log files after rotation."""
 
 
 class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
-    """GeventWorker whose connections live on the C reactor."""
+    """A GeventWorker that handles its connections on the C reactor."""
 
     region: ClassVar[Region]
     metrics: ClassVar[Metrics]
-    succession: ClassVar[Succession]
+    handoff: ClassVar[Handoff]
     _next_fork_is_worker: ClassVar[bool] = False
     _stopped_while_booting: ClassVar[bool] = False
     alive: bool
 
-    # --- in the master ---
+    # --- Master process ---
 
     @classmethod
     def setup(cls) -> None:
-        """Make the shared region, or take over the one a previous master left us. gunicorn calls this for every look at
-        its worker_class setting, the first time before it forks."""
+        """Create the shared region, or attach the one inherited from the previous master.
+
+        gunicorn calls this whenever it reads its worker_class setting. The first call precedes the first fork.
+        """
         if hasattr(FastcoreWorker, "region"):
             return
         logstream.install()
@@ -100,33 +104,33 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     @classmethod
     def use_region(cls, existing: Region | None) -> None:
-        """Set `region`, `metrics` and `succession`. Without an existing region, create one."""
+        """Set `region`, `metrics` and `handoff`. Create a region if `existing` is None."""
         FastcoreWorker.region = existing or Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
         processes = None if existing else int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
         FastcoreWorker.metrics = Metrics(FastcoreWorker.region, slots_max=processes)
-        FastcoreWorker.succession = Succession(FastcoreWorker.region)
+        FastcoreWorker.handoff = Handoff(FastcoreWorker.region)
 
     @classmethod
     def check_config(cls, cfg: Config, log: Any) -> None:
-        """Refuse at start-up what this worker cannot do; gunicorn calls it in the master."""
+        """Exit if the configuration is unsupported. gunicorn calls this in the master at startup."""
         if cfg.is_ssl:
             log.error(
-                "FastcoreWorker does not speak TLS yet: remove certfile and keyfile, terminate TLS in front of it, "
+                "FastcoreWorker does not support TLS: remove certfile and keyfile, terminate TLS in front of it, "
                 "or use the worker class 'gevent'"
             )
             sys.exit(1)
 
     def __init__(self, age: int, ppid: int, sockets: Any, app: Any, timeout: float, cfg: Config, log: Any) -> None:
         super().__init__(age, ppid, sockets, app, timeout, cfg, log)
-        # Here and not in setup(): the master makes a worker for each fork, with the settings of the day.
-        _first_worker_of(cfg)
-        self.generation = FastcoreWorker.succession.current()
+        # Unlike setup(), this runs in the master before each fork and receives the current configuration.
+        _begin_generation(cfg)
+        self.generation = FastcoreWorker.handoff.current()
         self.prepare()
         FastcoreWorker._next_fork_is_worker = True
 
     def prepare(self) -> None:
         """Initialize the attributes that GeventWorker lacks."""
-        self._told_to_stop = 0
+        self._stop_signals = 0
         self._abort_start: Callable[[], None] | None = None
         self.reactor: Reactor | None = None
         self.server: WSGIServer | None = None
@@ -141,10 +145,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         """Whether the worker has begun to accept connections."""
         return bool(self._started[0])
 
-    # --- in the worker ---
+    # --- Worker process ---
 
     def init_process(self) -> None:
-        logstream.install()  # before gunicorn drops privileges
+        logstream.install()  # Must run before gunicorn drops privileges.
         FastcoreWorker.metrics.claim()
         stackchunks.install()
         super().init_process()
@@ -161,14 +165,14 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     def _on_signal(self) -> None:
         with contextlib.suppress(BlockingIOError):
             os.read(self.PIPE[0], 4096)
-        self._look()
+        self._wake_if_stopping()
 
-    def _look(self) -> None:
+    def _wake_if_stopping(self) -> None:
         if not self.alive:
             self._stopping.set()
 
     def handle_exit(self, sig: int, frame: Any) -> None:
-        self._told_to_stop += 1
+        self._stop_signals += 1
         super().handle_exit(sig, frame)
         if self._abort_start is not None:
             self._abort_start()
@@ -203,9 +207,9 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             gevent.spawn(self.service.reopen_logs)
 
     def run(self) -> None:
-        """Serve until told to stop, then drain; returns as soon as nothing is left to do."""
+        """Serve until a stop is requested, then drain the connections and return."""
         gc.collect()
-        gc.freeze()  # what importing left lives as long as we do: 10 MB that the collector need not look through again
+        gc.freeze()  # Objects created by imports (about 10 MB) are never freed, so the collector can skip them.
         self.reactor = Reactor()
         self.reactor.start()
         listeners: list[socket.socket] = list(self.sockets)
@@ -214,22 +218,22 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if self.service is not None or self.cfg.worker_connections > self.cfg.settings["worker_connections"].default:
             raise_file_limit()
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
-        taken = self.service.start(self, self.reactor, listeners) if self.service is not None else []
-        ours = [listener for listener in listeners if listener not in taken]
+        service_listeners = self.service.start(self, self.reactor, listeners) if self.service is not None else []
+        wsgi_listeners = [listener for listener in listeners if listener not in service_listeners]
         if self.service is not None:
-            for listener in ours:
+            for listener in wsgi_listeners:
                 _restrict_to_owner(listener, self.log)
-        if ours:
+        if wsgi_listeners:
             self.server = wsgi_server(self, self.reactor)
-            for listener in ours:
+            for listener in wsgi_listeners:
                 self.server.listen(listener, self.tls, admin=self.service is not None)
         logstream.publish_drops(self.metrics)
         self._announce_start()
         self._serve_until_stopped(rejections)
-        until = time.monotonic() + self.cfg.graceful_timeout
+        deadline = time.monotonic() + self.cfg.graceful_timeout
         try:
-            self._await_successor(until)
-            self._drain(until)
+            self._await_successor(deadline)
+            self._drain(deadline)
         finally:
             if self.service is not None:
                 self.service.stop()
@@ -244,31 +248,34 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     def _announce_start(self) -> None:
         self._started[0] = 1
-        FastcoreWorker.succession.serves(self.generation)
+        FastcoreWorker.handoff.mark_serving(self.generation)
 
-    def _await_successor(self, until: float) -> None:
-        """Serve on while the reload that replaces us has nobody who does. No longer than half the time left, so that
-        requests can still finish; a second signal means the whole service stops."""
-        if self.service is not None and self.service.succeeds:
+    def _await_successor(self, deadline: float) -> None:
+        """During a reload, keep serving until a replacement worker is ready.
+
+        This uses at most half of the remaining time, so that requests can still finish. A second stop signal ends the
+        wait, because it means that the whole service is stopping.
+        """
+        if self.service is not None and self.service.exclusive:
             return
-        until -= (until - time.monotonic()) / 2
-        while FastcoreWorker.succession.awaited(self.generation):
-            if self._told_to_stop > 1 or time.monotonic() > until:
+        deadline -= (deadline - time.monotonic()) / 2
+        while FastcoreWorker.handoff.has_pending_successor(self.generation):
+            if self._stop_signals > 1 or time.monotonic() > deadline:
                 return
             self.notify()
             gevent.sleep(SUCCESSOR_POLL)
 
-    def _drain(self, until: float) -> None:
+    def _drain(self, deadline: float) -> None:
         idle = gevent.event.Event()
         if self.server is not None:
             self.server.drain(idle.set)
         if self.service is not None:
             self.service.drain()
-        if self.service is None or not self.service.succeeds:
+        if self.service is None or not self.service.exclusive:
             # Otherwise an address removed by a reload would stay taken, and queue connections that nobody accepts.
             for listener in self.sockets:
                 listener.close()
-        while (left := until - time.monotonic()) > 0:
+        while (left := deadline - time.monotonic()) > 0:
             self.notify()
             waiting_for_service = self.service is not None and not self.service.drained()
             if not waiting_for_service and (self.server is None or idle.is_set()):
@@ -280,22 +287,25 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.log.warning("Worker graceful timeout (pid:%s)", self.pid)
         if self.server is not None:
             self.server.stop()
-            gevent.sleep(0)  # applications that wait for their client hear that it is over
+            gevent.sleep(0)  # Let blocked request greenlets see the disconnect.
 
     def limit_reached(self) -> None:
-        """max_requests have been taken: finish, and let the master start another worker."""
+        """Begin a graceful shutdown after `max_requests`, so that the master starts a new worker."""
         if self.alive:
             self.log.info("Autorestarting worker after current request.")
             self.alive = False
-            self._look()
+            self._wake_if_stopping()
 
 
-# --- gunicorn's settings ----------------------------------------------------------------------------------------------
+# --- gunicorn settings ---
 
 
 def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[..., Any] | None = None) -> WSGIServer:
-    """The WSGI server that gunicorn's settings describe. application: instead of the one that gunicorn loaded, for a
-    service with one of its own on other listeners."""
+    """Create a WSGIServer from gunicorn's settings.
+
+    Args:
+        application: The WSGI application to serve. Defaults to the one that gunicorn loaded.
+    """
     cfg = worker.cfg
 
     def trusted(address: str) -> bool:
@@ -358,7 +368,7 @@ class ErrorStream(WSGIErrorsWrapper):  # type: ignore[misc]
 
 
 class RequestView:
-    """What gunicorn's hooks and access log want to know of a request, read from its environ."""
+    """Presents an environ as the request object that gunicorn's hooks and access log expect."""
 
     def __init__(self, environ: dict[str, Any]) -> None:
         self.environ = environ
@@ -379,7 +389,7 @@ class RequestView:
 
 
 class ResponseView:
-    """The same of an answer."""
+    """The response object that gunicorn's hooks and access log expect."""
 
     def __init__(self, status: str, headers: Sequence[tuple[str, str]], sent: int) -> None:
         self.status = status
@@ -392,7 +402,7 @@ class ResponseView:
 def request_hooks(
     worker: FastcoreWorker,
 ) -> tuple[Callable[..., None] | None, Callable[..., None] | None]:
-    """Calls to make before and after each request: only what the settings ask for, so that others pay nothing."""
+    """Return the callbacks to run before and after each request. Each is None unless a hook or access log needs it."""
     cfg, log = worker.cfg, worker.log
     has_pre = cfg.settings["pre_request"].get() is not cfg.settings["pre_request"].default
     has_post = cfg.settings["post_request"].get() is not cfg.settings["post_request"].default
@@ -469,32 +479,36 @@ def _inherited_region() -> Region | None:
         region = Region.attach(int(number))
         region.set_inheritable(False)
     except (RegionError, OSError, ValueError) as error:
-        print(f"fastcore: fresh shared memory, for the inherited region is of no use: {error}", file=sys.stderr)
+        print(
+            f"fastcore: cannot attach the inherited shared memory region, creating a new one: {error}", file=sys.stderr
+        )
         return None
     return region
 
 
-def _first_worker_of(cfg: Config) -> None:
-    """In the master. Each start and each reload has settings of its own: with them begins a generation of workers, and
-    two of the hooks get what the shared region needs; the user's own run as before."""
+def _begin_generation(cfg: Config) -> None:
+    """Begin a worker generation if `cfg` is new, which it is at startup and after each reload.
+
+    Runs in the master. It also wraps the user's child_exit and pre_exec hooks to manage the shared region.
+    """
     if getattr(cfg, "_fastcore_seen", False):
         return
     cfg._fastcore_seen = True
-    FastcoreWorker.succession.begin()
+    FastcoreWorker.handoff.begin()
     child_exit, pre_exec = cfg.child_exit, cfg.pre_exec
 
     def release(server: Any, worker: Any) -> None:
-        """What a dead worker held is free again."""
+        """Release the shared memory resources of a dead worker."""
         FastcoreWorker.metrics.release(worker.pid)
         FastcoreWorker.region.release(worker.pid)
         child_exit(server, worker)
 
-    def hand_over(server: Any) -> None:
-        """USR2: we are the fork that becomes the new master, and env_orig is what it will find in its environment."""
+    def pass_region(server: Any) -> None:
+        """Pass the region to the new master on SIGUSR2. `env_orig` becomes its environment."""
         FastcoreWorker.region.set_inheritable(True)
         server.cfg.env_orig[REGION_FD] = str(FastcoreWorker.region.fd)
         pre_exec(server)
         logstream.drain()
 
     cfg.set("child_exit", release)
-    cfg.set("pre_exec", hand_over)
+    cfg.set("pre_exec", pass_region)

@@ -1,47 +1,50 @@
-"""Who follows whom: a reload's old workers go on serving until one of the new ones does.
+"""Worker handoff on reload: old workers keep serving until a new worker is ready.
 
-gunicorn forks the new workers of a reload and at once tells the old ones to leave, while the new ones still import
-the application. Connections that come meanwhile would wait in the listeners' queue for as long as that takes. So
-generations of workers are numbered in the shared region, and an old worker that is told to stop looks there whether its
-successors serve already. The same holds for an upgrade by USR2, whose master attaches the same region.
+gunicorn stops the old workers right after it forks the new ones, which still have to import the application. New
+connections would wait in the listen backlog during that time. To avoid this, worker generations are numbered in the
+shared region, where a stopping worker can check whether a newer generation is serving. This also covers a SIGUSR2
+upgrade, because the new master attaches the same region.
 """
 
 import os
 
 from fastcore.shm import Region
 
-__all__ = ["Succession"]
+__all__ = ["Handoff"]
 
-CURRENT, SERVING, MASTER = range(3)  # words of the section
+CURRENT, SERVING, MASTER = range(3)  # Indexes of the section's 32-bit words.
 
 
-class Succession:
-    """Generations of workers of one region. Only masters begin one; a word is one store, so no lock is needed."""
+class Handoff:
+    """Tracks worker generations in a shared region.
+
+    No lock is needed, because only masters begin a generation and each word is written with a single store.
+    """
 
     def __init__(self, region: Region) -> None:
         self._words = region.section("succession", 64).cast("I")
 
     def begin(self) -> int:
-        """A master is about to fork the first worker of a new generation: its number."""
+        """Begin a new generation and return its number. The master calls this before forking its first worker."""
         self._words[MASTER] = os.getpid()
         self._words[CURRENT] += 1
         return self._words[CURRENT]
 
     def current(self) -> int:
-        """The generation begun last; 0 before the first."""
+        """Return the latest generation, or 0 before the first."""
         return self._words[CURRENT]
 
-    def serves(self, generation: int) -> None:
-        """A worker of this generation accepts connections."""
+    def mark_serving(self, generation: int) -> None:
+        """Record that a worker of `generation` is accepting connections."""
         if self._words[SERVING] < generation:
             self._words[SERVING] = generation
 
-    def awaited(self, generation: int) -> bool:
+    def has_pending_successor(self, generation: int) -> bool:
         """Return whether a live master has begun a later generation, of which no worker is serving yet."""
-        return self._words[CURRENT] > max(generation, self._words[SERVING]) and _runs(self._words[MASTER])
+        return self._words[CURRENT] > max(generation, self._words[SERVING]) and _is_alive(self._words[MASTER])
 
 
-def _runs(pid: int) -> bool:
+def _is_alive(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

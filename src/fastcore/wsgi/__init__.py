@@ -1,14 +1,13 @@
-"""WSGI applications (PEP 3333) on the C HTTP/1.1 server, one greenlet per request.
+"""WSGI server (PEP 3333) built on the C HTTP/1.1 server, with one greenlet per request.
 
-The connection, its framing, deadlines and queues are C (fc/net/http_server.h). A complete head becomes an environ and a fresh
-greenlet that calls the application; the greenlet waits only where the client is slower than the application: for body
-bytes it wants, and for room in the output queue. There is no greenlet per connection.
+Connections, framing, timeouts and output queues are handled in C (fc/net/http_server.h), so an idle connection needs no
+greenlet. Each request head is converted to an environ, and a new greenlet calls the application. The server suspends
+that greenlet only to wait for the request body or for space in the output queue.
 
-What goes out follows gunicorn's own gevent worker byte for byte, `Server` and `Date` apart, so that changing the worker
-class changes nothing else. Where that worker leaves a broken connection behind (an application that promises more bytes
-than it sends) this one closes it.
+Responses match those of gunicorn's gevent worker byte for byte, except for `Server` and `Date`. Unlike that worker,
+this server closes the connection if the application sends fewer bytes than its Content-Length.
 """
 
-from fastcore.wsgi._wsgi import ClientDisconnected, FileWrapper, WSGIServer
+from fastcore.wsgi._wsgi import ClientDisconnectedError, FileWrapper, WSGIServer
 
-__all__ = ["ClientDisconnected", "FileWrapper", "WSGIServer"]
+__all__ = ["ClientDisconnectedError", "FileWrapper", "WSGIServer"]

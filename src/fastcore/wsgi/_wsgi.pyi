@@ -8,9 +8,9 @@ from typing_extensions import disjoint_base
 from fastcore.reactor import Reactor
 from fastcore.tls import ServerContext
 
-__all__ = ["ClientDisconnected", "FileWrapper", "WSGIServer"]
+__all__ = ["ClientDisconnectedError", "FileWrapper", "WSGIServer"]
 
-class ClientDisconnected(ConnectionError): ...
+class ClientDisconnectedError(ConnectionError): ...
 
 @disjoint_base
 class FileWrapper:

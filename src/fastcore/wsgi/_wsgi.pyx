@@ -23,13 +23,13 @@ from fastcore._internal.cnet cimport *
 from fastcore.reactor cimport Reactor, Transport
 from fastcore.tls cimport Context
 
-__all__ = ["ClientDisconnected", "FileWrapper", "WSGIServer"]
+__all__ = ["ClientDisconnectedError", "FileWrapper", "WSGIServer"]
 
 log = logging.getLogger("fastcore.wsgi")
 
 
-class ClientDisconnected(ConnectionError):
-    """The client went away, or was cut off by a deadline, while the application was reading its body or answering."""
+class ClientDisconnectedError(ConnectionError):
+    """The client disconnected or timed out while the application was reading the request or writing the response."""
 
 
 cdef extern from "Python.h":
@@ -45,22 +45,22 @@ include "environ.pxi"
 include "response.pxi"
 
 
-# By fc_http_method; the first is any method without a name.
+# Method names, indexed by fc_http_method. Index 0 stands for any other method.
 cdef tuple METHODS = tuple(sys.intern((<bytes>fc_http_method_name(m)).decode("ascii")) for m in range(FC_METHOD_COUNT))
 
 
 cdef class Listener:
-    """One listening socket: the C server behind it and the part of the environ all its requests share."""
+    """A listening socket, its C server, and the environ keys that all its requests share."""
     cdef fc_http_server http
     cdef WSGIServer server
-    cdef dict template          # copied for each request
-    cdef bint by_host           # a unix socket: SERVER_NAME and SERVER_PORT come from Host
+    cdef dict template          # Copied for each request.
+    cdef bint by_host           # Unix socket: SERVER_NAME and SERVER_PORT come from Host.
     cdef bint running
     cdef object socket
-    cdef Context tls            # the C server points at it
+    cdef Context tls            # Kept alive for the C server.
 
     cdef void finished(self) noexcept:
-        """The C server holds no pointer to us any more."""
+        """Release the listener once the C server no longer points to it."""
         if self.running:
             self.running = False
             self.server.listener_drained()
@@ -69,24 +69,32 @@ cdef class Listener:
 
 @cython.final
 cdef class WSGIServer:
-    """Serves a WSGI application on listening sockets, on a reactor in gevent's hub.
+    """Serves a WSGI application on a reactor in gevent's hub.
 
-    application: the WSGI callable.
-    environ: keys every request's environ starts from; `wsgi.errors` must be among them.
-    server_name: value of the Server field.
+    Sizes are in bytes and timeouts in seconds; see fc/net/http_server.h.
 
-    Limits, all settings (see fc/net/http_server.h): limit_request_line, limit_request_field_size (bytes; 0: only the head's
-    own limit of 64 KB), limit_request_fields, connections_max; keepalive, header_timeout, body_timeout, write_timeout,
-    drain_idle (seconds; keepalive 0 closes after each answer); out_high, out_low (bytes queued for one client before the
-    application waits, and goes on); body_bytes_max (bytes, 0: none).
-    secure_scheme_headers: fields that make the scheme https, believed of peers for which trusted(address) is true.
-    forwarder_headers, header_map ("drop", "refuse" or "dangerous"): what becomes of names with an underscore.
-    max_requests: after so many requests `limit_reached()` is called once.
-    before(environ) and after(environ, status, headers, sent, seconds): called around each request when given.
+    Args:
+        application: The WSGI callable.
+        environ: Initial keys of every request's environ. Must include `wsgi.errors`.
+        server_name: Value of the Server header.
+        limit_request_line: Maximum request line size. With 0, only the 64 KB limit on the head applies.
+        limit_request_fields: Maximum number of request headers.
+        limit_request_field_size: Maximum size of one header. With 0, only the limit on the head applies.
+        keepalive: Idle timeout. 0 closes the connection after each response.
+        body_bytes_max: Maximum request body size. 0 means unlimited.
+        out_high: Queued output per client at which the application is suspended.
+        out_low: Queued output at which the application resumes.
+        secure_scheme_headers: Header values with which a trusted peer sets the scheme to https.
+        forwarder_headers: Header names with an underscore that are accepted from trusted peers.
+        header_map: Handling of other names with an underscore: "drop", "refuse" or "dangerous" (accept).
+        trusted: Called with a peer's IP address; returns whether the peer is a trusted proxy.
+        max_requests: Number of requests after which `limit_reached()` is called once.
+        before: Called as `before(environ)` before each request.
+        after: Called as `after(environ, status, headers, sent, seconds)` after each request.
     """
     cdef readonly Reactor reactor
     cdef object application, hub, run_callback, greenlet, getcurrent
-    cdef readonly uint64_t requests      # taken so far, over all listeners
+    cdef readonly uint64_t requests      # Total received on all listeners.
     cdef uint64_t max_requests
     cdef object limit_reached, before, after, error_log, trusted, drained_callback
     cdef dict base
@@ -101,7 +109,7 @@ cdef class WSGIServer:
     cdef dict secure_scheme_headers
     cdef set forwarder_headers
     cdef str header_map
-    cdef fc_addr last_peer               # most requests come from the peer of the one before: its text is kept
+    cdef fc_addr last_peer               # Cached, because consecutive requests usually have the same peer.
     cdef str last_peer_text
     cdef bint last_peer_trusted
     cdef object empty_input
@@ -164,11 +172,14 @@ cdef class WSGIServer:
         self.settings = s
 
     def listen(self, sock, Context tls=None, *, bint admin=False, bint borrow=True):
-        """Accept from a listening socket, which is made non-blocking and must stay open until `drain` or `stop`.
+        """Accept connections on `sock`, which is made non-blocking and must stay open until `drain` or `stop`.
 
-        tls: A fastcore.tls.ServerContext, if clients must use TLS.
-        admin: The listener serves health checks. It has file descriptors of its own, which other clients cannot use up.
-        borrow: An admin listener also uses free client descriptors, until the reactor needs them for other connections.
+        Args:
+            tls: A fastcore.tls.ServerContext, if clients must use TLS.
+            admin: The listener serves health checks, and uses reserved file descriptors that other clients cannot
+                exhaust.
+            borrow: An admin listener also uses free client descriptors, until the reactor needs them for other
+                connections.
         """
         cdef Listener l = Listener.__new__(Listener)
         sock.setblocking(False)
@@ -199,9 +210,11 @@ cdef class WSGIServer:
         self.listeners.append(l)
 
     def drain(self, drained=None):
-        """Stop accepting, close idle connections after drain_idle seconds, announce `Connection: close` on the others.
+        """Stop accepting, add `Connection: close` to responses, and close idle connections after `drain_idle`.
 
-        drained() is called once, when the last connection has gone."""
+        Args:
+            drained: Called once, when the last connection has closed.
+        """
         cdef Listener l
         self.drained_callback = drained
         fc_loop_touch(self.reactor.loop)
@@ -211,7 +224,7 @@ cdef class WSGIServer:
             self.listener_drained()
 
     def stop(self):
-        """Close every connection now; applications that are waiting see ClientDisconnected."""
+        """Close all connections now. Applications that are waiting for a client get ClientDisconnectedError."""
         cdef Listener l
         for l in list(self.listeners):
             fc_http_server_stop(&l.http)
@@ -219,8 +232,7 @@ cdef class WSGIServer:
                 l.finished()
 
     def stats(self):
-        """Counters over all listeners: accepted, requests, refused, accept_errors, open, idle; accept_errno of the last
-        failure to accept (0: none)."""
+        """Return connection and request counters summed over all listeners, and the errno of the last failed accept."""
         cdef Listener l
         out = {"accepted": 0, "requests": 0, "refused": 0, "accept_errors": 0, "open": 0, "idle": 0, "accept_errno": 0}
         for l in self.listeners:
@@ -246,7 +258,7 @@ cdef class WSGIServer:
                 self.hub.handle_error(self, *sys.exc_info())
 
     cdef int resume(self, greenlet) except -1:
-        """Let a greenlet run: at once when we are the hub, else soon."""
+        """Switch to `greenlet` if called from the hub; otherwise schedule the switch."""
         if self.getcurrent() is self.hub:
             greenlet.switch()
             self.reactor.sync_clock()
@@ -261,16 +273,16 @@ cdef class WSGIServer:
         return 0
 
 
-cdef uint32_t FIELDS_MAX = 2000     # what one 64 KB block has room for, beside the request itself
-cdef uint32_t HEAD_MAX = 65000      # a head fits one block (fc/net/http_server.h)
+cdef uint32_t FIELDS_MAX = 2000     # Headers that fit in one 64 KB block with the request struct.
+cdef uint32_t HEAD_MAX = 65000      # A head must fit in one block (fc/net/http_server.h).
 
 
 cdef uint32_t milliseconds(double seconds) noexcept:
-    """0 and less: no such deadline, which is as good as a week."""
+    """Convert a timeout to milliseconds. A disabled timeout (0 or less) becomes the maximum of one week."""
     return <uint32_t>(seconds * 1000) if 0 < seconds < 604800 else 604800000
 
 
-# --- what the C server calls ------------------------------------------------------------------------------------------
+# --- Callbacks of the C server ---
 
 cdef inline Request request_of(fc_http_req *req):
     cdef void *p = (<void **>fc_http_app(req))[0]
@@ -295,7 +307,7 @@ cdef void on_request(fc_http_req *req) noexcept with gil:
             r.environ["fastcore.take_socket"] = r.take_socket
             r.environ["fastcore.take_connection"] = r.take_connection
         server.resume(server.greenlet(r, server.hub))
-    except Refused as refused:
+    except InvalidRequestError as refused:
         refuse(r.server, req, refused.status, refused.reason)
         r.end(False)
     except BaseException:
@@ -338,22 +350,22 @@ cdef void on_drain(fc_http_req *req) noexcept with gil:
         r.wake()
 
 
-cdef void on_failed(fc_http_req *req, fc_http_failure why) noexcept with gil:
+cdef void on_failed(fc_http_req *req, fc_http_failure cause) noexcept with gil:
     cdef Request r = request_of(req)
     if r is None:
         return
     cdef int status = 0
-    if why == FC_HTTP_BODY_MALFORMED:
+    if cause == FC_HTTP_BODY_MALFORMED:
         status, r.failure = 400, "the body's chunked coding is malformed"
-    elif why == FC_HTTP_BODY_TOO_LARGE:
+    elif cause == FC_HTTP_BODY_TOO_LARGE:
         status, r.failure = 413, "the body is larger than this server accepts"
-    elif why == FC_HTTP_BODY_TIMEOUT:
-        status, r.failure = 408, "the body came too slowly"
-    elif why == FC_HTTP_NO_MEMORY:
+    elif cause == FC_HTTP_BODY_TIMEOUT:
+        status, r.failure = 408, "timed out reading the request body"
+    elif cause == FC_HTTP_NO_MEMORY:
         status, r.failure = 503, "out of buffers"
-    elif why == FC_HTTP_WRITE_TIMEOUT:
-        r.failure = "the client does not read its answer"
-    elif why == FC_HTTP_SHUTDOWN:
+    elif cause == FC_HTTP_WRITE_TIMEOUT:
+        r.failure = "timed out waiting for the client to read the response"
+    elif cause == FC_HTTP_SHUTDOWN:
         r.failure = "the server is stopping"
     else:
         r.failure = "the client closed the connection"
@@ -392,7 +404,7 @@ OPS.failed = on_failed
 
 
 cdef int refuse(WSGIServer server, fc_http_req *req, int status, str reason) except -1:
-    """The answer to a request that does not reach the application; the caller ends the request."""
+    """Log an invalid request and send an error response. The caller must end the request."""
     cdef char text[64]
     cdef size_t n = fc_addr_text(&req.conn.peer, text)
     server.error_log.warning("Invalid request from ip=%s: %s", text[:n].decode(), reason)
@@ -402,7 +414,7 @@ cdef int refuse(WSGIServer server, fc_http_req *req, int status, str reason) exc
 
 
 cdef bytes error_page(int status, str message):
-    """The answer gunicorn gives, down to the blanks in its page."""
+    """Return an error response that is identical to gunicorn's, including whitespace."""
     reason = {414: "URI Too Long", 431: "Request Header Fields Too Large"}.get(status) or HTTPStatus(status).phrase
     page = (f"<html>\n  <head>\n    <title>{reason}</title>\n  </head>\n  <body>\n    <h1><p>{reason}</p></h1>\n"
             f"    {escape(message)}\n  </body>\n</html>\n")

@@ -1,7 +1,7 @@
-# A request head becomes an environ. Part of wsgi.pyx.
+# Builds the WSGI environ from a request head. Included by _wsgi.pyx.
 
-class Refused(Exception):
-    """This head does not reach the application: answered with a status and a reason."""
+class InvalidRequestError(Exception):
+    """The request is rejected with `status` and `reason` before it reaches the application."""
 
     def __init__(self, status, reason):
         super().__init__(reason)
@@ -19,12 +19,12 @@ cdef struct NameEntry:
     char *name
     PyObject *key
 
-cdef uint32_t NAME_SLOTS = 1024     # a power of two; filled to half: names beyond that are translated each time
+cdef uint32_t NAME_SLOTS = 1024     # A power of two. Once the table is half full, further names are not cached.
 
 
 @cython.final
 cdef class NameTable:
-    """Field names as clients spell them, with the environ key each becomes. Bounded: names come from strangers."""
+    """Cache from raw header names to environ keys. It is bounded because clients control the names."""
     cdef NameEntry *slots
     cdef uint32_t used
     cdef set scheme_names
@@ -95,8 +95,8 @@ cdef inline int hex_digit(char c) noexcept:
     return c - c'a' + 10 if c'a' <= c <= c'f' else -1
 
 
-cdef str unquoted(const char *p, uint32_t n):
-    """Percent-decoded, as latin-1: what PEP 3333 calls a native string of bytes."""
+cdef str percent_decode(const char *p, uint32_t n):
+    """Percent-decode bytes into a latin-1 string, as PEP 3333 requires."""
     if memchr(p, c'%', n) is NULL:
         return PyUnicode_DecodeLatin1(p, n, NULL)
     cdef char *out = <char *>malloc(n)
@@ -121,13 +121,13 @@ cdef str unquoted(const char *p, uint32_t n):
         free(out)
 
 
-cdef int peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
-    """REMOTE_ADDR and REMOTE_PORT. Afterwards server.last_peer_trusted is about this peer."""
+cdef int set_peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
+    """Set REMOTE_ADDR and REMOTE_PORT, and update `server.last_peer_trusted` for this peer."""
     cdef char text[64]
     if not peer.is_ip:
         env["REMOTE_ADDR"] = ""
         server.last_peer_text = None
-        server.last_peer_trusted = True   # who may open our unix socket is decided by its permissions
+        server.last_peer_trusted = True   # File permissions control access to a Unix socket.
         return 0
     if server.last_peer_text is None or memcmp(server.last_peer.ip, peer.ip, 16) != 0:
         server.last_peer_text = text[:fc_addr_text(peer, text)].decode("ascii")
@@ -138,27 +138,27 @@ cdef int peer_keys(WSGIServer server, dict env, fc_addr *peer) except -1:
     return 0
 
 
-cdef int repeated(dict env, key, str value, int kind) except -1:
-    """A field that came before: a list joined by commas, cookies by what separates cookies."""
+cdef int merge_repeated_header(dict env, key, str value, int kind) except -1:
+    """Append the value of a repeated header, separated by a semicolon for Cookie and a comma otherwise."""
     if kind == NAME_CONTENT_TYPE or kind == NAME_HOST:
-        raise Refused(400, f"Invalid HTTP Header: {'CONTENT-TYPE' if kind == NAME_CONTENT_TYPE else 'HOST'!r}")
+        raise InvalidRequestError(400, f"Invalid HTTP Header: {'CONTENT-TYPE' if kind == NAME_CONTENT_TYPE else 'HOST'!r}")
     env[key] = f"{env[key]}{'; ' if kind == NAME_COOKIE else ','}{value}"
     return 0
 
 
-cdef bint underscored(WSGIServer server, str upper) except -1:
-    """Does a name with an underscore get in? Behind a hyphen's key it could pass for another field."""
+cdef bint accepts_underscore(WSGIServer server, str upper) except -1:
+    """Return whether to accept a header name with an underscore, which could spoof the hyphenated header."""
     if server.last_peer_trusted and (upper in server.forwarder_headers or "*" in server.forwarder_headers):
         return True
     if server.header_map == "dangerous":
         return True
     if server.header_map == "drop":
         return False
-    raise Refused(400, f"Invalid HTTP header name: {upper!r}")
+    raise InvalidRequestError(400, f"Invalid HTTP header name: {upper!r}")
 
 
-cdef int server_keys(dict env) except -1:
-    """On a unix socket SERVER_NAME and SERVER_PORT are the client's words, as far as it has any."""
+cdef int set_server_keys(dict env) except -1:
+    """Set SERVER_NAME and SERVER_PORT from the Host header, if present. Used for Unix sockets."""
     host = env.get("HTTP_HOST")
     if not host:
         return 0
@@ -178,51 +178,51 @@ cdef dict build_environ(Listener l, Request r, fc_http_req *req):
     cdef uint32_t i
     cdef str value, script_name = server.script_name, uri, scheme = None
     if server.limit_line and head.method.len + head.target.len + 10 > server.limit_line:
-        raise Refused(414, f"Request Line is too large ({head.method.len + head.target.len + 10} > {server.limit_line})")
+        raise InvalidRequestError(414, f"Request Line is too large ({head.method.len + head.target.len + 10} > {server.limit_line})")
     if head.method_id != FC_METHOD_OTHER:
         env["REQUEST_METHOD"] = METHODS[head.method_id]
     else:
         method = env["REQUEST_METHOD"] = latin1(base, head.method)
         if not server.any_method and (not 3 <= len(method) <= 20 or method != method.upper() or "#" in method):
-            raise Refused(400, f"Invalid Method 'Invalid HTTP method: {method!r}'")
-    peer_keys(server, env, &req.conn.peer)
+            raise InvalidRequestError(400, f"Invalid Method 'Invalid HTTP method: {method!r}'")
+    set_peer_keys(server, env, &req.conn.peer)
     for i in range(head.fields_len):
         f = &head.fields[i]
         if server.limit_field and f.value.off + f.value.len + 2 - f.name.off > server.limit_field:
-            raise Refused(431, "Error parsing headers: 'limit request headers fields size'")
+            raise InvalidRequestError(431, "Error parsing headers: 'limit request headers fields size'")
         key = server.names.key_of(base + f.name.off, f.name.len, &kind)
         value = latin1(base, f.value)
         if kind == NAME_UNDERSCORE:
             upper = latin1(base, f.name).upper()
-            if not underscored(server, upper):
+            if not accepts_underscore(server, upper):
                 continue
             if upper == "SCRIPT_NAME":
                 script_name = value
         elif kind == NAME_SCHEME and server.last_peer_trusted:
             this = "https" if value == server.secure_scheme_headers[latin1(base, f.name).upper()] else "http"
             if scheme is not None and scheme != this:
-                raise Refused(400, "Contradictory scheme headers")
+                raise InvalidRequestError(400, "Contradictory scheme headers")
             scheme = this
         if PyDict_SetDefault(env, key, value) is not <PyObject *>value:
-            repeated(env, key, value, kind)
+            merge_repeated_header(env, key, value, kind)
     if scheme is not None:
         env["wsgi.url_scheme"] = scheme
     if l.by_host:
-        server_keys(env)
+        set_server_keys(env)
     uri = env["RAW_URI"] = latin1(base, head.target)
     env["QUERY_STRING"] = latin1(base, head.query)
     env["SERVER_PROTOCOL"] = "HTTP/1.1" if head.minor else "HTTP/1.0"
     if script_name:
         path = latin1(base, head.path)
         if not path.startswith(script_name):
-            raise Refused(500, f"Request path {path!r} does not start with SCRIPT_NAME {script_name!r}")
+            raise InvalidRequestError(500, f"Request path {path!r} does not start with SCRIPT_NAME {script_name!r}")
         quoted = path[len(script_name):].encode("latin-1")
-        env["PATH_INFO"] = unquoted(PyBytes_AS_STRING(quoted), PyBytes_GET_SIZE(quoted))
+        env["PATH_INFO"] = percent_decode(PyBytes_AS_STRING(quoted), PyBytes_GET_SIZE(quoted))
         env["SCRIPT_NAME"] = script_name
     elif head.path.len == head.target.len and memchr(base + head.path.off, c'%', head.path.len) is NULL:
         env["PATH_INFO"] = uri
     else:
-        env["PATH_INFO"] = unquoted(base + head.path.off, head.path.len)
+        env["PATH_INFO"] = percent_decode(base + head.path.off, head.path.len)
     if head.framing == FC_BODY_NONE:
         env["wsgi.input"] = server.empty_input
     else:

@@ -1,7 +1,7 @@
-# One request's greenlet and its answer. Part of wsgi.pyx.
+# Runs the application for one request and writes its response. Included by _wsgi.pyx.
 
 cdef class FileWrapper:
-    """wsgi.file_wrapper: a file to be sent; by sendfile(2) where it has a descriptor of a regular file."""
+    """Implements `wsgi.file_wrapper`. Regular files are sent with sendfile(2)."""
     cdef readonly object filelike
     cdef readonly Py_ssize_t blksize
 
@@ -25,14 +25,14 @@ cdef class FileWrapper:
             close()
 
 
-# Which bytes a field name and a field value may hold (RFC 9110 5.1, 5.5); bit 1: name, bit 2: value.
+# Valid header bytes (RFC 9110, sections 5.1 and 5.5). Flag 1: valid in a name. Flag 2: valid in a value.
 cdef uint8_t ALLOWED[256]
 for _byte in range(256):
     ALLOWED[_byte] = (1 if chr(_byte) in "!#$%&'*+-.^_`|~" or (_byte < 128 and chr(_byte).isalnum()) else 0) | \
                      (2 if _byte == 9 or (32 <= _byte != 127) else 0)
 
 
-cdef inline bint only(const uint8_t *p, Py_ssize_t n, uint8_t bit) noexcept:
+cdef inline bint all_allowed(const uint8_t *p, Py_ssize_t n, uint8_t bit) noexcept:
     cdef Py_ssize_t i
     for i in range(n):
         if not ALLOWED[p[i]] & bit:
@@ -45,7 +45,7 @@ cdef enum:
 
 
 cdef int field_kind(const uint8_t *p, Py_ssize_t n) noexcept:
-    """Fields of an answer that are not the application's to decide are dropped: hop-by-hop, Server and Date."""
+    """Classify a response header name. FIELD_HOP marks those to drop: hop-by-hop headers, Server and Date."""
     cdef uint8_t low[20]
     cdef Py_ssize_t i
     if n > 19 or n < 2:
@@ -70,15 +70,15 @@ cdef int field_kind(const uint8_t *p, Py_ssize_t n) noexcept:
 
 
 cdef int check_field(name, value) except -1:
-    """Raise what is wrong with a field of the application's; the value is not repeated, it may be a secret."""
+    """Validate a response header. The error omits an invalid string value, which may be a secret."""
     if not isinstance(name, str):
-        raise TypeError(f"{name!r} is not a string")
+        raise TypeError(f"header name must be a str, not {name!r}")
     if not isinstance(value, str):
-        raise TypeError(f"{value!r} is not a string")
+        raise TypeError(f"header value must be a str, not {value!r}")
     if not PyUnicode_GET_LENGTH(name) or PyUnicode_KIND(name) != 1 \
-            or not only(<uint8_t *>PyUnicode_DATA(name), PyUnicode_GET_LENGTH(name), 1):
+            or not all_allowed(<uint8_t *>PyUnicode_DATA(name), PyUnicode_GET_LENGTH(name), 1):
         raise ValueError(f"Invalid HTTP header name: {name!r}")
-    if PyUnicode_KIND(value) != 1 or not only(<uint8_t *>PyUnicode_DATA(value), PyUnicode_GET_LENGTH(value), 2):
+    if PyUnicode_KIND(value) != 1 or not all_allowed(<uint8_t *>PyUnicode_DATA(value), PyUnicode_GET_LENGTH(value), 2):
         raise ValueError(f"Invalid HTTP Header: {name!r}")
     return 0
 
@@ -93,7 +93,7 @@ cdef inline char *put_str(char *at, str text) noexcept:
 
 
 cdef size_t chunk_head(char *out, size_t n) noexcept:
-    """The size line of a chunk, in the upper-case digits that gunicorn writes."""
+    """Write a chunk-size line in uppercase hex, as gunicorn does, and return its length."""
     cdef const char *hexadecimal = b"0123456789ABCDEF"
     cdef char digits[16]
     cdef int len = 0, i
@@ -114,33 +114,34 @@ cdef const char *PROTOCOL[2]
 PROTOCOL[0] = b"HTTP/1.0 "
 PROTOCOL[1] = b"HTTP/1.1 "
 
-cdef size_t HEAD_FIXED = 200   # status line without its text, Server, Date, Connection, Transfer-Encoding, empty line
+# Bytes reserved for the protocol version, Date, Connection, Transfer-Encoding and the final empty line.
+cdef size_t HEAD_FIXED = 200
 
 
 @cython.final
 @cython.freelist(64)
 cdef class Request:
-    """One request: what its greenlet runs, and the answer's state. `req` is NULL once the C server has let go of it."""
+    """The greenlet body and response state of one request. `req` is NULL once it is detached from the C server."""
     cdef fc_http_req *req
-    cdef fc_buf *stage            # the block that bytes of the answer are written into
+    cdef fc_buf *stage            # Current output buffer.
     cdef WSGIServer server
     cdef dict environ
     cdef Input input
-    cdef object waiting           # the greenlet that waits in park()
+    cdef object waiting           # The greenlet suspended in park().
     cdef str status, failure
     cdef int code
-    cdef list headers             # (name, value) of the application, checked
+    cdef list headers             # Validated (name, value) pairs from the application.
     cdef size_t headers_bytes
-    cdef int64_t length           # what Content-Length promised; -1: nothing
-    cdef int64_t sent             # body bytes taken from the application
+    cdef int64_t length           # Declared Content-Length, or -1.
+    cdef int64_t sent             # Body bytes accepted from the application.
     cdef uint8_t minor
-    cdef bint is_head, head_sent, chunked, no_body, keep, upgrade, warned, taken
+    cdef bint is_head, head_sent, chunked, no_body, keep, upgrade, warned, hijacked
 
     def __dealloc__(self):
         if self.stage is not NULL:
             fc_buf_unref(self.stage)
 
-    # --- the C request's life ---
+    # --- Lifecycle of the C request ---
 
     cdef void detach(self) noexcept:
         if self.req is not NULL:
@@ -167,7 +168,7 @@ cdef class Request:
     cdef inline void sync_clock(self) noexcept:
         self.server.reactor.sync_clock()
 
-    # --- waiting ---
+    # --- Suspending and resuming ---
 
     cdef int park(self) except -1:
         self.waiting = self.server.getcurrent()
@@ -190,7 +191,7 @@ cdef class Request:
         if waiting is not None:
             self.server.run_callback(waiting.switch)
 
-    # --- the greenlet ---
+    # --- Greenlet body ---
 
     def __call__(self):
         cdef WSGIServer server = self.server
@@ -204,48 +205,48 @@ cdef class Request:
                 server.before(environ)
             result = server.application(environ, self.start_response)
             try:
-                if not self.taken:
-                    self.answer(result)
+                if not self.hijacked:
+                    self.send_response(result)
             finally:
                 if type(result) is not list:
                     close = getattr(result, "close", None)
                     if close is not None:
                         close()
-        except ClientDisconnected as gone:
-            if self.req is not NULL:   # the application's own
-                self.failed(environ)
+        except ClientDisconnectedError as error:
+            if self.req is not NULL:   # This client is still connected, so the application raised the error.
+                self.handle_exception(environ)
             else:
-                log.debug("%s %s: %s", environ["REQUEST_METHOD"], environ["RAW_URI"], gone)
+                log.debug("%s %s: %s", environ["REQUEST_METHOD"], environ["RAW_URI"], error)
         except GREENLET_EXIT:
-            self.cut()
+            self.truncate()
         except KeyboardInterrupt:
-            self.cut()
+            self.truncate()
             server.hub.handle_error(self, *sys.exc_info())
-        except BaseException:   # SystemExit and gevent.Timeout too: a request's greenlet does not end the worker
-            self.failed(environ)
+        except BaseException:   # Includes SystemExit and gevent.Timeout: a request must not terminate the worker.
+            self.handle_exception(environ)
         finally:
-            self.abort()   # only if nobody has ended it
+            self.abort()   # Does nothing if the request has already ended.
             if self.input is not None:
                 self.input.request = None
                 self.input = None
             if server.after is not None:
                 self.sync_clock()
-                self.tell(environ, (server.reactor.loop.now_ns - started) / 1e9)
+                self.run_after_hook(environ, (server.reactor.loop.now_ns - started) / 1e9)
 
-    cdef int tell(self, dict environ, double seconds) except -1:
+    cdef int run_after_hook(self, dict environ, double seconds) except -1:
         try:
             self.server.after(environ, self.status or "500 Internal Server Error", self.headers or [], self.sent, seconds)
         except Exception:
-            self.server.error_log.exception("Exception after the request")
+            self.server.error_log.exception("Exception in the post-request hook or access log")
         return 0
 
-    cdef int failed(self, dict environ) except -1:
-        """The application raised: a 500 that says nothing about it, or no more if the answer has begun."""
+    cdef int handle_exception(self, dict environ) except -1:
+        """Log the application's exception and send a generic 500, or truncate the response if it has started."""
         self.server.error_log.exception("Error handling request %s %s", environ["REQUEST_METHOD"], environ["RAW_URI"])
         if self.req is NULL:
             return 0
         if self.head_sent:
-            self.cut()
+            self.truncate()
             return 0
         self.sync_clock()
         page = error_page(500, "")
@@ -254,15 +255,17 @@ cdef class Request:
         self.end(False)
         return 0
 
-    cdef void cut(self) noexcept:
-        """End an answer so that the client can tell it is not whole: what was sent goes out, and its framing stays open.
-        An answer whose end is the connection's can only be told apart by a reset."""
+    cdef void truncate(self) noexcept:
+        """End the response so that the client can detect that it is incomplete.
+
+        A chunked or fixed-length response is flushed and left unterminated. A close-delimited one needs a reset.
+        """
         if self.head_sent and (self.chunked or self.length >= 0):
             self.end(False)
         else:
             self.abort()
 
-    cdef int answer(self, result) except -1:
+    cdef int send_response(self, result) except -1:
         if type(result) is list or type(result) is tuple:
             for item in result:
                 self.write_body(item, False)
@@ -276,10 +279,10 @@ cdef class Request:
         self.finish()
         return 0
 
-    # --- what the application calls ---
+    # --- Application interface ---
 
     def start_response(self, status, headers, exc_info=None):
-        """PEP 3333. Raises TypeError or ValueError for what may not go into a head."""
+        """Set the response status and headers (PEP 3333). Raise TypeError or ValueError if they are invalid."""
         cdef Py_ssize_t n
         cdef const uint8_t *p
         if exc_info:
@@ -291,11 +294,11 @@ cdef class Request:
         elif self.status is not None:
             raise AssertionError("Response headers already set!")
         if not isinstance(status, str):
-            raise TypeError(f"{status!r} is not a string")
+            raise TypeError(f"status must be a str, not {status!r}")
         n = PyUnicode_GET_LENGTH(status)
         p = <const uint8_t *>PyUnicode_DATA(status)
         if (PyUnicode_KIND(status) != 1 or n < 3 or not (c'0' <= p[0] <= c'9' and c'0' <= p[1] <= c'9' and c'0' <= p[2] <= c'9')
-                or (n > 3 and p[3] != c' ') or not only(p, n, 2)):
+                or (n > 3 and p[3] != c' ') or not all_allowed(p, n, 2)):
             raise ValueError(f"Invalid status {status!r}")
         self.headers = []
         self.headers_bytes = 0
@@ -337,14 +340,20 @@ cdef class Request:
         return 0
 
     def write(self, data):
-        """PEP 3333's write callable."""
+        """Send and flush body bytes. This is the `write` callable of PEP 3333."""
         self.write_body(data, True)
 
     def take_socket(self):
-        """environ["fastcore.take_socket"], there when the client wants another protocol (Upgrade): the connection becomes
-        the application's, which answers on it by itself; what the application returns is not looked at. Returns the
-        socket and the bytes that were read behind the request's head. OSError: not over HTTP/2 or TLS of our own, nor
-        with a body still to come, nor once an answer has begun."""
+        """Transfer the connection to the application; available as environ["fastcore.take_socket"] on Upgrade requests.
+
+        The application must write the response itself. Its return value is ignored.
+
+        Returns:
+            The socket, and the bytes already read after the request head.
+
+        Raises:
+            OSError: The connection uses HTTP/2 or TLS, the request body is incomplete, or the response has started.
+        """
         return self.release(NULL)
 
     def take_connection(self):
@@ -361,14 +370,14 @@ cdef class Request:
         cdef fc_grow rest
         cdef int fd
         if self.req is NULL:
-            raise ClientDisconnected(self.failure or "the request is over")
+            raise ClientDisconnectedError(self.failure or "the request has already ended")
         self.sync_clock()
         fc_grow_init(&rest, <size_t>-1)
         fd = fc_http_release(self.req, &rest, transport)
         if fd < 0:
             raise OSError(-fd, os.strerror(-fd))
-        self.taken = True
-        self.req = NULL   # its memory has gone, so not by detach()
+        self.hijacked = True
+        self.req = NULL   # The C request has been freed, so detach() must not be used.
         if self.stage is not NULL:
             fc_buf_unref(self.stage)
             self.stage = NULL
@@ -379,7 +388,7 @@ cdef class Request:
         return socket.socket(fileno=fd), read
 
     def early_hints(self, headers):
-        """Send a 103 answer with these (name, value) fields before the final one; nothing for HTTP/1.0 clients."""
+        """Send a 103 Early Hints response with the given (name, value) headers. Does nothing for HTTP/1.0 clients."""
         if self.head_sent or self.minor == 0 or self.req is NULL:
             return
         lines = ["HTTP/1.1 103 Early Hints\r\n"]
@@ -393,12 +402,12 @@ cdef class Request:
         self.put_bytes(PyBytes_AS_STRING(hints), PyBytes_GET_SIZE(hints))
         fc_http_flush(self.req)
 
-    # --- bytes ---
+    # --- Output ---
 
     cdef char *reserve(self, size_t n) except NULL:
-        """Room for n bytes in one block, to be filled and given to commit()."""
+        """Return `n` contiguous bytes of output buffer. Fill them and then call commit()."""
         if self.req is NULL:
-            raise ClientDisconnected(self.failure or "the request is over")
+            raise ClientDisconnectedError(self.failure or "the request has already ended")
         self.sync_clock()
         if self.stage is not NULL and fc_buf_available(self.stage) < n:
             fc_buf_unref(self.stage)
@@ -406,19 +415,23 @@ cdef class Request:
         if self.stage is NULL:
             self.stage = fc_buf_get(self.server.reactor.loop.bufs, n)
             if self.stage is NULL:
-                raise MemoryError("no room for the answer: too large a head, or the reactor's buffers are at their bound")
+                raise MemoryError(
+                    "cannot allocate a response buffer: the headers are too large, or the reactor's buffer "
+                    "limit is reached"
+                )
         return self.stage.data + self.stage.used
 
     cdef int commit(self, size_t n) except -1:
-        # Several sends out of one block are one segment of the queue: we are its only writer, behind what was shown.
+        # Consecutive sends from one block merge into one queue segment. This request is the block's only writer, and
+        # only appends.
         cdef char *p = self.stage.data + self.stage.used
         self.stage.used += <uint32_t>n
         if fc_http_send(self.req, self.stage, p, n) < 0:
-            raise MemoryError("no room in the output queue")
+            raise MemoryError("cannot grow the output queue")
         return 0
 
     cdef int put_bytes(self, const char *p, size_t n) except -1:
-        """Queue bytes, waiting while the client has too much to read already."""
+        """Queue bytes for the client, blocking while the output queue is full."""
         cdef size_t part
         while n:
             if self.stage is not NULL and 0 < fc_buf_available(self.stage) < n:
@@ -430,19 +443,19 @@ cdef class Request:
             p += part
             n -= part
             if fc_http_full(self.req):
-                self.wait_for_room()
+                self.wait_until_writable()
         return 0
 
-    cdef int wait_for_room(self) except -1:
+    cdef int wait_until_writable(self) except -1:
         fc_http_flush(self.req)
         while self.req is not NULL and fc_http_full(self.req):
             self.park()
         if self.req is NULL:
-            raise ClientDisconnected(self.failure or "the request is over")
+            raise ClientDisconnectedError(self.failure or "the request has already ended")
         return 0
 
-    cdef int send_head(self, size_t room) except -1:
-        """The head, in a block with room for the bytes that follow it if they are few."""
+    cdef int send_head(self, size_t extra) except -1:
+        """Queue the response head, reserving `extra` body bytes in the same block if they fit."""
         cdef size_t size
         cdef char *start
         cdef char *at
@@ -450,7 +463,7 @@ cdef class Request:
         if self.status is None:
             raise AssertionError("the application did not call start_response")
         size = HEAD_FIXED + len(server.server_field) + PyUnicode_GET_LENGTH(self.status) + self.headers_bytes
-        start = at = self.reserve(size + room if size + room <= FC_BUF_LARGE else size)
+        start = at = self.reserve(size + extra if size + extra <= FC_BUF_LARGE else size)
         self.keep = (server.keepalive and fc_http_can_keep_alive(self.req) and self.req.head.method_id != FC_METHOD_CONNECT
                      and (self.length >= 0 or self.chunked or self.no_body))
         at = put(at, PROTOCOL[self.minor], 9)
@@ -480,16 +493,16 @@ cdef class Request:
         cdef Py_ssize_t n
         cdef char line[20]
         if not isinstance(data, bytes):
-            raise TypeError(f"{data!r} is not a byte")
+            raise TypeError(f"response body items must be bytes, not {data!r}")
         p = PyBytes_AS_STRING(data)
         n = PyBytes_GET_SIZE(data)
         if not self.head_sent:
             self.send_head(n + 32)
         elif self.req is NULL:
-            raise ClientDisconnected(self.failure or "the request is over")
+            raise ClientDisconnectedError(self.failure or "the request has already ended")
         if self.no_body:
             if n:
-                self.warn("sent a body where none may be: dropped (RFC 9110)")
+                self.warn("sent a body in a response that must not have one; the body was dropped (RFC 9110)")
             n = 0
         elif self.length >= 0 and self.sent + n > self.length:
             self.warn(f"sent more than its Content-Length of {self.length}: the rest is dropped")
@@ -507,39 +520,42 @@ cdef class Request:
             fc_http_flush(self.req)
         return 0
 
-    cdef int warn(self, str what) except -1:
+    cdef int warn(self, str problem) except -1:
         if not self.warned:
             self.warned = True
-            self.server.error_log.warning("The application %s (status %s).", what, self.status)
+            self.server.error_log.warning("The application %s (status %s).", problem, self.status)
         return 0
 
     cdef int finish(self) except -1:
         if not self.head_sent:
             self.send_head(8)
         if self.req is NULL:
-            raise ClientDisconnected(self.failure or "the request is over")
+            raise ClientDisconnectedError(self.failure or "the request has already ended")
         if self.chunked:
             self.put_bytes(b"0\r\n\r\n", 5)
         elif self.length >= 0 and self.sent < self.length and not self.no_body:
-            self.warn(f"sent {self.sent} of the {self.length} bytes it promised: the connection is closed")
+            self.warn(f"sent only {self.sent} bytes with a Content-Length of {self.length}; closing the connection")
             self.keep = False
         self.end(self.keep)
         return 0
 
     cdef bint send_file(self, FileWrapper wrapper) except -1:
-        """True when the kernel sends it. The queue holds a descriptor of its own, so the file may be closed at once."""
+        """Queue the file for sendfile(2), or return False if that is not possible.
+
+        The descriptor is duplicated, so the caller may close the file immediately.
+        """
         cdef char line[20]
         if not self.server.sendfile or self.status is None or not hasattr(wrapper.filelike, "fileno"):
             return False
         try:
             fd = wrapper.filelike.fileno()
-            about = os.fstat(fd)
+            file_stat = os.fstat(fd)
             offset = wrapper.filelike.tell()
         except (OSError, AttributeError, ValueError, io.UnsupportedOperation):
             return False
-        if not stat_module.S_ISREG(about.st_mode):
+        if not stat_module.S_ISREG(file_stat.st_mode):
             return False
-        left = max(about.st_size - offset, 0)
+        left = max(file_stat.st_size - offset, 0)
         if self.length >= 0:
             left = min(left, self.length - self.sent)
         if not self.head_sent:
@@ -548,10 +564,10 @@ cdef class Request:
             return True
         if self.chunked:
             self.put_bytes(line, chunk_head(line, left))
-        own = os.dup(fd)
-        if fc_http_send_file(self.req, own, offset, left) < 0:
-            os.close(own)
-            raise MemoryError("no room in the output queue")
+        duplicate = os.dup(fd)
+        if fc_http_send_file(self.req, duplicate, offset, left) < 0:
+            os.close(duplicate)
+            raise MemoryError("cannot grow the output queue")
         self.sent += left
         if self.chunked:
             self.put_bytes(b"\r\n", 2)

@@ -116,7 +116,7 @@ def test_hook_code_is_reloaded_and_cannot_stop_the_master(tmp_path: Path) -> Non
             "upstreams": {"u": {"targets": ["127.0.0.1:1"]}},
             "routes": [{"path": "/", "upstream": "u", "hooks": {"on_request": "changing_hook:run"}}],
         }
-        source = "from fastcore.hooks import Answer\nprint('loaded', flush=True)\nrun = lambda _: Answer(%s, '')\n"
+        source = "from fastcore.hooks import DirectResponse\nprint('loaded', flush=True)\nrun = lambda _: DirectResponse(%s, '')\n"
         for text, outcome in [
             ("raise SystemExit('no database')", "no database"),
             (source % "400", COMPLETE),

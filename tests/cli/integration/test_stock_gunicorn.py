@@ -296,7 +296,7 @@ def test_old_workers_stay_if_no_worker_could_start_any_more(start: Start, tmp_pa
     """The running settings name the same broken files, so new workers cannot fall back on them."""
     port, control = free_ports(2)
     hook = tmp_path / "changing_hook.py"
-    source = "from fastcore.hooks import Answer\ndef run(request):\n    return Answer(%d, '')\n"
+    source = "from fastcore.hooks import DirectResponse\ndef run(request):\n    return DirectResponse(%d, '')\n"
     hook.write_text(source % 201)
     settings = (
         f"control: 127.0.0.1:{control}\nhooks: {{directory: {tmp_path}}}\nupstreams: {{u: {{targets: ['127.0.0.1:1']}}}}\n"

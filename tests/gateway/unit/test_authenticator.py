@@ -1,6 +1,6 @@
-"""One worker's authentication over a real table: what is remembered, and that a revocation is never overtaken.
+"""Caching and revocation of auth results in AuthService, using real shared-memory tables.
 
-The engine's line is the test's: credentials go in by hand, and verdicts are read from the tables.
+A stub replaces the proxy engine: tests submit credentials directly and inspect the results.
 """
 
 import hashlib
@@ -36,49 +36,49 @@ routes: [{{path: /, upstream: u, auth: {{providers: p, scopes: [read]}}}}]
 KEY = b"k" * 32
 
 
-class Line:
-    """In the place of the engine's Authenticator."""
+class StubEngine:
+    """A stub for the engine's Authenticator that records auth results."""
 
     def __init__(self) -> None:
         self.settled: list[tuple[bytes, bytes]] = []
 
-    def settle(self, key: bytes, verdict: bytes) -> bool:
-        self.settled.append((key, verdict))
+    def complete(self, key: bytes, result: bytes) -> bool:
+        self.settled.append((key, result))
         return True
 
 
-def service(region: Region | None = None, text: str = TEXT) -> tuple[AuthService, Line]:
+def service(region: Region | None = None, text: str = TEXT) -> tuple[AuthService, StubEngine]:
     loaded = load_settings("g.yaml", text=text, environ={})
     assert loaded.settings is not None, loaded.problems
     region = region or Region()
-    made = AuthService(loaded.settings, region, Metrics(region), "test")
-    made.authenticator = line = Line()  # type: ignore[assignment]
-    return made, line
+    worker = AuthService(loaded.settings, region, Metrics(region), "test")
+    worker.authenticator = engine = StubEngine()  # type: ignore[assignment]
+    return worker, engine
 
 
-def reason(verdict: bytes) -> str:
-    return REASONS[verdict[20]]
+def reason(result: bytes) -> str:
+    return REASONS[result[20]]
 
 
-def test_a_good_credential_is_remembered_and_a_bad_one_elsewhere() -> None:
-    made, line = service()
-    made._dispatch(0, KEY, b"key")
-    assert reason(line.settled[0][1]) == "ok" and made.verified.get(KEY) == line.settled[0][1]
-    made._dispatch(0, b"o" * 32, b"other")
-    assert reason(line.settled[1][1]) == "unknown" and made.refused.get(b"o" * 32) == line.settled[1][1]
-    assert len(made.verified) == 1 and len(made.refused) == 1
+def test_valid_and_invalid_credentials_are_cached_in_separate_tables() -> None:
+    worker, engine = service()
+    worker._dispatch(0, KEY, b"key")
+    assert reason(engine.settled[0][1]) == "ok" and worker.verified.get(KEY) == engine.settled[0][1]
+    worker._dispatch(0, b"o" * 32, b"other")
+    assert reason(engine.settled[1][1]) == "unknown" and worker.refused.get(b"o" * 32) == engine.settled[1][1]
+    assert len(worker.verified) == 1 and len(worker.refused) == 1
 
 
-def test_many_bad_credentials_do_not_push_out_good_ones() -> None:
-    made, _ = service()
-    made._dispatch(0, KEY, b"key")
+def test_invalid_credentials_do_not_evict_valid_ones() -> None:
+    worker, _ = service()
+    worker._dispatch(0, KEY, b"key")
     for number in range(5000):
-        made._dispatch(0, number.to_bytes(32, "big"), b"%d" % number)
-    assert made.refused.stats().evictions > 0
-    assert made.verified.get(KEY) is not None and made.verified.stats().evictions == 0
+        worker._dispatch(0, number.to_bytes(32, "big"), b"%d" % number)
+    assert worker.refused.stats().evictions > 0
+    assert worker.verified.get(KEY) is not None and worker.verified.stats().evictions == 0
 
 
-def test_tables_are_shared_by_workers() -> None:
+def test_auth_cache_is_shared_by_workers() -> None:
     region = Region()
     one, _ = service(region)
     two, _ = service(region)
@@ -88,15 +88,15 @@ def test_tables_are_shared_by_workers() -> None:
     assert one.verified.get(KEY) is None
 
 
-class Interrupted:
-    """The table of one worker, in which another revokes just after one of its calls."""
+class RacingTable:
+    """A table wrapper that calls `revoke` right after the method named by `step`."""
 
     def __init__(self, table: Any, step: str, revoke: Callable[[], object]):
         self.stamp, self.set = table.stamp, table.set
-        setattr(self, step, followed(getattr(table, step), revoke))
+        setattr(self, step, call_then(getattr(table, step), revoke))
 
 
-def followed(call: Callable[..., Any], then: Callable[[], object]) -> Callable[..., Any]:
+def call_then(call: Callable[..., Any], then: Callable[[], object]) -> Callable[..., Any]:
     def wrapped(*arguments: Any, **options: Any) -> Any:
         found = call(*arguments, **options)
         then()
@@ -106,52 +106,54 @@ def followed(call: Callable[..., Any], then: Callable[[], object]) -> Callable[.
 
 
 @pytest.mark.parametrize("step", ["verify", "stamp", "covers", "set"])
-@pytest.mark.parametrize("what", [{"token": "key"}, {"sub": "alice"}, {"sub": "alice", "provider": "p"}])
-def test_a_revocation_is_never_overtaken(what: dict[str, str], step: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It comes between two steps of a verdict in another worker, and nothing of that is remembered."""
+@pytest.mark.parametrize("selector", [{"token": "key"}, {"sub": "alice"}, {"sub": "alice", "provider": "p"}])
+def test_credential_revoked_during_verification_is_not_cached(
+    selector: dict[str, str], step: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another worker revokes the credential between two steps of its verification."""
     region = Region()
-    judging, line = service(region)
+    verifying, engine = service(region)
     other, _ = service(region)
 
     def revoke() -> None:
-        other.revoke(**what)
+        other.revoke(**selector)
 
     if step == "verify":
         monkeypatch.setattr(
-            judging._by_number[0].verifier, "verify", followed(judging._by_number[0].verifier.verify, revoke)
+            verifying._by_number[0].verifier, "verify", call_then(verifying._by_number[0].verifier.verify, revoke)
         )
     elif step == "covers":
-        monkeypatch.setattr(judging.revocations, "covers", followed(judging.revocations.covers, revoke))
+        monkeypatch.setattr(verifying.revocations, "covers", call_then(verifying.revocations.covers, revoke))
     else:
-        judging.results.verified = Interrupted(judging.verified, step, revoke)  # type: ignore[assignment]
-    judging._dispatch(0, KEY, b"key")
-    assert len(line.settled) == 1  # it may have been good for the request that was under way
+        verifying.results.verified = RacingTable(verifying.verified, step, revoke)  # type: ignore[assignment]
+    verifying._dispatch(0, KEY, b"key")
+    assert len(engine.settled) == 1  # The in-flight request may still have been accepted.
     assert other.verified.get(KEY) is None
-    later, line = service(region)
+    later, engine = service(region)
     later._dispatch(0, KEY, b"key")
-    assert reason(line.settled[0][1]) == "revoked"
+    assert reason(engine.settled[0][1]) == "revoked"
 
 
-def test_a_judge_that_fails_settles_all_the_same(
+def test_verifier_exception_gives_unavailable_result_that_is_not_cached(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    made, line = service()
+    worker, engine = service()
 
     def fails(*_: object) -> None:
         raise RuntimeError("odd")
 
-    monkeypatch.setattr(made._by_number[0].verifier, "verify", fails)
-    made._dispatch(0, KEY, b"key")
-    assert reason(line.settled[0][1]) == "unavailable" and made.refused.get(KEY) is None
+    monkeypatch.setattr(worker._by_number[0].verifier, "verify", fails)
+    worker._dispatch(0, KEY, b"key")
+    assert reason(engine.settled[0][1]) == "unavailable" and worker.refused.get(KEY) is None
     assert "unexpected error during verification" in caplog.text and "b'key'" not in caplog.text
 
 
-@pytest.mark.parametrize(("came", "said"), [(True, "ok"), (False, "unknown_key")])
-def test_keys_that_come_while_a_token_is_judged(came: bool, said: str) -> None:
-    """The thread found none; when the hub hears of it the fetch is over, and the next is not due."""
-    made, line = service()
-    known = made._by_number[0]
-    judge = known.verifier
+@pytest.mark.parametrize(("keys_arrived", "expected"), [(True, "ok"), (False, "unknown_key")])
+def test_token_is_verified_again_if_keys_arrive_during_verification(keys_arrived: bool, expected: str) -> None:
+    """The background thread finds no key. By the time the hub handles that, the fetch is over and no other is due."""
+    worker, engine = service()
+    provider = worker._by_number[0]
+    verifier = provider.verifier
 
     class Fetched:
         error = ""
@@ -163,40 +165,40 @@ def test_keys_that_come_while_a_token_is_judged(came: bool, said: str) -> None:
         def verify(self, *_: object) -> None:
             raise KeysNeededError
 
-    known.remote = Fetched()  # type: ignore[assignment]
-    known.verifier = Keyless()  # type: ignore[assignment]
-    question = (known, KEY, b"key")
-    verdict = made._verify(question)
-    assert verdict is None
-    if came:
-        known.verifier = judge
-    made._complete(question, verdict)
-    assert [reason(verdict) for _, verdict in line.settled] == [said]
+    provider.remote = Fetched()  # type: ignore[assignment]
+    provider.verifier = Keyless()  # type: ignore[assignment]
+    job = (provider, KEY, b"key")
+    result = worker._verify(job)
+    assert result is None
+    if keys_arrived:
+        provider.verifier = verifier
+    worker._complete(job, result)
+    assert [reason(result) for _, result in engine.settled] == [expected]
 
 
-def test_a_full_table_costs_memory_and_not_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    made, line = service()
+def test_credential_is_accepted_even_if_caching_it_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker, engine = service()
 
     class Busy:
-        stamp = made.verified.stamp
+        stamp = worker.verified.stamp
 
         def set(self, *_: object, **__: object) -> None:
             raise TimeoutError("busy")
 
-    made.results.verified = Busy()  # type: ignore[assignment]
-    made._dispatch(0, KEY, b"key")
-    assert reason(line.settled[0][1]) == "ok"
+    worker.results.verified = Busy()  # type: ignore[assignment]
+    worker._dispatch(0, KEY, b"key")
+    assert reason(engine.settled[0][1]) == "ok"
 
 
-def test_other_memory_after_a_reload_keeps_the_table(caplog: pytest.LogCaptureFixture) -> None:
+def test_changing_auth_memory_on_reload_keeps_existing_cache(caplog: pytest.LogCaptureFixture) -> None:
     region = Region()
     service(region)[0]._dispatch(0, KEY, b"key")
-    made, _ = service(region, TEXT.replace("memory: 1MB", "memory: 2MB"))
-    assert made.verified.get(KEY) is not None
+    worker, _ = service(region, TEXT.replace("memory: 1MB", "memory: 2MB"))
+    assert worker.verified.get(KEY) is not None
     assert "keep their size" in caplog.text
 
 
-def test_tags_of_a_verdict_fit() -> None:
+def test_cache_tags_and_subjects_have_bounded_length() -> None:
     assert len(tag("token", "p", b"x" * 10_000)) < 64
     with pytest.raises(CredentialError):
         subject_bytes("x" * 1000)
@@ -211,10 +213,10 @@ def save(path: Path, marks: list[bytes]) -> None:
     path.write_text("".join(json.dumps({"mark": mark.hex(), "at": now, "until": now + 600}) + "\n" for mark in marks))
 
 
-def verdict_on_key(worker: AuthService) -> str:
-    worker.authenticator = line = Line()  # type: ignore[assignment]
+def verify_key(worker: AuthService) -> str:
+    worker.authenticator = engine = StubEngine()  # type: ignore[assignment]
     worker._dispatch(0, KEY, b"key")
-    return reason(line.settled[0][1])
+    return reason(engine.settled[0][1])
 
 
 def test_second_revocation_of_a_subject_survives_a_restart(tmp_path: Path) -> None:
@@ -242,10 +244,10 @@ def test_saved_revocations_that_do_not_fit_the_table_are_enforced(
     monkeypatch.setattr(authenticator, "MEMORY", 1 << 16)
     save(tmp_path / "revoked", [*(tag("jti", "p", str(number)) for number in range(300)), mark])
     region = Region()
-    assert verdict_on_key(service(region)[0]) == "ok"
+    assert verify_key(service(region)[0]) == "ok"
     for _ in range(2):
         worker = with_revocation_file(tmp_path / "revoked", region)
-        assert worker.verified.get(KEY) is None and verdict_on_key(worker) == "revoked"
+        assert worker.verified.get(KEY) is None and verify_key(worker) == "revoked"
 
 
 def test_saved_revocation_is_enforced_although_the_table_has_an_older_one(tmp_path: Path) -> None:
@@ -260,13 +262,13 @@ def test_revocation_waits_for_the_lock_of_the_table() -> None:
     worker.revocations._table = table = LockedTable(worker.revocations._table)  # type: ignore[assignment]
     gevent.spawn(table.unlock)
     worker.revoke(token="key")
-    assert verdict_on_key(worker) == "revoked"
+    assert verify_key(worker) == "revoked"
 
 
 def test_revocation_for_all_providers_survives_renaming_a_provider(tmp_path: Path) -> None:
     with_revocation_file(tmp_path / "revoked").revoke(sub="alice")
     renamed = TEXT.replace("    p:", "    q:").replace("providers: p", "providers: q")
-    assert verdict_on_key(with_revocation_file(tmp_path / "revoked", text=renamed)) == "revoked"
+    assert verify_key(with_revocation_file(tmp_path / "revoked", text=renamed)) == "revoked"
 
 
 def test_revocation_for_one_provider_does_not_affect_another() -> None:
@@ -274,11 +276,11 @@ def test_revocation_for_one_provider_does_not_affect_another() -> None:
     service(region, TEXT.replace("    p:", "    q:").replace("providers: p", "providers: q"))[0].revoke(
         sub="alice", provider="q"
     )
-    assert verdict_on_key(service(region)[0]) == "ok"
+    assert verify_key(service(region)[0]) == "ok"
 
 
 def test_credentials_are_refused_if_the_directory_of_the_revocation_file_is_missing(tmp_path: Path) -> None:
-    assert verdict_on_key(with_revocation_file(tmp_path / "unmounted/revoked")) == "unavailable"
+    assert verify_key(with_revocation_file(tmp_path / "unmounted/revoked")) == "unavailable"
 
 
 @pytest.mark.parametrize("had_file", [False, True], ids=["set", "changed"])
@@ -290,9 +292,9 @@ def test_earlier_revocations_are_copied_once_to_a_new_file(tmp_path: Path, had_f
     issued_later = time.time()
     for _ in range(2):
         with_revocation_file(file, region)
-    assert [json.loads(line)["until"] for line in file.read_text().splitlines()] == [pytest.approx(until, abs=60)]
+    assert [json.loads(record)["until"] for record in file.read_text().splitlines()] == [pytest.approx(until, abs=60)]
     restarted = with_revocation_file(file)
-    assert verdict_on_key(restarted) == "revoked"
+    assert verify_key(restarted) == "revoked"
     assert not restarted.revocations.covers([], tag("sub", "", "alice"), issued_later)
 
 
@@ -304,5 +306,5 @@ def test_every_revocation_of_a_full_table_is_copied_to_a_new_file(tmp_path: Path
             first.revoke(jti=str(count))
             count += 1
     with_revocation_file(tmp_path / "new", region)
-    saved = {json.loads(line)["mark"] for line in (tmp_path / "new").read_text().splitlines()}
+    saved = {json.loads(record)["mark"] for record in (tmp_path / "new").read_text().splitlines()}
     assert count >= 8000 and saved == {tag("jti", "", str(number)).hex() for number in range(count)}

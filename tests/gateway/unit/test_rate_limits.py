@@ -1,4 +1,4 @@
-"""Limits on requests: their settings, what the engine is given, what the control plane says about them."""
+"""Rate limit settings, their conversion to engine limits, and their admin API endpoints."""
 
 from unittest.mock import Mock
 
@@ -8,7 +8,7 @@ import pytest
 from fastcore.limiter import Quota
 from fastcore.limiter.headers import Policy, ratelimit_policy
 from fastcore.metrics import Metrics
-from fastcore.proxy.limits import AT_ONCE_MAX, CAPACITY_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
+from fastcore.proxy.limits import CAPACITY_MAX, CONCURRENT_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
 from fastcore.shm import Region
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.control.app import create_app
@@ -35,23 +35,23 @@ def load(text: str):
 
 
 def problems(limits: str, more: str = "") -> list[str]:
-    """What is wrong with a file whose second line on are limits."""
+    """Return the validation errors of a config file whose rate limits start on line 2."""
     return [str(problem) for problem in load(f"rate_limits:\n{limits}\n{more}").problems]
 
 
-# --- settings ---------------------------------------------------------------------------------------------------------
+# --- Settings ---------------------------------------------------------------------------------------------------------
 
 
-def test_what_the_engine_is_given() -> None:
+def test_rate_limit_settings_are_converted_to_engine_limits() -> None:
     settings = load(ROUTES).settings
     assert settings is not None
     assert settings.rate_limits["one"].limit("one") == Limit("one", rate=100, period=60, burst=20, by=("ip",))
     two = settings.rate_limits["two"].limit("two")
-    assert two == Limit("two", at_once=10, by=("user", "header:x-api-key"))
+    assert two == Limit("two", max_concurrent=10, by=("user", "header:x-api-key"))
     assert [limits_of(settings, route) for route in settings.routes] == [("one",), ("two", "one"), ()]
 
 
-def test_what_is_wrong_with_shared_limits() -> None:
+def test_invalid_shared_limit_settings_are_rejected() -> None:
     def messages(limits: str, more: str = "") -> list[str]:
         return [text.partition(": ")[2] for text in problems(limits, f'upstreams: {{u: {{targets: ["a:1"]}}}}\n{more}')]
 
@@ -61,9 +61,9 @@ def test_what_is_wrong_with_shared_limits() -> None:
     assert messages("  a: {rate: 1, shared: true, lease: 0, on_redis_error: refuse}", redis) == []
     (fast,) = messages("  a: {rate: 1000001, shared: true}", redis)
     assert "at most 1,000,000 per second" in fast
-    lease, gone = messages("  a: {rate: 1, lease: 1s, on_redis_error: admit}", redis)
+    lease, on_error = messages("  a: {rate: 1, lease: 1s, on_redis_error: admit}", redis)
     assert "shared: true" in lease
-    assert "shared: true" in gone
+    assert "shared: true" in on_error
     (concurrent,) = messages("  a: {concurrent: 1, shared: true}", redis)
     assert "no effect with concurrent" in concurrent
     (scheme,) = messages("  a: {rate: 1}", "redis: {url: 'http://:secret@a'}")
@@ -84,31 +84,31 @@ def test_what_is_wrong_with_shared_limits() -> None:
         (Limit("a", rate=100, burst=10, shared=True, lease=0), 10, 0),
     ],
 )
-def test_a_lease_is_taken_off_the_burst(limit: Limit, burst: int, lease_ms: int) -> None:
-    quota, lease = limit.share()
+def test_lease_is_subtracted_from_burst(limit: Limit, burst: int, lease_ms: int) -> None:
+    quota, lease = limit.quota_and_lease()
     assert (quota.burst, lease) == (burst, lease_ms * 1_000_000)
     assert lease * limit.rate / 1e9 <= limit.burst - quota.burst
 
 
 @pytest.mark.parametrize(
-    ("lease", "reply", "said"),
+    ("lease", "reply", "expected"),
     [
         (200, [5, 2, 7, 0, 0], ("grant", 5, 1200, 2_000_000_007)),
         (0, [1, 0, 7, 0, 0], ("grant", 1, 1050, 7)),
         (200, [0, 2, 7, 0, 300], ("refuse", 1300, 2_000_000_007)),
         (200, [0, 2, 7, 60, 0], ("refuse", 1_000_001_000, 2_000_000_007)),
     ],
-    ids=["a lease", "none: as long as an answer may take", "refused", "refused for long: asked again in a second"],
+    ids=["a lease", "no lease: valid for the Redis timeout", "refused", "long refusal: capped at one second"],
 )
-def test_how_long_what_redis_said_holds(lease: int, reply: list[int], said: tuple) -> None:
-    question = Mock(lease=lease)
-    apply_reply(question, reply, 1000, 50)
-    ((name, arguments, _),) = question.method_calls
-    assert (name, *arguments) == said
+def test_redis_reply_determines_expiry_of_grant_or_refusal(lease: int, reply: list[int], expected: tuple) -> None:
+    request = Mock(lease=lease)
+    apply_reply(request, reply, 1000, 50)
+    ((name, arguments, _),) = request.method_calls
+    assert (name, *arguments) == expected
 
 
-def test_every_error_with_its_line() -> None:
-    found = problems(
+def test_every_rate_limit_error_is_reported_with_location() -> None:
+    errors = problems(
         """\
   zero: {rate: 0}
   none: {by: ip}
@@ -158,12 +158,12 @@ routes:
         "22:56: routes[0].rate_limits[2]: dear is listed twice",
         "22:62: routes[0].rate_limits[3]: unknown rate limit 'zzz'",
     ]
-    assert len(found) == len(expected), found
-    for line, text in zip(found, expected, strict=True):
+    assert len(errors) == len(expected), errors
+    for line, text in zip(errors, expected, strict=True):
         assert line.startswith(f"g.yaml:{text}")
 
 
-def test_too_many() -> None:
+def test_too_many_limits_or_key_parts_are_rejected() -> None:
     names = ", ".join(f"l{i}" for i in range(LIMITS_MAX + 1))
     limits = "\n".join(f"  l{i}: {{rate: 1}}" for i in range(LIMITS_MAX + 1))
     assert [line for line in problems(limits, f"default_rate_limits: [{names}]") if "at most 16" in line]
@@ -171,7 +171,7 @@ def test_too_many() -> None:
     assert [line for line in problems(f"  a: {{rate: 1, by: [{parts}]}}") if "at most 8" in line]
 
 
-# --- the engine's ------------------------------------------------------------------------------------------------------
+# --- Engine limits ----------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -179,60 +179,66 @@ def region() -> Region:
     return Region()
 
 
-def test_policies_are_those_of_the_limiter_for_python() -> None:
+def test_policy_header_matches_python_limiter() -> None:
     for rate, period, burst in ((100, 60, 20), (0.5, 1, 1), (10, 0.25, 10), (7, 2.5, 99)):
         limit = Limit("a", rate=rate, period=period, burst=burst)
         assert limit.policy() == ratelimit_policy([Policy("a", Quota(rate, period, burst))])
-    assert Limit("a", at_once=5).policy() == '"a";q=5;qu="concurrent-requests"'
+    assert Limit("a", max_concurrent=5).policy() == '"a";q=5;qu="concurrent-requests"'
 
 
-def test_a_changed_limit_has_another_scope() -> None:
+def test_changing_name_quota_or_key_changes_limit_scope() -> None:
     limit = Limit("a", rate=10, by=("ip",))
-    same = [Limit("a", rate=10.0, by=("ip",)), Limit("a", rate=10, by=("ip",), dry_run=True, tells=True, cost=2)]
+    same = [Limit("a", rate=10.0, by=("ip",)), Limit("a", rate=10, by=("ip",), dry_run=True, send_headers=True, cost=2)]
     others = [
         Limit("b", rate=10, by=("ip",)), Limit("a", rate=11, by=("ip",)), Limit("a", rate=10, period=2, by=("ip",)),
         Limit("a", rate=10, burst=5, by=("ip",)), Limit("a", rate=10), Limit("a", rate=10, by=("ip",), ipv6_prefix=48),
     ]  # fmt: skip
     assert {other.scope() for other in same} == {limit.scope()}
     assert len({other.scope() for other in [limit, *others]}) == 1 + len(others)
-    assert Limit("a", at_once=5).scope() == Limit("a", at_once=6).scope(), "those in flight stay"
+    assert Limit("a", max_concurrent=5).scope() == Limit("a", max_concurrent=6).scope(), (
+        "in-flight counts must survive a change of the limit"
+    )
 
 
-def test_limits_out_of_range(region: Region) -> None:
-    for wrong, match in [
-        (Limit("a b", rate=1), "no name"),
-        (Limit("", rate=1), "no name"),
-        (Limit("a", rate=1, by=("port",)), "nothing to count by"),
-        (Limit("a", rate=1, by=("header",)), "nothing to count by"),
+def test_engine_rejects_invalid_limits(region: Region) -> None:
+    for invalid, match in [
+        (Limit("a b", rate=1), "invalid limit name"),
+        (Limit("", rate=1), "invalid limit name"),
+        (Limit("a", rate=1, by=("port",)), "invalid key source"),
+        (Limit("a", rate=1, by=("header",)), "invalid key source"),
         (Limit("a", rate=1, by=("ip",) * 9), "at most 8 parts"),
         (Limit("a", rate=1, by=("ip",), ipv4_prefix=33), "prefix"),
-        (Limit("a", rate=1, cost=2), "never fit"),
-        (Limit("a", at_once=AT_ONCE_MAX + 1), "at_once"),
+        (Limit("a", rate=1, cost=2), "cost must be between 1 and the burst"),
+        (Limit("a", max_concurrent=CONCURRENT_MAX + 1), "max_concurrent"),
         (Limit("a", rate=1, period=1e11), "146 years"),
     ]:
         with pytest.raises(ValueError, match=match):
-            Limits(region, [wrong])
-    with pytest.raises(ValueError, match="two limits"):
+            Limits(region, [invalid])
+    with pytest.raises(ValueError, match="duplicate limit name"):
         Limits(region, [Limit("a", rate=1), Limit("a", rate=2)])
     with pytest.raises(ValueError, match="capacity"):
         Limits(region, [], capacity=CAPACITY_MAX + 1)
 
 
-def test_the_table_keeps_its_size(region: Region) -> None:
+def test_existing_key_table_keeps_its_capacity(region: Region) -> None:
     first = Limits(region, [], capacity=1024)
     assert Limits(region, [], capacity=100_000).capacity == first.capacity
     assert first.table() == {"capacity": first.capacity, "live": 0, "in_flight": 0, "full": 0}
     assert first.capacity == 1024
     del first
-    region.close()  # nothing of it is in use any more
+    region.close()  # This fails if the table still references the region.
 
 
-def test_reset(region: Region) -> None:
-    limits = Limits(region, [Limit("a", rate=1, by=("ip", "host")), Limit("c", at_once=1)])
+def test_reset_rejects_unknown_limit_invalid_key_and_concurrency_limit(region: Region) -> None:
+    limits = Limits(region, [Limit("a", rate=1, by=("ip", "host")), Limit("c", max_concurrent=1)])
     assert limits.reset("a", {"ip": "192.0.2.1", "host": "A.test"}) is False
     with pytest.raises(KeyError):
         limits.reset("b", {})
-    for key, match in (({"ip": "x"}, "no address"), ({}, "no address"), ({"user": "u"}, "does not count by 'user'")):
+    for key, match in (
+        ({"ip": "x"}, "invalid IP address"),
+        ({}, "invalid IP address"),
+        ({"user": "u"}, "is not keyed by 'user'"),
+    ):
         with pytest.raises(ValueError, match=match):
             limits.reset("a", key)
     with pytest.raises(ValueError, match="in flight"):
@@ -252,7 +258,7 @@ def test_without_limits_there_is_no_table(region: Region) -> None:
         limits.reset("a", {})
 
 
-# --- the control plane -------------------------------------------------------------------------------------------------
+# --- The control plane ------------------------------------------------------------------------------------------------
 
 
 def client(text: str = ROUTES) -> falcon.testing.TestClient:
@@ -270,13 +276,13 @@ def test_limits_are_shown_without_a_data_plane() -> None:
     }
 
 
-def test_who_may_reset() -> None:
-    asking = client(f"control_token: s3cret\n{ROUTES}")
+def test_reset_endpoint_requires_token_and_valid_json_body() -> None:
+    api = client(f"control_token: s3cret\n{ROUTES}")
     body = {"name": "one", "key": {"ip": "192.0.2.1"}}
-    assert asking.simulate_post("/limits/reset", json=body).status_code == 401
+    assert api.simulate_post("/limits/reset", json=body).status_code == 401
     token = {"Authorization": "Bearer s3cret", "Host": "localhost"}
-    answer = asking.simulate_post("/limits/reset", json=body, headers=token)
-    assert (answer.status_code, answer.json) == (200, {**body, "had_usage": False})
+    response = api.simulate_post("/limits/reset", json=body, headers=token)
+    assert (response.status_code, response.json) == (200, {**body, "had_usage": False})
     assert client().simulate_post("/limits/reset", body=b'{"name": "one"}').status_code == 415
     form = {"Host": "localhost", "Content-Type": "text/plain"}
     assert client().simulate_post("/limits/reset", body=b'{"name": "one"}', headers=form).status_code == 415
@@ -290,7 +296,7 @@ def test_who_may_reset() -> None:
     assert long.status_code == 413
 
 
-def test_the_document_says_it_is_a_post() -> None:
+def test_openapi_document_describes_limit_endpoints() -> None:
     paths = client().simulate_get("/openapi.json").json["paths"]
     assert set(paths["/limits/reset"]) == {"post"}
     assert paths["/limits/reset"]["post"]["requestBody"]["content"]["application/json"]["schema"]["required"] == [

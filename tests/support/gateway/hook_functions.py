@@ -4,7 +4,7 @@ from typing import Any
 
 from gevent import event, socket
 
-from fastcore.hooks import Answer, Request, Response
+from fastcore.hooks import DirectResponse, Request, Response
 
 
 def mark(request: Request) -> None:
@@ -31,10 +31,10 @@ def noop(request: Request) -> None:
     """Leave the request unchanged."""
 
 
-def refuse(request: Request) -> Answer | None:
+def refuse(request: Request) -> DirectResponse | None:
     if request.path == "/no":
-        return Answer(403, "not you\n", {"X-Why": "because"})
-    return Answer(204) if request.path == "/empty" else None
+        return DirectResponse(403, "not you\n", {"X-Why": "because"})
+    return DirectResponse(204) if request.path == "/empty" else None
 
 
 def uppercase_body(request: Request) -> None:
@@ -105,11 +105,11 @@ def return_nonsense(message: Any) -> Any:
 not_callable = 42
 
 
-def check_session(request: Request) -> Answer | None:
+def check_session(request: Request) -> DirectResponse | None:
     """Authenticate by the cookie session=NAME, and pass the name on in place of the cookie."""
     name = request.headers.pop("Cookie", "").partition("session=")[2]
     if not name:
-        return Answer(401, "log in\n")
+        return DirectResponse(401, "log in\n")
     request.headers["X-Session"] = name
     return None
 

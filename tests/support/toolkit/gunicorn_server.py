@@ -1,4 +1,4 @@
-"""Real servers for tests: started on free ports, waited for by what they say, always stopped."""
+"""A gunicorn subprocess and a raw HTTP/1 client for tests."""
 
 import os
 import re
@@ -13,12 +13,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-PATIENCE = 20.0
+TIMEOUT = 20.0
 FASTCORE = "fastcore.worker.FastcoreWorker"
 
 
 class Gunicorn:
-    """A gunicorn with its workers, as a context manager. Its log is read as it comes, so that tests wait for lines of it."""
+    """Context manager that runs gunicorn and collects its log, so that tests can wait for log lines."""
 
     def __init__(
         self, app: str, *options: str, worker_class: str = FASTCORE, workers: int = 1, bind: str = "127.0.0.1:0"
@@ -47,17 +47,17 @@ class Gunicorn:
                 self.changed.notify_all()
 
     def wait_for(self, pattern: str, times: int = 1) -> list[re.Match[str]]:
-        """Wait until the log has this many lines that match."""
-        end = time.monotonic() + PATIENCE
+        """Wait until at least `times` log lines match `pattern`, and return the matches."""
+        end = time.monotonic() + TIMEOUT
         with self.changed:
             while len(found := [m for line in self.lines if (m := re.search(pattern, line))]) < times:
                 left = end - time.monotonic()
-                assert left > 0, f"{pattern!r} x {times} did not come:\n{''.join(self.lines)}"
+                assert left > 0, f"timed out waiting for {times} log lines matching {pattern!r}:\n{''.join(self.lines)}"
                 self.changed.wait(left)
         return found
 
     def log(self) -> str:
-        """What the log says so far."""
+        """Return the log so far."""
         with self.changed:
             return "".join(self.lines)
 
@@ -69,7 +69,7 @@ class Gunicorn:
         else:
             host, _, port = address.removeprefix("http://").rpartition(":")
             self.address = (host, int(port))
-        with Client(self.address) as client:  # the first answer: a worker is up
+        with Client(self.address) as client:  # Wait until a worker responds.
             assert client.get("/hello").startswith(b"HTTP/1.1 ")
         return self
 
@@ -77,15 +77,15 @@ class Gunicorn:
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
             try:
-                self.process.wait(PATIENCE)
+                self.process.wait(TIMEOUT)
             except subprocess.TimeoutExpired:
                 self.process.kill()
         self.close()
 
     def close(self) -> int:
-        """Wait for its end; returns the exit status."""
-        status = self.process.wait(PATIENCE)
-        self.reader.join(PATIENCE)
+        """Wait for the master to exit, and return its exit status."""
+        status = self.process.wait(TIMEOUT)
+        self.reader.join(TIMEOUT)
         for pipe in (self.process.stdout, self.process.stderr):
             assert pipe is not None
             pipe.close()
@@ -96,7 +96,7 @@ class Gunicorn:
         self.process.send_signal(number)
 
     def pids(self) -> list[int]:
-        """The workers that have been started, in order; some may be gone."""
+        """Return the PIDs of all workers in start order, including those that have exited."""
         return [int(m[1]) for m in self.wait_for(r"Booting worker with pid: (\d+)")]
 
     @property
@@ -106,12 +106,12 @@ class Gunicorn:
 
 
 class Client:
-    """A raw client: says bytes, reads whole answers by their own framing."""
+    """An HTTP/1 client that sends and returns raw bytes."""
 
     def __init__(self, address: tuple[str, int] | str):
         family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
         self.sock = socket.socket(family, socket.SOCK_STREAM)
-        self.sock.settimeout(PATIENCE)
+        self.sock.settimeout(TIMEOUT)
         try:
             self.sock.connect(address)
         except OSError:
@@ -126,10 +126,10 @@ class Client:
         self.sock.close()
 
     def send(self, data: bytes) -> None:
-        """Say these bytes."""
+        """Send all of `data`."""
         self.sock.sendall(data)
 
-    def _more(self) -> bool:
+    def _receive(self) -> bool:
         try:
             block = self.sock.recv(262144)
         except ConnectionResetError:
@@ -138,8 +138,8 @@ class Client:
         return bool(block)
 
     def head(self) -> bytes:
-        """The next head, with its empty line; what there is of it if the connection ends."""
-        while b"\r\n\r\n" not in self.pending and self._more():
+        """Read the next response head, including its empty line. It is incomplete if the connection closes first."""
+        while b"\r\n\r\n" not in self.pending and self._receive():
             pass
         end = self.pending.find(b"\r\n\r\n")
         end = len(self.pending) if end < 0 else end + 4
@@ -147,7 +147,7 @@ class Client:
         return head
 
     def take(self, n: int) -> bytes:
-        """Exactly n bytes, fewer if the connection ends."""
+        """Read `n` bytes, or fewer if the connection closes."""
         blocks = [self.pending]
         total = len(self.pending)
         while total < n:
@@ -163,8 +163,8 @@ class Client:
         self.pending = data[n:]
         return data[:n]
 
-    def answer(self, head_only: bool = False) -> bytes:
-        """The next answer as it came: head, body in its framing."""
+    def read_response(self, head_only: bool = False) -> bytes:
+        """Read the next response without decoding its transfer coding."""
         head = self.head()
         if head_only or not head or re.match(rb"HTTP/1.. (204|304|1..)", head):
             return head
@@ -173,7 +173,7 @@ class Client:
         if re.search(rb"(?i)\r\ntransfer-encoding: chunked", head):
             body = b""
             while True:
-                while b"\r\n" not in self.pending and self._more():
+                while b"\r\n" not in self.pending and self._receive():
                     pass
                 line, _, _ = self.pending.partition(b"\r\n")
                 if not line:
@@ -185,31 +185,31 @@ class Client:
         return head + self.rest()
 
     def rest(self) -> bytes:
-        """Everything until the connection ends."""
-        while self._more():
+        """Read until the connection closes."""
+        while self._receive():
             pass
         data, self.pending = self.pending, b""
         return data
 
     def get(self, path: str, *fields: str) -> bytes:
-        """One request on this connection, and its answer."""
+        """Send a GET request and return the raw response."""
         self.send(request("GET", path, *fields))
-        return self.answer()
+        return self.read_response()
 
 
 def request(method: str, path: str, *fields: str, body: bytes = b"", version: str = "1.1") -> bytes:
-    """A request's bytes; Content-Length is added for a body unless a field frames it."""
+    """Serialize a request. A body gets a Content-Length unless `fields` includes Transfer-Encoding."""
     lines = [f"{method} {path} HTTP/{version}", "Host: test"]
     if body and not any(f.lower().startswith("transfer-encoding") for f in fields):
         lines.append(f"Content-Length: {len(body)}")
     return "\r\n".join([*lines, *fields, "", ""]).encode("latin-1") + body
 
 
-def body_of(answer: bytes) -> bytes:
-    """What follows the head; for answers framed by length."""
-    return answer.partition(b"\r\n\r\n")[2]
+def body_of(response: bytes) -> bytes:
+    """Return the undecoded bytes after the response head."""
+    return response.partition(b"\r\n\r\n")[2]
 
 
 def chunks(blocks: Sequence[bytes]) -> bytes:
-    """Blocks in the chunked coding."""
+    """Encode `blocks` with the chunked transfer coding."""
     return b"".join(b"%x\r\n%b\r\n" % (len(block), block) for block in blocks if block) + b"0\r\n\r\n"

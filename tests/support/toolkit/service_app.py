@@ -1,4 +1,4 @@
-"""A WSGI application with a raw-socket service beside it: upper-cases what it hears on the second listener."""
+"""A WSGI application with a raw-socket service that echoes data in uppercase on the second listener."""
 
 import logging
 import socket
@@ -12,7 +12,7 @@ log = logging.getLogger("gunicorn.error")
 
 
 class Upper(Protocol):
-    """Answers in capitals."""
+    """Echoes data in uppercase."""
 
     def data_received(self, data: bytes) -> None:
         assert self.connection is not None
@@ -20,12 +20,12 @@ class Upper(Protocol):
 
 
 class Service:
-    """fastcore.worker.Service on fastcore.reactor.Server."""
+    """Implements fastcore.worker.Service with a fastcore.reactor.Server."""
 
-    succeeds = False
+    exclusive = False
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        """Takes the second listener."""
+        """Serve on the second listener."""
         self.server = Server(reactor, listeners[1], Upper)
         return [listeners[1]]
 
@@ -35,16 +35,16 @@ class Service:
         self.server.drain()
 
     def drained(self) -> bool:
-        """No connection is left."""
+        """Return whether all connections have closed."""
         return not len(self.server)
 
     def stop(self) -> None:
-        """Close what is left."""
+        """Close the remaining connections."""
         log.info("service stops")
         self.server.close()
 
     def reopen_logs(self) -> None:
-        """There are none; say so."""
+        """Log the call, so that tests can observe it."""
         log.info("service reopens its logs")
 
 

@@ -1,4 +1,4 @@
-"""WSGI applications the worker is tested with. `app` picks one by path, so that one server serves all stories."""
+"""WSGI applications for the worker tests. `app` dispatches by path, so that one server can serve all tests."""
 
 import hashlib
 import io
@@ -44,7 +44,7 @@ def echo(environ: Environ, start: Start) -> Iterable[bytes]:
 
 
 def digest(environ: Environ, start: Start) -> Iterable[bytes]:
-    """Reads in the odd sizes of the query string, and tells what it read."""
+    """Read the body in the block sizes from the query string, and respond with its length and SHA-256."""
     reads = [int(size) for size in environ["QUERY_STRING"].split(",")]
     stream, hashed, total, i = environ["wsgi.input"], hashlib.sha256(), 0, 0
     while block := stream.read(reads[i % len(reads)]):
@@ -202,7 +202,7 @@ def latin1(environ: Environ, start: Start) -> Iterable[bytes]:
 
 
 class Closing:
-    """An iterable that wants to be closed."""
+    """An iterable that records its close() call in CLOSED."""
 
     def __init__(self, name: str, blocks: Iterable[bytes]):
         self.name = name
@@ -216,7 +216,7 @@ class Closing:
 
 
 def closing(environ: Environ, start: Start) -> Iterable[bytes]:
-    """Streams for ever: only a client that goes away ends it."""
+    """Stream until the client disconnects."""
     start("200 OK", PLAIN)
 
     def blocks() -> Iterator[bytes]:
@@ -239,13 +239,13 @@ def open_file() -> IO[bytes]:
 
 
 def file(environ: Environ, start: Start) -> Iterable[bytes]:
-    """?length, ?chunked, ?offset, ?memory, ?short"""
-    how = environ["QUERY_STRING"]
-    stream: Any = io.BytesIO(FILE_BYTES) if how == "memory" else open_file()
-    if how == "offset":
+    """Send a file through wsgi.file_wrapper. The query selects the mode: length, chunked, offset, memory or short."""
+    mode = environ["QUERY_STRING"]
+    stream: Any = io.BytesIO(FILE_BYTES) if mode == "memory" else open_file()
+    if mode == "offset":
         stream.seek(1000)
     left = len(FILE_BYTES) - stream.tell()
-    start("200 OK", PLAIN if how == "chunked" else [*PLAIN, ("Content-Length", str(100 if how == "short" else left))])
+    start("200 OK", PLAIN if mode == "chunked" else [*PLAIN, ("Content-Length", str(100 if mode == "short" else left))])
     wrapped: Iterable[bytes] = environ["wsgi.file_wrapper"](stream, 65536)
     return wrapped
 
@@ -281,7 +281,7 @@ def log_error(environ: Environ, start: Start) -> Iterable[bytes]:
 
 
 def metrics(environ: Environ, start: Start) -> Iterable[bytes]:
-    """Counts in shared memory: the same number from whichever worker answers."""
+    """Increment a counter in shared memory and respond with its value."""
     from fastcore.worker import FastcoreWorker
 
     counter = FastcoreWorker.metrics.counter("visits")
@@ -291,7 +291,7 @@ def metrics(environ: Environ, start: Start) -> Iterable[bytes]:
 
 
 def take_over(environ: Environ, start: Start) -> Iterable[bytes]:
-    """Speaks a protocol of its own: says back what came behind the head, and then a line."""
+    """Take over the socket, echo the bytes after the request head, and then echo one read in uppercase."""
     try:
         sock, rest = environ["fastcore.take_socket"]()
     except OSError as error:
@@ -335,6 +335,6 @@ APPS["/validated"] = validator(lambda environ, start: echo(environ, start))
 
 
 def app(environ: Environ, start: Start) -> Iterable[bytes]:
-    """Dispatch by the first part of the path; everything unknown is the environ."""
+    """Dispatch by the first path segment. Unknown paths respond with a dump of the environ."""
     path = "/" + environ["PATH_INFO"].split("/")[1] if environ["PATH_INFO"].startswith("/") else ""
     return APPS.get(path, environ_text)(environ, start)

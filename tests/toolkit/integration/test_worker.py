@@ -1,4 +1,4 @@
-"""FastcoreWorker under a real gunicorn: the bytes it answers, compared with gunicorn's own gevent worker, and PEP 3333."""
+"""Tests FastcoreWorker under gunicorn for PEP 3333 compliance and for parity with gunicorn's gevent worker."""
 
 import contextlib
 import hashlib
@@ -23,31 +23,31 @@ CHUNKED = "Transfer-Encoding: chunked"
 
 
 @pytest.fixture(scope="module")
-def ours() -> Iterator[Gunicorn]:
+def fastcore_server() -> Iterator[Gunicorn]:
     with Gunicorn(APP, "--keep-alive", "20") as server:
         yield server
 
 
 @pytest.fixture(scope="module")
-def peer() -> Iterator[Gunicorn]:
+def gevent_server() -> Iterator[Gunicorn]:
     with Gunicorn(APP, "--keep-alive", "20", worker_class="gevent") as server:
         yield server
 
 
 @pytest.fixture
-def client(ours: Gunicorn) -> Iterator[Client]:
-    with Client(ours.address) as connection:
+def client(fastcore_server: Gunicorn) -> Iterator[Client]:
+    with Client(fastcore_server.address) as connection:
         yield connection
 
 
-def plain(answer: bytes) -> bytes:
-    """Without the two fields that may differ."""
-    return re.sub(rb"(?m)^(Server|Date): [^\r]*\r\n", b"", answer)
+def without_server_and_date(response: bytes) -> bytes:
+    """Remove the Server and Date headers, which may differ between workers."""
+    return re.sub(rb"(?m)^(Server|Date): [^\r]*\r\n", b"", response)
 
 
-# --- byte for byte ----------------------------------------------------------------------------------------------------
+# --- Parity with the gevent worker ---
 
-SAME = {
+PARITY_CASES = {
     "hello": request("GET", "/hello"),
     "falcon": request("GET", "/falcon"),
     "falcon 404": request("GET", "/falcon/nope"),
@@ -107,26 +107,28 @@ SAME = {
 }
 
 
-@pytest.mark.parametrize("story", SAME.values(), ids=SAME.keys())
-def test_same_bytes_as_gunicorns_gevent_worker(ours: Gunicorn, peer: Gunicorn, story: bytes) -> None:
-    answers = []
-    for server in (ours, peer):
+@pytest.mark.parametrize("raw_request", PARITY_CASES.values(), ids=PARITY_CASES.keys())
+def test_same_bytes_as_gunicorns_gevent_worker(
+    fastcore_server: Gunicorn, gevent_server: Gunicorn, raw_request: bytes
+) -> None:
+    responses = []
+    for server in (fastcore_server, gevent_server):
         with Client(server.address) as connection:
-            connection.send(story)
+            connection.send(raw_request)
             # A second request shows whether the connection is in the same state afterwards.
-            head_only = story.startswith(b"HEAD")
-            answer = connection.answer(head_only)
-            if answer.startswith(b"HTTP/1.1 103"):
-                answer += connection.answer()
-            if b"Connection: close" in answer or (
-                not answer.endswith(b"\r\n0\r\n\r\n") and b"chunked\r\n" in answer and not head_only
+            head_only = raw_request.startswith(b"HEAD")
+            response = connection.read_response(head_only)
+            if response.startswith(b"HTTP/1.1 103"):
+                response += connection.read_response()
+            if b"Connection: close" in response or (
+                not response.endswith(b"\r\n0\r\n\r\n") and b"chunked\r\n" in response and not head_only
             ):
-                answer += connection.rest()
+                response += connection.rest()
             else:
                 connection.send(request("GET", "/hello", "Connection: close"))
-                answer += connection.rest()
-            answers.append(plain(answer))
-    assert answers[0] == answers[1]
+                response += connection.rest()
+            responses.append(without_server_and_date(response))
+    assert responses[0] == responses[1]
 
 
 ENVIRONS = {
@@ -151,41 +153,43 @@ ENVIRONS = {
 }
 
 
-def environ_lines(server: Gunicorn, story: bytes) -> list[str]:
+def environ_lines(server: Gunicorn, raw_request: bytes) -> list[str]:
     with Client(server.address) as connection:
-        connection.send(story)
-        answer = connection.answer()
-    assert re.match(rb"HTTP/1.[01] 200 ", answer), answer
-    text = re.sub(rb"(?m)^[0-9A-F]+\r\n|\r\n0\r\n\r\n$", b"", body_of(answer)).decode("latin-1")
+        connection.send(raw_request)
+        response = connection.read_response()
+    assert re.match(rb"HTTP/1.[01] 200 ", response), response
+    text = re.sub(rb"(?m)^[0-9A-F]+\r\n|\r\n0\r\n\r\n$", b"", body_of(response)).decode("latin-1")
     return [line for line in text.split("\n") if not line.startswith(("REMOTE_PORT=", "SERVER_PORT="))]
 
 
-@pytest.mark.parametrize("story", ENVIRONS.values(), ids=ENVIRONS.keys())
-def test_same_environ_as_gunicorns_gevent_worker(ours: Gunicorn, peer: Gunicorn, story: bytes) -> None:
-    assert environ_lines(ours, story) == environ_lines(peer, story)
+@pytest.mark.parametrize("raw_request", ENVIRONS.values(), ids=ENVIRONS.keys())
+def test_same_environ_as_gunicorns_gevent_worker(
+    fastcore_server: Gunicorn, gevent_server: Gunicorn, raw_request: bytes
+) -> None:
+    assert environ_lines(fastcore_server, raw_request) == environ_lines(gevent_server, raw_request)
 
 
-def test_environ_details(ours: Gunicorn, client: Client) -> None:
+def test_environ_has_joined_cookies_addresses_and_raw_uri(fastcore_server: Gunicorn, client: Client) -> None:
     text = client.get("/env", "Cookie: a=1", "Cookie: b=2").decode("latin-1")
     assert "HTTP_COOKIE='a=1; b=2'" in text
     assert "REMOTE_ADDR='127.0.0.1'" in text
     assert f"REMOTE_PORT='{client.sock.getsockname()[1]}'" in text
-    assert f"SERVER_PORT='{ours.address[1]}'" in text
+    assert f"SERVER_PORT='{fastcore_server.address[1]}'" in text
     assert "wsgi.multithread=True" in text
     assert "RAW_URI='/env'" in text
 
 
-def test_unix_socket_environ(tmp_path: Path) -> None:
-    stories = [request("GET", "/env", f"X: {i}") for i in range(2)]
-    stories += [b"GET /env HTTP/1.1\r\nHost: named:99\r\n\r\n", b"GET /env HTTP/1.0\r\n\r\n"]
+def test_unix_socket_environ_matches_gevent_worker(tmp_path: Path) -> None:
+    raw_requests = [request("GET", "/env", f"X: {i}") for i in range(2)]
+    raw_requests += [b"GET /env HTTP/1.1\r\nHost: named:99\r\n\r\n", b"GET /env HTTP/1.0\r\n\r\n"]
     seen = []
     for worker_class in (FASTCORE, "gevent"):
         with Gunicorn(APP, bind=f"unix:{tmp_path}/socket", worker_class=worker_class) as server:
-            seen.append([environ_lines(server, story) for story in stories])
+            seen.append([environ_lines(server, raw_request) for raw_request in raw_requests])
     assert seen[0] == seen[1]
 
 
-REFUSED = {
+INVALID_REQUESTS = {
     "not http": (b"hello there\r\n\r\n", 400),
     "http/2": (b"GET / HTTP/2.0\r\nHost: x\r\n\r\n", 505),
     "no host": (b"GET / HTTP/1.1\r\n\r\n", 400),
@@ -208,35 +212,37 @@ REFUSED = {
 }
 
 
-@pytest.mark.parametrize(("story", "status"), REFUSED.values(), ids=REFUSED.keys())
-def test_refusals_close_the_connection(client: Client, story: bytes, status: int) -> None:
-    client.send(story + request("GET", "/hello"))
-    answer = client.rest()
-    assert answer.startswith(b"HTTP/1.1 %d " % status), answer
-    assert answer.count(b"HTTP/1.1 ") == 1 + (status == 505)  # (the text of a 505 names the version)
-    assert b"Connection: close" in answer
+@pytest.mark.parametrize(("raw_request", "status"), INVALID_REQUESTS.values(), ids=INVALID_REQUESTS.keys())
+def test_invalid_request_gets_error_status_and_closes_connection(
+    client: Client, raw_request: bytes, status: int
+) -> None:
+    client.send(raw_request + request("GET", "/hello"))
+    response = client.rest()
+    assert response.startswith(b"HTTP/1.1 %d " % status), response
+    assert response.count(b"HTTP/1.1 ") == 1 + (status == 505)  # The body of a 505 also names the version.
+    assert b"Connection: close" in response
 
 
 # --- bodies -----------------------------------------------------------------------------------------------------------
 
 
-def test_wsgiref_validator_has_no_objection() -> None:
+def test_server_passes_wsgiref_validator() -> None:
     with Gunicorn("tests.support.toolkit.wsgi_apps:validated") as server, Client(server.address) as client:
-        for story in (
+        for raw_request in (
             request("GET", "/"),
             request("HEAD", "/"),
             request("GET", "/nope"),
             request("POST", "/", body=b"x" * 100),
         ):
-            client.send(story)
-            answer = client.answer(story.startswith(b"HEAD"))
-            assert re.match(rb"HTTP/1.1 (200|404|405) ", answer), server.log()
+            client.send(raw_request)
+            response = client.read_response(raw_request.startswith(b"HEAD"))
+            assert re.match(rb"HTTP/1.1 (200|404|405) ", response), server.log()
         assert "AssertionError" not in server.log()
 
 
 @pytest.mark.parametrize("sizes", ["1000", "65536", "1,5,100000", "1000000000"])
 @pytest.mark.parametrize("framing", ["length", "chunked"])
-def test_large_uploads_arrive_whole(client: Client, sizes: str, framing: str) -> None:
+def test_large_uploads_arrive_intact(client: Client, sizes: str, framing: str) -> None:
     blocks = [bytes([i % 251]) * (1 + i * 37 % 50_000) for i in range(80)]
     whole = b"".join(blocks)
     if framing == "length":
@@ -245,30 +251,30 @@ def test_large_uploads_arrive_whole(client: Client, sizes: str, framing: str) ->
             client.send(block)
     else:
         client.send(request("POST", f"/digest?{sizes}", CHUNKED) + chunks(blocks))
-    assert f"{len(whole)} {hashlib.sha256(whole).hexdigest()}".encode() in client.answer()
+    assert f"{len(whole)} {hashlib.sha256(whole).hexdigest()}".encode() in client.read_response()
     assert client.get("/hello").endswith(b"hello")
 
 
-def test_an_application_that_does_not_read_slows_the_client_down(ours: Gunicorn) -> None:
-    with Client(ours.address) as client:
+def test_unread_request_body_applies_backpressure(fastcore_server: Gunicorn) -> None:
+    with Client(fastcore_server.address) as client:
         client.send(request("POST", "/slow?2", "Content-Length: 100000000"))
         client.sock.settimeout(0.2)
         sent = 0
         with pytest.raises(TimeoutError):
             while True:
                 sent += client.sock.send(b"x" * 65536)
-        assert sent < 20_000_000  # what the kernel's buffers hold
+        assert sent < 20_000_000  # Only the kernel's socket buffers were filled.
 
 
-def test_expect_100_continue_is_answered_when_the_body_is_wanted(client: Client) -> None:
+def test_100_continue_is_sent_only_when_application_reads_body(client: Client) -> None:
     client.send(request("POST", "/echo", "Expect: 100-continue", "Content-Length: 4"))
     assert client.head() == b"HTTP/1.1 100 Continue\r\n\r\n"
     client.send(b"body")
-    assert client.answer().endswith(b"\r\n\r\nbody")
+    assert client.read_response().endswith(b"\r\n\r\nbody")
     client.send(request("POST", "/unread", "Expect: 100-continue", "Content-Length: 4"))
-    answer = client.answer()
-    assert answer.startswith(b"HTTP/1.1 200 OK")
-    assert b"Connection: close" in answer  # the body may come or not: nothing can follow it
+    response = client.read_response()
+    assert response.startswith(b"HTTP/1.1 200 OK")
+    assert b"Connection: close" in response  # The client may still send the body, so the connection cannot be reused.
     assert client.rest() == b""
 
 
@@ -276,121 +282,121 @@ def test_pipelined_requests_are_answered_in_order(client: Client) -> None:
     paths = ["/hello", "/several", "/echo", "/slow?0.01", "/unread", "/big?100000", "/hello"] * 5
     client.send(b"".join(request("POST", path, body=b"body") for path in paths))
     for path in paths:
-        answer = client.answer()
+        response = client.read_response()
         expected = {"/hello": b"hello", "/echo": b"body", "/unread": b"unread", "/slow?0.01": b"slow"}.get(path)
-        assert answer.startswith(b"HTTP/1.1 200 OK")
-        assert expected is None or body_of(answer) == expected
+        assert response.startswith(b"HTTP/1.1 200 OK")
+        assert expected is None or body_of(response) == expected
     client.sock.settimeout(0.1)
     with pytest.raises(TimeoutError):
         client.sock.recv(1)
 
 
-def test_an_application_takes_the_socket(ours: Gunicorn) -> None:
+def test_take_socket_hands_upgraded_connection_to_application(fastcore_server: Gunicorn) -> None:
     upgrade = ("Connection: Upgrade", "Upgrade: own")
-    with Client(ours.address) as client:
+    with Client(fastcore_server.address) as client:
         client.send(request("GET", "/take_over", *upgrade) + b"early ")
         assert client.head() == b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
         assert client.take(6) == b"early "
         client.send(b"late")
         assert client.rest() == b"LATE"
-    with Client(ours.address) as client:  # a body still to come would be taken for the other protocol
+    with Client(fastcore_server.address) as client:  # A pending body would be mistaken for data of the new protocol.
         client.send(request("POST", "/take_over", *upgrade, "Content-Length: 4"))
         assert client.head().startswith(b"HTTP/1.1 400")
 
 
-def test_half_closed_client_gets_its_answer(ours: Gunicorn) -> None:
-    with Client(ours.address) as client:
+def test_half_closed_client_receives_response(fastcore_server: Gunicorn) -> None:
+    with Client(fastcore_server.address) as client:
         client.send(request("GET", "/slow?0.05"))
         client.sock.shutdown(1)
         assert client.rest().endswith(b"slow")
 
 
-def test_a_client_that_leaves_during_its_body(ours: Gunicorn) -> None:
-    with Client(ours.address) as client:
+def test_server_survives_disconnect_during_upload(fastcore_server: Gunicorn) -> None:
+    with Client(fastcore_server.address) as client:
         client.send(request("POST", "/echo", "Content-Length: 10") + b"123")
-    with Client(ours.address) as client:
+    with Client(fastcore_server.address) as client:
         assert client.get("/hello").endswith(b"hello")
 
 
-def test_files_of_any_size_come_whole(client: Client) -> None:
-    for how in ("", "chunked", "memory"):
-        answer = client.get(f"/file?{how}")
-        got = body_of(answer)
-        if how == "chunked":
+def test_file_wrapper_sends_complete_file(client: Client) -> None:
+    for mode in ("", "chunked", "memory"):
+        response = client.get(f"/file?{mode}")
+        got = body_of(response)
+        if mode == "chunked":
             assert got.startswith(b"100000\r\n")  # one chunk, as gunicorn writes it
             got = got[8:-7]
         assert got == FILE_BYTES
 
 
-def test_slow_reader_never_makes_the_server_buffer_more_than_its_bound(ours: Gunicorn) -> None:
-    pid = ours.pids()[-1]
+def test_output_buffer_is_bounded_for_slow_reader(fastcore_server: Gunicorn) -> None:
+    pid = fastcore_server.pids()[-1]
 
     def rss() -> int:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096
 
     size = 200_000_000
-    with Client(ours.address) as warm:
+    with Client(fastcore_server.address) as warm:
         warm.get("/hello")
-    with Client(ours.address) as client:
+    with Client(fastcore_server.address) as client:
         client.send(request("GET", "/closing?slow-reader"))  # an endless stream, 64 KB a block
         assert b"chunked" in client.head()
         before = rss()
         for _ in range(20):
             client.take(2_000_000)
-        assert rss() - before < 4_000_000, "the queue has no bound"
-    # The client has gone: the iterable is closed.
+        assert rss() - before < 4_000_000, "the output queue is unbounded"
+    # After the client disconnects, the server must close the iterable.
     end = time.monotonic() + 10
     while True:
-        with Client(ours.address) as other:
+        with Client(fastcore_server.address) as other:
             if b"slow-reader" in other.get("/closed"):
                 break
         assert time.monotonic() < end
-    with Client(ours.address) as client:
+    with Client(fastcore_server.address) as client:
         client.send(request("GET", f"/big?{size // 10}"))
         head = client.head()
         assert b"Content-Length: 20000000" in head
         assert len(client.take(size // 10)) == size // 10
 
 
-def test_promised_bytes_that_do_not_come_close_the_connection(ours: Gunicorn, client: Client) -> None:
-    answer = client.get("/too_few")
-    assert body_of(answer) == b"short"
+def test_body_shorter_than_content_length_closes_connection(fastcore_server: Gunicorn, client: Client) -> None:
+    response = client.get("/too_few")
+    assert body_of(response) == b"short"
     assert client.rest() == b""
-    ours.wait_for(r"sent 5 of the 50 bytes it promised")
-    with Client(ours.address) as other:
+    fastcore_server.wait_for(r"sent only 5 bytes with a Content-Length of 50")
+    with Client(fastcore_server.address) as other:
         other.get("/too_many")
-    ours.wait_for(r"sent more than its Content-Length of 5")
+    fastcore_server.wait_for(r"sent more than its Content-Length of 5")
 
 
-def test_errors_are_logged_and_not_shown(ours: Gunicorn) -> None:
+def test_application_errors_are_logged_but_not_sent_to_client(fastcore_server: Gunicorn) -> None:
     for path in ("/raises", "/raises_after_start", "/bad_field?crlf", "/not_bytes"):
-        with Client(ours.address) as client:
-            answer = client.get(path)
-        assert answer.startswith(b"HTTP/1.1 500 Internal Server Error\r\n")
-        assert b"secret" not in answer
-        assert b"Traceback" not in answer
-        ours.wait_for(rf"Error handling request GET {re.escape(path)}")
-    ours.wait_for("RuntimeError: secret detail")
-    ours.wait_for("SystemExit: secret detail")
-    with Client(ours.address) as client:
-        answer = client.get("/raises_late")
-        assert answer.endswith(b"begun\r\n")  # no last chunk: the client can tell that it is not whole
+        with Client(fastcore_server.address) as client:
+            response = client.get(path)
+        assert response.startswith(b"HTTP/1.1 500 Internal Server Error\r\n")
+        assert b"secret" not in response
+        assert b"Traceback" not in response
+        fastcore_server.wait_for(rf"Error handling request GET {re.escape(path)}")
+    fastcore_server.wait_for("RuntimeError: secret detail")
+    fastcore_server.wait_for("SystemExit: secret detail")
+    with Client(fastcore_server.address) as client:
+        response = client.get("/raises_late")
+        assert response.endswith(b"begun\r\n")  # The missing last chunk marks the response as incomplete.
         assert client.rest() == b""
 
 
 def test_start_response_again_with_exc_info_replaces_the_head(client: Client) -> None:
-    answer = client.get("/replaced")
-    assert answer.startswith(b"HTTP/1.1 503 Service Unavailable\r\n")
-    assert b"X-Second" in answer
-    assert b"X-First" not in answer
+    response = client.get("/replaced")
+    assert response.startswith(b"HTTP/1.1 503 Service Unavailable\r\n")
+    assert b"X-Second" in response
+    assert b"X-First" not in response
 
 
-def test_wsgi_errors_reach_the_error_log(ours: Gunicorn, client: Client) -> None:
+def test_wsgi_errors_reach_the_error_log(fastcore_server: Gunicorn, client: Client) -> None:
     client.get("/log_error")
-    ours.wait_for("written to wsgi.errors")
+    fastcore_server.wait_for("written to wsgi.errors")
 
 
-def test_curl_agrees(ours: Gunicorn, tmp_path: Path) -> None:
+def test_curl_can_upload_and_download(fastcore_server: Gunicorn, tmp_path: Path) -> None:
     def curl(*args: str) -> str:
         return subprocess.run(
             ["curl", "-sS", "--max-time", "20", *args], check=True, capture_output=True, text=True
@@ -399,11 +405,13 @@ def test_curl_agrees(ours: Gunicorn, tmp_path: Path) -> None:
     upload = tmp_path / "upload"
     upload.write_bytes(b"u" * 3_000_000)
     digest = hashlib.sha256(upload.read_bytes()).hexdigest()
-    assert curl(f"{ours.url}/hello", f"{ours.url}/several") == "helloone two three"
-    assert digest in curl("-T", str(upload), "-H", CHUNKED, "-X", "POST", f"{ours.url}/digest?10000")
-    assert digest in curl("-T", str(upload), "-H", "Expect: 100-continue", "-X", "POST", f"{ours.url}/digest?10000")
-    assert "Content-Length: 5" in curl("-I", f"{ours.url}/hello")
-    assert curl("-0", f"{ours.url}/several") == "one two three"
+    assert curl(f"{fastcore_server.url}/hello", f"{fastcore_server.url}/several") == "helloone two three"
+    assert digest in curl("-T", str(upload), "-H", CHUNKED, "-X", "POST", f"{fastcore_server.url}/digest?10000")
+    assert digest in curl(
+        "-T", str(upload), "-H", "Expect: 100-continue", "-X", "POST", f"{fastcore_server.url}/digest?10000"
+    )
+    assert "Content-Length: 5" in curl("-I", f"{fastcore_server.url}/hello")
+    assert curl("-0", f"{fastcore_server.url}/several") == "one two three"
 
 
 # --- settings ---------------------------------------------------------------------------------------------------------
@@ -453,7 +461,7 @@ def test_access_log_and_hooks_see_each_request(tmp_path: Path) -> None:
     assert any(line.startswith('127.0.0.1 "GET /raises HTTP/1.1" 500') for line in lines)
 
 
-def test_untrusted_peers_do_not_choose_the_scheme() -> None:
+def test_scheme_headers_from_untrusted_peers_are_ignored() -> None:
     with Gunicorn(APP, "--forwarded-allow-ips", "10.0.0.1") as server, Client(server.address) as client:
         text = client.get("/env", "X-Forwarded-Proto: https", "SCRIPT_NAME: /env")
         assert b"wsgi.url_scheme='http'" in text
@@ -470,10 +478,10 @@ def test_ipv4_proxy_is_trusted_on_a_dual_stack_listener(proxy: str) -> None:
             assert b"wsgi.url_scheme='https'" in client.get("/env", "X-Forwarded-Proto: https")
 
 
-def test_keepalive_zero_closes_after_each_answer() -> None:
+def test_keepalive_zero_closes_after_each_response() -> None:
     with Gunicorn(APP, "--keep-alive", "0") as server, Client(server.address) as client:
-        answer = client.get("/hello")
-        assert b"Connection: close" in answer
+        response = client.get("/hello")
+        assert b"Connection: close" in response
         assert client.rest() == b""
 
 
@@ -485,7 +493,7 @@ def test_idle_connections_are_closed_after_keepalive() -> None:
         assert 0.8 < time.monotonic() - started < 5
 
 
-def test_worker_connections_is_a_bound() -> None:
+def test_worker_connections_limits_accepted_connections() -> None:
     with (
         Gunicorn(APP, "--worker-connections", "2") as server,
         Client(server.address) as a,
@@ -500,7 +508,7 @@ def test_worker_connections_is_a_bound() -> None:
             c.sock.recv(1)
         c.sock.settimeout(10)
         a.sock.close()
-        assert c.answer().endswith(b"hello")
+        assert c.read_response().endswith(b"hello")
 
 
 @pytest.mark.full
@@ -519,27 +527,27 @@ def test_file_limit_is_raised_if_worker_connections_is_above_its_default(
         assert resource.prlimit(worker, resource.RLIMIT_NOFILE)[0] == (512 if is_raised else 256)
 
 
-def test_tls_is_refused_with_a_reason(tmp_path: Path) -> None:
+def test_certfile_setting_fails_at_startup(tmp_path: Path) -> None:
     cert = tmp_path / "cert.pem"
     cert.write_text("x")
     server = Gunicorn(APP, "--certfile", str(cert), "--keyfile", str(cert))
-    server.wait_for("does not speak TLS yet")
+    server.wait_for("does not support TLS")
     assert server.close() == 1
 
 
 def test_max_requests_replaces_the_worker() -> None:
     with Gunicorn(APP, "--max-requests", "5") as server:
-        answers = 1  # entering asked for one already
-        # A worker that is finishing may still answer what was accepted: how many it takes altogether is not fixed.
+        responses = 1  # Gunicorn.__enter__ has sent one request.
+        # A draining worker still serves accepted connections, so its total request count varies.
         while server.log().count("Autorestarting worker") < 3:
             with Client(server.address) as client:
                 assert client.get("/pid").startswith(b"HTTP/1.1 200")
-            answers += 1
-        assert answers >= 15
+            responses += 1
+        assert responses >= 15
         server.wait_for("Booting worker", 4)
 
 
-def test_a_service_takes_the_listeners_it_wants() -> None:
+def test_service_claims_one_listener_and_wsgi_serves_the_other() -> None:
     with Gunicorn("tests.support.toolkit.service_app:app", "-b", "127.0.0.1:0") as server:
         addresses = re.findall(r"http://([\d.]+):(\d+)", server.log())
         wsgi, raw = [(host, int(port)) for host, port in addresses[:2]]
@@ -558,4 +566,4 @@ def test_a_service_takes_the_listeners_it_wants() -> None:
             client.send(b"still")
             assert client.take(5) == b"STILL"
         assert server.process.wait(10) == 0
-        server.wait_for("service stops")  # always the last call: logs are written out there
+        server.wait_for("service stops")  # stop() is always called, so that the service can flush its logs.

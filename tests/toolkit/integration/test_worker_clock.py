@@ -1,4 +1,4 @@
-"""Time that an application spends without yielding is counted, and is not held against clients."""
+"""Time for which an application blocks appears in the access log, but does not count toward client timeouts."""
 
 from collections.abc import Iterator
 
@@ -24,10 +24,10 @@ def test_blocking_view_is_logged_with_its_duration_and_keeps_the_connection(serv
     assert int(server.wait_for(r"access /blocking/logged (\d+)")[0][1]) >= BLOCK * 1000
 
 
-def test_body_timeout_starts_when_the_client_is_asked_to_continue(server: Gunicorn) -> None:
+def test_body_timeout_starts_after_100_continue(server: Gunicorn) -> None:
     with Client(server.address) as client:
         head = f"POST /blocking?{BLOCK} HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"
         client.send(head.encode())
-        assert client.answer().startswith(b"HTTP/1.1 100")
+        assert client.read_response().startswith(b"HTTP/1.1 100")
         client.send(b"ab")
-        assert client.answer().endswith(b"\r\n\r\nab")
+        assert client.read_response().endswith(b"\r\n\r\nab")

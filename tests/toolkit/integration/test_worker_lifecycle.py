@@ -1,4 +1,4 @@
-"""What signals do to a gunicorn full of traffic: nobody loses a request who does not have to."""
+"""Tests that reloads, upgrades and shutdowns of gunicorn under load lose no requests."""
 
 import contextlib
 import os
@@ -12,67 +12,66 @@ from typing import Self
 
 import pytest
 
-from tests.support.toolkit.gunicorn_server import PATIENCE, Client, Gunicorn, body_of, request
+from tests.support.toolkit.gunicorn_server import TIMEOUT, Client, Gunicorn, body_of, request
 
 APP = "tests.support.toolkit.wsgi_apps:app"
-TURNS = 50  # requests on a connection before a client makes another, so that new workers get their share
+REQUESTS_PER_CONNECTION = 50  # Clients reconnect after this many requests, so that new workers get traffic.
 
 
 class Load:
-    """Clients that ask without pause, each on its own connection; with keep-alive a connection is left when the server
-    says so, never before. What goes wrong is kept."""
+    """Client threads that send requests continuously, each on its own connection, and record failures."""
 
     def __init__(self, address: tuple[str, int] | str, clients: int = 4, keep_alive: bool = True, path: str = "/pid"):
         self.address = address
         self.keep_alive = keep_alive
         self.path = path
         self.stopping = threading.Event()
-        self.answered = 0
+        self.responses = 0
         self.pids: set[int] = set()
         self.failures: list[str] = []
         self.progress = threading.Condition()
-        self.threads = [threading.Thread(target=self._ask) for _ in range(clients)]
+        self.threads = [threading.Thread(target=self._run_client) for _ in range(clients)]
 
-    def _ask(self) -> None:
+    def _run_client(self) -> None:
         fields = [] if self.keep_alive else ["Connection: close"]
         while not self.stopping.is_set():
             try:
                 with Client(self.address) as client:
-                    for _ in range(TURNS):
+                    for _ in range(REQUESTS_PER_CONNECTION):
                         if self.stopping.is_set():
                             break
-                        answer = client.get(self.path, *fields)
-                        if not answer.startswith(b"HTTP/1.1 200 OK"):
-                            self._note(f"answer {answer!r}")
+                        response = client.get(self.path, *fields)
+                        if not response.startswith(b"HTTP/1.1 200 OK"):
+                            self._record_failure(f"unexpected response {response!r}")
                             break
                         with self.progress:
-                            self.answered += 1
-                            self.pids.add(int(body_of(answer)))
+                            self.responses += 1
+                            self.pids.add(int(body_of(response)))
                             self.progress.notify_all()
-                        if b"Connection: close" in answer:
+                        if b"Connection: close" in response:
                             break
             except OSError as error:
-                self._note(repr(error))
+                self._record_failure(repr(error))
 
-    def _note(self, failure: str) -> None:
+    def _record_failure(self, failure: str) -> None:
         with self.progress:
             self.failures.append(failure)
             self.progress.notify_all()
 
-    def wait(self, what: Callable[[], bool]) -> None:
-        """Until something is true of what has been answered."""
+    def wait(self, condition: Callable[[], bool]) -> None:
+        """Wait until `condition` is true. It is checked after each response."""
         with self.progress:
-            assert self.progress.wait_for(what, PATIENCE), (self.answered, self.pids, self.failures)
+            assert self.progress.wait_for(condition, TIMEOUT), (self.responses, self.pids, self.failures)
 
-    def some_more(self, n: int = 200) -> None:
-        """Until so many further answers have come."""
-        target = self.answered + n
-        self.wait(lambda: self.answered >= target)
+    def wait_for_responses(self, n: int = 200) -> None:
+        """Wait for `n` more responses."""
+        target = self.responses + n
+        self.wait(lambda: self.responses >= target)
 
     def __enter__(self) -> Self:
         for thread in self.threads:
             thread.start()
-        self.some_more()
+        self.wait_for_responses()
         return self
 
     def __exit__(self, *exc: object) -> None:
@@ -84,21 +83,21 @@ class Load:
 @pytest.mark.parametrize(
     "keep_alive", [True, pytest.param(False, marks=pytest.mark.full)], ids=["keep-alive", "connection per request"]
 )
-def test_hup_under_load_loses_nothing(keep_alive: bool) -> None:
+def test_sighup_under_load_loses_no_requests(keep_alive: bool) -> None:
     with Gunicorn(APP, "--keep-alive", "20", workers=2) as server:
         with Load(server.address, keep_alive=keep_alive) as load:
-            for turn in range(1, 4):
+            for iteration in range(1, 4):
                 old = set(server.pids())
                 server.signal(signal.SIGHUP)
-                server.wait_for("Worker exiting", 2 * turn)
+                server.wait_for("Worker exiting", 2 * iteration)
                 load.wait(lambda old=old: bool(load.pids - old))  # type: ignore[misc]
-                load.some_more()
+                load.wait_for_responses()
         assert load.failures == []
 
 
 @pytest.fixture
 def gate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Where a pipe may be made: then importing gated_app waits until somebody writes to it."""
+    """Return a path at which a test can create a FIFO, to block the import of gated_app until it is written to."""
     pipe = tmp_path / "gate"
     waiting = f"import os\nif os.path.exists({str(pipe)!r}): open({str(pipe)!r}).read()\n"
     (tmp_path / "gated_app.py").write_text(waiting + "from tests.support.toolkit.wsgi_apps import app\n")
@@ -112,7 +111,7 @@ def test_old_workers_serve_while_new_ones_are_still_being_imported(gate: Path) -
         os.mkfifo(gate)
         server.signal(signal.SIGHUP)
         server.wait_for("Booting worker", 2)
-        for _ in range(50):  # told to leave, and nobody else is there
+        for _ in range(50):  # The old worker has been signalled, but its replacement is not ready.
             with Client(server.address) as client:
                 assert body_of(client.get("/pid")) == str(old).encode()
         gate.write_text("")
@@ -121,13 +120,13 @@ def test_old_workers_serve_while_new_ones_are_still_being_imported(gate: Path) -
             assert body_of(client.get("/pid")) != str(old).encode()
 
 
-def test_a_worker_told_twice_waits_for_no_successor(gate: Path) -> None:
+def test_second_sigterm_stops_worker_without_waiting_for_replacement(gate: Path) -> None:
     with Gunicorn("gated_app:app", "--graceful-timeout", "60") as server:
         (old,) = server.pids()
         os.mkfifo(gate)
         server.signal(signal.SIGHUP)
         server.wait_for("Booting worker", 2)
-        while Path(f"/proc/{old}").exists():  # as systemd does, which tells every process of a service
+        while Path(f"/proc/{old}").exists():  # systemd also signals every process of a service.
             with contextlib.suppress(OSError), Client(server.address) as client:
                 os.kill(old, signal.SIGTERM)
                 client.sock.settimeout(0.1)
@@ -135,16 +134,16 @@ def test_a_worker_told_twice_waits_for_no_successor(gate: Path) -> None:
         gate.write_text("")
 
 
-def test_killed_worker_is_replaced_and_others_go_on() -> None:
+def test_killed_worker_is_replaced_while_others_keep_serving() -> None:
     with Gunicorn(APP, "--keep-alive", "20", workers=2) as server:
         with Load(server.address, clients=6) as load:
             victim = next(iter(load.pids))
             os.kill(victim, signal.SIGKILL)
             server.wait_for("Booting worker", 3)
             replacement = server.pids()[-1]
-            load.some_more(500)
+            load.wait_for_responses(500)
             load.wait(lambda: replacement in load.pids)
-        assert len(load.failures) <= 6  # at most what was under way in the dead worker
+        assert len(load.failures) <= 6  # Only requests in flight in the killed worker may fail.
         with Client(server.address) as client:
             assert client.get("/hello").endswith(b"hello")
 
@@ -162,22 +161,22 @@ def test_usr2_upgrade_loses_nothing_and_keeps_shared_memory(tmp_path: Path) -> N
             new_master = int(server.wait_for(r"Starting gunicorn", 2)[1].string.split("[")[2].split("]")[0])
             server.wait_for("Booting worker", 2)
             try:
-                load.some_more()
-                server.signal(signal.SIGTERM)  # the old master goes; its region lives on in the new one
-                server.process.wait(PATIENCE)
+                load.wait_for_responses()
+                server.signal(signal.SIGTERM)  # Stop the old master. The new one keeps the region.
+                server.process.wait(TIMEOUT)
                 load.wait(lambda: bool(load.pids - {old_worker}))
-                load.some_more()
+                load.wait_for_responses()
                 assert visits(server.address) == 2
             finally:
                 load.stopping.set()
                 os.kill(new_master, signal.SIGTERM)
                 server.wait_for("Shutting down", 2)
-        # Between our signal and the old listener's closing, nothing was lost. (Errors after the last signal are the end.)
+        # Only connection attempts after the final shutdown may fail.
         assert [f for f in load.failures if "ConnectionRefused" not in f and "FileNotFound" not in f] == []
-        assert "fresh shared memory" not in server.log()
+        assert "cannot attach the inherited shared memory" not in server.log()
 
 
-def test_term_answers_what_is_under_way_and_leaves_at_once() -> None:
+def test_sigterm_finishes_requests_in_flight_and_exits_promptly() -> None:
     with (
         Gunicorn(APP, "--keep-alive", "20") as server,
         Client(server.address) as busy,
@@ -189,15 +188,15 @@ def test_term_answers_what_is_under_way_and_leaves_at_once() -> None:
             probe.get("/hello")
         started = time.monotonic()
         os.kill(server.pids()[0], signal.SIGTERM)
-        answer = busy.answer()
-        assert answer.endswith(b"slow")
-        assert b"Connection: close" in answer
+        response = busy.read_response()
+        assert response.endswith(b"slow")
+        assert b"Connection: close" in response
         assert idle.rest() == b""
         server.wait_for("Worker exiting")
-        assert 0.4 < time.monotonic() - started < 4  # idle grace included, far from the graceful timeout
+        assert 0.4 < time.monotonic() - started < 4  # Includes the idle grace period, but not the graceful timeout.
 
 
-def test_graceful_timeout_cuts_what_does_not_end() -> None:
+def test_graceful_timeout_aborts_unfinished_requests() -> None:
     with Gunicorn(APP, "--graceful-timeout", "1") as server, Client(server.address) as client:
         client.send(request("GET", "/slow?60"))
         with Client(server.address) as probe:
@@ -209,7 +208,7 @@ def test_graceful_timeout_cuts_what_does_not_end() -> None:
         assert time.monotonic() - started < 5
 
 
-def test_workers_come_and_go_by_ttin_and_ttou() -> None:
+def test_sigttin_adds_and_sigttou_removes_a_worker() -> None:
     with Gunicorn(APP) as server:
         server.signal(signal.SIGTTIN)
         server.wait_for("Booting worker", 2)
@@ -251,21 +250,21 @@ def test_worker_exits_on_term_before_it_has_signal_handlers(tmp_path: Path, trig
         server.wait_for("Worker exiting")  # The first worker has run gunicorn's exit path, including worker_exit.
 
 
-def test_orphaned_worker_leaves() -> None:
+def test_orphaned_worker_exits() -> None:
     with Gunicorn(APP) as server:
         worker = server.pids()[0]
         os.kill(server.process.pid, signal.SIGKILL)
         server.wait_for("Parent changed, shutting down")
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while os.path.exists(f"/proc/{worker}/fd/0"):  # noqa: PTH110
             assert time.monotonic() < end
             time.sleep(0.05)
 
 
-def test_a_metrics_slot_is_free_again_when_its_worker_has_died() -> None:
+def test_metrics_slot_is_released_when_worker_dies() -> None:
     with Gunicorn(APP) as server:
-        for turn in range(2, 5):
+        for iteration in range(2, 5):
             os.kill(server.pids()[-1], signal.SIGKILL)
-            server.wait_for("Booting worker", turn)
+            server.wait_for("Booting worker", iteration)
         with Client(server.address) as client:
             assert client.get("/metrics").startswith(b"HTTP/1.1 200")

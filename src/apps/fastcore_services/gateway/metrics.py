@@ -160,7 +160,7 @@ class EngineMetrics:
             labels = {"upstream": engine.name, "endpoint": endpoint["address"]}
             gauges = {key: int(endpoint[key]) for key in ENDPOINT_GAUGES}
             counters = [*ENDPOINT_COUNTERS]
-            if engine.watched:
+            if engine.tracks_health:
                 gauges |= {key: int(is_leader and state) for key, state in _states(endpoint).items()}
                 counters += HEALTH_COUNTERS
             for key in counters:
@@ -174,7 +174,7 @@ class EngineMetrics:
                 self._endpoint_gauges[series].set(value)
         if (adaptive := engine.adaptive()) is not None:
             self._publish_adaptive(engine, adaptive, published)
-        if engine.watched:
+        if engine.tracks_health:
             self._publish_health(engine, is_leader, published)
 
     def _publish_adaptive(self, engine: Upstream, stats: dict[str, int], published: set[tuple[str, str, str]]) -> None:

@@ -47,7 +47,7 @@ HEARTBEAT_INTERVAL = 0.5
 class KvService:
     """Runs a key-value node. It implements `fastcore.worker.Service`, and the worker starts it after the fork."""
 
-    succeeds = True
+    exclusive = True
 
     def __init__(self, settings: Kv, file: str | None = None, flags: Flags | None = None):
         self.settings, self.file, self.flags = settings, file, flags

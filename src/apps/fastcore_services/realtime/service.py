@@ -53,7 +53,7 @@ def counts_bytes(settings: Realtime) -> int:
 class RealtimeService:
     """Implements `fastcore.worker.Service` for the real-time server. The worker starts it after fork."""
 
-    succeeds = False
+    exclusive = False
 
     def __init__(self, settings: Realtime, file: str | None = None, flags: Flags | None = None):
         self.settings, self.file, self.flags = settings, file, flags

@@ -36,7 +36,7 @@ class TaskService:
 
     def __init__(self, settings: Tasks, file: str | None = None, flags: Flags | None = None):
         self.settings, self.file, self.flags = settings, file, flags
-        self.succeeds = settings.store is None
+        self.exclusive = settings.store is None
         self.started = time.time()
         self.server: TaskServer | None = None
         self.history: History | None = None

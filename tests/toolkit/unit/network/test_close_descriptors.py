@@ -22,7 +22,7 @@ def descriptors() -> set[tuple[str, str]]:
 
 
 @contextlib.contextmanager
-def releasing_all() -> Iterator[None]:
+def assert_no_descriptor_leak() -> Iterator[None]:
     gevent.get_hub().threadpool.apply(int)  # With a hub, stores and logs also open eventfds.
     gc.collect()
     before = descriptors()
@@ -36,8 +36,8 @@ def fill(store: lsm.Store) -> None:
     store.flush()
 
 
-def test_store_with_tables_iterator_and_snapshot(tmp_path: Path) -> None:
-    with releasing_all(), lsm.Store(tmp_path, segment_bytes=1 << 20) as store:
+def test_store_close_releases_descriptors_despite_open_iterator_and_snapshot(tmp_path: Path) -> None:
+    with assert_no_descriptor_leak(), lsm.Store(tmp_path, segment_bytes=1 << 20) as store:
         fill(store)
         iterator, snapshot = store.iterator(), store.snapshot()
         next(iterator)
@@ -47,7 +47,7 @@ def test_store_with_tables_iterator_and_snapshot(tmp_path: Path) -> None:
         snapshot.get(b"000001")
 
 
-def test_store_that_other_threads_are_reading(tmp_path: Path) -> None:
+def test_store_close_releases_descriptors_while_other_threads_read(tmp_path: Path) -> None:
     errors: list[type[Exception]] = []
     reading = threading.Barrier(4)
 
@@ -60,7 +60,7 @@ def test_store_that_other_threads_are_reading(tmp_path: Path) -> None:
             errors.append(type(error))
 
     threads = [threading.Thread(target=read) for _ in range(3)]
-    with releasing_all(), lsm.Store(tmp_path, segment_bytes=1 << 20) as store:
+    with assert_no_descriptor_leak(), lsm.Store(tmp_path, segment_bytes=1 << 20) as store:
         fill(store)
         for thread in threads:
             thread.start()
@@ -71,8 +71,8 @@ def test_store_that_other_threads_are_reading(tmp_path: Path) -> None:
     assert errors == [lsm.ClosedError] * 3
 
 
-def test_log_with_unfinished_iterator(tmp_path: Path) -> None:
-    with releasing_all(), wal.Log(tmp_path, segment_bytes=1 << 20) as log:
+def test_log_close_releases_descriptors_despite_unfinished_iterator(tmp_path: Path) -> None:
+    with assert_no_descriptor_leak(), wal.Log(tmp_path, segment_bytes=1 << 20) as log:
         for _ in range(5000):
             log.append(bytes(100))
         log.sync()
@@ -80,8 +80,8 @@ def test_log_with_unfinished_iterator(tmp_path: Path) -> None:
         next(records)
 
 
-def test_disk_with_closed_file_and_store(tmp_path: Path) -> None:
-    with releasing_all(), Disk(tmp_path) as disk:
+def test_disk_close_releases_descriptors(tmp_path: Path) -> None:
+    with assert_no_descriptor_leak(), Disk(tmp_path) as disk:
         with lsm.Store(disk, segment_bytes=1 << 20) as store:
             fill(store)
         with disk.open("file", "x") as file:
@@ -91,10 +91,10 @@ def test_disk_with_closed_file_and_store(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", [lsm.Store, wal.Log], ids=["store", "log"])
-def test_failed_open(tmp_path: Path, kind: type) -> None:
+def test_failed_open_leaks_no_descriptors(tmp_path: Path, kind: type) -> None:
     with (
         kind(tmp_path, segment_bytes=1 << 20, threaded=False),
-        releasing_all(),
+        assert_no_descriptor_leak(),
         pytest.raises((lsm.LockedError, wal.LockedError)),
     ):
         kind(tmp_path, segment_bytes=1 << 20)

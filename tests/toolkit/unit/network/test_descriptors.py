@@ -1,4 +1,4 @@
-"""Raising the limit on open files, with limits that a test cannot really set."""
+"""Tests `raise_file_limit` with mocked resource limits."""
 
 import resource
 from pathlib import Path

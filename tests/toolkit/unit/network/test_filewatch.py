@@ -1,4 +1,4 @@
-"""What the kernel tells of a folder: complete files, moves, deletions, and when everything may have changed."""
+"""Tests the inotify directory watcher."""
 
 import os
 import select
@@ -6,74 +6,74 @@ from pathlib import Path
 
 import pytest
 
-from fastcore._internal.filewatch import FolderWatch
+from fastcore._internal.filewatch import DirectoryWatch
 
 
-def told(watch: FolderWatch) -> set[str] | None:
+def wait_for_changes(watch: DirectoryWatch) -> set[str] | None:
     assert select.select([watch], [], [], 10)[0]
     return watch.read()
 
 
-def test_names_of_complete_files(tmp_path: Path) -> None:
-    watch = FolderWatch(tmp_path)
+def test_create_close_rename_and_delete_are_reported(tmp_path: Path) -> None:
+    watch = DirectoryWatch(tmp_path)
     assert watch.read() == set()
     with (tmp_path / "a").open("w") as stream:
-        assert told(watch) == {"a"}  # it is there
+        assert wait_for_changes(watch) == {"a"}  # Creation is reported.
         stream.write("x")
         stream.flush()
-        assert watch.read() == set()  # being written
-    assert told(watch) == {"a"}
+        assert watch.read() == set()  # A write in progress is not reported.
+    assert wait_for_changes(watch) == {"a"}
     (tmp_path / "b.new").write_text("y")
     (tmp_path / "b.new").replace(tmp_path / "b")
-    assert told(watch) == {"b.new", "b"}
+    assert wait_for_changes(watch) == {"b.new", "b"}
     (tmp_path / "a").unlink()
-    assert told(watch) == {"a"}
+    assert wait_for_changes(watch) == {"a"}
 
 
-def test_a_link_that_leads_elsewhere(tmp_path: Path) -> None:
-    """As Kubernetes puts a new version of a ConfigMap in place: ..data is renamed over, the file is never touched."""
+def test_symlink_swap_is_reported(tmp_path: Path) -> None:
+    """Kubernetes updates a ConfigMap by replacing the ..data symlink, without touching the file."""
     for version in ("1", "2"):
         (tmp_path / version).mkdir()
     (tmp_path / "..data").symlink_to("1")
-    watch = FolderWatch(tmp_path)
+    watch = DirectoryWatch(tmp_path)
     (tmp_path / "..new").symlink_to("2")
     (tmp_path / "..new").replace(tmp_path / "..data")
-    changed = told(watch)
+    changed = wait_for_changes(watch)
     assert changed is not None
     assert "..data" in changed
 
 
-def test_everything_may_have_changed(tmp_path: Path) -> None:
-    folder = tmp_path / "folder"
-    folder.mkdir()
-    watch = FolderWatch(folder)
-    folder.rmdir()
-    assert told(watch) is None
+def test_read_returns_none_after_directory_is_deleted(tmp_path: Path) -> None:
+    directory = tmp_path / "directory"
+    directory.mkdir()
+    watch = DirectoryWatch(directory)
+    directory.rmdir()
+    assert wait_for_changes(watch) is None
 
 
-def test_more_names_than_one_read_takes(tmp_path: Path) -> None:
-    watch = FolderWatch(tmp_path)
+def test_events_exceeding_the_read_buffer_are_all_reported(tmp_path: Path) -> None:
+    watch = DirectoryWatch(tmp_path)
     names = {f"{n:03}-{'long' * 30}" for n in range(200)}
     for name in names:
         (tmp_path / name).touch()
-    assert told(watch) == names
+    assert wait_for_changes(watch) == names
 
 
-def test_no_folder(tmp_path: Path) -> None:
+def test_watching_a_missing_directory_or_a_file_fails(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
-        FolderWatch(tmp_path / "none")
+        DirectoryWatch(tmp_path / "none")
     (tmp_path / "file").touch()
     with pytest.raises(NotADirectoryError):
-        FolderWatch(tmp_path / "file")
+        DirectoryWatch(tmp_path / "file")
 
 
-def test_closing(tmp_path: Path) -> None:
-    watch = FolderWatch(tmp_path)
-    number = watch.fileno()
+def test_close_releases_descriptor_and_is_idempotent(tmp_path: Path) -> None:
+    watch = DirectoryWatch(tmp_path)
+    fd = watch.fileno()
     watch.close()
     watch.close()
     assert watch.fileno() == -1
     with pytest.raises(OSError, match="Bad file"):
-        os.fstat(number)
+        os.fstat(fd)
     with pytest.raises(OSError, match="Bad file"):
         watch.read()

@@ -1,9 +1,9 @@
-"""Kept stack chunks: bounded, reused, and invisible to the greenlets that run on them."""
+"""Tests that the free list of stack chunks is bounded and does not affect greenlets."""
 
 import subprocess
 import sys
 
-# A process of its own: the allocator stays replaced for the life of the interpreter.
+# Runs in a subprocess, because the allocator cannot be uninstalled.
 SCRIPT = """
 import greenlet
 from fastcore._internal import stackchunks
@@ -36,6 +36,6 @@ print("fine")
 """
 
 
-def test_chunks_are_kept_up_to_the_bound_and_used_again() -> None:
+def test_stack_chunks_are_reused_up_to_the_limit() -> None:
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=False)
     assert done.stdout == "fine\n", done.stderr

@@ -9,16 +9,16 @@ S = 1_000_000_000
 POLICIES = ["round_robin", "least_connections", "p2c_ewma", "consistent_hash"]
 
 
-def equal(n):
+def equal_weights(n):
     return {f"t{i}": 1 for i in range(n)}
 
 
-def test_round_robin_spreads_a_heavy_targets_turns():
+def test_round_robin_interleaves_picks_of_a_heavy_target():
     balancer = Balancer("round_robin", {"a": 5, "b": 1, "c": 1})
     assert [balancer.pick() for _ in range(7)] == [0, 0, 1, 0, 2, 0, 0]
 
 
-def test_least_connections_by_weight_and_ties_in_turn():
+def test_least_connections_respects_weights_and_rotates_on_ties():
     balancer = Balancer("least_connections", {"a": 1, "b": 2})
     picks = []
     for _ in range(6):
@@ -28,19 +28,19 @@ def test_least_connections_by_weight_and_ties_in_turn():
     balancer.finished(0)
     balancer.finished(0)
     assert balancer.pick() == 0
-    idle = Balancer("least_connections", equal(3))
+    idle = Balancer("least_connections", equal_weights(3))
     assert [idle.pick() for _ in range(6)] == [0, 1, 2, 0, 1, 2]
 
 
-def test_p2c_prefers_the_faster_and_forgives_with_time():
-    balancer = Balancer("p2c_ewma", equal(2), tau=1.0)
+def test_p2c_prefers_faster_target_until_latency_decays():
+    balancer = Balancer("p2c_ewma", equal_weights(2), tau=1.0)
     for target, latency in ((0, 100 * MS), (1, 1 * MS)):
         balancer.started(target)
         balancer.finished(target, now_ns=S, latency_ns=latency)
     assert {balancer.pick(now_ns=S) for _ in range(20)} == {1}
     balancer.started(1)
     balancer.finished(1, now_ns=8 * S, latency_ns=1 * MS)
-    assert {balancer.pick(now_ns=8 * S) for _ in range(20)} == {0}, "0 was slow long ago"
+    assert {balancer.pick(now_ns=8 * S) for _ in range(20)} == {0}, "the latency of target 0 must have decayed"
 
 
 def test_p2c_counts_requests_in_flight_and_weights():
@@ -56,8 +56,8 @@ def test_p2c_counts_requests_in_flight_and_weights():
     assert picks == {0: 2, 1: 6}
 
 
-def test_p2c_peak_counts_at_once_and_recovers_slowly():
-    balancer = Balancer("p2c_ewma", equal(1), tau=10.0)
+def test_p2c_latency_rises_immediately_and_decays_slowly():
+    balancer = Balancer("p2c_ewma", equal_weights(1), tau=10.0)
     for now, latency in ((1 * S, 10 * MS), (2 * S, 500 * MS)):
         balancer.started(0)
         balancer.finished(0, now_ns=now, latency_ns=latency)
@@ -67,8 +67,8 @@ def test_p2c_peak_counts_at_once_and_recovers_slowly():
     assert 400 * MS < balancer.latency_ns(0, now_ns=3 * S) < 500 * MS
 
 
-def test_p2c_a_quick_failure_is_not_a_quick_answer():
-    balancer = Balancer("p2c_ewma", equal(2))
+def test_p2c_avoids_target_that_fails_fast():
+    balancer = Balancer("p2c_ewma", equal_weights(2))
     for target, failed in ((0, True), (1, False)):
         balancer.started(target)
         balancer.finished(target, now_ns=S, latency_ns=MS, failed=failed)
@@ -76,7 +76,7 @@ def test_p2c_a_quick_failure_is_not_a_quick_answer():
 
 
 def test_p2c_sends_one_request_at_a_time_to_a_target_never_measured():
-    balancer = Balancer("p2c_ewma", equal(2))
+    balancer = Balancer("p2c_ewma", equal_weights(2))
     balancer.started(1)
     balancer.finished(1, now_ns=S, latency_ns=MS)
     assert balancer.pick(now_ns=S) == 0
@@ -84,17 +84,17 @@ def test_p2c_sends_one_request_at_a_time_to_a_target_never_measured():
     assert {balancer.pick(now_ns=S) for _ in range(20)} == {1}
 
 
-def test_clock_going_back_does_no_harm():
-    balancer = Balancer("p2c_ewma", equal(2))
+def test_latency_is_unchanged_when_clock_goes_backwards():
+    balancer = Balancer("p2c_ewma", equal_weights(2))
     balancer.started(0)
     balancer.finished(0, now_ns=5 * S, latency_ns=MS)
     balancer.finished(0, now_ns=1 * S, latency_ns=MS)
     assert balancer.latency_ns(0, now_ns=0) == MS
-    assert balancer.active(0) == 0, "never below 0"
+    assert balancer.active(0) == 0, "the active count must not go below 0"
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_nothing_available(policy):
+def test_pick_returns_none_when_no_target_is_available(policy):
     balancer = Balancer(policy, {"a": 1, "b": 0})
     assert balancer.pick(available=0) is None
     assert balancer.pick(available=0b10) is None, "weight 0"
@@ -103,23 +103,26 @@ def test_nothing_available(policy):
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_largest(policy):
-    balancer = Balancer(policy, equal(TARGETS_MAX))
+def test_pick_works_with_maximum_number_of_targets(policy):
+    balancer = Balancer(policy, equal_weights(TARGETS_MAX))
     assert balancer.pick(available=1 << (TARGETS_MAX - 1)) == TARGETS_MAX - 1
     assert balancer.pick() is not None
 
 
-def test_bad_values_are_named():
+def test_invalid_arguments_are_named_in_the_error():
     for match, call in [
-        ("'best' is not a policy; there are round_robin", lambda: Balancer("best", equal(1))),
-        ("0 targets", lambda: Balancer("round_robin", {})),
-        ("1025 targets", lambda: Balancer("round_robin", equal(TARGETS_MAX + 1))),
-        ("weight of 'a' is -1", lambda: Balancer("round_robin", {"a": -1})),
-        ("weight of 'a' is 65536", lambda: Balancer("round_robin", {"a": 65536})),
-        ("load factor is 0.5", lambda: Balancer("consistent_hash", equal(2), load_factor=0.5)),
-        ("tau", lambda: Balancer("p2c_ewma", equal(2), tau=0)),
+        ("policy must be one of round_robin, .*not 'best'", lambda: Balancer("best", equal_weights(1))),
+        ("number of targets .* not 0", lambda: Balancer("round_robin", {})),
+        ("number of targets .* not 1025", lambda: Balancer("round_robin", equal_weights(TARGETS_MAX + 1))),
+        ("weight of 'a' .* not -1", lambda: Balancer("round_robin", {"a": -1})),
+        ("weight of 'a' .* not 65536", lambda: Balancer("round_robin", {"a": 65536})),
+        (
+            "load_factor must be at least 1, not 0.5",
+            lambda: Balancer("consistent_hash", equal_weights(2), load_factor=0.5),
+        ),
+        ("tau", lambda: Balancer("p2c_ewma", equal_weights(2), tau=0)),
     ]:
         with pytest.raises(ValueError, match=match):
             call()
-    with pytest.raises(IndexError, match="target 2 of 2"):
-        Balancer("round_robin", equal(2)).started(2)
+    with pytest.raises(IndexError, match="index 2 is out of range for 2 targets"):
+        Balancer("round_robin", equal_weights(2)).started(2)

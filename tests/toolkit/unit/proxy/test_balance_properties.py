@@ -1,4 +1,4 @@
-"""What the policies promise, over drawn weights, availability and keys."""
+"""Property tests of the load-balancing policies with random weights, availability and keys."""
 
 from collections import Counter
 
@@ -17,41 +17,41 @@ def named(weights):
 
 
 @given(weights)
-def test_round_robin_shares_are_exact_and_turns_spread(weights):
+def test_round_robin_matches_weights_exactly_and_interleaves_picks(weights):
     balancer, total = Balancer("round_robin", named(weights)), sum(weights)
     picks = [balancer.pick() for _ in range(2 * total)]
     for start in (0, total // 2, total):
         assert Counter(picks[start : start + total]) == dict(enumerate(weights))
     for target, weight in enumerate(weights):
         for end in range(1, total + 1):
-            due = weight * end / total
-            assert abs(picks[:end].count(target) - due) < 2 + len(weights) / 4, "never far from its due"
+            expected = weight * end / total
+            assert abs(picks[:end].count(target) - expected) < 2 + len(weights) / 4, "picks are unevenly spread"
 
 
 @given(st.sampled_from(["round_robin", "least_connections", "p2c_ewma", "consistent_hash"]), weights, st.data())
-def test_a_pick_is_available_and_repeatable(policy, weights, data):
-    first, again = (Balancer(policy, named(weights), load_factor=1.25, seed=7) for _ in range(2))
+def test_pick_is_deterministic_and_returns_an_available_target(policy, weights, data):
+    first, second = (Balancer(policy, named(weights), load_factor=1.25, seed=7) for _ in range(2))
     now = 0
     for _ in range(10):
         available = data.draw(st.integers(0, 2 ** len(weights) - 1))
         now += data.draw(st.integers(0, 10**9))
         key = data.draw(st.sampled_from(KEYS[:50]))
-        over = data.draw(st.booleans())
+        finishes = data.draw(st.booleans())
         picked = first.pick(now_ns=now, key_hash=key, available=available)
-        assert picked == again.pick(now_ns=now, key_hash=key, available=available)
+        assert picked == second.pick(now_ns=now, key_hash=key, available=available)
         assert (picked is None) == (available == 0)
         if picked is None:
             continue
         assert available >> picked & 1
-        for balancer in (first, again):
+        for balancer in (first, second):
             balancer.started(picked)
-            if over:
+            if finishes:
                 balancer.finished(picked, now_ns=now, latency_ns=key % 10**9)
-        assert first.active(picked) == again.active(picked)
+        assert first.active(picked) == second.active(picked)
 
 
 @given(weights, st.lists(st.integers(0, 11), max_size=40))
-def test_least_connections_is_the_least(weights, finished):
+def test_least_connections_picks_lowest_weighted_load(weights, finished):
     balancer = Balancer("least_connections", named(weights))
     finished = iter(finished)
     for _ in range(60):
@@ -66,13 +66,13 @@ def test_least_connections_is_the_least(weights, finished):
 
 @settings(max_examples=10, deadline=None)
 @given(st.lists(st.integers(1, 12), min_size=2, max_size=12))
-def test_consistent_hash_shares(weights):
+def test_consistent_hash_distributes_keys_by_weight(weights):
     balancer = Balancer("consistent_hash", named(weights))
     counts = Counter(balancer.pick(key_hash=key) for key in KEYS)
     for target, weight in enumerate(weights):
-        due = len(KEYS) * weight / sum(weights)
-        # the table's share is right within 1 % or so; the rest is the spread of 20,000 drawn keys, 5 sigma
-        assert abs(counts[target] - due) <= 0.01 * due + 5 * due**0.5
+        expected = len(KEYS) * weight / sum(weights)
+        # Allow 1% for the lookup table's imbalance, plus 5 sigma of sampling error for 20,000 keys.
+        assert abs(counts[target] - expected) <= 0.01 * expected + 5 * expected**0.5
 
 
 @settings(max_examples=10, deadline=None)
@@ -80,28 +80,28 @@ def test_consistent_hash_shares(weights):
 def test_an_unavailable_target_moves_only_its_own_keys(weights, data):
     assume(len(weights) > 1)
     balancer = Balancer("consistent_hash", named(weights))
-    everyone = 2 ** len(weights) - 1
+    all_targets = 2 ** len(weights) - 1
     lost = data.draw(st.integers(0, len(weights) - 1))
-    also = data.draw(st.integers(0, len(weights) - 1))
+    also_lost = data.draw(st.integers(0, len(weights) - 1))
     counts = Counter()
     for key in KEYS[:4000]:
         before = balancer.pick(key_hash=key)
-        after = balancer.pick(key_hash=key, available=everyone & ~(1 << lost))
+        after = balancer.pick(key_hash=key, available=all_targets & ~(1 << lost))
         assert (after == before) == (before != lost)
         if before == lost:
             counts[after] += 1
-            if after != also != lost and len(weights) > 2:
-                mask = everyone & ~(1 << lost) & ~(1 << also)
-                assert balancer.pick(key_hash=key, available=mask) == after, "second choices stay too"
+            if after != also_lost != lost and len(weights) > 2:
+                mask = all_targets & ~(1 << lost) & ~(1 << also_lost)
+                assert balancer.pick(key_hash=key, available=mask) == after, "the fallback target must be stable"
     rest = sum(weights) - weights[lost]
     for target, weight in enumerate(weights):
-        due = sum(counts.values()) * weight / rest
+        expected = sum(counts.values()) * weight / rest
         if target != lost:
-            assert abs(counts[target] - due) <= 6 * due**0.5 + 3, "what it leaves is shared by weight"
+            assert abs(counts[target] - expected) <= 6 * expected**0.5 + 3, "moved keys must be spread by weight"
 
 
 def moved(before, after):
-    """Share of keys whose target changed although it is there before and after."""
+    """Return the fraction of keys that moved between targets that are in both sets."""
     old, new = list(before), list(after)
     one, two = Balancer("consistent_hash", before), Balancer("consistent_hash", after)
     pairs = [(old[one.pick(key_hash=key)], new[two.pick(key_hash=key)]) for key in KEYS]
@@ -110,17 +110,17 @@ def moved(before, after):
 
 @settings(max_examples=5, deadline=None)
 @given(st.integers(3, 60), st.data())
-def test_a_target_that_leaves_moves_few_keys_of_others(n, data):
+def test_removing_a_target_moves_few_keys_between_other_targets(n, data):
     before = named([1] * n)
-    gone = data.draw(st.sampled_from(sorted(before)))
-    after = {name: weight for name, weight in before.items() if name != gone}
+    removed = data.draw(st.sampled_from(sorted(before)))
+    after = {name: weight for name, weight in before.items() if name != removed}
     assert moved(before, after) < 0.015
 
 
 @settings(max_examples=30, deadline=None)
 @given(weights, st.lists(st.integers(0, 3), min_size=1, max_size=200), st.sampled_from([1.0, 1.25, 2.0]))
-def test_bounded_load(weights, keys, factor):
-    """A few hot keys: without the bound they pile up, with it nobody holds more than its factor, rounded up."""
+def test_bounded_load_caps_requests_per_target(weights, keys, factor):
+    """With a few hot keys, no target exceeds its fair share times the load factor, rounded up."""
     balancer = Balancer("consistent_hash", named(weights), load_factor=factor)
     for n, key in enumerate(keys, 1):
         picked = balancer.pick(key_hash=KEYS[key])
@@ -138,7 +138,7 @@ def test_bounded_load_keeps_the_first_choice_while_it_fits():
     assert same > 4500
 
 
-def test_two_choices_reach_everyone_and_balance_equals():
+def test_p2c_balances_equal_targets_evenly():
     balancer = Balancer("p2c_ewma", named([1] * 8), seed=3)
     counts = Counter()
     now = 1

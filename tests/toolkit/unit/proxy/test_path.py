@@ -29,7 +29,7 @@ from fastcore.proxy.path import normalise
         (b"/\xff", b"/\xff"),
     ],
 )
-def test_normal_form(path, normal):
+def test_escapes_and_dot_segments_are_normalized(path, normal):
     assert normalise(path) == normal
 
 
@@ -37,17 +37,17 @@ def test_normal_form(path, normal):
     ("path", "normal"),
     [(b"//a///b//", b"/a/b/"), (b"//", b"/"), (b"//..//a", b"/a"), (b"/a//../b", b"/b"), (b"/a/.//b", b"/a/b")],
 )
-def test_merged_slashes(path, normal):
+def test_merge_slashes_collapses_repeated_slashes(path, normal):
     assert normalise(path, merge_slashes=True) == normal
 
 
-def test_a_normal_path_comes_back_as_it_is():
+def test_normalized_path_is_returned_without_copying():
     path = b"/api/v1/.hidden/%C3%A9"
     assert normalise(path) is path
 
 
 @pytest.mark.parametrize(
-    ("path", "words", "at"),
+    ("path", "message", "at"),
     [
         (b"", "does not begin with '/'", 0),
         (b"a/b", "does not begin with '/'", 0),
@@ -61,13 +61,13 @@ def test_a_normal_path_comes_back_as_it_is():
         (b"/ab\0c", "NUL", 3),
     ],
 )
-def test_refused_with_the_offset(path, words, at):
-    with pytest.raises(ValueError, match=rf"{words}.*offset {at}\)"):
+def test_invalid_path_is_rejected_with_error_offset(path, message, at):
+    with pytest.raises(ValueError, match=rf"{message}.*offset {at}\)"):
         normalise(path)
 
 
 @pytest.mark.parametrize("path", [b"/a%2Fb", b"/a%2fb", b"/a%5cb"])
-def test_encoded_slash_by_flag(path):
+def test_encoded_slash_is_rejected_only_when_requested(path):
     assert normalise(path) == path.replace(b"f", b"F").replace(b"c", b"C")
     with pytest.raises(ValueError, match=r"encoded slash \(at offset 2\)"):
         normalise(path, refuse_encoded_slash=True)

@@ -1,4 +1,4 @@
-"""Path normalisation against the letter of RFC 3986, one step after the other."""
+"""Compares path normalization with a literal implementation of RFC 3986."""
 
 import re
 from urllib.parse import unquote_to_bytes
@@ -41,7 +41,7 @@ def unescape(path):
 
 
 def remove_dot_segments(path):
-    """RFC 3986 5.2.4, steps A to E as they are written."""
+    """Apply steps A to E of RFC 3986, section 5.2.4."""
     output = b""
     while path:
         if path.startswith((b"../", b"./")):
@@ -61,7 +61,7 @@ def remove_dot_segments(path):
 
 @settings(max_examples=1000)
 @given(paths, st.booleans())
-def test_same_as_the_rfc(path, merge):
+def test_normalization_matches_rfc_3986_algorithm(path, merge):
     expected = unescape(path)
     if merge:
         expected = re.sub(rb"/+", b"/", expected)
@@ -74,7 +74,7 @@ def test_same_as_the_rfc(path, merge):
 
 @settings(max_examples=1000)
 @given(st.binary(max_size=30), st.booleans(), st.booleans())
-def test_any_bytes_are_refused_or_safe(tail, merge, refuse):
+def test_arbitrary_bytes_are_rejected_or_normalized_to_a_safe_path(tail, merge, refuse):
     try:
         normal = normalise(b"/" + tail, merge_slashes=merge, refuse_encoded_slash=refuse)
     except ValueError:

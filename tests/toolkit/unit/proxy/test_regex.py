@@ -1,4 +1,4 @@
-"""The Pike VM against Python's `re` and RE2: same matches, same groups, and a cost that stays linear."""
+"""Compares the Pike VM's matches and groups with Python's `re` and RE2, and checks that it runs in linear time."""
 
 import re
 import struct
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from fastcore._internal import pikevm, regex
 
-# A drawn pattern is (text, can match nothing, loops over something that can match nothing).
+# A generated pattern is (source, can match the empty string, repeats a subpattern that can).
 ATOMS = [
     "a",
     "b",
@@ -77,13 +77,13 @@ def spans(match):
 @example(("(a|ab)(c|bcd)*", False, False), b"abcd", False)
 @example(("((a)|b)+", False, False), b"ab", False)
 @example(("[^a]b", False, False), b"AB", True)
-def test_same_as_re(pattern, text, ignore_case):
+def test_matches_agree_with_python_re(pattern, text, ignore_case):
     source, _, loops = pattern
-    ours = regex.compile(source, ignore_case=ignore_case)
-    theirs = re.compile(source.encode(), re.IGNORECASE if ignore_case else 0)
+    compiled = regex.compile(source, ignore_case=ignore_case)
+    reference = re.compile(source.encode(), re.IGNORECASE if ignore_case else 0)
     for method in METHODS:
-        expected, got = spans(getattr(theirs, method)(text)), getattr(ours, method)(text)
-        if loops:  # what an empty iteration does to groups (and so to preferences) is Python's own; see RE2 below
+        expected, got = spans(getattr(reference, method)(text)), getattr(compiled, method)(text)
+        if loops:  # `re` treats empty iterations differently. The RE2 test checks those positions.
             assert (got is None) == (expected is None), (method, source)
         else:
             assert got == expected, (method, source)
@@ -94,11 +94,11 @@ def test_same_as_re(pattern, text, ignore_case):
 @example(("(|a)*", True, True), b"aa")
 @example(("(|a)+", True, True), b"aa")
 @example(("(a*)+", True, True), b"b")
-def test_same_as_re2(pattern, text):
+def test_matches_agree_with_re2(pattern, text):
     source, _, loops = pattern
-    ours, theirs = regex.compile(source), re2.compile(source.encode())
+    compiled, reference = regex.compile(source), re2.compile(source.encode())
     for method in METHODS:
-        expected, got = spans(getattr(theirs, method)(text)), getattr(ours, method)(text)
+        expected, got = spans(getattr(reference, method)(text)), getattr(compiled, method)(text)
         if loops and got is not None and expected is not None:  # RE2 rewrites (x*)* before it runs: groups may differ
             got, expected = got[0], expected[0]
         assert got == expected, (method, source)
@@ -119,11 +119,11 @@ def test_assertions_and_scoped_flags_same_as_re(parts, text):
 
 @settings(max_examples=200, deadline=None)
 @given(patterns, texts)
-def test_every_match_begins_with_the_literal(pattern, text):
-    ours = regex.compile("ab" + pattern[0])
-    assert ours.literal.startswith(b"ab")
-    if ours.match(b"ab" + text) is not None:
-        assert (b"ab" + text).startswith(ours.literal)
+def test_every_match_begins_with_the_literal_prefix(pattern, text):
+    compiled = regex.compile("ab" + pattern[0])
+    assert compiled.literal.startswith(b"ab")
+    if compiled.match(b"ab" + text) is not None:
+        assert (b"ab" + text).startswith(compiled.literal)
 
 
 @pytest.mark.parametrize(
@@ -139,14 +139,14 @@ def test_every_match_begins_with_the_literal(pattern, text):
         ("\\.well", b".well"),
     ],
 )
-def test_literal(pattern, literal):
+def test_literal_prefix_is_extracted(pattern, literal):
     assert regex.compile(pattern).literal == literal
 
 
 @pytest.mark.parametrize("pattern", [r"(a+)+$", r"(a|aa)*b", r"(a*)*b", r"(?:a?){30}a{30}", r"(.*)(.*)(.*)(.*)x"])
 @pytest.mark.parametrize("method", ["fullmatch", "search"])
-def test_hard_patterns_stay_linear(pattern, method):
-    """Instructions examined, not time: each at most once per position, so doubling the text at most doubles them."""
+def test_catastrophic_backtracking_patterns_run_in_linear_time(pattern, method):
+    """Each instruction runs at most once per position, so doubling the text at most doubles the step count."""
     steps = []
     for n in (500, 1000, 2000):
         compiled = regex.compile(pattern)
@@ -159,7 +159,7 @@ def test_hard_patterns_stay_linear(pattern, method):
 
 
 @pytest.mark.parametrize(
-    ("pattern", "pos", "words"),
+    ("pattern", "pos", "message"),
     [
         (r"x(a)\1", 4, "backreferences"),
         (r"(?P<n>a)(?P=n)", 8, "backreferences"),
@@ -174,25 +174,25 @@ def test_hard_patterns_stay_linear(pattern, method):
         (r"(a{100}){101}", None, "10000 instructions"),
         (r"((a{1000}){1000}){1000}", None, "10000 instructions"),
         (r"(?x)a b", None, "flag x"),
-        (r"(a)" * 17, None, "17 groups"),
+        (r"(a)" * 17, None, "17 capturing groups"),
     ],
 )
-def test_refused_with_the_position(pattern, pos, words):
-    with pytest.raises(regex.RegexError, match=words) as error:
+def test_unsupported_pattern_is_rejected_with_error_position(pattern, pos, message):
+    with pytest.raises(regex.RegexError, match=message) as error:
         regex.compile(pattern)
     assert error.value.pos == pos
     if pos is not None:
         assert f"at position {pos} " in str(error.value)
 
 
-def test_program_bound_is_a_setting():
+def test_program_max_limits_instruction_count():
     with pytest.raises(regex.RegexError, match="more than 5 instructions"):
         regex.compile("abcdef", program_max=5)
     assert regex.compile("abcd", program_max=5).fullmatch(b"abcd") == [(0, 4)]
     assert regex.compile("(?:){1000000000}a").fullmatch(b"a") == [(0, 1)]
 
 
-def test_groups_have_names():
+def test_group_names_are_reported_in_order():
     compiled = regex.compile(r"/(?P<id>\d+)(-)?")
     assert compiled.names == ("id", "")
     assert compiled.fullmatch(b"/12") == [(0, 3), (1, 3), None]
@@ -200,7 +200,7 @@ def test_groups_have_names():
 
 @settings(max_examples=300, deadline=None)
 @given(st.data())
-def test_a_damaged_program_is_refused_or_runs(data):
+def test_corrupt_program_is_rejected_or_runs_safely(data):
     program = bytearray(regex.compile(r"(?P<x>[ab]+|c)*d\b").program)
     for _ in range(data.draw(st.integers(1, 4))):
         program[data.draw(st.integers(0, len(program) - 1))] = data.draw(st.integers(0, 255))
@@ -211,10 +211,10 @@ def test_a_damaged_program_is_refused_or_runs(data):
     machine.run(pikevm.SEARCH, b"abcd abdx")
 
 
-def test_cut_programs_and_bad_modes_are_refused():
+def test_truncated_program_and_invalid_mode_are_rejected():
     program = regex.compile("a(b)").program
     for n in range(len(program)):
-        with pytest.raises(ValueError, match="unsound program"):
+        with pytest.raises(ValueError, match="invalid regex program"):
             pikevm.Machine(program[:n])
-    with pytest.raises(ValueError, match="mode 7"):
+    with pytest.raises(ValueError, match="mode must be .* not 7"):
         pikevm.Machine(program).run(7, b"")

@@ -1,4 +1,4 @@
-"""What engines know together about upstreams: two of them on one region, and bounds of the settings."""
+"""Tests upstream health state shared by proxies on one region, and the validation of health settings."""
 
 import dataclasses
 import os
@@ -18,27 +18,27 @@ def upstream(region: Region | None, health: Health | None = HEALTH, name: str = 
     proxy = Proxy(Reactor())
     if region is not None:
         proxy.use_region(region)
-    made = proxy.upstream(name, health=health)
-    made.set_endpoints(TARGETS)
-    return made
+    created = proxy.upstream(name, health=health)
+    created.set_endpoints(TARGETS)
+    return created
 
 
-def checks(watched) -> list[str]:
-    return [view["check"] for view in watched.endpoints()]
+def checks(tracked) -> list[str]:
+    return [view["check"] for view in tracked.endpoints()]
 
 
-def test_results_are_known_to_all() -> None:
+def test_health_check_results_are_shared_through_the_region() -> None:
     with_region = Region(1 << 22)
     one, other = upstream(with_region), upstream(with_region)
-    stranger, loner = upstream(with_region, name="v"), upstream(None)
+    other_name, unshared = upstream(with_region, name="v"), upstream(None)
     assert checks(one) == ["unknown"] * 3
-    assert one.probed("[::1]:2", False) == "unhealthy"
-    assert one.probed("unix:/run/a.sock", True) == "healthy"
+    assert one.record_check("[::1]:2", False) == "unhealthy"
+    assert one.record_check("unix:/run/a.sock", True) == "healthy"
     assert checks(one) == checks(other) == ["unknown", "unhealthy", "healthy"]
-    assert checks(stranger) == checks(loner) == ["unknown"] * 3
-    assert other.probed("[::1]:2", True) == "unhealthy"
-    assert one.probed("[::1]:2", True) == "healthy", "the passes of both are one row"
-    assert one.probed("127.0.0.1:7", True) is None
+    assert checks(other_name) == checks(unshared) == ["unknown"] * 3
+    assert other.record_check("[::1]:2", True) == "unhealthy"
+    assert one.record_check("[::1]:2", True) == "healthy", "passes from both proxies must add up"
+    assert one.record_check("127.0.0.1:7", True) is None
     other.set_endpoints(TARGETS[1:])
     assert checks(other) == ["healthy", "healthy"]
     other.set_endpoints(TARGETS)
@@ -46,28 +46,28 @@ def test_results_are_known_to_all() -> None:
     other.touch()
 
 
-def test_lead_of_a_dead_process_is_free_at_once() -> None:
+def test_check_lease_of_dead_process_can_be_acquired_immediately() -> None:
     region = Region(1 << 22)
     child = os.fork()
     if child == 0:
-        os._exit(0 if upstream(region).lead() else 1)
+        os._exit(0 if upstream(region).acquire_check_lease() else 1)
     assert os.waitpid(child, 0)[1] == 0
-    watched = upstream(region)
-    assert watched.health()["checker_pid"] == child
-    assert watched.lead()
-    assert watched.health()["checker_pid"] == os.getpid()
-    watched.resign()
-    assert watched.health()["checker_pid"] == 0
+    tracked = upstream(region)
+    assert tracked.health()["checker_pid"] == child
+    assert tracked.acquire_check_lease()
+    assert tracked.health()["checker_pid"] == os.getpid()
+    tracked.release_check_lease()
+    assert tracked.health()["checker_pid"] == 0
 
 
-def test_only_what_is_watched_is_shown() -> None:
+def test_health_view_omits_disabled_features() -> None:
     bare = upstream(None, None)
-    assert not bare.watched
+    assert not bare.tracks_health
     assert bare.health() == {}
-    assert not bare.lead()
-    bare.resign()
+    assert not bare.acquire_check_lease()
+    bare.release_check_lease()
     bare.touch()
-    assert bare.probed("127.0.0.1:1", True) is None
+    assert bare.record_check("127.0.0.1:1", True) is None
     assert not {"check", "breaker", "ejected_for"} & set(bare.endpoints()[0])
     view = upstream(None, Health(budget=RetryBudget()))
     assert view.health() == {"opened": 0, "stopped": 0, "denied": 0}
@@ -75,7 +75,7 @@ def test_only_what_is_watched_is_shown() -> None:
     assert upstream(None).endpoints()[0]["ejected_for"] == 0.0
 
 
-def test_section_of_another_size() -> None:
+def test_health_section_with_wrong_size_is_rejected() -> None:
     region = Region(1 << 22)
     region.section(HEALTH_SECTION, 4096)
     with pytest.raises(RegionError, match=HEALTH_SECTION):
@@ -90,7 +90,7 @@ def test_section_of_another_size() -> None:
         {"panic_percent": 101},
         {"slow_start": -1},
         {"failures": (99,)},
-        {"breaker": Breaker(trials=0)},
+        {"breaker": Breaker(half_open_requests=0)},
         {"breaker": Breaker(percent=1, window=0.05)},
         {"target_breaker": Breaker(failures=1024)},
         {"outlier": Outlier(max_percent=101)},
@@ -99,6 +99,6 @@ def test_section_of_another_size() -> None:
         {"budget": RetryBudget(burst=4001)},
     ],
 )
-def test_bounds(changes: dict[str, object]) -> None:
-    with pytest.raises(ValueError, match=r"is not|is out of range|is below"):
+def test_out_of_range_health_settings_are_rejected(changes: dict[str, object]) -> None:
+    with pytest.raises(ValueError, match=r"must be (between|at least)"):
         upstream(None, dataclasses.replace(HEALTH, **changes))

@@ -13,13 +13,13 @@ def table(*rules, **limits):
     return builder.build()
 
 
-def found(router, path, method="GET", host="h", query=None, headers=()):
+def route_index(router, path, method="GET", host="h", query=None, headers=()):
     return router.match(method, host, path, query, headers).index
 
 
-def test_empty_table():
+def test_empty_table_matches_nothing():
     router = table()
-    assert router.match("GET", "h", "/").answer == "none"
+    assert router.match("GET", "h", "/").outcome == "none"
     assert router.stats["visits_worst"] == 0
 
 
@@ -32,60 +32,60 @@ def test_empty_table():
         ("/a/b/c", ["/a/b/c", "/a/b/c/d"], ["/a/b", "/a/b/cc"]),
     ],
 )
-def test_prefix_ends_at_a_segment(prefix, inside, outside):
+def test_prefix_matches_only_whole_segments(prefix, inside, outside):
     router = table({"prefix": prefix})
-    assert [found(router, path) for path in inside] == [0] * len(inside)
-    assert [found(router, path) for path in outside] == [None] * len(outside)
+    assert [route_index(router, path) for path in inside] == [0] * len(inside)
+    assert [route_index(router, path) for path in outside] == [None] * len(outside)
 
 
-def test_exact_path_minds_the_trailing_slash():
+def test_exact_path_distinguishes_trailing_slash():
     router = table({"path": "/a"}, {"path": "/a/b/"})
-    assert [found(router, p) for p in ("/a", "/a/", "/a/b/", "/a/b")] == [0, None, 1, None]
+    assert [route_index(router, p) for p in ("/a", "/a/", "/a/b/", "/a/b")] == [0, None, 1, None]
 
 
 def test_template_parameters_are_raw_and_never_empty():
     router = table({"template": "/users/{id}/files/{name}"}, {"template": "/all/{rest*}"})
     match = router.match("GET", "h", "/users/a%2fb/files/%C3%A9")
     assert match.params == {"id": b"a%2fb", "name": b"%C3%A9"}
-    assert found(router, "/users/x/files/") is None
-    assert found(router, "/users//files/n") is None
+    assert route_index(router, "/users/x/files/") is None
+    assert route_index(router, "/users//files/n") is None
     assert router.match("GET", "h", "/all/a/b/").params == {"rest": b"a/b/"}
     assert router.match("GET", "h", "/all/").params == {"rest": b""}
-    assert found(router, "/all") is None
+    assert route_index(router, "/all") is None
 
 
 def test_literal_segments_beat_parameters_from_the_left():
     router = table(
         {"template": "/{a}/b/c"}, {"template": "/a/{b}/{c}"}, {"template": "/a/b/{rest*}"}, {"template": "/{a}/{b}/{c}"}
     )
-    assert [found(router, p) for p in ("/a/b/c", "/a/x/c", "/x/b/c", "/x/y/z")] == [2, 1, 0, 3]
+    assert [route_index(router, p) for p in ("/a/b/c", "/a/x/c", "/x/b/c", "/x/y/z")] == [2, 1, 0, 3]
 
 
-def test_a_dead_end_is_left_again():
+def test_matcher_backtracks_from_literal_to_parameter():
     router = table({"template": "/a/b/c/d"}, {"template": "/{x}/{y}/{z}/e"})
-    assert found(router, "/a/b/c/e") == 1
+    assert route_index(router, "/a/b/c/e") == 1
 
 
-def test_kinds_in_order():
+def test_precedence_is_exact_then_template_then_regex_then_prefix():
     router = table({"prefix": "/a"}, {"regex": "/a/.*"}, {"template": "/a/{x}"}, {"path": "/a/b"})
-    assert [found(router, p) for p in ("/a/b", "/a/c", "/a/c/d", "/a")] == [3, 2, 1, 0]
+    assert [route_index(router, p) for p in ("/a/b", "/a/c", "/a/c/d", "/a")] == [3, 2, 1, 0]
 
 
 def test_regex_matches_the_whole_path_and_gives_groups():
     router = table({"regex": r"/(?P<v>v\d+)/(x)?(.*)"})
     assert router.match("GET", "h", "/v1/abc").params == {"v": b"v1", "2": None, "3": b"abc"}
-    assert found(router, "/api/v1/abc") is None
+    assert route_index(router, "/api/v1/abc") is None
 
 
-def test_regexes_with_nested_literals():
+def test_regex_with_longest_literal_prefix_wins():
     router = table(
         {"regex": "/a.*"}, {"regex": "/abc.*"}, {"regex": "/ab.*"}, {"regex": ".*z"}, {"regex": "/abc/(x|y)"}
     )
     expected = {"/abc/x": 4, "/abcd": 1, "/abd": 2, "/az": 0, "/z": 3, "/b": None, "/": None}
-    assert {path: found(router, path) for path in expected} == expected
+    assert {path: route_index(router, path) for path in expected} == expected
 
 
-def test_hosts():
+def test_most_specific_host_wins():
     router = table(
         {"prefix": "/"},
         {"prefix": "/", "hosts": ["*.example.com"]},
@@ -107,10 +107,10 @@ def test_hosts():
         ".example.com": 0,
         "x" * 300 + ".example.com": 0,
     }
-    assert {host: found(router, "/", host=host) for host in expected} == expected
+    assert {host: route_index(router, "/", host=host) for host in expected} == expected
 
 
-def test_more_conditions_go_first_and_then_file_order():
+def test_route_with_more_conditions_wins_then_earlier_route():
     router = table(
         {"prefix": "/"},
         {"prefix": "/", "query": {"q": True}},
@@ -118,25 +118,25 @@ def test_more_conditions_go_first_and_then_file_order():
         {"prefix": "/", "methods": ["GET"], "headers": {"k": True}, "query": {"q": True}},
         {"prefix": "/", "headers": {"k": True}, "query": {"q": True}},
     )
-    assert found(router, "/", query="q", headers=[("k", "")]) == 3
-    assert found(router, "/", query="q", headers=[("k", "")], method="PUT") == 4
-    assert found(router, "/", query="q") == 1
-    assert found(router, "/") == 2
-    assert found(router, "/", method="PUT") == 0
+    assert route_index(router, "/", query="q", headers=[("k", "")]) == 3
+    assert route_index(router, "/", query="q", headers=[("k", "")], method="PUT") == 4
+    assert route_index(router, "/", query="q") == 1
+    assert route_index(router, "/") == 2
+    assert route_index(router, "/", method="PUT") == 0
 
 
-def test_priority_beats_everything():
+def test_priority_overrides_specificity():
     router = table({"path": "/a/b", "hosts": ["h"]}, {"prefix": "/", "priority": 1})
-    assert found(router, "/a/b") == 1
+    assert route_index(router, "/a/b") == 1
 
 
-def test_when_conditions_fail_the_next_best_is_taken():
+def test_next_best_route_matches_when_conditions_fail():
     router = table(
         {"prefix": "/"}, {"path": "/a", "headers": {"X-Beta": "1"}}, {"template": "/{x}", "query": {"q": True}}
     )
-    assert found(router, "/a", headers=[("x-beta", "1")]) == 1
-    assert found(router, "/a", headers=[("x-beta", "0")], query="q") == 2
-    assert found(router, "/a") == 0
+    assert route_index(router, "/a", headers=[("x-beta", "1")]) == 1
+    assert route_index(router, "/a", headers=[("x-beta", "0")], query="q") == 2
+    assert route_index(router, "/a") == 0
 
 
 @pytest.mark.parametrize(
@@ -153,9 +153,9 @@ def test_when_conditions_fail_the_next_best_is_taken():
         (regex.compile("v+"), [("k", "xvv")], False),
     ],
 )
-def test_header_conditions(wanted, headers, holds):
+def test_header_conditions_match_presence_value_or_regex(wanted, headers, holds):
     router = table({"prefix": "/", "headers": {"k": wanted}})
-    assert (found(router, "/", headers=headers) == 0) == holds
+    assert (route_index(router, "/", headers=headers) == 0) == holds
 
 
 @pytest.mark.parametrize(
@@ -178,9 +178,9 @@ def test_header_conditions(wanted, headers, holds):
         (regex.compile("[0-9]+"), "k=1x", False),
     ],
 )
-def test_query_conditions(wanted, query, holds):
+def test_query_conditions_match_decoded_parameters(wanted, query, holds):
     router = table({"prefix": "/", "query": {"k": wanted}})
-    assert (found(router, "/", query=query) == 0) == holds
+    assert (route_index(router, "/", query=query) == 0) == holds
 
 
 def test_405_has_the_union_of_methods():
@@ -190,14 +190,14 @@ def test_405_has_the_union_of_methods():
         {"prefix": "/a", "methods": ["PUT"], "headers": {"never": True}},
         {"regex": "/a(b)?", "methods": ["PATCH"]},
     )
-    assert found(router, "/a", method="LINK") == 1
+    assert route_index(router, "/a", method="LINK") == 1
     match = router.match("BREW", "h", "/a")
-    assert (match.answer, match.allowed) == ("method", ("GET", "HEAD", "POST", "PATCH", "PURGE", "LINK"))
-    assert router.match("get", "h", "/a").answer == "method", "methods are case-sensitive"
-    assert router.match("GET", "h", "/b").answer == "none"
+    assert (match.outcome, match.allowed) == ("method", ("GET", "HEAD", "POST", "PATCH", "PURGE", "LINK"))
+    assert router.match("get", "h", "/a").outcome == "method", "methods are case-sensitive"
+    assert router.match("GET", "h", "/b").outcome == "none"
 
 
-def test_no_spelling_walks_around_a_rule():
+def test_alternative_path_encodings_cannot_bypass_a_route():
     router = table({"prefix": "/"}, {"prefix": "/admin"})
     for path in (
         "/x/../admin",
@@ -208,19 +208,19 @@ def test_no_spelling_walks_around_a_rule():
         "/x/%2E%2e/admin",
         "/admin/../admin",
     ):
-        assert found(router, path) == 1, path
-    assert router.match("GET", "h", "/x%2f..%2fadmin").answer == "ambiguous"
-    assert found(router, "/admin%2fx") == 1
+        assert route_index(router, path) == 1, path
+    assert router.match("GET", "h", "/x%2f..%2fadmin").outcome == "ambiguous"
+    assert route_index(router, "/admin%2fx") == 1
     assert router.match("GET", "h", "/x/../admin/.//%61").path == b"/admin//%61"
 
 
 @pytest.mark.parametrize(
-    ("guards", "answer"),
+    ("guards", "outcome"),
     [((), "ambiguous"), ("a", "ambiguous"), ("ac", "ambiguous"), ("ab", "found"), ("cba", "found")],
 )
-def test_path_variant_is_ambiguous_unless_the_selected_route_has_all_its_guards(guards, answer):
+def test_path_variant_is_ambiguous_unless_the_selected_route_has_all_its_guards(guards, outcome):
     router = table({"prefix": "/admin", "guards": "ab"}, {"prefix": "/", "guards": guards})
-    assert router.match("GET", "h", "/admin;x").answer == answer
+    assert router.match("GET", "h", "/admin;x").outcome == outcome
 
 
 def rule_of(text):
@@ -260,14 +260,14 @@ def rule_of(text):
 def test_letter_case_and_trailing_slash_cannot_bypass_an_access_guard(protected, opened, rejected, accepted):
     rules = [{**rule_of(protected), "access_guards": "a"}, *map(rule_of, opened), {"prefix": "/"}]
     for router in (table(*rules), table(*reversed(rules))):
-        assert {path: router.match("GET", "h", path).answer for path in rejected + accepted} == {
+        assert {path: router.match("GET", "h", path).outcome for path in rejected + accepted} == {
             **dict.fromkeys(rejected, "ambiguous"),
             **dict.fromkeys(accepted, "found"),
         }
 
 
 @pytest.mark.parametrize(
-    ("protected", "fallback", "answer"),
+    ("protected", "fallback", "outcome"),
     [
         ({}, {"access_guards": "b"}, "ambiguous"),
         ({"hosts": ["*.test"]}, {}, "ambiguous"),
@@ -279,50 +279,50 @@ def test_letter_case_and_trailing_slash_cannot_bypass_an_access_guard(protected,
         ({}, {"forwards": False}, "found"),
     ],
 )
-def test_letter_case_is_ambiguous_only_if_an_applicable_access_guard_is_lost(protected, fallback, answer):
+def test_letter_case_is_ambiguous_only_if_an_applicable_access_guard_is_lost(protected, fallback, outcome):
     router = table({"prefix": "/admin", "access_guards": "a", **protected}, {"prefix": "/", **fallback})
-    assert router.match("GET", "a.test", "/ADMIN").answer == answer
+    assert router.match("GET", "a.test", "/ADMIN").outcome == outcome
 
 
 def test_open_routes_below_a_protected_root_are_not_ambiguous():
     router = table({"prefix": "/", "access_guards": "a"}, {"template": "/u/{id}"}, {"prefix": "/static/"})
-    assert [found(router, path) for path in ("/u/Ab", "/static/", "/static/A/", "/U/a")] == [1, 2, 2, 0]
+    assert [route_index(router, path) for path in ("/u/Ab", "/static/", "/static/A/", "/U/a")] == [1, 2, 2, 0]
 
 
 def test_get_covers_head_unless_a_route_is_for_head():
     router = table(
         {"prefix": "/", "methods": ["GET"]}, {"prefix": "/a", "methods": ["GET"]}, {"prefix": "/a", "methods": ["HEAD"]}
     )
-    assert [found(router, path, method="HEAD") for path in ("/", "/a")] == [0, 2]
+    assert [route_index(router, path, method="HEAD") for path in ("/", "/a")] == [0, 2]
 
 
 def test_encoded_slash_in_a_rule_is_never_merged_away():
     router = table({"prefix": "/queues/%2F"}, {"path": "/a%2Fb"}, {"path": "/%7Bid%7D"})
-    assert [found(router, path) for path in ("/queues/%2f/q", "/queues/other", "/queues/")] == [0, None, None]
-    assert [found(router, path) for path in ("/a%2fb", "/a/b", "/%7bid%7d")] == [1, 1, 2]
+    assert [route_index(router, path) for path in ("/queues/%2f/q", "/queues/other", "/queues/")] == [0, None, None]
+    assert [route_index(router, path) for path in ("/a%2fb", "/a/b", "/%7bid%7d")] == [1, 1, 2]
 
 
-def test_bad_paths_are_refused():
+def test_malformed_request_paths_are_rejected():
     router = table({"prefix": "/"}, path_max=20)
-    for path, words in [
+    for path, message in [
         ("/a%0", "hexadecimal digits (at offset 2)"),
         ("*", "does not begin"),
         ("/%00", "NUL (at offset 1)"),
         ("/" + "a" * 20, "too long (at offset 20)"),
     ]:
         match = router.match("GET", "h", path)
-        assert match.answer == "bad path"
-        assert words in match.error
+        assert match.outcome == "bad path"
+        assert message in match.error
 
 
 def test_rule_paths_are_normalised_too():
     router = table({"path": "/caf\u00e9 bar"}, {"path": "/%7euser/./x"})
-    assert found(router, "/caf%c3%a9%20bar") == 0
-    assert found(router, "/~user/x") == 1
+    assert route_index(router, "/caf%c3%a9%20bar") == 0
+    assert route_index(router, "/~user/x") == 1
 
 
 @pytest.mark.parametrize(
-    ("rule", "words"),
+    ("rule", "message"),
     [
         ({"template": "/a/{id}/{id}"}, "two parameters named 'id'"),
         ({"template": "/a/x{id}"}, "the segment 'x{id}' must be exactly one parameter"),
@@ -349,16 +349,16 @@ def test_rule_paths_are_normalised_too():
         ({"path": "/", "methods": [f"M{i}" for i in range(17)]}, "more than 16 non-standard methods"),
     ],
 )
-def test_bad_rules_name_the_route(rule, words):
+def test_invalid_rule_error_names_the_route(rule, message):
     builder = RouterBuilder()
-    with pytest.raises(ValueError, match=f"^route 'shop': .*{words}"):
+    with pytest.raises(ValueError, match=f"^route 'shop': .*{message}"):
         builder.add(index=3, name="shop", **rule)
     builder.add(index=4, path="/fine")
-    assert found(builder.build(), "/fine") == 4
+    assert route_index(builder.build(), "/fine") == 4
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "words"),
+    ("first", "second", "message"),
     [
         ({"template": "/a/{x}"}, {"template": "/a/{y}"}, "any host"),
         ({"prefix": "/a"}, {"prefix": "/%61"}, "any host"),
@@ -372,18 +372,18 @@ def test_bad_rules_name_the_route(rule, words):
         ),
     ],
 )
-def test_two_routes_with_the_same_rules_are_refused(first, second, words):
+def test_two_routes_with_the_same_rules_are_refused(first, second, message):
     builder = RouterBuilder()
     builder.add(index=0, name="one", **first)
     builder.add(index=1, path="/between", name="between")
     builder.add(index=2, name="two", **second)
-    with pytest.raises(ValueError, match=f"routes 'one' and 'two' have the same rules for {words}"):
+    with pytest.raises(ValueError, match=f"routes 'one' and 'two' have the same rules for {message}"):
         builder.build()
-    with pytest.raises(ValueError, match="built its router already"):
+    with pytest.raises(ValueError, match="already been called on this RouterBuilder"):
         builder.build()
 
 
-def test_rules_that_differ_a_little_are_no_duplicates():
+def test_slightly_different_rules_are_not_duplicates():
     table(
         {"prefix": "/a"},
         {"prefix": "/a/"},
@@ -400,7 +400,7 @@ def test_rules_that_differ_a_little_are_no_duplicates():
     )
 
 
-def test_work_per_request_is_bounded_when_the_table_is_built():
+def test_build_fails_when_worst_case_match_exceeds_visits_max():
     deep = [{"template": "/" + "/".join(f"{{p{i}}}" if n >> i & 1 else "a" for i in range(6))} for n in range(64)]
     router = table(*deep)
     assert router.stats["visits_worst"] == 127 + 64  # a binary tree of depth 6 and its 64 rules
@@ -412,14 +412,14 @@ def test_work_per_request_is_bounded_when_the_table_is_built():
     assert hosts.stats["visits_worst"] == 4 * 3
 
 
-def test_memory_is_bounded():
+def test_add_fails_when_table_exceeds_bytes_max():
     builder = RouterBuilder(bytes_max=100_000)
     with pytest.raises(ValueError, match="need more than 100000 bytes"):
         for n in range(10_000):
             builder.add(index=n, path=f"/{n}")
 
 
-def test_a_router_comes_from_its_builder_and_outlives_it():
+def test_router_requires_a_builder_and_outlives_it():
     with pytest.raises(TypeError, match="RouterBuilder"):
         Router()
     builder = RouterBuilder()

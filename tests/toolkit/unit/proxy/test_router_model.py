@@ -1,4 +1,4 @@
-"""The route table against a model: all (rule, host) pairs sorted by the documented precedence, tried one by one."""
+"""Compares the router with a model that tries every (rule, host) pair in the documented order of precedence."""
 
 import re
 from dataclasses import dataclass, field
@@ -103,7 +103,7 @@ def model(rules, method, host, path, query, headers):
     return ("method", allowed) if allowed else ("none",)
 
 
-# Few words, so that rules overlap: what is to be tested is who wins.
+# A small vocabulary makes rules overlap, which exercises precedence.
 literals = st.sampled_from(["a", "a", "b", "ab"])
 words = st.sampled_from(["a", "b", "{", "{"])
 
@@ -178,7 +178,7 @@ def first_collision(rules):
 
 @settings(max_examples=400, deadline=None)
 @given(tables, st.lists(requests, min_size=1, max_size=8))
-def test_same_as_model(table, asked):
+def test_router_agrees_with_reference_model(table, samples):
     builder = RouterBuilder()
     for index, rule in enumerate(table):
         rule.add_to(builder, index)
@@ -188,14 +188,14 @@ def test_same_as_model(table, asked):
         except ValueError as error:
             assert "the same rules" in str(error)
             return
-        raise AssertionError("two rules that are the same were accepted")
+        raise AssertionError("duplicate rules were accepted")
     router = builder.build()
-    for request in asked:
+    for request in samples:
         got = router.match(*request)
         expected = model(table, *request)
-        assert got.answer == expected[0], request
-        if got.answer == "found":
+        assert got.outcome == expected[0], request
+        if got.outcome == "found":
             params = {k: v if v is None else v.encode() for k, v in expected[2].items()}
             assert (got.index, got.params) == (expected[1], params), request
-        elif got.answer == "method":
+        elif got.outcome == "method":
             assert set(got.allowed) == expected[1], request

@@ -1,5 +1,7 @@
-"""The queue of spans from Python; what the C side promises is in cext/test/shm/test_records.c, what comes out of a gateway in
-tests/gateway/integration/telemetry/test_tracing.py."""
+"""Tests the span queue's Python interface and the conversion to OpenTelemetry spans.
+
+See also cext/test/shm/test_records.c and tests/gateway/integration/telemetry/test_tracing.py.
+"""
 
 import pytest
 from opentelemetry.sdk.resources import Resource
@@ -16,8 +18,8 @@ SPAN = Span(
     client=0x3,
     start=10,
     end=40,
-    asked=15,
-    answered=20,
+    upstream_start=15,
+    upstream_response=20,
     sent_bytes=99,
     status=200,
     tries=1,
@@ -35,23 +37,23 @@ SPAN = Span(
 )
 
 
-def test_who_comes_later_takes_the_queue_as_it_is() -> None:
+def test_queue_can_be_reopened_only_with_the_same_size() -> None:
     region = Region(1 << 22)
     assert SpanQueue(region, slots=64).take() == []
     assert SpanQueue(region, slots=64).take(0) == []
     with pytest.raises(RegionError):
         SpanQueue(region, slots=128)
     with pytest.raises(RegionError):
-        SpanQueue(Region(1 << 20))  # no room for the usual number
+        SpanQueue(Region(1 << 20))  # Too small for the default number of slots.
 
 
 @pytest.mark.parametrize("slots", [0, 3, -1, 1 << 21])
-def test_a_power_of_two(slots: int) -> None:
+def test_slots_must_be_a_power_of_two(slots: int) -> None:
     with pytest.raises(ValueError, match="power of two"):
         SpanQueue(Region(1 << 20), slots=slots)
 
 
-def test_a_request_and_the_question_it_asked() -> None:
+def test_proxied_request_yields_server_and_client_spans() -> None:
     server, client = to_otel_spans(SPAN, Resource.get_empty())
     assert (server.kind, client.kind) == (SpanKind.SERVER, SpanKind.CLIENT)
     assert (server.context.span_id, server.parent.span_id, server.parent.is_remote) == (1, 2, True)
@@ -69,16 +71,18 @@ def test_a_request_and_the_question_it_asked() -> None:
         ({"client": 0, "status": 429}, StatusCode.UNSET, None),
     ],
 )
-def test_what_counts_as_failed(change: dict[str, object], server: StatusCode, client: StatusCode | None) -> None:
+def test_span_status_reflects_http_status_and_error(
+    change: dict[str, object], server: StatusCode, client: StatusCode | None
+) -> None:
     found = list(to_otel_spans(SPAN._replace(**change), Resource.get_empty()))
     assert found[0].status.status_code is server
     assert [span.status.status_code for span in found[1:]] == ([client] if client else [])
 
 
-def test_a_trace_that_begins_here_has_no_parent() -> None:
+def test_root_span_has_no_parent() -> None:
     assert next(to_otel_spans(SPAN._replace(parent=0), Resource.get_empty())).parent is None
 
 
-def test_a_unix_socket_has_no_port() -> None:
+def test_unix_socket_endpoint_has_no_port_attribute() -> None:
     client = list(to_otel_spans(SPAN._replace(endpoint="unix:/run/x.sock"), Resource.get_empty()))[1]
     assert "server.port" not in client.attributes

@@ -7,7 +7,7 @@ from typing import Any
 
 import falcon
 
-from fastcore.wsgi import ClientDisconnected
+from fastcore.wsgi import ClientDisconnectedError
 from fastcore_services.common.runtime.process_log import RequestLogContext
 
 log = logging.getLogger("fastcore.control")
@@ -38,7 +38,7 @@ def _serialize(req: falcon.Request, resp: falcon.Response, error: falcon.HTTPErr
 def _handle_exception(req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]) -> None:
     if isinstance(error, falcon.HTTPStatus | falcon.HTTPError):
         raise error
-    if isinstance(error, ClientDisconnected):  # Any client can cause this, so it must not fill the log.
+    if isinstance(error, ClientDisconnectedError):  # Any client can cause this, so it must not fill the log.
         raise falcon.HTTPBadRequest(description=f"the request body is incomplete: {error}")
     log.error("%s %s failed", req.method, req.path, exc_info=error)
     raise falcon.HTTPInternalServerError(description="unexpected error; see the server log")

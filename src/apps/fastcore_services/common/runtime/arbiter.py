@@ -196,8 +196,8 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
     def _abandon_generation(self, pending: PendingReload) -> None:
         """Let the old workers stop without waiting for this reload's workers to serve."""
         if pending.new_workers:
-            succession = self.worker_class.succession
-            succession.serves(succession.current())
+            handoff = self.worker_class.handoff
+            handoff.mark_serving(handoff.current())
 
     def _roll_back(self, pending: PendingReload, reason: str) -> None:
         listeners, pidfile = self.LISTENERS, self.pidfile

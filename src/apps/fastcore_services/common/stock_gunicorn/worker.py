@@ -205,7 +205,7 @@ class StockWorker(FastcoreWorker):
         except CommandError:
             return "the reload that changed --bind was refused, and the previous address is not free yet"
         self._map_region(state)
-        self.generation = self.succession.current() if state.workers else self.succession.begin()
+        self.generation = self.handoff.current() if state.workers else self.handoff.begin()
         state.workers.append(os.getpid())
         return ""
 
@@ -244,7 +244,7 @@ class StockWorker(FastcoreWorker):
 
     def _watch_store(self) -> None:
         while not self._stopping.wait(STORE_POLL_SECONDS):
-            if is_alive(self._store_pid) and self.succession.current() == self.generation:
+            if is_alive(self._store_pid) and self.handoff.current() == self.generation:
                 continue
             if self._refresh_state().reloads > self._reloads:  # The TERM of a reload was lost during the fork.
                 self.alive = False
@@ -285,11 +285,11 @@ class StockWorker(FastcoreWorker):
                 return
             self.alive = True
             self._stopping.clear()
-            self._told_to_stop = max(0, self._told_to_stop - (self._reloads - reloads))  # Each reload sent one TERM.
-            if self._told_to_stop:
+            self._stop_signals = max(0, self._stop_signals - (self._reloads - reloads))  # Each reload sent one TERM.
+            if self._stop_signals:
                 self.alive = False
-            self.generation = self.succession.current()
-            self.succession.serves(self.generation)
+            self.generation = self.handoff.current()
+            self.handoff.mark_serving(self.generation)
 
     def _await_refusal(self) -> bool:
         """Wait for the outcome of the reload that is replacing this worker. Return True if there was a refusal."""
@@ -319,9 +319,9 @@ class StockWorker(FastcoreWorker):
                 self._reloads = self._state.reloads = state.reloads
                 self._state.workers = state.workers
                 return True
-            is_starting = self.pid in state.previous_workers and not (self.service and self.service.succeeds)
+            is_starting = self.pid in state.previous_workers and not (self.service and self.service.exclusive)
         # Any further TERM means that the master is stopping, or has stopped waiting.
-        if is_starting and self._told_to_stop <= max(1, reloads):
+        if is_starting and self._stop_signals <= max(1, reloads):
             return None
         for workers in (state.workers, state.previous_workers):
             if self.pid in workers:

@@ -310,7 +310,7 @@ class AuthService:
             log.warning("failed to cache an auth result: %s", result.cache_error)
         if result.accepted:
             state.verified.inc()
-        self.authenticator.settle(key, result.packed)
+        self.authenticator.complete(key, result.packed)
 
     def _fetch(self, state: ProviderState, key: bytes, presented: bytes) -> None:
         remote = state.remote
@@ -344,7 +344,7 @@ class AuthService:
 
     def _refuse(self, state: ProviderState | None, key: bytes, reason: str) -> None:
         seconds = state.provider.negative_cache_ttl / 1000 if state else 0.0
-        self.authenticator.settle(key, self.results.refuse(key, reason, seconds).packed)
+        self.authenticator.complete(key, self.results.refuse(key, reason, seconds).packed)
 
     def _create_verifier(self, name: str, provider: Provider) -> tuple[Verifier, RemoteKeys | None]:
         if provider.introspection is not None:

@@ -61,7 +61,7 @@ class AuthResultCache:
 
     def refuse(self, key: bytes, reason: str, seconds: float, error: Exception | None = None) -> AuthResult:
         """Return a rejection, and cache it for `seconds` unless the reason is "unavailable"."""
-        packed = engine.pack_verdict(reason, expires=int(time.time() + seconds) + 1)
+        packed = engine.pack_auth_result(reason, expires=int(time.time() + seconds) + 1)
         cache_error = None
         if reason != "unavailable":  # Server-side failures may be transient, so they are not cached.
             cache_error = _try_store(lambda: self.refused.set(key, packed, ttl=seconds))
@@ -90,7 +90,7 @@ class AuthResultCache:
             raise CredentialError("unavailable")
         if any(self.revocations.covers(marks, each, identity.issued) for each in subject_marks):
             raise CredentialError("revoked")
-        packed = engine.pack_verdict(
+        packed = engine.pack_auth_result(
             "ok",
             expires=int(identity.expires),
             scopes=sum(1 << scopes[scope] for scope in identity.scopes if scope in scopes),

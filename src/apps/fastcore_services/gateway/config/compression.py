@@ -5,7 +5,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from fastcore.proxy import Coding
+from fastcore.proxy import Compression
 from fastcore_services.common.config.base import Finding, Listed, Section
 from fastcore_services.common.config.units import Size, Whole
 from fastcore_services.common.config.yaml_source import Path
@@ -57,10 +57,10 @@ class Compress(Section):
     decompress_requests: bool = False
     """Decompress gzip and br request bodies for the upstream. `body_bytes` limits the decompressed size."""
 
-    def coding(self) -> Coding | None:
+    def coding(self) -> Compression | None:
         if not self.enabled:
             return None
-        return Coding(
+        return Compression(
             self.types, self.min_bytes, self.gzip, self.br, self.decompress_responses, self.decompress_requests
         )
 

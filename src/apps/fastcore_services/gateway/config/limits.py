@@ -10,7 +10,7 @@ from pydantic import AfterValidator, Field
 
 from fastcore.limiter.quota import Quota
 from fastcore.proxy.limits import (
-    AT_ONCE_MAX,
+    CONCURRENT_MAX,
     CAPACITY,
     CAPACITY_MAX,
     LIMITS_MAX,
@@ -52,7 +52,7 @@ class RateLimit(Section):
     """The period to which `rate` applies. At most one year."""
     burst: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] | None = None
     """Maximum burst size; the default is `rate`. Any interval t admits at most burst + t * rate / period units."""
-    concurrent: Annotated[int, Field(ge=1, le=AT_ONCE_MAX), Whole] | None = None
+    concurrent: Annotated[int, Field(ge=1, le=CONCURRENT_MAX), Whole] | None = None
     """Maximum number of requests in flight. Use it instead of `rate`."""
     by: Annotated[tuple[Source, ...], Listed, Field(max_length=PARTS_MAX)] = ()
     """The rate limit key: one or more of `ip`, `user`, `route`, `host`, `header:NAME`, `query:NAME` and `cookie:NAME`.
@@ -89,17 +89,17 @@ class RateLimit(Section):
             rate=self.rate or 0,
             period=self.period / 1000,
             burst=self.burst or 0,
-            at_once=self.concurrent or 0,
+            max_concurrent=self.concurrent or 0,
             by=self.by,
             ipv4_prefix=self.ipv4_prefix,
             ipv6_prefix=self.ipv6_prefix,
             dry_run=self.dry_run,
-            tells=self.send_headers == "always",
+            send_headers=self.send_headers == "always",
             cost=self.cost,
-            when_full=self.on_table_full,
+            on_table_full=self.on_table_full,
             shared=self.shared,
             lease=self.lease / 1000,
-            when_gone=self.on_redis_error,
+            on_redis_error=self.on_redis_error,
         )
 
 

@@ -9,7 +9,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
 from fastcore import proxy as engine
 from fastcore.hooks import fold_header_name
-from fastcore.proxy import VALUE_PARTS, Edit, Fixed, Part
+from fastcore.proxy import VALUE_PARTS, Edit, FixedResponse, Part
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, short_for
 from fastcore_services.common.config.referenced_files import describe_error, read
@@ -190,11 +190,11 @@ class Redirect(Section):
     query: bool = True
     """Append the request's query string, unless `to` has its own."""
 
-    def fixed(self) -> Fixed:
+    def fixed(self) -> FixedResponse:
         location = parse_template(self.to)
         if self.query and "?" not in self.to and not any(part.kind.startswith("request.query") for part in location):
             location = (*location, Part("request.query_tail"))
-        return Fixed(self.status, location=location)
+        return FixedResponse(self.status, location=location)
 
 
 class Respond(Section):
@@ -226,9 +226,9 @@ class Respond(Section):
                 raise ValueError(f"a static response must be at most 256KB, not {len(self._content)} bytes")
         return self._content
 
-    def fixed(self) -> Fixed:
+    def fixed(self) -> FixedResponse:
         content = self.content()
-        return Fixed(self.status, self._type() if content else "", content)
+        return FixedResponse(self.status, self._type() if content else "", content)
 
     def _type(self) -> str:
         if self.content_type is not None:

@@ -15,7 +15,7 @@ import gevent.lock
 
 from fastcore import proxy as engine
 from fastcore._internal.descriptors import raise_file_limit
-from fastcore.hooks import Answer, Request, Response
+from fastcore.hooks import DirectResponse, Request, Response
 from fastcore.metrics import Metrics
 from fastcore.proxy import HookCall, Proxy, RouteHooks
 from fastcore.reactor import Reactor
@@ -74,7 +74,7 @@ class HookRunner:
         permits = raise_file_limit() // 8
         self._permits: dict[str, gevent.lock.Semaphore] = defaultdict(lambda: gevent.lock.Semaphore(permits))
         self._wakeup = gevent.event.Event()
-        self._hooks = engine.Hooks(reactor, self._wakeup.set, waiting=settings.max_pending)
+        self._hooks = engine.Hooks(reactor, self._wakeup.set, max_pending=settings.max_pending)
         proxy.use_hooks(self._hooks)
         self._greenlet = background.spawn(self._run)
 
@@ -96,7 +96,7 @@ class HookRunner:
             response=self._register(last, hooks.timeout, response_json if falls_back else None),
             request_body=max(hooks.request_body, requests.max_bytes if requests else 0),
             response_body=max(hooks.response_body, responses.max_bytes if responses else 0),
-            passes=hooks.on_failure == "pass" and not falls_back,
+            fail_open=hooks.on_failure == "pass" and not falls_back,
         )
 
     def _steps(self, name: str | None) -> list[Step]:
@@ -173,15 +173,15 @@ class HookRunner:
                         returned = step(message)
                 finally:
                     self._permits[name].release()
-            if isinstance(returned, Answer) and not call.response:
-                call.answer(returned.text(), returned.body)
+            if isinstance(returned, DirectResponse) and not call.response:
+                call.respond(returned.text(), returned.body)
                 return
             if returned is not None:
                 raise TypeError(f"the hook returned {type(returned).__name__}; it must modify its argument in place")
         if message.changed:
             call.change(message.text(), (call.body is not None and message.body) or b"")
         else:
-            call.go_on()
+            call.proceed()
 
 
 def _find_header(head: bytes, name: str) -> str | None:

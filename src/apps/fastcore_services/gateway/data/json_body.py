@@ -8,7 +8,7 @@ import re
 import zlib
 from collections.abc import Callable
 
-from fastcore.hooks import Answer, Request, Response
+from fastcore.hooks import DirectResponse, Request, Response
 from fastcore_services.gateway.config.json_transforms import JsonTransforms
 from fastcore_services.gateway.data.json_transform import JsonTransform, TooLargeError, split_pointer
 
@@ -42,20 +42,20 @@ class JsonEditor:
         self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({names})\1\s*:'.encode())
         self._any_name = re.compile(names.encode())
 
-    def request(self, request: Request) -> Answer | None:
+    def request(self, request: Request) -> DirectResponse | None:
         """Transform the body, or return the response that refuses the request."""
         try:
             self._transform_body(request, self._request_transform, self._other_types or "refuse")
         except UnknownCodingError as error:
-            return Answer(
+            return DirectResponse(
                 415, f"{error}; send gzip or an uncompressed body\n", {"Accept-Encoding": "gzip"}
             )  # RFC 9110, 15.5.16
         except MediaTypeError as error:
-            return Answer(415, f"{error}\n", {"Accept": "application/json"})
+            return DirectResponse(415, f"{error}\n", {"Accept": "application/json"})
         except TooLargeError as error:
-            return Answer(413, f"{error}\n")
+            return DirectResponse(413, f"{error}\n")
         except ValueError as error:
-            return Answer(400, f"invalid JSON body: {error}\n")
+            return DirectResponse(400, f"invalid JSON body: {error}\n")
         return None
 
     def response(self, response: Response) -> None:

@@ -50,7 +50,7 @@ RESOLVE_WAIT_SECONDS = 5.0  # How long a configuration change waits for DNS reso
 class DataPlane:
     """One worker's proxy. Implements `fastcore.worker.Service` and is started after the fork."""
 
-    succeeds = False
+    exclusive = False
 
     def __init__(self, settings: Gateway):
         self.settings = settings
@@ -283,9 +283,9 @@ class DataPlane:
                 router,
                 routes,
                 limits.engine,
-                claimed=self.auth.claimed if self.auth else (),
+                identity_headers=self.auth.claimed if self.auth else (),
                 secret_parameters=[*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
-                turn=maybe_yield,
+                maybe_yield=maybe_yield,
             )
         except BaseException:
             self._upstreams.cancel(members)

@@ -18,10 +18,10 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from fastcore.cache import LRUCache
-from fastcore.limiter.redis import GONE
+from fastcore.limiter.redis import UNAVAILABLE_ERRORS
 from fastcore.metrics import Metrics
 from fastcore.proxy import Proxy
-from fastcore.proxy.limits import CAPACITY, Question, QuotaLine
+from fastcore.proxy.limits import CAPACITY, QuotaQueue, QuotaRequest
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
 from fastcore_services.common.runtime import background
@@ -47,11 +47,11 @@ class QuotaClient:
         self._extra: LRUCache[tuple[bytes, bytes], tuple[int, int]] = LRUCache(TRACKED_KEYS_MAX)
         """The expiry time and the number of extra units of each key's last lease."""
         self._wakeup = gevent.event.Event()
-        self.queue = QuotaLine(
+        self.queue = QuotaQueue(
             reactor,
             region,
             self._wakeup.set,
-            waiting=settings.max_pending,
+            max_pending=settings.max_pending,
             retry=settings.retry_interval / 1000,
             capacity=CAPACITY,
         )
@@ -68,12 +68,12 @@ class QuotaClient:
         """Reset a key in Redis, and return whether it had any usage. Raises OSError if Redis is unreachable."""
         try:
             return reset_key(self._client, self._key(name, key), span)
-        except GONE as error:
+        except UNAVAILABLE_ERRORS as error:
             raise OSError(f"Redis: {error}") from None
 
     @property
     def view(self) -> dict[str, Any]:
-        return {"unreachable": self.queue.gone, "waiting": self.queue.waiting}
+        return {"unreachable": self.queue.unreachable, "waiting": self.queue.waiting}
 
     def _run(self) -> None:
         while True:
@@ -83,15 +83,15 @@ class QuotaClient:
             epoch = self.queue.epoch  # The epoch must be read before take() reads the usage of the keys.
             batch = self.queue.take()
             try:
-                if batch.questions and not epoch & 1:
-                    self._request_units(batch.questions, epoch)
+                if batch.requests and not epoch & 1:
+                    self._request_units(batch.requests, epoch)
             finally:
                 batch.done()
-            if self.queue.gone:
+            if self.queue.unreachable:
                 self.queue.take().done()  # Release the requests queued in the meantime. No more will be queued.
                 self._await_redis()
 
-    def _request_units(self, requests: list[Question], epoch: int) -> None:
+    def _request_units(self, requests: list[QuotaRequest], epoch: int) -> None:
         started = time.monotonic_ns()
         self._requested.inc(len(requests))
         keys = [self._key(request.name, request.key) for request in requests]
@@ -122,7 +122,7 @@ class QuotaClient:
         for request, reply in zip(requests, replies, strict=True):
             apply_reply(request, reply, started, self._settings.timeout * 1_000_000)
 
-    def _units_to_request(self, request: Question, now: int) -> int:
+    def _units_to_request(self, request: QuotaRequest, now: int) -> int:
         needed = request.waiting * request.cost
         if not request.lease:
             return needed
@@ -141,12 +141,12 @@ class QuotaClient:
         description = f"{type(error).__name__}: {error}"
         log.warning("rate limits: Redis is unreachable: %s; applying each limit's on_redis_error policy", description)
         self._failed.inc()
-        self.queue.lose(epoch)
+        self.queue.mark_unreachable(epoch)
         self._client.connection_pool.disconnect()
 
     def _await_redis(self) -> None:
         self._unreachable.set(1)
-        while self.queue.gone:
+        while self.queue.unreachable:
             epoch = self.queue.epoch
             gevent.sleep(self._settings.retry_interval / 1000)
             try:
@@ -155,12 +155,12 @@ class QuotaClient:
             except Exception:  # Any error means that Redis is still unusable.
                 self._client.connection_pool.disconnect()
                 continue
-            self.queue.find(epoch)
+            self.queue.mark_reachable(epoch)
         self._unreachable.set(0)
         log.info("rate limits: Redis is reachable again")
 
 
-def apply_reply(request: Question, reply: list[int], started: int, timeout: int) -> None:
+def apply_reply(request: QuotaRequest, reply: list[int], started: int, timeout: int) -> None:
     """Grant or refuse a quota request according to Redis's reply. All times are in nanoseconds.
 
     The lease counts from `started`, when the request was sent. Redis charged the units later, so they are always used

@@ -17,7 +17,7 @@ class ReloadablePlane:
         on_control_change: Called after a change to the control plane's settings has been applied.
     """
 
-    succeeds = False
+    exclusive = False
 
     def __init__(self, config_source: ConfigSource, on_control_change: Callable[[], None]):
         self._config_source, self._on_control_change = config_source.newest(), on_control_change

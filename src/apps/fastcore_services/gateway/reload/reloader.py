@@ -21,7 +21,7 @@ import gevent.lock
 from gevent.socket import wait_read
 
 from fastcore import durable
-from fastcore._internal.filewatch import FolderWatch
+from fastcore._internal.filewatch import DirectoryWatch
 from fastcore.metrics import Metrics
 from fastcore.shm import RegionError
 from fastcore_services.common.config.damage import EMPTY_CONFIG, is_empty
@@ -84,7 +84,7 @@ class Reloader:
 
     def start(self) -> None:
         """Start watching the history and, if `reload.watch` is set, the config file."""
-        watch = FolderWatch(self._history.directory)
+        watch = DirectoryWatch(self._history.directory)
         self._history.record_running(self.number)
         _freeze_gc()
         self._is_following = True
@@ -313,10 +313,10 @@ class Reloader:
     # --- Watching the config file ---
 
     def _watch_file(self, file: Path) -> None:
-        watch: FolderWatch | None = None
+        watch: DirectoryWatch | None = None
         while True:
             try:
-                watch = watch or FolderWatch(file.parent)
+                watch = watch or DirectoryWatch(file.parent)
                 if watch.read() is None:
                     watch = None
                 if self._metrics.leads():
@@ -360,7 +360,7 @@ class Reloader:
 
     # --- Applying changes from the history ---
 
-    def _watch_history(self, watch: FolderWatch) -> None:
+    def _watch_history(self, watch: DirectoryWatch) -> None:
         while True:
             try:
                 with self._applying:

@@ -74,7 +74,7 @@ def to_otel_spans(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
                     "http.request.method": span.method,
                     "server.address": address.strip("[]") or span.endpoint,
                     "server.port": int(port) if port.isdigit() else 0,
-                    "http.response.status_code": span.status if span.answered else 0,
+                    "http.response.status_code": span.status if span.upstream_response else 0,
                     "http.request.resend_count": max(0, span.tries - 1),
                     "error.type": span.error or (str(span.status) if client_failed else ""),
                     "fastcore.upstream": span.upstream,
@@ -83,7 +83,7 @@ def to_otel_spans(span: Span, resource: Resource) -> Iterator[ReadableSpan]:
             kind=SpanKind.CLIENT,
             instrumentation_scope=SCOPE,
             status=Status(StatusCode.ERROR if client_failed else StatusCode.UNSET),
-            start_time=span.asked or span.start,
+            start_time=span.upstream_start or span.start,
             end_time=span.end,
         )
 

@@ -64,8 +64,8 @@ def _breaker(breaker: model.Breaker) -> Breaker:
         volume=breaker.min_requests,
         window=breaker.window / 1000,
         open=breaker.open / 1000,
-        trials=breaker.half_open_requests,
-        trial_timeout=breaker.half_open_timeout / 1000,
+        half_open_requests=breaker.half_open_requests,
+        half_open_timeout=breaker.half_open_timeout / 1000,
     )
 
 
@@ -106,7 +106,7 @@ class HealthChecker:
         for greenlet in (self._loop, *self._probes.values()):
             if greenlet is not None:
                 greenlet.kill(block=False)
-        self._upstream.resign()
+        self._upstream.release_check_lease()
 
     def unknown(self) -> list[str]:
         """Return the addresses of the targets that have not been checked yet."""
@@ -115,7 +115,7 @@ class HealthChecker:
     def _run(self) -> None:
         while True:
             pause = LEASE_RENEWAL_SECONDS
-            if self._upstream.lead():
+            if self._upstream.acquire_check_lease():
                 pause = self._start_due_checks()
             else:
                 self._due.clear()
@@ -152,7 +152,7 @@ class HealthChecker:
             self._probes.pop(name, None)
         self._is_skipping = False
         before = next((view["check"] for view in self._upstream.endpoints() if view["address"] == name), None)
-        after = self._upstream.probed(name, not reason)
+        after = self._upstream.record_check(name, not reason)
         self._count(name, not reason)
         if after == "unhealthy" and before != after:
             log.warning("upstream %s: %s is unhealthy: %s", self._upstream.name, name, reason)

@@ -139,7 +139,7 @@ class UpstreamSet:
         if checker:
             checker.start()
         return ManagedUpstream(
-            model, global_settings, engine, resolver, checker, HealthReporter(engine) if engine.watched else None
+            model, global_settings, engine, resolver, checker, HealthReporter(engine) if engine.tracks_health else None
         )
 
     def _applier(self, engine: Upstream, checker: HealthChecker | None) -> Callable[[list[Endpoint]], None]:
