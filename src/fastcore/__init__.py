@@ -1,6 +1,6 @@
-"""fastcore: the compiled toolkit under the gateway, the task queue, the real-time backend and the key-value store.
+"""The compiled toolkit used by fastcore's gateway, task queue, real-time backend and key-value store.
 
-Import the module you need (`from fastcore.http import RequestParser`); nothing is loaded until then.
+Submodules are not loaded automatically. Import them explicitly: `from fastcore.http import RequestParser`.
 """
 
 import os
@@ -11,10 +11,12 @@ __version__ = "0.1.0"
 
 
 def get_include() -> str:
-    """The folder of the C headers (`fc/*.h`) that the .pxd files name: what a Cython module that cimports from here
-    needs in its include_dirs. Nothing has to be linked."""
-    path = os.path  # pathlib costs 10 ms
+    """Return the directory that contains the C headers referenced by fastcore's .pxd files.
+
+    Add it to the `include_dirs` of Cython extensions that cimport from fastcore. No library needs to be linked.
+    """
+    path = os.path  # Importing pathlib would take 10 ms.
     here = path.dirname(path.abspath(__file__))
     installed = path.join(here, "include")
-    # In the source tree they are floor 1's; a link to them would not survive every way a tree is copied.
+    # A source checkout has the headers in cext/include. A symlink would not survive every way of copying the tree.
     return installed if path.isdir(installed) else path.join(path.dirname(path.dirname(here)), "cext", "include")

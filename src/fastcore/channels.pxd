@@ -1,4 +1,4 @@
-# Channels that processes share, for other compiled modules: call fc/shm/channels.h with `&channels.c`.
+# Cython API: pass `&channels.c` to the functions of fc/shm/channels.h.
 cimport cython
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 
@@ -66,9 +66,9 @@ cdef extern from "fc/shm/channels.h" nogil:
     uint64_t fc_channels_written(const fc_channels *c)
     void fc_channels_leave(fc_channels *c)
     uint32_t fc_channels_readers(const fc_channels *c)
-    int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *where)
+    int fc_channels_lookup(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channels_position *position)
     int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, uint64_t now_ms,
-                            fc_channels_position *where)
+                            fc_channels_position *position)
     int fc_channels_reset_history(fc_channels *c, fc_slice name, uint64_t now_ms)
     int fc_channels_set_position(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms)
     int fc_channels_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint64_t offset, uint64_t now_ms,
@@ -79,12 +79,12 @@ cdef extern from "fc/shm/channels.h" nogil:
 cdef class Channels:
     cdef fc_channels c
     cdef readonly Region region
-    cdef readonly SharedCache history   # or None
+    cdef readonly SharedCache history   # None if history is disabled.
     cdef bint pinned
 
 
-# Raise what an error of fc/shm/channels.h means.
+# Raise the exception that corresponds to an FC_CHANNELS_E* code.
 cdef int fail(int error, str subject) except -1
-# The bytes of a channel's name, which stay while the object returned does.
+# Point `s` at the encoded channel name. The slice is valid while the returned object is alive.
 cdef bytes name_of(object channel, fc_slice *s)
-cdef object position_from(const fc_channels_position *where)
+cdef object position_from(const fc_channels_position *position)

@@ -1,10 +1,10 @@
-"""Publish and subscribe between the processes of a machine (cext/include/fc/shm/channels.h says how).
+"""Publish/subscribe between the processes of one machine, through shared memory.
 
     channels = Channels(region, history=SharedCache(region, section="history"))
-    where = channels.publish("news", b'{"data":1,"offset":', b"}", history=100, ttl=60)
-    channels.entries("news", where.epoch, 1, where.offset)
+    position = channels.publish("news", b'{"data":1,"offset":', b"}", history=100, ttl=60)
+    channels.entries("news", position.epoch, 1, position.offset)
 
-What is published goes to the WebSocket clients that have subscribed in any process (`fastcore.fanout`).
+`fastcore.fanout` delivers the messages to WebSocket subscribers in all processes. See fc/shm/channels.h for the design.
 """
 
 import os
@@ -23,13 +23,18 @@ RING = 64 << 20
 CHANNELS = 1 << 16
 
 Position = namedtuple("Position", ["offset", "epoch", "ring", "slot"])
-Position.__doc__ = """Where a channel stands: offset of its last publication (0: none, or no history), the epoch that
-offsets count in (0: nobody knows the channel), how far the ring was written at that instant, and the channel's number
-as long as somebody subscribes to it."""
+Position.__doc__ = """A channel's current stream position.
+
+Attributes:
+    offset: Offset of the last publication, or 0 if there is none or history is disabled.
+    epoch: Identifies the sequence that offsets belong to. 0 if the channel does not exist.
+    ring: The ring buffer's write position at the same instant.
+    slot: Index in the channel table. It is stable while the channel has subscribers.
+"""
 
 
 class ChannelsError(Exception):
-    """Shared memory has no room for it, or another process is in the way."""
+    """The channel or reader table is full, or the shared memory section is incompatible."""
 
 
 cdef int fail(int error, str subject) except -1:
@@ -50,8 +55,8 @@ cdef bytes name_of(object channel, fc_slice *s):
     return name
 
 
-cdef object position_from(const fc_channels_position *where):
-    return Position(where.offset, where.epoch, where.ring, where.slot)
+cdef object position_from(const fc_channels_position *position):
+    return Position(position.offset, position.epoch, position.ring, position.slot)
 
 
 cdef inline uint64_t now_ms() noexcept:
@@ -64,24 +69,28 @@ cdef fc_channels_options options_of(object ring, object channels) except *:
     o.channels = CHANNELS if channels is None else channels
     if fc_channels_size(&o) == 0:
         raise ValueError(
-            f"ring is {o.ring}, channels {o.channels}: powers of two, "
-            "the ring 64 KB to 64 GB, channels 64 to 67,108,864")
+            f"ring (64 KiB to 64 GiB) and channels (64 to 67,108,864) must be powers of two, not {o.ring} and "
+            f"{o.channels}")
     return o
 
 
 def section_size(*, ring=None, channels=None) -> int:
-    """Bytes of the region that channels with these sizes take."""
+    """Return the number of bytes that a Channels object with these options needs in a Region."""
     cdef fc_channels_options o = options_of(ring, channels)
     return fc_channels_size(&o)
 
 
 @cython.final
-@cython.no_gc_clear   # unpins its region when it goes, which a collected cycle would have taken away before
+@cython.no_gc_clear   # __dealloc__ unpins the region, so the garbage collector must not clear that reference.
 cdef class Channels:
-    """The channels in a section of a region; all processes that open it share them.
+    """Publish/subscribe channels shared by all processes that open the same section of a region.
 
-    region: made when None, for one process and its children. ring: bytes that readers may be behind by. channels: how
-    many there may be with subscribers or history. history: where publications are kept, or None.
+    Args:
+        region: The shared memory. By default a new region is created and shared with children forked later.
+        ring: Size of the message ring buffer in bytes (default 64 MiB). Readers can lag by at most this much.
+        channels: Maximum number of channels with subscribers or history (default 65,536).
+        history: The cache that stores past publications. None disables history.
+        section: Name of the section in `region`.
     """
 
     def __cinit__(self, Region region=None, *, ring=None, channels=None, SharedCache history=None, section="channels"):
@@ -104,24 +113,23 @@ cdef class Channels:
             self.region.unpin()
 
     @property
-    def place(self):
-        """This process's number among those that follow the channels (`fastcore.fanout`), below 64; None: it does
-        not."""
+    def reader_id(self):
+        """This process's reader index (0 to 63), or None if no `fastcore.fanout.Fanout` is attached."""
         return None if self.c.reader < 0 else self.c.reader
 
     @property
-    def followers(self):
-        """How many processes follow the channels now."""
+    def reader_count(self):
+        """The number of processes that currently read from the ring buffer."""
         return fc_channels_readers(&self.c)
 
     @property
     def frame_max(self):
-        """Bytes of the longest message, frame and all."""
+        """The maximum message size in bytes, including the WebSocket frame header."""
         return fc_channels_frame_max(&self.c)
 
     @property
     def ring(self):
-        """Bytes of the ring, and how many were ever written to it: a client can be behind by one ring."""
+        """The ring buffer's size and the total amount ever written to it, as a tuple of byte counts."""
         return self.c.mask + 1, fc_channels_written(&self.c)
 
     def publish(self, channel, bytes before not None, bytes after not None=b"", *, bint binary=False,
@@ -151,7 +159,7 @@ cdef class Channels:
         """
         cdef fc_publication p
         cdef fc_slice name
-        cdef fc_channels_position where
+        cdef fc_channels_position position
         cdef bytes held = name_of(channel, &name)
         p.before.p = PyBytes_AS_STRING(before)
         p.before.n = PyBytes_GET_SIZE(before)
@@ -160,9 +168,9 @@ cdef class Channels:
         p.byte0 = 0x82 if binary else 0x81
         p.entry_at, p.entry_tail = entry
         if <uint64_t>p.entry_at + p.entry_tail > p.before.n + p.after.n:
-            raise ValueError(f"entry is {entry}, more than the message has")
+            raise ValueError(f"entry={entry} must not trim more bytes than the message contains")
         if not 0 <= ttl < 1e9:
-            raise ValueError(f"ttl is {ttl}; it must be 0 to a billion seconds")
+            raise ValueError(f"ttl must be at least 0 and less than 1e9 seconds, not {ttl}")
         p.history = history
         p.history_ms = <uint64_t>(ttl * 1000)
         p.delay_ms = delay
@@ -172,23 +180,23 @@ cdef class Channels:
         p.epoch = epoch
         cdef bytes publisher_held = name_of(publisher, &p.publisher)
         p.is_anonymous = anonymous
-        cdef int rc = fc_channels_publish(&self.c, name, &p, now_ms(), &where)
+        cdef int rc = fc_channels_publish(&self.c, name, &p, now_ms(), &position)
         if rc < 0:
             fail(rc, f"channel {channel!r}")
-        return position_from(&where) if rc else None
+        return position_from(&position) if rc else None
 
     def position(self, channel):
-        """Where the channel stands."""
+        """Return the channel's current Position, including its latest offset and epoch."""
         cdef fc_slice name
-        cdef fc_channels_position where
+        cdef fc_channels_position position
         cdef bytes held = name_of(channel, &name)
-        cdef int rc = fc_channels_lookup(&self.c, name, now_ms(), &where)
+        cdef int rc = fc_channels_lookup(&self.c, name, now_ms(), &position)
         if rc < 0:
             fail(rc, f"channel {channel!r}")
-        return position_from(&where)
+        return position_from(&position)
 
     def entries(self, channel, uint32_t epoch, uint64_t first, uint64_t last):
-        """What history keeps of the publications first to last, both included; None when one of them is gone."""
+        """Return the history entries with offsets `first` to `last` inclusive, or None if any is unavailable."""
         cdef fc_slice name
         cdef fc_grow entry
         cdef bytes held = name_of(channel, &name)
@@ -206,17 +214,19 @@ cdef class Channels:
             fc_grow_reset(&entry, 0)
         return found
 
-    def forget(self, channel):
-        """The channel begins again: offset 0 in a new epoch, and no history."""
+    def reset_history(self, channel):
+        """Discard the channel's history and restart it at offset 0 in a new epoch."""
         cdef fc_slice name
         cdef bytes held = name_of(channel, &name)
         cdef int rc = fc_channels_reset_history(&self.c, name, now_ms())
         if rc < 0:
             fail(rc, f"channel {channel!r}")
 
-    def move(self, channel, uint64_t offset, uint32_t epoch):
-        """The channel stands at this offset, says somebody else who counts. Subscribers who have got to another place
-        have missed something."""
+    def set_position(self, channel, uint64_t offset, uint32_t epoch):
+        """Set the channel's offset and epoch to values assigned by an external engine such as Redis.
+
+        Subscribers at any other position are considered to have missed messages.
+        """
         cdef fc_slice name
         cdef bytes held = name_of(channel, &name)
         cdef int rc = fc_channels_set_position(&self.c, name, offset, epoch, now_ms())

@@ -1,8 +1,8 @@
-# Hashing for other compiled modules. Placing keys without touching Python objects:
-#     number = placement.find(placement.position(key, length), NULL)
-#     node = placement.names[number]
-# where the number is len(placement) if there is no node. Numbers are those of placement.names and hold until `version`
-# changes. keyed() and crc() are the module's own copies of fc_hash and fc_crc32c: nothing of ours needs to be linked.
+# Cython API. To map a key to a node without creating Python objects:
+#     index = placement.find(placement.position(key, length), NULL)
+#     node = placement.names[index]
+# The index is len(placement) if there is no node. Indexes are valid until `version` changes. keyed() and crc() wrap
+# fc_hash and fc_crc32c, so callers need not link the C library.
 from libc.stddef cimport size_t
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
@@ -53,8 +53,8 @@ cdef extern from "fc/ds/rendezvous.h" nogil:
     ctypedef struct fc_rendezvous_pick:
         uint32_t node
     uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash, const fc_bounded *bounds)
-    uint32_t fc_rendezvous_find_n(const fc_rendezvous_nodes *nodes, uint64_t key_hash, uint32_t without,
-                                  fc_rendezvous_pick *out, uint32_t most)
+    uint32_t fc_rendezvous_find_n(const fc_rendezvous_nodes *nodes, uint64_t key_hash, uint32_t excluded,
+                                  fc_rendezvous_pick *out, uint32_t limit)
 
 
 cdef extern from "fc/ds/maglev.h" nogil:
@@ -72,7 +72,7 @@ cdef extern from "fc/ds/maglev.h" nogil:
 
 cdef extern from "fc/ds/jump.h" nogil:
     uint32_t fc_jump(uint64_t key, uint32_t buckets)
-    uint32_t fc_jump_n(uint64_t key, uint32_t buckets, uint32_t *out, uint32_t most)
+    uint32_t fc_jump_n(uint64_t key, uint32_t buckets, uint32_t *out, uint32_t limit)
 
 
 cdef extern from "fc/ds/ring.h" nogil:
@@ -97,38 +97,38 @@ cdef extern from "fc/ds/ring.h" nogil:
     void fc_ring_free(fc_ring *ring)
     uint64_t fc_ring_position(const fc_ring *ring, const char *key, size_t n)
     uint32_t fc_ring_find(const fc_ring *ring, uint64_t position, const fc_bounded *bounds)
-    uint32_t fc_ring_find_n(const fc_ring *ring, uint64_t position, uint32_t *out, uint32_t most)
+    uint32_t fc_ring_find_n(const fc_ring *ring, uint64_t position, uint32_t *out, uint32_t limit)
     uint32_t fc_ring_points(const fc_ring *ring)
     uint64_t fc_ring_point(const fc_ring *ring, uint32_t i, uint32_t *node)
     size_t fc_ring_bytes(const fc_ring *ring)
     void fc_ring_shares(const fc_ring *ring, double *shares)
 
 
-# The 16 bytes of a Python key as the two words the C functions want; ValueError otherwise.
+# Convert 16 bytes to an fc_hash_key. Raises ValueError for any other length.
 cdef fc_hash_key key_of(bytes key) except *
 cdef uint64_t keyed(const fc_hash_key *key, const char *p, size_t n) noexcept nogil
 cdef uint32_t crc(uint32_t value, const char *p, size_t n) noexcept nogil
 
 
 cdef class Placement:
-    cdef readonly uint64_t version  # goes up with every change of the nodes
-    cdef list names                 # of the nodes, as they were given
-    cdef dict known                 # name as bytes -> number
+    cdef readonly uint64_t version  # Incremented whenever the nodes change.
+    cdef list names                 # Node names as passed by the caller.
+    cdef dict index_by_name                 # Maps encoded node names to indexes.
     cdef fc_hash_key key
-    cdef uint64_t *ids              # keyed hash of each name
+    cdef uint64_t *ids              # Keyed hash of each node name.
     cdef double *weights
     cdef double weight_sum
     cdef uint32_t count
 
-    # Where a key lies, and which node has it: its number or, when there is none (or none with room), `count`.
+    # `position` hashes a key. `find` returns its node's index, or `count` if no node exists or has capacity.
     cdef uint64_t position(self, const char *key, size_t n) noexcept nogil
     cdef uint32_t find(self, uint64_t position, const fc_bounded *bounds) noexcept nogil
-    # The numbers of up to `most` (at most `count`) different nodes into out; how many.
-    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t most) except? 0
+    # Write up to `limit` (at most `count`) distinct node indexes to `out` and return their number.
+    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t limit) except? 0
     cdef int measure(self, double *shares) except -1
     cdef size_t points(self) noexcept
     cdef size_t table_bytes(self) noexcept
-    # Makes the lookup structure of these nodes and only then gives up the old one.
+    # Build the lookup structure for these nodes. The old one is freed only on success.
     cdef int build(self, list encoded, const double *weights, const uint64_t *ids, uint32_t n) except -1
     cdef int put(self, dict nodes) except -1
     cdef uint64_t locate(self, object key) except? 0
@@ -146,7 +146,7 @@ cdef class Rendezvous(Placement):
 cdef class Maglev(Placement):
     cdef uint16_t *table
     cdef uint32_t size
-    cdef fc_rendezvous_nodes others  # who has a key when the table's choice may not
+    cdef fc_rendezvous_nodes fallback  # Selects replicas, and a fallback if the table's node is full.
 
 
 cdef class Jump(Placement):
@@ -156,8 +156,8 @@ cdef class Jump(Placement):
 cdef class BoundedLoad:
     cdef readonly Placement placement
     cdef fc_bounded bounds
-    cdef dict known      # the placement's, when the loads were last arranged by its numbers
-    cdef dict gone       # name as bytes -> what nodes that left still hold
+    cdef dict index_by_name      # The placement's name-to-index map at the last `sync_nodes`.
+    cdef dict removed_loads       # Maps encoded names of removed nodes to their remaining load.
     cdef uint64_t version
-    cdef int arrange(self) except -1
+    cdef int sync_nodes(self) except -1
     cdef uint32_t choose(self, object key) except? 0xFFFFFFFF

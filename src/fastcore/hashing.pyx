@@ -1,7 +1,7 @@
-"""Hashing: which node has a key, which slot, is this what was written (cext/include/fc/ds/ring.h, maglev.h, crc32c.h).
+"""Consistent hashing, keyed hashes and checksums.
 
-Keys and names of nodes are str or bytes; a str counts as its UTF-8 bytes, so "a" and b"a" are the same. Answers depend
-on bytes alone: the same on every machine, in every process, and in every version of this package.
+Keys and node names are str or bytes. A str is hashed as UTF-8, so "a" and b"a" are equivalent. Results are the same on
+every machine, in every process and in every version of this package.
 """
 
 import os
@@ -40,24 +40,28 @@ __all__ = [
 NODES_MAX = FC_RING_NODES_MAX
 POINTS_MAX = FC_RING_POINTS_MAX
 SLOTS = FC_MAGLEV_SLOTS
-# Above some 100 us of work other threads may run; below, asking for the lock again costs more than it gives.
-cdef Py_ssize_t WITHOUT_LOCK = 1 << 20
+# Inputs of at least this size (about 100 us of work) release the GIL. For smaller ones, that costs more than it gains.
+cdef Py_ssize_t NOGIL_MIN_BYTES = 1 << 20
 
 PlacementStats = namedtuple("PlacementStats", ["nodes", "points", "bytes", "lowest", "highest"])
-PlacementStats.__doc__ = """What a placement is made of and how even it is.
+PlacementStats.__doc__ = """The size and balance of a Placement.
 
-nodes: how many. points: of a ring, or slots of a Maglev table; 0 for those without a table. bytes: of that table.
-lowest, highest: of all nodes, the smallest and largest share of the keys by what is due to its weight; 1.0 is exact.
+Attributes:
+    nodes: Number of nodes.
+    points: Number of ring points or Maglev slots, or 0 for other algorithms.
+    bytes: Size of the lookup table.
+    lowest: Smallest ratio of a node's actual share of keys to its share by weight. 1.0 is ideal.
+    highest: Largest such ratio.
 """
 
 
-# --- hashes and checksums of bytes -----------------------------------------------------------------------------------
+# Hashes and checksums
 
 cdef fc_hash_key key_of(bytes key) except *:
     cdef fc_hash_key words = fc_hash_key(0, 0)
     cdef unsigned i
     if key is None or len(key) != 16:
-        raise ValueError(f"the key has {0 if key is None else len(key)} bytes, not 16")
+        raise ValueError(f"the hash key must be 16 bytes, not {0 if key is None else len(key)}")
     for i in range(8):
         words.k0 |= <uint64_t><unsigned char>key[i] << (8 * i)
         words.k1 |= <uint64_t><unsigned char>key[i + 8] << (8 * i)
@@ -73,15 +77,17 @@ cdef uint32_t crc(uint32_t value, const char *p, size_t n) noexcept nogil:
 
 
 def random_key():
-    """16 bytes nobody can guess: the key of a table whose keys strangers choose."""
+    """Return a secure random 16-byte hash key, for tables whose keys come from untrusted input."""
     return os.urandom(16)
 
 
 def siphash13(data, bytes key not None=bytes(16)):
-    """SipHash-1-3 of a bytes-like object under a key of 16 bytes, as an int below 2**64.
+    """Return the 64-bit SipHash-1-3 of a bytes-like object. CPython uses the same function to hash bytes.
 
-    With a key from random_key() nobody who does not know it can find data that collide: safe against flooding a table.
-    CPython hashes bytes with the same function. ValueError for a key of another length.
+    With a secret `key` from `random_key()`, the hash resists hash-flooding attacks.
+
+    Raises:
+        ValueError: `key` is not 16 bytes long.
     """
     cdef fc_hash_key words = key_of(key)
     cdef Py_buffer view
@@ -91,15 +97,15 @@ def siphash13(data, bytes key not None=bytes(16)):
     return found
 
 
-# The name for who does not mind which function it is: the keyed 64-bit hash of this package.
+# An alias for callers that need a keyed 64-bit hash but no specific algorithm.
 hash64 = siphash13
 
 
 def crc32c(data, uint32_t value=0):
-    """CRC-32C (Castagnoli, RFC 3720) of a bytes-like object; value: the checksum of what came before it."""
+    """Return the CRC-32C (Castagnoli, RFC 3720) of a bytes-like object, continuing from the checksum `value`."""
     cdef Py_buffer view
     PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
-    if view.len < WITHOUT_LOCK:
+    if view.len < NOGIL_MIN_BYTES:
         value = fc_crc32c(value, view.buf, view.len)
     else:
         with nogil:
@@ -109,17 +115,17 @@ def crc32c(data, uint32_t value=0):
 
 
 def crc32c_mask(uint32_t value):
-    """What to store beside the bytes instead of their checksum, as LevelDB does: see cext/include/fc/base/crc32c.h."""
+    """Mask a checksum for storage next to its data, as LevelDB does. See fc/base/crc32c.h."""
     return fc_crc32c_mask(value)
 
 
 def crc32c_unmask(uint32_t value):
-    """The checksum from what crc32c_mask made of it."""
+    """Recover the original checksum from the result of `crc32c_mask`."""
     return fc_crc32c_unmask(value)
 
 
 def crc16(data, uint16_t value=0):
-    """CRC-16/XMODEM of a bytes-like object; value: the checksum of what came before it."""
+    """Return the CRC-16/XMODEM of a bytes-like object, continuing from the checksum `value`."""
     cdef Py_buffer view
     PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
     value = fc_crc16(value, view.buf, view.len)
@@ -128,8 +134,10 @@ def crc16(data, uint16_t value=0):
 
 
 def crc16_slot(key):
-    """Redis Cluster's slot of a key, 0 to 16383: CRC-16 of the key, or of its hash tag, the bytes between its first '{'
-    and the next '}' if there are any."""
+    """Return the Redis Cluster hash slot of `key`, from 0 to 16383.
+
+    If the key has a non-empty hash tag (the bytes between the first '{' and the next '}'), only the tag is hashed.
+    """
     cdef Py_ssize_t n
     cdef const char *p
     if isinstance(key, bytes):
@@ -141,26 +149,30 @@ def crc16_slot(key):
 
 
 def jump_hash(key, buckets):
-    """The bucket, 0 to buckets - 1, of an int: jump consistent hashing (Lamping and Veach 2014). Of the key the lowest
-    64 bits count; buckets: 1 to 2**31. For str and bytes: jump_hash(hash64(data), buckets), or Jump."""
+    """Map an int to a bucket in `range(buckets)` with jump consistent hashing (Lamping and Veach 2014).
+
+    Args:
+        key: Only the low 64 bits are used. For bytes, pass `hash64(data)` or use the Jump class.
+        buckets: Number of buckets, from 1 to 2**31.
+    """
     if not 1 <= buckets <= 1 << 31:
-        raise ValueError(f"there are {buckets} buckets; it is 1 to {1 << 31}")
+        raise ValueError(f"buckets must be between 1 and {1 << 31}, not {buckets}")
     return fc_jump(key & 0xFFFFFFFFFFFFFFFF, buckets)
 
 
-# --- placements ------------------------------------------------------------------------------------------------------
+# Consistent hashing
 
 cdef bytes encoded_name(node):
     if isinstance(node, str):
         return (<str>node).encode()
     if isinstance(node, bytes):
         return bytes(node)
-    raise TypeError(f"a node is named by str or bytes, not {type(node).__name__}")
+    raise TypeError(f"a node name must be str or bytes, not {type(node).__name__}")
 
 
-cdef uint32_t whole(double weight, str name, uint32_t most) except 0:
-    if not 1 <= weight <= most or weight != <uint32_t>weight:
-        raise ValueError(f"the weight of {name} is {weight}; it is a whole number, 1 to {most}")
+cdef uint32_t integer_weight(double weight, str name, uint32_t limit) except 0:
+    if not 1 <= weight <= limit or weight != <uint32_t>weight:
+        raise ValueError(f"the weight of {name} is {weight}; it must be an integer between 1 and {limit}")
     return <uint32_t>weight
 
 
@@ -173,19 +185,23 @@ cdef bint all_equal(const double *weights, uint32_t n) noexcept:
 
 
 cdef class Placement:
-    """Which of the nodes has a key. Abstract: Ring, Rendezvous, Maglev and Jump are the kinds.
+    """Abstract base class for mapping keys to nodes. Use Ring, Rendezvous, Maglev or Jump.
 
-    nodes: an iterable of names, or a mapping of names to weights above 0. A node with twice the weight gets twice the
-    keys. key: 16 bytes for the keyed hash, fixed by default so that all machines agree; a random_key() shared among
-    them where strangers choose keys. A change of the nodes makes the table anew and then replaces the old one: when it
-    raises, nothing has changed. Any number of threads may ask at the same time.
+    Changing the nodes rebuilds the lookup table and replaces it atomically, so a failed change has no effect. Lookups
+    are thread-safe.
+
+    Args:
+        nodes: An iterable of node names, or a mapping of names to positive weights. Nodes receive keys in proportion to
+            their weights.
+        key: A 16-byte hash key. The default is fixed so that all machines agree. If lookup keys are untrusted, share
+            one `random_key()` among the machines.
     """
 
     def __cinit__(self, *args, **kwargs):
         if type(self) is Placement:
-            raise TypeError("Placement is abstract; there are Ring, Rendezvous, Maglev and Jump")
+            raise TypeError("Placement is abstract; use Ring, Rendezvous, Maglev or Jump")
         self.names = []
-        self.known = {}
+        self.index_by_name = {}
 
     def __dealloc__(self):
         free(self.ids)
@@ -197,7 +213,7 @@ cdef class Placement:
     cdef uint32_t find(self, uint64_t position, const fc_bounded *bounds) noexcept nogil:
         return self.count
 
-    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t most) except? 0:
+    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t limit) except? 0:
         return 0
 
     cdef int measure(self, double *shares) except -1:
@@ -216,12 +232,12 @@ cdef class Placement:
         return 0
 
     cdef int put(self, dict nodes) except -1:
-        """nodes: name as bytes -> (name as given, weight)."""
+        """Replace all nodes. `nodes` maps each encoded name to (original name, weight)."""
         cdef uint32_t i = 0, n = <uint32_t>len(nodes)
         cdef double weight, total = 0
         cdef bytes name
         if len(nodes) > NODES_MAX:
-            raise ValueError(f"{len(nodes)} nodes; there can be {NODES_MAX}")
+            raise ValueError(f"the number of nodes must be at most {NODES_MAX}, not {len(nodes)}")
         cdef double *weights = <double *>malloc((n + 1) * sizeof(double))
         cdef uint64_t *ids = <uint64_t *>malloc((n + 1) * sizeof(uint64_t))
         try:
@@ -230,7 +246,7 @@ cdef class Placement:
             for name, (given, number) in nodes.items():
                 weight = number
                 if not (isfinite(weight) and weight > 0):
-                    raise ValueError(f"the weight of {given!r} is {number}; it is above 0")
+                    raise ValueError(f"the weight of {given!r} must be positive and finite, not {number}")
                 weights[i] = weight
                 ids[i] = fc_hash(&self.key, PyBytes_AS_STRING(name), len(name))
                 total += weight
@@ -238,14 +254,14 @@ cdef class Placement:
             if not isfinite(total):
                 raise ValueError("the sum of the weights is too large for a float")
             names = [given for given, number in nodes.values()]
-            known = dict(zip(nodes, range(n)))
+            index_by_name = dict(zip(nodes, range(n)))
             self.build(list(nodes), weights, ids, n)
             weights, self.weights = self.weights, weights
             ids, self.ids = self.ids, ids
             self.count = n
             self.weight_sum = total
             self.names = names
-            self.known = known
+            self.index_by_name = index_by_name
             self.version += 1
         finally:
             free(weights)
@@ -263,81 +279,80 @@ cdef class Placement:
         return self.locate(bytes(memoryview(key)))
 
     def _collect(self, nodes):
-        """Names and weights as put() wants them."""
+        """Convert a `nodes` argument to the dict that `put` expects."""
         found = {}
         for node, weight in nodes.items() if isinstance(nodes, Mapping) else [(node, 1) for node in nodes]:
             name = encoded_name(node)
             if name in found:
-                raise ValueError(f"{node!r} is there twice")
+                raise ValueError(f"duplicate node {node!r}")
             found[name] = (node, weight)
         return found
 
     def _current(self):
-        return {name: (self.names[i], self.weights[i]) for name, i in self.known.items()}
+        return {name: (self.names[i], self.weights[i]) for name, i in self.index_by_name.items()}
 
     def lookup(self, key):
-        """The node that has the key. LookupError when there are no nodes."""
+        """Return the node that owns `key`. Raises LookupError if there are no nodes."""
         cdef uint32_t number = self.find(self.locate(key), NULL)
         if number >= self.count:
-            raise LookupError("there are no nodes")
+            raise LookupError("cannot look up a key: the placement has no nodes")
         return self.names[number]
 
     def lookup_n(self, key, n):
-        """The first n different nodes for the key, as a list: where its replicas go. lookup(key) is the first. Fewer
-        when there are fewer nodes."""
+        """Return up to `n` distinct nodes for `key`, for example to place replicas. The first is `lookup(key)`."""
         cdef uint64_t position = self.locate(key)
         if n < 0:
-            raise ValueError(f"{n} nodes cannot be asked for")
-        cdef uint32_t i, found, most = <uint32_t>min(n, self.count)
-        cdef uint32_t[16] few
-        cdef uint32_t *numbers = few
-        if most > 16:
-            numbers = <uint32_t *>malloc(most * sizeof(uint32_t))
+            raise ValueError(f"n must be non-negative, not {n}")
+        cdef uint32_t i, found, limit = <uint32_t>min(n, self.count)
+        cdef uint32_t[16] inline_buffer
+        cdef uint32_t *numbers = inline_buffer
+        if limit > 16:
+            numbers = <uint32_t *>malloc(limit * sizeof(uint32_t))
             if numbers == NULL:
                 raise MemoryError
         try:
-            found = self.find_n(position, numbers, most)
+            found = self.find_n(position, numbers, limit)
             return [self.names[numbers[i]] for i in range(found)]
         finally:
-            if numbers != few:
+            if numbers != inline_buffer:
                 free(numbers)
 
     def add(self, node, weight=1):
-        """One more node. ValueError if it is there already."""
+        """Add a node. Raises ValueError if it already exists."""
         nodes = self._current()
         name = encoded_name(node)
         if name in nodes:
-            raise ValueError(f"{node!r} is there already")
+            raise ValueError(f"node {node!r} already exists")
         nodes[name] = (node, weight)
         self.put(nodes)
 
     def remove(self, node):
-        """One node less. KeyError if it is not there."""
+        """Remove a node. Raises KeyError if it does not exist."""
         nodes = self._current()
         if nodes.pop(encoded_name(node), None) is None:
             raise KeyError(node)
         self.put(nodes)
 
     def replace(self, nodes):
-        """Other nodes or weights, at the cost of one change."""
+        """Replace all nodes and weights, rebuilding the lookup table only once."""
         self.put(self._collect(nodes))
 
     @property
     def nodes(self):
-        """The nodes and their weights, as a new dict, in the order they came."""
+        """A new dict that maps each node to its weight, in insertion order."""
         return {name: self.weights[i] for i, name in enumerate(self.names)}
 
     def __len__(self):
         return self.count
 
     def __contains__(self, node):
-        return isinstance(node, (str, bytes)) and encoded_name(node) in self.known
+        return isinstance(node, (str, bytes)) and encoded_name(node) in self.index_by_name
 
     def __iter__(self):
         return iter(list(self.names))
 
     def shares(self):
-        """What part of all possible keys each node has; they sum up to 1."""
+        """Return a dict that maps each node to the fraction of the key space that it owns."""
         cdef uint32_t i
         cdef double *shares = <double *>calloc(self.count + 1, sizeof(double))
         if shares == NULL:
@@ -349,23 +364,27 @@ cdef class Placement:
             free(shares)
 
     def stats(self):
-        """Size and evenness, as PlacementStats."""
+        """Return a PlacementStats with the table's size and the evenness of the key distribution."""
         ratios = [share * self.weight_sum / self.weights[i] for i, share in enumerate(self.shares().values())]
         return PlacementStats(
             self.count, self.points(), self.table_bytes(), min(ratios, default=1.0), max(ratios, default=1.0)
         )
 
     def distribution(self, keys):
-        """How many of these keys each node has, as a dict. RuntimeError if the nodes change meanwhile."""
+        """Return a dict that maps each node to the number of `keys` that it owns.
+
+        Raises:
+            RuntimeError: The nodes changed during iteration.
+        """
         cdef uint32_t number
         cdef uint64_t version = self.version
         cdef list counts = [0] * self.count
         for key in keys:
             number = self.find(self.locate(key), NULL)
             if self.version != version:
-                raise RuntimeError("the nodes changed while keys were counted")
+                raise RuntimeError("the set of nodes changed while distribution() was iterating over keys")
             if number >= self.count:
-                raise LookupError("there are no nodes")
+                raise LookupError("cannot look up a key: the placement has no nodes")
             counts[number] += 1
         return dict(zip(self.names, counts))
 
@@ -375,18 +394,20 @@ cdef class Placement:
 
 @cython.final
 cdef class Ring(Placement):
-    """Consistent hashing on a ring with virtual nodes. A node that comes or goes moves nothing but its own keys.
+    """Consistent hashing on a ring with virtual nodes. Adding or removing a node moves only that node's keys.
 
-    points: how many points a node of weight 1 puts on the ring; shares are off by about 1 / sqrt(points) of themselves.
-    Weights are whole numbers; all points together, the sum of weights times `points`, are at most POINTS_MAX.
-
-    ketama=True places keys where libketama and the memcached clients that follow it do (uhashring, pylibmc, twemproxy):
-    MD5, names of nodes as they are written there ("10.0.0.1:11211"); `points` and `key` then have no meaning.
+    Args:
+        nodes: Node names, or a mapping of names to integer weights.
+        points: Virtual nodes per unit of weight. The relative error of a node's share is about 1 / sqrt(points). The
+            total must not exceed POINTS_MAX.
+        ketama: Place keys with MD5 as libketama, uhashring, pylibmc and twemproxy do. Use the same node names as those
+            clients ("10.0.0.1:11211"). `points` and `key` are ignored.
+        key: A 16-byte hash key. See Placement.
     """
 
     def __cinit__(self, nodes=(), *, points=160, ketama=False, bytes key not None=bytes(16)):
         if not 1 <= points <= POINTS_MAX:
-            raise ValueError(f"{points} points; it is 1 to {POINTS_MAX}")
+            raise ValueError(f"points must be between 1 and {POINTS_MAX}, not {points}")
         collected = self._collect(nodes)
         self.key = key_of(key)
         self.options.placement = FC_RING_KETAMA if ketama else FC_RING_SIPHASH
@@ -408,12 +429,12 @@ cdef class Ring(Placement):
             for i in range(n):
                 name = encoded[i]
                 if len(name) > FC_RING_NAME_MAX:
-                    raise ValueError(f"a node's name has {len(name)} bytes; there can be {FC_RING_NAME_MAX}")
+                    raise ValueError(f"node name has {len(name)} bytes; the maximum is {FC_RING_NAME_MAX}")
                 nodes[i].name = fc_slice(PyBytes_AS_STRING(name), len(name))
-                nodes[i].weight = whole(weights[i], repr(name), 0x7FFFFFFF)
+                nodes[i].weight = integer_weight(weights[i], repr(name), 0x7FFFFFFF)
             points = fc_ring_points_for(&self.options, nodes, n)
             if points > POINTS_MAX:
-                raise ValueError(f"the ring would have {points} points; there can be {POINTS_MAX}")
+                raise ValueError(f"the ring would have {points} points; the maximum is {POINTS_MAX}")
             ring = fc_ring_new(&self.options, nodes, n)
         finally:
             free(nodes)
@@ -430,8 +451,8 @@ cdef class Ring(Placement):
         cdef uint32_t number = fc_ring_find(self.ring, position, bounds)
         return number if number < self.count else self.count
 
-    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t most) except? 0:
-        return fc_ring_find_n(self.ring, position, out, most)
+    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t limit) except? 0:
+        return fc_ring_find_n(self.ring, position, out, limit)
 
     cdef int measure(self, double *shares) except -1:
         fc_ring_shares(self.ring, shares)
@@ -444,7 +465,7 @@ cdef class Ring(Placement):
         return fc_ring_bytes(self.ring)
 
     def ring_points(self):
-        """Every point as (position, node), in the order of the circle: 64-bit positions, 32-bit ones with ketama."""
+        """Return all virtual nodes as sorted (position, node) pairs. Positions have 64 bits, or 32 with ketama."""
         cdef uint32_t i, number = 0
         cdef uint64_t position
         cdef int shift = 32 if self.options.placement == FC_RING_KETAMA else 0
@@ -455,27 +476,30 @@ cdef class Ring(Placement):
         return found
 
 
-cdef uint32_t ordered(const fc_rendezvous_nodes *nodes, uint64_t position, uint32_t without, uint32_t *out,
-                      uint32_t most) except? 0xFFFFFFFF:
+cdef uint32_t rank_nodes(const fc_rendezvous_nodes *nodes, uint64_t position, uint32_t excluded, uint32_t *out,
+                      uint32_t limit) except? 0xFFFFFFFF:
     cdef uint32_t i, found
-    cdef fc_rendezvous_pick[16] few
-    cdef fc_rendezvous_pick *picks = few
-    if most > 16:
-        picks = <fc_rendezvous_pick *>malloc(most * sizeof(fc_rendezvous_pick))
+    cdef fc_rendezvous_pick[16] inline_buffer
+    cdef fc_rendezvous_pick *picks = inline_buffer
+    if limit > 16:
+        picks = <fc_rendezvous_pick *>malloc(limit * sizeof(fc_rendezvous_pick))
         if picks == NULL:
             raise MemoryError
-    found = fc_rendezvous_find_n(nodes, position, without, picks, most)
+    found = fc_rendezvous_find_n(nodes, position, excluded, picks, limit)
     for i in range(found):
         out[i] = picks[i].node
-    if picks != few:
+    if picks != inline_buffer:
         free(picks)
     return found
 
 
 @cython.final
 cdef class Rendezvous(Placement):
-    """Highest random weight. Exact shares for any weights above 0, nothing but a node's own keys moves, and the
-    runners-up (lookup_n) are spread as evenly; each lookup looks at every node, so for up to some hundred of them."""
+    """Rendezvous (highest random weight) hashing. See Placement for the arguments.
+
+    Shares match any positive weights exactly, replicas from `lookup_n` are spread evenly, and adding or removing a node
+    moves only that node's keys. Lookups take O(nodes), which suits up to a few hundred nodes.
+    """
 
     def __cinit__(self, nodes=(), *, bytes key not None=bytes(16)):
         collected = self._collect(nodes)
@@ -489,22 +513,26 @@ cdef class Rendezvous(Placement):
     cdef uint32_t find(self, uint64_t position, const fc_bounded *bounds) noexcept nogil:
         return fc_rendezvous_find(&self.nodes_, position, bounds)
 
-    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t most) except? 0:
-        return ordered(&self.nodes_, position, self.count, out, most)
+    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t limit) except? 0:
+        return rank_nodes(&self.nodes_, position, self.count, out, limit)
 
 
 @cython.final
 cdef class Maglev(Placement):
-    """Maglev hashing: one look into a table, shares within 1 % or so; a node that comes or goes moves its own keys and
-    up to some 1 % of the others. The further nodes of lookup_n come by rendezvous.
+    """Maglev hashing: O(1) table lookups, with shares accurate to about 1%.
 
-    slots: size of the table, a prime; 100 or more for each node. Fixed for good, as another size moves every key.
-    Weights are whole numbers up to 65,535. A change takes milliseconds.
+    Adding or removing a node takes milliseconds and moves that node's keys plus up to about 1% of the others.
+    `lookup_n` selects additional nodes by rendezvous hashing.
+
+    Args:
+        nodes: Node names, or a mapping of names to integer weights up to 65,535.
+        slots: Table size. It must be prime and should be at least 100 per node. A different size moves every key.
+        key: A 16-byte hash key. See Placement.
     """
 
     def __cinit__(self, nodes=(), *, slots=SLOTS, bytes key not None=bytes(16)):
         if not (0 < slots <= FC_MAGLEV_SLOTS_MAX and fc_maglev_size_ok(slots)):
-            raise ValueError(f"{slots} slots; it is a prime from 3 to {FC_MAGLEV_SLOTS_MAX}")
+            raise ValueError(f"slots must be a prime between 3 and {FC_MAGLEV_SLOTS_MAX}, not {slots}")
         collected = self._collect(nodes)
         self.key = key_of(key)
         self.size = slots
@@ -517,14 +545,14 @@ cdef class Maglev(Placement):
         cdef uint32_t i
         cdef uint16_t *table = <uint16_t *>malloc(self.size * sizeof(uint16_t))
         cdef fc_maglev_node *nodes = <fc_maglev_node *>calloc(n + 1, sizeof(fc_maglev_node))
-        # Who wants a slot first depends on the order: that of the ids makes it the same for the same set of nodes.
+        # The table depends on the node order. Sort by ID so that the same set of nodes always yields the same table.
         cdef list order = sorted(range(n), key=[ids[i] for i in range(n)].__getitem__)
         try:
             if table == NULL or nodes == NULL:
                 raise MemoryError
             for i in range(n):
                 nodes[i].id = ids[<uint32_t>order[i]]
-                nodes[i].weight = whole(weights[<uint32_t>order[i]], repr(encoded[order[i]]), 65535)
+                nodes[i].weight = integer_weight(weights[<uint32_t>order[i]], repr(encoded[order[i]]), 65535)
             if fc_maglev_fill(table, self.size, nodes, n) != 0:
                 raise MemoryError
             for i in range(self.size if n > 0 else 0):
@@ -533,7 +561,7 @@ cdef class Maglev(Placement):
         finally:
             free(nodes)
             free(table)
-        self.others = fc_rendezvous_nodes(ids, weights, n, all_equal(weights, n))
+        self.fallback = fc_rendezvous_nodes(ids, weights, n, all_equal(weights, n))
         return 0
 
     cdef uint32_t find(self, uint64_t position, const fc_bounded *bounds) noexcept nogil:
@@ -542,13 +570,13 @@ cdef class Maglev(Placement):
             return self.count
         if bounds == NULL or fc_bounded_has_capacity(bounds, number):
             return number
-        return fc_rendezvous_find(&self.others, position, bounds)
+        return fc_rendezvous_find(&self.fallback, position, bounds)
 
-    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t most) except? 0:
-        if most == 0:
+    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t limit) except? 0:
+        if limit == 0:
             return 0
         out[0] = self.find(position, NULL)
-        return 1 + ordered(&self.others, position, out[0], out + 1, most - 1)
+        return 1 + rank_nodes(&self.fallback, position, out[0], out + 1, limit - 1)
 
     cdef int measure(self, double *shares) except -1:
         cdef uint32_t i
@@ -567,8 +595,11 @@ cdef class Maglev(Placement):
 
 @cython.final
 cdef class Jump(Placement):
-    """Jump consistent hashing over an ordered list of nodes: no table, exact shares, no weights. add() appends and
-    moves keys to the new node alone; only the last node can be removed, anything else would move keys of the others."""
+    """Jump consistent hashing over an ordered list of nodes. It gives equal shares and needs no table.
+
+    Weights are not supported. `add` appends a node and moves keys only to that node. Only the last node can be removed,
+    because removing another would move keys between the remaining nodes.
+    """
 
     def __cinit__(self, nodes=(), *, bytes key not None=bytes(16)):
         collected = self._collect(nodes)
@@ -579,57 +610,63 @@ cdef class Jump(Placement):
         cdef uint32_t i
         for i in range(n):
             if weights[i] != 1:
-                raise ValueError(f"jump hashing has no weights; that of {encoded[i]!r} is {weights[i]}")
+                raise ValueError(f"jump hashing does not support weights, but {encoded[i]!r} has weight {weights[i]}")
         return 0
 
     cdef uint32_t find(self, uint64_t position, const fc_bounded *bounds) noexcept nogil:
         return fc_jump(position, self.count) if self.count > 0 else 0
 
-    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t most) except? 0:
-        return fc_jump_n(position, self.count, out, most)
+    cdef uint32_t find_n(self, uint64_t position, uint32_t *out, uint32_t limit) except? 0:
+        return fc_jump_n(position, self.count, out, limit)
 
     cdef size_t table_bytes(self) noexcept:
         return 0
 
     def remove(self, node):
-        """The last node less. KeyError if it is not there, ValueError if it is not the last."""
+        """Remove the last node. Raises KeyError if `node` does not exist, and ValueError if it is not the last."""
         name = encoded_name(node)
-        if name not in self.known:
+        if name not in self.index_by_name:
             raise KeyError(node)
-        if self.known[name] != self.count - 1:
-            raise ValueError(f"{node!r} is not the last node; jump hashing can let go of no other")
+        if self.index_by_name[name] != self.count - 1:
+            raise ValueError(f"{node!r} is not the last node; jump hashing can only remove the last node")
         Placement.remove(self, node)
 
 
-# --- bounded loads ---------------------------------------------------------------------------------------------------
+# Bounded loads
 
 @cython.final
 cdef class BoundedLoad:
-    """Consistent hashing with bounded loads (Mirrokni et al. 2018) over a Ring, a Maglev table or Rendezvous.
+    """Consistent hashing with bounded loads (Mirrokni et al. 2018).
 
-    Counts what each node holds: acquire(key) answers the key's node unless that holds `factor` times its share of
-    everything already, in which case it is the next one in the key's own order; release(node) gives back. factor: at
-    least 1; 1.25 keeps most keys at home, 1 balances exactly. The placement may change at any time; what nodes that
-    left still hold is remembered for their release and counts in no bound.
+    `acquire(key)` returns the key's node, or its next choice if that node already has `factor` times its share of the
+    total load. Call `release(node)` when the work is done.
+
+    Args:
+        placement: A Ring, Maglev or Rendezvous. Its nodes may change at any time. The load of a removed node can still
+            be released but no longer counts toward the total.
+        factor: Maximum ratio of a node's load to its fair share, at least 1. With 1, loads are balanced exactly. With
+            1.25, most keys stay on their preferred node.
     """
 
     def __cinit__(self, Placement placement not None, factor=1.25):
         cdef double c = factor
         if isinstance(placement, Jump):
-            raise TypeError("jump hashing has no second choice to spill over to; take Ring, Maglev or Rendezvous")
+            raise TypeError(
+                "BoundedLoad does not support Jump, which has no fallback node; use Ring, Maglev or Rendezvous"
+            )
         if not (isfinite(c) and c >= 1):
-            raise ValueError(f"the factor is {factor}; it is at least 1")
+            raise ValueError(f"factor must be finite and at least 1, not {factor}")
         self.bounds.factor = c
-        self.known = {}
-        self.gone = {}
+        self.index_by_name = {}
+        self.removed_loads = {}
         self.placement = placement
         self.version = placement.version - 1
 
     def __dealloc__(self):
         free(self.bounds.load)
 
-    cdef int arrange(self) except -1:
-        """Loads by the numbers that nodes have now."""
+    cdef int sync_nodes(self) except -1:
+        """Reindex the loads if the placement's nodes have changed."""
         cdef Placement placement = self.placement
         cdef uint64_t *loads
         cdef uint64_t total = 0
@@ -638,11 +675,11 @@ cdef class BoundedLoad:
         loads = <uint64_t *>calloc(placement.count + 1, sizeof(uint64_t))
         if loads == NULL:
             raise MemoryError
-        held = dict(self.gone)
-        for name, i in self.known.items():
+        held = dict(self.removed_loads)
+        for name, i in self.index_by_name.items():
             if self.bounds.load[<uint32_t>i] > 0:
                 held[name] = self.bounds.load[<uint32_t>i]
-        for name, i in placement.known.items():
+        for name, i in placement.index_by_name.items():
             loads[<uint32_t>i] = held.pop(name, 0)
             total += loads[<uint32_t>i]
         free(self.bounds.load)
@@ -650,78 +687,83 @@ cdef class BoundedLoad:
         self.bounds.total = total
         self.bounds.weight = placement.weights
         self.bounds.weights = placement.weight_sum
-        self.known = placement.known
-        self.gone = held
+        self.index_by_name = placement.index_by_name
+        self.removed_loads = held
         self.version = placement.version
         return 0
 
     cdef uint32_t choose(self, object key) except? 0xFFFFFFFF:
         cdef uint64_t position = self.placement.locate(key)
-        self.arrange()
+        self.sync_nodes()
         cdef uint32_t number = self.placement.find(position, &self.bounds)
         if number >= self.placement.count:
-            raise LookupError("there are no nodes")
+            raise LookupError("cannot look up a key: the placement has no nodes")
         return number
 
     def lookup(self, key):
-        """The node that acquire(key) would answer now; nothing is counted."""
+        """Return the node that `acquire(key)` would choose, without changing its load."""
         return self.placement.names[self.choose(key)]
 
     def acquire(self, key):
-        """The node for the key, which from now holds one more. LookupError when there are no nodes."""
+        """Choose a node for `key`, increment its load and return it. Raises LookupError if there are no nodes."""
         cdef uint32_t number = self.choose(key)
         fc_bounded_acquire(&self.bounds, number)
         return self.placement.names[number]
 
     def release(self, node):
-        """The node holds one less. KeyError for a node that is not there and holds nothing, ValueError for one that
-        holds nothing."""
+        """Decrement the load of `node`.
+
+        Raises:
+            KeyError: The node is unknown.
+            ValueError: The node's load is already 0.
+        """
         cdef uint32_t number
-        self.arrange()
+        self.sync_nodes()
         name = encoded_name(node)
-        if name in self.gone:
-            self.gone[name] -= 1
-            if self.gone[name] == 0:
-                del self.gone[name]
+        if name in self.removed_loads:
+            self.removed_loads[name] -= 1
+            if self.removed_loads[name] == 0:
+                del self.removed_loads[name]
             return
-        if name not in self.known:
+        if name not in self.index_by_name:
             raise KeyError(node)
-        number = self.known[name]
+        number = self.index_by_name[name]
         if self.bounds.load[number] == 0:
-            raise ValueError(f"{node!r} holds nothing")
+            raise ValueError(f"node {node!r} has no load to release")
         fc_bounded_release(&self.bounds, number)
 
     def capacity(self, node):
-        """What the node may hold once one more is held: ceil(factor * (total + 1) * its share by weight)."""
-        self.arrange()
+        """Return the node's load limit for the next `acquire`: ceil(factor * (total + 1) * its share by weight)."""
+        self.sync_nodes()
         name = encoded_name(node)
-        if name not in self.known:
+        if name not in self.index_by_name:
             raise KeyError(node)
-        return int(fc_bounded_capacity(&self.bounds, self.known[name]))
+        return int(fc_bounded_capacity(&self.bounds, self.index_by_name[name]))
 
     def load(self, node):
-        """What the node holds. KeyError if it is not there and holds nothing."""
-        self.arrange()
+        """Return the current load of `node`. Raises KeyError if the node is unknown."""
+        self.sync_nodes()
         name = encoded_name(node)
-        if name in self.gone:
-            return self.gone[name]
-        if name not in self.known:
+        if name in self.removed_loads:
+            return self.removed_loads[name]
+        if name not in self.index_by_name:
             raise KeyError(node)
-        return self.bounds.load[<uint32_t>self.known[name]]
+        return self.bounds.load[<uint32_t>self.index_by_name[name]]
 
     def loads(self):
-        """What each node of the placement holds, as a dict."""
-        self.arrange()
+        """Return a dict that maps each node of the placement to its current load."""
+        self.sync_nodes()
         return {name: self.bounds.load[i] for i, name in enumerate(self.placement.names)}
 
     @property
     def factor(self):
+        """The maximum ratio of a node's load to its fair share."""
         return self.bounds.factor
 
     @property
     def total(self):
-        """What the nodes of the placement hold together."""
-        self.arrange()
+        """The total load of the placement's current nodes."""
+        self.sync_nodes()
         return self.bounds.total
 
     def __repr__(self):

@@ -83,20 +83,19 @@ cdef extern from "fc/ds/jobindex.h" nogil:
     const char *fc_jobindex_check(const fc_jobindex *ix)
 
 
-# Tags of ids in C: "a" and b"a" are two ids, as in a dict.
+# Type tags for fc_job_id. As in a dict, "a" and b"a" are different IDs.
 cdef enum:
     BYTES = 0
     TEXT = 1
 
 
 cdef class JobIndex:
-    """For who cimports it: the functions of fc/ds/jobindex.h as methods, so that nothing has to be linked. Errors come back as
-    the negative numbers above; nothing is raised."""
+    """Cython API. The methods wrap fc/ds/jobindex.h and return FC_JOBINDEX_E* codes, so no linking is needed."""
 
-    cdef fc_jobindex *index  # owned by this object
+    cdef fc_jobindex *index  # Owned by this object.
     cdef fc_jobindex_options options
-    cdef uint64_t changes  # counted, so that a call notices what a destructor did in the middle of it
-    cdef list names  # of queues, by number, as they were given
+    cdef uint64_t changes  # Modification counter, used to detect changes made by finalizers during a call.
+    cdef list names  # Cached queue names, indexed by queue number.
 
     cdef int64_t queue_number(self, fc_slice name) noexcept
     cdef int add_job(self, fc_job_id id, uint32_t queue, uint32_t priority, uint64_t run_at) noexcept
@@ -106,8 +105,8 @@ cdef class JobIndex:
     cdef void take_job(self, const fc_job *job) noexcept
 
     cdef int fail(self, int64_t error, object what) except -1
-    cdef uint32_t need_queue(self, str name) except? 0
-    cdef int64_t known_queue(self, str name) except? -1
+    cdef uint32_t ensure_queue(self, str name) except? 0
+    cdef int64_t find_queue(self, str name) except? -1
     cdef object name_of(self, uint32_t queue)
     cdef object to_python(self, const fc_job *job)
     cdef int find(self, object id, fc_job *job) except -1

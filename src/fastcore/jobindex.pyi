@@ -1,7 +1,16 @@
 from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple, SupportsIndex, TypeVar, final, overload
 
-__all__ = ["PRIORITY_MAX", "RUN_AT_MAX", "WEIGHT_MAX", "Depth", "Duplicate", "Full", "Job", "JobIndex"]
+__all__ = [
+    "PRIORITY_MAX",
+    "RUN_AT_MAX",
+    "WEIGHT_MAX",
+    "Depth",
+    "DuplicateJobError",
+    "Job",
+    "JobIndex",
+    "JobIndexFullError",
+]
 
 PRIORITY_MAX: Final[int]
 RUN_AT_MAX: Final[int]
@@ -19,8 +28,8 @@ class Depth(NamedTuple):
     ready: int
     delayed: int
 
-class Full(RuntimeError): ...
-class Duplicate(ValueError): ...
+class JobIndexFullError(RuntimeError): ...
+class DuplicateJobError(ValueError): ...
 
 @final
 class JobIndex:

@@ -1,4 +1,4 @@
-"""The jobs of a task queue that wait: by id, and in the order in which they are to be run (cext/include/fc/ds/jobindex.h)."""
+"""An in-memory index of a task queue's pending jobs, by ID and in execution order. See fc/ds/jobindex.h."""
 
 import os
 from collections import namedtuple
@@ -20,48 +20,48 @@ cdef extern from "Python.h":
     unsigned long long PyLong_AsUnsignedLongLong(object number) except? 0xFFFFFFFFFFFFFFFF
 
 
-__all__ = ["Depth", "Duplicate", "Full", "Job", "JobIndex", "PRIORITY_MAX", "RUN_AT_MAX", "WEIGHT_MAX"]
+__all__ = ["Depth", "DuplicateJobError", "JobIndexFullError", "Job", "JobIndex", "PRIORITY_MAX", "RUN_AT_MAX", "WEIGHT_MAX"]
 
 PRIORITY_MAX = FC_JOB_PRIORITY_MAX
 RUN_AT_MAX = FC_JOB_RUN_AT_MAX
 WEIGHT_MAX = FC_JOB_WEIGHT_MAX
 
 Job = namedtuple("Job", ["id", "queue", "priority", "run_at"])
-Job.__doc__ = "A job as the index knows it: id as it was given, name of its queue, 0 to 255, and milliseconds."
+Job.__doc__ = "An indexed job: its ID, queue name, priority (0 to 255) and due time in milliseconds."
 Depth = namedtuple("Depth", ["ready", "delayed"])
-Depth.__doc__ = "Jobs of a queue that are due, and that are not yet."
+Depth.__doc__ = "The numbers of jobs in a queue that are due (`ready`) and not yet due (`delayed`)."
 
 cdef object job_type = Job
 
-# So many queues are looked up without asking for memory.
+# The number of queues that a call can list without a heap allocation.
 cdef enum:
-    LISTED = 64
+    INLINE_QUEUES = 64
 
 
-class Full(RuntimeError):
-    """As many jobs, queues or bytes as the index may have; the message names the bound."""
+class JobIndexFullError(RuntimeError):
+    """The index has reached `max_jobs`, `max_queues` or `max_bytes`. The message names the limit."""
 
 
-class Duplicate(ValueError):
-    """The id is in the index already."""
+class DuplicateJobError(ValueError):
+    """A job with the same ID is already in the index."""
 
 
-cdef uint64_t whole(object value, uint64_t most, str what) except? 0xFFFFFFFFFFFFFFFF:
-    """An int from 0 to `most`."""
+cdef uint64_t bounded_int(object value, uint64_t maximum, str what) except? 0xFFFFFFFFFFFFFFFF:
+    """Convert `value` to an integer between 0 and `maximum`, or raise ValueError."""
     cdef uint64_t number
     if not isinstance(value, int):
         value = PyNumber_Index(value)
     try:
         number = PyLong_AsUnsignedLongLong(value)
-        if number <= most:
+        if number <= maximum:
             return number
     except OverflowError:
         pass
-    raise ValueError(f"{what} is {value}; it is 0 to {most}")
+    raise ValueError(f"{what} must be between 0 and {maximum}, not {value}")
 
 
 cdef uint64_t time_of(object now) except? 0xFFFFFFFFFFFFFFFF:
-    return whole(now, 0xFFFFFFFFFFFFFFFE, "now")
+    return bounded_int(now, 0xFFFFFFFFFFFFFFFE, "now")
 
 
 cdef int read_id(object id, fc_job_id *out) except -1:
@@ -76,11 +76,11 @@ cdef int read_id(object id, fc_job_id *out) except -1:
         n = PyBytes_GET_SIZE(id)
         out.tag = BYTES
     elif isinstance(id, int):
-        out.number = whole(id, 0xFFFFFFFFFFFFFFFF, "the id")
+        out.number = bounded_int(id, 0xFFFFFFFFFFFFFFFF, "job ID")
     else:
-        raise TypeError(f"an id is an int, str or bytes, not {type(id).__name__}")
+        raise TypeError(f"job ID must be int, str or bytes, not {type(id).__name__}")
     if n > FC_JOB_NAME_MAX:
-        raise ValueError(f"the id has {n} bytes; it has at most {FC_JOB_NAME_MAX}")
+        raise ValueError(f"job ID must be at most {FC_JOB_NAME_MAX} bytes, not {n}")
     out.n = <uint32_t>n
     return 0
 
@@ -88,10 +88,10 @@ cdef int read_id(object id, fc_job_id *out) except -1:
 cdef fc_slice name_slice(str name) except *:
     cdef Py_ssize_t n = 0
     if name is None:
-        raise TypeError("a queue's name is a str, not None")
+        raise TypeError("queue name must be a str, not None")
     cdef const char *p = PyUnicode_AsUTF8AndSize(name, &n)
     if n > FC_JOB_NAME_MAX:
-        raise ValueError(f"the queue's name has {n} bytes; it has at most {FC_JOB_NAME_MAX}")
+        raise ValueError(f"queue name must be at most {FC_JOB_NAME_MAX} bytes, not {n}")
     return fc_slice(p, <size_t>n)
 
 
@@ -100,24 +100,24 @@ cdef fc_job_order order_of(str order) except *:
         return FC_JOB_FAIR
     if order == "strict":
         return FC_JOB_STRICT
-    raise ValueError(f"the order is {order!r}; it is 'fair' or 'strict'")
+    raise ValueError(f"order must be 'fair' or 'strict', not {order!r}")
 
 
 @cython.final
 cdef class QueueNumbers:
-    """The queues of one call, as numbers; those that do not exist are left out."""
+    """The queue numbers for a list of queue names. Unknown queues are omitted."""
 
     cdef uint32_t *numbers
     cdef size_t n
-    cdef uint32_t[LISTED] few
+    cdef uint32_t[INLINE_QUEUES] inline_numbers
 
     def __dealloc__(self):
-        if self.numbers != self.few:
+        if self.numbers != self.inline_numbers:
             PyMem_Free(self.numbers)
 
 
-cdef object listed(object queues):
-    """One name or several, as a list or tuple."""
+cdef object as_sequence(object queues):
+    """Convert one queue name or an iterable of names to a list or tuple."""
     if isinstance(queues, str):
         return (queues,)
     return queues if isinstance(queues, (list, tuple)) else list(queues)
@@ -126,16 +126,16 @@ cdef object listed(object queues):
 cdef QueueNumbers numbers_of(JobIndex index, object queues):
     cdef QueueNumbers found = QueueNumbers.__new__(QueueNumbers)
     cdef int64_t number
-    found.numbers = found.few
-    if len(queues) > LISTED:
+    found.numbers = found.inline_numbers
+    if len(queues) > INLINE_QUEUES:
         found.numbers = <uint32_t *>PyMem_Malloc(len(queues) * sizeof(uint32_t))
         if found.numbers == NULL:
-            found.numbers = found.few
+            found.numbers = found.inline_numbers
             raise MemoryError
     for name in queues:
         if not isinstance(name, str):
-            raise TypeError(f"a queue's name is a str, not {type(name).__name__}")
-        number = index.known_queue(name)
+            raise TypeError(f"queue name must be a str, not {type(name).__name__}")
+        number = index.find_queue(name)
         if number >= 0:
             found.numbers[found.n] = <uint32_t>number
             found.n += 1
@@ -144,30 +144,33 @@ cdef QueueNumbers numbers_of(JobIndex index, object queues):
 
 @cython.final
 cdef class JobIndex:
-    """An index of waiting jobs in the order (queue, priority, run_at, id), with constant-time look-up by id.
+    """An index of pending jobs, ordered by (queue, priority, run_at, id), with O(1) lookup by ID.
 
-    Ids are ints from 0 to 2**64 - 1, str or bytes up to 255 bytes. Priorities are 0 to 255, 255 first. Times are whole
-    milliseconds since whenever you like, 0 to 2**48 - 1; now is given with each call that needs it. Jobs of one queue,
-    priority and run_at come in the order of their ids if these are ints; the others after them, in the order they were added.
+    An ID is an int from 0 to 2**64 - 1, or a str or bytes of at most 255 bytes. Priorities range from 0 to 255, highest
+    first. Times are integer milliseconds from 0 to 2**48 - 1 since any epoch; the caller supplies the current time.
+    Among otherwise equal jobs, int IDs come first in numeric order, then the others in insertion order.
 
-    max_jobs, max_queues, max_bytes: bounds; Full is raised at them. None for jobs: 2**32 - 1; for bytes: 32 GiB.
-    oldest_every: so many claims from a queue, and one of them takes the job that has been due for longest whatever its
-    priority; 0 for strict priorities, which may starve the low ones.
+    A call that raises leaves all jobs unchanged. Exceeding a limit raises JobIndexFullError. Not thread-safe.
 
-    A call that raises has changed nothing. Not safe to use from several threads at once.
+    Args:
+        max_jobs: Maximum number of jobs (default 2**32 - 1).
+        max_queues: Maximum number of queues.
+        max_bytes: Maximum memory use (default 32 GiB).
+        oldest_every: Every Nth claim from a queue takes the job that has been due longest, regardless of priority. 0
+            means strict priority order, which can starve low priorities.
     """
 
     def __cinit__(self, *, max_jobs=None, max_queues=65536, max_bytes=None, oldest_every=16):
         cdef bytes key = os.urandom(16)
         self.options = FC_JOBINDEX_OPTIONS
         if max_jobs is not None:
-            self.options.max_jobs = whole(max_jobs, self.options.max_jobs, "max_jobs")
+            self.options.max_jobs = bounded_int(max_jobs, self.options.max_jobs, "max_jobs")
         if max_bytes is not None:
-            self.options.max_bytes = whole(max_bytes, self.options.max_bytes, "max_bytes")
+            self.options.max_bytes = bounded_int(max_bytes, self.options.max_bytes, "max_bytes")
             if self.options.max_bytes < FC_JOBINDEX_BYTES_MIN:
-                raise ValueError(f"max_bytes is {max_bytes}; it is at least {FC_JOBINDEX_BYTES_MIN}")
-        self.options.max_queues = <uint32_t>whole(max_queues, FC_JOB_QUEUES_MAX, "max_queues")
-        self.options.oldest_every = <uint32_t>whole(oldest_every, 1 << 30, "oldest_every")
+                raise ValueError(f"max_bytes must be at least {FC_JOBINDEX_BYTES_MIN}, not {max_bytes}")
+        self.options.max_queues = <uint32_t>bounded_int(max_queues, FC_JOB_QUEUES_MAX, "max_queues")
+        self.options.oldest_every = <uint32_t>bounded_int(oldest_every, 1 << 30, "oldest_every")
         memcpy(&self.options.key, PyBytes_AS_STRING(key), sizeof(self.options.key))
         self.names = []
         self.index = fc_jobindex_new(&self.options)
@@ -177,7 +180,7 @@ cdef class JobIndex:
     def __dealloc__(self):
         fc_jobindex_free(self.index)
 
-    # --- as C sees it ---
+    # Cython API
 
     cdef int64_t queue_number(self, fc_slice name) noexcept:
         self.changes += 1
@@ -201,32 +204,32 @@ cdef class JobIndex:
         self.changes += 1
         fc_jobindex_take(self.index, job)
 
-    # --- between the two ---
+    # Conversions between C and Python
 
     cdef int fail(self, int64_t error, object what) except -1:
         if error == FC_JOBINDEX_EEXIST:
-            raise Duplicate(f"job {what!r} is in the index already")
+            raise DuplicateJobError(f"job {what!r} is already in the index")
         if error == FC_JOBINDEX_EJOBS:
-            raise Full(f"the index has its {self.options.max_jobs} jobs (max_jobs)")
+            raise JobIndexFullError(f"the job index is full: max_jobs is {self.options.max_jobs}")
         if error == FC_JOBINDEX_EQUEUES:
-            raise Full(f"the index has its {self.options.max_queues} queues (max_queues)")
+            raise JobIndexFullError(f"the job index is full: max_queues is {self.options.max_queues}")
         if error == FC_JOBINDEX_EBYTES:
-            raise Full(f"the index takes its {self.options.max_bytes} bytes (max_bytes)")
+            raise JobIndexFullError(f"the job index is full: max_bytes is {self.options.max_bytes}")
         if error == FC_JOBINDEX_ENOMEM:
             raise MemoryError
         raise ValueError(fc_jobindex_strerror(error).decode())
 
-    cdef int64_t known_queue(self, str name) except? -1:
+    cdef int64_t find_queue(self, str name) except? -1:
         return fc_jobindex_find_queue(self.index, name_slice(name))
 
-    cdef uint32_t need_queue(self, str name) except? 0:
+    cdef uint32_t ensure_queue(self, str name) except? 0:
         cdef int64_t number = self.queue_number(name_slice(name))
         if number < 0:
             self.fail(number, name)
         return <uint32_t>number
 
     cdef object name_of(self, uint32_t queue):
-        """The same object each time, so that a claim makes none."""
+        """Return the queue's name. The str is cached, so that claims do not allocate one."""
         cdef fc_slice bytes = fc_jobindex_name(self.index, queue)
         while len(self.names) <= queue:
             self.names.append(None)
@@ -243,27 +246,27 @@ cdef class JobIndex:
             id = PyUnicode_DecodeUTF8(job.id.p, job.id.n, NULL)
         else:
             id = PyBytes_FromStringAndSize(job.id.p, job.id.n)
-        # Job(...) takes three times as long: a claim is made of little else.
-        cdef object made = PyType_GenericAlloc(<PyTypeObject *>job_type, 4)
+        # Build the tuple directly. Calling Job(...) is three times slower and would dominate the cost of a claim.
+        cdef object result = PyType_GenericAlloc(<PyTypeObject *>job_type, 4)
         Py_INCREF(id)
-        PyTuple_SET_ITEM(made, 0, id)
+        PyTuple_SET_ITEM(result, 0, id)
         Py_INCREF(queue)
-        PyTuple_SET_ITEM(made, 1, queue)
+        PyTuple_SET_ITEM(result, 1, queue)
         Py_INCREF(priority)
-        PyTuple_SET_ITEM(made, 2, priority)
+        PyTuple_SET_ITEM(result, 2, priority)
         Py_INCREF(run_at)
-        PyTuple_SET_ITEM(made, 3, run_at)
-        return made
+        PyTuple_SET_ITEM(result, 3, run_at)
+        return result
 
     cdef int find(self, object id, fc_job *job) except -1:
-        """Raises KeyError."""
+        """Look up `id` and fill in `job`, or raise KeyError."""
         cdef fc_job_id c_id
         read_id(id, &c_id)
         if not self.find_job(c_id, job):
             raise KeyError(id)
         return 0
 
-    # --- jobs ---
+    # Jobs
 
     def __len__(self):
         return fc_jobindex_count(self.index)
@@ -278,26 +281,29 @@ cdef class JobIndex:
         return self.find_job(c_id, &job)
 
     def add(self, id, str queue not None, priority=0, run_at=0):
-        """Add a job; its queue is made if need be. O(log n).
+        """Add a job that becomes due at `run_at` (milliseconds), creating its queue if necessary. O(log n).
 
-        Raises Duplicate when the id is there already, Full at a bound, ValueError and TypeError for what no job can have.
+        Raises:
+            DuplicateJobError: The ID is already in the index.
+            JobIndexFullError: A job, queue or memory limit has been reached.
+            ValueError: An argument is out of range.
         """
         cdef fc_job_id c_id
         read_id(id, &c_id)
-        cdef uint32_t c_priority = <uint32_t>whole(priority, FC_JOB_PRIORITY_MAX, "the priority")
-        cdef uint64_t c_run_at = whole(run_at, FC_JOB_RUN_AT_MAX, "run_at")
-        cdef int error = self.add_job(c_id, self.need_queue(queue), c_priority, c_run_at)
+        cdef uint32_t c_priority = <uint32_t>bounded_int(priority, FC_JOB_PRIORITY_MAX, "priority")
+        cdef uint64_t c_run_at = bounded_int(run_at, FC_JOB_RUN_AT_MAX, "run_at")
+        cdef int error = self.add_job(c_id, self.ensure_queue(queue), c_priority, c_run_at)
         if error < 0:
             self.fail(error, id)
 
     def add_many(self, ids, str queue not None, priority=0, run_at=0):
-        """Add jobs that share all but the id: all of them, or none and what add raises."""
+        """Add jobs with the same queue, priority and due time. If one fails (see `add`), none is added."""
         cdef fc_job_id c_id
         cdef fc_job job
-        cdef uint32_t c_priority = <uint32_t>whole(priority, FC_JOB_PRIORITY_MAX, "the priority")
-        cdef uint64_t c_run_at = whole(run_at, FC_JOB_RUN_AT_MAX, "run_at")
-        cdef list all_ids = list(ids)  # whatever making them does is done before anything is added
-        cdef uint32_t number = self.need_queue(queue)
+        cdef uint32_t c_priority = <uint32_t>bounded_int(priority, FC_JOB_PRIORITY_MAX, "priority")
+        cdef uint64_t c_run_at = bounded_int(run_at, FC_JOB_RUN_AT_MAX, "run_at")
+        cdef list all_ids = list(ids)  # Consume the iterable first, because it may run arbitrary code.
+        cdef uint32_t number = self.ensure_queue(queue)
         cdef Py_ssize_t added = 0, i
         cdef int error
         try:
@@ -315,13 +321,13 @@ cdef class JobIndex:
             raise
 
     def remove(self, id):
-        """Take a job out. Raises KeyError when there is none of this id. O(log n)."""
+        """Remove a job in O(log n). Raises KeyError if it does not exist."""
         cdef fc_job job
         self.find(id, &job)
         self.remove_job(&job)
 
     def discard(self, id):
-        """Take a job out: True, or False when there is none of this id. O(log n)."""
+        """Remove a job in O(log n), if present, and return whether it existed."""
         cdef fc_job_id c_id
         cdef fc_job job
         read_id(id, &c_id)
@@ -331,7 +337,7 @@ cdef class JobIndex:
         return True
 
     def get(self, id, default=None):
-        """The Job of this id, or default. O(1)."""
+        """Return the Job with this ID, or `default` if there is none. O(1)."""
         cdef fc_job_id c_id
         cdef fc_job job
         try:
@@ -341,22 +347,25 @@ cdef class JobIndex:
         return self.to_python(&job) if self.find_job(c_id, &job) else default
 
     def move(self, id, *, queue=None, priority=None, run_at=None):
-        """Give a job another queue, priority or run_at; what is None stays. O(log n).
+        """Change a job's queue, priority or due time in O(log n). None leaves an attribute unchanged.
 
-        Among jobs that are equal otherwise it keeps the place its id has. Raises KeyError when there is none of this id,
-        and else what add raises.
+        The job keeps its original order relative to otherwise equal jobs.
+
+        Raises:
+            KeyError: The job does not exist.
+            JobIndexFullError: A queue or memory limit has been reached.
         """
         cdef fc_job job
         cdef uint32_t c_priority = 0, number
         cdef uint64_t c_run_at = 0
         if priority is not None:
-            c_priority = <uint32_t>whole(priority, FC_JOB_PRIORITY_MAX, "the priority")
+            c_priority = <uint32_t>bounded_int(priority, FC_JOB_PRIORITY_MAX, "priority")
         if run_at is not None:
-            c_run_at = whole(run_at, FC_JOB_RUN_AT_MAX, "run_at")
+            c_run_at = bounded_int(run_at, FC_JOB_RUN_AT_MAX, "run_at")
         self.find(id, &job)
         number = job.queue
         if queue is not None:
-            number = self.need_queue(queue)
+            number = self.ensure_queue(queue)
             self.find(id, &job)
         self.changes += 1
         cdef int error = fc_jobindex_move(
@@ -366,23 +375,28 @@ cdef class JobIndex:
         if error < 0:
             self.fail(error, id)
 
-    # --- claiming ---
+    # Claiming
 
     def claim(self, queues, now, n=1, str order not None="fair"):
-        """Take up to n due jobs out of the index, as Jobs in the order in which they are to be run.
+        """Remove and return up to `n` due Jobs, in execution order.
 
-        queues: a name or several; unknown ones are taken for empty. order: "fair" gives each queue with due jobs its share
-        by weight; "strict" takes from the first one listed that has any. From one queue comes the first due job of the
-        highest priority that has one; every `oldest_every`-th time the one due for longest, whatever its priority.
+        Each queue yields its highest-priority due job, except that every `oldest_every`-th claim takes the job that has
+        been due longest.
+
+        Args:
+            queues: One queue name or an iterable of names. Unknown queues are treated as empty.
+            now: The current time in milliseconds.
+            order: "fair" serves the queues in proportion to their weights. "strict" serves the first listed queue that
+                has a due job.
         """
         cdef uint64_t c_now = time_of(now), before
-        cdef Py_ssize_t most = <Py_ssize_t>whole(n, 1 << 32, "n")
+        cdef Py_ssize_t maximum = <Py_ssize_t>bounded_int(n, 1 << 32, "n")
         cdef fc_job_order c_order = order_of(order)
-        cdef object names = listed(queues)
+        cdef object names = as_sequence(queues)
         cdef QueueNumbers found = numbers_of(self, names)
         cdef list claimed = []
         cdef fc_job job
-        while len(claimed) < most and self.next_job(found.numbers, found.n, c_order, c_now, &job):
+        while len(claimed) < maximum and self.next_job(found.numbers, found.n, c_order, c_now, &job):
             before = self.changes
             try:
                 claimed.append(self.to_python(&job))
@@ -390,7 +404,7 @@ cdef class JobIndex:
                 if not claimed:
                     raise
                 break
-            if self.changes != before:  # making the object collected garbage, and some destructor changed the index
+            if self.changes != before:  # The allocation ran a finalizer that modified the index.
                 claimed.pop()
                 found = numbers_of(self, names)
                 continue
@@ -398,18 +412,17 @@ cdef class JobIndex:
         return claimed
 
     def peek(self, queues, now, str order not None="fair"):
-        """The Job that claim would take next, or None."""
+        """Return the Job that `claim` would take next without removing it, or None if no job is due."""
         cdef QueueNumbers found
         cdef uint64_t c_now = time_of(now)
         cdef fc_job_order c_order = order_of(order)
         cdef fc_job job
-        found = numbers_of(self, listed(queues))
+        found = numbers_of(self, as_sequence(queues))
         return self.to_python(&job) if self.next_job(found.numbers, found.n, c_order, c_now, &job) else None
 
     def next_run_at(self, queues):
-        """The earliest run_at in these queues (a name or several), paused ones left out; None when there is no job. O(1)
-        for each queue, and exact: wake up then."""
-        cdef QueueNumbers found = numbers_of(self, listed(queues))
+        """Return the earliest `run_at` in the given unpaused queues, or None if they are empty. O(1) per queue."""
+        cdef QueueNumbers found = numbers_of(self, as_sequence(queues))
         cdef uint64_t earliest = FC_JOB_NEVER, run_at
         cdef size_t i
         for i in range(found.n):
@@ -418,10 +431,10 @@ cdef class JobIndex:
                 earliest = run_at
         return None if earliest == FC_JOB_NEVER else earliest
 
-    # --- queues ---
+    # Queues
 
     def queues(self):
-        """Names of all queues, empty ones included."""
+        """Return the names of all queues, including empty ones."""
         cdef list names = []
         cdef int64_t number = fc_jobindex_next_queue(self.index, 0)
         while number >= 0:
@@ -430,9 +443,9 @@ cdef class JobIndex:
         return names
 
     def depth(self, str queue not None, now):
-        """Depth(ready, delayed): jobs of the queue that are due at `now`, and that are not. O(log n) for each priority."""
+        """Count the queue's jobs that are due and not yet due at `now`, as a Depth. O(log n) per priority."""
         cdef uint64_t c_now = time_of(now), all_jobs, ready
-        cdef int64_t number = self.known_queue(queue)
+        cdef int64_t number = self.find_queue(queue)
         if number < 0:
             return Depth(0, 0)
         all_jobs = fc_jobindex_depth(self.index, <uint32_t>number)
@@ -440,77 +453,87 @@ cdef class JobIndex:
         return Depth(ready, all_jobs - ready)
 
     def page(self, str queue not None, after=None, limit=100, *, due=None, not_due=None):
-        """Up to `limit` Jobs of a queue in order, and a mark to go on from: (jobs, mark), the mark None at the end.
+        """List up to `limit` jobs of a queue in order, without removing them.
 
-        after: the mark of the page before; it stays good when that page's jobs leave. Raises ValueError for what is no mark.
-        due, not_due: a time; only jobs that are due then, or are not. Passing over others costs nothing.
+        Args:
+            after: The cursor returned with the previous page. It stays valid if jobs are removed.
+            due: List only jobs that are due at this time. Other jobs are skipped without being scanned.
+            not_due: List only jobs that are not yet due at this time.
+
+        Returns:
+            A tuple (jobs, cursor). The cursor is None on the last page.
+
+        Raises:
+            ValueError: The cursor is invalid, or both `due` and `not_due` are given.
         """
-        cdef Py_ssize_t most = <Py_ssize_t>whole(limit, 1 << 32, "the limit")
-        cdef int64_t number = self.known_queue(queue)
+        cdef Py_ssize_t maximum = <Py_ssize_t>bounded_int(limit, 1 << 32, "limit")
+        cdef int64_t number = self.find_queue(queue)
         cdef list jobs = []
         cdef char[FC_JOB_KEY_MAX] key
-        cdef fc_slice place
+        cdef fc_slice cursor
         cdef fc_job job
         cdef bint more
-        cdef bint all_of_them = due is None and not_due is None, wants_due = due is not None
+        cdef bint unfiltered = due is None and not_due is None, wants_due = due is not None
         cdef uint64_t now = 0
         if wants_due and not_due is not None:
-            raise ValueError("due and not_due exclude each other")
-        if not all_of_them:
+            raise ValueError("due and not_due are mutually exclusive")
+        if not unfiltered:
             now = time_of(due if wants_due else not_due)
-        place.p = key
+        cursor.p = key
         if after is not None:
             if not isinstance(after, bytes):
-                raise TypeError(f"the mark is bytes, not {type(after).__name__}")
-            place.n = <size_t>PyBytes_GET_SIZE(after)
-            if not 10 < place.n <= FC_JOB_KEY_MAX:
-                raise ValueError("not a mark that page returned")
-            memcpy(key, PyBytes_AS_STRING(after), place.n)
-        if number < 0 or most == 0:
+                raise TypeError(f"`after` must be a bytes cursor, not {type(after).__name__}")
+            cursor.n = <size_t>PyBytes_GET_SIZE(after)
+            if not 10 < cursor.n <= FC_JOB_KEY_MAX:
+                raise ValueError("`after` must be a cursor returned by page()")
+            memcpy(key, PyBytes_AS_STRING(after), cursor.n)
+        if number < 0 or maximum == 0:
             return jobs, after
         if after is None:
             more = fc_jobindex_first(self.index, <uint32_t>number, &job)
         else:
-            more = fc_jobindex_after(self.index, <uint32_t>number, place, &job)
-        more = more and (all_of_them or fc_jobindex_seek_due(self.index, wants_due, now, &job))
-        while more and len(jobs) < most:
-            place.n = fc_jobindex_cursor(self.index, &job, key)
+            more = fc_jobindex_after(self.index, <uint32_t>number, cursor, &job)
+        more = more and (unfiltered or fc_jobindex_seek_due(self.index, wants_due, now, &job))
+        while more and len(jobs) < maximum:
+            cursor.n = fc_jobindex_cursor(self.index, &job, key)
             jobs.append(self.to_python(&job))
-            more = fc_jobindex_after(self.index, <uint32_t>number, place, &job)
-            more = more and (all_of_them or fc_jobindex_seek_due(self.index, wants_due, now, &job))
-        return jobs, PyBytes_FromStringAndSize(key, <Py_ssize_t>place.n) if more else None
+            more = fc_jobindex_after(self.index, <uint32_t>number, cursor, &job)
+            more = more and (unfiltered or fc_jobindex_seek_due(self.index, wants_due, now, &job))
+        return jobs, PyBytes_FromStringAndSize(key, <Py_ssize_t>cursor.n) if more else None
 
     def pause(self, str queue not None):
-        """Claim nothing from this queue until it is resumed; it is made if need be."""
-        fc_jobindex_pause(self.index, self.need_queue(queue), True)
+        """Exclude a queue from claims until `resume` is called. Creates the queue if necessary."""
+        fc_jobindex_pause(self.index, self.ensure_queue(queue), True)
 
     def resume(self, str queue not None):
-        """The opposite of pause; nothing happens if it is not paused."""
-        cdef int64_t number = self.known_queue(queue)
+        """Allow claims from a paused queue again. Does nothing if the queue is not paused."""
+        cdef int64_t number = self.find_queue(queue)
         if number >= 0:
             fc_jobindex_pause(self.index, <uint32_t>number, False)
 
     def paused(self, str queue not None):
-        """Is it paused?"""
-        cdef int64_t number = self.known_queue(queue)
+        """Return whether the queue is paused."""
+        cdef int64_t number = self.find_queue(queue)
         return number >= 0 and fc_jobindex_paused(self.index, <uint32_t>number)
 
     def set_weight(self, str queue not None, weight):
-        """The queue's share of fair claims, 1 to 1000; it is made if need be, with 1."""
-        cdef uint32_t c_weight = <uint32_t>whole(weight, FC_JOB_WEIGHT_MAX, "the weight")
+        """Set the queue's weight for fair claims, from 1 (the default) to 1000. Creates the queue if necessary."""
+        cdef uint32_t c_weight = <uint32_t>bounded_int(weight, FC_JOB_WEIGHT_MAX, "weight")
         if c_weight == 0:
-            raise ValueError(f"the weight is 0; it is 1 to {WEIGHT_MAX}")
-        fc_jobindex_set_weight(self.index, self.need_queue(queue), c_weight)
+            raise ValueError(f"weight must be between 1 and {WEIGHT_MAX}, not 0")
+        fc_jobindex_set_weight(self.index, self.ensure_queue(queue), c_weight)
 
     def weight(self, str queue not None):
-        """Its weight, 1 unless set otherwise."""
-        cdef int64_t number = self.known_queue(queue)
+        """Return the queue's weight for fair claims. The default is 1."""
+        cdef int64_t number = self.find_queue(queue)
         return 1 if number < 0 else fc_jobindex_weight(self.index, <uint32_t>number)
 
     def drop(self, str queue not None):
-        """Forget a queue, its settings and its jobs; returns how many these were. O(1): their memory comes back a few jobs
-        at a time with later calls, or by purge; their ids are free at once."""
-        cdef int64_t number = self.known_queue(queue)
+        """Delete a queue with its settings and jobs in O(1), and return the number of jobs deleted.
+
+        The IDs can be reused immediately. Memory is freed incrementally by later calls, or by `purge`.
+        """
+        cdef int64_t number = self.find_queue(queue)
         if number < 0:
             return 0
         self.changes += 1
@@ -519,13 +542,13 @@ cdef class JobIndex:
         return fc_jobindex_drop_queue(self.index, <uint32_t>number)
 
     def purge(self, n=1000):
-        """Give back the memory of up to n jobs of dropped queues; returns how many are left. For idle moments."""
-        cdef uint64_t most = whole(n, 0xFFFFFFFFFFFFFFFF, "n")
+        """Free the memory of up to `n` jobs of dropped queues, and return how many remain to be freed."""
+        cdef uint64_t maximum = bounded_int(n, 0xFFFFFFFFFFFFFFFF, "n")
         self.changes += 1
-        return fc_jobindex_purge(self.index, most)
+        return fc_jobindex_purge(self.index, maximum)
 
     def clear(self):
-        """Remove every job and queue, and give the memory back."""
+        """Remove all jobs and queues and free their memory."""
         self.changes += 1
         if fc_jobindex_clear(self.index) < 0:
             raise MemoryError
@@ -533,14 +556,14 @@ cdef class JobIndex:
 
     @property
     def nbytes(self):
-        """Bytes of memory in use, which max_bytes bounds."""
+        """The memory in use, in bytes. Limited by `max_bytes`."""
         return fc_jobindex_bytes(self.index)
 
     def __repr__(self):
         return f"<JobIndex: {len(self)} jobs in {fc_jobindex_queues(self.index)} queues>"
 
     def _check(self):
-        """For tests: raises AssertionError when the structure is damaged. O(n)."""
-        cdef const char *wrong = fc_jobindex_check(self.index)
-        if wrong != NULL:
-            raise AssertionError(wrong.decode())
+        """Verify the index's invariants in O(n), for tests. Raises AssertionError on corruption."""
+        cdef const char *error = fc_jobindex_check(self.index)
+        if error != NULL:
+            raise AssertionError(error.decode())

@@ -1,5 +1,5 @@
-# The shared cache for other compiled modules. `fetch` and `store` are what Python's get and set stand on; for more (find
-# with freshness, reading in pieces, streams) call fc/shm/cache.h with `&cache.c`.
+# Cython API. `fetch` and `store` implement `get` and `set`. For stale lookups, partial reads and streaming, pass
+# `&cache.c` to the functions of fc/shm/cache.h.
 cimport cython
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
@@ -125,12 +125,12 @@ cdef class SharedCache:
     cdef readonly Region region
     cdef bint pinned
 
-    # A fresh value, or None; counted. `now` from fc_monotonic_ns().
+    # Return the fresh value or None, and count the hit or miss. `now` comes from fc_monotonic_ns().
     cdef bytes fetch(self, fc_slice key, uint64_t now)
-    # 1 stored, 0 not stored or (absent_only) there already; ValueError when it never could be.
+    # Return 1 if stored, or 0 if rejected or (with `absent_only`) present. Raises ValueError if the item is too large.
     cdef int store(self, const fc_cache_new *n, bint absent_only, uint64_t now) except -1
-    # Fills `room` from tags or from a stamp given; NULL when there are neither.
-    cdef fc_cache_stamp *stamp_of(self, object tags, object stamp, fc_cache_stamp *room) except? NULL
+    # Fill `stamp_buffer` from `tags` or a serialized `stamp` and return it. Returns NULL if neither is given.
+    cdef fc_cache_stamp *stamp_of(self, object tags, object stamp, fc_cache_stamp *stamp_buffer) except? NULL
     cdef int put(self, object key, object value, object ttl, object tags, object stale, object flags, object meta,
                  object stamp, object now, bint absent_only) except -1
 
@@ -139,5 +139,5 @@ cdef class SharedCache:
 cdef class Writer:
     cdef readonly SharedCache cache
     cdef fc_cache_put put
-    cdef bytes key  # the C side keeps a pointer to it
+    cdef bytes key  # Kept alive because `put` points into it.
     cdef int state

@@ -1,4 +1,4 @@
-"""A cache of bytes that all worker processes share (cext/include/fc/shm/cache.h says how, docs/toolkit/sharedcache.md what for)."""
+"""A bytes cache shared between worker processes. See docs/toolkit/sharedcache.md and fc/shm/cache.h."""
 
 import os
 from collections import namedtuple
@@ -30,22 +30,41 @@ TAG_SLOTS = 4096
 WAIT = 0.01
 
 Entry = namedtuple("Entry", ["value", "meta", "flags", "fresh", "age", "ttl", "keep"])
-Entry.__doc__ = """What find() answers: value and metadata as bytes, the flags given with them, whether it is fresh, and in seconds
-its age, how long it stays fresh (below 0: since when it has been stale; None: for ever; of an entry softly invalidated: had it
-not been) and how long it is kept (None: for ever)."""
+Entry.__doc__ = """A cache entry, as returned by `SharedCache.find`.
+
+Attributes:
+    value: The stored bytes.
+    meta: The metadata passed to `set`.
+    flags: The flags passed to `set`.
+    fresh: False if the TTL has elapsed or a tag was soft-invalidated.
+    age: Seconds since the entry was stored.
+    ttl: Seconds until the TTL elapses (negative afterwards), or None for never. Ignores soft invalidation.
+    keep: Seconds until the entry is removed, or None for never.
+"""
 
 Stats = namedtuple(
     "Stats",
     ["hits", "misses", "stored", "evictions", "expirations", "repairs", "entries", "bytes", "pending", "capacity"],
 )
-Stats.__doc__ = """Counts of all processes since the section was made: lookups that found (hits) and did not (misses), entries stored,
-entries evicted while still good, entries freed after their time, shards repaired after a death. And as it is now: entries and
-the bytes of their blocks (expired ones nobody came by included), bytes reserved by writers, bytes there are."""
+Stats.__doc__ = """Statistics of a SharedCache, aggregated over all processes.
 
-# Copies longer than this let other threads run.
+Attributes:
+    hits: Lookups that found an entry.
+    misses: Lookups that found none.
+    stored: Entries written.
+    evictions: Valid entries removed to free space.
+    expirations: Expired entries freed.
+    repairs: Shard repairs after a process died while writing.
+    entries: Current number of entries, including expired ones that have not been freed.
+    bytes: Current size of those entries' blocks.
+    pending: Bytes reserved by unfinished writes.
+    capacity: The storage limit in bytes.
+"""
+
+# The value size from which reads release the GIL, and the retry limit for reads that race with writers.
 cdef enum:
-    LONG = 65536
-    ROUNDS = 64
+    NOGIL_MIN_BYTES = 65536
+    READ_RETRIES = 64
 
 cdef enum:
     CLOSED
@@ -64,7 +83,7 @@ cdef int fail(int64_t error, str subject) except -1:
 
 @cython.final
 cdef class _Bytes:
-    """A buffer, held while C looks at it."""
+    """Holds a Py_buffer while C code reads it."""
 
     cdef Py_buffer buffer
     cdef bint held
@@ -75,7 +94,7 @@ cdef class _Bytes:
 
 
 cdef inline object hold(object o, fc_slice *s):
-    """Points s at the bytes of o, which stay while the object returned does."""
+    """Point `s` at the bytes of `o`. The slice is valid while the returned object is alive."""
     cdef _Bytes held
     if PyBytes_CheckExact(o):
         s.p = PyBytes_AS_STRING(o)
@@ -94,35 +113,35 @@ cdef object hold_tag(object tag, fc_slice *s):
 
 
 cdef uint64_t clock(object now) except? 0:
-    """Nanoseconds: of CLOCK_MONOTONIC, or those of `now` in seconds."""
+    """Convert `now` from seconds to nanoseconds. None means the current CLOCK_MONOTONIC time."""
     cdef double seconds
     if now is None:
         return fc_monotonic_ns()
     seconds = now
     if not 0 <= seconds < 9e9:
-        raise ValueError(f"now is {now}; it is in seconds, not below 0 and below 9e9")
+        raise ValueError(f"now must be at least 0 and less than 9e9 seconds, not {now}")
     return <uint64_t>(seconds * 1e9)
 
 
-cdef uint64_t after(uint64_t now, object seconds, str name) except? 0:
-    """`seconds` from now; None is for ever."""
+cdef uint64_t deadline_after(uint64_t now, object seconds, str name) except? 0:
+    """Return the time `seconds` after `now`, in nanoseconds. None means never."""
     cdef double span
     if seconds is None:
         return FC_CACHE_NEVER
     span = seconds
     if not span > 0:
-        raise ValueError(f"{name} is {seconds}; it must be above 0, or None for ever")
+        raise ValueError(f"{name} must be positive, not {seconds}")
     return now + <uint64_t>(span * 1e9) if span < 9e9 else FC_CACHE_NEVER
 
 
-cdef uint64_t longer(uint64_t fresh_until, object stale) except? 0:
-    """When an entry goes that is kept for `stale` seconds past its freshness."""
+cdef uint64_t stale_deadline(uint64_t fresh_until, object stale) except? 0:
+    """Return the removal time of an entry that is kept for `stale` seconds after `fresh_until`."""
     cdef double span
     if stale is None:
         return FC_CACHE_NEVER
     span = stale
     if not span >= 0:
-        raise ValueError(f"stale is {stale}; it must not be below 0, or None for ever")
+        raise ValueError(f"stale must be non-negative or None, not {stale}")
     if span >= 9e9 or fresh_until == FC_CACHE_NEVER:
         return FC_CACHE_NEVER
     return fresh_until + <uint64_t>(span * 1e9)
@@ -134,18 +153,18 @@ cdef fc_cache_options options_of(object capacity, object item_max, object shards
     shards = SHARDS if shards is None else shards
     block = BLOCK if block is None else block
     tag_slots = TAG_SLOTS if tag_slots is None else tag_slots
-    for name, value, least, most in (
+    for name, value, minimum, maximum in (
         ("capacity", capacity, 1, 1 << 40),
         ("shards", shards, 1, 64),
         ("block", block, 256, 65536),
         ("tag_slots", tag_slots, 1, 1 << 20),
     ):
-        if not least <= value <= most:
-            raise ValueError(f"{name} is {value}; it must be {least} to {most}")
-    if item_max is None:  # a quarter of a shard, less what an entry has around its bytes
+        if not minimum <= value <= maximum:
+            raise ValueError(f"{name} must be between {minimum} and {maximum}, not {value}")
+    if item_max is None:  # Default to at most a quarter of a shard, minus the per-entry overhead.
         item_max = max(1, min(ITEM_MAX, capacity // shards // 4 - 512))
     if not 1 <= item_max < 1 << 31:
-        raise ValueError(f"item_max is {item_max}; it must be 1 to 2147483647")
+        raise ValueError(f"item_max must be between 1 and 2147483647, not {item_max}")
     o.capacity = capacity
     o.item_max = item_max
     o.shards = shards
@@ -164,7 +183,7 @@ def section_size(
     block: int | None = None,
     tag_slots: int | None = None,
 ) -> int:
-    """Bytes that a SharedCache with these parameters takes in a region: about 1.12 times its capacity."""
+    """Return the number of bytes that a SharedCache needs in a Region, about 1.12 times its capacity."""
     cdef fc_cache_options o = options_of(capacity, item_max, shards, block, tag_slots)
     cdef uint64_t size = fc_cache_size(&o)
     if size == 0:
@@ -173,26 +192,31 @@ def section_size(
 
 
 @cython.final
-@cython.no_gc_clear  # unpins its region when it goes, which a collected cycle would have taken away before
+@cython.no_gc_clear  # __dealloc__ unpins the region, so the garbage collector must not clear that reference.
 cdef class SharedCache:
-    """Bytes by bytes for every process that has the region; SIEVE eviction, time to live, tags.
+    """A cache shared between processes, with SIEVE eviction, TTLs and tag-based invalidation.
 
-    Reading takes no lock and never waits for a writer, not even one that was stopped or killed in the middle. A value read is
-    one that was written whole. Writers of the same shard exclude each other for about a microsecond; a process killed at any
-    instruction leaves everything usable, and what it had not finished storing is absent.
+    Reads are lock-free and never return a partially written value. Writers lock one shard for about a microsecond. If a
+    process is killed at any point, the cache stays usable and its unfinished write is discarded.
 
-    Without ``region`` it makes one of its own, shared with children forked later. Parameters, all of which are settled by
-    whoever makes the section (asking an existing one for others is a ValueError):
+    Keys (at most 65,535 bytes), values and metadata are bytes-like objects. An entry can have up to 255 str or bytes
+    tags. Times are in seconds. The methods' `now` argument is for tests and defaults to CLOCK_MONOTONIC.
 
-    capacity: bytes in blocks, rounded up to whole blocks for each shard (32 MiB). It is never exceeded.
-    item_max: longest key, metadata and value together; at most about half of a shard (1 MiB, or a quarter of a shard).
-    shards: parts with a lock each, 1 to 64 (8). Each evicts by itself, so few keys or very large values fill them unevenly.
-    block: 256 to 65536, a power of two (256). An entry takes whole blocks, for 72 bytes, its tags, key, metadata, value.
-    tag_slots: 1 to 2**20 (4096). Two tags in one slot are invalidated together.
-    wait: seconds a write waits for a shard's lock (0.01), for this object only.
+    Args:
+        region: The shared memory. By default a new region is created and shared with children forked later.
+        capacity: Storage limit in bytes, rounded up to whole blocks per shard (default 32 MiB).
+        item_max: Maximum combined size of key, metadata and value, up to about half a shard. Defaults to the smaller of
+            1 MiB and a quarter of a shard.
+        shards: Number of partitions, 1 to 64 (default 8). Each locks and evicts independently, so few keys or very
+            large values fill them unevenly.
+        block: Allocation unit in bytes, a power of two from 256 (the default) to 65,536. Each entry needs 72 bytes plus
+            its tags, key, metadata and value.
+        tag_slots: Size of the tag hash table, 1 to 2**20 (default 4096). Colliding tags are invalidated together.
+        wait: Seconds that a write through this object waits for a shard's lock (default 0.01).
+        section: Name of the section in `region`. An existing section keeps its sizes.
 
-    Keys, values and metadata are anything with the buffer protocol; keys are at most 65535 bytes long. Tags are str (as
-    UTF-8) or bytes, at most 255 for an entry. Times are seconds; ``now`` is for tests and is CLOCK_MONOTONIC by default.
+    Raises:
+        ValueError: An option is out of range or differs from that of the existing section.
     """
 
     def __init__(
@@ -208,10 +232,10 @@ cdef class SharedCache:
         section: str = "cache",
     ):
         if self.pinned:
-            raise RuntimeError("already initialised")
+            raise RuntimeError("this SharedCache is already initialised")
         cdef double seconds = wait
         if not 0 <= seconds <= 60:
-            raise ValueError(f"wait is {wait}; it must be 0 to 60 seconds")
+            raise ValueError(f"wait must be between 0 and 60 seconds, not {wait}")
         cdef fc_cache_options o = options_of(capacity, item_max, shards, block, tag_slots)
         cdef uint64_t size = fc_cache_size(&o)
         if size == 0:
@@ -225,15 +249,15 @@ cdef class SharedCache:
         cdef int error = fc_cache_open(&self.c, base, size, &o)
         if error:
             fail(error, f"section {section!r}")
-        for name, asked, found in (
+        for name, requested, found in (
             ("capacity", capacity, self.c.options.capacity),
             ("item_max", item_max, self.c.options.item_max),
             ("shards", shards, self.c.options.shards),
             ("block", block, self.c.options.block),
             ("tag_slots", tag_slots, self.c.options.tag_slots),
         ):
-            if asked is not None and asked != found:
-                raise ValueError(f"section {section!r} exists with {name} {found}, not {asked}")
+            if requested is not None and requested != found:
+                raise ValueError(f"section {section!r} exists with {name} {found}, not {requested}")
         self.c.wait_ns = <uint64_t>(seconds * 1e9)
 
     def __dealloc__(self):
@@ -244,18 +268,18 @@ cdef class SharedCache:
         cdef fc_cache_item item
         cdef bytes value
         cdef char *out
-        cdef bint same
-        for _ in range(ROUNDS):
+        cdef bint is_consistent
+        for _ in range(READ_RETRIES):
             if fc_cache_find(&self.c, key, now, &item) != FC_CACHE_FRESH:
                 break
             value = PyBytes_FromStringAndSize(NULL, item.value_len)
             out = PyBytes_AS_STRING(value)
-            if item.value_len < LONG:
-                same = fc_cache_read(&self.c, &item, 0, out, item.value_len)
+            if item.value_len < NOGIL_MIN_BYTES:
+                is_consistent = fc_cache_read(&self.c, &item, 0, out, item.value_len)
             else:
                 with nogil:
-                    same = fc_cache_read(&self.c, &item, 0, out, item.value_len)
-            if same:
+                    is_consistent = fc_cache_read(&self.c, &item, 0, out, item.value_len)
+            if is_consistent:
                 fc_cache_count(&self.c, True)
                 return value
         fc_cache_count(&self.c, False)
@@ -272,58 +296,63 @@ cdef class SharedCache:
             fail(result, "value of %d bytes" % n.value.n)
         return result > 0
 
-    cdef fc_cache_stamp *stamp_of(self, object tags, object stamp, fc_cache_stamp *room) except? NULL:
+    cdef fc_cache_stamp *stamp_of(self, object tags, object stamp, fc_cache_stamp *stamp_buffer) except? NULL:
         cdef fc_slice s
         if stamp is not None:
             if tags:
-                raise ValueError("tags are in the stamp already; give one or the other")
+                raise ValueError("tags and stamp are mutually exclusive; a stamp already includes its tags")
             _held = hold(stamp, &s)
             if s.n < 8 or s.n % 8 != 0 or s.n > 8 * (1 + FC_CACHE_TAGS_MAX):
-                raise ValueError("not a stamp")
-            memcpy(&room.epoch, s.p, 8)
-            memcpy(room.tags, s.p + 8, s.n - 8)
-            room.len = s.n // 8 - 1
-            return room
+                raise ValueError("stamp must be a value returned by SharedCache.stamp()")
+            memcpy(&stamp_buffer.epoch, s.p, 8)
+            memcpy(stamp_buffer.tags, s.p + 8, s.n - 8)
+            stamp_buffer.len = s.n // 8 - 1
+            return stamp_buffer
         if type(tags) is tuple and not <tuple>tags:
             return NULL
         if isinstance(tags, (str, bytes)):
             raise TypeError(f"tags must be an iterable of tags, not one {type(tags).__name__}")
-        fc_cache_stamp_now(&self.c, room)
+        fc_cache_stamp_now(&self.c, stamp_buffer)
         for tag in tags:
             _held = hold_tag(tag, &s)
-            if fc_cache_stamp_tag(&self.c, room, s) != 0:
+            if fc_cache_stamp_tag(&self.c, stamp_buffer, s) != 0:
                 fail(FC_CACHE_ETAGS, "tags")
-        return room
+        return stamp_buffer
 
     @property
     def capacity(self) -> int:
+        """The storage limit in bytes."""
         return self.c.options.capacity
 
     @property
     def item_max(self) -> int:
+        """The maximum combined size of an entry's key, metadata and value, in bytes."""
         return self.c.options.item_max
 
     @property
     def shards(self) -> int:
+        """The number of independently locked partitions."""
         return self.c.options.shards
 
     @property
     def block(self) -> int:
+        """The allocation unit in bytes."""
         return self.c.options.block
 
     @property
     def tag_slots(self) -> int:
+        """The number of slots in the tag hash table."""
         return self.c.options.tag_slots
 
     def get(self, key, default=None, *, now=None):
-        """The fresh value under key as bytes, or default."""
+        """Return the value for `key` as bytes, or `default` if it is missing or stale."""
         cdef fc_slice s
         _held = hold(key, &s)
         value = self.fetch(s, clock(now))
         return default if value is None else value
 
     def get_many(self, keys, *, now=None) -> dict:
-        """The fresh values of those keys that have one, by key. The keys must be hashable, as bytes are."""
+        """Return a dict of the fresh values among `keys`, which must be hashable."""
         cdef fc_slice s
         cdef uint64_t ns = clock(now)
         cdef dict found = {}
@@ -336,13 +365,13 @@ cdef class SharedCache:
         return found
 
     def find(self, key, *, now=None):
-        """The entry under key, fresh or kept though stale, with all that is known of it; None when there is none."""
+        """Return the Entry for `key` with its metadata and age, even if it is stale. Return None if it is missing."""
         cdef fc_slice s
         cdef fc_cache_item item
         cdef bytes value, meta
         cdef uint64_t ns = clock(now)
         _held = hold(key, &s)
-        for _ in range(ROUNDS):
+        for _ in range(READ_RETRIES):
             fc_cache_find(&self.c, s, ns, &item)
             if item.state != FC_CACHE_FRESH and item.state != FC_CACHE_STALE:
                 break
@@ -367,38 +396,48 @@ cdef class SharedCache:
     cdef int put(self, object key, object value, object ttl, object tags, object stale, object flags, object meta,
                  object stamp, object now, bint absent_only) except -1:
         cdef fc_cache_new n
-        cdef fc_cache_stamp room
+        cdef fc_cache_stamp stamp_buffer
         cdef uint64_t ns = clock(now)
         _key = hold(key, &n.key)
         _value = hold(value, &n.value)
         _meta = hold(meta, &n.meta)
         n.flags = flags
         n.tenant = 0
-        n.fresh_until = after(ns, ttl, "ttl")
-        n.keep_until = longer(n.fresh_until, stale)
-        n.stamp = self.stamp_of(tags, stamp, &room)
+        n.fresh_until = deadline_after(ns, ttl, "ttl")
+        n.keep_until = stale_deadline(n.fresh_until, stale)
+        n.stamp = self.stamp_of(tags, stamp, &stamp_buffer)
         return self.store(&n, absent_only, ns)
 
     def set(self, key, value, ttl=None, tags=(), *, stale=0, flags=0, meta=b"", stamp=None, now=None) -> bool:
-        """Stores value under key in place of any other; whether it did.
+        """Store `value` under `key`, replacing any existing value.
 
-        ttl: seconds until it counts as a miss, None for ever. stale: seconds it is kept after that for find(). flags: any
-        32-bit number, meta: any bytes, both given back by find(). stamp: what stamp() gave before the data was read, in
-        place of tags.
+        Args:
+            ttl: Seconds for which the value is fresh. None means forever.
+            tags: Tags for `invalidate_tag`.
+            stale: Seconds after `ttl` for which `find` still returns the entry. None means forever.
+            flags: An unsigned 32-bit integer, returned by `find`.
+            meta: Arbitrary bytes, returned by `find`.
+            stamp: The result of calling `stamp(tags)` before reading the source data. Replaces `tags`.
 
-        False: a stopped process holds the shard's lock, writers in progress have all the room, or the stamp is from before
-        a clear(). In the first two cases the key has no value then, not an old one. ValueError: over item_max; 256 tags; a
-        time that is none.
+        Returns:
+            Whether the value was stored. False if the shard's lock timed out, unfinished writes occupy all the space,
+            or `stamp` predates a `clear()`. In the first two cases the old value is invalidated.
+
+        Raises:
+            ValueError: The item exceeds `item_max`, there are more than 255 tags, or a time is invalid.
         """
         return self.put(key, value, ttl, tags, stale, flags, meta, stamp, now, False) != 0
 
     def add(self, key, value, ttl=None, tags=(), *, stale=0, flags=0, meta=b"", stamp=None, now=None) -> bool:
-        """As set, when there is no fresh value. True for one of those who try at the same time."""
+        """Atomically store `value` unless `key` has a fresh value, and return whether it was stored. See `set`."""
         return self.put(key, value, ttl, tags, stale, flags, meta, stamp, now, True) != 0
 
     def delete(self, key, *, now=None) -> bool:
-        """Takes the entry away; whether there was one. TimeoutError when a stopped process holds the shard's lock: the entry
-        cannot be found any more, but its memory is still in use."""
+        """Remove `key` and return whether it existed.
+
+        Raises:
+            TimeoutError: The shard's lock timed out. The entry is invalidated, but its memory is not freed yet.
+        """
         cdef fc_slice s
         _held = hold(key, &s)
         cdef int found = fc_cache_delete(&self.c, s, clock(now))
@@ -407,95 +446,112 @@ cdef class SharedCache:
         return found != 0
 
     def touch(self, key, ttl=None, *, stale=0, stamp=None, now=None) -> bool:
-        """Gives the entry, fresh or kept though stale, new times; whether there was one.
+        """Reset the `ttl` and `stale` periods of a fresh or stale entry.
 
-        With the stamp of its tags, in the same order, taken before its data was found to be still valid, earlier soft
-        invalidations of them are settled too. False also when a stopped process holds the shard's lock.
+        Args:
+            stamp: A stamp of the entry's tags in their original order, taken before revalidating the data. It clears
+                earlier soft invalidations.
+
+        Returns:
+            False if the entry is missing or the shard's lock timed out.
         """
         cdef fc_slice s
-        cdef fc_cache_stamp room
+        cdef fc_cache_stamp stamp_buffer
         cdef fc_cache_stamp *with_tags = NULL
-        cdef uint64_t ns = clock(now), until = after(ns, ttl, "ttl")
+        cdef uint64_t ns = clock(now), until = deadline_after(ns, ttl, "ttl")
         _held = hold(key, &s)
         if stamp is not None:
-            with_tags = self.stamp_of((), stamp, &room)
-        return fc_cache_touch(&self.c, s, until, longer(until, stale), with_tags, ns) > 0
+            with_tags = self.stamp_of((), stamp, &stamp_buffer)
+        return fc_cache_touch(&self.c, s, until, stale_deadline(until, stale), with_tags, ns) > 0
 
     def claim(self, key, lease, *, now=None) -> bool:
-        """Whether the caller should bring a new value for key: True for one process when it is absent or stale, who has
-        ``lease`` seconds to set it; False while it is fresh or somebody's lease runs. True too when a stopped process holds the
-        shard's lock: better twice than never."""
+        """Try to become the only caller that recomputes a missing or stale `key`, to prevent a cache stampede.
+
+        Returns:
+            True if the caller should store a new value within `lease` seconds. False if the value is fresh or another
+            caller holds the lease. A lock timeout returns True, since duplicate work is better than none.
+        """
         cdef fc_slice s
         cdef uint64_t ns = clock(now)
         if lease is None:
-            raise ValueError("a lease ends; give seconds")
+            raise ValueError("lease must be a number of seconds, not None")
         _held = hold(key, &s)
-        cdef int result = fc_cache_claim(&self.c, s, after(ns, lease, "lease"), ns)
+        cdef int result = fc_cache_claim(&self.c, s, deadline_after(ns, lease, "lease"), ns)
         if result == FC_CACHE_EBIG:
             fail(result, "claim")
         return result != 0
 
     def writer(self, key, ttl=None, tags=(), *, size=0, stale=0, flags=0, meta=b"", stamp=None, now=None) -> Writer:
-        """Stores a value that comes in pieces: ``with cache.writer(key) as w: w.write(piece)``. Visible from the end of the
-        block on, or never when it is left by an exception. ``size`` is a guess of the value's length. The time to live counts from
-        now on."""
-        cdef Writer made = Writer.__new__(Writer)
+        """Return a Writer that stores a value in chunks: `with cache.writer(key) as w: w.write(chunk)`.
+
+        The value becomes visible when the block exits without an exception, but its TTL starts now. `size` is an
+        estimate of its length in bytes. See `set` for the other arguments.
+        """
+        cdef Writer writer = Writer.__new__(Writer)
         cdef fc_cache_new n
-        cdef fc_cache_stamp room
+        cdef fc_cache_stamp stamp_buffer
         cdef uint64_t ns = clock(now)
-        made.key = bytes(memoryview(key))
-        made.cache = self
+        writer.key = bytes(memoryview(key))
+        writer.cache = self
         _meta = hold(meta, &n.meta)
-        n.key = fc_slice(<const char *>made.key, len(made.key))
+        n.key = fc_slice(<const char *>writer.key, len(writer.key))
         n.value = fc_slice(NULL, size)
         n.flags = flags
         n.tenant = 0
-        n.fresh_until = after(ns, ttl, "ttl")
-        n.keep_until = longer(n.fresh_until, stale)
-        n.stamp = self.stamp_of(tags, stamp, &room)
-        cdef int error = fc_cache_put_begin(&self.c, &made.put, &n, ns)
+        n.fresh_until = deadline_after(ns, ttl, "ttl")
+        n.keep_until = stale_deadline(n.fresh_until, stale)
+        n.stamp = self.stamp_of(tags, stamp, &stamp_buffer)
+        cdef int error = fc_cache_put_begin(&self.c, &writer.put, &n, ns)
         if error == FC_CACHE_EBIG or error == FC_CACHE_ETAGS:
             fail(error, "value of %d bytes" % size)
-        made.state = OPEN if error == 0 else REFUSED
-        return made
+        writer.state = OPEN if error == 0 else REFUSED
+        return writer
 
     def stamp(self, tags=()) -> bytes:
-        """What set() needs to know that these tags, and the cache as a whole, were not invalidated since now. Take it before
-        reading the data that will be cached."""
-        cdef fc_cache_stamp room
-        fc_cache_stamp_now(&self.c, &room)
-        self.stamp_of(tags, None, &room)
-        return PyBytes_FromStringAndSize(<const char *>&room.epoch, 8) + PyBytes_FromStringAndSize(
-            <const char *>room.tags, 8 * room.len
+        """Return a token that records the current invalidation state of `tags` and of the whole cache.
+
+        Call this before reading the source data and pass the token to `set`, so that an invalidation between the two
+        calls also applies to the new entry.
+        """
+        cdef fc_cache_stamp stamp_buffer
+        fc_cache_stamp_now(&self.c, &stamp_buffer)
+        self.stamp_of(tags, None, &stamp_buffer)
+        return PyBytes_FromStringAndSize(<const char *>&stamp_buffer.epoch, 8) + PyBytes_FromStringAndSize(
+            <const char *>stamp_buffer.tags, 8 * stamp_buffer.len
         )
 
     def invalidate_tag(self, tag, *, soft=False) -> None:
-        """No entry with this tag that is in the cache now is found any more; with soft they are stale. Takes the same short time
-        however many they are, and never waits. Another tag in the same slot goes with it."""
+        """Invalidate all entries with `tag`, or mark them as stale if `soft` is true. O(1) and non-blocking.
+
+        Entries with another tag that hashes to the same slot are also affected.
+        """
         cdef fc_slice s
         _held = hold_tag(tag, &s)
         fc_cache_invalidate(&self.c, s, soft)
 
     def clear(self) -> None:
-        """Nothing that is in the cache now is found any more. Takes the same short time however much it is, and never waits; the
-        memory is free for the next writers."""
+        """Invalidate all entries in O(1) without blocking. Later writes reuse their memory."""
         fc_cache_clear(&self.c)
 
     def expire(self, *, now=None) -> int:
-        """Frees the entries whose time is over or whose tags were invalidated, and what dead processes left; how many entries.
-        Eviction does the same as it comes by, so this is for exact figures."""
+        """Free expired and invalidated entries and dead processes' unfinished writes. Return the entries freed.
+
+        Eviction does this lazily, so calling it is only necessary for exact statistics.
+        """
         cdef uint64_t ns = clock(now), freed
         with nogil:
             freed = fc_cache_expire(&self.c, ns)
         return freed
 
     def release(self, pid: int) -> None:
-        """Frees what the dead process ``pid`` held: for gunicorn's child_exit, or whoever reaps the workers. Others would
-        find it dead by themselves when they meet it."""
+        """Free the locks and unfinished writes of the dead process `pid`, for example in gunicorn's child_exit.
+
+        This is optional, because other processes also detect dead owners.
+        """
         fc_cache_release(&self.c, pid)
 
     def stats(self):
-        """Figures of all processes together."""
+        """Return the cache's Stats, aggregated over all processes."""
         cdef fc_cache_stats s
         fc_cache_stats_get(&self.c, &s)
         return Stats(
@@ -509,7 +565,7 @@ cdef class SharedCache:
         return fc_cache_find(&self.c, s, fc_monotonic_ns(), &item) == FC_CACHE_FRESH
 
     def __len__(self) -> int:
-        """Entries that take room: expired and invalidated ones too, until expire() or a writer comes by."""
+        """Return the number of entries, including expired and invalidated ones that have not been freed yet."""
         cdef fc_cache_stats s
         fc_cache_stats_get(&self.c, &s)
         return s.entries
@@ -519,19 +575,19 @@ cdef class SharedCache:
 
 
 @cython.final
-@cython.no_gc_clear  # gives its blocks back when it goes
+@cython.no_gc_clear  # __dealloc__ needs the cache to free the reserved blocks.
 cdef class Writer:
-    """A value on its way into the cache, in pieces. Made by SharedCache.writer()."""
+    """Writes one value to a SharedCache in chunks. Create it with `SharedCache.writer`."""
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("SharedCache.writer() makes these")
+        raise TypeError("a Writer must be created by SharedCache.writer()")
 
     def __dealloc__(self):
         if self.state == OPEN:
             fc_cache_put_abort(&self.cache.c, &self.put)
 
     def write(self, data) -> bool:
-        """Appends; whether the value can still be stored. False: no room, longer than item_max, or a lock not to be had."""
+        """Append `data`. Return False if the write was aborted for lack of space, `item_max` or a lock timeout."""
         cdef fc_slice s
         cdef int error
         if self.state == CLOSED:
@@ -545,7 +601,7 @@ cdef class Writer:
         return self.state == OPEN
 
     def commit(self) -> bool:
-        """Makes the value visible in place of any other; whether it is."""
+        """Make the value visible, replacing any existing value, and return whether it was stored."""
         cdef int state = self.state
         if state == CLOSED:
             raise ValueError("the writer is closed")
@@ -553,7 +609,7 @@ cdef class Writer:
         return state == OPEN and fc_cache_put_commit(&self.cache.c, &self.put, fc_monotonic_ns()) > 0
 
     def abort(self) -> None:
-        """Gives up; what was there before stays. Does nothing to a closed one."""
+        """Discard the written data and keep any existing value. Does nothing if the writer is closed."""
         if self.state == OPEN:
             fc_cache_put_abort(&self.cache.c, &self.put)
         self.state = CLOSED

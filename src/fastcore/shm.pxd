@@ -1,4 +1,4 @@
-# The shared region for other compiled modules: `region.address(name, size, align)` is a tenant's whole interface.
+# Cython API: call `region.address(name, size, align)` to obtain a section.
 cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
@@ -45,9 +45,9 @@ cdef class Region:
     cdef fc_region r
     cdef Py_ssize_t pins
 
-    # Address of the section, made if absent. Pins the region: close() refuses until unpin() was called as often.
+    # Return the section's address, creating it if necessary. Pins the region: close() fails until a matching unpin().
     cdef char *address(self, str name, uint64_t size, uint64_t align) except NULL
-    # Size of an existing section, 0 when there is none.
+    # Return the section's size, or 0 if it does not exist.
     cdef uint64_t find(self, str name) except? 0
     cdef void pin(self) noexcept
     cdef void unpin(self) noexcept

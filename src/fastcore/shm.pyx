@@ -1,4 +1,4 @@
-"""One piece of memory for all workers, cut into named sections (see docs/shared-memory.md)."""
+"""Shared memory for worker processes, divided into named sections. See docs/shared-memory.md."""
 
 import os
 from collections import namedtuple
@@ -9,15 +9,15 @@ from cpython.buffer cimport PyBUF_FORMAT
 
 __all__ = ["DEFAULT_SIZE", "Region", "RegionError", "SectionInfo"]
 
-# Address space, not memory: pages are committed when first touched.
+# This only reserves address space. Pages are committed when first touched.
 DEFAULT_SIZE = 64 << 20
 
 SectionInfo = namedtuple("SectionInfo", ["offset", "size"])
-SectionInfo.__doc__ = "Where a section lies: offset from the region's start and size, both in bytes."
+SectionInfo.__doc__ = "A section's offset from the start of its region and its size, both in bytes."
 
 
 class RegionError(RuntimeError):
-    """The region is full, holds a conflicting section, or is none of ours."""
+    """The region is full, has a conflicting section, or is not a compatible fastcore region."""
 
 
 cdef int fail(int64_t error, str subject) except -1:
@@ -35,7 +35,7 @@ cdef int fail(int64_t error, str subject) except -1:
 
 
 cdef class _View:
-    """What a section's memoryview holds on to."""
+    """The buffer exporter for a section's memoryview. It pins the region while the view exists."""
 
     cdef Region region
     cdef char *start
@@ -46,7 +46,7 @@ cdef class _View:
         self.stride = 1
 
     def __getbuffer__(self, Py_buffer *buffer, int flags):
-        # Field by field: Cython has put a None into buffer.obj, which PyBuffer_FillInfo would overwrite and never let go.
+        # PyBuffer_FillInfo is not used, because it would leak the reference to None that Cython stores in buffer.obj.
         buffer.buf = self.start
         buffer.obj = self
         buffer.len = self.size
@@ -68,20 +68,20 @@ cdef class _View:
 
 @cython.final
 cdef class Region:
-    """Memory shared by this process, its forked children, and whoever is given its descriptor.
+    """Memory shared with forked children and with any process that receives its file descriptor.
 
-    ``Region(size)`` makes one: ``size`` bytes of address space (default 64 MiB), rounded up to whole pages, 8 KiB to 1 TiB.
-    ``Region(fd=...)`` or ``Region.attach(fd)`` maps an existing one and takes the descriptor over, as
-    ``socket.socket(fileno=)`` does; on error the descriptor stays the caller's.
+    To share a region across exec, call `set_inheritable(True)`, pass `region.fd` in the environment and call
+    `Region.attach` in the new program. The memory is freed when no process maps it or holds a descriptor. The region
+    stays usable if a process dies at any point, even while creating a section.
 
-    Fork: make the region before forking and every child has it, under the same object. Exec: the descriptor is closed by
-    default; call ``set_inheritable(True)``, pass ``str(region.fd)`` in the environment, and attach on the other side.
-    The memory goes away with the last process that maps it or holds a descriptor.
+    Args:
+        size: Create a region of this many bytes, from 8 KiB to 1 TiB (default 64 MiB), rounded up to whole pages.
+        fd: Map an existing region instead. On success, the Region takes ownership of the descriptor.
 
-    A process that dies at any moment, making a section included, leaves the region usable for the others.
-
-    Raises OSError from the system, ValueError for arguments out of range, RegionError for a descriptor that is no region of
-    this layout version.
+    Raises:
+        OSError: A system call failed.
+        ValueError: `size` is out of range.
+        RegionError: `fd` does not refer to a region with a compatible layout version.
     """
 
     def __cinit__(self):
@@ -90,10 +90,10 @@ cdef class Region:
     def __init__(self, size: int | None = None, *, fd: int | None = None):
         cdef int error
         if self.r.base != NULL:
-            raise RuntimeError("the region is open already")
+            raise RuntimeError("the region is already open")
         if fd is not None:
             if size is not None:
-                raise ValueError("a region is made with size or attached with fd=, not both")
+                raise ValueError("pass either size or fd, not both")
             error = fc_region_attach(&self.r, fd)
             if error:
                 fail(error, f"descriptor {fd}")
@@ -111,7 +111,7 @@ cdef class Region:
 
     @classmethod
     def attach(cls, fd: int):
-        """The region behind the descriptor ``fd``, which then belongs to it."""
+        """Map the existing region that `fd` refers to, taking ownership of the descriptor on success."""
         return cls(fd=fd)
 
     cdef int check_open(self) except -1:
@@ -144,30 +144,38 @@ cdef class Region:
 
     @property
     def fd(self) -> int:
-        """The memfd; -1 when closed."""
+        """The memfd file descriptor, or -1 if the region is closed."""
         return self.r.fd
 
     @property
     def size(self) -> int:
-        """Bytes of address space; 0 when closed."""
+        """The region's size in bytes, or 0 if it is closed."""
         return self.r.size
 
     @property
     def used(self) -> int:
-        """Bytes given to the directory and to sections, whether touched or not."""
+        """The number of bytes allocated to sections and their directory, including untouched pages."""
         self.check_open()
         return fc_region_used(&self.r)
 
     @property
     def closed(self) -> bool:
+        """Whether the region has been closed."""
         return self.r.base == NULL
 
     def section(self, name: str, size: int | None = None, *, align: int = 64) -> memoryview:
-        """The named section as writable bytes, made (zeroed) if absent.
+        """Return a writable view of the named section, creating it zero-filled if necessary.
 
-        The same name with the same ``size`` is the same memory in every process; another size or alignment is a RegionError.
-        Without ``size`` the section must exist (KeyError). Names are 1 to 47 of ``a-z 0-9 . _ -``; ``align`` is a power of two
-        from 64 (a cache line) to 2 MiB. There is room for 64 sections, none of which ever goes away.
+        A region holds up to 64 sections, which cannot be removed.
+
+        Args:
+            name: 1 to 47 characters from `a-z 0-9 . _ -`. It refers to the same memory in every process.
+            size: Size in bytes. May be omitted if the section exists.
+            align: A power of two from 64 bytes to 2 MiB.
+
+        Raises:
+            KeyError: `size` is omitted and the section does not exist.
+            RegionError: The region is full, or the section exists with a different size or alignment.
         """
         cdef _View view = _View.__new__(_View)
         if size is None:
@@ -183,7 +191,7 @@ cdef class Region:
         return memoryview(view)
 
     def sections(self) -> dict[str, SectionInfo]:
-        """All sections by name, in the order they were made."""
+        """Return a dict that maps section names to their offsets and sizes, in creation order."""
         cdef fc_region_info info
         cdef uint32_t i
         self.check_open()
@@ -194,20 +202,24 @@ cdef class Region:
         return found
 
     def set_inheritable(self, inheritable: bool) -> None:
-        """Whether the descriptor, and so the region, is handed on through exec."""
+        """Set whether the region's file descriptor stays open across exec."""
         self.check_open()
         os.set_inheritable(self.r.fd, inheritable)
 
     def release(self, pid: int) -> None:
-        """Frees the region's lock if the dead process ``pid`` holds it: for the parent that reaped it.
+        """Release the region's lock if the dead process `pid` holds it. Call after reaping the process.
 
-        Others would find the owner dead by themselves; this spares them the look.
+        This is optional, because other processes also detect a dead owner.
         """
         self.check_open()
         fc_region_release_dead(&self.r, pid)
 
     def close(self) -> None:
-        """Unmaps and closes the descriptor. BufferError while sections are in use (memoryviews, Metrics)."""
+        """Unmap the region and close its descriptor.
+
+        Raises:
+            BufferError: A section is still in use, for example by a memoryview or a Metrics object.
+        """
         if self.pins > 0:
             raise BufferError(f"the region is in use: {self.pins} views of its sections exist")
         if self.r.base != NULL:

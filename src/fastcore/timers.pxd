@@ -19,31 +19,31 @@ cdef extern from "fc/ds/wheel.h" nogil:
     bint fc_timer_armed(const fc_timer *t)
 
 
-cdef extern from "fc/ds/wheel.h":  # calls back into code that holds the GIL
+cdef extern from "fc/ds/wheel.h":  # Not nogil, because the callback needs the GIL.
     int fc_wheel_each(const fc_wheel *w, int (*fn)(fc_timer *timer, void *ctx) noexcept, void *ctx)
 
 
 ctypedef struct BoxedTimer:
     fc_timer timer
-    void *owner  # the Timer this lies in
+    void *owner  # The Timer object that contains this struct.
 
 
 cdef class Timer:
     cdef BoxedTimer box
-    cdef void *wheel  # borrowed; NULL when the wheel is gone
+    cdef void *wheel  # Borrowed TimerWheel. Set to NULL if the wheel is freed while the timer is armed.
     cdef readonly object item
-    cdef bint waits(self) noexcept
+    cdef bint is_armed(self) noexcept
     cpdef bint cancel(self)
 
 
 cdef class TimerWheel:
-    """For who cimports it: times in whole ticks save the conversion."""
+    """Cython API. The `*_ticks` methods take times in whole ticks, which avoids a conversion."""
 
-    cdef fc_wheel *wheel  # owned; each armed timer in it holds a reference to its Timer
+    cdef fc_wheel *wheel  # Owned. The wheel holds a reference to each armed Timer.
     cdef readonly object tick
     cdef readonly Py_ssize_t max_timers
-    cdef bint whole  # the tick is an int: ints are divided exactly
-    cdef double seconds  # the tick, as a float
+    cdef bint int_tick  # Whether `tick` is an int, so that int times can be divided exactly.
+    cdef double seconds  # `tick` as a double.
 
     cdef int64_t ticks(self, object when, bint up, str what) except? -1
     cdef object time(self, uint64_t at)

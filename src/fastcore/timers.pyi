@@ -1,8 +1,8 @@
 from typing import Any, NoReturn, final
 
-__all__ = ["Full", "Timer", "TimerWheel"]
+__all__ = ["Timer", "TimerWheel", "TimerWheelFullError"]
 
-class Full(RuntimeError): ...
+class TimerWheelFullError(RuntimeError): ...
 
 @final
 class Timer:

@@ -1,4 +1,4 @@
-"""Deadlines by the million: a hierarchical timer wheel that is told what time it is (cext/include/fc/ds/wheel.h)."""
+"""A hierarchical timer wheel for millions of deadlines, driven by the caller's clock. See fc/ds/wheel.h."""
 
 cimport cython
 from cpython.object cimport PyObject, PyTypeObject, inquiry, traverseproc
@@ -11,55 +11,57 @@ cdef extern from "Python.h":
     Py_ssize_t PY_SSIZE_T_MAX
 
 
-__all__ = ["Full", "Timer", "TimerWheel"]
+__all__ = ["TimerWheelFullError", "Timer", "TimerWheel"]
 
-# The wheel counts in unsigned ticks; times before zero are as good as others.
+# The C wheel uses unsigned ticks. This offset allows negative times.
 cdef uint64_t ZERO = 1ull << 63
 
 
-class Full(RuntimeError):
-    """The wheel holds as many timers as it may."""
+class TimerWheelFullError(RuntimeError):
+    """The timer wheel already holds `max_timers` timers."""
 
 
 @cython.final
 @cython.freelist(256)
 cdef class Timer:
-    """A deadline in a wheel and the item to be returned then; made by TimerWheel.set."""
+    """A handle to a scheduled item, returned by `TimerWheel.set`."""
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("timers are made by TimerWheel.set")
+        raise TypeError("a Timer must be created by TimerWheel.set()")
 
-    cdef bint waits(self) noexcept:
+    cdef bint is_armed(self) noexcept:
         return self.wheel != NULL and fc_timer_armed(&self.box.timer)
 
     cpdef bint cancel(self):
-        """Take it out of the wheel: True, or False when it was not in there (any more). O(1)."""
-        if not self.waits():
+        """Cancel the timer in O(1). Return False if it had already fired or been cancelled."""
+        if not self.is_armed():
             return False
         fc_wheel_cancel((<TimerWheel>self.wheel).wheel, &self.box.timer)
         Py_DECREF(self)
         return True
 
     def reset(self, deadline):
-        """Give it another deadline, also when it has been cancelled or has come due before. O(1).
+        """Reschedule the timer in O(1), even if it has fired or been cancelled. On error it is unchanged.
 
-        Raises Full, ValueError and TypeError as TimerWheel.set does, ReferenceError when the wheel is gone; the timer is
-        then as it was.
+        Raises:
+            TimerWheelFullError: The timer is not armed and the wheel already holds `max_timers` timers.
+            ValueError: `deadline` is not finite or is out of range.
+            ReferenceError: The wheel no longer exists.
         """
         if self.wheel == NULL:
-            raise ReferenceError("the timer's wheel is gone")
+            raise ReferenceError("the timer's TimerWheel no longer exists")
         cdef TimerWheel wheel = <TimerWheel>self.wheel
-        wheel.arm(self, wheel.ticks(deadline, True, "the deadline"))
+        wheel.arm(self, wheel.ticks(deadline, True, "deadline"))
 
     @property
     def armed(self):
-        """Is it in the wheel?"""
-        return bool(self.waits())
+        """Whether the timer is scheduled, that is, it has neither fired nor been cancelled."""
+        return bool(self.is_armed())
 
     @property
     def deadline(self):
-        """Its deadline, rounded up to a whole tick; None when it is not armed."""
-        if not self.waits():
+        """The deadline rounded up to a whole tick, or None if the timer is not armed."""
+        if not self.is_armed():
             return None
         return (<TimerWheel>self.wheel).time(self.box.timer.at)
 
@@ -70,17 +72,20 @@ cdef class Timer:
 
 @cython.final
 cdef class TimerWheel:
-    """Timers by the million: set, cancel and reset cost the same however many there are.
+    """A hierarchical timer wheel with O(1) set, cancel and reset.
 
-    now: the time to begin with. tick: the resolution, in the unit of every other time given here (seconds, if now is a
-    time.monotonic()). max_timers: a bound on the timers in the wheel, None for as many as memory allows.
+    The wheel reads no clock and runs no callbacks: call `advance` with the current time to collect the due items. A
+    timer becomes due no earlier than its deadline and less than one tick later. Float times within a millionth of a
+    tick of a tick boundary are rounded to it. With an int `tick`, int times are exact. Items may refer to the wheel and
+    to their timers. Not thread-safe.
 
-    A timer never comes due before its deadline (times within a millionth of a tick of a whole one count as that one, so
-    that floats may be used), and less than a tick after it. With an int as tick, ints of any size up to 2**63 ticks are
-    exact. The wheel looks at no clock and calls nothing: whoever owns it says what time it is, and gets what is due.
+    Args:
+        now: The initial time.
+        tick: The resolution, in the same unit as all other times (seconds for `time.monotonic()`).
+        max_timers: Maximum number of armed timers. None means unlimited.
 
-    Raises ValueError for a tick that is not above zero and for a time that is not finite or 2**63 ticks or more from zero.
-    Not safe to use from several threads at once; the items may refer to the wheel and to their timers.
+    Raises:
+        ValueError: `tick` is not positive, or `now` is not finite and within 2**63 ticks of zero.
     """
 
     def __cinit__(self, now=0, tick=0.001, max_timers=None):
@@ -88,13 +93,13 @@ cdef class TimerWheel:
         if self.wheel == NULL:
             raise MemoryError
         self.tick = tick
-        self.whole = isinstance(tick, int)
+        self.int_tick = isinstance(tick, int)
         self.seconds = tick
         if not (self.seconds > 0 and isfinite(self.seconds)):
-            raise ValueError(f"the tick is {tick!r}; it is above 0 and finite")
+            raise ValueError(f"tick must be positive and finite, not {tick!r}")
         self.max_timers = PY_SSIZE_T_MAX if max_timers is None else max_timers
         if self.max_timers < 0:
-            raise ValueError(f"max_timers is {max_timers!r}; it is not below 0")
+            raise ValueError(f"max_timers must be non-negative, not {max_timers!r}")
         fc_wheel_init(self.wheel, ZERO + <uint64_t>self.ticks(now, False, "now"))
 
     def __dealloc__(self):
@@ -103,14 +108,14 @@ cdef class TimerWheel:
             free(self.wheel)
 
     cdef int64_t ticks(self, object when, bint up, str what) except? -1:
-        """The time in ticks, rounded down, or up."""
+        """Convert `when` to ticks, rounding up if `up` is true and down otherwise."""
         cdef double t, nearest
         if isinstance(when, float):
             t = when
-        elif self.whole and isinstance(when, int):
+        elif self.int_tick and isinstance(when, int):
             count = -(-when // self.tick) if up else when // self.tick
             if not -(1 << 63) < count < (1 << 63) - 1:
-                raise ValueError(f"{what} is {when!r}: 2**63 ticks or more from zero")
+                raise ValueError(f"{what} must be within 2**63 ticks of zero, not {when!r}")
             return count
         else:
             try:
@@ -119,9 +124,9 @@ cdef class TimerWheel:
                 t = INFINITY
         t /= self.seconds
         if not fabs(t) < 9.2e18:
-            raise ValueError(f"{what} is {when!r}: not finite, or 2**63 ticks or more from zero")
+            raise ValueError(f"{what} must be finite and within 2**63 ticks of zero, not {when!r}")
         nearest = rint(t)
-        if fabs(t - nearest) <= 1e-6 + fabs(t) * 1e-15:  # a few units in the last place of a large time
+        if fabs(t - nearest) <= 1e-6 + fabs(t) * 1e-15:  # The relative term allows a few ULPs of error in large times.
             t = nearest
         return <int64_t>(ceil(t) if up else floor(t))
 
@@ -129,7 +134,7 @@ cdef class TimerWheel:
         return <int64_t>(at - ZERO) * self.tick
 
     cdef Timer set_ticks(self, int64_t ticks, object item):
-        """set, with the deadline in ticks."""
+        """Schedule `item` like `set`, with the deadline in ticks."""
         cdef Timer timer = Timer.__new__(Timer)
         timer.box.owner = <void *>timer
         timer.item = item
@@ -140,13 +145,13 @@ cdef class TimerWheel:
     cdef int arm(self, Timer timer, int64_t ticks) except -1:
         if not fc_timer_armed(&timer.box.timer):
             if <Py_ssize_t>self.wheel.count >= self.max_timers:
-                raise Full(f"the wheel has its {self.max_timers} timers (max_timers)")
+                raise TimerWheelFullError(f"the timer wheel is full: max_timers is {self.max_timers}")
             Py_INCREF(timer)
         fc_wheel_add(self.wheel, &timer.box.timer, ZERO + <uint64_t>ticks)
         return 0
 
     cdef list advance_ticks(self, int64_t now, Py_ssize_t limit):
-        """advance, with now in ticks; limit below 0: none."""
+        """Collect due items like `advance`, with `now` in ticks. A negative `limit` means unlimited."""
         cdef list due = []
         cdef fc_timer *t
         cdef Timer timer
@@ -167,36 +172,46 @@ cdef class TimerWheel:
         return due
 
     def set(self, deadline, item):
-        """Return a Timer; advance returns the item once the deadline has been reached. O(1).
+        """Schedule `item` to be returned by `advance` at `deadline`, and return its Timer. O(1).
 
-        A deadline that is not in the future is due at once. Raises Full when there are max_timers, TypeError and
-        ValueError for a deadline that is no number, or none the wheel can hold.
+        A deadline that is not in the future is due immediately.
+
+        Raises:
+            TimerWheelFullError: The wheel already holds `max_timers` timers.
+            ValueError: `deadline` is not finite or is out of range.
         """
-        return self.set_ticks(self.ticks(deadline, True, "the deadline"), item)
+        return self.set_ticks(self.ticks(deadline, True, "deadline"), item)
 
     def advance(self, now, limit=None):
-        """It is `now`: take the timers that are due out of the wheel and return their items, the earliest deadline first,
-        and those of one tick in the order they were set.
+        """Advance the wheel to `now`, remove the due timers and return their items.
 
-        limit: at most so many; the others stay due. Time does not go backwards: a `now` before the wheel's counts as that.
+        Items are ordered by deadline, and by insertion within a tick.
+
+        Args:
+            now: The current time. An earlier time than the wheel's does not move it back.
+            limit: Maximum number of items to return. The others remain due.
         """
-        cdef Py_ssize_t most = -1
+        cdef Py_ssize_t max_items = -1
         if limit is not None:
-            most = limit
-            if most < 0:
-                raise ValueError(f"the limit is {limit!r}; it is not below 0")
-        return self.advance_ticks(self.ticks(now, False, "now"), most)
+            max_items = limit
+            if max_items < 0:
+                raise ValueError(f"limit must be non-negative, not {limit!r}")
+        return self.advance_ticks(self.ticks(now, False, "now"), max_items)
 
     def next_deadline(self):
-        """The earliest deadline, rounded up to a whole tick, or None when there is no timer: advance(that) returns its
-        item. Looks at the timers of one slot, those whose deadlines are closer to each other than to now."""
+        """Return the earliest deadline, rounded up to a whole tick, or None if the wheel is empty.
+
+        This scans the timers in one slot of the wheel. See `next_wakeup` for an O(1) alternative.
+        """
         if self.wheel.count == 0:
             return None
         return self.time(fc_wheel_deadline(self.wheel))
 
     def next_wakeup(self):
-        """A time not after the next deadline, None when there is no timer. O(1); for loops that would rather wake up a
-        few times for nothing (at most ten for one deadline) than look for the earliest of a million."""
+        """Return a lower bound for the next deadline in O(1), or None if the wheel is empty.
+
+        An event loop that sleeps until this time wakes up early at most ten times per deadline.
+        """
         if self.wheel.count == 0:
             return None
         return self.time(fc_wheel_next(self.wheel))
@@ -207,8 +222,10 @@ cdef class TimerWheel:
 
     @property
     def now(self):
-        """The latest time the wheel was told, rounded down to a whole tick; while a limit leaves timers due, the deadline
-        of the last one returned."""
+        """The wheel's current time, rounded down to a whole tick.
+
+        If `advance` stopped at its `limit`, this is the deadline of the last item returned.
+        """
         return self.time(self.wheel.now)
 
     def __len__(self):
@@ -218,18 +235,18 @@ cdef class TimerWheel:
         return f"<TimerWheel at {self.now!r}: {len(self)} timers>"
 
 
-cdef int forget_wheel(fc_timer *timer, void *ctx) noexcept:
+cdef int detach_timer(fc_timer *timer, void *ctx) noexcept:
     (<Timer>(<BoxedTimer *>timer).owner).wheel = NULL
     return 0
 
 
-cdef void drop_timers(TimerWheel self, bint dying) noexcept:
-    """Cancel all. What an item's destructor does meanwhile finds a wheel in order, or none when it is dying."""
+cdef void drop_timers(TimerWheel self, bint deallocating) noexcept:
+    """Cancel all timers. Item finalizers see a consistent wheel, or no wheel if it is being deallocated."""
     cdef fc_timer *t
     cdef Timer timer
-    if dying:
-        fc_wheel_each(self.wheel, forget_wheel, NULL)
-    for _ in range(self.wheel.count):  # not until it is empty: a destructor may set another
+    if deallocating:
+        fc_wheel_each(self.wheel, detach_timer, NULL)
+    for _ in range(self.wheel.count):  # Bound the loop, because finalizers may add timers.
         t = fc_wheel_any(self.wheel)
         if t == NULL:
             break
@@ -239,9 +256,8 @@ cdef void drop_timers(TimerWheel self, bint dying) noexcept:
         timer = None
 
 
-# The references a wheel holds are in C rings, where the cycle collector does not see them; Cython generates a traversal of
-# the attributes alone. So the type's two functions are wrapped: a set or list beside the rings would cost 8 to 70 bytes a
-# timer and a hash.
+# The wheel's references are stored in C lists, which Cython's generated tp_traverse does not visit, so tp_traverse and
+# tp_clear are replaced. Tracking the timers in a Python set or list would cost 8 to 70 bytes per timer and a hash.
 ctypedef int (*visit_fn)(PyObject *referent, void *arg) noexcept
 ctypedef int (*traverse_fn)(PyObject *self, visit_fn visit, void *arg) noexcept
 
@@ -259,11 +275,11 @@ cdef int visit_timer(fc_timer *timer, void *ctx) noexcept:
 
 cdef int wheel_traverse(PyObject *self, visit_fn fn, void *arg) noexcept:
     cdef Visit visit = Visit(fn, arg)
-    cdef int answer = traverse_attributes(self, fn, arg)
+    cdef int result = traverse_attributes(self, fn, arg)
     cdef fc_wheel *wheel = (<TimerWheel>self).wheel
-    if answer == 0 and wheel != NULL:
-        answer = fc_wheel_each(wheel, visit_timer, &visit)
-    return answer
+    if result == 0 and wheel != NULL:
+        result = fc_wheel_each(wheel, visit_timer, &visit)
+    return result
 
 
 cdef int wheel_clear(PyObject *self) noexcept:

@@ -1,13 +1,14 @@
-"""Bounded caches in one process: LRUCache and TTLCache, with the interface and behaviour of cachetools 8. (SharedCache, for
-all processes at once, is at home in fastcore.sharedcache.)
+"""Bounded in-process caches, LRUCache and TTLCache, compatible with cachetools 8.
 
-A subclass may replace methods as with cachetools: what the cache does by itself (making room, expiring, `get`, `pop`)
-then goes through its methods. Without such a subclass no call leaves compiled code, but for `__hash__` and `==` of keys
-that are neither str nor int, for `getsizeof`, a timer of the user's, and callbacks.
+For a cache that is shared between processes, see `fastcore.sharedcache`.
 
-Threads and greenlets: a call is atomic under the GIL, whatever the Python code does that it runs. Hashing, sizing and
-reading the time come before the table is looked at; a search that ran `==` starts again if the table was changed;
-objects are let go, and callbacks run, when the table is whole again.
+As in cachetools, a subclass may override methods; eviction, expiry, `get` and `pop` then call the overrides. Otherwise
+the caches run Python code only for `getsizeof`, custom timers, callbacks, and `__hash__` and `==` of keys other than
+str and int.
+
+The caches are safe for threads and greenlets: each call is atomic under the GIL, even if it runs Python code. The hash,
+size and current time are computed before the table is accessed. A lookup restarts if `==` modified the table.
+References are released and callbacks run only after the table is consistent again.
 """
 
 from fastcore.cache._cache import CacheStats, LRUCache, SharedCache, TTLCache

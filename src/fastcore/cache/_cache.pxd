@@ -1,59 +1,59 @@
 from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from fastcore.cache.singleflight cimport Flight, Flights
+from fastcore.cache.singleflight cimport Flight, SingleFlight
 
 
-cdef struct Slot:           # of the index: open addressing, linear probing, no tombstones
-    uint32_t tag            # upper bits of the mixed hash; its own upper bits are the slot where the search begins
-    uint32_t entry          # 0: the slot is empty
+cdef struct Slot:           # Hash index slot: open addressing, linear probing, no tombstones.
+    uint32_t tag            # Upper bits of the mixed hash. The tag's top bits select the first slot to probe.
+    uint32_t entry          # Entry index, or 0 if the slot is empty.
 
 
-cdef struct Entry:          # 64 bytes, and so aligned: whatever is done to an item fetches one line of memory for it
+cdef struct Entry:          # Sized and aligned to 64 bytes, so that an item occupies one cache line.
     Py_hash_t hash
-    PyObject *key           # owned; NULL in a free entry
-    PyObject *value         # owned
-    double at               # its deadline, in units of the timer; this and the last three only in a timed table
-    uint32_t older, newer   # by last use, a ring through entry 0; `newer` also chains free and removed entries
-    uint32_t before, after  # by insertion, a ring through entry 0
-    uint32_t sooner, later  # by deadline, a ring through entry 0
-    uint32_t place          # 1 + position in the heap; 0 when it is in the ring
+    PyObject *key           # Owned reference, or NULL in a free entry.
+    PyObject *value         # Owned reference.
+    double at               # Expiry time in timer units. Only TTLCache uses this and the last three fields.
+    uint32_t older, newer   # Links of the LRU list. `newer` also links free and removed entries.
+    uint32_t before, after  # Links of the insertion-order list.
+    uint32_t sooner, later  # Links of the expiry list.
+    uint32_t heap_index          # Position in the expiry heap plus 1, or 0 if in the expiry list.
 
 
-cdef struct Walk:           # an iterator on its way: what it has still to visit
-    uint32_t at             # next entry, 0 when done
-    uint32_t last           # the last entry to visit
-    Walk *next
-    Walk **link             # what points at this walk; NULL when it is not registered
+cdef struct Cursor:           # The range of entries that an active iterator has yet to visit.
+    uint32_t at             # Next entry to visit, or 0 when exhausted.
+    uint32_t last           # Last entry to visit.
+    Cursor *next
+    Cursor **link             # The list pointer that points to this cursor, or NULL if unregistered.
 
 
-cdef struct Chain:          # entries taken out of the table whose objects are still to be let go
+cdef struct Chain:          # A list of removed entries whose keys and values have not been released yet.
     uint32_t head, tail
 
 
 cdef struct Table:
     Slot *slots
-    Entry *entries          # the first line in block
+    Entry *entries          # The first 64-byte-aligned address in `block`.
     void *block
-    double *sizes           # by entry, only when `sized`
-    uint32_t *heap          # entries with a ttl of their own, or whose deadline came before that of the ring's last
-    Walk *walks
-    uint64_t version        # changes when a key comes or goes: a search that ran Python code compares it
-    uint64_t limit          # entries that are enough, for growing no further than needed
-    double current          # sum of sizes
+    double *sizes           # Item sizes by entry index. Allocated only if `sized`.
+    uint32_t *heap          # Expiry heap for entries with a per-item TTL or an out-of-order deadline.
+    Cursor *cursors
+    uint64_t version        # Incremented on insertion and removal, so that lookups detect changes made by `==`.
+    uint64_t limit          # Entry count implied by maxsize. Keeps the array from growing more than needed.
+    double current          # Total size of all items.
     uint32_t mask, shift
-    uint32_t capacity       # entries allocated
-    uint32_t filled         # entries used at least once
-    uint32_t free           # first free entry, 0 for none
+    uint32_t capacity       # Number of allocated entries.
+    uint32_t filled         # Number of entries that have ever been used.
+    uint32_t free           # Head of the free list, or 0.
     uint32_t used
     uint32_t heap_used, heap_capacity
-    uint32_t limbo          # callers that hold a Chain: entries may not be thrown away as a whole
+    uint32_t held_chains          # Number of callers holding a Chain. The arrays must not be freed while nonzero.
     bint sized, timed
 
 
 cdef class Timer:
-    cdef object timer       # the user's function
-    cdef object origin      # what readings are counted from when they are no plain numbers; None otherwise
+    cdef object timer       # The wrapped timer function.
+    cdef object origin      # The first reading, if readings are not exact as doubles. Otherwise None.
     cdef object frozen_value
     cdef double frozen
     cdef Py_ssize_t nesting
@@ -66,40 +66,40 @@ cdef class Timer:
 
 cdef class Cache:
     cdef Table t
-    cdef object bound       # maxsize as given
+    cdef object bound       # The original `maxsize` argument.
     cdef double maximum
-    cdef int overrides      # what a subclass in Python replaces
-    cdef bint fractional    # a size was no integer
+    cdef int overrides      # Bit mask of the methods that a Python subclass overrides.
+    cdef bint fractional    # Whether any item had a non-integer size.
     cdef object on_evict
-    cdef Timer clock        # None in an LRUCache
-    cdef object lifetime    # ttl as given
-    cdef double uniform     # ttl in units of the timer, NaN before the first use
-    cdef Flights flights
+    cdef Timer clock        # None in an LRUCache.
+    cdef object lifetime    # The original `ttl` argument.
+    cdef double default_ttl     # Default TTL in timer units, or NaN before first use.
+    cdef SingleFlight flights
     cdef uint64_t hits, misses, insertions, evictions, expirations
     cdef dict __dict__
     cdef object __weakref__
 
-    # For other compiled modules. `look` is `cache.get(key)` without a default: a borrowed reference, NULL without an
-    # exception for a miss. `put` is `cache.set(key, value, ttl)`.
-    cdef PyObject *look(self, object key) except? NULL
-    cdef int put(self, object key, object value, object ttl=*, int how=*, PyObject **kept=*) except -1
+    # Cython API. `lookup` is like `cache.get(key)`, but returns a borrowed reference, or NULL without an exception on a
+    # miss. `put` is equivalent to `cache.set(key, value, ttl)`.
+    cdef PyObject *lookup(self, object key) except? NULL
+    cdef int put(self, object key, object value, object ttl=*, int flags=*, PyObject **kept=*) except -1
 
-    cdef int take_over(self, object maxsize, object getsizeof, object on_evict) except -1
-    cdef void settings(self, object maxsize, double maximum, bint sized) noexcept
-    cdef object absent(self, object key)
-    cdef object get_by_methods(self, object key, object default)
+    cdef int initialize(self, object maxsize, object getsizeof, object on_evict) except -1
+    cdef void configure(self, object maxsize, double maximum, bint sized) noexcept
+    cdef object on_miss(self, object key)
+    cdef object get_via_overrides(self, object key, object default)
     cdef int measure(self, object value, double *size) except -1
     cdef double ttl_units(self, object ttl) except? -1.0
-    cdef int room_by_methods(self, object key, Py_hash_t hash, double size) except -1
+    cdef int evict_via_overrides(self, object key, Py_hash_t hash, double size) except -1
     cdef int assign(self, object key, object value) except -1
     cdef object compute(self, object key, object fn, object ttl)
-    cdef object lead(self, Flight flight, object key, object fn, object ttl)
+    cdef object compute_and_store(self, Flight flight, object key, object fn, object ttl)
     cdef void empty(self) noexcept
     cdef int expire_now(self, double now, list into=*) except -1
-    cdef int settle(self) except -1
-    cdef int let_go(self, Chain *expired, Chain *evicted) except -1
+    cdef int purge_expired(self) except -1
+    cdef int release_removed(self, Chain *expired, Chain *evicted) except -1
     cdef int release(self, Chain *chain, str reason, list into=*) except -1
-    cdef object still(self)
+    cdef object frozen_time(self)
     cdef list flat(self)
 
 

@@ -1,6 +1,6 @@
 # cython: binding=False, embedsignature=True, embedsignature.format=clinic
-# Plain C methods: the interpreter calls those by a way of its own, Cython's function objects through two vectorcalls
-# more, which was 9 to 12 ns of a `get` of 30. What binding functions give, names and signatures, the docstrings carry.
+# With binding=False, methods are plain C methods, for which the interpreter has a fast path. Cython's function objects
+# need two more vectorcalls, which took 9 to 12 ns of a 30 ns `get`. Signatures are embedded in the docstrings instead.
 
 """The implementation of `fastcore.cache`. Import these names from that package."""
 
@@ -24,21 +24,27 @@ from libc.math cimport INFINITY, NAN, floor, isnan
 from libc.stdint cimport uintptr_t
 from libc.string cimport memcpy, memset
 
-from fastcore.cache.singleflight cimport FAILED, LANDED, Flight, Flights
+from fastcore.cache.singleflight cimport FAILED, SUCCEEDED, Flight, SingleFlight
 from fastcore.sharedcache import SharedCache
 
 __all__ = ["CacheStats", "LRUCache", "SharedCache", "TTLCache"]
 
 CacheStats = namedtuple("CacheStats", ["hits", "misses", "insertions", "evictions", "expirations"])
-CacheStats.__doc__ = """Counts since the cache was made: lookups that found a live item and that did not (`[]`, `get`,
-`setdefault`, `get_many`, `get_or_compute`; `in` is not counted), keys that came in, items dropped to make room, items
-dropped because their time was over."""
+CacheStats.__doc__ = """Counters since the cache was created.
+
+Attributes:
+    hits: Lookups that found an unexpired item. The `in` operator is not counted.
+    misses: Lookups that found none.
+    insertions: New keys stored.
+    evictions: Items removed to free space.
+    expirations: Items removed because their TTL elapsed.
+"""
 
 cdef extern from "Python.h":
     int Py_ReprEnter(object) except -1
     void Py_ReprLeave(object)
 
-cdef object NOTHING = object()
+cdef object NO_DEFAULT = object()
 
 include "table.pxi"
 include "timer.pxi"
@@ -49,73 +55,86 @@ include "base.pxi"
 
 @cython.collection_type("mapping")
 cdef class LRUCache(Cache):
-    """A mapping of bounded size that drops what was not used for longest.
+    """A bounded mapping that evicts the least recently used items.
 
-    maxsize: the largest sum of sizes; an int or float, infinity included. getsizeof(value): the size of a value, 0 or
-    more; without it each item has size 1. on_evict(key, value, reason): called after an item was dropped to make room
-    (reason "evicted"), when the cache is whole again; it may use the cache, and what it raises comes out of the call
-    that made the item go, whose work is done by then.
+    Args:
+        maxsize: Maximum total size of all items. May be a float, including infinity.
+        getsizeof: Returns the non-negative size of a value. By default each item has size 1.
+        on_evict: Called as `on_evict(key, value, "evicted")` after an eviction. It may use the cache. If it raises, the
+            call that caused the eviction still takes effect and propagates the exception.
 
-    Raises ValueError for a negative maxsize, and from setting a value larger than maxsize.
+    Raises:
+        ValueError: `maxsize` is negative. Storing a value larger than `maxsize` also raises ValueError.
     """
 
     def __init__(self, maxsize, getsizeof=None, *, on_evict=None):
-        self.take_over(maxsize, getsizeof, on_evict)
+        self.initialize(maxsize, getsizeof, on_evict)
 
     def set(self, key, value):
-        """The same as `cache[key] = value`."""
+        """Store `value` under `key`. Equivalent to `cache[key] = value`."""
         self.put(key, value)
 
     def set_many(self, items):
-        """Set each key and value of a mapping, or of an iterable of pairs."""
+        """Store all items of a mapping or an iterable of (key, value) pairs."""
         self.update(items)
 
     def get_or_compute(self, key, fn):
-        """The value of the key; without one fn() is called, its result stored and returned.
+        """Return the cached value for `key`. On a miss, call `fn()` and cache and return its result.
 
-        Of all threads and greenlets that ask at the same time one calls fn, the others wait and get its result, or the
-        Exception it raised, which is not stored. When it ends otherwise (GreenletExit, a gevent Timeout,
-        KeyboardInterrupt) only its caller sees that, and one of the others calls its own fn. A value too large for the
-        cache is returned all the same. RuntimeError when fn asks, directly or in a circle, for the key it computes.
+        If several threads or greenlets miss at the same time, one calls `fn` and the others wait for its result or
+        exception. Exceptions are not cached. If that caller is interrupted (GreenletExit, gevent.Timeout,
+        KeyboardInterrupt), one of the waiters calls its own `fn` instead. A value too large for the cache is returned
+        without being stored.
+
+        Raises:
+            RuntimeError: `fn` directly or indirectly requests the key that it is computing.
         """
         return self.compute(key, fn, None)
 
 
 @cython.collection_type("mapping")
 cdef class TTLCache(Cache):
-    """An LRUCache whose items also expire, `ttl` after they were set, in units of the timer.
+    """An LRU cache whose items expire `ttl` after they were stored.
 
-    An expired item counts as absent everywhere; it is dropped by later calls that set, count or iterate. timer: any
-    function whose results can be added to ttl and compared, such as time.time, datetime.now with a timedelta, or a
-    test's own. The default costs no Python call. ttl: may be infinite; 0 or less expires at once.
+    Expired items are treated as absent and are removed lazily by later calls.
 
-    on_evict is called for expired items too, with reason "expired". Raises ValueError as LRUCache does, and for NaN.
+    Args:
+        maxsize: Maximum total size of all items.
+        ttl: Default time to live in the timer's unit (seconds by default). May be infinite. With 0 or less, items
+            expire immediately.
+        timer: Returns the current time, for example `time.time`, or `datetime.now` if `ttl` is a timedelta. The default
+            timer is read without a Python call.
+        getsizeof: Returns the non-negative size of a value. By default each item has size 1.
+        on_evict: Called as `on_evict(key, value, reason)`, where `reason` is "evicted" or "expired". See LRUCache.
+
+    Raises:
+        ValueError: `maxsize` is negative, or `maxsize` or `ttl` is NaN.
     """
 
     def __init__(self, maxsize, ttl, timer=time.monotonic, getsizeof=None, *, on_evict=None):
         if isinstance(ttl, float) and isnan(ttl):
             raise ValueError("ttl must not be NaN")
-        self.take_over(maxsize, getsizeof, on_evict)
+        self.initialize(maxsize, getsizeof, on_evict)
         self.clock = Timer(timer)
         self.lifetime = ttl
-        self.uniform = NAN
+        self.default_ttl = NAN
 
     @property
     def ttl(self):
-        """The lifetime of items that are set without one of their own."""
+        """The default time to live, in the timer's unit."""
         return self.lifetime
 
     @property
     def timer(self):
-        """The timer: called it gives the time; as a context manager it stops this cache's time inside the block."""
+        """The cache's timer. Call it for the current time, or use it in a `with` block to freeze the cache's time."""
         return self.clock
 
     def set(self, key, value, ttl=None):
-        """As `cache[key] = value`; with ttl the item has a lifetime of its own."""
+        """Store `value` under `key`. `ttl` overrides the default time to live for this item."""
         self.put(key, value, ttl)
 
     def set_many(self, items, ttl=None):
-        """Set each key and value of a mapping, or of an iterable of pairs, all with this lifetime."""
+        """Store all items of a mapping or an iterable of pairs. `ttl` overrides the default time to live."""
         if ttl is None:
             self.update(items)
             return
@@ -123,17 +142,20 @@ cdef class TTLCache(Cache):
             self.put(key, value, ttl)
 
     def get_or_compute(self, key, fn, ttl=None):
-        """As LRUCache.get_or_compute; ttl is the computed item's own lifetime."""
+        """Return the cached value for `key`. On a miss, call `fn()` and cache and return its result.
+
+        `ttl` overrides the default time to live. Concurrent callers share one call; see `LRUCache.get_or_compute`.
+        """
         return self.compute(key, fn, ttl)
 
     def expire(self, time=None):
-        """Drop what has expired by `time` (default: now) and return the (key, value) pairs, first expired first."""
+        """Remove the items that have expired by `time` (default: now) and return them as pairs, in expiry order."""
         found = []
         self.expire_now(self.clock.read() if time is None else self.clock.number(time), found)
         return found
 
 
-# The arrays hold references that Cython does not know of.
+# Garbage collector support. Cython does not know about the references in the entry array.
 
 cdef extern from "Python.h":
     ctypedef int (*visitproc)(PyObject *, void *) noexcept
@@ -176,7 +198,7 @@ for kind in (Cache, LRUCache, TTLCache):
     (<PyTypeObject *>kind).tp_clear = clear_garbage
 
 MutableMapping.register(Cache)
-try:   # cachetools.cached(info=True) asks for its own base class before it reports maxsize
+try:   # cachetools.cached(info=True) reports maxsize only for instances of cachetools.Cache.
     from cachetools import Cache as _CachetoolsCache
 except ImportError:
     pass

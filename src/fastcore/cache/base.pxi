@@ -1,6 +1,6 @@
-# What both caches have in common: the mapping.
+# The mapping methods shared by LRUCache and TTLCache.
 
-cdef enum:                    # methods that a subclass in Python replaces
+cdef enum:                    # Flags for the methods that a Python subclass overrides.
     MISSING = 1
     GETITEM = 2
     SETITEM = 4
@@ -9,18 +9,18 @@ cdef enum:                    # methods that a subclass in Python replaces
     POPITEM = 32
     EXPIRE = 64
 
-cdef object STILL = nullcontext()   # what has no clock stands still anyway
+cdef object NULL_CONTEXT = nullcontext()   # Returned by `frozen_time` in an LRUCache, which has no timer.
 
-cdef dict REPLACEABLE = {
+cdef dict OVERRIDABLE = {
     "__missing__": MISSING, "__getitem__": GETITEM, "__setitem__": SETITEM, "__delitem__": DELITEM,
     "__contains__": CONTAINS, "popitem": POPITEM, "expire": EXPIRE,
 }
 
 
-cdef int replaced(type cls, type ours) except -1:
+cdef int find_overrides(type cls, type base) except -1:
     cdef int found = 0
-    for name, bit in REPLACEABLE.items():
-        if getattr(cls, name, None) is not getattr(ours, name, None):
+    for name, bit in OVERRIDABLE.items():
+        if getattr(cls, name, None) is not getattr(base, name, None):
             found |= bit
     return found
 
@@ -28,31 +28,31 @@ cdef int replaced(type cls, type ours) except -1:
 @cython.trashcan(True)
 @cython.collection_type("mapping")
 cdef class Cache:
-    """What LRUCache and TTLCache share. Not made by itself."""
+    """Abstract base class of LRUCache and TTLCache."""
 
-    __reversed__ = None   # as collections.abc.Mapping: no reading backwards
+    __reversed__ = None   # Like collections.abc.Mapping, caches do not support reversed().
 
     def __cinit__(self):
         if type(self) is not LRUCache and type(self) is not TTLCache:
             if not isinstance(self, (LRUCache, TTLCache)):
-                raise TypeError("make an LRUCache or a TTLCache")
-            self.overrides = replaced(type(self), LRUCache if isinstance(self, LRUCache) else TTLCache)
+                raise TypeError("Cache is abstract; use LRUCache or TTLCache")
+            self.overrides = find_overrides(type(self), LRUCache if isinstance(self, LRUCache) else TTLCache)
         self.t.timed = isinstance(self, TTLCache)
-        if self.t.timed:   # for a subclass that never calls __init__
+        if self.t.timed:   # These defaults protect subclasses that never call __init__.
             self.clock = Timer(SYSTEM_MONOTONIC)
             self.lifetime = 0
         self.bound = 0
-        self.uniform = NAN
+        self.default_ttl = NAN
 
     def __dealloc__(self):
         cdef Chain all = Chain(0, 0)
-        walks_forget(&self.t)
+        cursors_detach(&self.t)
         remove_all(&self.t, &all)
         discard(&self.t, &all)
         free_arrays(&self.t)
 
-    cdef int take_over(self, object maxsize, object getsizeof, object on_evict) except -1:
-        """What __init__ does; a second call empties the cache as cachetools' does."""
+    cdef int initialize(self, object maxsize, object getsizeof, object on_evict) except -1:
+        """Implement __init__. As in cachetools, a second call clears the cache."""
         cdef double maximum
         if maxsize < 0:
             raise ValueError("maxsize must be non-negative")
@@ -64,27 +64,27 @@ cdef class Cache:
             raise ValueError("maxsize must not be NaN")
         if on_evict is not None and not callable(on_evict):
             raise TypeError(f"on_evict must be callable, not {type(on_evict).__name__}")
-        if self.t.limbo > 0:
+        if self.t.held_chains > 0:
             raise RuntimeError("a cache cannot be initialised from its own callback")
         self.empty()
         if getsizeof is not None:
             (<object>self).getsizeof = getsizeof
-        self.settings(maxsize, maximum, (<object>self).getsizeof is not Cache.getsizeof)
+        self.configure(maxsize, maximum, (<object>self).getsizeof is not Cache.getsizeof)
         self.on_evict = on_evict
         return 0
 
-    cdef void settings(self, object maxsize, double maximum, bint sized) noexcept:
+    cdef void configure(self, object maxsize, double maximum, bint sized) noexcept:
         self.bound = maxsize
         self.maximum = maximum
         self.t.sized = sized
         self.t.limit = <uint64_t>floor(maximum) if maximum < <double>ENTRIES_MAX else ENTRIES_MAX
 
-    # -- looking up
+    # Lookup
 
-    cdef PyObject *look(self, object key) except? NULL:
-        return look(self, key)
+    cdef PyObject *lookup(self, object key) except? NULL:
+        return lookup(self, key)
 
-    cdef object absent(self, object key):
+    cdef object on_miss(self, object key):
         self.misses += 1
         if self.overrides & MISSING:
             return self.__missing__(key)
@@ -96,25 +96,25 @@ cdef class Cache:
     def __getitem__(self, key):
         cdef int64_t i = seek(self, key)
         if i == 0:
-            return self.absent(key)
+            return self.on_miss(key)
         self.hits += 1
         touch(&self.t, <uint32_t>i)
         return <object>self.t.entries[i].value
 
     def get(self, key, default=None):
-        """The value of a key, or the default."""
+        """Return the value for `key`, or `default` if the key is missing."""
         cdef PyObject *found
         if self.overrides & (GETITEM | CONTAINS):
-            return self.get_by_methods(key, default)
-        found = look(self, key)
+            return self.get_via_overrides(key, default)
+        found = lookup(self, key)
         return default if found == NULL else <object>found
 
-    cdef object get_by_methods(self, object key, object default):
-        with self.still():
+    cdef object get_via_overrides(self, object key, object default):
+        with self.frozen_time():
             return self[key] if key in self else default
 
     def get_many(self, keys):
-        """A dict of the items that are there, in the order of the keys; each counts as used."""
+        """Return a dict of the cached items among `keys`, in the same order, and mark them as recently used."""
         cdef PyObject *found
         cdef dict many = {}
         for key in keys:
@@ -122,7 +122,7 @@ cdef class Cache:
                 if key in self:
                     many[key] = self[key]
             else:
-                found = look(self, key)
+                found = lookup(self, key)
                 if found != NULL:
                     many[key] = <object>found
         return many
@@ -130,10 +130,10 @@ cdef class Cache:
     def __contains__(self, key):
         return seek(self, key) != 0
 
-    # -- setting
+    # Insertion
 
     cdef int measure(self, object value, double *size) except -1:
-        """The size of a value, in a sized table: 1 when it is allowed, 0 when it is too large."""
+        """Store `getsizeof(value)` in `size`. Return 1 if it fits in the cache, or 0 if it exceeds maxsize."""
         found = (<object>self).getsizeof(value)
         try:
             size[0] = found
@@ -150,15 +150,15 @@ cdef class Cache:
     cdef double ttl_units(self, object ttl) except? -1.0:
         if ttl is not None:
             return self.clock.span(ttl)
-        if isnan(self.uniform):
-            self.uniform = self.clock.span(self.lifetime)
-        return self.uniform
+        if isnan(self.default_ttl):
+            self.default_ttl = self.clock.span(self.lifetime)
+        return self.default_ttl
 
-    cdef int put(self, object key, object value, object ttl=None, int how=0, PyObject **kept=NULL) except -1:
-        return store(self, key, value, ttl, how, kept)
+    cdef int put(self, object key, object value, object ttl=None, int flags=0, PyObject **kept=NULL) except -1:
+        return store(self, key, value, ttl, flags, kept)
 
-    cdef int room_by_methods(self, object key, Py_hash_t hash, double size) except -1:
-        """What `put` does to make room, through the methods of a subclass."""
+    cdef int evict_via_overrides(self, object key, Py_hash_t hash, double size) except -1:
+        """Evict items until a value of `size` fits, by calling the subclass's overridden methods."""
         cdef Table *t = &self.t
         cdef uint64_t rounds = t.used + RETRIES_MAX
         cdef int64_t i
@@ -172,25 +172,25 @@ cdef class Cache:
             elif t.used == 0 or t.current + (size - t.sizes[i] if i != 0 else size) <= self.maximum:
                 return 0
             if rounds == 0:
-                raise RuntimeError("popitem() of the subclass makes no room")
+                raise RuntimeError("eviction failed: the overridden popitem() must remove an item")
             rounds -= 1
-            with self.still():
+            with self.frozen_time():
                 dropped_key, dropped_value = self.popitem()
             self.evictions += 1
             if self.on_evict is not None:
                 self.on_evict(dropped_key, dropped_value, "evicted")
 
     def setdefault(self, key, default=None):
-        """The value of a key; without one the default, which is set."""
+        """Return the value for `key`. If the key is missing, store and return `default`."""
         cdef PyObject *found
         cdef PyObject *kept = NULL
         if self.overrides & (GETITEM | SETITEM | CONTAINS):
-            with self.still():
+            with self.frozen_time():
                 if key in self:
                     return self[key]
                 self[key] = default
                 return default
-        found = look(self, key)
+        found = lookup(self, key)
         if found != NULL:
             return <object>found
         try:
@@ -200,7 +200,7 @@ cdef class Cache:
             Py_XDECREF(kept)
 
     def update(self, other=(), /, **named):
-        """As dict.update."""
+        """Store items from a mapping, an iterable of pairs or keyword arguments, like `dict.update`."""
         if isinstance(other, dict):
             pairs = other.items()
         elif isinstance(other, Mapping):
@@ -222,28 +222,28 @@ cdef class Cache:
         return 0
 
     cdef object compute(self, object key, object fn, object ttl):
-        cdef PyObject *found = look(self, key)
+        cdef PyObject *found = lookup(self, key)
         cdef Flight flight
         cdef bint first = False
         if found != NULL:
             return <object>found
         if self.flights is None:
-            self.flights = Flights()
+            self.flights = SingleFlight()
         while True:
             flight = self.flights.join(key, &first)
             if first:
-                return self.lead(flight, key, fn, ttl)
+                return self.compute_and_store(flight, key, fn, ttl)
             flight.wait()
-            if flight.state == LANDED:
+            if flight.state == SUCCEEDED:
                 return flight.value
             if flight.state == FAILED:
                 raise flight.error
 
-    cdef object lead(self, Flight flight, object key, object fn, object ttl):
-        """Compute for all who wait. A value that could not be stored is theirs all the same."""
+    cdef object compute_and_store(self, Flight flight, object key, object fn, object ttl):
+        """Compute and cache the value. Waiters receive it even if storing it fails."""
         cdef int64_t i
         try:
-            i = seek(self, key)   # another flight may have landed since this caller looked
+            i = seek(self, key)   # Another caller may have stored the value since the first lookup.
             if i != 0:
                 value = <object>self.t.entries[i].value
             else:
@@ -257,15 +257,15 @@ cdef class Cache:
             if self.overrides & SETITEM and ttl is None:
                 try:
                     self[key] = value
-                except ValueError:   # too large, as cachetools.cached takes it
+                except ValueError:   # Like cachetools.cached, treat this as "value too large".
                     pass
             else:
                 self.put(key, value, ttl, LENIENT)
         finally:
-            self.flights.land(key, flight, value)
+            self.flights.succeed(key, flight, value)
         return value
 
-    # -- removing
+    # Removal
 
     def __setitem__(self, key, value):
         store(self, key, value, None, 0, NULL)
@@ -284,15 +284,15 @@ cdef class Cache:
             discard(&self.t, &removed)
             return
         self.expirations += 1
-        self.let_go(&removed, &none)
+        self.release_removed(&removed, &none)
         raise KeyError(key)
 
-    def pop(self, key, default=NOTHING):
-        """Remove a key and return its value; without it the default, or KeyError."""
+    def pop(self, key, default=NO_DEFAULT):
+        """Remove `key` and return its value. If it is missing, return `default` if given, or raise KeyError."""
         cdef Chain removed = Chain(0, 0)
         cdef int64_t i
         if self.overrides & (GETITEM | DELITEM | CONTAINS):
-            with self.still():
+            with self.frozen_time():
                 if key in self:
                     value = self[key]
                     del self[key]
@@ -304,16 +304,16 @@ cdef class Cache:
                 remove(&self.t, <uint32_t>i, &removed)
                 discard(&self.t, &removed)
                 return value
-        if default is NOTHING:
+        if default is NO_DEFAULT:
             raise KeyError(key)
         return default
 
     def popitem(self):
-        """Remove and return the live (key, value) pair that was not used for longest. KeyError when there is none."""
+        """Remove and return the least recently used unexpired (key, value) pair. Raises KeyError if there is none."""
         cdef Chain removed = Chain(0, 0)
         cdef uint32_t i
-        with self.still():
-            self.settle()
+        with self.frozen_time():
+            self.purge_expired()
             if self.t.used == 0:
                 raise KeyError(f"{type(self).__name__} is empty") from None
             i = self.t.entries[END].newer
@@ -327,7 +327,7 @@ cdef class Cache:
         return key, value
 
     def clear(self):
-        """Remove everything. No callback is called."""
+        """Remove all items without calling `on_evict`."""
         self.empty()
 
     cdef void empty(self) noexcept:
@@ -335,19 +335,19 @@ cdef class Cache:
         remove_all(&self.t, &all)
         discard(&self.t, &all)
         self.fractional = self.fractional and self.t.used > 0
-        if self.t.used == 0 and self.t.limbo == 0:
+        if self.t.used == 0 and self.t.held_chains == 0:
             free_arrays(&self.t)
 
     cdef int expire_now(self, double now, list into=None) except -1:
-        """Drop everything that has expired; the pairs go to the end of the list."""
+        """Remove all expired items and append their (key, value) pairs to `into`, if given."""
         cdef Chain expired = Chain(0, 0)
         if self.t.used > 0:
             self.expirations += drop_expired(&self.t, now, self.t.used, &expired)
             self.release(&expired, "expired", into)
         return 0
 
-    cdef int settle(self) except -1:
-        """Before items are counted or returned: drop what has expired."""
+    cdef int purge_expired(self) except -1:
+        """Remove all expired items, so that they are not counted or returned."""
         if self.t.timed:
             if self.overrides & EXPIRE:
                 with self.clock as stopped:
@@ -356,7 +356,7 @@ cdef class Cache:
                 self.expire_now(self.clock.read())
         return 0
 
-    cdef int let_go(self, Chain *expired, Chain *evicted) except -1:
+    cdef int release_removed(self, Chain *expired, Chain *evicted) except -1:
         if self.on_evict is None:
             discard(&self.t, expired)
             discard(&self.t, evicted)
@@ -368,8 +368,10 @@ cdef class Cache:
         return 0
 
     cdef int release(self, Chain *chain, str reason, list into=None) except -1:
-        """Let go of a chain's items, telling the callback. What it raises is raised when all have been told; of several
-        exceptions the first, the others are reported as unraisable."""
+        """Release the items of `chain` and call `on_evict` for each.
+
+        The first callback exception is raised after all callbacks have run. Later ones are reported as unraisable.
+        """
         cdef Table *t = &self.t
         cdef uint32_t i
         cdef PyObject *held_key
@@ -378,13 +380,13 @@ cdef class Cache:
         if self.on_evict is None and into is None:
             discard(t, chain)
             return 0
-        t.limbo += 1
+        t.held_chains += 1
         while chain.head != 0:
             i = chain.head
             held_key = t.entries[i].key
             held_value = t.entries[i].value
             chain.head = t.entries[i].newer
-            give_back(t, i)
+            free_entry(t, i)
             key = <object>held_key
             value = <object>held_value
             Py_DECREF(key)
@@ -400,34 +402,34 @@ cdef class Cache:
                 else:
                     PyErr_SetObject(type(error), error)
                     PyErr_WriteUnraisable(self.on_evict)
-        t.limbo -= 1
+        t.held_chains -= 1
         if failure is not None:
             raise failure
         return 0
 
-    # -- the rest of the mapping
+    # Other mapping methods
 
-    cdef object still(self):
-        """In this context the time stands still: methods of a subclass that one call goes through agree on it."""
-        return STILL if self.clock is None else self.clock
+    cdef object frozen_time(self):
+        """Return a context manager that freezes the timer, so that overridden methods all see the same time."""
+        return NULL_CONTEXT if self.clock is None else self.clock
 
     def __len__(self):
-        self.settle()
+        self.purge_expired()
         return self.t.used
 
     def __iter__(self):
-        return _Keys(self, not self.t.timed)
+        return _KeyIterator(self, not self.t.timed)
 
     def keys(self):
-        """A view of the keys."""
+        """Return a view of the keys."""
         return KeysView(self)
 
     def values(self):
-        """A view of the values. Reading it looks each key up, which counts as use."""
+        """Return a view of the values. Iterating over it marks each item as recently used."""
         return ValuesView(self)
 
     def items(self):
-        """A view of the (key, value) pairs. Reading it looks each key up, which counts as use."""
+        """Return a view of the (key, value) pairs. Iterating over it marks each item as recently used."""
         return ItemsView(self)
 
     def __eq__(self, other):
@@ -441,8 +443,8 @@ cdef class Cache:
         if inside != 0:
             return f"{type(self).__name__}({{...}})"
         try:
-            with self.still():
-                self.settle()
+            with self.frozen_time():
+                self.purge_expired()
                 flat = self.flat()
                 pairs = ", ".join([f"{key!r}: {value!r}" for key, value in zip(flat[::2], flat[1::2])])
                 return f"{type(self).__name__}({{{pairs}}}, maxsize={self.bound!r}, currsize={self.currsize!r})"
@@ -455,36 +457,36 @@ cdef class Cache:
 
     @property
     def maxsize(self):
-        """The largest sum of sizes."""
+        """The maximum total size of all items."""
         return self.bound
 
     @property
     def currsize(self):
-        """The sum of the sizes of all items."""
-        self.settle()
+        """The current total size of all items."""
+        self.purge_expired()
         if not self.t.sized:
             return self.t.used
         return self.t.current if self.fractional else int(self.t.current)
 
     @staticmethod
     def getsizeof(value):
-        """The size of a value: 1, unless given to the cache or overridden."""
+        """Return the size of `value`. This default implementation always returns 1."""
         return 1
 
     def stats(self):
-        """Counts since the cache was made, a CacheStats."""
+        """Return the hit, miss, insertion, eviction and expiration counts as a CacheStats."""
         return CacheStats(self.hits, self.misses, self.insertions, self.evictions, self.expirations)
 
-    # -- copies and pickles
+    # Copying and pickling
 
     cdef list flat(self):
-        """Keys and values in the order of iteration, alternating."""
+        """Return `[key1, value1, key2, value2, ...]` in iteration order."""
         cdef Table *t = &self.t
         cdef uint64_t version
         cdef uint32_t i
         cdef Py_ssize_t n = 0
         cdef list flat
-        while True:   # making a list can start the cycle collector, filling it cannot
+        while True:   # Allocating the list can run the garbage collector, whose finalizers may modify the cache.
             version = t.version
             flat = PyList_New(2 * <Py_ssize_t>t.used)
             if version == t.version:
@@ -501,12 +503,12 @@ cdef class Cache:
         cls = type(self)
         cdef Cache copy = cls.__new__(cls)
         vars(copy).update(vars(self))
-        copy.settings(self.bound, self.maximum, self.t.sized)
+        copy.configure(self.bound, self.maximum, self.t.sized)
         copy.fractional = self.fractional
         copy.on_evict = self.on_evict
         copy.clock = None if self.clock is None else self.clock.__copy__()
         copy.lifetime = self.lifetime
-        copy.uniform = self.uniform
+        copy.default_ttl = self.default_ttl
         copy_table(&copy.t, &self.t)
         return copy
 
@@ -554,14 +556,14 @@ cdef class Cache:
         settings, flat, sizes, times, order, attributes = state
         maxsize, sized, fractional, on_evict, clock, lifetime = settings
         if t.timed != isinstance(clock, Timer):
-            raise TypeError(f"the state is not that of a {type(self).__name__}")
+            raise TypeError(f"invalid pickle state for {type(self).__name__}")
         vars(self).update(attributes)
-        self.take_over(maxsize, None, on_evict)
+        self.initialize(maxsize, None, on_evict)
         t.sized = sized
         self.fractional = fractional
         self.clock = clock
         self.lifetime = lifetime
-        self.uniform = NAN
+        self.default_ttl = NAN
         for key, value, size, time in zip(flat[::2], flat[1::2], sizes, times):
             if t.sized:
                 number = size
@@ -578,7 +580,7 @@ cdef class Cache:
             i = <uint32_t>find(t, <PyObject *>key, hash)
             if i != 0:
                 touch(t, i)
-        self.settle()
+        self.purge_expired()
 
 
 cdef inline void put_item(list into, Py_ssize_t n, object item) noexcept:

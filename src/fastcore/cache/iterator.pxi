@@ -2,14 +2,14 @@
 
 
 @cython.final
-cdef class _Keys:
-    """Visits the keys that were there when it was made and are still, each once; the cache may change meanwhile.
+cdef class _KeyIterator:
+    """Key iterator that tolerates changes to the cache. Keys added or removed after its creation are skipped.
 
-    fixed: the number of items must not change, as with dict.
+    If `fixed` is true, a change in the number of items raises RuntimeError, as with dict.
     """
 
     cdef Cache cache
-    cdef Walk walk
+    cdef Cursor cursor
     cdef uint32_t used
     cdef bint fixed
 
@@ -20,23 +20,23 @@ cdef class _Keys:
         self.used = t.used
         if t.used == 0:
             return
-        self.walk.at = t.entries[END].after
-        self.walk.last = t.entries[END].before
-        self.walk.next = t.walks
-        self.walk.link = &t.walks
-        if t.walks != NULL:
-            t.walks.link = &self.walk.next
-        t.walks = &self.walk
+        self.cursor.at = t.entries[END].after
+        self.cursor.last = t.entries[END].before
+        self.cursor.next = t.cursors
+        self.cursor.link = &t.cursors
+        if t.cursors != NULL:
+            t.cursors.link = &self.cursor.next
+        t.cursors = &self.cursor
 
     def __dealloc__(self):
-        self.leave()
+        self.unregister()
 
-    cdef void leave(self) noexcept:
-        if self.walk.link != NULL:
-            self.walk.link[0] = self.walk.next
-            if self.walk.next != NULL:
-                self.walk.next.link = self.walk.link
-            self.walk.link = NULL
+    cdef void unregister(self) noexcept:
+        if self.cursor.link != NULL:
+            self.cursor.link[0] = self.cursor.next
+            if self.cursor.next != NULL:
+                self.cursor.next.link = self.cursor.link
+            self.cursor.link = NULL
 
     def __iter__(self):
         return self
@@ -44,19 +44,19 @@ cdef class _Keys:
     def __next__(self):
         cdef double now = 0
         cdef uint32_t i
-        if self.walk.link == NULL:
+        if self.cursor.link == NULL:
             raise StopIteration
         if self.fixed and self.used != self.cache.t.used:
-            self.leave()
+            self.unregister()
             raise RuntimeError("cache changed size during iteration")
         if self.cache.t.timed:
             now = self.cache.clock.read()
         while True:
-            i = self.walk.at
+            i = self.cursor.at
             if i == 0:
-                self.leave()
+                self.unregister()
                 raise StopIteration
-            self.walk.at = 0 if i == self.walk.last else self.cache.t.entries[i].after
+            self.cursor.at = 0 if i == self.cursor.last else self.cache.t.entries[i].after
             if not self.cache.t.timed or now < self.cache.t.entries[i].at:
                 return <object>self.cache.t.entries[i].key
 
@@ -64,8 +64,8 @@ cdef class _Keys:
         return self.used
 
 
-cdef void walks_forget(Table *t) noexcept:
-    """The table goes away before its iterators, which the cycle collector can do."""
-    while t.walks != NULL:
-        t.walks.link = NULL
-        t.walks = t.walks.next
+cdef void cursors_detach(Table *t) noexcept:
+    """Detach all iterators. The garbage collector may free a table before its iterators."""
+    while t.cursors != NULL:
+        t.cursors.link = NULL
+        t.cursors = t.cursors.next

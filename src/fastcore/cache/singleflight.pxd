@@ -1,12 +1,12 @@
 cdef enum:
-    FLYING
-    LANDED      # value is there
-    FAILED      # error is there, an Exception that all who waited get
-    ABANDONED   # who computed was killed or interrupted: another one has to
+    RUNNING
+    SUCCEEDED      # `value` holds the result.
+    FAILED      # `error` holds an Exception that is raised in all waiters.
+    ABANDONED   # The owner was killed or interrupted, so a waiter must take over.
 
 
 cdef class Flight:
-    cdef object owner       # the greenlet or, where there are none, the thread that computes
+    cdef object owner       # The greenlet or thread that runs the computation.
     cdef unsigned long thread
     cdef int process
     cdef int state
@@ -16,9 +16,9 @@ cdef class Flight:
     cdef int wait(self) except -1
 
 
-cdef class Flights:
-    cdef dict flying        # key -> Flight
+cdef class SingleFlight:
+    cdef dict in_flight        # Maps each key to its Flight.
     cdef Flight join(self, object key, bint *first)
-    cdef int over(self, object key, Flight flight) except -1
-    cdef int land(self, object key, Flight flight, object value) except -1
+    cdef int finish(self, object key, Flight flight) except -1
+    cdef int succeed(self, object key, Flight flight, object value) except -1
     cdef int fail(self, object key, Flight flight, object error) except -1

@@ -1,13 +1,13 @@
 from collections.abc import Callable, Hashable
 from typing import TypeVar, final
 
-__all__ = ["Flights"]
+__all__ = ["SingleFlight"]
 
 _T = TypeVar("_T")
 
 @final
-class Flights:
-    def __new__(cls) -> Flights: ...
+class SingleFlight:
+    def __new__(cls) -> SingleFlight: ...
     def run(self, key: Hashable, fn: Callable[[], _T]) -> _T: ...
     def waiting(self) -> int: ...
     def __len__(self) -> int: ...

@@ -1,9 +1,9 @@
-"""Single flight: of all who ask for the same thing at the same time one computes it, the others wait for that.
+"""Duplicate call suppression: concurrent callers with the same key share one computation.
 
-A waiting thread sleeps on a native lock with the GIL released. A waiting greenlet must not: the lock would stop its
-hub, and with it perhaps the very greenlet that computes. So a thread that has a gevent hub waits through the hub,
-whether or not anything is monkey-patched, and is woken by `run_callback_threadsafe`, because who computes may be in
-another thread. Both kinds can wait for one flight.
+A waiting thread blocks on a native lock with the GIL released. In a greenlet, that would block the hub and possibly the
+computing greenlet. Threads that have a gevent hub therefore wait through the hub, with or without monkey-patching. They
+are woken by `run_callback_threadsafe`, because the computation may run in another thread. Threads and greenlets can
+wait for the same computation.
 """
 
 import sys
@@ -17,25 +17,26 @@ from posix.unistd cimport getpid
 
 cimport cython
 
-__all__ = ["Flights"]
+__all__ = ["SingleFlight"]
 
-cdef extern from "pythread.h" nogil:   # Cython's own declaration raises at every return, and the GIL is not held here
+# Cython's own declaration checks for exceptions on return, but the GIL is not held here.
+cdef extern from "pythread.h" nogil:
     ctypedef enum PyLockStatus:
         PY_LOCK_INTR
     PyLockStatus PyThread_acquire_lock_timed(PyThread_type_lock lock, long long timeout, int interruptible) noexcept
 
-# Who waits for what, to see a circle before it closes. Entries live as long as the wait.
+# Maps each blocked thread or greenlet to the Flight that it waits for. Used to detect deadlocks.
 cdef dict waiting = {}
 
 
 cdef object current():
-    """What runs here: a greenlet if the program uses any, else the thread."""
+    """Return the current greenlet if the greenlet module is loaded, or else the thread ID."""
     greenlet = sys.modules.get("greenlet")
     return PyThread_get_thread_ident() if greenlet is None else greenlet.getcurrent()
 
 
 cdef object current_hub():
-    """The gevent hub of this thread, or None."""
+    """Return this thread's gevent hub, or None."""
     if "gevent" not in sys.modules:
         return None
     from gevent._hub_local import get_hub_if_exists
@@ -43,7 +44,7 @@ cdef object current_hub():
 
 
 cdef class _ThreadWaiter:
-    """Sleeps on a lock of the interpreter's own, which monkey-patching does not reach."""
+    """Blocks a thread on a native lock, which is not affected by monkey-patching."""
 
     cdef PyThread_type_lock lock
 
@@ -71,7 +72,7 @@ cdef class _ThreadWaiter:
 
 
 cdef class _HubWaiter:
-    """Switches to the hub of its thread."""
+    """Blocks a greenlet by switching to its thread's gevent hub."""
 
     cdef object hub, waiter
 
@@ -89,7 +90,7 @@ cdef class _HubWaiter:
 
 @cython.final
 cdef class Flight:
-    """One computation under way."""
+    """A computation in progress."""
 
     def __cinit__(self):
         self.owner = current()
@@ -98,84 +99,90 @@ cdef class Flight:
         self.waiters = []
 
     cdef int wait(self) except -1:
-        """Until it is over. RuntimeError when that could never be: who computes would wait for this caller."""
-        me = current()
+        """Block until the computation finishes. Raises RuntimeError if waiting would deadlock."""
+        caller = current()
         hub = current_hub()
         cdef Flight flight = self
         cdef Py_ssize_t steps = len(waiting)
         while flight is not None and steps >= 0:
-            if flight.owner == me or (hub is None and flight.thread == PyThread_get_thread_ident()):
-                raise RuntimeError("a computation waits for itself: its function asks for the key that it computes")
+            if flight.owner == caller or (hub is None and flight.thread == PyThread_get_thread_ident()):
+                raise RuntimeError(
+                    "deadlock: a computation waits for itself; its function must not request the key that it "
+                    "is computing"
+                )
             flight = waiting.get(flight.owner)
             steps -= 1
         waiter = _ThreadWaiter() if hub is None else _HubWaiter(hub)
-        if self.state != FLYING:
+        if self.state != RUNNING:
             return 0
         self.waiters.append(waiter)
-        waiting[me] = self
+        waiting[caller] = self
         try:
             waiter.sleep()
         finally:
-            waiting.pop(me, None)
-            if self.state == FLYING:   # interrupted, killed or timed out
+            waiting.pop(caller, None)
+            if self.state == RUNNING:   # The wait was interrupted or timed out.
                 self.waiters.remove(waiter)
         return 0
 
 
 @cython.final
-cdef class Flights:
-    """Computations under way, by key."""
+cdef class SingleFlight:
+    """Merges concurrent calls with the same key into one computation, like Go's singleflight.Group."""
 
     def __cinit__(self):
-        self.flying = {}
+        self.in_flight = {}
 
     cdef Flight join(self, object key, bint *first):
-        """The flight for this key. first: it is new and the caller's, who has to call `land` or `fail`."""
-        cdef Flight mine = Flight(), flight = None
+        """Find or create the Flight for `key`. If `first` is set, the caller must call `succeed` or `fail`."""
+        cdef Flight new_flight = Flight(), flight = None
         while True:
-            flight = self.flying.setdefault(key, mine)
-            # One that is over stays only if == of keys raised. One of the parent process will not land in this one.
-            if flight is mine or (flight.state == FLYING and flight.process == mine.process):
+            flight = self.in_flight.setdefault(key, new_flight)
+            # Replace stale flights. A finished one remains only if a key comparison raised, and one inherited through
+            # fork never finishes in this process.
+            if flight is new_flight or (flight.state == RUNNING and flight.process == new_flight.process):
                 break
-            self.flying[key] = mine
-        first[0] = flight is mine
+            self.in_flight[key] = new_flight
+        first[0] = flight is new_flight
         return flight
 
-    cdef int over(self, object key, Flight flight) except -1:
+    cdef int finish(self, object key, Flight flight) except -1:
         cdef Flight found
         waiters = flight.waiters
         flight.waiters = []
         try:
-            # == of keys can let another thread in, which replaced this flight: then that one flies on.
-            found = self.flying.pop(key, None)
-            if found is not None and found is not flight and found.state == FLYING:
-                self.flying.setdefault(key, found)
+            # During a key comparison, another thread may have replaced this flight. Keep the replacement.
+            found = self.in_flight.pop(key, None)
+            if found is not None and found is not flight and found.state == RUNNING:
+                self.in_flight.setdefault(key, found)
         finally:
             for waiter in waiters:
                 try:
                     waiter.wake()
-                except Exception as error:   # the hub of one that waits is gone: the others must not suffer
+                except Exception as error:   # This waiter's hub was destroyed. The others must still be woken.
                     PyErr_SetObject(type(error), error)
                     PyErr_WriteUnraisable(waiter)
         return 0
 
-    cdef int land(self, object key, Flight flight, object value) except -1:
+    cdef int succeed(self, object key, Flight flight, object value) except -1:
         flight.value = value
-        flight.state = LANDED
-        return self.over(key, flight)
+        flight.state = SUCCEEDED
+        return self.finish(key, flight)
 
     cdef int fail(self, object key, Flight flight, object error) except -1:
-        """An Exception is the result of all who wait; anything else (a kill, Ctrl-C) is the owner's alone."""
+        """Finish with an error. Waiters receive an Exception, but retry after any other BaseException."""
         flight.error = error
         flight.state = FAILED if isinstance(error, Exception) else ABANDONED
-        return self.over(key, flight)
+        return self.finish(key, flight)
 
     def run(self, key, fn):
-        """fn(), called once for all callers who ask for an equal key before it returns.
+        """Call `fn()` and return its result, or wait for the call in progress for an equal `key`.
 
-        What fn returns, or the Exception it raises, goes to all of them. When it ends otherwise (GreenletExit, a gevent
-        Timeout, KeyboardInterrupt), that goes to its caller alone and one of those who wait calls its own fn. Raises
-        RuntimeError when fn, directly or in a circle, waits for itself.
+        All waiters receive the same result or exception. If the computing caller is interrupted (GreenletExit,
+        gevent.Timeout, KeyboardInterrupt), one of the waiters calls its own `fn` instead.
+
+        Raises:
+            RuntimeError: `fn` directly or indirectly waits for its own key.
         """
         cdef bint first = False
         cdef Flight flight
@@ -187,18 +194,18 @@ cdef class Flights:
                 except BaseException as error:
                     self.fail(key, flight, error)
                     raise
-                self.land(key, flight, value)
+                self.succeed(key, flight, value)
                 return value
             flight.wait()
-            if flight.state == LANDED:
+            if flight.state == SUCCEEDED:
                 return flight.value
             if flight.state == FAILED:
                 raise flight.error
 
     def waiting(self):
-        """How many callers wait."""
-        return sum([len((<Flight>flight).waiters) for flight in list(self.flying.values())])
+        """Return the number of callers that are waiting for a result."""
+        return sum([len((<Flight>flight).waiters) for flight in list(self.in_flight.values())])
 
     def __len__(self):
-        """How many computations are under way."""
-        return len(self.flying)
+        """Return the number of computations in progress."""
+        return len(self.in_flight)

@@ -1,19 +1,20 @@
-# Looking up and setting: what everything else is made of.
+# The lookup and insertion primitives used by all mapping methods.
 
-cdef enum:                    # how to put
-    KEEP = 1                  # leave a live item alone
-    LENIENT = 2               # a value too large is no error
+cdef enum:                    # Flags for `store`.
+    KEEP = 1                  # Do not replace an unexpired item.
+    LENIENT = 2               # Ignore an oversized value instead of raising.
 
 cdef enum:
-    # Expired items dropped by one call that sets: as it adds one item, more than one keeps up, and a bound keeps a call
-    # short when very many expire at once. Calls that count or return items drop all.
+    # Maximum number of expired items removed per insertion. Removing more than one outpaces insertions, and the limit
+    # bounds latency when many items expire together. Calls such as len() remove all expired items.
     EXPIRE_STEP = 16
 
 
 cdef inline int64_t seek(Cache self, object key) except -1:
-    """The entry of a live item, 0 when there is none."""
+    """Return the entry index for `key`, or 0 if it is missing or expired."""
     cdef double now = 0
-    cdef bint late = self.t.timed and self.clock.native   # reading it runs no Python code, so only for what is found
+    # The native clock runs no Python code, so it can be read after the lookup and only on a hit.
+    cdef bint late = self.t.timed and self.clock.native
     cdef Py_hash_t hash
     cdef int64_t i
     if self.t.timed and not late:
@@ -26,8 +27,8 @@ cdef inline int64_t seek(Cache self, object key) except -1:
     return i
 
 
-cdef inline PyObject *look(Cache self, object key) except? NULL:
-    """The value of a live item, borrowed, which then counts as used."""
+cdef inline PyObject *lookup(Cache self, object key) except? NULL:
+    """Return a borrowed reference to the value and mark it as recently used. Return NULL on a miss."""
     cdef int64_t i = seek(self, key)
     if i == 0:
         self.misses += 1
@@ -37,8 +38,8 @@ cdef inline PyObject *look(Cache self, object key) except? NULL:
     return self.t.entries[i].value
 
 
-cdef int store(Cache self, object key, object value, object ttl, int how, PyObject **kept) except -1:
-    """Set an item. kept: becomes a new reference to the value that is there afterwards."""
+cdef int store(Cache self, object key, object value, object ttl, int flags, PyObject **kept) except -1:
+    """Store an item. If `kept` is not NULL, it receives a new reference to the value now cached for `key`."""
     cdef Table *t = &self.t
     cdef Chain expired = Chain(0, 0), evicted = Chain(0, 0)
     cdef double size = 1, now = 0, at = 0, more
@@ -47,22 +48,22 @@ cdef int store(Cache self, object key, object value, object ttl, int how, PyObje
     cdef PyObject *old_key = NULL
     cdef PyObject *old_value = NULL
     if not (self.measure(value, &size) if t.sized else t.limit >= 1):
-        if how & LENIENT:
+        if flags & LENIENT:
             return 0
         raise ValueError("value too large")
     if t.timed:
         now = self.clock.read()
         at = now + self.ttl_units(ttl)
-        if isnan(at):   # -inf + inf
+        if isnan(at):   # The sum of -inf and inf is NaN.
             raise ValueError("the time must not be NaN")
         if self.overrides & EXPIRE:
-            self.settle()
+            self.purge_expired()
     hash = hash_of(<PyObject *>key)
     if self.overrides & (POPITEM | DELITEM):
-        self.room_by_methods(key, hash, size)
+        self.evict_via_overrides(key, hash, size)
     i = <uint32_t>find(t, <PyObject *>key, hash)
     reserve(t)
-    # From here to the end of the changes nothing runs Python code.
+    # No Python code may run from here until the table is consistent again.
     if t.timed:
         if i != 0 and not now < t.entries[i].at:
             self.expirations += 1
@@ -70,7 +71,7 @@ cdef int store(Cache self, object key, object value, object ttl, int how, PyObje
             i = 0
         if not self.overrides & EXPIRE:
             self.expirations += drop_expired(t, now, EXPIRE_STEP, &expired)
-    if i != 0 and how & KEEP:
+    if i != 0 and flags & KEEP:
         touch(t, i)
     elif i == 0 and not t.sized and t.used >= t.limit and self.on_evict is None:
         self.evictions += 1
@@ -80,7 +81,7 @@ cdef int store(Cache self, object key, object value, object ttl, int how, PyObje
         old_value = t.entries[i].value
         reuse(t, i, <PyObject *>key, hash, <PyObject *>value)
         if t.timed:
-            schedule(t, i, at, ttl is not None and at != now + self.uniform)
+            schedule(t, i, at, ttl is not None and at != now + self.default_ttl)
     else:
         while True:
             if not t.sized:
@@ -114,15 +115,15 @@ cdef int store(Cache self, object key, object value, object ttl, int how, PyObje
             if t.timed:
                 unschedule(t, i)
         if t.timed:
-            schedule(t, i, at, ttl is not None and at != now + self.uniform)
+            schedule(t, i, at, ttl is not None and at != now + self.default_ttl)
     if kept != NULL:
         kept[0] = t.entries[i].value
         Py_INCREF(<object>kept[0])
     if old_value != NULL:
-        t.limbo += 1   # both chains are still held
+        t.held_chains += 1   # A finalizer must not free the arrays while both chains are held.
         Py_XDECREF(old_key)
         Py_DECREF(<object>old_value)
-        t.limbo -= 1
+        t.held_chains -= 1
     if expired.head != 0 or evicted.head != 0:
-        self.let_go(&expired, &evicted)
+        self.release_removed(&expired, &evicted)
     return 0

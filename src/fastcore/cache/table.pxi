@@ -1,20 +1,21 @@
-# The table under both caches: entries in an array, an index of 8-byte slots over it, rings of 32-bit positions in it.
+# The hash table used by both caches: an entry array, an index of 8-byte slots, and circular lists linked by 32-bit
+# entry indexes. It has the following invariants.
 #
-# Invariants
-#  1. Between two calls each entry is in exactly one state: free (key NULL, in the free list), live (in the index, in
-#     the rings of use and insertion, and with a deadline in the ring of deadlines or in the heap), or in a Chain held
-#     by a caller further up the stack.
-#  2. Entry 0 holds no item: it is the end of all rings. Positions stay valid when the arrays grow.
-#  3. Only `find` runs Python code, through `==` of keys. It notices by `version` when that code changed the table, and
-#     begins again. Everything else here is plain C: no object is made (which could start the cycle collector, and it
-#     finalizers), and none let go.
-#  4. The index is at most half full, while it fits the nearest memory a quarter: searches and removals are then
-#     shorter. Deletion moves later slots back (Knuth vol. 3, 6.4, algorithm R): a cache at its bound deletes for every
-#     insertion, and tombstones would need a rehash every so often.
-#  5. Deadlines along their ring never decrease. One lifetime for all and a clock that goes forward need nothing else:
-#     each new deadline is the last, O(1). An item with a lifetime of its own, or set after the clock went back, goes to
-#     a binary heap, O(log n) of those. A timer wheel would be O(1) for both, but needs a tick, and the unit of time is
-#     the user's: seconds, nanoseconds, days.
+# 1. Between calls, each entry is either free (NULL key, in the free list), live (in the index, the LRU list, the
+# insertion list and, in a TTLCache, the expiry list or heap), or in a Chain held by a caller up the stack.
+#
+# 2. Entry 0 is the sentinel of all lists. Entry indexes stay valid when the arrays grow.
+#
+# 3. While the table is searched or modified, only `find` runs Python code, by comparing keys. It restarts if `version`
+# changes. No object is allocated or released, because either could run finalizers.
+#
+# 4. The index's load factor is at most 1/2, or 1/4 while it fits in the CPU cache, which shortens probes. Deletion
+# shifts later slots back (Knuth vol. 3, 6.4, algorithm R). A full cache deletes on every insertion, so tombstones would
+# require periodic rehashing.
+#
+# 5. The expiry list is sorted by deadline. With one TTL and a monotonic clock, each new entry is appended in O(1).
+# Items with a per-item TTL, or stored after the clock stepped back, go into a binary heap in O(log n). A timer wheel
+# would be O(1) for both, but needs a tick length, and the user chooses the unit of time.
 
 cdef extern from *:
     """
@@ -30,8 +31,8 @@ cdef extern from *:
         return PyObject_Hash(key);
     }
 
-    /* Keys of equal hash without Python code: 1 equal, 0 not, -1 when only == can tell. */
-    static inline int same(PyObject *a, PyObject *b)
+    /* Compare keys without running Python code. Returns 1 if equal, 0 if not, and -1 if == must be called. */
+    static inline int keys_equal(PyObject *a, PyObject *b)
     {
         if (a == b)
             return 1;
@@ -48,7 +49,7 @@ cdef extern from *:
         return -1;
     }
 
-    /* time.monotonic(), by the same arithmetic, without making an object of it. */
+    /* Return exactly the value of time.monotonic(), without allocating a float. */
     static inline double monotonic(void)
     {
         struct timespec now;
@@ -56,7 +57,7 @@ cdef extern from *:
         return (double)((int64_t)now.tv_sec * 1000000000 + now.tv_nsec) / 1e9;
     }
 
-    /* The same clock as of the kernel's last tick: not later than monotonic(), a fifth of its cost. */
+    /* Return the time of the last kernel tick. It is never ahead of monotonic() and is five times faster. */
     static inline double monotonic_coarse(void)
     {
         struct timespec now;
@@ -71,23 +72,23 @@ cdef extern from *:
     }
     """
     Py_hash_t hash_of(PyObject *key) except -1
-    int same(PyObject *a, PyObject *b) noexcept
+    int keys_equal(PyObject *a, PyObject *b) noexcept
     double monotonic() noexcept
     double monotonic_coarse() noexcept
     double coarse_tick() noexcept
 
 cdef enum:
-    END = 0                    # the entry that is the end of all rings
+    END = 0                    # The sentinel entry of all lists.
     FIRST = 1
     CAPACITY_MIN = 8
-    SPARSE_MAX = 4096          # with more entries an index of four slots each falls out of the second-level cache
+    SPARSE_MAX = 4096          # With more entries, an index of four slots per entry exceeds the L2 cache.
     SLOTS_MIN_BITS = 4
-    RETRIES_MAX = 1000         # searches begun again before an == that always changes the cache is an error
+    RETRIES_MAX = 1000         # Maximum lookup restarts caused by an `==` that modifies the cache.
 
-cdef uint64_t ENTRIES_MAX = (<uint64_t>1 << 30) - 8   # 32-bit positions, and an index of twice as many slots
+cdef uint64_t ENTRIES_MAX = (<uint64_t>1 << 30) - 8   # Entry and slot indexes must fit in 32 bits.
 
-# Multiply-shift hashing with a random odd factor (Dietzfelbinger et al. 1997): Python's hashes of int are the values
-# themselves, so a stranger could otherwise choose numbers that meet in one slot.
+# Multiply-shift hashing with a random odd factor (Dietzfelbinger et al. 1997). Python hashes an int to itself, so an
+# attacker could otherwise choose keys that collide.
 cdef uint64_t FACTOR = int.from_bytes(os.urandom(8), "little") | 1
 
 
@@ -96,7 +97,7 @@ cdef inline uint32_t tag_of(Py_hash_t hash) noexcept:
 
 
 cdef int64_t find(Table *t, PyObject *key, Py_hash_t hash) except -1:
-    """Position of the key's entry, 0 when there is none. RuntimeError if == keeps changing the table."""
+    """Return the entry index for `key`, or 0. Raises RuntimeError if `==` keeps modifying the table."""
     cdef uint32_t tag = tag_of(hash), slot, i
     cdef uint64_t version
     cdef PyObject *stored
@@ -110,7 +111,7 @@ cdef int64_t find(Table *t, PyObject *key, Py_hash_t hash) except -1:
             return 0
         if t.slots[slot].tag == tag and t.entries[i].hash == hash:
             stored = t.entries[i].key
-            equal = same(stored, key)
+            equal = keys_equal(stored, key)
             if equal < 0:
                 version = t.version
                 Py_INCREF(<object>stored)
@@ -119,7 +120,7 @@ cdef int64_t find(Table *t, PyObject *key, Py_hash_t hash) except -1:
                 if version != t.version:
                     tries += 1
                     if tries > RETRIES_MAX:
-                        raise RuntimeError("comparing keys keeps changing the cache")
+                        raise RuntimeError("lookup failed: a key's __eq__ keeps changing the cache")
                     if t.used == 0:
                         return 0
                     slot = tag >> t.shift
@@ -153,13 +154,13 @@ cdef inline void index_remove(Table *t, uint32_t i) noexcept:
     t.slots[hole].entry = 0
 
 
-cdef inline void use_unlink(Entry *entries, uint32_t i) noexcept:
+cdef inline void lru_unlink(Entry *entries, uint32_t i) noexcept:
     cdef uint32_t older = entries[i].older, newer = entries[i].newer
     entries[older].newer = newer
     entries[newer].older = older
 
 
-cdef inline void use_append(Entry *entries, uint32_t i) noexcept:
+cdef inline void lru_append(Entry *entries, uint32_t i) noexcept:
     cdef uint32_t last = entries[END].older
     entries[i].older = last
     entries[i].newer = END
@@ -168,34 +169,34 @@ cdef inline void use_append(Entry *entries, uint32_t i) noexcept:
 
 
 cdef inline void touch(Table *t, uint32_t i) noexcept:
-    """It is now the one used last."""
+    """Mark entry `i` as the most recently used."""
     if t.entries[END].older != i:
-        use_unlink(t.entries, i)
-        use_append(t.entries, i)
+        lru_unlink(t.entries, i)
+        lru_append(t.entries, i)
 
 
-cdef void walks_pass(Table *t, uint32_t i) noexcept:
-    """Entry i leaves: walks that were to visit it visit its neighbour."""
-    cdef Walk *walk = t.walks
-    while walk != NULL:
-        if walk.at == i:
-            walk.at = 0 if walk.last == i else t.entries[i].after
-        elif walk.last == i:
-            walk.last = t.entries[i].before
-        walk = walk.next
+cdef void cursors_skip(Table *t, uint32_t i) noexcept:
+    """Move all iterator cursors off entry `i`, which is being removed."""
+    cdef Cursor *cursor = t.cursors
+    while cursor != NULL:
+        if cursor.at == i:
+            cursor.at = 0 if cursor.last == i else t.entries[i].after
+        elif cursor.last == i:
+            cursor.last = t.entries[i].before
+        cursor = cursor.next
 
 
-cdef void walks_end(Table *t) noexcept:
-    cdef Walk *walk = t.walks
-    while walk != NULL:
-        walk.at = 0
-        walk = walk.next
+cdef void cursors_finish(Table *t) noexcept:
+    cdef Cursor *cursor = t.cursors
+    while cursor != NULL:
+        cursor.at = 0
+        cursor = cursor.next
 
 
 cdef inline void order_unlink(Table *t, uint32_t i) noexcept:
     cdef uint32_t before = t.entries[i].before, after = t.entries[i].after
-    if t.walks != NULL:
-        walks_pass(t, i)
+    if t.cursors != NULL:
+        cursors_skip(t, i)
     t.entries[before].after = after
     t.entries[after].before = before
 
@@ -208,52 +209,52 @@ cdef inline void order_append(Entry *entries, uint32_t i) noexcept:
     entries[END].before = i
 
 
-cdef inline void heap_put(Table *t, uint32_t place, uint32_t i) noexcept:
-    t.heap[place] = i
-    t.entries[i].place = place + 1
+cdef inline void heap_put(Table *t, uint32_t heap_index, uint32_t i) noexcept:
+    t.heap[heap_index] = i
+    t.entries[i].heap_index = heap_index + 1
 
 
-cdef void heap_up(Table *t, uint32_t place, uint32_t i) noexcept:
+cdef void heap_up(Table *t, uint32_t heap_index, uint32_t i) noexcept:
     cdef uint32_t parent
-    while place > 0:
-        parent = (place - 1) >> 1
+    while heap_index > 0:
+        parent = (heap_index - 1) >> 1
         if t.entries[t.heap[parent]].at <= t.entries[i].at:
             break
-        heap_put(t, place, t.heap[parent])
-        place = parent
-    heap_put(t, place, i)
+        heap_put(t, heap_index, t.heap[parent])
+        heap_index = parent
+    heap_put(t, heap_index, i)
 
 
 cdef void heap_remove(Table *t, uint32_t i) noexcept:
-    cdef uint32_t place = t.entries[i].place - 1, child, moved
-    t.entries[i].place = 0
+    cdef uint32_t heap_index = t.entries[i].heap_index - 1, child, moved
+    t.entries[i].heap_index = 0
     t.heap_used -= 1
     moved = t.heap[t.heap_used]
     if moved == i:
         return
     while True:
-        child = 2 * place + 1
+        child = 2 * heap_index + 1
         if child >= t.heap_used:
             break
         if child + 1 < t.heap_used and t.entries[t.heap[child + 1]].at < t.entries[t.heap[child]].at:
             child += 1
         if t.entries[moved].at <= t.entries[t.heap[child]].at:
             break
-        heap_put(t, place, t.heap[child])
-        place = child
-    heap_up(t, place, moved)
+        heap_put(t, heap_index, t.heap[child])
+        heap_index = child
+    heap_up(t, heap_index, moved)
 
 
-cdef void schedule(Table *t, uint32_t i, double at, bint own) noexcept:
-    """The entry, which has no deadline, expires at `at`. own: its lifetime is not the one all others have."""
+cdef void schedule(Table *t, uint32_t i, double at, bint custom_ttl) noexcept:
+    """Schedule an unscheduled entry to expire at `at`. `custom_ttl` means that its TTL differs from the default."""
     cdef Entry *entries = t.entries
     cdef uint32_t last = entries[END].sooner
     entries[i].at = at
-    if own or (last != END and at < entries[last].at):
+    if custom_ttl or (last != END and at < entries[last].at):
         t.heap_used += 1
         heap_up(t, t.heap_used - 1, i)
         return
-    entries[i].place = 0
+    entries[i].heap_index = 0
     entries[i].sooner = last
     entries[i].later = END
     entries[last].later = i
@@ -262,7 +263,7 @@ cdef void schedule(Table *t, uint32_t i, double at, bint own) noexcept:
 
 cdef inline void unschedule(Table *t, uint32_t i) noexcept:
     cdef uint32_t sooner, later
-    if t.entries[i].place != 0:
+    if t.entries[i].heap_index != 0:
         heap_remove(t, i)
         return
     sooner = t.entries[i].sooner
@@ -272,7 +273,7 @@ cdef inline void unschedule(Table *t, uint32_t i) noexcept:
 
 
 cdef inline uint32_t first_expired(Table *t, double now) noexcept:
-    """The entry whose deadline passed first, 0 when none has."""
+    """Return the expired entry with the earliest deadline, or 0 if none has expired."""
     cdef uint32_t i = t.entries[END].later, other
     if i != END and now < t.entries[i].at:
         i = 0
@@ -284,9 +285,9 @@ cdef inline uint32_t first_expired(Table *t, double now) noexcept:
 
 
 cdef void remove(Table *t, uint32_t i, Chain *chain) noexcept:
-    """Out of index and rings, to the end of the chain: its objects are let go later, by whoever holds the chain."""
+    """Unlink entry `i` and append it to `chain`. The caller releases its key and value later."""
     index_remove(t, i)
-    use_unlink(t.entries, i)
+    lru_unlink(t.entries, i)
     order_unlink(t, i)
     if t.timed:
         unschedule(t, i)
@@ -303,13 +304,13 @@ cdef void remove(Table *t, uint32_t i, Chain *chain) noexcept:
 
 
 cdef void remove_all(Table *t, Chain *chain) noexcept:
-    """As `remove` of every entry, from the one used longest ago; the chain must be empty."""
+    """Move all entries to `chain`, which must be empty, least recently used first."""
     if t.used == 0:
         return
     chain.head = t.entries[END].newer
     chain.tail = t.entries[END].older
-    walks_end(t)
-    clear_rings(t)
+    cursors_finish(t)
+    reset_lists(t)
     memset(t.slots, 0, (<size_t>t.mask + 1) * sizeof(Slot))
     t.used = 0
     t.heap_used = 0
@@ -317,11 +318,11 @@ cdef void remove_all(Table *t, Chain *chain) noexcept:
     t.version += 1
 
 
-cdef uint64_t drop_expired(Table *t, double now, uint64_t most, Chain *chain) noexcept:
-    """Remove up to `most` expired entries in the order of their deadlines; how many that were."""
+cdef uint64_t drop_expired(Table *t, double now, uint64_t max_count, Chain *chain) noexcept:
+    """Move up to `max_count` expired entries to `chain` in deadline order and return their number."""
     cdef uint64_t n = 0
     cdef uint32_t i
-    while n < most:
+    while n < max_count:
         i = first_expired(t, now)
         if i == 0:
             break
@@ -331,7 +332,7 @@ cdef uint64_t drop_expired(Table *t, double now, uint64_t most, Chain *chain) no
 
 
 cdef uint32_t add(Table *t, PyObject *key, Py_hash_t hash, PyObject *value, double size) noexcept:
-    """A new entry, used last. `reserve` was called, the key is not there; a timed entry still needs `schedule`."""
+    """Insert a new key as the most recently used. Call `reserve` before and, in a TTLCache, `schedule` after."""
     cdef uint32_t i = t.free
     if i != 0:
         t.free = t.entries[i].newer
@@ -343,7 +344,7 @@ cdef uint32_t add(Table *t, PyObject *key, Py_hash_t hash, PyObject *value, doub
     t.entries[i].hash = hash
     t.entries[i].key = key
     t.entries[i].value = value
-    use_append(t.entries, i)
+    lru_append(t.entries, i)
     order_append(t.entries, i)
     if t.sized:
         t.sizes[i] = size
@@ -355,8 +356,10 @@ cdef uint32_t add(Table *t, PyObject *key, Py_hash_t hash, PyObject *value, doub
 
 
 cdef inline void reuse(Table *t, uint32_t i, PyObject *key, Py_hash_t hash, PyObject *value) noexcept:
-    """A live entry of an unsized table becomes that of a new key, used last: `remove` and `add` in one, at two thirds
-    of their cost. The caller has the references it held. A timed entry still needs `schedule`."""
+    """Reassign a live entry of an unsized table to a new key, at two thirds of the cost of `remove` plus `add`.
+
+    The caller takes over the old key and value references and, in a TTLCache, must call `schedule`.
+    """
     index_remove(t, i)
     touch(t, i)
     order_unlink(t, i)
@@ -372,15 +375,15 @@ cdef inline void reuse(Table *t, uint32_t i, PyObject *key, Py_hash_t hash, PyOb
     t.version += 1
 
 
-cdef inline void give_back(Table *t, uint32_t i) noexcept:
-    """An entry of a chain, its objects taken, can be used again."""
+cdef inline void free_entry(Table *t, uint32_t i) noexcept:
+    """Return a removed entry to the free list. The caller has taken over its references."""
     t.entries[i].key = NULL
     t.entries[i].value = NULL
     t.entries[i].newer = t.free
     t.free = i
 
 
-cdef void clear_rings(Table *t) noexcept:
+cdef void reset_lists(Table *t) noexcept:
     t.entries[END].older = t.entries[END].newer = END
     t.entries[END].before = t.entries[END].after = END
     if t.timed:
@@ -388,7 +391,7 @@ cdef void clear_rings(Table *t) noexcept:
 
 
 cdef int grow_index(Table *t, uint64_t entries) except -1:
-    """Slots for so many entries, or nothing changed and MemoryError."""
+    """Resize the index for `entries` entries. On MemoryError the table is unchanged."""
     cdef uint32_t bits = SLOTS_MIN_BITS, i
     while (<uint64_t>1 << bits) < (4 if entries <= SPARSE_MAX else 2) * entries:
         bits += 1
@@ -411,16 +414,16 @@ cdef int grow_index(Table *t, uint64_t entries) except -1:
 
 
 cdef int grow(Table *t) except -1:
-    """More entries, twice as many up to the limit; MemoryError leaves everything as it was."""
+    """Double the entry array, up to the limit. On MemoryError the contents are unchanged."""
     cdef uint64_t capacity = max(2 * <uint64_t>t.capacity, <uint64_t>CAPACITY_MIN)
     cdef void *moved
     cdef Entry *entries
-    # One more than the limit: the new item is in before the evicted one's objects are let go. Chains held further up
-    # the stack can need more.
+    # Allocate one spare entry, because a new item is inserted before the evicted one is released. Chains held up the
+    # stack can require more.
     if t.limit + FIRST + 1 > t.capacity:
         capacity = min(capacity, t.limit + FIRST + 1)
     if capacity > ENTRIES_MAX:
-        raise MemoryError(f"a cache holds at most {ENTRIES_MAX} items")
+        raise MemoryError(f"a cache cannot hold more than {ENTRIES_MAX} items")
     grow_index(t, capacity)
     moved = PyMem_RawMalloc((capacity + 1) * sizeof(Entry))
     if moved == NULL:
@@ -438,7 +441,7 @@ cdef int grow(Table *t) except -1:
         t.sizes = <double *>moved
     if t.capacity == 0:
         t.filled = FIRST
-        clear_rings(t)
+        reset_lists(t)
     t.capacity = <uint32_t>capacity
     return 0
 
@@ -454,7 +457,7 @@ cdef int grow_heap(Table *t) except -1:
 
 
 cdef inline int reserve(Table *t) except -1:
-    """Room for one `add` and one `schedule`."""
+    """Ensure that one `add` and one `schedule` succeed without allocating."""
     if t.free == 0 and t.filled >= t.capacity:
         grow(t)
     if t.timed and t.heap_used >= t.heap_capacity:
@@ -463,7 +466,7 @@ cdef inline int reserve(Table *t) except -1:
 
 
 cdef void free_arrays(Table *t) noexcept:
-    """All memory goes; the table is empty and no chain is held."""
+    """Free all arrays. The table must be empty and no Chain may be held."""
     PyMem_RawFree(t.slots)
     PyMem_RawFree(t.block)
     PyMem_RawFree(t.sizes)
@@ -477,40 +480,40 @@ cdef void free_arrays(Table *t) noexcept:
 
 
 cdef void discard(Table *t, Chain *chain) noexcept:
-    """Let go of a chain's objects, which may run any code; each entry is free again before that."""
+    """Release a chain's keys and values. Each entry is freed first, because finalizers may use the cache."""
     cdef uint32_t i = chain.head
     cdef PyObject *key
     cdef PyObject *value
     if i == 0:
         return
-    t.limbo += 1
+    t.held_chains += 1
     while i != 0:
         key = t.entries[i].key
         value = t.entries[i].value
         chain.head = t.entries[i].newer
-        give_back(t, i)
+        free_entry(t, i)
         Py_DECREF(<object>key)
         Py_DECREF(<object>value)
         i = chain.head
-    t.limbo -= 1
+    t.held_chains -= 1
 
 
 cdef int copy_deadlines(Table *to, const Table *source, const uint32_t *moved) except -1:
-    """Schedule the copied entries, in the order in which none of the ring goes to the heap."""
-    cdef uint32_t i = source.entries[END].later, place
+    """Schedule the copied entries in deadline order, so that entries from the expiry list stay out of the heap."""
+    cdef uint32_t i = source.entries[END].later, heap_index
     while to.heap_capacity < source.heap_used:
         grow_heap(to)
     while i != END:
         schedule(to, moved[i], source.entries[i].at, False)
         i = source.entries[i].later
-    for place in range(source.heap_used):
-        i = source.heap[place]
+    for heap_index in range(source.heap_used):
+        i = source.heap[heap_index]
         schedule(to, moved[i], source.entries[i].at, True)
     return 0
 
 
 cdef int copy_table(Table *to, const Table *source) except -1:
-    """The same items in the same orders, into an empty table with the same settings."""
+    """Copy all items into an empty table with the same settings, preserving LRU, insertion and expiry order."""
     cdef uint32_t *moved
     cdef const Entry *entry
     cdef uint32_t i

@@ -1,23 +1,23 @@
-# Time as the user gives it, and as a double for comparing.
+# Conversion of timer readings to doubles.
 
 cdef object MICROSECOND = timedelta(microseconds=1)
 cdef object SYSTEM_MONOTONIC = time.monotonic
 cdef enum:
-    EXACT_BITS = 53   # whole numbers up to 2**53 are exact as double
+    EXACT_BITS = 53   # Integers up to 2**53 are exact as doubles.
 
-# The coarse clock is up to a tick behind; a busy machine can be late with a tick or two.
+# The coarse clock lags by up to one tick, and by one or two more on a busy machine.
 cdef double COARSE_LAG = 4 * coarse_tick()
 
 
 @cython.final
 cdef class Timer:
-    """The timer of a TTLCache: callable, and a context manager inside which its time stands still (nesting allowed).
+    """The timer of a TTLCache. Call it for the current time, or use it in a `with` block to freeze the time.
 
-    Other attributes are those of the function it wraps.
+    Blocks may be nested. Other attributes are delegated to the wrapped function.
     """
 
-    # Readings that are numbers of ordinary size are compared as they are. Others (nanoseconds since 1970, datetimes)
-    # are counted from the first one, in their own units or in microseconds, so that they are exact as double.
+    # Readings that are exact as doubles are used directly. Others (nanoseconds since 1970, datetimes) are converted to
+    # offsets from the first reading, in their own unit or in microseconds.
 
     def __init__(self, timer):
         self.timer = timer
@@ -47,7 +47,7 @@ cdef class Timer:
         return found
 
     cdef double span(self, object ttl) except? -1.0:
-        """A lifetime in the units of `number`, which must have been called. TypeError when it fits no such time."""
+        """Convert `ttl` to the unit of `number`, which must have been called. Raises TypeError if incompatible."""
         cdef double found
         if self.plain or (isinstance(ttl, (int, float)) and isinstance(self.origin, int)):
             found = ttl
@@ -58,8 +58,10 @@ cdef class Timer:
         return found
 
     cdef bint passed(self, double deadline) noexcept:
-        """Only for a native timer. Most deadlines are far enough away to be told by the cheap clock: a hit costs 5 ns
-        instead of 25."""
+        """Return whether `deadline` has passed. Requires the native timer.
+
+        The coarse clock is sufficient for most deadlines, and takes 5 ns instead of 25.
+        """
         if self.nesting > 0:
             return not self.frozen < deadline
         return not monotonic_coarse() + COARSE_LAG < deadline and not monotonic() < deadline
@@ -87,7 +89,7 @@ cdef class Timer:
         copy.plain = self.plain
         return copy
 
-    def __deepcopy__(self, memo):   # or __getattr__ would find the function's own
+    def __deepcopy__(self, memo):   # Without this, __getattr__ would return the wrapped timer's method.
         cdef Timer copy = self.__copy__()
         copy.timer = deepcopy(self.timer, memo)
         return copy

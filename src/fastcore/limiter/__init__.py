@@ -1,33 +1,33 @@
-"""Rate limits by GCRA, one 64-bit word for each key, exact over all processes when the table lies in a shared region.
+"""Rate limiters and concurrency limiters.
 
-The rules and what they promise are in cext/include/fc/shm/gcra.h (the decision) and fc/shm/limiter.h (the table); this is their
-face: keys of Python, seconds, and answers that are made lazily.
+Rate limits use the generic cell rate algorithm (GCRA), which keeps one 64-bit timestamp per key. With a shared Region,
+limits are exact across processes. See fc/shm/gcra.h for the algorithm and fc/shm/limiter.h for the table.
 """
 
 from fastcore.limiter._limiter import (
     CAPACITY,
     AdaptiveLimiter,
-    Answer,
-    Answers,
     ConcurrencyLimiter,
     Counts,
     Gcra,
-    LimitExceeded,
+    LimitExceededError,
     Quota,
     RateLimiter,
+    RateLimitResult,
+    RateLimitResults,
     RateLimits,
 )
 
 __all__ = [
     "CAPACITY",
     "AdaptiveLimiter",
-    "Answer",
-    "Answers",
     "ConcurrencyLimiter",
     "Counts",
     "Gcra",
-    "LimitExceeded",
+    "LimitExceededError",
     "Quota",
+    "RateLimitResult",
+    "RateLimitResults",
     "RateLimiter",
     "RateLimits",
 ]

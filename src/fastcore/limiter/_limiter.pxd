@@ -1,4 +1,4 @@
-# The rate limiter for other compiled modules: `limiter.print_of(key)` once, `limiter.check(...)` for each request.
+# Cython API: call `limiter.fingerprint_of(key)` once per key, and `limiter.check(...)` for each request.
 cimport cython
 from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t, uint64_t
@@ -79,7 +79,7 @@ cdef extern from "fc/shm/limiter.h" nogil:
 
 
 @cython.final
-cdef class Answer:
+cdef class RateLimitResult:
     cdef fc_gcra_result a
     cdef readonly bint enforced
 
@@ -87,16 +87,17 @@ cdef class Answer:
 @cython.final
 cdef class RateLimiter:
     cdef fc_limiter table
-    cdef fc_gcra own            # for our own clock, which never steps
-    cdef fc_gcra given          # for a time that the caller gives
-    cdef fc_hash_key keys[4]    # by kind of key: str, bytes, int, tuple
+    cdef fc_gcra monotonic_gcra            # GCRA parameters for the monotonic clock, which never steps back.
+    cdef fc_gcra explicit_gcra          # GCRA parameters for caller-supplied times.
+    cdef fc_hash_key keys[4]    # One hash key per key type: str, bytes, int, tuple.
     cdef char *base
     cdef uint64_t size
-    cdef Region region          # None: the memory is this object's own
+    cdef Region region          # None if the table is in private memory.
     cdef readonly object quota
     cdef readonly str name
 
-    # The key's print, never 0. TypeError for what is no key.
-    cdef uint64_t print_of(self, object key) except 0
-    # Charges `cost`; now_ns 2**64 - 1: read the clock. False: there was no room in the table, and the answer is `when_full`'s.
-    cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *answer) noexcept nogil
+    # Return the key's nonzero 64-bit hash. Raises TypeError for an unsupported key type.
+    cdef uint64_t fingerprint_of(self, object key) except 0
+    # Charge `cost` to the key. A `now_ns` of 2**64 - 1 selects the monotonic clock. Returns False if the table is full,
+    # in which case `when_full` determines the result.
+    cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *result) noexcept nogil

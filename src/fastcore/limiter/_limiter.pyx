@@ -11,19 +11,19 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.string cimport memcpy
 
-from fastcore.limiter.concurrency import AdaptiveLimiter, ConcurrencyLimiter, LimitExceeded
+from fastcore.limiter.concurrency import AdaptiveLimiter, ConcurrencyLimiter, LimitExceededError
 from fastcore.limiter.quota import Quota
 from fastcore.shm import RegionError
 
 __all__ = [
     "CAPACITY",
     "AdaptiveLimiter",
-    "Answer",
-    "Answers",
+    "RateLimitResult",
+    "RateLimitResults",
     "ConcurrencyLimiter",
     "Counts",
     "Gcra",
-    "LimitExceeded",
+    "LimitExceededError",
     "Quota",
     "RateLimiter",
     "RateLimits",
@@ -38,20 +38,26 @@ cdef extern from "<sys/mman.h>" nogil:
     void *mmap(void *address, size_t length, int protection, int flags, int fd, long offset)
     int munmap(void *address, size_t length)
 
-# Live keys a table has room for: 2 MB of address space, of which untouched pages cost nothing.
+# Default number of active keys per table. It reserves 2 MB of address space; untouched pages use no memory.
 CAPACITY = 65536
 
 cdef enum:
-    LIMITS_MAX = 16  # limits on one request: an array on the stack, and nobody has shown more than five
-    INLINE = 512     # bytes of an encoded tuple that need no allocation
+    LIMITS_MAX = 16  # Maximum limits per request. Sizes a stack array; known uses need at most five.
+    INLINE = 512     # Tuple keys that encode to at most this many bytes need no allocation.
 
-cdef uint64_t OWN_CLOCK = <uint64_t>-1
+cdef uint64_t USE_MONOTONIC = <uint64_t>-1
 cdef double NS = 1e9
 cdef object INFINITE = float("inf")
 
 Counts = namedtuple("Counts", ["capacity", "live", "full", "reclaimed"])
-Counts.__doc__ = """`capacity` keys asked for; `live` keys that have used something; of this process: requests that
-found the table `full`, entries of other keys it `reclaimed`."""
+Counts.__doc__ = """Usage statistics of a rate limiter's table.
+
+Attributes:
+    capacity: The configured number of keys.
+    live: Keys whose quota is not fully replenished.
+    full: Requests in this process that found the table full.
+    reclaimed: Entries of idle keys that this process reused.
+"""
 
 cdef dict WHEN_FULL = {"open": FC_LIMITER_FULL_OPEN, "closed": FC_LIMITER_FULL_CLOSED}
 
@@ -59,38 +65,42 @@ cdef dict WHEN_FULL = {"open": FC_LIMITER_FULL_OPEN, "closed": FC_LIMITER_FULL_C
 @cython.final
 @cython.freelist(64)
 @cython.collection_type("sequence")
-cdef class Answer:
-    """`(allowed, limit, remaining, retry_after, reset_after)`, the five values of redis-cell. True when allowed.
+cdef class RateLimitResult:
+    """The result of a rate limit check. It is truthy if the request was allowed.
 
-    allowed: bool. limit: the most units at once. remaining: units that would be admitted now, after this request.
-    retry_after: seconds until this request would be admitted, 0.0 when it was, inf when its cost is above the limit.
-    reset_after: seconds until nothing is used any more.
+    It compares and unpacks like the tuple `(allowed, limit, remaining, retry_after, reset_after)`, which corresponds to
+    the reply of redis-cell.
 
-    It compares and unpacks as a tuple does; unlike one it is false when the request was refused. `enforced` is False
-    when no state could be kept or read (the table was full, or Redis was gone), so that a policy decided.
+    Attributes:
+        enforced: False if a fallback policy decided, because the table was full or Redis was unavailable.
     """
 
     def __init__(self):
-        raise TypeError("answers come from a limiter")
+        raise TypeError("RateLimitResult cannot be instantiated directly; call a limiter's hit() or peek()")
 
     @property
     def allowed(self):
+        """Whether the request was allowed."""
         return self.a.allowed
 
     @property
     def limit(self):
+        """The burst size: the maximum number of units allowed at once."""
         return self.a.limit
 
     @property
     def remaining(self):
+        """The number of units that are still available now."""
         return self.a.remaining
 
     @property
     def retry_after(self):
+        """Seconds until the request would be allowed: 0.0 if it was, inf if its cost exceeds `limit`."""
         return seconds(self.a.retry_ns)
 
     @property
     def reset_after(self):
+        """Seconds until the quota is fully replenished."""
         return seconds(self.a.reset_ns)
 
     def __bool__(self):
@@ -108,8 +118,8 @@ cdef class Answer:
         return iter(as_tuple(self))
 
     def __eq__(self, other):
-        if isinstance(other, Answer):
-            return as_tuple(self) == as_tuple(<Answer>other)
+        if isinstance(other, RateLimitResult):
+            return as_tuple(self) == as_tuple(<RateLimitResult>other)
         if isinstance(other, tuple):
             return as_tuple(self) == other
         return NotImplemented
@@ -119,58 +129,59 @@ cdef class Answer:
 
     def __repr__(self):
         return (
-            f"Answer(allowed={self.allowed}, limit={self.limit}, remaining={self.remaining}, "
+            f"RateLimitResult(allowed={self.allowed}, limit={self.limit}, remaining={self.remaining}, "
             f"retry_after={self.retry_after!r}, reset_after={self.reset_after!r})"
         )
 
 
-cdef tuple as_tuple(Answer answer):
-    return (answer.allowed, answer.a.limit, answer.a.remaining, seconds(answer.a.retry_ns), seconds(answer.a.reset_ns))
+cdef tuple as_tuple(RateLimitResult result):
+    return (result.allowed, result.a.limit, result.a.remaining, seconds(result.a.retry_ns), seconds(result.a.reset_ns))
 
 
 cdef inline object seconds(uint64_t ns):
     if ns >> 53 == 0:
         return PyFloat_FromDouble(ns / NS)
-    return INFINITE if ns == FC_GCRA_NEVER else <object>ns / 1_000_000_000  # a double would be rounded twice
+    # Python's int division avoids rounding twice.
+    return INFINITE if ns == FC_GCRA_NEVER else <object>ns / 1_000_000_000
 
 
-cdef inline Answer answer_of(const fc_gcra_result *a, bint enforced):
-    cdef Answer answer = Answer.__new__(Answer)
-    answer.a = a[0]
-    answer.enforced = enforced
-    return answer
+cdef inline RateLimitResult make_result(const fc_gcra_result *a, bint enforced):
+    cdef RateLimitResult result = RateLimitResult.__new__(RateLimitResult)
+    result.a = a[0]
+    result.enforced = enforced
+    return result
 
 
 cdef inline uint64_t cost_of(object cost) except? 0:
-    """An int from 0; more than 64 bits is as good as the largest."""
+    """Convert a non-negative int to uint64_t, saturating on overflow."""
     cdef int overflow = 0
     cdef long long value
     if not isinstance(cost, int):
-        raise TypeError(f"cost is an int, not {type(cost).__name__}")
+        raise TypeError(f"cost must be an int, not {type(cost).__name__}")
     value = PyLong_AsLongLongAndOverflow(cost, &overflow)
     if value < 0 and overflow <= 0:
-        raise ValueError(f"cost is at least 0, not {cost}")
+        raise ValueError(f"cost must be non-negative, not {cost}")
     return <uint64_t>-1 if overflow else value
 
 
 cdef uint64_t time_of(object now) except? 0:
-    """Seconds as ns."""
+    """Validate `now` and convert it from seconds to nanoseconds."""
     cdef double value
     if isinstance(now, float):
         value = now
         if not 0 <= value * NS < <double>FC_GCRA_TIME_MAX:
-            raise ValueError(f"now is from 0 to {FC_GCRA_TIME_MAX // 10**9} seconds, not {now!r}")
+            raise ValueError(f"now must be between 0 and {FC_GCRA_TIME_MAX // 10**9} seconds, not {now!r}")
         return <uint64_t>(value * NS + 0.5)
     if not isinstance(now, int):
-        raise TypeError(f"now is a number of seconds, not {type(now).__name__}")
+        raise TypeError(f"now must be a number of seconds, not {type(now).__name__}")
     if not 0 <= now < FC_GCRA_TIME_MAX // 10**9:
-        raise ValueError(f"now is from 0 to {FC_GCRA_TIME_MAX // 10**9} seconds, not {now}")
+        raise ValueError(f"now must be between 0 and {FC_GCRA_TIME_MAX // 10**9} seconds, not {now}")
     return now * 10**9
 
 
-cdef int fill(fc_gcra *gcra, quota) except -1:
-    rate, period_ns = quota.whole()
-    too_long = f"{quota}: the period and the time of the whole burst are at most {FC_GCRA_TIME_MAX} ns (146 years)"
+cdef int init_gcra(fc_gcra *gcra, quota) except -1:
+    rate, period_ns = quota.as_ratio()
+    too_long = f"quota {quota}: the period and burst refill time must be 1 to {FC_GCRA_TIME_MAX} ns (146 years)"
     if not (0 < period_ns <= FC_GCRA_TIME_MAX and rate < 1 << 64 and quota.burst < 1 << 64):
         raise ValueError(too_long)
     if not fc_gcra_init(gcra, rate, period_ns, quota.burst):
@@ -186,59 +197,65 @@ cdef int check_times(uint64_t tat_ns, uint64_t now_ns) except -1:
 
 @cython.final
 cdef class Gcra:
-    """The decision alone, for states that are kept elsewhere: pure, times in nanoseconds."""
+    """Stateless GCRA arithmetic for one Quota, for callers that store the state themselves."""
 
     cdef fc_gcra gcra
     cdef readonly object quota
 
     def __cinit__(self, quota):
-        fill(&self.gcra, quota)
+        init_gcra(&self.gcra, quota)
         self.quota = quota
 
     @property
     def span_ns(self):
-        """The time of the whole burst: how far ahead of now a state may be."""
+        """The nanoseconds needed to refill the whole burst. The state is never further ahead of the current time."""
         return self.gcra.span
 
     def decide(self, uint64_t tat_ns, uint64_t now_ns, cost=1):
-        """`(new_tat_ns, Answer)` for a request at `now_ns` in the state `tat_ns` (0: none yet).
+        """Decide on a request and return `(new_tat_ns, result)`.
 
-        The state is the time at which nothing is used any more; it is unchanged when there is nothing to store.
-        now_ns is below 2**62, tat_ns below 2**63.
+        Args:
+            tat_ns: The stored theoretical arrival time, at which the quota is fully replenished, or 0 for a new key.
+                Must be below 2**63. It is returned unchanged if no update is needed.
+            now_ns: The current time in nanoseconds, below 2**62.
+            cost: The number of units to charge.
         """
         cdef fc_gcra_result a
         check_times(tat_ns, now_ns)
         cdef uint64_t tat = fc_gcra_decide(&self.gcra, tat_ns, now_ns, cost_of(cost), &a)
-        return tat, answer_of(&a, True)
+        return tat, make_result(&a, True)
 
     def peek(self, uint64_t tat_ns, uint64_t now_ns, cost=1):
-        """The Answer with `allowed` and `retry_after` as `decide` has them, and the rest without charging."""
+        """Return a RateLimitResult that says whether `decide` would allow the request, without charging it."""
         cdef fc_gcra_result a
         check_times(tat_ns, now_ns)
         fc_gcra_peek(&self.gcra, tat_ns, now_ns, cost_of(cost), &a)
-        return answer_of(&a, True)
+        return make_result(&a, True)
 
     def by_policy(self, bint allowed, double retry_after=0.0):
-        """An Answer that no state made: all of the limit is there, or nothing until `retry_after` seconds from now."""
+        """Return a fallback result with `enforced` False, for use when the state is unavailable.
+
+        If `allowed`, it reports the full limit as remaining. Otherwise it reports a wait of `retry_after` seconds.
+        """
         cdef fc_gcra_result a
         if not 0 <= retry_after < 1e9:
-            raise ValueError(f"retry_after is 0 to a billion seconds, not {retry_after}")
+            raise ValueError(f"retry_after must be at least 0 and less than 1e9 seconds, not {retry_after}")
         a.allowed = allowed
         a.limit = self.gcra.burst
         a.remaining = a.limit if allowed else 0
         a.retry_ns = a.reset_ns = 0 if allowed else <uint64_t>(retry_after * NS)
-        return answer_of(&a, False)
+        return make_result(&a, False)
 
 
 cdef struct Part:
     const char *p
     Py_ssize_t n
-    int kind         # 0 str, 1 bytes, 2 int; of RateLimiter.keys
+    int kind         # Index into RateLimiter.keys: 0 for str, 1 for bytes, 2 for int.
     long long small
 
 
-cdef object look(object o, Part *part):
-    """The bytes of a simple key. Returns what they belong to."""
+cdef object encode_part(object o, Part *part):
+    """Point `part` at the bytes of a non-tuple key, and return the object that owns those bytes."""
     cdef int overflow = 0
     if isinstance(o, str):
         part.kind = 0
@@ -250,7 +267,7 @@ cdef object look(object o, Part *part):
         part.n = PyBytes_GET_SIZE(o)
         return o
     if not isinstance(o, int):
-        raise TypeError(f"a key is a str, bytes, an int or a tuple of these, not {type(o).__name__}")
+        raise TypeError(f"key must be str, bytes, int or a tuple of these, not {type(o).__name__}")
     part.kind = 2
     part.small = PyLong_AsLongLongAndOverflow(o, &overflow)
     if not overflow:
@@ -264,23 +281,27 @@ cdef object look(object o, Part *part):
 
 
 @cython.final
-@cython.no_gc_clear  # unpins its region when it goes, which a collected cycle would have taken away before
+@cython.no_gc_clear  # __dealloc__ unpins the region, so the garbage collector must not clear that reference.
 cdef class RateLimiter:
-    """`rate` units every `period` seconds for each key, at most `burst` at once (default: the rate).
+    """A rate limiter that allows each key `rate` units per `period` seconds.
 
-    Keys are str, bytes, ints and tuples of these, all kept apart: "1", b"1", 1 and ("1",) are four keys (True is 1).
-    Only a 64-bit hash of a key is stored, under a random key.
+    Keys are str, bytes, int or tuples of these. "1", b"1", 1 and ("1",) are distinct, but True equals 1. Only a 64-bit
+    hash of each is stored, computed with a random key.
 
-    Without `region` the limiter belongs to this process. With one, every process that makes a limiter of the same
-    `section` and `name` over that region shares its state, and no limit is exceeded whatever they do or whenever they
-    are killed. Limiters in one section with different quotas are apart; two of the same quota are apart if their names
-    differ. The state is a time, so it stays right when the quota of a `name` changes; without a name it then starts
-    anew.
+    Args:
+        burst: Maximum number of units allowed at once. Defaults to `rate`.
+        region: Shared memory, to enforce the limit across processes. The limit holds even if a process is killed during
+            a call. By default the state is private to this object.
+        name: Limiters with the same section and name share their state, even if the quota changes. Unnamed limiters
+            share it only if their quotas are equal.
+        section: Name of the section in `region`.
+        capacity: Number of active keys that the table can hold, at 32 bytes each. Keys with a fully replenished quota
+            need no space. All users of a section must pass the same value.
+        when_full: Whether new keys are allowed ("open") or rejected ("closed") while the table is full.
 
-    capacity: live keys there is room for, the same for all who share a section; 32 bytes each. when_full: "open" or
-    "closed", what becomes of a new key that finds no room. Keys that have used nothing need none.
-
-    Raises ValueError for what is out of range, RegionError for a section of another capacity or layout.
+    Raises:
+        ValueError: An argument is out of range.
+        RegionError: The section exists with a different capacity or layout.
     """
 
     def __cinit__(
@@ -298,17 +319,17 @@ cdef class RateLimiter:
         cdef fc_hash_key random
         cdef bytes seed = os.urandom(16), scope
         if burst is not None and not burst and not isinstance(burst, bool):
-            raise ValueError(f"burst is at least 1, not {burst!r}")
+            raise ValueError(f"burst must be at least 1, not {burst!r}")
         self.quota = Quota(rate, period, 0 if burst is None else burst)
         self.name = name
-        fill(&self.given, self.quota)
-        self.own = self.given
-        self.own.back_ns = <uint64_t>-1
+        init_gcra(&self.explicit_gcra, self.quota)
+        self.monotonic_gcra = self.explicit_gcra
+        self.monotonic_gcra.back_ns = <uint64_t>-1
         self.size = fc_limiter_size(capacity)
         if self.size == 0:
-            raise ValueError(f"capacity is 1 to {FC_LIMITER_KEYS_MAX}, not {capacity}")
+            raise ValueError(f"capacity must be between 1 and {FC_LIMITER_KEYS_MAX}, not {capacity}")
         if when_full not in WHEN_FULL:
-            raise ValueError(f"when_full is 'open' or 'closed', not {when_full!r}")
+            raise ValueError(f"when_full must be 'open' or 'closed', not {when_full!r}")
         if region is None:
             self.base = <char *>mmap(
                 NULL, self.size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0
@@ -324,8 +345,10 @@ cdef class RateLimiter:
         if error == FC_LIMITER_EBUSY:
             raise TimeoutError(f"section {section!r}: another live process holds the lock of the limiter table")
         if error:
-            raise RegionError(f"section {section!r}: a limiter table of another layout or capacity, or something else")
-        scope = (name and f"name {name}" or f"quota {self.own.interval} {self.own.shift} {self.own.burst}").encode()
+            raise RegionError(
+                f"section {section!r} does not hold a limiter table with a compatible layout and capacity"
+            )
+        scope = (name and f"name {name}" or f"quota {self.monotonic_gcra.interval} {self.monotonic_gcra.shift} {self.monotonic_gcra.burst}").encode()
         for kind in range(4):
             for half in range(2):
                 part = bytes([kind, half]) + scope
@@ -343,79 +366,86 @@ cdef class RateLimiter:
 
     @classmethod
     def parse(cls, str text not None, **options):
-        """A limiter for a quota as `Quota.parse` reads it; `options` as for the class."""
+        """Create a limiter from a quota such as "100/minute burst 200". `options` are passed to the constructor."""
         quota = Quota.parse(text)
         return cls(quota.rate, quota.period, quota.burst, **options)
 
-    cdef uint64_t print_of(self, object key) except 0:
+    cdef uint64_t fingerprint_of(self, object key) except 0:
         cdef Part part
         if isinstance(key, tuple):
-            return print_of_tuple(&self.keys[3], key)
-        owner = look(key, &part)
+            return fingerprint_tuple(&self.keys[3], key)
+        owner = encode_part(key, &part)
         return fc_hash(&self.keys[part.kind], part.p, part.n) or 1
 
-    cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *answer) noexcept nogil:
-        if now_ns == OWN_CLOCK:
-            return fc_limiter_hit(&self.table, &self.own, key, fc_monotonic_ns(), cost, answer)
-        return fc_limiter_hit(&self.table, &self.given, key, now_ns, cost, answer)
+    cdef bint check(self, uint64_t key, uint64_t cost, uint64_t now_ns, fc_gcra_result *result) noexcept nogil:
+        if now_ns == USE_MONOTONIC:
+            return fc_limiter_hit(&self.table, &self.monotonic_gcra, key, fc_monotonic_ns(), cost, result)
+        return fc_limiter_hit(&self.table, &self.explicit_gcra, key, now_ns, cost, result)
 
     def hit(self, key, cost=1, now=None):
-        """Charges `cost` units to the key if they are admitted: an Answer, which is true when they are.
+        """Charge `cost` units to `key` if the limit allows it.
 
-        cost: an int from 0 (always allowed, charges nothing); above the burst it never is. now: seconds of a clock of
-        the caller's, from 0; None: the machine's monotonic clock. Use one clock for a table; if it steps back by more
-        than a minute, a key that is still charged for later counts as used up at the new time.
+        Args:
+            cost: A non-negative int. A cost of 0 is always allowed, and a cost above the burst never is.
+            now: The current time in seconds. Defaults to the monotonic clock. Use one clock per table. If it steps back
+                by more than a minute, affected keys are treated as just exhausted at the new time.
+
+        Returns:
+            A RateLimitResult, which is truthy if the request was allowed.
         """
         cdef fc_gcra_result a
-        cdef bint enforced = self.check(self.print_of(key), cost_of(cost), OWN_CLOCK if now is None else time_of(now), &a)
-        return answer_of(&a, enforced)
+        cdef bint enforced = self.check(self.fingerprint_of(key), cost_of(cost), USE_MONOTONIC if now is None else time_of(now), &a)
+        return make_result(&a, enforced)
 
     def peek(self, key, cost=1, now=None):
-        """What `hit` would say about `allowed` and `retry_after`, charging nothing; the rest is as it is now."""
+        """Return a RateLimitResult for a request without charging it.
+
+        `allowed` and `retry_after` are as for `hit`. The other fields describe the current state.
+        """
         cdef fc_gcra_result a
-        cdef uint64_t fingerprint = self.print_of(key), units = cost_of(cost)
+        cdef uint64_t fingerprint = self.fingerprint_of(key), units = cost_of(cost)
         if now is None:
-            fc_limiter_peek(&self.table, &self.own, fingerprint, fc_monotonic_ns(), units, &a)
+            fc_limiter_peek(&self.table, &self.monotonic_gcra, fingerprint, fc_monotonic_ns(), units, &a)
         else:
-            fc_limiter_peek(&self.table, &self.given, fingerprint, time_of(now), units, &a)
-        return answer_of(&a, True)
+            fc_limiter_peek(&self.table, &self.explicit_gcra, fingerprint, time_of(now), units, &a)
+        return make_result(&a, True)
 
     def test(self, key, cost=1, now=None):
-        """Would `hit` be allowed? Charges nothing."""
+        """Return whether `hit` would be allowed, without charging the key."""
         return self.peek(key, cost, now).allowed
 
     def reset(self, key, now=None):
-        """Forgets what the key has used. True if there was something."""
-        return fc_limiter_reset(&self.table, self.print_of(key), fc_monotonic_ns() if now is None else time_of(now))
+        """Restore the key's full quota. Return True if the key had used any of it."""
+        return fc_limiter_reset(&self.table, self.fingerprint_of(key), fc_monotonic_ns() if now is None else time_of(now))
 
     def counts(self, now=None):
-        """Counts of the whole table, which is read through: a millisecond or so for each 10 MB."""
+        """Return usage statistics for the whole table. This scans the table, at about 1 ms per 10 MB."""
         cdef fc_limiter_counts found
         fc_limiter_count(&self.table, fc_monotonic_ns() if now is None else time_of(now), &found)
         return Counts(self.table.keys, found.live, self.table.full, self.table.reclaimed)
 
     def __repr__(self):
-        return f"<RateLimiter {self.name or 'without a name'}: {self.quota}>"
+        return f"<RateLimiter {self.name or 'unnamed'}: {self.quota}>"
 
 
-cdef uint64_t print_of_tuple(const fc_hash_key *key, tuple parts) except 0:
-    """Each part is preceded by its kind and length, so ("a", "bc") and ("ab", "c") differ."""
+cdef uint64_t fingerprint_tuple(const fc_hash_key *key, tuple parts) except 0:
+    """Hash a tuple key. Each element is prefixed with its type and length, so ("a", "bc") and ("ab", "c") differ."""
     cdef char[INLINE] inline_text
     cdef char *text = inline_text
-    cdef size_t used = 0, room = INLINE, needed
+    cdef size_t used = 0, capacity = INLINE, needed
     cdef Part part
     cdef uint64_t head
     cdef char *larger
     text[0] = 0
     if not parts:
-        raise ValueError("an empty tuple is no key")
+        raise ValueError("a tuple key must not be empty")
     try:
         for item in parts:
             if isinstance(item, tuple):
-                raise TypeError("a key is one tuple of str, bytes and ints, with no other inside")
-            owner = look(item, &part)
+                raise TypeError("a tuple key must not contain nested tuples")
+            owner = encode_part(item, &part)
             needed = used + sizeof(head) + part.n
-            if needed > room:
+            if needed > capacity:
                 larger = <char *>PyMem_Malloc(2 * needed)
                 if larger == NULL:
                     raise MemoryError
@@ -423,7 +453,7 @@ cdef uint64_t print_of_tuple(const fc_hash_key *key, tuple parts) except 0:
                 if text != inline_text:
                     PyMem_Free(text)
                 text = larger
-                room = 2 * needed
+                capacity = 2 * needed
             head = <uint64_t>part.n << 2 | <uint64_t>part.kind
             memcpy(text + used, &head, sizeof(head))
             memcpy(text + used + sizeof(head), part.p, part.n)
@@ -436,64 +466,65 @@ cdef uint64_t print_of_tuple(const fc_hash_key *key, tuple parts) except 0:
 
 @cython.final
 @cython.collection_type("sequence")
-cdef class Answers:
-    """The answers of several limits to one request, in their order. True when all allowed it, and then all charged
-    it."""
+cdef class RateLimitResults:
+    """A sequence with one RateLimitResult per limit. It is truthy if all limits allowed the request."""
 
-    cdef readonly tuple answers
+    cdef readonly tuple results
 
     def __cinit__(self, found):
-        self.answers = tuple(found)
-        if not self.answers or not all([isinstance(answer, Answer) for answer in self.answers]):
-            raise TypeError("answers are made of at least one Answer")
+        self.results = tuple(found)
+        if not self.results or not all([isinstance(result, RateLimitResult) for result in self.results]):
+            raise TypeError("expected a non-empty iterable of RateLimitResult objects")
 
     @property
     def allowed(self):
-        cdef Answer answer
-        for answer in self.answers:
-            if not answer.a.allowed:
+        """Whether all limits allowed the request."""
+        cdef RateLimitResult result
+        for result in self.results:
+            if not result.a.allowed:
                 return False
         return True
 
     @property
     def worst(self):
-        """Of the refusing ones the one to wait for longest; if all allowed it, the one with the least remaining."""
-        cdef Answer answer, worst = self.answers[0]
-        for answer in self.answers:
-            if answer.a.allowed != worst.a.allowed:
-                if not answer.a.allowed:
-                    worst = answer
-            elif answer.a.retry_ns > worst.a.retry_ns:
-                worst = answer
-            elif answer.a.allowed and answer.a.remaining < worst.a.remaining:
-                worst = answer
+        """The most restrictive result: the rejection with the longest wait, or else the lowest `remaining`."""
+        cdef RateLimitResult result, worst = self.results[0]
+        for result in self.results:
+            if result.a.allowed != worst.a.allowed:
+                if not result.a.allowed:
+                    worst = result
+            elif result.a.retry_ns > worst.a.retry_ns:
+                worst = result
+            elif result.a.allowed and result.a.remaining < worst.a.remaining:
+                worst = result
         return worst
 
     def __bool__(self):
         return self.allowed
 
     def __len__(self):
-        return len(self.answers)
+        return len(self.results)
 
     def __getitem__(self, index):
-        return self.answers[index]
+        return self.results[index]
 
     def __iter__(self):
-        return iter(self.answers)
+        return iter(self.results)
 
     def __repr__(self):
-        return f"Answers{self.answers!r}"
+        return f"RateLimitResults{self.results!r}"
 
 
 @cython.final
 cdef class RateLimits:
-    """Several limits on the same requests, all or nothing: 10 a second and 1,000 an hour, say.
+    """Several rate limits applied together, for example 10 per second and 1,000 per hour.
 
-    A request is charged to all limits or to none. Between processes: no limit is ever exceeded; while one process
-    charges them one after the other, another may see a charge that is about to be given back, and be refused for it; a
-    process killed in that microsecond leaves the first ones charged.
+    A request is charged to all limits or to none. No limit is ever exceeded, but the limits are charged in sequence.
+    Another process may therefore be rejected because of a charge that is about to be rolled back, and a process killed
+    during the call leaves the first limits charged.
 
-    Takes 1 to 16 limiters, no two of which may be the same limit.
+    Args:
+        *limiters: 1 to 16 RateLimiter objects that do not share state with each other.
     """
 
     cdef readonly tuple limiters
@@ -501,10 +532,10 @@ cdef class RateLimits:
     def __cinit__(self, *limiters):
         cdef RateLimiter one, other
         if not 1 <= len(limiters) <= LIMITS_MAX:
-            raise ValueError(f"{len(limiters)} limiters; there can be 1 to {LIMITS_MAX}")
+            raise ValueError(f"RateLimits requires 1 to {LIMITS_MAX} limiters, not {len(limiters)}")
         for i, limiter in enumerate(limiters):
             if not isinstance(limiter, RateLimiter):
-                raise TypeError(f"a limit is a RateLimiter, not {type(limiter).__name__}")
+                raise TypeError(f"each limiter must be a RateLimiter, not {type(limiter).__name__}")
             one = limiter
             for previous in limiters[:i]:
                 other = previous
@@ -514,7 +545,7 @@ cdef class RateLimits:
 
     @classmethod
     def parse(cls, str text not None, **options):
-        """Limiters for quotas with ';' between them, as `Quota.parse_all` reads them; `options` as for RateLimiter."""
+        """Create limits from quotas such as "10/s; 1000/hour". `options` are passed to each RateLimiter."""
         name = options.pop("name", "")
         quotas = Quota.parse_all(text)
         return cls(*(
@@ -522,36 +553,36 @@ cdef class RateLimits:
         ))
 
     def hit(self, key, cost=1, now=None):
-        """Charges `cost` units to the key in every limit, or in none: Answers, true when it did."""
+        """Charge `cost` units to `key` in all limits or in none. The returned results are truthy if allowed."""
         cdef fc_limiter_limit[LIMITS_MAX] limits
         cdef uint64_t units = cost_of(cost)
         cdef uint32_t n = self.prepare(limits, key, units, now is not None)
         fc_limiter_hit_all(limits, n, fc_monotonic_ns() if now is None else time_of(now))
-        return answers_of(limits, n)
+        return make_results(limits, n)
 
     def peek(self, key, cost=1, now=None):
-        """What `hit` would say about `allowed` and `retry_after`, charging nothing."""
-        return Answers([limiter.peek(key, cost, now) for limiter in self.limiters])
+        """Return the RateLimitResults for a request without charging it."""
+        return RateLimitResults([limiter.peek(key, cost, now) for limiter in self.limiters])
 
     def test(self, key, cost=1, now=None):
-        """Would `hit` be allowed? Charges nothing."""
+        """Return whether `hit` would be allowed, without charging the key."""
         return self.peek(key, cost, now).allowed
 
     def reset(self, key, now=None):
-        """Forgets what the key has used in every limit. True if there was something."""
+        """Restore the key's full quota in every limit. Return True if the key had used any of it."""
         return any([limiter.reset(key, now) for limiter in self.limiters])
 
-    cdef uint32_t prepare(self, fc_limiter_limit *limits, object key, uint64_t cost, bint given) except 0:
+    cdef uint32_t prepare(self, fc_limiter_limit *limits, object key, uint64_t cost, bint explicit_time) except 0:
         cdef RateLimiter limiter
         cdef uint32_t n = 0
         for limiter in self.limiters:
             limits[n].limiter = &limiter.table
-            limits[n].quota = &limiter.given if given else &limiter.own
-            limits[n].fingerprint = limiter.print_of(key)
+            limits[n].quota = &limiter.explicit_gcra if explicit_time else &limiter.monotonic_gcra
+            limits[n].fingerprint = limiter.fingerprint_of(key)
             limits[n].cost = cost
             n += 1
         return n
 
 
-cdef Answers answers_of(const fc_limiter_limit *limits, uint32_t n):
-    return Answers([answer_of(&limits[i].result, not limits[i].full) for i in range(n)])
+cdef RateLimitResults make_results(const fc_limiter_limit *limits, uint32_t n):
+    return RateLimitResults([make_result(&limits[i].result, not limits[i].full) for i in range(n)])

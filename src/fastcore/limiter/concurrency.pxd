@@ -1,4 +1,4 @@
-# Limits on how many at once, for other compiled modules.
+# Cython declarations for the concurrency limiters.
 cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
@@ -17,7 +17,7 @@ cdef extern from "fc/shm/concurrency.h" nogil:
     uint64_t fc_concurrency_size(uint32_t permits)
     int fc_concurrency_open(fc_concurrency *c, void *base, uint64_t size, uint32_t permits)
     int64_t fc_concurrency_acquire(const fc_concurrency *c, uint32_t limit, uint32_t pid, uint32_t hint)
-    bint fc_concurrency_release(const fc_concurrency *c, uint32_t place, uint32_t pid)
+    bint fc_concurrency_release(const fc_concurrency *c, uint32_t permit, uint32_t pid)
     uint32_t fc_concurrency_held(const fc_concurrency *c)
     uint32_t fc_concurrency_reclaim(const fc_concurrency *c, uint32_t pid)
 
@@ -47,18 +47,18 @@ cdef extern from "fc/base/adaptive.h" nogil:
 
 @cython.final
 cdef class ConcurrencyLimiter:
-    cdef fc_concurrency shared  # no places without a region
+    cdef fc_concurrency shared  # Without a region, only `permits` is set.
     cdef Region region
     cdef uint32_t maximum
-    cdef uint32_t pid           # of the process that the places held belong to
-    cdef uint32_t count         # of places held
-    cdef uint32_t *mine         # with a region: which
+    cdef uint32_t pid           # The process that owns the held permits.
+    cdef uint32_t count         # Number of permits held.
+    cdef uint32_t *held_permits         # Indexes of the held permits, or NULL without a region.
     cdef uint32_t hint
-    cdef uint64_t looked_ns     # when the dead were last looked for
-    cdef uint64_t look_every_ns
+    cdef uint64_t last_reclaim_ns     # Time of the last scan for permits of dead processes.
+    cdef uint64_t reclaim_interval_ns
 
-    cdef bint take(self) noexcept
-    cdef bint give(self) noexcept
+    cdef bint try_acquire(self) noexcept
+    cdef bint try_release(self) noexcept
     cdef void after_fork(self) noexcept
 
 

@@ -3,11 +3,11 @@ from typing import Final, Self, final
 
 from fastcore.shm import Region
 
-__all__ = ["PLACES", "AdaptiveLimiter", "ConcurrencyLimiter", "LimitExceeded"]
+__all__ = ["MAX_PERMITS", "AdaptiveLimiter", "ConcurrencyLimiter", "LimitExceededError"]
 
-PLACES: Final[int]
+MAX_PERMITS: Final[int]
 
-class LimitExceeded(RuntimeError): ...
+class LimitExceededError(RuntimeError): ...
 
 @final
 class ConcurrencyLimiter:
@@ -17,8 +17,8 @@ class ConcurrencyLimiter:
         region: Region | None = None,
         *,
         section: str = "concurrency",
-        places: int | None = None,
-        look_every: float = 1.0,
+        max_permits: int | None = None,
+        reclaim_interval: float = 1.0,
     ) -> ConcurrencyLimiter: ...
     @property
     def limit(self) -> int: ...
@@ -61,4 +61,4 @@ class AdaptiveLimiter:
     def probing(self) -> bool: ...
     def acquire(self, now: float | None = None) -> bool: ...
     def release(self, latency: float, now: float | None = None, *, dropped: bool = False) -> None: ...
-    def forget(self) -> None: ...
+    def cancel(self) -> None: ...

@@ -1,6 +1,6 @@
-"""Limits on how many at once: a fixed number, over processes if need be, and one found out from latency.
+"""Non-blocking concurrency limiters, with a fixed limit or one that adapts to latency.
 
-The rules are in cext/include/fc/shm/concurrency.h and fc/base/adaptive.h. Nothing here waits: a refusal is an answer.
+See fc/shm/concurrency.h and fc/base/adaptive.h for the algorithms.
 """
 
 import os
@@ -10,15 +10,15 @@ from libc.stdlib cimport calloc, free
 
 from fastcore.shm import RegionError
 
-__all__ = ["PLACES", "AdaptiveLimiter", "ConcurrencyLimiter", "LimitExceeded"]
+__all__ = ["MAX_PERMITS", "AdaptiveLimiter", "ConcurrencyLimiter", "LimitExceededError"]
 
 cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
-# Places of a section unless the limit is higher: room to raise the limit later; 4 KB.
-PLACES = 1024
+# Default number of permit slots (4 KB), which leaves headroom for raising the limit later.
+MAX_PERMITS = 1024
 
-# Who we are: asked once after each fork, because a call of the system for each request would cost more than the rest.
+# The process ID is cached and refreshed after fork, because a system call would dominate the cost of each request.
 cdef uint32_t PID = os.getpid()
 
 
@@ -30,32 +30,37 @@ def _after_fork():
 os.register_at_fork(after_in_child=_after_fork)
 
 
-class LimitExceeded(RuntimeError):
-    """As many as the limit allows are in there already."""
+class LimitExceededError(RuntimeError):
+    """The concurrency limit has been reached."""
 
 
 cdef uint64_t ns_of(object seconds, str what) except? 0:
     cdef double value
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)):
-        raise TypeError(f"{what} is a number of seconds, not {type(seconds).__name__}")
+        raise TypeError(f"{what} must be a number of seconds, not {type(seconds).__name__}")
     value = seconds
     if not 0 <= value < 4e9:
-        raise ValueError(f"{what} is 0 to 4 billion seconds, not {seconds!r}")
+        raise ValueError(f"{what} must be at least 0 and less than 4e9 seconds, not {seconds!r}")
     return <uint64_t>(value * 1e9 + 0.5)
 
 
 @cython.final
-@cython.no_gc_clear  # gives back its places when it goes
+@cython.no_gc_clear  # __dealloc__ needs the region to release the held permits.
 cdef class ConcurrencyLimiter:
-    """At most `limit` at once: `acquire()` and `release()`, or `with limiter:`, which raises LimitExceeded.
+    """A non-blocking semaphore that allows at most `limit` concurrent operations.
 
-    Without `region` it counts in this process. With one it counts over all processes that make a limiter of the same
-    `section` over that region. Places of a killed process are taken back: at once by `release_dead(pid)`, for the
-    parent that reaped it, else when somebody is refused, who looks for dead holders (at most every `look_every`
-    seconds, as it costs a look into /proc for each process). A forked child holds nothing, whatever its parent holds.
+    Call `acquire()` and `release()`, or use `with limiter:`, which raises LimitExceededError at the limit. A forked
+    child does not inherit its parent's permits. Permits of dead processes are reclaimed by `release_dead`, or
+    automatically when an acquisition fails.
 
-    limit: 1 to `places` (default 1,024, or the limit if that is more; the same for all who share a section). It may be
-    changed; `limit` is each process's own setting.
+    Args:
+        limit: Between 1 and `max_permits`. It can be changed later and is a per-process setting.
+        region: Shared memory, to count across all processes that use the same section. By default the count is private
+            to this object.
+        section: Name of the section in `region`.
+        max_permits: Upper bound for `limit`. Defaults to the larger of 1,024 and `limit`. All users of a section must
+            use the same value.
+        reclaim_interval: Minimum seconds between scans for dead permit holders, which read /proc.
     """
 
     def __cinit__(
@@ -64,63 +69,64 @@ cdef class ConcurrencyLimiter:
         Region region=None,
         *,
         str section not None="concurrency",
-        places=None,
-        look_every=1.0,
+        max_permits=None,
+        reclaim_interval=1.0,
     ):
         cdef uint64_t size
         cdef char *base
         cdef int error
-        if places is None:
-            places = max(limit, PLACES)
-        if not 1 <= places <= FC_CONCURRENCY_MAX:
-            raise ValueError(f"places are 1 to {FC_CONCURRENCY_MAX}, not {places}")
-        self.shared.permits = places
+        if max_permits is None:
+            max_permits = max(limit, MAX_PERMITS)
+        if not 1 <= max_permits <= FC_CONCURRENCY_MAX:
+            raise ValueError(f"max_permits must be between 1 and {FC_CONCURRENCY_MAX}, not {max_permits}")
+        self.shared.permits = max_permits
         self.limit = limit
-        self.look_every_ns = ns_of(look_every, "look_every")
+        self.reclaim_interval_ns = ns_of(reclaim_interval, "reclaim_interval")
         self.pid = PID
         if region is None:
             return
-        self.mine = <uint32_t *>calloc(places, sizeof(uint32_t))
-        if self.mine == NULL:
+        self.held_permits = <uint32_t *>calloc(max_permits, sizeof(uint32_t))
+        if self.held_permits == NULL:
             raise MemoryError
-        size = fc_concurrency_size(places)
+        size = fc_concurrency_size(max_permits)
         base = region.address(section, size, 0)
         self.region = region
-        error = fc_concurrency_open(&self.shared, base, size, places)
+        error = fc_concurrency_open(&self.shared, base, size, max_permits)
         if error == FC_CONCURRENCY_EBUSY:
             raise TimeoutError(f"section {section!r}: another live process holds its lock")
         if error:
-            raise RegionError(f"section {section!r}: of another layout, or something else")
+            raise RegionError(f"section {section!r} does not hold a concurrency limiter with a compatible layout")
 
     def __dealloc__(self):
         if self.region is not None:
             if self.shared.holders != NULL:
-                while self.give():
+                while self.try_release():
                     pass
             self.region.unpin()
-        free(self.mine)
+        free(self.held_permits)
 
     @property
     def limit(self):
+        """The maximum number of concurrent operations. Can be set to any value from 1 to `max_permits`."""
         return self.maximum
 
     @limit.setter
     def limit(self, value):
         if not isinstance(value, int):
-            raise TypeError(f"the limit is an int, not {type(value).__name__}")
+            raise TypeError(f"limit must be an int, not {type(value).__name__}")
         if not 1 <= value <= self.shared.permits:
-            raise ValueError(f"the limit is 1 to {self.shared.permits}, not {value}")
+            raise ValueError(f"limit must be between 1 and {self.shared.permits}, not {value}")
         self.maximum = value
 
     @property
     def held(self):
-        """Places this process holds through this object."""
+        """The number of permits that this process holds through this object."""
         self.after_fork()
         return self.count
 
     @property
     def in_use(self):
-        """Places taken by all processes, the dead included until they are taken back."""
+        """The number of permits held by all processes, including unreclaimed permits of dead ones."""
         return self.held if self.region is None else fc_concurrency_held(&self.shared)
 
     cdef void after_fork(self) noexcept:
@@ -128,64 +134,64 @@ cdef class ConcurrencyLimiter:
             self.pid = PID
             self.count = 0
 
-    cdef bint take(self) noexcept:
-        cdef int64_t place
+    cdef bint try_acquire(self) noexcept:
+        cdef int64_t permit
         cdef uint64_t now
         self.after_fork()
-        if self.mine == NULL:
+        if self.held_permits == NULL:
             if self.count >= self.maximum:
                 return False
             self.count += 1
             return True
         if self.count == self.shared.permits:
             return False
-        place = fc_concurrency_acquire(&self.shared, self.maximum, PID, self.hint)
-        if place < 0:
+        permit = fc_concurrency_acquire(&self.shared, self.maximum, PID, self.hint)
+        if permit < 0:
             now = fc_monotonic_ns()
-            if now - self.looked_ns < self.look_every_ns:
+            if now - self.last_reclaim_ns < self.reclaim_interval_ns:
                 return False
-            self.looked_ns = now
+            self.last_reclaim_ns = now
             if fc_concurrency_reclaim(&self.shared, 0) == 0:
                 return False
-            place = fc_concurrency_acquire(&self.shared, self.maximum, PID, self.hint)
-            if place < 0:
+            permit = fc_concurrency_acquire(&self.shared, self.maximum, PID, self.hint)
+            if permit < 0:
                 return False
-        self.mine[self.count] = <uint32_t>place
+        self.held_permits[self.count] = <uint32_t>permit
         self.count += 1
         return True
 
-    cdef bint give(self) noexcept:
+    cdef bint try_release(self) noexcept:
         self.after_fork()
         if self.count == 0:
             return False
         self.count -= 1
-        if self.mine != NULL:
-            self.hint = self.mine[self.count]
+        if self.held_permits != NULL:
+            self.hint = self.held_permits[self.count]
             fc_concurrency_release(&self.shared, self.hint, PID)
         return True
 
     def acquire(self):
-        """Takes a place. False: there is none; nothing waits."""
-        return self.take()
+        """Acquire a permit without blocking. Return False if none is available."""
+        return self.try_acquire()
 
     def release(self):
-        """Gives one place back. RuntimeError when this process holds none through this object."""
-        if not self.give():
-            raise RuntimeError("released more often than acquired")
+        """Release one permit. Raises RuntimeError if this process holds none through this object."""
+        if not self.try_release():
+            raise RuntimeError("the limiter was released more often than acquired")
 
     def release_dead(self, uint32_t pid):
-        """Takes back what the dead process `pid` held; returns how many places. For gunicorn's child_exit."""
+        """Reclaim the permits of the dead process `pid` and return their number. Call from gunicorn's child_exit."""
         if pid == 0:
-            raise ValueError("0 is no process")
+            raise ValueError("pid must be positive, not 0")
         return 0 if self.region is None else fc_concurrency_reclaim(&self.shared, pid)
 
     def __enter__(self):
-        if not self.take():
-            raise LimitExceeded(f"{self.maximum} at once are in there already")
+        if not self.try_acquire():
+            raise LimitExceededError(f"concurrency limit of {self.maximum} reached")
         return self
 
     def __exit__(self, *exc):
-        self.give()
+        self.try_release()
 
     def __repr__(self):
         return f"<ConcurrencyLimiter {self.in_use} of {self.maximum}>"
@@ -193,16 +199,22 @@ cdef class ConcurrencyLimiter:
 
 @cython.final
 cdef class AdaptiveLimiter:
-    """As many at once as the latency says a server can take (Netflix's Gradient2 with Envoy's headroom and probe).
+    """A concurrency limiter that adapts to latency (Netflix's Gradient2, with Envoy's headroom and probing).
 
-    Ask `acquire()` before a request and report with `release(latency)` after it; latency in seconds. Averages are over
-    windows of at least `window` seconds and `window_samples` requests. A latency up to `tolerance` times the baseline
-    is not yet queueing. The baseline is the average of the last `baseline_windows` windows or, with `probe` (seconds
-    between probes; 0: none), what was measured while only `minimum` were let in. cext/include/fc/base/adaptive.h has the
-    formula.
+    Call `acquire()` before a request and `release(latency)` after it. Both read the monotonic clock unless `now`
+    (seconds) is given. See fc/base/adaptive.h for the formula.
 
-    Pure when `now` (seconds) is given to each call; without, the monotonic clock is read. Raises ValueError for options
-    out of range.
+    Args:
+        initial: The starting limit, which then varies between `minimum` and `maximum`.
+        smoothing: Weight of each new estimate of the limit, above 0 and at most 1.
+        tolerance: Latency up to this multiple of the baseline is not treated as queueing.
+        baseline_windows: Number of windows over which the baseline latency is averaged.
+        window: Minimum duration of a sampling window, in seconds.
+        window_samples: Minimum number of requests per window.
+        probe: Seconds between probes, which measure the baseline with the limit at `minimum`. 0 disables them.
+
+    Raises:
+        ValueError: An option is out of range.
     """
 
     def __cinit__(
@@ -222,7 +234,7 @@ cdef class AdaptiveLimiter:
         for name, value in (("initial", initial), ("minimum", minimum), ("maximum", maximum),
                             ("baseline_windows", baseline_windows), ("window_samples", window_samples)):
             if not 1 <= value <= 1000000:
-                raise ValueError(f"{name} is 1 to a million, not {value!r}")
+                raise ValueError(f"{name} must be between 1 and 1000000, not {value!r}")
         options.initial = initial
         options.minimum = minimum
         options.maximum = maximum
@@ -234,44 +246,45 @@ cdef class AdaptiveLimiter:
         options.probe_ns = ns_of(probe, "probe")
         if not fc_adaptive_init(&self.a, &options):
             raise ValueError(
-                "minimum <= initial <= maximum, 0 < smoothing <= 1 and 1 <= tolerance <= 1000 do not hold: "
-                f"{minimum}, {initial}, {maximum}, {smoothing}, {tolerance}"
+                f"options must satisfy minimum ({minimum}) <= initial ({initial}) <= maximum ({maximum}), 0 < "
+                f"smoothing ({smoothing}) <= 1 and 1 <= tolerance ({tolerance}) <= 1000"
             )
 
     @property
     def limit(self):
-        """Requests that may be in flight now."""
+        """The current maximum number of requests in flight."""
         return fc_adaptive_limit(&self.a)
 
     @property
     def inflight(self):
+        """The number of requests in flight."""
         return self.a.inflight
 
     @property
     def baseline(self):
-        """The latency without queueing, in seconds; 0.0 before the first window."""
+        """The estimated latency without queueing, in seconds. It is 0.0 until the first window completes."""
         return self.a.baseline_ns / 1e9
 
     @property
     def probing(self):
-        """The limit is `minimum` until a window has been measured."""
+        """Whether the limit is temporarily lowered to `minimum` to measure the baseline latency."""
         return self.a.probing
 
     def acquire(self, now=None):
-        """One more request. False: the limit is reached."""
+        """Start a request without blocking. Return False if the limit has been reached."""
         return fc_adaptive_acquire(&self.a, fc_monotonic_ns() if now is None else ns_of(now, "now"))
 
     def release(self, latency, now=None, *, bint dropped=False):
-        """A request is over, `latency` seconds after it began. dropped: it timed out or was refused by the server."""
-        cdef uint64_t took = ns_of(latency, "latency"), at = fc_monotonic_ns() if now is None else ns_of(now, "now")
+        """Finish a request that took `latency` seconds. Set `dropped` if it timed out or the server rejected it."""
+        cdef uint64_t latency_ns = ns_of(latency, "latency"), at = fc_monotonic_ns() if now is None else ns_of(now, "now")
         if self.a.inflight == 0:
-            raise RuntimeError("released more often than acquired")
-        fc_adaptive_release(&self.a, at, took, dropped)
+            raise RuntimeError("the limiter was released more often than acquired")
+        fc_adaptive_release(&self.a, at, latency_ns, dropped)
 
-    def forget(self):
-        """A request is over and says nothing about the server, as when the client went away."""
+    def cancel(self):
+        """Finish a request without recording its latency, for example because the client disconnected."""
         if self.a.inflight == 0:
-            raise RuntimeError("released more often than acquired")
+            raise RuntimeError("the limiter was released more often than acquired")
         fc_adaptive_cancel(&self.a)
 
     def __repr__(self):

@@ -1,12 +1,13 @@
-"""Header fields that tell a client its limits: RateLimit-Policy, RateLimit (draft-ietf-httpapi-ratelimit-headers-11,
-May 2026: structured fields of RFC 9651) and Retry-After (RFC 9110 10.2.3).
+"""HTTP response headers for rate limits.
 
-The draft leaves to the server what its two numbers mean. Here, for GCRA, which has no window that begins and ends:
+Builds RateLimit-Policy and RateLimit (draft-ietf-httpapi-ratelimit-headers-11, structured fields per RFC 9651) and
+Retry-After (RFC 9110, section 10.2.3). GCRA has no fixed windows, so the parameters are defined as follows.
 
-* q and w are the rate and the period in whole seconds (a shorter period is stretched, a fraction of a unit is dropped);
-  where the burst is another number than q, it is added as `fastcore-burst`.
-* r is what would be admitted now. t is the time after which nothing is used any more, or for a refused request the time
-  until it would be admitted, which is also its Retry-After (section 6 wants that not to be the earlier of the two).
+`w` is the period, rounded up to whole seconds, and `q` is the number of units in that time, rounded down. A burst that
+differs from `q` is added as `fastcore-burst`.
+
+`r` is the number of units available now. `t` is the time until the quota is fully replenished. For a rejected request
+it is the time until the request would be allowed, because Retry-After should not be earlier than `t` (section 6).
 """
 
 import base64
@@ -15,19 +16,23 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from fractions import Fraction
 
-from fastcore.limiter import Answer
+from fastcore.limiter import RateLimitResult
 from fastcore.limiter.quota import Quota
 
 __all__ = ["Policy", "headers", "ratelimit", "ratelimit_policy", "retry_after"]
 
-_INTEGER_MAX = 999_999_999_999_999  # RFC 9651 3.3.1
+_INTEGER_MAX = 999_999_999_999_999  # The largest structured field integer (RFC 9651, section 3.3.1).
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """A quota and the name clients see it by. `unit`: "content-bytes" or "concurrent-requests"; requests without.
+    """A quota and the name under which clients see it.
 
-    Raises ValueError for a name or unit that is no String of RFC 9651 (printable ASCII).
+    Attributes:
+        unit: "content-bytes" or "concurrent-requests". None means requests.
+
+    Raises:
+        ValueError: `name` or `unit` is not printable ASCII.
     """
 
     name: str
@@ -40,7 +45,7 @@ class Policy:
 
 
 def ratelimit_policy(policies: Iterable[Policy], *, partition_key: bytes | None = None) -> str:
-    """The value of RateLimit-Policy, which is the same for a sequence of responses. At least one policy."""
+    """Return the RateLimit-Policy header value for one or more policies. It can be reused across responses."""
     items = []
     for policy in policies:
         q, w = _window(policy.quota)
@@ -50,33 +55,35 @@ def ratelimit_policy(policies: Iterable[Policy], *, partition_key: bytes | None 
     return _list(items)
 
 
-def ratelimit(answers: Iterable[tuple[Policy | str, Answer]], *, partition_key: bytes | None = None) -> str:
-    """The value of RateLimit for one response: by policy (or its name) what the limiter answered."""
+def ratelimit(results: Iterable[tuple[Policy | str, RateLimitResult]], *, partition_key: bytes | None = None) -> str:
+    """Return the RateLimit header value for pairs of a policy (or its name) and the limiter's result."""
     items = []
-    for policy, answer in answers:
+    for policy, result in results:
         name = policy if isinstance(policy, str) else policy.name
-        until = answer.reset_after if answer.allowed else answer.retry_after
+        until = result.reset_after if result.allowed else result.retry_after
         window = f";t={_integer(math.ceil(until))}" if until < math.inf else ""
-        items.append(f"{_string(name)};r={_integer(answer.remaining)}{window}{_partition(partition_key)}")
+        items.append(f"{_string(name)};r={_integer(result.remaining)}{window}{_partition(partition_key)}")
     return _list(items)
 
 
-def retry_after(answers: Iterable[Answer]) -> str | None:
-    """The value of Retry-After in whole seconds, at least 1. None when all allowed, or when waiting would not help."""
-    waits = [answer.retry_after for answer in answers if not answer.allowed]
+def retry_after(results: Iterable[RateLimitResult]) -> str | None:
+    """Return the Retry-After header value in seconds, or None if the request was allowed or never can be."""
+    waits = [result.retry_after for result in results if not result.allowed]
     if not waits or max(waits) == math.inf:
         return None
     return str(max(1, math.ceil(max(waits))))
 
 
-def headers(answers: Iterable[tuple[Policy, Answer]], *, partition_key: bytes | None = None) -> list[tuple[str, str]]:
-    """All three fields that apply, as pairs for a WSGI or ASGI response."""
-    pairs = list(answers)
+def headers(
+    results: Iterable[tuple[Policy, RateLimitResult]], *, partition_key: bytes | None = None
+) -> list[tuple[str, str]]:
+    """Return RateLimit-Policy, RateLimit and, if applicable, Retry-After as (name, value) pairs."""
+    pairs = list(results)
     found = [
         ("RateLimit-Policy", ratelimit_policy((policy for policy, _ in pairs), partition_key=partition_key)),
         ("RateLimit", ratelimit(pairs, partition_key=partition_key)),
     ]
-    wait = retry_after(answer for _, answer in pairs)
+    wait = retry_after(result for _, result in pairs)
     return found if wait is None else [*found, ("Retry-After", wait)]
 
 
@@ -91,7 +98,7 @@ def _integer(value: int) -> int:
 
 def _string(text: str) -> str:
     if not (text.isascii() and text.isprintable()):
-        raise ValueError(f"{text!r} has other than printable ASCII characters")
+        raise ValueError(f"policy name or unit {text!r} must contain only printable ASCII characters")
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{escaped}"'
 
@@ -102,5 +109,5 @@ def _partition(key: bytes | None) -> str:
 
 def _list(items: list[str]) -> str:
     if not items:
-        raise ValueError("the field has at least one policy")
+        raise ValueError("at least one policy is required")
     return ", ".join(items)

@@ -1,4 +1,4 @@
-"""What is allowed: so many units in so much time, at most so many at once. `fastcore.limiter` re-exports it."""
+"""Rate limit quotas and their text format. `fastcore.limiter` re-exports Quota."""
 
 import math
 import re
@@ -29,15 +29,19 @@ _parse = re.compile(
     re.IGNORECASE,
 ).fullmatch
 
-# A float is taken for the simplest fraction near it, so that 0.1 a second is one in ten seconds exactly.
+# Float rates are approximated by simple fractions, so that 0.1 per second is exactly one per ten seconds.
 _DENOMINATOR_MAX = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
 class Quota:
-    """`rate` units in `period` seconds, spread evenly; at most `burst` (an int, default: the rate, at least 1) at once.
+    """An allowance of `rate` units per `period` seconds, replenished evenly.
 
-    Rate and period are ints or floats above 0. Raises TypeError and ValueError for what is no such number.
+    Attributes:
+        burst: Maximum number of units allowed at once. 0 selects `rate`, rounded up.
+
+    Raises:
+        ValueError: `rate` or `period` is not positive and finite, or `burst` is negative.
     """
 
     rate: float
@@ -48,52 +52,58 @@ class Quota:
         for name in ("rate", "period"):
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int | float):
-                raise TypeError(f"{name} is a number, not {type(value).__name__}")
+                raise TypeError(f"{name} must be a number, not {type(value).__name__}")
             if not 0 < value < math.inf:
-                raise ValueError(f"{name} is above 0 and finite, not {value}")
+                raise ValueError(f"{name} must be positive and finite, not {value}")
         if isinstance(self.burst, bool) or not isinstance(self.burst, int):
-            raise TypeError(f"burst is an int, not {type(self.burst).__name__}")
+            raise TypeError(f"burst must be an int, not {type(self.burst).__name__}")
         if self.burst < 0:
-            raise ValueError(f"burst is at least 1, not {self.burst}")
+            raise ValueError(f"burst must be at least 1, not {self.burst}")
         if self.burst == 0:
             object.__setattr__(self, "burst", max(1, math.ceil(self.rate)))
 
-    def whole(self) -> tuple[int, int]:
-        """The same rate as (units, nanoseconds), both ints."""
+    def as_ratio(self) -> tuple[int, int]:
+        """Return the rate as a pair of ints, (units, nanoseconds)."""
         rate = Fraction(self.rate)
         if isinstance(self.rate, float):
             rate = rate.limit_denominator(_DENOMINATOR_MAX)
         if rate == 0:
-            raise ValueError(f"a rate of {self.rate} is below one in {_DENOMINATOR_MAX} periods")
+            raise ValueError(f"rate must be at least 1/{_DENOMINATOR_MAX} per period, not {self.rate}")
         return rate.numerator, round(self.period * 1_000_000_000) * rate.denominator
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """From text: 100/s, 100/minute burst 200, 10 per hour, 5/15 minutes, 0.5/s. Units: ms s m h d w or their names.
+        """Parse a quota such as "100/s", "100/minute burst 200", "10 per hour", "5/15 minutes" or "0.5/s".
 
-        There are no months and years, which have no fixed length. Raises ValueError.
+        The units are ms, s, m, h, d and w, or their full names. Months and years have no fixed length and are not
+        supported.
+
+        Raises:
+            ValueError: The text is not a valid quota.
         """
         found = _parse(text)
         if found is None:
-            raise ValueError(f"{text!r} is no quota; one looks like '100/minute burst 200' or '10 per 15 minutes'")
+            raise ValueError(
+                f"invalid quota {text!r}; expected a value like '100/minute burst 200' or '10 per 15 minutes'"
+            )
         unit = found["unit"].lower()
         if unit not in _UNITS:
             raise ValueError(
-                f"{text!r}: there is no unit {found['unit']!r}, only {', '.join(_SECONDS)} and their names"
+                f"quota {text!r} has unknown unit {found['unit']!r}; use {', '.join(_SECONDS)} or their full names"
             )
         rate, count = (_number(found[name] or "1") for name in ("rate", "count"))
         burst = int(found["burst"]) if found["burst"] else 0
         if found["burst"] and burst == 0:
-            raise ValueError(f"{text!r}: burst is at least 1")
+            raise ValueError(f"quota {text!r}: burst must be at least 1")
         return cls(rate, count * _UNITS[unit], burst)
 
     @classmethod
     def parse_all(cls, text: str) -> list[Self]:
-        """Several quotas with ';' between them."""
+        """Parse semicolon-separated quotas, such as "10/s; 1000/hour"."""
         return [cls.parse(part) for part in text.split(";")]
 
     def __str__(self) -> str:
-        """As `parse` reads it."""
+        """Format the quota in the syntax that `parse` accepts."""
         return f"{self.rate:.15g}/{self.period:.15g}s burst {self.burst}"
 
 

@@ -1,11 +1,9 @@
-"""The rate limiter over Redis, for limits that span machines: the same answers as `fastcore.limiter`, one round trip
-each.
+"""Redis-backed rate limiters for limits that span machines.
 
-The state of a key is a Redis string, "seconds:nanoseconds" of the time at which nothing is used any more; it expires
-then. One Lua script reads, decides and stores, so requests of all clients are decided one after the other. Times are
-pairs because Lua has only doubles: nanoseconds since 1970 do not fit into 53 bits, seconds and nanoseconds within a
-second do, and sums of pairs are exact. What needs a division (how many units remain) is computed here, by the C code
-that decides locally, from what the script says was owed.
+They return the same results as `fastcore.limiter`, at one round trip per call. Each key's state is a Redis string,
+"seconds:nanoseconds", that holds the time at which the quota is fully replenished and expires at that time. A Lua
+script reads, decides and updates atomically. Times are pairs because Lua's doubles cannot represent nanoseconds since
+1970 exactly. Values that need division, such as `remaining`, are computed by the local C code from the script's reply.
 """
 
 import hashlib
@@ -18,7 +16,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from fastcore.limiter import Answer, Answers, Gcra, Quota, RateLimiter, RateLimits
+from fastcore.limiter import Gcra, Quota, RateLimiter, RateLimitResult, RateLimitResults, RateLimits
 from fastcore.limiter.redis_time import LUA_FUNCTIONS
 
 __all__ = ["Key", "Policy", "RedisRateLimiter", "RedisRateLimits"]
@@ -27,9 +25,8 @@ Part = str | bytes | int
 Key = Part | tuple[Part, ...]
 Policy = Literal["fail_open", "fail_closed", "fall_back_to_local"]
 
-# What says "Redis cannot decide now" and not "the call is wrong": no connection, no answer, loading, a replica, out of
-# memory, a cluster in trouble.
-GONE = (
+# Errors that mean that Redis is temporarily unavailable, as opposed to an invalid call.
+UNAVAILABLE_ERRORS = (
     redis.exceptions.ConnectionError,
     redis.exceptions.TimeoutError,
     redis.exceptions.ReadOnlyError,
@@ -40,9 +37,13 @@ GONE = (
     OSError,
 )
 
-# KEYS[i]: states. ARGV: what to do (hit, peek, reset); now as seconds and ns ("" for Redis's own time); seconds that a
-# state outlives its time; seconds by which the clock may step back; then for each key the charge and the span, seconds
-# and ns each. Reply: 1 if all are admitted, then for each key what was owed before the request, seconds and ns.
+# KEYS: one state key per quota.
+#
+# ARGV: the operation (hit, peek or reset); the current time ("" for Redis's clock); extra TTL in seconds; the tolerated
+# backward clock step in seconds; then the charge and the burst duration for each key.
+#
+# Reply: 1 if all quotas allow the request, then each key's time until full replenishment before the request. Times are
+# pairs of seconds and nanoseconds unless noted.
 _SCRIPT = LUA_FUNCTIONS
 _SCRIPT += """
 local now_s, now_n = arg(2)
@@ -82,19 +83,19 @@ return reply
 _SHA = hashlib.sha1(_SCRIPT.encode(), usedforsecurity=False).hexdigest()
 
 _NS = 1_000_000_000
-_BACK_S = 60  # as FC_GCRA_BACK_NS
-# States expire by Redis's clock. With times given by the caller (tests, replays) they must not do so too early.
-_LINGER_GIVEN_S = 3600
+_MAX_CLOCK_STEP_S = 60  # Must match FC_GCRA_BACK_NS.
+# Keys expire by Redis's clock. This extra TTL keeps them alive when the caller supplies the time (tests, replays).
+_EXPLICIT_TIME_TTL_S = 3600
 _TIME_MAX_S = (1 << 62) // _NS
 
 
 def _encode(key: Key) -> bytes:
-    """Names that tell all keys apart: kind and text, within a tuple with lengths."""
+    """Encode a key unambiguously, with a type prefix and, for tuple elements, a length prefix."""
     if not isinstance(key, tuple):
         kind, text = _part(key)
         return b"%b:%b" % (kind, text)
     if not key:
-        raise ValueError("an empty tuple is no key")
+        raise ValueError("a tuple key must not be empty")
     return b"t:" + b"".join(b"%b%d:%b" % (kind, len(text), text) for kind, text in map(_part, key))
 
 
@@ -106,21 +107,21 @@ def _part(key: object) -> tuple[bytes, bytes]:
             return b"b", key
         case int():
             return b"i", b"%d" % key
-    raise TypeError(f"a key is a str, bytes, an int or a tuple of these, not {type(key).__name__}")
+    raise TypeError(f"key must be str, bytes, int or a tuple of these, not {type(key).__name__}")
 
 
 def _time(now: float | None) -> tuple[object, object]:
     if now is None:
         return "", ""
     if not isinstance(now, int | float):
-        raise TypeError(f"now is a number of seconds, not {type(now).__name__}")
+        raise TypeError(f"now must be a number of seconds, not {type(now).__name__}")
     if not 0 <= now < _TIME_MAX_S:
-        raise ValueError(f"now is from 0 to {_TIME_MAX_S} seconds, not {now!r}")
+        raise ValueError(f"now must be between 0 and {_TIME_MAX_S} seconds, not {now!r}")
     return divmod(now * _NS if isinstance(now, int) else math.floor(now * 1e9 + 0.5), _NS)
 
 
 class _Limits:
-    """What one limit and several have in common: the script, and what happens without Redis."""
+    """Base class that runs the Lua script and handles Redis outages."""
 
     def __init__(
         self,
@@ -133,11 +134,13 @@ class _Limits:
         timer: Callable[[], float],
     ) -> None:
         if policy not in ("fail_open", "fail_closed", "fall_back_to_local"):
-            raise ValueError(f"policy is 'fail_open', 'fail_closed' or 'fall_back_to_local', not {policy!r}")
+            raise ValueError(f"policy must be 'fail_open', 'fail_closed' or 'fall_back_to_local', not {policy!r}")
         if not 0 < cooldown < 86400:
-            raise ValueError(f"cooldown is above 0 and below a day, not {cooldown}")
+            raise ValueError(f"cooldown must be positive and less than 86400 seconds, not {cooldown}")
         if "{" in prefix or "}" in prefix:
-            raise ValueError(f"prefix {prefix!r} has braces, which would move the hash tag of a cluster")
+            raise ValueError(
+                f"prefix {prefix!r} must not contain braces, which would change the Redis Cluster hash tag"
+            )
         self.policy = policy
         self.failures = 0
         self.degraded = 0
@@ -145,15 +148,15 @@ class _Limits:
         self._client = client
         self._owns_client = False
         self._prefix = prefix.encode()
-        self._deciders = [Gcra(quota) for quota in quotas]
-        rates = ["{}/{}".format(*quota.whole()) + f"/{quota.burst}" for quota in quotas]
+        self._gcras = [Gcra(quota) for quota in quotas]
+        rates = ["{}/{}".format(*quota.as_ratio()) + f"/{quota.burst}" for quota in quotas]
         self._suffixes = [f":{name} {i}" if name and i else f":{name or rate}" for i, rate in enumerate(rates)]
         self._cooldown = cooldown
         self._timer = timer
-        self._shut_until = 0.0
+        self._bypass_until = 0.0
 
     def close(self) -> None:
-        """Closes the client that `connect` made; one of the caller's is left open."""
+        """Close the Redis client if `connect` created it. A caller-supplied client stays open."""
         if self._owns_client:
             self._client.close()
 
@@ -163,41 +166,41 @@ class _Limits:
     def __exit__(self, *exc: object) -> None:
         self.close()
 
-    def _answers(self, what: str, key: Key, cost: int, now: float | None) -> list[Answer] | None:
-        """None: Redis cannot say."""
-        reply = self._ask(what, key, self._charges(cost), now)
+    def _results(self, operation: str, key: Key, cost: int, now: float | None) -> list[RateLimitResult] | None:
+        """Return one result per quota, or None if Redis is unavailable."""
+        reply = self._call(operation, key, self._charges(cost), now)
         if reply is None:
             return None
         owed = [s * _NS + n for s, n in zip(reply[1::2], reply[2::2], strict=True)]
-        if what != "hit" or not reply[0]:
-            return [one.peek(ns, 0, cost) for one, ns in zip(self._deciders, owed, strict=True)]
-        return [one.decide(ns, 0, cost)[1] for one, ns in zip(self._deciders, owed, strict=True)]
+        if operation != "hit" or not reply[0]:
+            return [gcra.peek(ns, 0, cost) for gcra, ns in zip(self._gcras, owed, strict=True)]
+        return [gcra.decide(ns, 0, cost)[1] for gcra, ns in zip(self._gcras, owed, strict=True)]
 
     def _charges(self, cost: int) -> list[int]:
         charges: list[int] = []
-        for one in self._deciders:
-            tat, fresh = one.decide(0, 0, cost)
-            charges += divmod(tat if fresh.allowed else one.span_ns + 1, _NS)
-            charges += divmod(one.span_ns, _NS)
+        for gcra in self._gcras:
+            tat, fresh = gcra.decide(0, 0, cost)
+            charges += divmod(tat if fresh.allowed else gcra.span_ns + 1, _NS)
+            charges += divmod(gcra.span_ns, _NS)
         return charges
 
-    def _ask(self, what: str, key: Key, charges: list[int], now: float | None) -> list[int] | None:
+    def _call(self, operation: str, key: Key, charges: list[int], now: float | None) -> list[int] | None:
         encoded = b"%b{%b}" % (self._prefix, _encode(key))
         keys = [encoded + suffix.encode() for suffix in self._suffixes]
-        arguments = [what, *_time(now), 0 if now is None else _LINGER_GIVEN_S, _BACK_S, *charges]
-        if self._shut_until:
+        arguments = [operation, *_time(now), 0 if now is None else _EXPLICIT_TIME_TTL_S, _MAX_CLOCK_STEP_S, *charges]
+        if self._bypass_until:
             begin = self._timer()
-            if begin < self._shut_until:
+            if begin < self._bypass_until:
                 return None
-            self._shut_until = begin + self._cooldown  # this request tries, the others need not
+            self._bypass_until = begin + self._cooldown  # Only this request probes Redis.
         try:
             reply: list[int] = self._eval(keys, arguments)
-        except GONE as error:
+        except UNAVAILABLE_ERRORS as error:
             self.failures += 1
             self.last_error = error
-            self._shut_until = self._timer() + self._cooldown
+            self._bypass_until = self._timer() + self._cooldown
             return None
-        self._shut_until = 0.0
+        self._bypass_until = 0.0
         return reply
 
     def _eval(self, keys: list[bytes], arguments: list[object]) -> Any:
@@ -206,33 +209,35 @@ class _Limits:
         except redis.exceptions.NoScriptError:
             return self._client.eval(_SCRIPT, len(keys), *keys, *arguments)
 
-    def _by_policy(self) -> list[Answer]:
+    def _fallback_results(self) -> list[RateLimitResult]:
         allowed = self.policy == "fail_open"
-        return [one.by_policy(allowed, 0.0 if allowed else self._cooldown) for one in self._deciders]
+        return [gcra.by_policy(allowed, 0.0 if allowed else self._cooldown) for gcra in self._gcras]
 
     def _reset(self, key: Key, now: float | None) -> bool:
-        reply = self._ask("reset", key, self._charges(0), now)
+        reply = self._call("reset", key, self._charges(0), now)
         return reply is not None and any(reply[1:])
 
 
 class RedisRateLimiter(_Limits):
-    """`rate` units every `period` seconds for each key, at most `burst` at once, counted in Redis 5 or newer.
+    """A rate limiter that allows each key `rate` units per `period` seconds, counted in Redis 5 or newer.
 
-    client: a `redis.Redis` or RedisCluster of the caller's, whose timeouts and retries bound what a call may cost;
-    `RedisRateLimiter.connect(url, ...)` makes one that gives up soon. Under gevent a waiting call yields, as redis-py
-    does. A client that sends again what it had no answer to may charge twice, never too little.
+    Args:
+        client: A `redis.Redis` or RedisCluster. Its timeouts and retries bound the duration of each call; `connect`
+            creates a client that fails fast. A retry may charge twice, but never undercharges.
+        burst: Maximum number of units allowed at once. Defaults to `rate`.
+        name: Limiters with the same name share their state. Unnamed limiters share it if their quotas are equal.
+        prefix: Redis keys are named `prefix{key}:name`. The braces form a Redis Cluster hash tag.
+        policy: Behaviour while Redis is unavailable. "fail_open" allows and "fail_closed" rejects all requests, with
+            `enforced` False. "fall_back_to_local" uses `local`.
+        local: The fallback limiter. Defaults to an in-process RateLimiter with the same quota.
+        cooldown: Seconds to bypass Redis after a failure. Afterwards one request probes Redis while the others keep
+            following `policy`, so an outage costs one timeout per cooldown.
+        timer: The clock used for `cooldown`.
 
-    The state of a key is called `prefix{key}:name`, and without a name by the quota, so limiters share a state as those
-    of `fastcore.limiter` in one section do. The braces make one hash tag of the key for clusters.
-
-    policy: what happens when Redis is gone. "fail_open": everything is admitted. "fail_closed": everything is refused,
-    to be tried again after `cooldown`. "fall_back_to_local": `local` decides (default: a RateLimiter of the same quota
-    in this process; one with a region is exact over the workers of this machine). After a failure Redis is left alone
-    for `cooldown` seconds; then one request tries it, and the others go on by the policy. So a dead Redis costs the
-    client's timeout once each cooldown, and those who were waiting when it died. Answers of the first two policies have
-    `enforced` False.
-
-    `failures` counts calls of Redis that failed, `degraded` answers without Redis; `last_error` is the last exception.
+    Attributes:
+        failures: Number of failed Redis calls.
+        degraded: Number of requests decided without Redis.
+        last_error: The exception of the most recent failed call, or None.
     """
 
     def __init__(
@@ -250,7 +255,7 @@ class RedisRateLimiter(_Limits):
         timer: Callable[[], float] = time.monotonic,
     ) -> None:
         if burst is not None and burst == 0 and not isinstance(burst, bool):
-            raise ValueError("burst is at least 1, not 0")
+            raise ValueError("burst must be at least 1, not 0")
         self.quota = Quota(rate, period, 0 if burst is None else burst)
         super().__init__(client, [self.quota], name, prefix, policy, cooldown, timer)
         self.local = local
@@ -259,39 +264,42 @@ class RedisRateLimiter(_Limits):
 
     @classmethod
     def connect(cls, url: str, rate: float, period: float = 1.0, burst: int | None = None, **options: Any) -> Self:
-        """With a client of its own that waits `timeout` seconds (0.1) for a connection or an answer, and tries once."""
-        made = cls(_client(url, options), rate, period, burst, **options)
-        made._owns_client = True
-        return made
+        """Create a limiter with its own Redis client, which times out after `timeout` seconds (default 0.1).
 
-    def hit(self, key: Key, cost: int = 1, now: float | None = None) -> Answer:
-        """As `RateLimiter.hit`; `now` in seconds, by default Redis's own clock (microseconds)."""
-        found = self._answers("hit", key, cost, now)
-        if found is None:
-            self.degraded += 1
-            found = self._by_policy() if self.local is None else [self.local.hit(key, cost)]
-        return found[0]
+        The client does not retry. Other `options` are passed to the constructor.
+        """
+        limiter = cls(_client(url, options), rate, period, burst, **options)
+        limiter._owns_client = True
+        return limiter
 
-    def peek(self, key: Key, cost: int = 1, now: float | None = None) -> Answer:
-        """As `RateLimiter.peek`."""
-        found = self._answers("peek", key, cost, now)
-        if found is None:
+    def hit(self, key: Key, cost: int = 1, now: float | None = None) -> RateLimitResult:
+        """Charge `cost` units to `key` if the limit allows it. `now` (seconds) defaults to the Redis server's time."""
+        results = self._results("hit", key, cost, now)
+        if results is None:
             self.degraded += 1
-            found = self._by_policy() if self.local is None else [self.local.peek(key, cost)]
-        return found[0]
+            results = self._fallback_results() if self.local is None else [self.local.hit(key, cost)]
+        return results[0]
+
+    def peek(self, key: Key, cost: int = 1, now: float | None = None) -> RateLimitResult:
+        """Return the RateLimitResult for a request without charging it."""
+        results = self._results("peek", key, cost, now)
+        if results is None:
+            self.degraded += 1
+            results = self._fallback_results() if self.local is None else [self.local.peek(key, cost)]
+        return results[0]
 
     def test(self, key: Key, cost: int = 1, now: float | None = None) -> bool:
-        """Would `hit` be allowed? Charges nothing."""
+        """Return whether `hit` would be allowed, without charging the key."""
         return self.peek(key, cost, now).allowed
 
     def reset(self, key: Key, now: float | None = None) -> bool:
-        """Forgets what the key has used, in Redis and in `local`. True if there was something."""
-        there = self._reset(key, now)
-        return (self.local is not None and self.local.reset(key)) or there
+        """Restore the key's full quota in Redis and in `local`. Return True if the key had used any of it."""
+        existed = self._reset(key, now)
+        return (self.local is not None and self.local.reset(key)) or existed
 
 
 class RedisRateLimits(_Limits):
-    """Several quotas on the same requests, all or nothing in one script. Options as for RedisRateLimiter."""
+    """Several quotas that are charged atomically in Redis, all or none. See RedisRateLimiter for the options."""
 
     def __init__(
         self,
@@ -305,7 +313,7 @@ class RedisRateLimits(_Limits):
         timer: Callable[[], float] = time.monotonic,
     ) -> None:
         if not quotas or len(set(quotas)) < len(quotas):
-            raise ValueError("there is at least one quota, and each is there once")
+            raise ValueError("at least one quota is required, and quotas must be distinct")
         self.quotas = quotas
         super().__init__(client, quotas, name, prefix, policy, cooldown, timer)
         self.local = local
@@ -314,35 +322,35 @@ class RedisRateLimits(_Limits):
 
     @classmethod
     def connect(cls, url: str, *quotas: Quota, **options: Any) -> Self:
-        """With a client of its own, as `RedisRateLimiter.connect`."""
-        made = cls(_client(url, options), *quotas, **options)
-        made._owns_client = True
-        return made
+        """Create limits with their own Redis client. See `RedisRateLimiter.connect` for the options."""
+        limiter = cls(_client(url, options), *quotas, **options)
+        limiter._owns_client = True
+        return limiter
 
-    def hit(self, key: Key, cost: int = 1, now: float | None = None) -> Answers:
-        """As `RateLimits.hit`."""
-        found = self._answers("hit", key, cost, now)
-        if found is None:
+    def hit(self, key: Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
+        """Charge `cost` units to `key` in all quotas or in none. The returned results are truthy if allowed."""
+        results = self._results("hit", key, cost, now)
+        if results is None:
             self.degraded += 1
-            return Answers(self._by_policy()) if self.local is None else self.local.hit(key, cost)
-        return Answers(found)
+            return RateLimitResults(self._fallback_results()) if self.local is None else self.local.hit(key, cost)
+        return RateLimitResults(results)
 
-    def peek(self, key: Key, cost: int = 1, now: float | None = None) -> Answers:
-        """As `RateLimits.peek`."""
-        found = self._answers("peek", key, cost, now)
-        if found is None:
+    def peek(self, key: Key, cost: int = 1, now: float | None = None) -> RateLimitResults:
+        """Return the RateLimitResults for a request without charging it."""
+        results = self._results("peek", key, cost, now)
+        if results is None:
             self.degraded += 1
-            return Answers(self._by_policy()) if self.local is None else self.local.peek(key, cost)
-        return Answers(found)
+            return RateLimitResults(self._fallback_results()) if self.local is None else self.local.peek(key, cost)
+        return RateLimitResults(results)
 
     def test(self, key: Key, cost: int = 1, now: float | None = None) -> bool:
-        """Would `hit` be allowed? Charges nothing."""
+        """Return whether `hit` would be allowed, without charging the key."""
         return self.peek(key, cost, now).allowed
 
     def reset(self, key: Key, now: float | None = None) -> bool:
-        """As `RateLimits.reset`, in Redis and in `local`."""
-        there = self._reset(key, now)
-        return (self.local is not None and self.local.reset(key)) or there
+        """Restore all of the key's quotas in Redis and in `local`. Return True if the key had used any of them."""
+        existed = self._reset(key, now)
+        return (self.local is not None and self.local.reset(key)) or existed
 
 
 def _client(url: str, options: dict[str, Any]) -> Any:

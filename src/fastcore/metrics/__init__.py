@@ -1,4 +1,4 @@
-"""Counters, gauges and histograms summed over all workers, and their OpenMetrics text (see docs/shared-memory.md)."""
+"""Counters, gauges and histograms aggregated across worker processes, with Prometheus and OpenMetrics output."""
 
 from fastcore.metrics._metrics import (
     LATENCY,

@@ -1,6 +1,6 @@
-# Metrics for other compiled modules. Once per process, after fork:
+# Cython API. Once per process, after fork:
 #     cdef uint64_t *row = metrics.row()
-# and on the hot path, with the cell numbers taken from the instruments when they were defined:
+# On the hot path, using the instruments' cell indexes:
 #     fc_metrics_add(row, counter.cell, 1)
 #     fc_hist_record(histogram.layout, row + histogram.cell, microseconds)
 cimport cython
@@ -119,7 +119,7 @@ cdef class Metrics:
     cdef bint pinned
     cdef object __weakref__
 
-    # This process's row of cells; claims a slot the first time after a fork. Valid for the life of the process.
+    # Return this process's row of values, claiming a slot on first use after fork. Valid until the process exits.
     cdef uint64_t *row(self) except NULL
     cdef int family(self, fc_metrics_type kind, str name, str help, str unit, uint32_t scale, fc_hist_layout layout) except -1
     cdef uint32_t series(self, int family, dict labels) except? 0
@@ -128,9 +128,9 @@ cdef class Metrics:
 
 cdef class Instrument:
     cdef readonly Metrics metrics
-    # First (or only) cell in any row.
+    # Index of the series' first value in each process's row.
     cdef readonly uint32_t cell
-    # Whether the counts of this one go to the family's overflow series, for want of room.
+    # Whether values go to the family's overflow series because the series limit was reached.
     cdef readonly bint overflowed
 
 

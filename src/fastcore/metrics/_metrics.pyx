@@ -38,17 +38,28 @@ OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 Layout = namedtuple("Layout", ["sub", "min_log2", "max_log2"])
-Layout.__doc__ = """Buckets of a histogram, in recorded units: 2**sub of them per octave (error at most 2**-sub), one run of
-equal ones below 2**min_log2, one for everything from 2**max_log2 up. sub 0..6, min_log2 and sub < max_log2 <= 63."""
+Layout.__doc__ = """The log-linear bucket layout of a histogram, in stored units.
 
-LATENCY = Layout(2, 0, 26)  # microseconds: 1 us .. 67 s
-SIZE = Layout(1, 6, 32)  # bytes: 64 B .. 4 GB
+Attributes:
+    sub: Each power of two has 2**sub buckets, for a relative error of at most 2**-sub. From 0 to 6.
+    min_log2: Buckets below 2**min_log2 have equal widths.
+    max_log2: Values from 2**max_log2 up share one bucket. Must exceed the other two and be at most 63.
+"""
+
+LATENCY = Layout(2, 0, 26)  # In microseconds, from 1 us to 67 s.
+SIZE = Layout(1, 6, 32)  # In bytes, from 64 B to 4 GB.
 
 Sample = namedtuple("Sample", ["labels", "value"])
-Sample.__doc__ = "One series: labels as a dict, and an int (counter, gauge) or a HistogramValue."
+Sample.__doc__ = "One series: a dict of labels and its value, which is an int or a HistogramValue."
 
 Family = namedtuple("Family", ["name", "type", "unit", "help", "samples"])
-Family.__doc__ = """All series of one name; type is "counter", "gauge" or "histogram". A counter's name has no _total."""
+Family.__doc__ = """All series of one metric.
+
+Attributes:
+    name: The metric name, without the `_total` suffix of counters.
+    type: "counter", "gauge" or "histogram".
+    samples: One Sample per series.
+"""
 
 cdef dict TYPES = {FC_METRICS_COUNTER: "counter", FC_METRICS_GAUGE: "gauge", FC_METRICS_HISTOGRAM: "histogram"}
 
@@ -56,13 +67,13 @@ _label_name = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*").fullmatch
 _label_pairs = re.compile(r'([a-zA-Z_][a-zA-Z0-9_]*)="((?:[^"\\]|\\.)*)"').findall
 _unescape = re.compile(r"\\(.)").sub
 
-# Each process counts in a row of its own, so a child must not go on in its parent's: it claims one when it first counts.
-_living = weakref.WeakSet()
+# Each process writes to its own row. Instances are tracked so that a forked child can drop its parent's row.
+_instances = weakref.WeakSet()
 
 
 def _after_fork() -> None:
     cdef Metrics metrics
-    for metrics in _living:
+    for metrics in _instances:
         metrics.m.row = NULL
         metrics.m.slot = -1
 
@@ -86,7 +97,7 @@ cdef fc_metrics_limits limits_for(object series_max, object slots_max) except *:
 
 
 def section_size(*, series_max: int = SERIES_MAX, slots_max: int = SLOTS_MAX) -> int:
-    """Bytes of address space that Metrics with these limits takes in a region; touched as series and workers come."""
+    """Return the number of bytes that Metrics with these limits reserves in a Region. Pages are committed on use."""
     cdef fc_metrics_limits limits = limits_for(series_max, slots_max)
     return fc_metrics_size(&limits)
 
@@ -96,7 +107,10 @@ cdef bytes label_text(dict labels):
     for name in sorted(labels):
         value = labels[name]
         if _label_name(name) is None or name.startswith("__") or name in ("le", "overflow"):
-            raise ValueError(f"label {name!r}: a name is [a-zA-Z_][a-zA-Z0-9_]*, not __..., and not le or overflow")
+            raise ValueError(
+                f"label {name!r} must match [a-zA-Z_][a-zA-Z0-9_]*, must not start with __ and must not be 'le' "
+                "or 'overflow'"
+            )
         if not isinstance(value, str):
             raise TypeError(f"label {name!r}: the value must be a str, not {type(value).__name__}")
         if "\\" in value or '"' in value or "\n" in value:
@@ -114,20 +128,23 @@ cdef dict parse_labels(fc_slice text):
 
 
 @cython.final
-@cython.no_gc_clear  # unpins its region when it goes, which a collected cycle would have taken away before
+@cython.no_gc_clear  # __dealloc__ unpins the region, so the garbage collector must not clear that reference.
 cdef class Metrics:
-    """A directory of series and one row of counts per worker process, in a section of a shared region.
+    """A metrics registry in shared memory. Each process records its own values, which are summed on reading.
 
-    Without ``region`` it makes one of its own, shared with children forked later. ``series_max`` (default 4096) bounds the
-    series, ``slots_max`` (default 32) the live processes that count; in a region that already holds the section its limits
-    apply, and asking for others is a ValueError. Where a family has no more room for new label values, their counts go to its
-    series ``{overflow="true"}``.
+    Series can be defined in any process, before or after fork, and are identified by name and labels. A process claims
+    a worker slot when it first records a value. After it dies, `release(pid)` or a later claim frees the slot: its
+    counters stay in the totals and its gauges are dropped. All values are stored as integers.
 
-    Define before or after fork, in any process: the same name and labels are the same series. Counting starts in a process
-    when it claims a slot: explicitly with ``claim()``, or by counting. The parent calls ``release(pid)`` for a dead child, or
-    else the next claim notices; its counters stay in the totals, its gauges go.
+    Args:
+        region: The shared memory. By default a new region is created and shared with children forked later.
+        series_max: Maximum number of series (default 4096). Further label combinations are recorded in their metric's
+            `{overflow="true"}` series.
+        slots_max: Maximum number of live processes that record values (default 32).
+        section: Name of the section in `region`. An existing section keeps its limits.
 
-    Gauges are summed over workers. All values are integers; a histogram of seconds is kept in microseconds.
+    Raises:
+        ValueError: A limit is out of range or differs from that of the existing section.
     """
 
     def __init__(
@@ -139,7 +156,7 @@ cdef class Metrics:
         section: str = "metrics",
     ):
         if self.pinned:
-            raise RuntimeError("already initialised")
+            raise RuntimeError("this Metrics object is already initialised")
         cdef fc_metrics_limits limits = limits_for(
             SERIES_MAX if series_max is None else series_max, SLOTS_MAX if slots_max is None else slots_max
         )
@@ -153,13 +170,13 @@ cdef class Metrics:
         cdef int error = fc_metrics_open(&self.m, base, size, &limits)
         if error:
             fail(error, f"section {section!r}")
-        for name, asked, found in (
+        for name, requested, found in (
             ("series_max", series_max, self.m.limits.series),
             ("slots_max", slots_max, self.m.limits.slots),
         ):
-            if asked is not None and asked != found:
-                raise ValueError(f"section {section!r} exists with {name} {found}, not {asked}")
-        _living.add(self)
+            if requested is not None and requested != found:
+                raise ValueError(f"section {section!r} exists with {name} {found}, not {requested}")
+        _instances.add(self)
 
     def __dealloc__(self):
         if self.pinned:
@@ -208,77 +225,89 @@ cdef class Metrics:
 
     @property
     def series_max(self) -> int:
+        """The maximum number of series."""
         return self.m.limits.series
 
     @property
     def slots_max(self) -> int:
+        """The maximum number of live processes that can record values."""
         return self.m.limits.slots
 
     @property
     def series_count(self) -> int:
-        """Series defined so far, overflow series not counted."""
+        """The number of series defined, excluding overflow series."""
         return fc_metrics_series_count(&self.m)
 
     @property
     def slot(self) -> int | None:
-        """This process's slot, None before it claimed one."""
+        """The index of this process's worker slot, or None if it has not claimed one."""
         return None if self.m.row == NULL else self.m.slot
 
     def counter(self, name: str, help: str = "", /, **labels: str) -> Counter:
-        """A count that only goes up. ``name`` may be given with or without its _total."""
-        cdef Counter made = Counter.__new__(Counter)
+        """Get or create the Counter with this name and labels. The `_total` suffix of `name` is optional."""
+        cdef Counter instrument = Counter.__new__(Counter)
         cdef int family = self.family(FC_METRICS_COUNTER, name.removesuffix("_total"), help, "", 1, fc_hist_layout(0, 0, 0))
-        made.metrics = self
-        made.cell = self.series(family, labels)
-        made.overflowed = made.cell == fc_metrics_overflow(&self.m, family)
-        return made
+        instrument.metrics = self
+        instrument.cell = self.series(family, labels)
+        instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
+        return instrument
 
     def gauge(self, name: str, help: str = "", /, **labels: str) -> Gauge:
-        """A level that goes up and down; exposed as the sum over live workers."""
-        cdef Gauge made = Gauge.__new__(Gauge)
+        """Get or create the Gauge with this name and labels. Its exported value is the sum over live processes."""
+        cdef Gauge instrument = Gauge.__new__(Gauge)
         cdef int family = self.family(FC_METRICS_GAUGE, name, help, "", 1, fc_hist_layout(0, 0, 0))
-        made.metrics = self
-        made.cell = self.series(family, labels)
-        made.overflowed = made.cell == fc_metrics_overflow(&self.m, family)
-        return made
+        instrument.metrics = self
+        instrument.cell = self.series(family, labels)
+        instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
+        return instrument
 
     def histogram(
         self, name: str, help: str = "", /, *, unit: str = "seconds", layout: Layout | None = None, **labels: str
     ) -> Histogram:
-        """A distribution. ``name`` ends with _ and the unit, as OpenMetrics asks; unit "" is for bare numbers.
+        """Get or create the Histogram with this name and labels.
 
-        Seconds are recorded as microseconds (layout LATENCY unless given), everything else as it comes, rounded to an integer
-        (layout SIZE). The exposition has one bucket an octave whatever the layout's ``sub``, which serves quantiles.
+        Args:
+            name: Must end in `_<unit>`, as OpenMetrics requires.
+            unit: "seconds" are stored as microseconds; other values are rounded to integers. Use "" for no unit.
+            layout: Bucket layout. Defaults to LATENCY for seconds and to SIZE otherwise. The exported text always has
+                one bucket per power of two; finer buckets only improve `quantile`.
         """
-        cdef Histogram made = Histogram.__new__(Histogram)
+        cdef Histogram instrument = Histogram.__new__(Histogram)
         sub, min_log2, max_log2 = layout or (LATENCY if unit == "seconds" else SIZE)
         if not (0 <= sub <= 6 and 0 <= min_log2 <= 63 and 0 <= max_log2 <= 63):
             raise ValueError(f"metric {name!r}: histogram layout {layout} out of range")
-        made.layout = fc_hist_layout(sub, min_log2, max_log2)
-        made.scale = 1000000 if unit == "seconds" else 1
-        cdef int family = self.family(FC_METRICS_HISTOGRAM, name, help, unit, made.scale, made.layout)
-        made.metrics = self
-        made.cell = self.series(family, labels)
-        made.overflowed = made.cell == fc_metrics_overflow(&self.m, family)
-        return made
+        instrument.layout = fc_hist_layout(sub, min_log2, max_log2)
+        instrument.scale = 1000000 if unit == "seconds" else 1
+        cdef int family = self.family(FC_METRICS_HISTOGRAM, name, help, unit, instrument.scale, instrument.layout)
+        instrument.metrics = self
+        instrument.cell = self.series(family, labels)
+        instrument.overflowed = instrument.cell == fc_metrics_overflow(&self.m, family)
+        return instrument
 
     def claim(self) -> int:
-        """Takes a slot for this process and returns its number; again, the same one. RuntimeError when all are taken."""
+        """Claim a worker slot for this process, if it has none, and return its index.
+
+        Raises:
+            RuntimeError: All slots are in use.
+        """
         cdef int slot = fc_metrics_claim(&self.m)
         if slot < 0:
             fail(slot, f"process {os.getpid()}")
         return slot
 
     def release(self, pid: int) -> None:
-        """Frees what the dead process ``pid`` held. For gunicorn's child_exit, or whoever reaps the workers."""
+        """Free the worker slot of the dead process `pid`. Call after reaping it, as in gunicorn's child_exit."""
         fc_metrics_release(&self.m, pid)
 
-    def leads(self) -> bool:
-        """Whether this process has the lowest slot of all live ones: one of them does what needs doing once."""
+    def is_leader(self) -> bool:
+        """Return whether this process has the lowest slot of all live ones. Use it to run a task in one worker."""
         return fc_metrics_is_leader(&self.m) != 0
 
     def collect(self) -> list[Family]:
-        """Everything, summed over workers, as plain data in order of definition. Overflow series only where used."""
+        """Return a snapshot of all metrics, summed over workers, in definition order.
+
+        Unused overflow series are omitted.
+        """
         cdef fc_metrics_family_info f
         cdef fc_metrics_series_info s
         cdef uint32_t i
@@ -300,15 +329,15 @@ cdef class Metrics:
         return families
 
     def openmetrics(self) -> bytes:
-        """OpenMetrics 1.0 text (content type OPENMETRICS)."""
+        """Render all metrics as OpenMetrics 1.0 text, whose content type is OPENMETRICS."""
         return self.text(FC_METRICS_OPENMETRICS)
 
     def prometheus(self) -> bytes:
-        """The classic Prometheus text format 0.0.4 (content type PROMETHEUS)."""
+        """Render all metrics in the Prometheus text format 0.0.4, whose content type is PROMETHEUS."""
         return self.text(FC_METRICS_PROMETHEUS)
 
     def exposition(self, accept: str | None = None) -> tuple[str, bytes]:
-        """Content type and text for a request's Accept header: OpenMetrics for those who name it, as Prometheus does."""
+        """Return (content type, body) for a scrape: OpenMetrics if the Accept header lists it, else Prometheus text."""
         if accept is not None and "application/openmetrics-text" in accept:
             return OPENMETRICS, self.openmetrics()
         return PROMETHEUS, self.prometheus()
@@ -329,46 +358,50 @@ cdef object read(const fc_metrics *m, const fc_metrics_family_info *f, uint32_t 
 
 
 cdef inline int64_t integer(object n) except? -1:
-    # Both a C integer argument and an argument annotated `int` would take 1.5 for 1.
+    # Check the type explicitly. A C integer parameter or an `int` annotation would truncate 1.5 to 1.
     if not isinstance(n, int):
-        raise TypeError(f"a count must be an int, not {type(n).__name__}")
+        raise TypeError(f"a counter or gauge value must be an int, not {type(n).__name__}")
     return n
 
 
 cdef class Instrument:
-    """One series. Objects of the same name and labels count in the same cell."""
+    """Base class for a handle to one series. Handles with the same name and labels share their value."""
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("made by Metrics.counter, gauge and histogram")
+        raise TypeError("instruments must be created by Metrics.counter(), Metrics.gauge() or Metrics.histogram()")
 
 
 @cython.final
 cdef class Counter(Instrument):
+    """A monotonically increasing integer. Create it with `Metrics.counter`."""
     def inc(self, n=1) -> None:
-        """Adds ``n`` >= 0."""
+        """Increase the counter by `n`, a non-negative int."""
         cdef int64_t amount = integer(n)
         if amount < 0:
-            raise ValueError(f"a counter only goes up, not by {amount}")
+            raise ValueError(f"a counter increment must be non-negative, not {amount}")
         fc_metrics_add(self.metrics.row(), self.cell, <uint64_t>amount)
 
     @property
     def value(self) -> int:
-        """The sum over all processes that ever counted."""
+        """The total over all processes, including those that have exited."""
         return fc_metrics_sum(&self.metrics.m, self.cell)
 
 
 @cython.final
 cdef class Gauge(Instrument):
+    """An integer that can rise and fall, summed over live processes. Create it with `Metrics.gauge`."""
     def inc(self, n=1) -> None:
+        """Increase the gauge by the int `n`."""
         cdef int64_t amount = integer(n)
         fc_metrics_add(self.metrics.row(), self.cell, <uint64_t>amount)
 
     def dec(self, n=1) -> None:
+        """Decrease the gauge by the int `n`."""
         cdef int64_t amount = integer(n)
         fc_metrics_add(self.metrics.row(), self.cell, 0 - <uint64_t>amount)
 
     def set(self, value) -> None:
-        """This process's share of the sum."""
+        """Set this process's contribution to the gauge, an int."""
         cdef int64_t level = integer(value)
         fc_metrics_set(self.metrics.row(), self.cell, level)
 
@@ -380,9 +413,13 @@ cdef class Gauge(Instrument):
 
 @cython.final
 cdef class Histogram(Instrument):
+    """A distribution of observed values. Create it with `Metrics.histogram`."""
     def observe(self, double value, uint64_t times=1) -> None:
-        """Records a value in the exposed unit (seconds, bytes): 0 up to 2**53 recorded units, else ValueError. times: so many
-        values were like it, as who has counted them elsewhere can tell."""
+        """Record `value`, given in the histogram's unit, `times` times.
+
+        Raises:
+            ValueError: `value` is negative, NaN, or at least 2**53 in the stored unit.
+        """
         cdef double units = value * self.scale + 0.5
         if not (value >= 0 and units < 9007199254740992.0):
             raise ValueError(f"value {value} is negative, not a number or too large")
@@ -390,7 +427,7 @@ cdef class Histogram(Instrument):
 
     @property
     def value(self) -> HistogramValue:
-        """The distribution over all processes that ever recorded."""
+        """A snapshot of the observations of all processes, including those that have exited."""
         cdef fc_metrics_family_info f
         f.type = FC_METRICS_HISTOGRAM
         f.layout = self.layout
@@ -401,14 +438,14 @@ cdef class Histogram(Instrument):
 
 @cython.final
 cdef class HistogramValue:
-    """A distribution at one moment."""
+    """An immutable snapshot of a histogram."""
 
     def __init__(self, *args, **kwargs):
-        raise TypeError("made by Metrics.collect and Histogram.value")
+        raise TypeError("HistogramValue must be created by Metrics.collect() or Histogram.value")
 
     @property
     def count(self) -> int:
-        """Values recorded: the sum of the buckets."""
+        """The number of observations."""
         cdef const uint64_t *cells = <const uint64_t *><const char *>self.cells
         cdef uint64_t count = 0
         cdef uint32_t i
@@ -418,11 +455,11 @@ cdef class HistogramValue:
 
     @property
     def sum(self) -> float:
-        """Sum of the values, in the exposed unit."""
+        """The sum of all observations, in the histogram's unit."""
         return (<const uint64_t *><const char *>self.cells)[1] / <double>self.scale
 
     def buckets(self) -> list[tuple[float, int]]:
-        """(largest value the bucket can hold, values in it) for each bucket; the last one's edge is infinite."""
+        """Return (inclusive upper bound, count) for each bucket. Counts are not cumulative; the last bound is inf."""
         cdef const uint64_t *cells = <const uint64_t *><const char *>self.cells
         cdef uint32_t i, n = fc_hist_buckets(self.layout)
         found = [((fc_hist_floor(self.layout, i + 1) - 1) / <double>self.scale, cells[2 + i]) for i in range(n - 1)]
@@ -430,23 +467,26 @@ cdef class HistogramValue:
         return found
 
     def quantile(self, double q) -> float:
-        """Value at quantile ``q`` (0..1), never too low and at most 2**-sub too high; 0 when empty."""
+        """Estimate the quantile `q` (0 to 1), or return 0 if the histogram is empty.
+
+        Within the layout's range, the estimate is never too low and has a relative error of at most 2**-sub.
+        """
         return fc_hist_quantile(self.layout, <const uint64_t *><const char *>self.cells, q) / <double>self.scale
 
     def since(self, earlier: HistogramValue) -> HistogramValue:
-        """What was recorded between ``earlier``, a value of the same series, and this one."""
+        """Return the observations recorded since `earlier`, an older snapshot of the same series."""
         cdef HistogramValue other = earlier
-        cdef const uint64_t *mine = <const uint64_t *><const char *>self.cells
-        cdef const uint64_t *theirs = <const uint64_t *><const char *>other.cells
+        cdef const uint64_t *current = <const uint64_t *><const char *>self.cells
+        cdef const uint64_t *previous = <const uint64_t *><const char *>other.cells
         cdef HistogramValue result = HistogramValue.__new__(HistogramValue)
         cdef uint64_t *cells
         cdef uint32_t i
         if len(self.cells) != len(other.cells):
-            raise ValueError("histograms of different layouts")
+            raise ValueError("both histograms must have the same layout")
         result.layout = self.layout
         result.scale = self.scale
         result.cells = PyBytes_FromStringAndSize(NULL, len(self.cells))
         cells = <uint64_t *><char *>result.cells
         for i in range(fc_hist_cells(self.layout)):
-            cells[i] = mine[i] - theirs[i]
+            cells[i] = current[i] - previous[i]
         return result

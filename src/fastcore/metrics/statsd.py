@@ -1,15 +1,15 @@
-"""Counts of fastcore.metrics to a statsd server, once a period, through the `statsd` package.
+"""Periodic export of `fastcore.metrics` to a StatsD server, using the `statsd` package.
 
-A datagram per event, which is what statsd clients usually send, would cost more than the request it counts. Here the
-counts are already in shared memory, summed over workers, so one process sends what changed since the last time:
+Sending one datagram per event would cost more than serving the request. The values are already aggregated in shared
+memory, so one process sends the changes since the last flush:
 
-    counter      name.label-values             |c  the increase since the last flush
-    gauge        name.label-values             |g  the level
-    histogram    name.label-values.count       |c  values recorded since the last flush
-                 name.label-values.p50 (...)   |g  quantiles of those values, in milliseconds if the unit is seconds
+    counter      name.label-values             |c  increase since the last flush
+    gauge        name.label-values             |g  current value
+    histogram    name.label-values.count       |c  number of observations since the last flush
+                 name.label-values.p50 (...)   |g  their quantiles, in milliseconds if the unit is seconds
 
-Plain statsd has no labels: their values follow the name, in order of label name, with anything but letters, digits, -
-and _ replaced by _.
+StatsD has no labels, so label values are appended to the name, sorted by label name. Characters other than letters,
+digits, `-` and `_` are replaced by `_`.
 """
 
 import re
@@ -23,10 +23,10 @@ from fastcore.metrics import Family, HistogramValue, Metrics
 __all__ = ["Flusher", "Line", "lines"]
 
 QUANTILES = (0.5, 0.95, 0.99)
-NAME_MAX = 200  # bytes; longer names are cut
-LINES_MAX = 10_000  # per flush
+NAME_MAX = 200  # Longer names are truncated to this many bytes.
+LINES_MAX = 10_000  # Maximum lines per flush.
 
-_foreign = re.compile(r"[^a-zA-Z0-9_-]")
+_invalid_char = re.compile(r"[^a-zA-Z0-9_-]")
 
 
 class Line(NamedTuple):
@@ -39,7 +39,7 @@ class Line(NamedTuple):
 
 def _name(family: str, labels: dict[str, str]) -> str:
     parts = [family, *(labels[label] or "none" for label in sorted(labels))]
-    return ".".join(_foreign.sub("_", part) for part in parts)[:NAME_MAX]
+    return ".".join(_invalid_char.sub("_", part) for part in parts)[:NAME_MAX]
 
 
 def _histogram(name: str, unit: str, delta: HistogramValue, quantiles: Sequence[float]) -> Iterator[Line]:
@@ -52,9 +52,12 @@ def _histogram(name: str, unit: str, delta: HistogramValue, quantiles: Sequence[
 def lines(
     earlier: list[Family], later: list[Family], *, quantiles: Sequence[float] = QUANTILES, lines_max: int = LINES_MAX
 ) -> tuple[list[Line], int]:
-    """What to send for the time between two snapshots (`Metrics.collect`), and how many lines `lines_max` left out.
+    """Compute the StatsD lines for the interval between two `Metrics.collect` snapshots.
 
-    Counters and histograms that did not move send nothing; gauges always do. A series not in `earlier` counts from 0.
+    Unchanged counters and histograms are omitted; gauges are always included. New series start from 0.
+
+    Returns:
+        The lines, and the number of lines dropped because of `lines_max`.
     """
     before = {
         (family.name, tuple(sample.labels.items())): sample.value for family in earlier for sample in family.samples
@@ -78,15 +81,16 @@ def lines(
 
 
 class Flusher:
-    """Sends one pipeline of datagrams per `flush()`.
+    """Sends metric changes to a StatsD server over UDP.
 
-    Every worker may call it each period: only the one that leads (lowest live slot) sends. A worker that comes to lead
-    first takes a snapshot and sends from then on, so what was counted between its predecessor's last flush and that
-    moment is not sent; the totals of the exposition have it.
+    Every worker may call `flush()` periodically, but only the leader (`Metrics.is_leader`) sends. A new leader's first
+    flush only takes a baseline, so changes since the previous leader's last flush are not sent.
 
-    Sending is a UDP `sendto` whose errors the client swallows. The host name is resolved by the first flush; OSError
-    from that is raised and the flush may be tried again. `dropped` counts lines left out by `lines_max` so far.
-    ValueError for a prefix that is not ASCII letters, digits, `.`, `-` and `_`.
+    Attributes:
+        dropped: Total number of lines dropped because of `lines_max`.
+
+    Raises:
+        ValueError: `prefix` contains characters other than ASCII letters, digits, `.`, `-` and `_`.
     """
 
     def __init__(
@@ -101,8 +105,8 @@ class Flusher:
         quantiles: Sequence[float] = QUANTILES,
         lines_max: int = LINES_MAX,
     ) -> None:
-        if _foreign.search(prefix.replace(".", "")):
-            raise ValueError(f"statsd prefix {prefix!r}: letters, digits, . - and _ only")
+        if _invalid_char.search(prefix.replace(".", "")):
+            raise ValueError(f"statsd prefix {prefix!r} must contain only letters, digits, '.', '-' and '_'")
         self.dropped = 0
         self._metrics = metrics
         self._connect: Callable[[], StatsClient] = lambda: StatsClient(
@@ -114,9 +118,13 @@ class Flusher:
         self._last: list[Family] | None = None
 
     def flush(self) -> int:
-        """Sends what changed since the last flush; the number of lines sent, 0 for a worker that does not lead."""
+        """Send the changes since the last flush and return the number of lines sent (0 in non-leaders).
+
+        Raises:
+            OSError: The host name could not be resolved. The next flush retries. Send errors are ignored.
+        """
         self._metrics.claim()
-        if not self._metrics.leads():
+        if not self._metrics.is_leader():
             self._last = None
             return 0
         if self._client is None:
@@ -125,8 +133,8 @@ class Flusher:
         self._last = now
         if last is None:
             return 0
-        due, left_out = lines(last, now, quantiles=self._quantiles, lines_max=self._lines_max)
-        self.dropped += left_out
+        due, dropped = lines(last, now, quantiles=self._quantiles, lines_max=self._lines_max)
+        self.dropped += dropped
         with self._client.pipeline() as pipe:
             for line in due:
                 if line.kind == "c":
@@ -136,7 +144,7 @@ class Flusher:
         return len(due)
 
     def close(self) -> None:
-        """Closes the socket."""
+        """Close the socket."""
         if self._client is not None:
             self._client.close()
             self._client = None

@@ -1,5 +1,5 @@
-"""Sorted mappings: SkipList in this process, SharedSkipList in a region (see docs/toolkit/skiplist.md)."""
+"""Sorted mappings: SkipList for one process and SharedSkipList in shared memory. See docs/toolkit/skiplist.md."""
 
-from fastcore.skiplist._skiplist import MAX_BYTES, SharedSkipList, SkipList, SkipListFull
+from fastcore.skiplist._skiplist import MAX_BYTES, SharedSkipList, SkipList, SkipListFullError
 
-__all__ = ["MAX_BYTES", "SharedSkipList", "SkipList", "SkipListFull"]
+__all__ = ["MAX_BYTES", "SharedSkipList", "SkipList", "SkipListFullError"]

@@ -1,4 +1,4 @@
-# The skip list for other compiled modules: SkipList's cdef methods, or the C functions (link cext/ds/skiplist*.c).
+# Cython API: use SkipList's cdef methods, or link cext/ds/skiplist*.c and call the C functions.
 cimport cython
 from cpython.object cimport PyObject
 from libc.stddef cimport size_t
@@ -68,26 +68,27 @@ cdef extern from "fc/ds/skiplist.h" nogil:
     const char *fc_skiplist_strerror(int error)
 
 
-# Python keys to bytes that memcmp orders as Python orders the keys, and back.
+# Converts Python keys to and from bytes whose memcmp order matches the keys' Python order.
 @cython.final
-cdef class Keys:
-    cdef int kind         # 0 until known
-    cdef bint given       # kind was asked for, not found out
-    cdef bint shape_given
-    cdef list shape       # kinds of the elements of tuples
-    cdef char[8] word     # an encoded number
-    cdef char *buffer     # an encoded tuple
-    cdef size_t used, room
-    cdef bytes held       # an encoded text that has no UTF-8 of its own
+cdef class KeyCodec:
+    cdef int kind         # The key type, or 0 if not yet known.
+    cdef bint declared       # Whether the type was declared rather than inferred.
+    cdef bint shape_declared
+    cdef list shape       # The element types of tuple keys.
+    cdef char[8] word     # Storage for an encoded number.
+    cdef char *buffer     # Storage for an encoded tuple.
+    cdef size_t used, capacity
+    cdef bytes held       # Storage for an encoded str that contains surrogates.
 
-    # The slice is good until the next call or the key's end. `fix`: an unknown kind becomes this key's.
-    cdef int encode(self, object key, bint fix, fc_slice *out) except -1
+    # Encode `key`. `out` is valid until the next call, while `key` is alive. With `infer_type`, an unknown key type is
+    # set to that of `key`.
+    cdef int encode(self, object key, bint infer_type, fc_slice *out) except -1
     cdef object decode(self, fc_slice encoded)
     cdef int encode_kind(self, object key, int kind, fc_slice *out) except -1
-    cdef int encode_tuple(self, tuple key, bint fix, fc_slice *out) except -1
+    cdef int encode_tuple(self, tuple key, bint infer_type, fc_slice *out) except -1
     cdef int add(self, const char *p, size_t n) except -1
     cdef int add_escaped(self, const char *p, size_t n) except -1
-    cdef void forget(self) noexcept
+    cdef void reset_inferred_type(self) noexcept
     cdef object spec(self)
     cdef uint64_t tag(self) except? 0
 
@@ -95,19 +96,19 @@ cdef class Keys:
 @cython.final
 cdef class SkipList:
     cdef fc_skiplist list
-    cdef Keys keys_
-    cdef uint64_t changes  # of the set of keys, so iterators know when to look for their place again
+    cdef KeyCodec codec
+    cdef uint64_t changes  # Incremented when keys are added or removed, so that iterators know to seek again.
     cdef object __weakref__
 
-    # The value, borrowed, or NULL when there is none (no exception) or the key is of the wrong kind (TypeError).
+    # Return a borrowed reference to the value, or NULL if it is missing. Raises TypeError for a wrong key type.
     cdef PyObject *find(self, object key) except? NULL
-    # 1: the key is new, 0: its value was replaced.
+    # Return 1 if the key was inserted, or 0 if its value was replaced.
     cdef int store(self, object key, object value) except -1
-    # The value, removed, or the module's `missing`.
+    # Remove `key` and return its value, or the `missing` sentinel.
     cdef object take(self, object key)
-    # (key, value) of the first or last, or KeyError.
+    # Remove and return the first or last (key, value), or raise KeyError.
     cdef tuple take_end(self, bint last)
-    # (key, value) nearest to key, or None.
+    # Return the nearest (key, value) that satisfies `op`, or None.
     cdef object near(self, object key, fc_skiplist_op op)
     cdef tuple peek(self, fc_skiplist_op op)
 
@@ -115,21 +116,21 @@ cdef class SkipList:
 @cython.final
 cdef class SharedSkipList:
     cdef fc_skiplist list
-    cdef Keys keys_
+    cdef KeyCodec codec
     cdef Region region
     cdef str name
-    cdef unsigned int writing  # number of the fork generation in which this became the writer, plus one; 0: a reader
+    cdef unsigned int writing  # 0 in a reader. In the writer, the fork generation that took the lock, plus 1.
     cdef char *buffer
-    cdef size_t room
+    cdef size_t capacity
     cdef object __weakref__
 
-    # Copies of key and value are in c.item until the next call. 1 or 0.
+    # Return 1 if an item was found, else 0. `c.item` holds copies that are valid until the next call.
     cdef int read(self, fc_slice key, fc_skiplist_op op, fc_skiplist_cursor *c) except -1
     cdef int put(self, object key, const unsigned char[::1] value) except -1
     cdef int check_open(self) except -1
     cdef int check_writer(self) except -1
     cdef int enlarge(self, size_t need) except -1
-    cdef void leave(self) noexcept
+    cdef void unlock(self) noexcept
     cdef tuple item(self, fc_skiplist_cursor *c)
     cdef object near(self, object key, fc_skiplist_op op)
     cdef object end(self, bint last)

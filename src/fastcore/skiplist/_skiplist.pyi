@@ -4,7 +4,7 @@ from typing import Any, Final, Generic, Self, TypeVar, final, overload
 
 from fastcore.shm import Region
 
-__all__ = ["MAX_BYTES", "SharedSkipList", "SkipList", "SkipListFull"]
+__all__ = ["MAX_BYTES", "SharedSkipList", "SkipList", "SkipListFullError"]
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
@@ -12,7 +12,7 @@ _T = TypeVar("_T")
 
 MAX_BYTES: Final[int]
 
-class SkipListFull(MemoryError): ...
+class SkipListFullError(MemoryError): ...
 
 @final
 class SkipList(MutableMapping[_K, _V]):

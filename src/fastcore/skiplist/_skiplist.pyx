@@ -8,20 +8,20 @@ cimport cython
 from cpython.object cimport PyObject, PyTypeObject, inquiry, traverseproc
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 
-__all__ = ["MAX_BYTES", "SharedSkipList", "SkipList", "SkipListFull"]
+__all__ = ["MAX_BYTES", "SharedSkipList", "SkipList", "SkipListFullError"]
 
 MAX_BYTES = FC_SKIPLIST_MAX_BYTES
 
 include "keys.pxi"
 
 
-class SkipListFull(MemoryError):
-    """There is no room for the new entry; the list is as it was."""
+class SkipListFullError(MemoryError):
+    """The skip list has no space for the new entry. The list is unchanged."""
 
 
 cdef int fail(int error, object bound) except -1:
     if error == FC_SKIPLIST_EFULL:
-        raise SkipListFull(f"the list is full: its bound is {bound} bytes")
+        raise SkipListFullError(f"the skip list is full: its limit is {bound} bytes")
     message = fc_skiplist_strerror(error).decode()
     if error == FC_SKIPLIST_ENOMEM:
         raise MemoryError(message)
@@ -30,7 +30,7 @@ cdef int fail(int error, object bound) except -1:
     raise ValueError(message)
 
 
-# What an entry's value holds: the key and value objects, owned by the list.
+# The payload of a C skip list entry: owned references to the Python key and value.
 cdef struct Pair:
     PyObject *key
     PyObject *value
@@ -44,8 +44,8 @@ cdef inline tuple as_tuple(const fc_skiplist_item *item):
     return <object>pair_of(item).key, <object>pair_of(item).value
 
 
-cdef void give_up(fc_skiplist *old) noexcept:
-    """Lets go of all objects of a list that nobody can reach any more, and of its memory."""
+cdef void release_list(fc_skiplist *old) noexcept:
+    """Release all keys and values and free the list, which must no longer be reachable from Python."""
     cdef fc_skiplist_cursor c
     cdef fc_slice none = fc_slice(NULL, 0)
     cdef bint more = fc_skiplist_seek(old, none, FC_SKIPLIST_FIRST, &c)
@@ -60,28 +60,31 @@ cdef object missing = object()
 
 
 @cython.final
-@cython.no_gc_clear  # ours, below: it must empty the list and leave the rest usable
+@cython.no_gc_clear  # The custom tp_clear below empties the list but keeps the object usable.
 @cython.trashcan(True)
 cdef class SkipList:
-    """A sorted mapping: a MutableMapping in key order, with neighbours, ranges, ranks and both ends.
+    """A mutable mapping sorted by key, with range, rank and nearest-key queries.
 
-    ``SkipList(items)`` takes a mapping or (key, value) pairs. Keys are of one kind: int (64 bits), float (not NaN; ints
-    that are exact floats are taken too), str, bytes, or tuples of these whose elements have the same kinds position by
-    position. The kind is ``key=`` (a type, or a tuple of types for tuples of that shape) or that of the first key put
-    in. A key of another kind is a TypeError, an int that does not fit an OverflowError, NaN a ValueError, for look-ups
-    as well.
+    All keys have the same type: int (64-bit), float, str, bytes, or tuples of these with one type per position. Float
+    keys also accept ints that convert exactly. Insertions and lookups raise TypeError for another type, OverflowError
+    for an int that does not fit, and ValueError for NaN. Values can be any objects.
 
-    Values are any objects. ``max_bytes`` (8 KiB to 32 GiB) bounds the list's own memory, about 70 bytes a key, objects
-    not counted; beyond it SkipListFull, a MemoryError, and nothing is changed.
+    Iterators stay valid while the list changes, and continue with the next key that exists at that time. The GIL
+    serializes access from multiple threads.
 
-    Iterators and ranges stay valid while the list changes: they go on with the next key in order at that moment.
-    One thread at a time, as the GIL sees to.
+    Args:
+        items: A mapping or an iterable of (key, value) pairs.
+        key: The key type, or a tuple of types for tuple keys. By default it is inferred from the first key.
+        max_bytes: Memory limit from 8 KiB to 32 GiB, excluding the Python objects. Each key takes about 70 bytes.
+            Exceeding the limit raises SkipListFullError.
     """
 
     def __cinit__(self, items=(), /, *, key=None, max_bytes=MAX_BYTES):
-        self.keys_ = Keys(key)
+        self.codec = KeyCodec(key)
         if not FC_SKIPLIST_MIN_BYTES <= max_bytes <= FC_SKIPLIST_MAX_BYTES:
-            raise ValueError(f"max_bytes is {max_bytes}; it is {FC_SKIPLIST_MIN_BYTES} to {FC_SKIPLIST_MAX_BYTES}")
+            raise ValueError(
+                f"max_bytes must be between {FC_SKIPLIST_MIN_BYTES} and {FC_SKIPLIST_MAX_BYTES}, not {max_bytes}"
+            )
         cdef int error = fc_skiplist_open(&self.list, 0, max_bytes)
         if error:
             fail(error, max_bytes)
@@ -89,12 +92,12 @@ cdef class SkipList:
 
     def __dealloc__(self):
         if self.list.size:
-            give_up(&self.list)
+            release_list(&self.list)
 
     cdef PyObject *find(self, object key) except? NULL:
         cdef fc_slice k
         cdef fc_skiplist_cursor c
-        self.keys_.encode(key, False, &k)
+        self.codec.encode(key, False, &k)
         return pair_of(&c.item).value if fc_skiplist_seek(&self.list, k, FC_SKIPLIST_EQ, &c) else NULL
 
     cdef int store(self, object key, object value) except -1:
@@ -102,25 +105,25 @@ cdef class SkipList:
         cdef fc_skiplist_item found
         cdef Pair pair = Pair(<PyObject *>key, <PyObject *>value)
         cdef PyObject *old
-        self.keys_.encode(key, True, &k)
-        cdef int made = fc_skiplist_insert(&self.list, k, fc_slice(<const char *>&pair, sizeof(pair)), &found)
-        if made < 0:
-            fail(made, self.list.max)
+        self.codec.encode(key, True, &k)
+        cdef int inserted = fc_skiplist_insert(&self.list, k, fc_slice(<const char *>&pair, sizeof(pair)), &found)
+        if inserted < 0:
+            fail(inserted, self.list.max)
         Py_INCREF(value)
-        if made:
+        if inserted:
             Py_INCREF(key)
             self.changes += 1
         else:
             old = pair_of(&found).value
             pair_of(&found).value = <PyObject *>value
             Py_XDECREF(old)
-        return made
+        return inserted
 
     cdef object take(self, object key):
-        """The value out of the list. Not a KeyError but `missing` when there is none."""
+        """Remove `key` and return its value, or the `missing` sentinel."""
         cdef fc_slice k
         cdef fc_skiplist_item removed
-        self.keys_.encode(key, False, &k)
+        self.codec.encode(key, False, &k)
         if not fc_skiplist_remove(&self.list, k, &removed):
             return missing
         self.changes += 1
@@ -144,7 +147,7 @@ cdef class SkipList:
     cdef object near(self, object key, fc_skiplist_op op):
         cdef fc_slice k
         cdef fc_skiplist_cursor c
-        self.keys_.encode(key, False, &k)
+        self.codec.encode(key, False, &k)
         return as_tuple(&c.item) if fc_skiplist_seek(&self.list, k, op, &c) else None
 
     def __len__(self):
@@ -167,10 +170,10 @@ cdef class SkipList:
             raise KeyError(key)
 
     def __iter__(self):
-        return walk(self, KEYS, None, None, True, True, False)
+        return make_iterator(self, KEYS, None, None, True, True, False)
 
     def __reversed__(self):
-        return walk(self, KEYS, None, None, True, True, True)
+        return make_iterator(self, KEYS, None, None, True, True, True)
 
     def __eq__(self, other):
         if not isinstance(other, Mapping):
@@ -184,10 +187,12 @@ cdef class SkipList:
         return f"SkipList({dict(self.items())!r})" if len(self) else "SkipList()"
 
     def get(self, key, default=None):
+        """Return the value for `key`, or `default` if the key is missing."""
         cdef PyObject *value = self.find(key)
         return default if value == NULL else <object>value
 
     def setdefault(self, key, default=None):
+        """Return the value for `key`. If the key is missing, store and return `default`."""
         cdef PyObject *value = self.find(key)
         if value != NULL:
             return <object>value
@@ -195,6 +200,7 @@ cdef class SkipList:
         return default
 
     def pop(self, key, default=missing):
+        """Remove `key` and return its value. If it is missing, return `default` if given, or raise KeyError."""
         value = self.take(key)
         if value is not missing:
             return value
@@ -203,23 +209,23 @@ cdef class SkipList:
         return default
 
     def popitem(self, last=True):
-        """The last (or first) key and its value, removed. KeyError when the list is empty."""
+        """Remove and return the last (key, value), or the first if `last` is false. Raises KeyError if empty."""
         return self.take_end(last)
 
     def pop_min(self):
-        """The first key and its value, removed. KeyError when the list is empty."""
+        """Remove and return the (key, value) with the smallest key. Raises KeyError if the list is empty."""
         return self.take_end(False)
 
     def pop_max(self):
-        """The last key and its value, removed. KeyError when the list is empty."""
+        """Remove and return the (key, value) with the largest key. Raises KeyError if the list is empty."""
         return self.take_end(True)
 
     def peek_min(self):
-        """The first key and its value. KeyError when the list is empty."""
+        """Return the (key, value) with the smallest key. Raises KeyError if the list is empty."""
         return self.peek(FC_SKIPLIST_FIRST)
 
     def peek_max(self):
-        """The last key and its value. KeyError when the list is empty."""
+        """Return the (key, value) with the largest key. Raises KeyError if the list is empty."""
         return self.peek(FC_SKIPLIST_LAST)
 
     cdef tuple peek(self, fc_skiplist_op op):
@@ -229,14 +235,14 @@ cdef class SkipList:
         return as_tuple(&c.item)
 
     def update(self, items=(), /):
-        """Put all of a mapping's or of an iterable's pairs in. In ascending order that is several times faster."""
+        """Store all items of a mapping or an iterable of pairs. Ascending input is several times faster."""
         if isinstance(items, Mapping):
             items = items.items()
         for key, value in items:
             self.store(key, value)
 
     def clear(self):
-        """Remove all; a kind of key that was not given by key= may be another from now on."""
+        """Remove all items, and reset the key type if it was inferred."""
         cdef fc_skiplist old = self.list
         cdef fc_skiplist empty
         cdef int error = fc_skiplist_open(&empty, 0, old.max)
@@ -244,84 +250,89 @@ cdef class SkipList:
             fail(error, old.max)
         self.list = empty
         self.changes += 1
-        self.keys_.forget()
-        give_up(&old)
+        self.codec.reset_inferred_type()
+        release_list(&old)
 
     def copy(self):
-        """Another list with the same keys, values and bound."""
-        return SkipList(self, key=self.keys_.spec() if self.keys_.given else None, max_bytes=self.list.max)
+        """Return a shallow copy with the same `max_bytes`."""
+        return SkipList(self, key=self.codec.spec() if self.codec.declared else None, max_bytes=self.list.max)
 
     def keys(self):
+        """Return a view of the keys in ascending order."""
         return _KeysView(self)
 
     def values(self):
+        """Return a view of the values in key order."""
         return _ValuesView(self)
 
     def items(self):
+        """Return a view of the (key, value) pairs in key order."""
         return _ItemsView(self)
 
     def floor(self, key):
-        """(key, value) of the greatest key at or below ``key``, or None."""
+        """Return the last (key, value) whose key is <= `key`, or None."""
         return self.near(key, FC_SKIPLIST_LE)
 
     def ceiling(self, key):
-        """(key, value) of the least key at or above ``key``, or None."""
+        """Return the first (key, value) whose key is >= `key`, or None."""
         return self.near(key, FC_SKIPLIST_GE)
 
     def lower(self, key):
-        """(key, value) of the greatest key below ``key``, or None."""
+        """Return the last (key, value) whose key is < `key`, or None."""
         return self.near(key, FC_SKIPLIST_LT)
 
     def higher(self, key):
-        """(key, value) of the least key above ``key``, or None."""
+        """Return the first (key, value) whose key is > `key`, or None."""
         return self.near(key, FC_SKIPLIST_GT)
 
     def range(self, lo=None, hi=None, *, inclusive=(True, True), reverse=False):
-        """Iterator over (key, value) from ``lo`` to ``hi`` in order, or backwards with ``reverse``.
+        """Iterate over the (key, value) pairs between `lo` and `hi`. None means unbounded.
 
-        None is no bound; ``inclusive`` says for each whether the bound itself belongs to it.
+        Args:
+            inclusive: Whether `lo` and `hi`, respectively, are included.
+            reverse: Iterate in descending order.
         """
         low, high = inclusive
-        return walk(self, ITEMS, lo, hi, low, high, reverse)
+        return make_iterator(self, ITEMS, lo, hi, low, high, reverse)
 
     def irange(self, lo=None, hi=None, *, inclusive=(True, True), reverse=False):
-        """As range(), keys only."""
+        """Iterate over the keys between `lo` and `hi`. See `range` for the arguments."""
         low, high = inclusive
-        return walk(self, KEYS, lo, hi, low, high, reverse)
+        return make_iterator(self, KEYS, lo, hi, low, high, reverse)
 
     def rank(self, key):
-        """Number of keys below ``key``: its index, if it is there. O(log n)."""
+        """Return the number of keys less than `key`, which is its index if it is present. O(log n)."""
         cdef fc_slice k
-        self.keys_.encode(key, False, &k)
+        self.codec.encode(key, False, &k)
         return fc_skiplist_rank(&self.list, k)
 
     def bisect_left(self, key):
-        """The same as rank()."""
+        """Return the number of keys less than `key`. Equivalent to `rank`."""
         return self.rank(key)
 
     def bisect_right(self, key):
-        """Number of keys at or below ``key``. O(log n)."""
+        """Return the number of keys less than or equal to `key`. O(log n)."""
         return self.rank(key) + (self.find(key) != NULL)
 
     def at(self, index):
-        """(key, value) at that index in key order; negative ones count from the end. IndexError outside. O(log n)."""
+        """Return the (key, value) at `index` in O(log n), or raise IndexError. Negative indexes count from the end."""
         cdef fc_skiplist_cursor c
-        cdef Py_ssize_t place = index, length = fc_skiplist_count(&self.list)
-        if place < 0:
-            place += length
-        if not 0 <= place < length:
-            raise IndexError(f"index {index} of {length}")
-        fc_skiplist_at(&self.list, place, &c)
+        cdef Py_ssize_t position = index, length = fc_skiplist_count(&self.list)
+        if position < 0:
+            position += length
+        if not 0 <= position < length:
+            raise IndexError(f"index {index} is out of range for a list of {length} items")
+        fc_skiplist_at(&self.list, position, &c)
         return as_tuple(&c.item)
 
     @property
     def key(self):
-        """The kind of the keys, as for ``key=``; None while it is open."""
-        return self.keys_.spec()
+        """The key type (a tuple of types for tuple keys), or None if it has not been inferred yet."""
+        return self.codec.spec()
 
     @property
     def nbytes(self):
-        """Bytes of the list's own memory in use; freed ones that wait for use again are not counted."""
+        """The memory in use, in bytes, excluding Python objects and freed blocks that await reuse."""
         return fc_skiplist_bytes_used(&self.list)
 
     def __sizeof__(self):
@@ -335,18 +346,18 @@ class _KeysView(KeysView):
 
 class _ValuesView(ValuesView):
     def __iter__(self):
-        return walk(self._mapping, VALUES, None, None, True, True, False)
+        return make_iterator(self._mapping, VALUES, None, None, True, True, False)
 
     def __reversed__(self):
-        return walk(self._mapping, VALUES, None, None, True, True, True)
+        return make_iterator(self._mapping, VALUES, None, None, True, True, True)
 
 
 class _ItemsView(ItemsView):
     def __iter__(self):
-        return walk(self._mapping, ITEMS, None, None, True, True, False)
+        return make_iterator(self._mapping, ITEMS, None, None, True, True, False)
 
     def __reversed__(self):
-        return walk(self._mapping, ITEMS, None, None, True, True, True)
+        return make_iterator(self._mapping, ITEMS, None, None, True, True, True)
 
 
 MutableMapping.register(SkipList)
@@ -358,8 +369,8 @@ cdef enum:
     ITEMS
 
 
-cdef inline bint passed(fc_slice key, bytes stop, bint inclusive, bint reverse) noexcept:
-    """Whether a key lies beyond the last one wanted."""
+cdef inline bint is_past_end(fc_slice key, bytes stop, bint inclusive, bint reverse) noexcept:
+    """Return whether `key` is past the end of the requested range."""
     cdef size_t n = len(stop)
     cdef int c = memcmp(key.p, <const char *>stop, min(n, key.n))
     if c == 0:
@@ -370,16 +381,16 @@ cdef inline bint passed(fc_slice key, bytes stop, bint inclusive, bint reverse) 
 
 
 @cython.final
-cdef class _Walk:
-    """An iterator. It knows its place as long as the list does not change, and by the last key finds it again."""
+cdef class _Iterator:
+    """A SkipList iterator. After the list changes, it restores its position by seeking past the last key."""
 
     cdef SkipList list
     cdef fc_skiplist_cursor c
     cdef uint64_t changes
-    cdef object last   # key to go on from, when known
-    cdef bytes stop    # encoded bound at the far end, or None
+    cdef object last   # The key to resume from, or `missing`.
+    cdef bytes stop    # The encoded end of the range, or None.
     cdef bint started, inclusive, begin_inclusive, reverse
-    cdef int what
+    cdef int yield_kind
 
     def __iter__(self):
         return self
@@ -389,7 +400,7 @@ cdef class _Walk:
         cdef bint strict = self.started or not self.begin_inclusive
         cdef fc_skiplist_op op = FC_SKIPLIST_LAST if self.reverse else FC_SKIPLIST_FIRST
         if self.last is not missing:
-            self.list.keys_.encode(self.last, False, &k)
+            self.list.codec.encode(self.last, False, &k)
             if self.reverse:
                 op = FC_SKIPLIST_LT if strict else FC_SKIPLIST_LE
             else:
@@ -407,39 +418,39 @@ cdef class _Walk:
             found = fc_skiplist_prev(&self.list.list, &self.c)
         else:
             found = fc_skiplist_next(&self.list.list, &self.c)
-        if not found or (self.stop is not None and passed(self.c.item.key, self.stop, self.inclusive, self.reverse)):
+        if not found or (self.stop is not None and is_past_end(self.c.item.key, self.stop, self.inclusive, self.reverse)):
             self.list = None
             self.last = None
             raise StopIteration
         self.started = True
         cdef Pair *pair = pair_of(&self.c.item)
         self.last = <object>pair.key
-        if self.what == KEYS:
+        if self.yield_kind == KEYS:
             return self.last
-        if self.what == VALUES:
+        if self.yield_kind == VALUES:
             return <object>pair.value
         return self.last, <object>pair.value
 
 
-cdef _Walk walk(SkipList list, int what, object lo, object hi, bint low, bint high, bint reverse):
-    cdef _Walk self = _Walk.__new__(_Walk)
+cdef _Iterator make_iterator(SkipList list, int yield_kind, object lo, object hi, bint low, bint high, bint reverse):
+    cdef _Iterator self = _Iterator.__new__(_Iterator)
     cdef fc_slice k
     begin, end = (hi, lo) if reverse else (lo, hi)
     self.list = list
-    self.what = what
+    self.yield_kind = yield_kind
     self.reverse = reverse
     self.begin_inclusive, self.inclusive = (high, low) if reverse else (low, high)
     self.last = missing
     if begin is not None:
-        list.keys_.encode(begin, False, &k)
+        list.codec.encode(begin, False, &k)
         self.last = begin
     if end is not None:
-        list.keys_.encode(end, False, &k)
+        list.codec.encode(end, False, &k)
         self.stop = k.p[:k.n]
     return self
 
 
-# The collector must see the objects that lie in C memory, which Cython has no word for.
+# Garbage collector support. Cython cannot traverse references that are stored in C memory.
 ctypedef int (*Visit)(PyObject *, void *) noexcept
 ctypedef int (*Traverse)(PyObject *, Visit, void *) noexcept
 
@@ -465,11 +476,11 @@ cdef int clear(PyObject *object_) noexcept:
     cdef SkipList self = <SkipList>object_
     cdef fc_skiplist old = self.list
     cdef fc_skiplist empty
-    # Without memory for an empty list the cycle stays, and the collector will come again.
+    # If allocating the empty list fails, the cycle remains until the next collection.
     if old.size and fc_skiplist_open(&empty, 0, old.max) == 0:
         self.list = empty
         self.changes += 1
-        give_up(&old)
+        release_list(&old)
     return 0
 
 

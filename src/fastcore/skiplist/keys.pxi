@@ -1,9 +1,10 @@
-# Python keys as bytes in their order. Part of skiplist.pyx.
+# Order-preserving encoding of Python keys.
 #
-# int     8 bytes, big-endian, sign bit turned; float: the same of its bits, all turned when negative; -0.0 is 0.0
-# str     UTF-8, which orders as code points do; bytes: as they are
-# tuple   its elements one after the other, those of variable length with zero bytes escaped (00 FF) and ended by 00 00,
-#         so that a shorter one that begins alike comes first. Elements of the same position have the same kind.
+# An int is 8 big-endian bytes with the sign bit flipped. A float is its bit pattern in the same form, with all bits
+# flipped if it is negative; -0.0 is encoded as 0.0. A str is UTF-8, which sorts by code point. Bytes are unchanged.
+#
+# A tuple is the concatenation of its elements. In variable-length elements, zero bytes are escaped as 00 FF and the
+# terminator is 00 00, so that a prefix sorts first. Elements at the same position must have the same type.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_Check, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.float cimport PyFloat_AS_DOUBLE, PyFloat_Check
@@ -34,7 +35,7 @@ cdef enum:
 
 cdef list KINDS = [None, int, float, str, bytes, tuple]
 cdef uint64_t TOP = <uint64_t>1 << 63
-cdef double EXACT = 9007199254740992.0  # below 2**53 every integer is a float
+cdef double EXACT = 9007199254740992.0  # Every integer below 2**53 is exact as a double.
 
 
 cdef int kind_of(object key) except -1:
@@ -48,20 +49,20 @@ cdef int kind_of(object key) except -1:
         return BYTES
     if PyTuple_Check(key):
         return TUPLE
-    raise TypeError(f"a key is int, float, str, bytes or a tuple of these, not {type(key).__name__}")
+    raise TypeError(f"key must be int, float, str, bytes or a tuple of these, not {type(key).__name__}")
 
 
 cdef int kind_named(object kind) except -1:
     if kind in KINDS[1:]:
         return KINDS.index(kind)
-    raise TypeError(f"key= is int, float, str, bytes, tuple or a tuple of the first four, not {kind!r}")
+    raise TypeError(f"the key type must be int, float, str, bytes, tuple or a tuple of the first four, not {kind!r}")
 
 
 cdef uint64_t word_of_int(object key) except? 1:
     cdef int overflow = 0
     cdef int64_t number = PyLong_AsLongLongAndOverflow(key, &overflow)
     if overflow:
-        raise OverflowError("an int key has 64 bits; this one does not fit")
+        raise OverflowError("an int key must fit in 64 bits (signed)")
     return fc_be64(<uint64_t>number ^ TOP)
 
 
@@ -71,11 +72,11 @@ cdef uint64_t word_of_float(object key) except? 1:
     if PyFloat_Check(key):
         number = PyFloat_AS_DOUBLE(key)
         if number != number:
-            raise ValueError("NaN has no place in an order")
+            raise ValueError("a key must not be NaN")
     else:
         number = PyLong_AsDouble(key)
         if fabs(number) >= EXACT and int(number) != key:
-            raise OverflowError("this int is no float key: it would be rounded")
+            raise OverflowError("cannot use this int as a float key because it would be rounded")
     if number == 0:
         number = 0.0
     memcpy(&bits, &number, 8)
@@ -91,18 +92,18 @@ cdef object float_of_word(uint64_t word):
 
 
 @cython.final
-cdef class Keys:
+cdef class KeyCodec:
     def __cinit__(self, spec):
         self.shape = []
         if spec is None:
             return
-        self.given = True
+        self.declared = True
         if isinstance(spec, tuple):
             self.kind = TUPLE
-            self.shape_given = True
+            self.shape_declared = True
             for element in spec:
                 if element is tuple:
-                    raise TypeError("a tuple in a tuple is no key")
+                    raise TypeError("a tuple key must not contain nested tuples")
                 self.shape.append(kind_named(element))
         else:
             self.kind = kind_named(spec)
@@ -110,17 +111,17 @@ cdef class Keys:
     def __dealloc__(self):
         free(self.buffer)
 
-    cdef int encode(self, object key, bint fix, fc_slice *out) except -1:
+    cdef int encode(self, object key, bint infer_type, fc_slice *out) except -1:
         cdef int kind = self.kind if self.kind else kind_of(key)
         if kind == TUPLE:
             if not PyTuple_Check(key):
-                raise TypeError(f"keys are tuples here, not {type(key).__name__}")
-            self.encode_tuple(key, fix, out)
+                raise TypeError(f"key must be tuple, not {type(key).__name__}")
+            self.encode_tuple(key, infer_type, out)
         else:
             self.encode_kind(key, kind, out)
         if out.n > FC_SKIPLIST_KEY_MAX:
-            raise ValueError(f"a key of {out.n} bytes; there can be {FC_SKIPLIST_KEY_MAX}")
-        if fix:
+            raise ValueError(f"a key of {out.n} bytes exceeds the maximum of {FC_SKIPLIST_KEY_MAX}")
+        if infer_type:
             self.kind = kind
         return 0
 
@@ -145,18 +146,18 @@ cdef class Keys:
             out.n = PyBytes_GET_SIZE(key)
             return 0
         else:
-            raise TypeError(f"keys are {KINDS[kind].__name__} here, not {type(key).__name__}")
+            raise TypeError(f"key must be {KINDS[kind].__name__}, not {type(key).__name__}")
         memcpy(self.word, &word, 8)
         out.p = self.word
         out.n = 8
         return 0
 
-    cdef int encode_tuple(self, tuple key, bint fix, fc_slice *out) except -1:
+    cdef int encode_tuple(self, tuple key, bint infer_type, fc_slice *out) except -1:
         cdef fc_slice part
         cdef int kind
         cdef Py_ssize_t i, known = len(self.shape)
-        if self.shape_given and len(key) > known:
-            raise TypeError(f"a key of {len(key)} elements; there can be {known}")
+        if self.shape_declared and len(key) > known:
+            raise TypeError(f"a tuple key must have at most {known} elements, not {len(key)}")
         more = []
         self.used = 0
         for i in range(len(key)):
@@ -165,31 +166,31 @@ cdef class Keys:
             else:
                 kind = kind_of(key[i])
                 if kind == TUPLE:
-                    raise TypeError("a tuple in a tuple is no key")
+                    raise TypeError("a tuple key must not contain nested tuples")
                 more.append(kind)
             self.encode_kind(key[i], kind, &part)
             if kind == STR or kind == BYTES:
                 self.add_escaped(part.p, part.n)
             else:
                 self.add(part.p, part.n)
-        if fix and more:
+        if infer_type and more:
             self.shape.extend(more)
         out.p = self.buffer
         out.n = self.used
         return 0
 
     cdef int add(self, const char *p, size_t n) except -1:
-        cdef size_t room = self.room
+        cdef size_t capacity = self.capacity
         cdef char *larger
-        if self.used + n > room:
-            while room < self.used + n:
-                room = 2 * room if room else 64
-            larger = <char *>realloc(self.buffer, room)
+        if self.used + n > capacity:
+            while capacity < self.used + n:
+                capacity = 2 * capacity if capacity else 64
+            larger = <char *>realloc(self.buffer, capacity)
             if larger == NULL:
                 raise MemoryError
             self.buffer = larger
-            self.room = room
-        if n:  # an empty one may be NULL, which memcpy(3) does not allow
+            self.capacity = capacity
+        if n:  # An empty buffer may be NULL, which memcpy(3) does not allow.
             memcpy(self.buffer + self.used, p, n)
         self.used += n
         return 0
@@ -234,25 +235,25 @@ cdef class Keys:
             encoded.p = p + 2
         return tuple(elements)
 
-    cdef void forget(self) noexcept:
-        """What was found out from keys, when none is left."""
-        if not self.given:
+    cdef void reset_inferred_type(self) noexcept:
+        """Reset the inferred key type after the list has been cleared."""
+        if not self.declared:
             self.kind = 0
-        if not self.shape_given:
+        if not self.shape_declared:
             self.shape.clear()
 
     cdef object spec(self):
-        """What key= would say; None when it is not known yet."""
-        if self.kind == TUPLE and (self.shape_given or self.shape):
+        """Return the key type in the format of the `key` argument, or None if it is not yet known."""
+        if self.kind == TUPLE and (self.shape_declared or self.shape):
             return tuple([KINDS[kind] for kind in self.shape])
         return KINDS[self.kind]
 
     cdef uint64_t tag(self) except? 0:
-        """A number for kind and shape, that other processes must agree with."""
+        """Encode the key type as an integer, to verify that all processes use the same type."""
         cdef uint64_t tag = self.kind
         if self.kind == TUPLE:
-            if not self.shape_given or not 1 <= len(self.shape) <= 16:
-                raise TypeError("key= names the types of 1 to 16 elements, or is int, float, str or bytes")
+            if not self.shape_declared or not 1 <= len(self.shape) <= 16:
+                raise TypeError("the key type must be int, float, str, bytes or a tuple of 1 to 16 of these types")
             for kind in self.shape:
                 tag = tag << 3 | <int>kind
         return tag

@@ -153,5 +153,5 @@ def parse_rate(rate: float | str) -> tuple[int, float]:
     quota = Quota.parse(rate) if isinstance(rate, str) else Quota(rate)
     if quota.burst != Quota(quota.rate).burst:
         raise ValueError(f"rate {rate!r} must not specify a burst; all jobs allowed in a period may start at once")
-    count, nanoseconds = quota.whole()
+    count, nanoseconds = quota.as_ratio()
     return count, nanoseconds / 1e9

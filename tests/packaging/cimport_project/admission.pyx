@@ -29,12 +29,12 @@ cdef class AdmissionControl:
         """Return the caller's display name, or None if the caller exceeds the rate limit."""
         cdef fc_gcra_result result
         cdef PyObject *known
-        if not self.limiter.check(self.limiter.print_of(caller), 1, now_ns, &result) or not result.allowed:
+        if not self.limiter.check(self.limiter.fingerprint_of(caller), 1, now_ns, &result) or not result.allowed:
             return None
-        known = self.names.look(caller)
+        known = self.names.lookup(caller)
         if known == NULL:
             self.names.put(caller, caller.title())
-            known = self.names.look(caller)
+            known = self.names.lookup(caller)
         self.arrivals.store(now_ns, caller)
         self.wheel.set_ticks(now_ns // 1_000_000_000 + 10, caller)
         return <object>known
@@ -49,7 +49,7 @@ cdef class AdmissionControl:
 def due(JobIndex index, str queue, uint64_t now):
     """Return whether a job is due, without creating a Python object for it."""
     cdef fc_job job
-    cdef unsigned int number = index.need_queue(queue)
+    cdef unsigned int number = index.ensure_queue(queue)
     return index.next_job(&number, 1, FC_JOB_FAIR, now, &job)
 
 

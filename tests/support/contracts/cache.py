@@ -1,7 +1,6 @@
-"""What a cache class promises its users, whoever wrote it: fastcore.cache and cachetools 8 both keep to this.
+"""Contract tests that both fastcore.cache and cachetools 8 must pass.
 
-A test class inherits a contract and names the class under test. Where time plays a part the class under test takes its
-time from a `Clock`.
+A test class inherits from a contract and sets `Cache` to the class under test. TTL tests use the fake `Clock`.
 """
 
 import contextlib
@@ -20,7 +19,7 @@ from cachetools import keys
 
 
 class Clock:
-    """A timer that goes when told to, or, with auto, by one at each reading."""
+    """A fake timer that advances on `tick()` or, with `auto`, by one on each reading."""
 
     def __init__(self, auto: bool = False) -> None:
         self.auto = auto
@@ -35,17 +34,17 @@ class Clock:
         self.time += by
 
 
-def again(cache: Any, protocol: int | None = None) -> Any:
-    """What comes out of a pickle of it."""
+def pickle_round_trip(cache: Any, protocol: int | None = None) -> Any:
+    """Pickle and unpickle `cache`."""
     return pickle.loads(pickle.dumps(cache, protocol))  # noqa: S301
 
 
 class CacheContract:
-    """Any bounded cache. `Cache` takes maxsize and getsizeof."""
+    """Tests for any bounded cache. `Cache` must accept `maxsize` and `getsizeof`."""
 
     Cache: Any
 
-    def test_a_new_cache(self):
+    def test_new_cache_is_empty(self):
         cache = self.Cache(maxsize=1)
         assert (len(cache), cache.maxsize, cache.currsize) == (0, 1, 0)
         assert not cache
@@ -53,7 +52,7 @@ class CacheContract:
         assert self.Cache.getsizeof(7) == 1
         assert repr(cache) == f"{self.Cache.__name__}({{}}, maxsize=1, currsize=0)"
 
-    def test_it_is_a_mutable_mapping(self):
+    def test_cache_is_mutable_mapping(self):
         cache = self.Cache(maxsize=2)
         cache["a"] = 1
         assert isinstance(cache, MutableMapping)
@@ -63,7 +62,7 @@ class CacheContract:
             case {"a": found}:
                 assert found == 1
             case _:
-                pytest.fail("no mapping to a match statement")
+                pytest.fail("the cache should match a mapping pattern")
         assert dict(cache) == {"a": 1} == {**cache}
         assert self.Cache[str, int] is not None
         with pytest.raises(TypeError):
@@ -71,7 +70,7 @@ class CacheContract:
         with pytest.raises(TypeError):
             hash(cache)
 
-    def test_items_come_in_and_stay_within_maxsize(self):
+    def test_item_count_stays_within_maxsize(self):
         cache = self.Cache(maxsize=2)
         cache.update({1: 1, 2: 2})
         assert (len(cache), cache[1], cache[2]) == (2, 1, 2)
@@ -81,7 +80,7 @@ class CacheContract:
             assert cache[key] == key
         assert cache.currsize == 2
 
-    def test_the_least_recently_used_goes(self):
+    def test_least_recently_used_item_is_evicted(self):
         cache = self.Cache(maxsize=2)
         cache.update([(1, 1), (2, 2)])
         assert cache[1] == 1
@@ -93,12 +92,12 @@ class CacheContract:
         cache[1] = 5
         cache[6] = 6
         assert sorted(cache) == [1, 6]
-        assert 1 in cache, "which is no use"
+        assert 1 in cache, "the updated key should still be cached"
         assert cache.setdefault(1) == 5
         cache[7] = 7
         assert sorted(cache) == [1, 7]
 
-    def test_update_takes_what_dict_update_takes(self):
+    def test_update_accepts_same_arguments_as_dict_update(self):
         cache = self.Cache(maxsize=10)
         cache.update({1: 1})
         cache.update([(1, 2), (2, 3)], word=4)
@@ -120,7 +119,7 @@ class CacheContract:
         with pytest.raises(TypeError):
             cache.update({}, {})
 
-    def test_delete(self):
+    def test_del_removes_item_or_raises_key_error(self):
         cache = self.Cache(maxsize=2)
         cache.update({1: 1, 2: 2})
         del cache[2]
@@ -130,7 +129,7 @@ class CacheContract:
         with pytest.raises(KeyError, match="1"):
             del cache[1]
 
-    def test_pop(self):
+    def test_pop_returns_value_or_default(self):
         cache = self.Cache(maxsize=2)
         cache.update({1: 1, 2: 2})
         assert (cache.pop(2), cache.pop(1), len(cache)) == (2, 1, 0)
@@ -140,7 +139,7 @@ class CacheContract:
             assert cache.pop(key, None) is None
             assert cache.pop(key, default=5) == 5
 
-    def test_popitem_takes_the_least_recently_used(self):
+    def test_popitem_removes_least_recently_used_item(self):
         cache = self.Cache(maxsize=3)
         cache.update([(1, "a"), (2, "b"), (3, "c")])
         assert cache[1] == "a"
@@ -150,7 +149,7 @@ class CacheContract:
         assert caught.value.__cause__ is None
         assert caught.value.__suppress_context__
 
-    def test_get_and_setdefault(self):
+    def test_get_and_setdefault_return_default_for_missing_key(self):
         cache = self.Cache(maxsize=2)
         assert cache.get(1) is None
         assert cache.get(1, 2) == cache.get(1, default=2) == cache.get(key=1, default=2) == 2
@@ -158,7 +157,7 @@ class CacheContract:
         assert cache.setdefault(5) is None
         assert 5 in cache
 
-    def test_clear_forgets_the_order_of_use(self):
+    def test_clear_resets_lru_order(self):
         cache = self.Cache(maxsize=2)
         cache.update({1: 1, 2: 2})
         cache.clear()
@@ -167,7 +166,7 @@ class CacheContract:
         cache[3] = 3
         assert sorted(cache) == [1, 3]
 
-    def test_views_and_equality(self):
+    def test_views_and_equality_behave_like_dict(self):
         cache = self.Cache(maxsize=3)
         cache.update([(1, "a"), (2, "b")])
         assert list(cache.keys()) == list(cache) == [1, 2]
@@ -182,12 +181,12 @@ class CacheContract:
         assert cache != 5
         assert repr(cache) == f"{self.Cache.__name__}({{1: 'a', 2: 'b'}}, maxsize=3, currsize=2)"
 
-    def test_a_cache_may_hold_itself(self):
+    def test_repr_handles_cache_that_contains_itself(self):
         cache = self.Cache(maxsize=2)
         cache[1] = cache
         assert "..." in repr(cache)
 
-    def test_missing_of_a_subclass_serves_only_subscription(self):
+    def test_missing_hook_is_called_only_by_getitem(self):
         class Default(self.Cache):
             def __missing__(self, key):
                 self[key] = key
@@ -201,7 +200,7 @@ class CacheContract:
             cache.pop(5)
         assert cache.setdefault(6, 7) == 7
 
-    def test_missing_may_leave_the_key_out(self):
+    def test_missing_hook_can_return_value_without_storing_it(self):
         class Default(self.Cache):
             def __missing__(self, key):
                 with contextlib.suppress(ValueError):
@@ -212,11 +211,11 @@ class CacheContract:
         assert [cache[key] for key in (1, 2, 3)] == [1, 2, 3]
         assert (list(cache), cache.currsize) == ([2], 2)
 
-    def test_missing_of_the_class_itself_is_callable(self):
+    def test_default_missing_hook_raises_key_error(self):
         with pytest.raises(KeyError):
             self.Cache(maxsize=1).__missing__(5)
 
-    def sized(self, cache):
+    def check_sized_cache(self, cache):
         assert (cache.currsize, cache.maxsize, cache.getsizeof(3)) == (0, 3, 3)
         cache.update({1: 1, 2: 2})
         assert (len(cache), cache.currsize) == (2, 3)
@@ -236,25 +235,25 @@ class CacheContract:
         assert (sorted(cache), cache.currsize) == ([3, 6], 3)
         assert (cache.pop(3), cache.currsize) == (3, 0)
 
-    def test_sizes_by_a_function(self):
-        self.sized(self.Cache(maxsize=3, getsizeof=lambda value: value))
+    def test_getsizeof_argument_determines_item_size(self):
+        self.check_sized_cache(self.Cache(maxsize=3, getsizeof=lambda value: value))
 
-    def test_sizes_by_a_method(self):
+    def test_getsizeof_method_determines_item_size(self):
         class Sized(self.Cache):
             def getsizeof(self, value):
                 return value
 
-        self.sized(Sized(maxsize=3))
+        self.check_sized_cache(Sized(maxsize=3))
 
-    def test_sizes_by_a_static_method(self):
+    def test_getsizeof_static_method_determines_item_size(self):
         class Sized(self.Cache):
             @staticmethod
             def getsizeof(value):
                 return value
 
-        self.sized(Sized(maxsize=3))
+        self.check_sized_cache(Sized(maxsize=3))
 
-    def test_sizes_may_be_fractions(self):
+    def test_fractional_item_sizes_are_supported(self):
         cache = self.Cache(maxsize=2.5, getsizeof=lambda value: value)
         cache.update([("a", 1), ("b", 1)])
         assert repr(cache.currsize) == "2"
@@ -265,7 +264,7 @@ class CacheContract:
         assert repr(cache).endswith("maxsize=2.5, currsize=1.75)")
 
     @pytest.mark.parametrize(("maxsize", "count"), [(0, 0), (0.5, 0), (1.5, 1), (2.9, 2), (math.inf, 50), (2**70, 50)])
-    def test_maxsize_of_any_kind(self, maxsize, count):
+    def test_zero_fractional_and_infinite_maxsize_are_supported(self, maxsize, count):
         cache = self.Cache(maxsize=maxsize)
         for key in range(50):
             if count == 0:
@@ -276,24 +275,24 @@ class CacheContract:
         assert len(cache) == count
         assert cache.maxsize == maxsize
 
-    def test_a_negative_maxsize_is_refused(self):
+    def test_negative_maxsize_is_rejected(self):
         with pytest.raises(ValueError, match="maxsize must be non-negative"):
             self.Cache(maxsize=-1)
 
-    def test_eviction_goes_through_an_overridden_popitem(self):
+    def test_eviction_calls_overridden_popitem(self):
         dropped = []
 
-        class Telling(self.Cache):
+        class Recording(self.Cache):
             def popitem(self):
                 dropped.append(super().popitem())
                 return dropped[-1]
 
-        cache = Telling(maxsize=2)
+        cache = Recording(maxsize=2)
         cache.update({key: -key for key in range(5)})
         assert dropped == [(0, 0), (1, -1), (2, -2)]
         assert sorted(cache) == [3, 4]
 
-    def test_a_popitem_with_its_own_policy(self):
+    def test_overridden_popitem_can_change_eviction_policy(self):
         class Newest(self.Cache):
             def popitem(self):
                 key = max(self)
@@ -303,15 +302,15 @@ class CacheContract:
         cache.update({key: key for key in range(5)})
         assert sorted(cache) == [0, 4]
 
-    def test_eviction_goes_through_an_overridden_delitem(self):
+    def test_eviction_calls_overridden_delitem(self):
         deleted = []
 
-        class Telling(self.Cache):
+        class Recording(self.Cache):
             def __delitem__(self, key):
                 super().__delitem__(key)
                 deleted.append(key)
 
-        cache = Telling(maxsize=2)
+        cache = Recording(maxsize=2)
         cache.update({key: key for key in range(3)})
         assert deleted == [0]
         assert cache.pop(1) == 1
@@ -322,9 +321,9 @@ class CacheContract:
         assert deleted[-1] == 5
         cache[6] = 6
         cache.clear()
-        assert deleted[-1] == 5, "clear does not delete one by one"
+        assert deleted[-1] == 5, "clear() should not call __delitem__"
 
-    def test_setting_goes_through_an_overridden_setitem(self):
+    def test_update_and_setdefault_call_overridden_setitem(self):
         class Doubling(self.Cache):
             def __setitem__(self, key, value):
                 super().__setitem__(key, 2 * value)
@@ -332,10 +331,10 @@ class CacheContract:
         cache = Doubling(maxsize=5)
         cache[1] = 1
         cache.update({2: 2})
-        assert cache.setdefault(3, 3) == 3, "what was given"
+        assert cache.setdefault(3, 3) == 3, "setdefault should return its argument, not the stored value"
         assert dict(cache) == {1: 2, 2: 4, 3: 6}
 
-    def test_get_and_pop_go_through_overridden_lookups(self):
+    def test_get_and_pop_call_overridden_getitem_and_contains(self):
         class Negative(self.Cache):
             def __getitem__(self, key):
                 return -super().__getitem__(key)
@@ -348,7 +347,7 @@ class CacheContract:
         assert (cache.get(1), cache.get(9), cache.setdefault(1)) == (-1, None, -1)
         assert (cache.pop(1), cache.pop(9, "no")) == (-1, "no")
 
-    def test_a_subclass_with_its_own_init_and_attributes(self):
+    def test_copy_supports_subclass_with_custom_init(self):
         class Named(self.Cache):
             def __init__(self, name):
                 super().__init__(maxsize=3)
@@ -359,19 +358,19 @@ class CacheContract:
         other = copy.copy(cache)
         assert (other.name, other[1], type(other)) == ("x", 1, Named)
 
-    def test_attributes_can_be_set(self):
+    def test_copy_preserves_instance_attributes(self):
         cache = self.Cache(maxsize=1)
         cache.note = "mine"
         assert copy.copy(cache).note == "mine"
 
-    def test_setting_known_keys_while_iterating(self):
+    def test_existing_keys_can_be_updated_during_iteration(self):
         cache = self.Cache(maxsize=10)
         cache.update({key: key for key in range(5)})
         for key in cache:
             cache[key] = -key
         assert list(cache.values()) == [0, -1, -2, -3, -4]
 
-    def test_iteration_is_in_the_order_of_insertion(self):
+    def test_iteration_follows_insertion_order(self):
         cache = self.Cache(maxsize=4)
         cache.update([(3, 3), (1, 1), (2, 2)])
         assert cache[3] == 3
@@ -382,7 +381,7 @@ class CacheContract:
         assert list(cache) == [3, 2, 1]
         assert repr(cache) == f"{self.Cache.__name__}({{3: 3, 2: 2, 1: 1}}, maxsize=4, currsize=3)"
 
-    def test_a_copy_is_independent_and_keeps_the_order(self):
+    def test_copy_is_independent_and_preserves_lru_order(self):
         cache = self.Cache(maxsize=3, getsizeof=lambda value: 1)
         cache.update([(1, [1]), (2, [2]), (3, [3])])
         assert cache[1] == [1]
@@ -405,24 +404,24 @@ class CacheContract:
         source = self.Cache(maxsize=2)
         source.update({1: 1, 2: 2})
         assert source[1] == 1
-        cache = again(source, protocol)
+        cache = pickle_round_trip(source, protocol)
         assert cache == source
         assert source[1] == cache[1] == 1
         cache[3] = 3
         assert sorted(cache) == [1, 3]
-        assert again(cache) == cache
+        assert pickle_round_trip(cache) == cache
 
     @pytest.mark.parametrize("count", [0, 1, 2 * sys.getrecursionlimit()])
-    def test_pickle_of_any_number(self, count):
+    def test_empty_and_large_caches_can_be_pickled(self, count):
         source = self.Cache(maxsize=count)
         source.update((key, key) for key in range(count))
-        cache = again(source)
+        cache = pickle_round_trip(source)
         assert (len(cache), cache.maxsize) == (count, count)
         assert cache == source
 
-    def test_a_key_without_hash(self):
+    def test_unhashable_key_raises_type_error(self):
         cache = self.Cache(maxsize=2)
-        for use in (
+        for call in (
             lambda: cache[[]],
             lambda: cache.get([]),
             lambda: [] in cache,
@@ -432,27 +431,27 @@ class CacheContract:
             lambda: cache.__delitem__([]),
         ):
             with pytest.raises(TypeError, match="unhashable"):
-                use()
+                call()
         assert len(cache) == 0
 
-    def test_equal_keys_of_different_types_are_one(self):
+    def test_equal_keys_of_different_types_share_one_entry(self):
         cache = self.Cache(maxsize=5)
         cache[1] = "int"
         cache[1.0] = "float"
         cache[True] = "bool"
         assert dict(cache) == {1: "bool"}
-        assert type(next(iter(cache))) is int, "the first key stays"
+        assert type(next(iter(cache))) is int, "the original key object should be kept"
         nan = float("nan")
         cache[nan] = 1
         assert cache[nan] == 1
 
-    # -- inside cachetools' decorators
+    # Use with cachetools' decorators
 
     @pytest.mark.parametrize("key", [keys.hashkey, keys.typedkey])
     @pytest.mark.parametrize("lock", [None, threading.Lock, threading.RLock])
     @pytest.mark.parametrize("condition", [None, threading.Condition])
     @pytest.mark.parametrize("info", [False, True])
-    def test_in_cached(self, key, lock, condition, info):
+    def test_cache_works_with_cached_decorator(self, key, lock, condition, info):
         calls = []
         options = {name: make() for name, make in (("lock", lock), ("condition", condition)) if make is not None}
         if len(options) == 2:
@@ -472,13 +471,13 @@ class CacheContract:
         double.cache_clear()
         assert len(cache) == 0
 
-    def test_in_cached_a_value_too_large_is_returned(self):
+    def test_cached_decorator_returns_oversized_value(self):
         function = cachetools.cached(self.Cache(maxsize=1, getsizeof=len))(lambda text: text)
         assert [function("long"), function("long"), function("s")] == ["long", "long", "s"]
 
     @pytest.mark.parametrize("key", [keys.methodkey, keys.typedmethodkey])
     @pytest.mark.parametrize("with_condition", [False, True])
-    def test_in_cachedmethod(self, key, with_condition):
+    def test_cache_works_with_cachedmethod_decorator(self, key, with_condition):
         options = (
             {"condition": lambda self: self.condition} if with_condition else {"lock": lambda self: self.condition}
         )
@@ -501,28 +500,28 @@ class CacheContract:
 
 
 class LRUContract(CacheContract):
-    """Without time: iteration is that of a dict."""
+    """Additional tests for LRUCache, whose iterators behave like those of dict."""
 
     @pytest.mark.parametrize("change", [lambda c: c.__delitem__(0), lambda c: c.__setitem__(9, 9), lambda c: c.clear()])
-    def test_changing_the_number_of_items_ends_an_iteration(self, change):
+    def test_size_change_during_iteration_raises(self, change):
         cache = self.Cache(maxsize=10)
         cache.update({key: key for key in range(5)})
-        walk = iter(cache)
-        assert next(walk) == 0
+        iterator = iter(cache)
+        assert next(iterator) == 0
         change(cache)
         with pytest.raises(RuntimeError, match="changed size during iteration"):
-            next(walk)
+            next(iterator)
 
 
 class TTLContract(CacheContract):
-    """With time. `Cache` is a subclass with an endless ttl and a Clock; `Timed` takes maxsize, ttl, timer, getsizeof."""
+    """Additional tests for TTLCache. `Timed` is the class itself, and `Cache` is a subclass with an infinite TTL."""
 
     Timed: Any
 
     def timed(self, maxsize=3, ttl=3, **more):
         return self.Timed(maxsize, ttl, timer=Clock(), **more)
 
-    def test_items_expire(self):
+    def test_items_expire_after_ttl(self):
         cache = self.timed(maxsize=2, ttl=2)
         assert (cache.timer(), cache.ttl) == (0, 2)
         cache[1] = 1
@@ -543,7 +542,7 @@ class TTLContract(CacheContract):
         with pytest.raises(KeyError):
             cache.popitem()
 
-    def test_deleting_an_expired_item_is_a_key_error_and_deletes(self):
+    def test_deleting_expired_item_raises_key_error(self):
         cache = self.timed(ttl=1)
         cache[1] = 1
         cache.timer.tick()
@@ -554,7 +553,7 @@ class TTLContract(CacheContract):
             cache.pop(1)
         assert cache.pop(1, 5) == 5
 
-    def test_setting_renews(self):
+    def test_writing_renews_ttl_but_reading_does_not(self):
         cache = self.timed(ttl=2)
         cache.update([(1, 1), (2, 2)])
         cache.timer.tick()
@@ -562,11 +561,11 @@ class TTLContract(CacheContract):
         assert list(cache) == [1, 2], "iteration is in the order of insertion"
         cache.timer.tick()
         assert list(cache) == [1]
-        assert cache[1] == 1, "reading does not"
+        assert cache[1] == 1, "writing should have renewed the TTL"
         cache.timer.tick()
         assert list(cache) == []
 
-    def test_expired_items_leave_before_live_ones(self):
+    def test_expired_items_are_removed_before_live_items_are_evicted(self):
         cache = self.timed(maxsize=2, ttl=2)
         cache[1] = 1
         cache.timer.tick()
@@ -576,13 +575,13 @@ class TTLContract(CacheContract):
         cache[3] = 3
         assert sorted(cache) == [2, 3]
 
-    def test_expire_returns_what_it_removes(self):
+    def test_expire_returns_removed_items(self):
         cache = self.timed()
         for key in (1, 2, 3):
             cache[key] = -key
             cache.timer.tick()
         assert list(cache.expire(2)) == []
-        assert len(cache) == 2, "by its own time, 3"
+        assert len(cache) == 2, "len() should expire items by the cache's timer, which reads 3"
         cache = self.timed()
         for key in (1, 2, 3):
             cache[key] = -key
@@ -592,7 +591,7 @@ class TTLContract(CacheContract):
         assert list(cache.expire(time=100)) == [(3, -3)]
         assert list(cache.expire()) == []
 
-    def test_popitem_after_expiry(self):
+    def test_popitem_skips_expired_items(self):
         cache = self.timed(ttl=2)
         cache[1] = 1
         cache.timer.tick()
@@ -602,19 +601,19 @@ class TTLContract(CacheContract):
         assert [cache.popitem(), cache.popitem()] == [(3, 3), (2, 2)]
 
     @pytest.mark.parametrize("ttl", [0, -1, -math.inf])
-    def test_no_lifetime(self, ttl):
+    def test_non_positive_ttl_expires_immediately(self, ttl):
         cache = self.timed(ttl=ttl)
         cache[1] = 1
         assert 1 not in cache
         assert len(cache) == 0
 
-    def test_time_stands_still_inside_the_timer(self):
+    def test_timer_context_manager_freezes_time(self):
         cache = self.timed(ttl=1)
         cache[1] = 1
         with cache.timer as outer:
             cache.timer.tick()
             assert cache.timer() == outer == 0
-            assert cache.timer.time == 1, "other attributes are the function's own"
+            assert cache.timer.time == 1, "other attributes should be delegated to the wrapped timer"
             with cache.timer as inner:
                 assert inner == outer
                 assert cache[1] == 1
@@ -623,23 +622,23 @@ class TTLContract(CacheContract):
         assert cache.timer() == 1
         assert 1 not in cache
 
-    def test_the_timer_goes_on_after_an_exception(self):
+    def test_timer_unfreezes_after_exception(self):
         cache = self.timed()
         with pytest.raises(ZeroDivisionError), cache.timer:
             1 / 0  # noqa: B018
         cache.timer.tick()
         assert cache.timer() == 1
 
-    def test_one_call_sees_one_time(self):
+    def test_each_operation_reads_timer_once(self):
         cache = self.Timed(1, 2, timer=Clock(auto=True))
-        for look in (lambda: cache[1], lambda: cache.get(1), lambda: cache.pop(1), lambda: cache.setdefault(1)):
+        for lookup in (lambda: cache[1], lambda: cache.get(1), lambda: cache.pop(1), lambda: cache.setdefault(1)):
             cache[1] = 1
-            assert look() == 1
+            assert lookup() == 1
         cache[1] = 1
         cache.clear()
         assert len(cache) == 0
 
-    def test_datetimes(self):
+    def test_datetime_timer_works_with_timedelta_ttl(self):
         cache = self.Timed(2, timedelta(days=1), timer=lambda: now)
         now = datetime(2026, 11, 25, 12)
         cache[1] = 1
@@ -649,13 +648,13 @@ class TTLContract(CacheContract):
         assert list(cache.expire(now)) == []
         assert list(cache.expire(now + timedelta(microseconds=1))) == [(1, 1)]
 
-    def test_a_lifetime_that_does_not_fit_the_timer(self):
+    def test_numeric_ttl_with_datetime_timer_raises_type_error(self):
         cache = self.Timed(2, 5, timer=datetime.now)
         with pytest.raises(TypeError):
             cache[1] = 1
         assert len(cache) == 0
 
-    def test_nanoseconds(self):
+    def test_nanosecond_timer_expires_items_exactly(self):
         now = 1_764_000_000_123_456_789
         cache = self.Timed(2, 10, timer=lambda: now)
         cache[1] = 1
@@ -664,7 +663,7 @@ class TTLContract(CacheContract):
         now += 1
         assert 1 not in cache
 
-    def test_iterating_while_deleting(self):
+    def test_items_can_be_added_and_deleted_during_iteration(self):
         cache = self.timed(maxsize=10)
         cache.update({key: key for key in range(5)})
         for key in cache:
@@ -674,20 +673,20 @@ class TTLContract(CacheContract):
         for key in cache:
             cache[key + 5] = key
         assert len(cache) == 10, "new items are not visited"
-        walk = iter(cache)
-        assert next(walk) == 0
+        iterator = iter(cache)
+        assert next(iterator) == 0
         for key in (0, 1, 2, 9):
             del cache[key]
         cache["new"] = 1
         cache[9] = 9
-        assert list(walk) in ([3, 4, 5, 6, 7, 8], [3, 4, 5, 6, 7, 8, 9]), "one that came back counts as new or not"
+        assert list(iterator) in ([3, 4, 5, 6, 7, 8], [3, 4, 5, 6, 7, 8, 9]), "only the reinserted key is optional"
         cache.pop("new")
-        walk = iter(cache)
-        assert next(walk) == 3
+        iterator = iter(cache)
+        assert next(iterator) == 3
         cache.timer.tick(3)
-        assert list(walk) == [], "expired on the way"
+        assert list(iterator) == [], "items that expire during iteration should be skipped"
 
-    def test_a_copy_keeps_deadlines(self):
+    def test_copy_preserves_expiry_times(self):
         cache = self.timed(ttl=3)
         cache[1] = 1
         cache.timer.tick()
@@ -700,39 +699,39 @@ class TTLContract(CacheContract):
         assert list(cache) == [2]
         assert other.popitem() == (2, 2)
 
-    def test_pickle_keeps_deadlines(self):
+    def test_pickle_preserves_expiry_times(self):
         cache = self.timed(ttl=3)
         cache[1] = 1
         cache.timer.tick()
         cache[2] = 2
-        other = again(cache)
+        other = pickle_round_trip(cache)
         assert (list(other), other.ttl, other.timer()) == ([1, 2], 3, 1)
         other.timer.tick(2)
         assert list(other) == [2]
-        assert list(cache) == [1, 2], "it has a clock of its own"
+        assert list(cache) == [1, 2], "the unpickled cache should have its own clock"
 
-    def test_setting_and_len_go_through_an_overridden_expire(self):
-        told = []
+    def test_set_and_len_call_overridden_expire(self):
+        expired = []
 
-        class Telling(self.Timed):
+        class Recording(self.Timed):
             def expire(self, time=None):
                 items = list(super().expire(time))
-                told.extend(items)
+                expired.extend(items)
                 return items
 
-        cache = Telling(3, 1, timer=Clock())
+        cache = Recording(3, 1, timer=Clock())
         cache[1] = 1
         cache.timer.tick()
         cache[2] = 2
-        assert told == [(1, 1)]
+        assert expired == [(1, 1)]
         cache.timer.tick()
         assert len(cache) == 0
-        assert told == [(1, 1), (2, 2)]
+        assert expired == [(1, 1), (2, 2)]
 
-    def test_methods_of_a_subclass_see_one_time(self):
+    def test_overridden_methods_see_same_time_within_one_call(self):
         times = []
 
-        class Telling(self.Timed):
+        class Recording(self.Timed):
             def __getitem__(self, key):
                 times.append(self.timer())
                 return super().__getitem__(key)
@@ -741,7 +740,7 @@ class TTLContract(CacheContract):
                 times.append(self.timer())
                 return super().__contains__(key)
 
-        cache = Telling(3, 10, timer=Clock(auto=True))
+        cache = Recording(3, 10, timer=Clock(auto=True))
         cache[1] = 1
         assert cache.get(1) == 1
         assert len(set(times)) == 1

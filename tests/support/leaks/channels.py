@@ -16,8 +16,8 @@ def publish() -> None:
     CHANNELS.entries("news", position.epoch, 1, 1)
     CHANNELS.entries("news", position.epoch, 1, 9)
     CHANNELS.position("news")
-    CHANNELS.move("news", 7, 1)
-    CHANNELS.forget("news")
+    CHANNELS.set_position("news", 7, 1)
+    CHANNELS.reset_history("news")
 
 
 @operation("invalid arguments")

@@ -1,6 +1,6 @@
 from contextlib import suppress
 
-from fastcore.jobindex import Duplicate, JobIndex
+from fastcore.jobindex import DuplicateJobError, JobIndex
 from fastcore.timers import TimerWheel
 from tests.support.leaks.registry import operation
 
@@ -12,7 +12,7 @@ clock = [0.0]
 @operation("job lifecycle", weight=4)
 def job() -> None:
     INDEX.add("a job", "queue", 3, 500)
-    with suppress(Duplicate):
+    with suppress(DuplicateJobError):
         INDEX.add("a job", "queue")
     INDEX.add(77, "other")
     INDEX.add(b"bytes", "queue", 255)

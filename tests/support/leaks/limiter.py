@@ -1,6 +1,6 @@
 from contextlib import suppress
 
-from fastcore.limiter import AdaptiveLimiter, ConcurrencyLimiter, LimitExceeded, Quota, RateLimiter, RateLimits
+from fastcore.limiter import AdaptiveLimiter, ConcurrencyLimiter, LimitExceededError, Quota, RateLimiter, RateLimits
 from fastcore.shm import Region
 from tests.support.leaks.registry import operation
 
@@ -36,13 +36,13 @@ def quotas() -> None:
 
 @operation("permits")
 def permits() -> None:
-    with suppress(LimitExceeded), PERMITS, PERMITS, PERMITS:
+    with suppress(LimitExceededError), PERMITS, PERMITS, PERMITS:
         pass
 
 
 @operation("shared permits")
 def shared_permits() -> None:
-    with suppress(LimitExceeded), SHARED_PERMITS, SHARED_PERMITS, SHARED_PERMITS:
+    with suppress(LimitExceededError), SHARED_PERMITS, SHARED_PERMITS, SHARED_PERMITS:
         pass
     assert SHARED_PERMITS.in_use == 0
 

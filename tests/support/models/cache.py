@@ -1,4 +1,4 @@
-"""Caches as one would write them in a lesson: a list of items, looked through from end to end."""
+"""Reference model of fastcore.cache, based on a linearly searched list."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -10,19 +10,19 @@ class Item:
     value: Any
     size: float
     deadline: float
-    used: int  # when last
+    used: int  # Sequence number of the last access.
     added: int
 
 
 class CacheModel:
-    """Both caches: an LRU cache is one whose items have an endless deadline."""
+    """Models TTLCache, and LRUCache when the TTL is infinite."""
 
     def __init__(self, maxsize: float, ttl: float = float("inf"), sized: bool = False) -> None:
         self.maxsize, self.ttl, self.sized = maxsize, ttl, sized
         self.items: list[Item] = []
         self.now: float = 0
         self.steps = 0
-        self.told: list[tuple[Any, Any, str]] = []
+        self.evictions: list[tuple[Any, Any, str]] = []
 
     def step(self) -> int:
         self.steps += 1
@@ -32,10 +32,10 @@ class CacheModel:
         return next((item for item in self.items if item.key == key and self.now < item.deadline), None)
 
     def expire(self) -> list[tuple[Any, Any]]:
-        gone = sorted((item for item in self.items if not self.now < item.deadline), key=lambda item: item.deadline)
+        expired = sorted((item for item in self.items if not self.now < item.deadline), key=lambda item: item.deadline)
         self.items = [item for item in self.items if self.now < item.deadline]
-        self.told += [(item.key, item.value, "expired") for item in gone]
-        return [(item.key, item.value) for item in gone]
+        self.evictions += [(item.key, item.value, "expired") for item in expired]
+        return [(item.key, item.value) for item in expired]
 
     def get(self, key: Any, default: Any = None) -> Any:
         item = self.find(key)
@@ -59,7 +59,7 @@ class CacheModel:
         while self.currsize() + size - (item.size if item else 0) > self.maxsize:
             oldest = min(self.items, key=lambda other: other.used)
             self.items.remove(oldest)
-            self.told.append((oldest.key, oldest.value, "evicted"))
+            self.evictions.append((oldest.key, oldest.value, "evicted"))
             item = self.find(key)
         deadline = self.now + (self.ttl if ttl is None else ttl)
         if item is None:

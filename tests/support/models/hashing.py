@@ -1,4 +1,4 @@
-"""What fastcore.hashing promises, in plain Python after the papers: slow, short, with nothing to go wrong but the idea."""
+"""Simple pure-Python reference implementations of the algorithms in fastcore.hashing."""
 
 import hashlib
 import math
@@ -16,7 +16,7 @@ def siphash13(data: bytes, key: bytes = bytes(16)) -> int:
     def rotated(x: int, by: int) -> int:
         return (x << by | x >> (64 - by)) & MASK
 
-    def turn() -> None:
+    def sip_round() -> None:
         nonlocal v0, v1, v2, v3
         v0, v2 = (v0 + v1) & MASK, (v2 + v3) & MASK
         v1, v3 = rotated(v1, 13) ^ v0, rotated(v3, 16) ^ v2
@@ -29,11 +29,11 @@ def siphash13(data: bytes, key: bytes = bytes(16)) -> int:
     for at in range(0, len(padded), 8):
         word = int.from_bytes(padded[at : at + 8], "little")
         v3 ^= word
-        turn()
+        sip_round()
         v0 ^= word
     v2 ^= 0xFF
     for _ in range(3):
-        turn()
+        sip_round()
     return v0 ^ v1 ^ v2 ^ v3
 
 
@@ -80,8 +80,8 @@ def jump(key: int, buckets: int) -> int:
     return bucket
 
 
-class Walk:
-    """A circle of (position, name); names alike in position are in their own order."""
+class BaseRing:
+    """A hash ring of (position, name) points. Ties are broken by name."""
 
     def __init__(self, points: list[tuple[int, bytes]]) -> None:
         self.points = sorted(points)
@@ -91,7 +91,7 @@ class Walk:
         return list(dict.fromkeys(name for _, name in self.points[at:] + self.points[:at]))
 
 
-class Ring(Walk):
+class Ring(BaseRing):
     def __init__(self, nodes: dict[bytes, int], points: int = 160) -> None:
         super().__init__([(p, name) for name, w in nodes.items() for p in stream(siphash13(name), points * w)])
 
@@ -99,7 +99,7 @@ class Ring(Walk):
         return self.order(siphash13(key))
 
 
-class Ketama(Walk):
+class Ketama(BaseRing):
     def __init__(self, nodes: dict[bytes, int]) -> None:
         found = []
         for name, weight in nodes.items():
@@ -129,19 +129,19 @@ class Maglev:
         self.size, self.table = size, [None] * size
         self.rest = Rendezvous(nodes)
         names = sorted(nodes, key=siphash13)
-        wishes = {name: self.wishes(siphash13(name)) for name in names}
+        preferences = {name: self.preferences(siphash13(name)) for name in names}
         credit, heaviest, left = dict.fromkeys(names, 0), max(nodes.values(), default=0), size if nodes else 0
         while left:
             for name in names:
                 credit[name] += nodes[name]
                 if credit[name] >= heaviest and left:
                     credit[name] -= heaviest
-                    self.table[next(slot for slot in wishes[name] if self.table[slot] is None)] = name
+                    self.table[next(slot for slot in preferences[name] if self.table[slot] is None)] = name
                     left -= 1
 
-    def wishes(self, number: int) -> Iterator[int]:
+    def preferences(self, number: int) -> Iterator[int]:
         offset, skip = mix(number) % self.size, mix(number ^ MASK) % (self.size - 1) + 1
-        return ((offset + turn * skip) % self.size for turn in range(self.size))
+        return ((offset + i * skip) % self.size for i in range(self.size))
 
     def nodes_for(self, key: bytes) -> list[bytes]:
         first = self.table[mix(siphash13(key)) % self.size]

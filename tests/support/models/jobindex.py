@@ -1,4 +1,4 @@
-"""JobIndex as a dict that is sorted whenever something is asked: what it means, without how it is done."""
+"""Reference model of JobIndex, based on a dict that is sorted for every query."""
 
 from dataclasses import dataclass, field
 
@@ -12,11 +12,11 @@ class ModelJob:
     arrival: int
 
     def key(self) -> tuple:
-        """The order within a queue: ids that are ints by value, the others behind them as they came."""
-        among_equals = (0, self.id) if isinstance(self.id, int) else (1, self.arrival)
-        return (-self.priority, self.run_at, among_equals)
+        """Return the sort key. On ties, int IDs come first by value, then other IDs in insertion order."""
+        tiebreak = (0, self.id) if isinstance(self.id, int) else (1, self.arrival)
+        return (-self.priority, self.run_at, tiebreak)
 
-    def shown(self) -> tuple:
+    def as_tuple(self) -> tuple:
         return (self.id, self.queue, self.priority, self.run_at)
 
 
@@ -24,8 +24,8 @@ class ModelJob:
 class ModelQueue:
     weight: int = 1
     paused: bool = False
-    turns: int = 0
-    #: times served divided by weight, in units of 1 / ROUND
+    claims_since_oldest: int = 0
+    # Virtual time: the number of claims divided by the weight, in units of 1 / ROUND.
     served: int = 0
 
 
@@ -41,7 +41,7 @@ class ModelIndex:
     ROUND = 720_720
 
     def queue(self, name: str) -> bool:
-        """Make the queue if need be. False: there are too many."""
+        """Create the queue if necessary. Return False if that would exceed `max_queues`."""
         if name not in self.queues:
             if len(self.queues) >= self.max_queues:
                 return False
@@ -49,7 +49,7 @@ class ModelIndex:
         return True
 
     def add(self, id, queue: str, priority: int, run_at: int) -> str | None:
-        """None, "duplicate" or "full"."""
+        """Add a job. Return None on success, or the error: "duplicate" or "full"."""
         if not self.queue(queue):
             return "full"
         if (type(id), id) in self.jobs:
@@ -69,20 +69,20 @@ class ModelIndex:
         return [job for job in self.in_queue(queue) if job.run_at <= now]
 
     def choose(self, queues: list[str], now: int, order: str) -> tuple[ModelJob, int] | None:
-        """The job, and what its queue has been served then."""
+        """Return the next job and its queue's new virtual time, or None if no job is due."""
         busy = [name for name in queues if self.due(name, now)]
         if not busy:
             return None
         if order == "strict":
             name, lag = busy[0], self.queues[busy[0]].served
         else:
-            # Who was away counts as one round behind the one that was served most.
-            foremost = max(self.queues[name].served for name in busy)
-            lags = {name: max(self.queues[name].served, foremost - self.ROUND) for name in busy}
+            # A queue that was idle lags the most served queue by at most one round.
+            max_served = max(self.queues[name].served for name in busy)
+            lags = {name: max(self.queues[name].served, max_served - self.ROUND) for name in busy}
             name = min(busy, key=lambda name: lags[name])
             lag = lags[name] + self.ROUND // self.queues[name].weight
         queue, due = self.queues[name], self.due(name, now)
-        if queue.turns + 1 == self.oldest_every:
+        if queue.claims_since_oldest + 1 == self.oldest_every:
             return min(due, key=lambda job: job.run_at), lag
         return due[0], lag
 
@@ -92,7 +92,11 @@ class ModelIndex:
             job, served = chosen
             queue = self.queues[job.queue]
             queue.served = served
-            queue.turns = 0 if queue.turns + 1 == self.oldest_every or self.oldest_every == 0 else queue.turns + 1
+            queue.claims_since_oldest = (
+                0
+                if queue.claims_since_oldest + 1 == self.oldest_every or self.oldest_every == 0
+                else queue.claims_since_oldest + 1
+            )
             claimed.append(self.jobs.pop((type(job.id), job.id)))
         return claimed
 

@@ -1,4 +1,4 @@
-"""GCRA in plain Python with exact fractions: what fastcore.limiter has to answer, and the promise it makes."""
+"""Reference model of fastcore.limiter: GCRA in pure Python with exact fractions."""
 
 import math
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ BACK_NS = 60 * NS
 
 
 class Model:
-    """One quota over any keys, unbounded: `rate` units in `period_ns`, `burst` at once. Times in ns."""
+    """Applies one quota to an unlimited number of keys. Times are in nanoseconds."""
 
     def __init__(self, rate: int, period_ns: int, burst: int) -> None:
         exact = Fraction(period_ns, rate)
@@ -19,21 +19,21 @@ class Model:
             self.interval = Fraction(math.ceil(exact * 2**32), 2**32)
         self.burst = burst
         self.span = math.ceil(burst * self.interval)
-        self.nothing_used_at: dict[object, int] = {}
+        self.tat_by_key: dict[object, int] = {}
 
     def hit(self, key: object, now: int, cost: int = 1, charge: bool = True) -> tuple[bool, int, int, float, float]:
-        owed = max(0, self.nothing_used_at.get(key, 0) - now)
+        owed = max(0, self.tat_by_key.get(key, 0) - now)
         if owed > self.span + BACK_NS:
             owed = self.span
             if charge:
-                self.nothing_used_at[key] = now + owed
+                self.tat_by_key[key] = now + owed
         wanted = owed + math.ceil(cost * self.interval)
         allowed = cost == 0 or (cost <= self.burst and wanted <= self.span)
         if allowed:
             wait = 0.0
             if charge and cost > 0:
                 owed = wanted
-                self.nothing_used_at[key] = now + owed
+                self.tat_by_key[key] = now + owed
         else:
             wait = math.inf if cost > self.burst else (wanted - self.span) / NS
         left = max(0, min(self.burst, math.floor((self.span - owed) / self.interval)))
@@ -48,11 +48,11 @@ class Model:
         return True
 
     def reset(self, key: object, now: int) -> bool:
-        return self.nothing_used_at.pop(key, 0) > now
+        return self.tat_by_key.pop(key, 0) > now
 
 
-def over_the_promise(log: Sequence[tuple[int, int]], rate: int, period_ns: int, burst: int) -> Fraction:
-    """The most by which any stretch of `(now_ns, cost)` admitted, in order of time, is above burst + rate x time."""
+def max_excess(log: Sequence[tuple[int, int]], rate: int, period_ns: int, burst: int) -> Fraction:
+    """Return the largest excess over `burst + rate * time` in any interval of the sorted (now_ns, cost) log."""
     worst = Fraction(-burst)
     for first in range(len(log)):
         units = 0

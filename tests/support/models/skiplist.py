@@ -1,4 +1,4 @@
-"""A sorted mapping as one would write it in a minute: a dict, and sorted() wherever order matters."""
+"""Reference model of SkipList, based on a dict and sorted()."""
 
 from typing import Any
 

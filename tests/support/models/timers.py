@@ -1,4 +1,4 @@
-"""TimerWheel as a list that is searched: what it means, without how it is done."""
+"""Reference model of TimerWheel, based on a linearly searched list."""
 
 from dataclasses import dataclass, field
 
@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 @dataclass(eq=False)
 class ModelTimer:
     item: object
-    at: int | None = None  # in ticks; None: idle
+    at: int | None = None  # Deadline in ticks, or None if not armed.
     order: int = 0
 
 
 @dataclass
 class ModelWheel:
-    """Times are whole ticks."""
+    """A timer wheel model whose times are whole ticks."""
 
     now: int
     max_timers: int
@@ -20,7 +20,7 @@ class ModelWheel:
     orders: int = 0
 
     def set(self, timer: ModelTimer, at: int) -> bool:
-        """False: full, and nothing changed."""
+        """Arm `timer`. Return False without changing it if the wheel is full."""
         if timer.at is None and self.armed() >= self.max_timers:
             return False
         if timer not in self.timers:

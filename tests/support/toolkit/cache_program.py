@@ -1,4 +1,4 @@
-"""A program for cachetools that takes the module of its caches as argument and prints all it sees."""
+"""Run seeded random operations on the caches of the module named in argv[1] and print every result."""
 
 import copy
 import importlib
@@ -10,7 +10,7 @@ module = importlib.import_module(sys.argv[1])
 
 
 class Counting(module.LRUCache):
-    """Eviction hook, default factory and sizes, the ways cachetools documents them."""
+    """Overrides the eviction, default and size hooks as described in the cachetools documentation."""
 
     def __init__(self, *args):
         super().__init__(*args)
@@ -91,7 +91,7 @@ def play(cache, seed, steps=150):
 
 
 class Timer:
-    """cachetools passes unknown attributes of its timer on, this program's way to its clock."""
+    """Exposes the clock as `cache.timer.function`, through the cache timer's attribute delegation."""
 
     def __init__(self):
         self.function = Clock()

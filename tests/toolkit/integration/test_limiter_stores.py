@@ -1,10 +1,10 @@
-"""One contract, three stores: the limiter in a process, in a shared region and in Redis answer alike."""
+"""Contract tests for the in-process, shared memory and Redis rate limiters."""
 
 import math
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -18,8 +18,6 @@ from fastcore.shm import Region
 from tests.support.models.limiter import NS, Model
 from tests.support.redis_server import RedisServer
 
-Make = Callable[..., Any]
-
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
@@ -30,11 +28,11 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
 
 @pytest.fixture(params=["process", "region", "redis"])
 def store(request: pytest.FixtureRequest, server: RedisServer) -> Any:
-    """What makes limiters: `store.limiter(rate, period, burst)`, `store.limits(quotas)`."""
-    return {"process": Process, "region": Shared, "redis": InRedis}[request.param](server)
+    """Return a limiter factory for each backend."""
+    return {"process": LocalBackend, "region": SharedMemoryBackend, "redis": RedisBackend}[request.param](server)
 
 
-class Process:
+class LocalBackend:
     def __init__(self, _server: RedisServer) -> None:
         self.options: dict[str, Any] = {}
 
@@ -45,13 +43,13 @@ class Process:
         return RateLimits(*(self.limiter(quota.rate, quota.period, quota.burst) for quota in quotas))
 
 
-class Shared(Process):
+class SharedMemoryBackend(LocalBackend):
     def __init__(self, server: RedisServer) -> None:
         super().__init__(server)
         self.options = {"region": Region(1 << 20), "capacity": 1000}
 
 
-class InRedis(Process):
+class RedisBackend(LocalBackend):
     def __init__(self, server: RedisServer) -> None:
         self.client = server.client()
         self.client.flushall()
@@ -63,7 +61,7 @@ class InRedis(Process):
         return RedisRateLimits(self.client, *quotas)
 
 
-def test_a_burst_and_then_the_rate(store: Any) -> None:
+def test_burst_is_allowed_then_requests_are_limited_to_rate(store: Any) -> None:
     limiter = store.limiter(10, 1.0, 3)
     assert [tuple(limiter.hit("k", now=100)) for _ in range(4)] == [
         (True, 3, 2, 0.0, 0.1),
@@ -79,7 +77,7 @@ def test_a_burst_and_then_the_rate(store: Any) -> None:
     assert tuple(limiter.hit("other", now=100)) == (True, 3, 2, 0.0, 0.1)
 
 
-def test_costs(store: Any) -> None:
+def test_cost_is_charged_only_if_it_fits_remaining_quota(store: Any) -> None:
     limiter = store.limiter(10, 1.0, 5)
     assert tuple(limiter.hit("k", 0, now=100)) == (True, 5, 5, 0.0, 0.0)
     assert tuple(limiter.hit("k", 6, now=100)) == (False, 5, 5, math.inf, 0.0)
@@ -90,7 +88,7 @@ def test_costs(store: Any) -> None:
     assert limiter.hit("k", 0, now=100.3).allowed
 
 
-def test_reset(store: Any) -> None:
+def test_reset_restores_full_quota(store: Any) -> None:
     limiter = store.limiter(1, 60, 1)
     assert not limiter.reset("k", now=100)
     assert limiter.hit("k", now=100) and not limiter.hit("k", now=100)
@@ -98,27 +96,27 @@ def test_reset(store: Any) -> None:
     assert limiter.hit("k", now=100)
 
 
-def test_a_clock_that_steps_back(store: Any) -> None:
+def test_key_recovers_after_clock_steps_back(store: Any) -> None:
     limiter = store.limiter(10, 1.0, 5)
     assert limiter.hit("k", 5, now=1000)
-    assert not limiter.hit("k", now=940)  # up to a minute it is a slow process
+    assert not limiter.hit("k", now=940)  # A step of up to a minute is treated as a delayed request.
     assert tuple(limiter.hit("k", now=900)) == (False, 5, 0, 0.1, 0.5)
     assert limiter.hit("k", 5, now=900.5)
 
 
-def test_its_own_clock(store: Any) -> None:
+def test_retry_after_is_accurate_with_default_clock(store: Any) -> None:
     limiter = store.limiter(1, 3600, 2)
     assert limiter.hit("k").remaining == 1 and limiter.hit("k")
-    answer = limiter.hit("k")
-    assert not answer and 3590 < answer.retry_after <= 3600 and 7190 < answer.reset_after <= 7200
+    result = limiter.hit("k")
+    assert not result and 3590 < result.retry_after <= 3600 and 7190 < result.reset_after <= 7200
     soon = store.limiter(20, 1.0, 1)
-    while (answer := soon.hit("k")).allowed:  # on a busy machine 50 ms may pass between two lines
+    while (result := soon.hit("k")).allowed:  # On a busy machine, the quota may refill between calls.
         pass
-    time.sleep(answer.retry_after)  # what it says is what it takes
+    time.sleep(result.retry_after)
     assert soon.hit("k")
 
 
-def test_keys(store: Any) -> None:
+def test_keys_are_distinguished_by_type_and_value(store: Any) -> None:
     limiter = store.limiter(1, 3600)
     different = [
         "1",
@@ -151,7 +149,7 @@ def test_keys(store: Any) -> None:
     for key in different:
         assert limiter.hit(key, now=5), key
         assert not limiter.hit(key, now=5), key
-    assert not limiter.hit(True, now=5)  # as in a dict
+    assert not limiter.hit(True, now=5)  # As in a dict, True equals 1.
     for bad, error in (
         (None, TypeError),
         (1.5, TypeError),
@@ -182,7 +180,7 @@ def test_keys(store: Any) -> None:
         (1, "5", TypeError),
     ],
 )
-def test_bad_arguments_charge_nothing(store: Any, cost: Any, now: Any, error: type[Exception]) -> None:
+def test_invalid_arguments_do_not_consume_quota(store: Any, cost: Any, now: Any, error: type[Exception]) -> None:
     limiter, limits = store.limiter(1, 3600, 2), store.limits(Quota(1, 3600, 2), Quota(1, 60, 2))
     for one in (limiter, limits):
         with pytest.raises(error):
@@ -190,28 +188,28 @@ def test_bad_arguments_charge_nothing(store: Any, cost: Any, now: Any, error: ty
         assert one.peek("k", 2).allowed
 
 
-def test_limiters_are_apart(store: Any) -> None:
+def test_limiters_with_different_quota_or_name_are_independent(store: Any) -> None:
     first, second, third = store.limiter(1, 60), store.limiter(2, 60), store.limiter(1, 60, name="named")
     for limiter in (first, second, third):
         assert limiter.hit("k", now=5)
     assert not first.hit("k", now=5) and second.hit("k", now=5) and not third.hit("k", now=5)
 
 
-def test_several_at_once(store: Any) -> None:
+def test_multiple_limits_are_charged_all_or_nothing(store: Any) -> None:
     limits = store.limits(Quota(10, 1, 3), Quota(20, 60, 5))
     assert all(limits.hit("k", now=100) for _ in range(3))
-    answers = limits.hit("k", now=100)
-    assert not answers and [tuple(answer) for answer in answers] == [(False, 3, 0, 0.1, 0.3), (True, 5, 2, 0.0, 9.0)]
-    assert answers.worst == answers[0] and len(answers) == 2
+    results = limits.hit("k", now=100)
+    assert not results and [tuple(result) for result in results] == [(False, 3, 0, 0.1, 0.3), (True, 5, 2, 0.0, 9.0)]
+    assert results.worst == results[0] and len(results) == 2
     assert limits.hit("k", 2, now=101)
-    answers = limits.hit("k", now=101)
-    assert not answers and answers.worst == answers[1] and answers[0].remaining == 1
+    results = limits.hit("k", now=101)
+    assert not results and results.worst == results[1] and results[0].remaining == 1
     assert limits.test("k", 0, now=101) and not limits.test("k", now=101)
     assert limits.reset("k", now=101) and limits.hit("k", 3, now=101)
 
 
-def test_long_periods_stay_exact(store: Any) -> None:
-    """A year in ns is above 2**53: Lua's doubles alone would lose the last ones."""
+def test_one_year_period_keeps_nanosecond_precision(store: Any) -> None:
+    """A year in nanoseconds exceeds 2**53, so a single Lua double would lose precision."""
     limiter = store.limiter(7, 365 * 86400, 3)
     interval = -(-365 * 86400 * NS // 7)
     for used in range(1, 4):
@@ -234,31 +232,31 @@ def test_long_periods_stay_exact(store: Any) -> None:
         max_size=30,
     ),
 )
-def test_the_model_agrees(store: Any, quota: tuple[int, int, int], script: list) -> None:
+def test_limiter_results_match_model(store: Any, quota: tuple[int, int, int], script: list) -> None:
     model = Model(*quota)
     limiter = store.limiter(quota[0], quota[1] / NS, quota[2])
     now = 1000 * NS
     limiter.reset("k", now=now / NS)
-    for what, cost, step in script:
+    for operation, cost, step in script:
         now = max(0, now + step)
-        if what == "reset":
+        if operation == "reset":
             assert limiter.reset("k", now=now / NS) == model.reset("k", now)
-        elif what == "hit":
+        elif operation == "hit":
             assert tuple(limiter.hit("k", cost, now=now / NS)) == model.hit("k", now, cost)
         else:
             assert tuple(limiter.peek("k", cost, now=now / NS)) == model.hit("k", now, cost, charge=False)
 
 
-# --- what only Redis has ----------------------------------------------------------------------------------------------
+# Redis-specific behaviour
 
 
-def test_clients_share_a_limit(server: RedisServer) -> None:
+def test_redis_clients_share_one_limit(server: RedisServer) -> None:
     server.client().flushall()
     one, other = (server.clients.enter_context(RedisRateLimiter.connect(server.url, 5, 3600)) for _ in range(2))
     assert sum(limiter.hit("k").allowed for _ in range(5) for limiter in (one, other)) == 5
 
 
-def test_states_expire(server: RedisServer) -> None:
+def test_redis_keys_have_documented_names_and_ttl(server: RedisServer) -> None:
     client = server.client()
     client.flushall()
     RedisRateLimiter(client, 10, 1.0, name="n").hit("k")
@@ -268,7 +266,7 @@ def test_states_expire(server: RedisServer) -> None:
     assert sorted(client.keys("p:*")) == [b"p:{t:s1:ai1:1}:n", b"p:{t:s1:ai1:1}:n 1"]
 
 
-def test_a_forgotten_script_is_sent_again(server: RedisServer) -> None:
+def test_script_is_reloaded_after_script_flush(server: RedisServer) -> None:
     client = server.client()
     limiter = RedisRateLimiter(client, 10, 3600, 5)
     client.flushall()
@@ -278,7 +276,7 @@ def test_a_forgotten_script_is_sent_again(server: RedisServer) -> None:
     assert limiter.hit("k").remaining == 3
 
 
-def test_a_key_of_another_kind_is_an_error(server: RedisServer) -> None:
+def test_redis_key_of_wrong_type_raises(server: RedisServer) -> None:
     client = server.client()
     client.flushall()
     client.lpush("fastcore:limit:{s:k}:n", "x")
@@ -286,7 +284,7 @@ def test_a_key_of_another_kind_is_an_error(server: RedisServer) -> None:
         RedisRateLimiter(client, 10, name="n").hit("k")
 
 
-class Time:
+class FakeClock:
     def __init__(self) -> None:
         self.now = 1000.0
 
@@ -295,75 +293,77 @@ class Time:
 
 
 @pytest.fixture
-def lost(tmp_path: Any) -> Iterator[RedisServer]:
+def disposable_server(tmp_path: Any) -> Iterator[RedisServer]:
     running = RedisServer(tmp_path)
     yield running
     running.close()
 
 
 @pytest.mark.parametrize("how", ["killed", "frozen"])
-def test_redis_gone_and_back(lost: RedisServer, how: str) -> None:
-    clock = Time()
-    # A healthy Redis must answer within the timeout, and only a frozen one makes the test wait for it.
+def test_fallback_policy_applies_until_redis_recovers(disposable_server: RedisServer, how: str) -> None:
+    clock = FakeClock()
+    # The timeout must be long enough for a healthy Redis. Only a frozen one makes the test wait that long.
     options = {"timeout": 0.6 if how == "frozen" else 5.0, "timer": clock, "cooldown": 2.0}
-    opened = lost.clients.enter_context
+    opened = disposable_server.clients.enter_context
     limiters = {
-        policy: opened(RedisRateLimiter.connect(lost.url, 2, 3600, policy=policy, **options))
+        policy: opened(RedisRateLimiter.connect(disposable_server.url, 2, 3600, policy=policy, **options))
         for policy in ("fail_open", "fail_closed", "fall_back_to_local")
     }
     options["policy"] = "fall_back_to_local"
-    limits = opened(RedisRateLimits.connect(lost.url, Quota(2, 3600), Quota(5, 7200), **options))
+    limits = opened(RedisRateLimits.connect(disposable_server.url, Quota(2, 3600), Quota(5, 7200), **options))
     for name, limiter in [*limiters.items(), ("several", limits)]:
         assert limiter.hit((name, "k"))
-    lost.stop() if how == "killed" else lost.freeze()
+    disposable_server.stop() if how == "killed" else disposable_server.freeze()
 
     begin = time.monotonic()
     free = [limiters["fail_open"].hit("k") for _ in range(1000)]
-    assert all(free) and not any(answer.enforced for answer in free)
+    assert all(free) and not any(result.enforced for result in free)
     closed = [limiters["fail_closed"].hit("k") for _ in range(1000)]
     assert not any(closed) and tuple(closed[-1]) == (False, 2, 0, 2.0, 2.0) and not closed[-1].enforced
     assert sum(limiters["fall_back_to_local"].hit("k").allowed for _ in range(1000)) == 2
     assert sum(limits.hit("k").allowed for _ in range(1000)) == 2
-    assert time.monotonic() - begin < 60, "each waits for Redis once, not 1000 times"
+    assert time.monotonic() - begin < 60, "each limiter should time out once, not 1000 times"
     for limiter in (*limiters.values(), limits):
         assert (limiter.failures, limiter.degraded) == (1, 1000)
         assert isinstance(limiter.last_error, redis.ConnectionError | redis.TimeoutError)
     assert limiters["fail_closed"].test("k") is False and limiters["fall_back_to_local"].reset("k")
 
-    clock.now += 2.0  # one tries again, and finds it gone
+    clock.now += 2.0  # After the cooldown, one request probes Redis and fails.
     assert not limiters["fail_closed"].hit("k") and limiters["fail_closed"].failures == 2
     assert not limiters["fail_closed"].hit("k") and limiters["fail_closed"].failures == 2
 
-    lost.start() if how == "killed" else lost.thaw()
+    disposable_server.start() if how == "killed" else disposable_server.thaw()
     clock.now += 2.0
     for name, limiter in limiters.items():
-        answer = limiter.hit((name, "back"))
-        assert answer and answer.enforced and answer.remaining == 1
+        result = limiter.hit((name, "back"))
+        assert result and result.enforced and result.remaining == 1
         assert limiter.hit((name, "back")).remaining == 0 and not limiter.hit((name, "back"))
 
 
-def test_greenlets_wait_side_by_side(lost: RedisServer) -> None:
-    """While one waits for a frozen Redis, others run; redis-py over a patched socket does that, and we hold no lock."""
-    limiter = lost.clients.enter_context(RedisRateLimiter.connect(lost.url, 2, 3600, policy="fail_closed", timeout=10))
+def test_waiting_for_redis_does_not_block_other_greenlets(disposable_server: RedisServer) -> None:
+    """redis-py yields on a monkey-patched socket, and the limiter holds no lock while it waits."""
+    limiter = disposable_server.clients.enter_context(
+        RedisRateLimiter.connect(disposable_server.url, 2, 3600, policy="fail_closed", timeout=10)
+    )
     assert limiter.hit("k")
-    lost.freeze()
+    disposable_server.freeze()
     script = f"""
 import gevent.monkey; gevent.monkey.patch_all()
 import gevent, time
 from fastcore.limiter.redis import RedisRateLimiter
-limiter = RedisRateLimiter.connect({lost.url!r}, 2, 3600, policy="fail_closed", timeout=1.0)
-turns = 0
+limiter = RedisRateLimiter.connect({disposable_server.url!r}, 2, 3600, policy="fail_closed", timeout=1.0)
+ticks = 0
 def count():
-    global turns
+    global ticks
     while True:
-        turns += 1
+        ticks += 1
         gevent.sleep(0.01)
 gevent.spawn(count)
 begin = time.monotonic()
 waiting = [gevent.spawn(limiter.hit, "k") for _ in range(20)]
 gevent.joinall(waiting)
 assert not any(one.value for one in waiting)
-assert time.monotonic() - begin < 10 and turns > 5, turns
+assert time.monotonic() - begin < 10 and ticks > 5, ticks
 """
     subprocess.run([sys.executable, "-c", script], check=True, timeout=60)
 
@@ -371,17 +371,17 @@ assert time.monotonic() - begin < 10 and turns > 5, turns
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"policy": "hope"}, "policy is"),
-        ({"cooldown": 0}, "cooldown is"),
-        ({"cooldown": math.nan}, "cooldown is"),
+        ({"policy": "hope"}, "policy must be"),
+        ({"cooldown": 0}, "cooldown must be"),
+        ({"cooldown": math.nan}, "cooldown must be"),
         ({"prefix": "{x}"}, "braces"),
         ({"burst": 0}, "burst"),
         ({"burst": -1}, "burst"),
         ({"rate": 0}, "rate"),
     ],
 )
-def test_bad_options(options: dict[str, Any], message: str) -> None:
+def test_redis_limiter_rejects_invalid_options(options: dict[str, Any], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         RedisRateLimiter(redis.Redis(), **{"rate": 1, **options})
-    with pytest.raises(ValueError, match="each is there once"):
+    with pytest.raises(ValueError, match="quotas must be distinct"):
         RedisRateLimits(redis.Redis(), Quota(1), Quota(1))

@@ -1,4 +1,4 @@
-"""A shared skip list among real processes: readers beside a writer, writers killed and replaced, readers killed."""
+"""Multi-process tests for SharedSkipList, including killed writers and readers."""
 
 import os
 import select
@@ -19,12 +19,12 @@ SIZE = 8 << 20
 KEYS = 2000
 
 
-def start(act: Callable[[], object]) -> int:
-    """A child that runs act; its status is 0 when that returned."""
+def start(fn: Callable[[], object]) -> int:
+    """Fork a child that runs `fn` and exits with status 0 unless it raises. Return its PID."""
     pid = os.fork()
     if pid == 0:
         try:
-            act()
+            fn()
         except BaseException as error:
             sys.stderr.write(f"child: {error!r}\n")
             os._exit(1)
@@ -39,7 +39,7 @@ def reap(pid: int, *, kill: bool = False) -> int:
 
 
 class Event:
-    """Set by one process, awaited by others."""
+    """A cross-process event, implemented with a pipe."""
 
     def __init__(self) -> None:
         self.out, self.into = os.pipe()
@@ -59,14 +59,14 @@ def value_of(n: int, round: int) -> bytes:
     return (b"%d:%d;" % (n, round)) * (1 + round % 5)
 
 
-def whole(n: int, value: bytes) -> bool:
+def is_intact(n: int, value: bytes) -> bool:
     first, _, _ = value.partition(b";")
     number, _, round = first.partition(b":")
     return int(number) == n and value == value_of(n, int(round))
 
 
-def write_on(region: Region, ready: Event) -> None:
-    """Be the writer for ever: even keys are replaced, odd ones come and go."""
+def write_forever(region: Region, ready: Event) -> None:
+    """Become the writer, then keep replacing even keys and inserting and removing odd keys."""
     shared = SharedSkipList(region, "list", SIZE, key=(str, int), writer=True, timeout=10)
     ready.set()
     round = os.getpid()
@@ -81,46 +81,46 @@ def write_on(region: Region, ready: Event) -> None:
 
 
 def read_until(region: Region, stop: Event) -> None:
-    """Every even key is always there, in order and whole, by scan and by look-up."""
+    """Check with scans and lookups that all even keys are present, ordered and intact, until `stop` is set."""
     shared = SharedSkipList(region, "list", SIZE, key=(str, int))
-    turn = 0
-    while turn == 0 or not stop.is_set():
-        turn += 1
+    iteration = 0
+    while iteration == 0 or not stop.is_set():
+        iteration += 1
         seen = []
-        for (_, n), value in shared.range(reverse=bool(turn % 2)):
-            assert whole(n, value), (n, value)
+        for (_, n), value in shared.range(reverse=bool(iteration % 2)):
+            assert is_intact(n, value), (n, value)
             seen.append(n)
-        assert [n for n in seen if n % 2 == 0] == sorted(range(0, KEYS, 2), reverse=bool(turn % 2))
-        assert seen == sorted(set(seen), reverse=bool(turn % 2))
+        assert [n for n in seen if n % 2 == 0] == sorted(range(0, KEYS, 2), reverse=bool(iteration % 2))
+        assert seen == sorted(set(seen), reverse=bool(iteration % 2))
         for n in range(0, KEYS, 14):
             key = f"a long name for key {n:06}", n
-            assert whole(n, shared[key]) and shared.floor(key) is not None and shared.ceiling(key)[0] == key
+            assert is_intact(n, shared[key]) and shared.floor(key) is not None and shared.ceiling(key)[0] == key
 
 
 @pytest.fixture
 def region():
-    with Region(SIZE + (1 << 20)) as made:
-        with SharedSkipList(made, "list", SIZE, key=(str, int), writer=True) as shared:
+    with Region(SIZE + (1 << 20)) as region:
+        with SharedSkipList(region, "list", SIZE, key=(str, int), writer=True) as shared:
             for n in range(0, KEYS, 2):
                 shared[f"a long name for key {n:06}", n] = value_of(n, 0)
-        yield made
+        yield region
 
 
-def test_writers_are_killed_and_replaced(region: Region) -> None:
+def test_readers_see_consistent_list_while_writers_are_killed(region: Region) -> None:
     stop = Event()
     readers = [start(lambda: read_until(region, stop)) for _ in range(2)]
     deadline = time.monotonic() + SOAK_SECONDS
     kills = 0
     while kills < 5 or time.monotonic() < deadline:
         ready = Event()
-        writer = start(lambda ready=ready: write_on(region, ready))
+        writer = start(lambda ready=ready: write_forever(region, ready))
         assert ready.is_set(10)
         with SharedSkipList(region, "list", SIZE, key=(str, int)) as shared:
             assert shared.writer_pid == writer
             if kills == 0:
                 with pytest.raises(TimeoutError, match="another process holds the write lock"):
                     shared.become_writer(timeout=0.01)
-        time.sleep(kills % 17 / 500)  # the moment of death must not depend on any event
+        time.sleep(kills % 17 / 500)  # Vary the time of the kill, deliberately without synchronization.
         reap(writer, kill=True)
         ready.close()
         kills += 1
@@ -128,43 +128,42 @@ def test_writers_are_killed_and_replaced(region: Region) -> None:
     assert [reap(reader) for reader in readers] == [0, 0]
     stop.close()
     with SharedSkipList(region, "list", SIZE, key=(str, int), writer=True) as shared:
-        over = Event()
-        over.set()
-        read_until(region, over)
-        over.close()
+        stopped = Event()
+        stopped.set()
+        read_until(region, stopped)
+        stopped.close()
         for n in range(KEYS):
             shared.pop((f"a long name for key {n:06}", n), None)
-        assert len(shared) == 0 and shared.nbytes < 2000, "what dead writers held came back"
+        assert len(shared) == 0 and shared.nbytes < 2000, "memory allocated by dead writers should be reclaimed"
 
 
-def test_killed_readers_hold_nothing_up(region: Region) -> None:
-    """Memory is used again at once, however many readers died in the middle of a scan."""
+def test_readers_killed_during_scan_do_not_prevent_memory_reuse(region: Region) -> None:
     with SharedSkipList(region, "list", SIZE, key=(str, int), writer=True) as shared:
         used = shared.nbytes
-        for turn in range(20):
+        for iteration in range(20):
             ready = Event()
 
             def scan(ready: Event = ready) -> None:
-                mine = SharedSkipList(region, "list", SIZE, key=(str, int))
-                walk = iter(mine)
-                next(walk)
+                child_list = SharedSkipList(region, "list", SIZE, key=(str, int))
+                iterator = iter(child_list)
+                next(iterator)
                 ready.set()
                 while True:
-                    list(mine)
+                    list(child_list)
 
             reader = start(scan)
             assert ready.is_set(10)
             for n in range(0, KEYS, 2):
-                shared[f"a long name for key {n:06}", n] = value_of(n, turn * 5)
+                shared[f"a long name for key {n:06}", n] = value_of(n, iteration * 5)
             reap(reader, kill=True)
             ready.close()
         assert shared.nbytes == used
 
 
-def test_a_forked_child_is_no_writer(region: Region) -> None:
+def test_forked_child_does_not_inherit_write_lock(region: Region) -> None:
     with SharedSkipList(region, "list", SIZE, key=(str, int), writer=True) as shared:
 
-        def act() -> None:
+        def fn() -> None:
             assert not shared.is_writer and len(shared) == KEYS // 2
             with pytest.raises(RuntimeError, match="not the writer"):
                 shared.clear()
@@ -172,16 +171,16 @@ def test_a_forked_child_is_no_writer(region: Region) -> None:
                 shared.become_writer()
             shared.close()
 
-        assert reap(start(act)) == 0
+        assert reap(start(fn)) == 0
         assert shared.is_writer and shared.writer_pid == os.getpid()
         shared.release_writer()
 
-        def succeed() -> None:
+        def take_over_writing() -> None:
             shared.become_writer()
             shared["new", 1] = b"by the child"
-            os._exit(0)  # without letting go
+            os._exit(0)  # Exit without releasing the write lock.
 
-        assert reap(start(succeed)) == 0
+        assert reap(start(take_over_writing)) == 0
         assert shared["new", 1] == b"by the child"
         shared.become_writer()
         assert shared.pop(("new", 1)) == b"by the child"

@@ -282,7 +282,7 @@ def test_skipped_offset_calls_on_gap(fanout: Fanout) -> None:
     peer = Peer(fanout)
     gaps: list[int] = []
     fanout.on_gap = gaps.append
-    fanout.channels.move("far", 7, 1)
+    fanout.channels.set_position("far", 7, 1)
     slot = peer.subscribe("far")
     for offset in (8, 9, 11, 12):
         fanout.channels.publish("far", b"%d" % offset, offset=offset, epoch=1)

@@ -3,7 +3,7 @@ from pathlib import Path
 import fastcore
 
 
-def test_get_include_names_the_folder_of_the_headers_our_pxd_files_name() -> None:
+def test_get_include_contains_all_headers_referenced_by_pxd_files() -> None:
     headers = Path(fastcore.get_include(), "fc")
     named = {
         line.split('"')[1]

@@ -98,7 +98,7 @@ class EngineMetrics:
             counter.inc(self._delta(None, "http2", name, stats[name]))
         if log_stats:
             self._lost.inc(self._delta(None, "log", "lost", log_stats["dropped_error"]))
-        is_leader = self._metrics.leads()
+        is_leader = self._metrics.is_leader()
         published: set[tuple[str, str, str]] = set()
         for member in self._upstreams:
             self._publish_upstream(member.engine, is_leader, published)

@@ -142,7 +142,7 @@ class RealtimeMetrics:
 
     def _flush_shared(self, channels: Channels) -> None:
         """Update the shared-memory metrics. Only one worker reports them, because values are summed across workers."""
-        is_reporter, history = self._metrics.leads(), channels.history
+        is_reporter, history = self._metrics.is_leader(), channels.history
         assert history is not None, "the service must create the channels with a history"
         stats = history.stats()
         size, written = channels.ring

@@ -1,4 +1,4 @@
-"""fastcore.cache beyond cachetools, and what no caller may break: keys, callbacks and timers that misbehave."""
+"""Tests for fastcore.cache's extensions to cachetools, and for misbehaving keys, callbacks and timers."""
 
 import contextlib
 import copy
@@ -12,19 +12,19 @@ import weakref
 import pytest
 
 from fastcore.cache import CacheStats, LRUCache, TTLCache
-from tests.support.contracts.cache import Clock, again
+from tests.support.contracts.cache import Clock, pickle_round_trip
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED
 
-BOTH = [LRUCache, lambda maxsize, *args, **more: TTLCache(maxsize, 1000, Clock(), *args, **more)]
-both = pytest.mark.parametrize("make", BOTH, ids=["lru", "ttl"])
+CACHE_FACTORIES = [LRUCache, lambda maxsize, *args, **options: TTLCache(maxsize, 1000, Clock(), *args, **options)]
+both_cache_types = pytest.mark.parametrize("make", CACHE_FACTORIES, ids=["lru", "ttl"])
 
 
-def timed(maxsize=10, ttl=10, **more):
-    return TTLCache(maxsize, ttl, Clock(), **more)
+def ttl_cache(maxsize=10, ttl=10, **options):
+    return TTLCache(maxsize, ttl, Clock(), **options)
 
 
-def whole(cache):
-    """The structure is consistent: every way to look at the items agrees, and the order of use is a full ring."""
+def is_consistent(cache):
+    """Assert that iteration, lookup, len() and the LRU list all contain the same items."""
     items = list(cache.items())
     assert len(items) == len(cache) == len(list(cache)) == len(set(map(id, cache)))
     for key, value in items:
@@ -35,11 +35,11 @@ def whole(cache):
     return True
 
 
-# -- additions
+# Extensions to cachetools
 
 
-def test_an_item_with_its_own_lifetime():
-    cache = timed(ttl=5)
+def test_per_item_ttl_overrides_default():
+    cache = ttl_cache(ttl=5)
     cache.set("short", 1, ttl=2)
     cache.set("common", 2)
     cache.set("long", 3, ttl=50)
@@ -52,14 +52,14 @@ def test_an_item_with_its_own_lifetime():
     assert cache.expire() == [("common", 2), ("same", 4)]
     cache.set("long", 6)
     cache.timer.tick(5)
-    assert cache.expire() == [("long", 6)], "its lifetime is the common one again"
+    assert cache.expire() == [("long", 6)], "storing without a TTL should restore the default TTL"
     assert list(cache) == ["for ever"]
     cache.set("gone", 1, ttl=0)
     assert "gone" not in cache
 
 
-def test_items_of_mixed_lifetimes_expire_in_the_order_of_their_deadlines():
-    cache = timed(maxsize=1000, ttl=500)
+def test_items_with_mixed_ttls_expire_in_deadline_order():
+    cache = ttl_cache(maxsize=1000, ttl=500)
     for key in range(1000):
         cache.set(key, key, ttl=None if key % 3 == 0 else (key * 7919) % 1000 + 0.5)
     expired = cache.expire(501)
@@ -68,7 +68,7 @@ def test_items_of_mixed_lifetimes_expire_in_the_order_of_their_deadlines():
     assert len(expired) + len(cache) == 1000
 
 
-def test_a_clock_that_goes_back_does_not_keep_items_for_longer():
+def test_item_stored_after_clock_steps_back_expires_on_time():
     clock = Clock()
     cache = TTLCache(10, 10, clock)
     clock.time = 100
@@ -80,8 +80,8 @@ def test_a_clock_that_goes_back_does_not_keep_items_for_longer():
     assert list(cache) == ["late"]
 
 
-def test_a_setting_call_drops_few_expired_items_and_a_counting_one_all():
-    cache = timed(maxsize=1000, ttl=1)
+def test_set_removes_at_most_16_expired_items_and_len_removes_all():
+    cache = ttl_cache(maxsize=1000, ttl=1)
     cache.update({key: key for key in range(1000)})
     cache.timer.tick()
     cache["new"] = 1
@@ -91,18 +91,18 @@ def test_a_setting_call_drops_few_expired_items_and_a_counting_one_all():
     assert cache.stats().expirations == 1000
 
 
-def test_setting_an_expired_key_among_many():
-    cache = timed(maxsize=1000, ttl=1)
+def test_set_replaces_expired_key_when_many_items_have_expired():
+    cache = ttl_cache(maxsize=1000, ttl=1)
     cache.update({key: key for key in range(100)})
     cache.timer.tick()
     cache[99] = "new"
     assert [*iter(cache)] == [99]
     assert (cache[99], len(cache), cache.stats().expirations) == ("new", 1, 100)
-    assert whole(cache)
+    assert is_consistent(cache)
 
 
-@both
-def test_get_many_and_set_many(make):
+@both_cache_types
+def test_get_many_and_set_many_update_lru_order_and_stats(make):
     cache = make(3)
     cache.set_many({1: "a", 2: "b"})
     cache.set_many([(3, "c")])
@@ -117,16 +117,16 @@ def test_get_many_and_set_many(make):
         cache.get_many([[]])
 
 
-def test_set_many_with_a_lifetime():
-    cache = timed()
+def test_set_many_applies_ttl_to_all_items():
+    cache = ttl_cache()
     cache.set_many({1: 1, 2: 2}, ttl=3)
     cache.set_many(iter([(3, 3)]), ttl=4)
     cache.timer.tick(3)
     assert list(cache) == [3]
 
 
-@both
-def test_stats_count_lookups_and_what_left(make):
+@both_cache_types
+def test_stats_count_hits_misses_insertions_and_evictions(make):
     cache = make(2)
     cache.update({1: 1, 2: 2, 3: 3})
     assert 9 not in cache
@@ -138,12 +138,12 @@ def test_stats_count_lookups_and_what_left(make):
     assert copy.copy(cache).stats() == CacheStats(0, 0, 0, 0, 0)
 
 
-@both
-def test_the_callback_hears_of_what_the_cache_drops(make):
-    heard = []
-    cache = make(2, on_evict=lambda *args: heard.append(args))
+@both_cache_types
+def test_on_evict_is_called_for_evictions_but_not_deletions(make):
+    evictions = []
+    cache = make(2, on_evict=lambda *args: evictions.append(args))
     cache.update({1: "a", 2: "b", 3: "c"})
-    assert heard == [(1, "a", "evicted")]
+    assert evictions == [(1, "a", "evicted")]
     del cache[2]
     cache.pop(3)
     cache[4] = 4
@@ -151,76 +151,78 @@ def test_the_callback_hears_of_what_the_cache_drops(make):
     cache.popitem()
     cache[5] = 5
     cache.clear()
-    assert len(heard) == 1, "what its user removes is no eviction"
+    assert len(evictions) == 1, "explicit removal should not call on_evict"
 
 
-def test_the_callback_hears_of_expired_items():
-    heard = []
-    cache = timed(maxsize=2, ttl=2, on_evict=lambda *args: heard.append(args))
+def test_on_evict_is_called_for_expired_items():
+    evictions = []
+    cache = ttl_cache(maxsize=2, ttl=2, on_evict=lambda *args: evictions.append(args))
     cache[1] = 1
     cache.timer.tick()
     cache[2] = 2
     cache.timer.tick()
     cache[3] = 3
     cache[4] = 4
-    assert heard == [(1, 1, "expired"), (2, 2, "evicted")]
+    assert evictions == [(1, 1, "expired"), (2, 2, "evicted")]
     cache.timer.tick(2)
     with pytest.raises(KeyError):
         del cache[3]
     assert cache.expire() == [(4, 4)]
-    assert heard[2:] == [(3, 3, "expired"), (4, 4, "expired")]
+    assert evictions[2:] == [(3, 3, "expired"), (4, 4, "expired")]
 
 
-def test_one_large_value_evicts_many():
-    heard = []
-    cache = LRUCache(10, getsizeof=lambda value: value, on_evict=lambda *args: heard.append(args))
+def test_large_value_evicts_multiple_items():
+    evictions = []
+    cache = LRUCache(10, getsizeof=lambda value: value, on_evict=lambda *args: evictions.append(args))
     cache.update(dict.fromkeys(range(5), 2))
     cache["large"] = 7
-    assert heard == [(key, 2, "evicted") for key in range(4)]
+    assert evictions == [(key, 2, "evicted") for key in range(4)]
     assert (list(cache), cache.currsize) == ([4, "large"], 9)
     cache[4] = 10
-    assert heard[4:] == [(4, 2, "evicted"), ("large", 7, "evicted")], "as in cachetools, itself on the way"
+    assert evictions[4:] == [(4, 2, "evicted"), ("large", 7, "evicted")], (
+        "as in cachetools, the old value is evicted too"
+    )
 
 
-def test_growing_an_item_can_evict_itself_on_the_way():
-    heard = []
-    cache = LRUCache(10, getsizeof=lambda value: value, on_evict=lambda *args: heard.append(args))
+def test_replacing_with_larger_value_can_evict_old_value():
+    evictions = []
+    cache = LRUCache(10, getsizeof=lambda value: value, on_evict=lambda *args: evictions.append(args))
     cache.update([("a", 4), ("b", 6)])
     cache["a"] = 10
     assert (dict(cache), cache.currsize) == ({"a": 10}, 10)
-    assert heard == [("a", 4, "evicted"), ("b", 6, "evicted")]
+    assert evictions == [("a", 4, "evicted"), ("b", 6, "evicted")]
 
 
-@both
-def test_the_callback_may_use_the_cache(make):
+@both_cache_types
+def test_on_evict_can_modify_cache(make):
     def keep(key, value, reason):
         assert key not in cache
         assert len(cache) <= 3
-        assert whole(cache)
+        assert is_consistent(cache)
         if value < 3:
-            cache[key] = value + 1  # comes back, and something else goes
+            cache[key] = value + 1  # Reinserting the key evicts another item.
         if value == 2:
             cache.clear()
 
     cache = make(3, on_evict=keep)
     for key in range(50):
         cache[key] = 0
-    assert whole(cache)
+    assert is_consistent(cache)
     assert len(cache) <= 3
 
 
-@both
+@both_cache_types
 @pytest.mark.parametrize("count", [1, 3, 10])
-def test_a_callback_or_finalizer_that_clears_while_many_are_dropped(make, count):
+def test_cache_stays_consistent_when_cleared_during_bulk_eviction(make, count):
     class Value:
         def __del__(self):
             cache.clear()
 
-    heard = []
+    evictions = []
 
     def clear(key, value, reason):
-        heard.append(key)
-        if len(heard) == count:
+        evictions.append(key)
+        if len(evictions) == count:
             cache.clear()
             cache["back"] = 1
 
@@ -228,13 +230,13 @@ def test_a_callback_or_finalizer_that_clears_while_many_are_dropped(make, count)
         cache = make(10, lambda value: 10 if value == "large" else 1, on_evict=on_evict)
         cache.update({key: Value() for key in range(10)})
         cache["large"] = "large"
-        assert whole(cache)
+        assert is_consistent(cache)
         cache.clear()
-    assert heard[:10] == list(range(10))
+    assert evictions[:10] == list(range(10))
 
 
-@both
-def test_what_the_callback_raises_comes_out_when_the_work_is_done(make, monkeypatch):
+@both_cache_types
+def test_on_evict_exception_propagates_after_item_is_stored(make, monkeypatch):
     unraisable = []
     monkeypatch.setattr(sys, "unraisablehook", lambda args: unraisable.append(args.exc_value))
 
@@ -246,53 +248,53 @@ def test_what_the_callback_raises_comes_out_when_the_work_is_done(make, monkeypa
     with pytest.raises(LookupError, match="a"):
         cache["d"] = 3
     assert dict(cache) == {"c": 1, "d": 3}
-    assert [str(error) for error in unraisable] == ["b"], "the second one"
-    assert whole(cache)
+    assert [str(error) for error in unraisable] == ["b"], "the second exception should be unraisable"
+    assert is_consistent(cache)
 
 
-def test_an_overridden_popitem_and_the_callback():
-    class Mine(LRUCache):
+def test_on_evict_is_called_when_popitem_is_overridden():
+    class CustomCache(LRUCache):
         def popitem(self):
             return super().popitem()
 
-    heard = []
-    cache = Mine(1, on_evict=lambda *args: heard.append(args))
+    evictions = []
+    cache = CustomCache(1, on_evict=lambda *args: evictions.append(args))
     cache.update({1: 1, 2: 2})
-    assert heard == [(1, 1, "evicted")]
+    assert evictions == [(1, 1, "evicted")]
     assert cache.stats().evictions == 1
 
 
-def test_a_popitem_that_removes_nothing_is_an_error():
+def test_set_raises_if_overridden_popitem_removes_nothing():
     class Stuck(LRUCache):
         def popitem(self):
             return None, None
 
     cache = Stuck(1)
     cache[1] = 1
-    with pytest.raises(RuntimeError, match="makes no room"):
+    with pytest.raises(RuntimeError, match="must remove an item"):
         cache[2] = 2
     assert dict(cache) == {1: 1}
 
 
-def test_own_lifetimes_survive_copies_and_pickles():
-    cache = timed(ttl=10)
+def test_per_item_ttls_survive_copy_and_pickle():
+    cache = ttl_cache(ttl=10)
     cache.set(1, 1, ttl=20)
     cache[2] = 2
     cache.set(3, 3, ttl=1)
-    for other in (copy.copy(cache), copy.deepcopy(cache), again(cache)):
+    for other in (copy.copy(cache), copy.deepcopy(cache), pickle_round_trip(cache)):
         assert list(other) == [1, 2, 3]
         assert other.expire(1) == [(3, 3)]
         assert other.expire(10) == [(2, 2)]
         assert other.expire(20) == [(1, 1)]
 
 
-def test_a_copy_keeps_the_callback_and_sizes():
-    heard = []
-    cache = LRUCache(3, lambda value: value, on_evict=lambda *args: heard.append(args))
+def test_copy_preserves_on_evict_and_sizes():
+    evictions = []
+    cache = LRUCache(3, lambda value: value, on_evict=lambda *args: evictions.append(args))
     cache[1] = 2
     other = copy.copy(cache)
     other[2] = 3
-    assert heard == [(1, 2, "evicted")]
+    assert evictions == [(1, 2, "evicted")]
     assert (cache.currsize, other.currsize) == (2, 3)
 
 
@@ -311,14 +313,14 @@ def test_the_default_timer_is_monotonic_time():
     while time.monotonic() < until:
         assert brief.timer() <= time.monotonic()
     assert brief.get("a") is None
-    assert again(cache).timer() >= after
+    assert pickle_round_trip(cache).timer() >= after
 
 
-# -- keys
+# Keys
 
 
 class Key:
-    """Hashes and compares as told."""
+    """A key with a configurable hash and a hook that runs on each comparison."""
 
     def __init__(self, name, hashed=1, hook=None):
         self.name, self.hashed, self.hook = name, hashed, hook
@@ -340,7 +342,7 @@ def raising():
     raise LookupError("mine")
 
 
-USES = {
+OPERATIONS = {
     "getitem": lambda cache, key: cache[key],
     "get": lambda cache, key: cache.get(key),
     "in": lambda cache, key: key in cache,
@@ -353,17 +355,17 @@ USES = {
 }
 
 
-@both
-@pytest.mark.parametrize("use", USES.values(), ids=USES)
-def test_a_hash_or_comparison_that_raises_changes_nothing(make, use):
+@both_cache_types
+@pytest.mark.parametrize("operation", OPERATIONS.values(), ids=OPERATIONS)
+def test_exception_in_hash_or_eq_leaves_cache_unchanged(make, operation):
     cache = make(3)
     cache.update([(Key("a"), 1), (Key("b"), 2)])
     before = list(cache.items())
     for key in (Key("a", hook=raising), Key("c", hook=raising), Key("a", hashed=raising)):
         with pytest.raises(LookupError, match="mine"):
-            use(cache, key)
+            operation(cache, key)
         assert list(cache.items()) == before
-    assert whole(cache)
+    assert is_consistent(cache)
     assert cache.get_or_compute("other", lambda: 7) == 7
 
 
@@ -377,11 +379,11 @@ CHANGES = {
 }
 
 
-@both
-@pytest.mark.parametrize("use", USES.values(), ids=USES)
+@both_cache_types
+@pytest.mark.parametrize("operation", OPERATIONS.values(), ids=OPERATIONS)
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 @pytest.mark.parametrize("name", ["a", "c", "z"])
-def test_a_comparison_that_changes_the_cache(make, use, change, name):
+def test_cache_stays_consistent_when_key_eq_modifies_it(make, operation, change, name):
     cache = make(200)
     cache.update([(Key(key), key) for key in "abcdef"])
     armed = [True]
@@ -392,12 +394,12 @@ def test_a_comparison_that_changes_the_cache(make, use, change, name):
             change(cache)
 
     with contextlib.suppress(KeyError):
-        use(cache, Key(name, hook=hook))
+        operation(cache, Key(name, hook=hook))
     assert not armed
-    assert whole(cache)
+    assert is_consistent(cache)
 
 
-def test_a_comparison_that_always_changes_the_cache_is_an_error():
+def test_lookup_raises_if_key_eq_always_modifies_cache():
     cache = LRUCache(10)
     cache.update([(Key(key), key) for key in "ab"])
     cache["spare"] = 0
@@ -407,11 +409,11 @@ def test_a_comparison_that_always_changes_the_cache_is_an_error():
 
     with pytest.raises(RuntimeError, match="keeps changing the cache"):
         cache.get(Key("c", hook=hook))
-    assert whole(cache)
+    assert is_consistent(cache)
 
 
-@both
-def test_a_finalizer_may_use_the_cache(make):
+@both_cache_types
+def test_value_finalizer_can_modify_cache(make):
     class Value:
         def __del__(self):
             cache["died"] = cache.stats().insertions
@@ -421,38 +423,38 @@ def test_a_finalizer_may_use_the_cache(make):
     for key in range(40):
         cache[key] = Value()
     cache[39] = None
-    assert whole(cache)
+    assert is_consistent(cache)
     cache.clear()
     assert set(cache) <= {"died"}
     del cache["died"]
 
 
-@both
-def test_sizes_and_defaults_that_use_the_cache(make):
+@both_cache_types
+def test_getsizeof_can_modify_cache(make):
     cache = make(5, lambda value: len(cache.setdefault("size", [1])) if value != [1] else 1)
     cache["a"] = "x"
-    assert whole(cache)
+    assert is_consistent(cache)
 
 
-def test_colliding_keys():
+def test_keys_with_colliding_hashes_are_evicted_and_removed_correctly():
     cache = LRUCache(300)
     keys = [Key(str(number), hashed=number % 3) for number in range(600)]
     cache.update({key: key.name for key in keys})
     for key in keys[::2]:
         cache.pop(key, None)
     assert {key.name for key in cache} == {str(number) for number in range(300, 600) if number % 2}
-    assert whole(cache)
+    assert is_consistent(cache)
 
 
 @pytest.mark.parametrize("step", [1, 2**8, 2**20, 2**32, 2**40])
-def test_regular_numbers_do_not_pile_up(step):
-    """Patterns that meet in one slot of a plain power-of-two table; at 5,000 keys in one slot this would take minutes."""
+def test_int_keys_with_power_of_two_stride_do_not_cluster(step):
+    """In a plain power-of-two table these keys would all collide, and the test would take minutes."""
     cache = LRUCache(5000)
     cache.update({number * step: number for number in range(10_000)})
     assert all(cache[number * step] == number for number in range(5000, 10_000))
 
 
-def test_large_and_negative_numbers_as_keys():
+def test_large_and_negative_int_keys_are_found():
     cache = LRUCache(50)
     numbers = [
         sign * (base + offset) for sign in (1, -1) for base in (0, 2**31, 2**61 - 1, 2**63, 2**200) for offset in (0, 1)
@@ -463,7 +465,7 @@ def test_large_and_negative_numbers_as_keys():
     assert len(cache) == len(set(numbers))
 
 
-def test_texts_of_every_width_as_keys():
+def test_str_keys_of_every_unicode_width_are_found():
     texts = [character * count + "end" for character in "aé€😀" for count in (1, 2, 50)]
     cache = LRUCache(50)
     cache.update({text: text for text in texts})
@@ -472,18 +474,18 @@ def test_texts_of_every_width_as_keys():
         assert text[:-1] not in cache
 
 
-# -- other bad input
+# Invalid input
 
 
-@both
+@both_cache_types
 @pytest.mark.parametrize("maxsize", [None, "5", [], object()])
-def test_maxsize_of_a_wrong_type(make, maxsize):
+def test_non_numeric_maxsize_raises_type_error(make, maxsize):
     with pytest.raises(TypeError):
         make(maxsize)
 
 
-@both
-def test_arguments_that_make_no_sense(make):
+@both_cache_types
+def test_invalid_constructor_arguments_are_rejected(make):
     with pytest.raises(ValueError, match="must not be NaN"):
         make(math.nan)
     with pytest.raises(TypeError, match="on_evict must be callable"):
@@ -494,7 +496,7 @@ def test_arguments_that_make_no_sense(make):
         make()
 
 
-@both
+@both_cache_types
 @pytest.mark.parametrize(
     ("size", "error"),
     [
@@ -506,37 +508,37 @@ def test_arguments_that_make_no_sense(make):
         (-(10**400), ValueError),
     ],
 )
-def test_sizes_that_make_no_sense(make, size, error):
+def test_invalid_item_size_raises_and_leaves_cache_unchanged(make, size, error):
     cache = make(10, lambda value: size if value == "bad" else 1)
     cache["a"] = 1
-    for use in (
+    for operation in (
         lambda: cache.__setitem__("a", "bad"),
         lambda: cache.__setitem__("b", "bad"),
         lambda: cache.setdefault("b", "bad"),
     ):
         with pytest.raises(error):
-            use()
+            operation()
     assert (dict(cache), cache.currsize) == ({"a": 1}, 1)
 
 
 @pytest.mark.parametrize("ttl", [math.nan, "5", None, []])
-def test_lifetimes_that_make_no_sense(ttl):
+def test_invalid_ttl_is_rejected(ttl):
     with pytest.raises((ValueError, TypeError)):
         cache = TTLCache(5, ttl, Clock())
         cache[1] = 1
     if ttl is not None:
-        cache = timed()
+        cache = ttl_cache()
         with pytest.raises((ValueError, TypeError)):
             cache.set(1, 1, ttl=ttl)
         assert len(cache) == 0
 
 
-def test_times_that_make_no_sense():
+def test_invalid_timer_reading_raises_and_leaves_cache_unchanged():
     now = 0.0
     cache = TTLCache(5, 10, lambda: now)
     cache[1] = 1
     for now in (math.nan, "text", None):  # noqa: B007
-        for use in (
+        for operation in (
             lambda: cache[1],
             lambda: cache.__setitem__(2, 2),
             lambda: len(cache),
@@ -544,7 +546,7 @@ def test_times_that_make_no_sense():
             lambda: list(cache),
         ):
             with pytest.raises((ValueError, TypeError)):
-                use()
+                operation()
     now = 1.0
     for then in (math.nan, "text"):
         with pytest.raises((ValueError, TypeError)):
@@ -552,7 +554,7 @@ def test_times_that_make_no_sense():
     assert list(cache) == [1]
 
 
-def test_a_timer_that_raises():
+def test_timer_exception_propagates_and_leaves_cache_unchanged():
     def timer():
         if broken:
             raise LookupError("clock")
@@ -562,7 +564,7 @@ def test_a_timer_that_raises():
     cache = TTLCache(5, 10, timer)
     cache[1] = 1
     broken = True
-    for use in (
+    for operation in (
         lambda: cache[1],
         lambda: cache.get(1),
         lambda: cache.update({2: 2}),
@@ -571,10 +573,10 @@ def test_a_timer_that_raises():
         lambda: cache.timer.__enter__(),
     ):
         with pytest.raises(LookupError):
-            use()
+            operation()
     broken = False
     assert list(cache) == [1]
-    assert cache.timer() == 0, "it does not stand still"
+    assert cache.timer() == 0, "the timer should not remain frozen"
 
 
 def test_a_second_init_empties_the_cache():
@@ -585,17 +587,17 @@ def test_a_second_init_empties_the_cache():
     cache["a"] = "ab"
     assert cache.currsize == 2
 
-    def again(*args):
-        mine.__init__(5)
+    def reinitialize(*args):
+        reentrant.__init__(5)
 
-    mine = LRUCache(1, on_evict=again)
-    mine[1] = 1
+    reentrant = LRUCache(1, on_evict=reinitialize)
+    reentrant[1] = 1
     with pytest.raises(RuntimeError, match="its own callback"):
-        mine[2] = 2
-    assert dict(mine) == {2: 2}
+        reentrant[2] = 2
+    assert dict(reentrant) == {2: 2}
 
 
-def test_without_init_nothing_fits():
+def test_subclass_that_skips_init_has_zero_capacity():
     class Lazy(LRUCache):
         def __init__(self):
             pass
@@ -615,15 +617,15 @@ def test_without_init_nothing_fits():
         )
 
 
-def test_the_common_base_is_not_for_use():
-    with pytest.raises(TypeError, match="make an LRUCache or a TTLCache"):
+def test_base_class_cannot_be_instantiated():
+    with pytest.raises(TypeError, match="use LRUCache or TTLCache"):
         LRUCache.__mro__[1]()
 
 
 @pytest.mark.parametrize(
     "state", [None, (), (1, 2, 3, 4, 5, 6), ((5, False, False, None, None, 1), [1, 1], [None], ["x"], [0], {})]
 )
-def test_a_pickled_state_that_is_none(state):
+def test_setstate_rejects_malformed_state(state):
     cache = TTLCache(5, 5)
     with pytest.raises((TypeError, ValueError)):
         cache.__setstate__(state)
@@ -631,44 +633,44 @@ def test_a_pickled_state_that_is_none(state):
 
 
 @pytest.mark.parametrize("order", [[0, 0], [5], [-3], []])
-def test_a_pickled_order_that_is_wrong_does_no_harm(order):
+def test_setstate_with_invalid_lru_order_leaves_cache_consistent(order):
     cache = LRUCache(5)
     with contextlib.suppress(IndexError):
         cache.__setstate__(((5, False, False, None, None, None), [1, 1, 1, 1], [None, None], [None, None], order, {}))
-    assert whole(cache)
+    assert is_consistent(cache)
 
 
-# -- memory
+# Memory management
 
 
-@both
-def test_the_cycle_collector_finds_caches(make):
+@both_cache_types
+def test_cache_in_reference_cycle_is_collected(make):
     cache = make(5)
     cache["self"] = cache
     cache[cache.get] = 1
-    gone = weakref.ref(cache)
-    walk = iter(cache)
-    next(walk)
+    ref = weakref.ref(cache)
+    iterator = iter(cache)
+    next(iterator)
     del cache
     gc.collect()
-    assert gone() is not None, "the iterator holds it"
-    del walk
+    assert ref() is not None, "the iterator should keep the cache alive"
+    del iterator
     gc.collect()
-    assert gone() is None
+    assert ref() is None
 
 
 def test_an_iterator_may_be_collected_after_its_cache():
     for _ in range(10):
         cache = LRUCache(5)
-        walk = iter(cache)
+        iterator = iter(cache)
         cache["walk"] = iter(cache)
-        cache["other"] = walk
+        cache["other"] = iterator
         next(cache["walk"], None)
-        del cache, walk
+        del cache, iterator
         gc.collect()
 
 
-def test_caches_nested_deeply_die_without_overflow():
+def test_deeply_nested_caches_are_freed_without_stack_overflow():
     cache = LRUCache(1)
     for _ in range(200_000):
         outer = LRUCache(1)
@@ -677,8 +679,8 @@ def test_caches_nested_deeply_die_without_overflow():
     del cache, outer
 
 
-@both
-def test_references_are_given_back(make):
+@both_cache_types
+def test_operations_do_not_leak_references(make):
     class Thing:
         pass
 
@@ -740,7 +742,7 @@ print(resident() - before)
 
 
 @NOT_SANITIZED
-def test_memory_does_not_grow():
+def test_operations_do_not_leak_memory():
     done = subprocess.run(
         [sys.executable, "-c", LEAK, str(LEAK_OPERATIONS)],
         capture_output=True,
@@ -749,9 +751,8 @@ def test_memory_does_not_grow():
     assert int(done.stdout) < 1 << 20
 
 
-def test_what_two_imports_print():
-    """A program written for cachetools says the same when only its import changes."""
-    told = [
+def test_program_output_is_identical_with_cachetools():
+    outputs = [
         subprocess.run(
             [sys.executable, "-m", "tests.support.toolkit.cache_program", module],
             capture_output=True,
@@ -760,5 +761,5 @@ def test_what_two_imports_print():
         ).stdout
         for module in ("cachetools", "fastcore.cache")
     ]
-    assert len(told[0].splitlines()) > 500
-    assert told[0] == told[1]
+    assert len(outputs[0].splitlines()) > 500
+    assert outputs[0] == outputs[1]

@@ -1,4 +1,4 @@
-"""fastcore.cache keeps the contract of a cache; cachetools' own classes show that the contract is right."""
+"""Run the cache contract against fastcore.cache, and against cachetools to validate the contract itself."""
 
 import math
 
@@ -8,29 +8,29 @@ from fastcore import cache
 from tests.support.contracts.cache import Clock, LRUContract, TTLContract
 
 
-class OurTimed(cache.TTLCache):
-    def __init__(self, maxsize, ttl=math.inf, **more):
-        cache.TTLCache.__init__(self, maxsize, ttl=ttl, timer=Clock(), **more)
+class FastcoreTTLCache(cache.TTLCache):
+    def __init__(self, maxsize, ttl=math.inf, **options):
+        cache.TTLCache.__init__(self, maxsize, ttl=ttl, timer=Clock(), **options)
 
 
-class TheirTimed(cachetools.TTLCache):
-    def __init__(self, maxsize, ttl=math.inf, **more):
-        cachetools.TTLCache.__init__(self, maxsize, ttl=ttl, timer=Clock(), **more)
+class CachetoolsTTLCache(cachetools.TTLCache):
+    def __init__(self, maxsize, ttl=math.inf, **options):
+        cachetools.TTLCache.__init__(self, maxsize, ttl=ttl, timer=Clock(), **options)
 
 
-class TestOurLRUCache(LRUContract):
+class TestFastcoreLRUCache(LRUContract):
     Cache = cache.LRUCache
 
 
-class TestTheirLRUCache(LRUContract):
+class TestCachetoolsLRUCache(LRUContract):
     Cache = cachetools.LRUCache
 
 
-class TestOurTTLCache(TTLContract):
-    Cache = OurTimed
+class TestFastcoreTTLCache(TTLContract):
+    Cache = FastcoreTTLCache
     Timed = cache.TTLCache
 
 
-class TestTheirTTLCache(TTLContract):
-    Cache = TheirTimed
+class TestCachetoolsTTLCache(TTLContract):
+    Cache = CachetoolsTTLCache
     Timed = cachetools.TTLCache

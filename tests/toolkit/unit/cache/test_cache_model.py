@@ -1,4 +1,4 @@
-"""fastcore.cache does what a list of items does (tests/support/models/cache.py), whatever the order of calls."""
+"""Stateful tests that compare fastcore.cache with tests/support/models/cache.py."""
 
 import contextlib
 import copy
@@ -9,21 +9,21 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from fastcore.cache import LRUCache, TTLCache
-from tests.support.contracts.cache import again
+from tests.support.contracts.cache import pickle_round_trip
 from tests.support.models.cache import CacheModel
 
-# Few keys, so that they meet; of equal value and different type, equal hash and different value (-1, -2), text and tuples.
-# No more than 16 that differ: so many expired items one call that sets drops.
+# A small key set, including equal keys of different types and different keys with equal hashes (-1, -2). There are at
+# most 16 distinct keys, because one insertion removes at most 16 expired items.
 keys = st.sampled_from(
     [-1, -2, 0, 1, 1.0, True, 2, 3, 4, "a", "b" * 40, "é", "😀", (1, "a"), (1.0, "a"), 2**61 - 1, 2**70, None]
 )
 values = st.integers(0, 12)
 MISSING = object()
-TOLD = []
+EVICTIONS = []
 
 
-def tell(*args):
-    TOLD.append(args)
+def record_eviction(*args):
+    EVICTIONS.append(args)
 
 
 class Clock:
@@ -33,27 +33,27 @@ class Clock:
         return self.now
 
     def __reduce__(self):
-        return "CLOCK"  # pickles and copies go on with the same clock
+        return "CLOCK"  # Copies and unpickled caches share this clock.
 
 
 CLOCK = Clock()
 
 
-class Cache(RuleBasedStateMachine):
+class CacheMachine(RuleBasedStateMachine):
     @initialize(maxsize=st.integers(0, 20), ttl=st.none() | st.integers(0, 12), sized=st.booleans())
     def make(self, maxsize, ttl, sized):
-        TOLD.clear()
+        EVICTIONS.clear()
         CLOCK.now = 0.0
         self.timed = ttl is not None
         self.model = CacheModel(maxsize, ttl if self.timed else float("inf"), sized)
-        options = {"getsizeof": abs if sized else None, "on_evict": tell}
+        options = {"getsizeof": abs if sized else None, "on_evict": record_eviction}
         if self.timed:
             self.cache = TTLCache(maxsize, ttl, CLOCK, **options)
         else:
             self.cache = LRUCache(maxsize, **options)
 
-    def same(self, real, model):
-        """Both calls return equal results or raise the same."""
+    def assert_same_outcome(self, real, model):
+        """Assert that both calls return equal results or raise the same exception."""
         outcomes = []
         for call in (real, model):
             try:
@@ -64,12 +64,14 @@ class Cache(RuleBasedStateMachine):
 
     @rule(key=keys, value=values)
     def set(self, key, value):
-        self.same(lambda: self.cache.__setitem__(key, value), lambda: self.model.set(key, value))
+        self.assert_same_outcome(lambda: self.cache.__setitem__(key, value), lambda: self.model.set(key, value))
 
     @rule(key=keys, value=values, ttl=st.integers(-1, 30))
     def set_with_ttl(self, key, value, ttl):
         if self.timed:
-            self.same(lambda: self.cache.set(key, value, ttl=ttl), lambda: self.model.set(key, value, ttl))
+            self.assert_same_outcome(
+                lambda: self.cache.set(key, value, ttl=ttl), lambda: self.model.set(key, value, ttl)
+            )
 
     @rule(key=keys)
     def get(self, key):
@@ -82,8 +84,8 @@ class Cache(RuleBasedStateMachine):
             if self.model.pop(key, MISSING) is MISSING:
                 raise KeyError
 
-        self.settle()  # deleting an expired item drops it
-        self.same(lambda: self.cache.__delitem__(key), model)
+        self.expire_and_compare()  # Unlike the model, the cache reports an expiry when an expired item is deleted.
+        self.assert_same_outcome(lambda: self.cache.__delitem__(key), model)
 
     @rule(key=keys)
     def pop(self, key):
@@ -91,7 +93,7 @@ class Cache(RuleBasedStateMachine):
 
     @rule()
     def popitem(self):
-        self.same(self.cache.popitem, self.model.popitem)
+        self.assert_same_outcome(self.cache.popitem, self.model.popitem)
 
     @rule(key=keys, value=values)
     def setdefault(self, key, value):
@@ -102,7 +104,7 @@ class Cache(RuleBasedStateMachine):
                 return value
             return found
 
-        self.same(lambda: self.cache.setdefault(key, value), model)
+        self.assert_same_outcome(lambda: self.cache.setdefault(key, value), model)
 
     @rule(key=keys, value=values)
     def compute(self, key, value):
@@ -110,11 +112,11 @@ class Cache(RuleBasedStateMachine):
             found = self.model.get(key, MISSING)
             if found is MISSING:
                 found = value
-                with contextlib.suppress(ValueError):  # too large
+                with contextlib.suppress(ValueError):  # The value may be too large.
                     self.model.set(key, value)
             return found
 
-        self.same(lambda: self.cache.get_or_compute(key, lambda: value), model)
+        self.assert_same_outcome(lambda: self.cache.get_or_compute(key, lambda: value), model)
 
     @rule(by=st.sampled_from([0.5, 1, 3, 10, -2]))
     def tick(self, by):
@@ -128,19 +130,19 @@ class Cache(RuleBasedStateMachine):
             assert Counter(real) == Counter(model)
 
     @rule()
-    def settle(self):
+    def expire_and_compare(self):
         assert len(self.cache) == len(self.model.pairs())
         assert self.cache.currsize == self.model.currsize()
-        assert Counter(TOLD) == Counter(self.model.told)
+        assert Counter(EVICTIONS) == Counter(self.model.evictions)
 
-    @rule(how=st.sampled_from([copy.copy, copy.deepcopy, again]))
+    @rule(how=st.sampled_from([copy.copy, copy.deepcopy, pickle_round_trip]))
     def replace(self, how):
-        self.settle()  # a pickle drops what has expired when it is loaded, and a copy later
+        self.expire_and_compare()  # Unpickling removes expired items immediately, whereas a copy removes them lazily.
         self.cache = how(self.cache)
 
     @rule()
     def clear(self):
-        self.settle()
+        self.expire_and_compare()
         self.cache.clear()
         self.model.items.clear()
 
@@ -151,5 +153,5 @@ class Cache(RuleBasedStateMachine):
         assert [*iter(self.cache)] == [key for key, _ in self.model.pairs()]
 
 
-Cache.TestCase.settings = settings(max_examples=200, stateful_step_count=50, deadline=None)
-TestCache = Cache.TestCase
+CacheMachine.TestCase.settings = settings(max_examples=200, stateful_step_count=50, deadline=None)
+TestCacheMatchesModel = CacheMachine.TestCase

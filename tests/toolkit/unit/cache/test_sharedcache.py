@@ -1,4 +1,4 @@
-"""fastcore.sharedcache in one process and its children: what is promised, and what bad input gets."""
+"""Tests for fastcore.sharedcache in one process and its forked children."""
 
 import contextlib
 import gc
@@ -22,7 +22,7 @@ def cache() -> SharedCache:
     return SharedCache(capacity=1 << 20, shards=2)
 
 
-def test_what_is_set_is_got(cache: SharedCache) -> None:
+def test_get_returns_stored_value_until_deleted(cache: SharedCache) -> None:
     assert cache.get(b"k") is None
     assert cache.get(b"k", "other") == "other"
     assert cache.set(b"k", b"v") is True
@@ -44,22 +44,22 @@ def test_what_is_set_is_got(cache: SharedCache) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 7, 8, 183, 184, 185, 16384, 16385, 65536, 100_000])
-def test_sizes(cache: SharedCache, size: int) -> None:
+def test_values_round_trip_at_block_size_boundaries(cache: SharedCache, size: int) -> None:
     value = os.urandom(size)
     assert cache.set(b"k", value)
     assert cache.get(b"k") == value
     assert cache.find(b"k").value == value
 
 
-def test_anything_with_a_buffer(cache: SharedCache) -> None:
+def test_bytes_like_objects_are_accepted(cache: SharedCache) -> None:
     value = bytearray(b"abcdef")
     assert cache.set(memoryview(b"xkeyx")[1:4], memoryview(value)[::1], tags=[bytearray(b"t")], meta=memoryview(b"m"))
-    value.append(1)  # nothing holds on to it
+    value.append(1)  # Resizing would fail if the cache still held the buffer.
     assert cache.get(bytearray(b"key")) == b"abcdef"
     assert cache.find(b"key").meta == b"m"
 
 
-def test_times(cache: SharedCache) -> None:
+def test_entry_becomes_stale_after_ttl_and_expires_after_stale_period(cache: SharedCache) -> None:
     assert cache.set(b"k", b"v", 2, stale=3, flags=7, meta=b"m", now=10)
     assert cache.get(b"k", now=11.9) == b"v"
     assert cache.get(b"k", now=12) is None
@@ -83,7 +83,7 @@ def test_times(cache: SharedCache) -> None:
     assert b"k" in cache
 
 
-def test_add(cache: SharedCache) -> None:
+def test_add_stores_only_if_key_has_no_fresh_value(cache: SharedCache) -> None:
     assert cache.add(b"k", b"1", 5, now=1)
     assert not cache.add(b"k", b"2", 5, now=5.9)
     assert cache.get(b"k", now=5.9) == b"1"
@@ -94,7 +94,7 @@ def test_add(cache: SharedCache) -> None:
     assert cache.get(b"x") == big
 
 
-def test_claim(cache: SharedCache) -> None:
+def test_claim_grants_one_lease_for_missing_or_stale_key(cache: SharedCache) -> None:
     assert cache.claim(b"k", 5, now=1)
     assert not cache.claim(b"k", 5, now=2)
     assert cache.find(b"k", now=2) is None
@@ -107,7 +107,7 @@ def test_claim(cache: SharedCache) -> None:
     assert cache.find(b"k", now=18).value == b"v"
 
 
-def test_tags_and_stamps(cache: SharedCache) -> None:
+def test_tag_invalidation_applies_to_existing_entries_and_in_progress_fills(cache: SharedCache) -> None:
     assert cache.set(b"a", b"1", tags=["red", b"round"])
     assert cache.set(b"b", b"2", tags=["blue", "round"])
     cache.invalidate_tag(b"red")
@@ -143,7 +143,7 @@ def test_tags_beyond_first_block_invalidate_and_count_against_item_max() -> None
         cache.set(b"k", bytes(3999), tags=tags[:17])
 
 
-def test_two_tags_in_one_slot_go_together() -> None:
+def test_colliding_tags_are_invalidated_together() -> None:
     cache = SharedCache(capacity=1 << 20, tag_slots=1)
     cache.set(b"a", b"1", tags=["red"])
     cache.set(b"b", b"2")
@@ -151,7 +151,7 @@ def test_two_tags_in_one_slot_go_together() -> None:
     assert cache.get_many([b"a", b"b"]) == {b"b": b"2"}
 
 
-def test_clear(cache: SharedCache) -> None:
+def test_clear_removes_entries_and_rejects_writes_started_earlier(cache: SharedCache) -> None:
     for i in range(100):
         cache.set(b"%d" % i, b"v")
     stamp = cache.stamp()
@@ -167,7 +167,7 @@ def test_clear(cache: SharedCache) -> None:
     assert cache.get(b"5") is None
 
 
-def test_memory_is_bounded_and_mixtures_fit() -> None:
+def test_mixed_value_sizes_stay_within_capacity() -> None:
     cache = SharedCache(capacity=1 << 20, shards=1, item_max=400_000)
     for i in range(3000):
         assert cache.set(b"%d" % i, bytes(i * 7919 % (300_000 if i % 50 == 0 else 3000)))
@@ -181,7 +181,7 @@ def test_memory_is_bounded_and_mixtures_fit() -> None:
         cache.set(b"cold%d" % i, bytes(100))
 
 
-def test_writer(cache: SharedCache) -> None:
+def test_streamed_value_is_visible_only_after_commit(cache: SharedCache) -> None:
     cache.set(b"k", b"before")
     with cache.writer(b"k", 60, ["t"], flags=3, meta=b"m") as writer:
         assert writer.write(b"piece ")
@@ -217,7 +217,7 @@ def test_writer(cache: SharedCache) -> None:
         sharedcache.Writer()
 
 
-def test_writer_belongs_to_its_process(cache: SharedCache) -> None:
+def test_forked_child_cannot_use_parents_writer(cache: SharedCache) -> None:
     writer = cache.writer(b"k")
     pid = os.fork()
     if pid == 0:
@@ -235,29 +235,29 @@ BAD_TIMES = [0, -1, math.nan, -math.inf]
 
 
 @pytest.mark.parametrize("ttl", BAD_TIMES)
-def test_bad_times(cache: SharedCache, ttl: float) -> None:
+def test_invalid_time_arguments_are_rejected(cache: SharedCache, ttl: float) -> None:
     cache.set(b"k", b"before")
-    for act in (
+    for call in (
         lambda: cache.set(b"k", b"v", ttl),
         lambda: cache.add(b"k", b"v", ttl),
         lambda: cache.touch(b"k", ttl),
         lambda: cache.claim(b"k", ttl),
         lambda: cache.writer(b"k", ttl),
     ):
-        with pytest.raises(ValueError, match=r"(ttl|lease) is .*above 0"):
-            act()
+        with pytest.raises(ValueError, match=r"(ttl|lease) must be positive"):
+            call()
     if ttl != 0:
-        with pytest.raises(ValueError, match="stale is"):
+        with pytest.raises(ValueError, match="stale must be"):
             cache.set(b"k", b"v", 1, stale=ttl)
-        with pytest.raises(ValueError, match="now is"):
+        with pytest.raises(ValueError, match="now must be"):
             cache.get(b"k", now=ttl)
     assert cache.get(b"k") == b"before"
 
 
-def test_bad_arguments(cache: SharedCache) -> None:
+def test_invalid_arguments_leave_existing_value_unchanged(cache: SharedCache) -> None:
     cache.set(b"k", b"before")
     for wrong in ("text", 5, None, 1.5, [1]):
-        for act in (
+        for call in (
             lambda wrong=wrong: cache.get(wrong),
             lambda wrong=wrong: cache.find(wrong),
             lambda wrong=wrong: cache.set(wrong, b"v"),
@@ -271,7 +271,7 @@ def test_bad_arguments(cache: SharedCache) -> None:
             lambda wrong=wrong: wrong in cache,
         ):
             with pytest.raises(TypeError):
-                act()
+                call()
     for tags in ("red", b"red", 5, [5], [None]):
         with pytest.raises(TypeError):
             cache.set(b"k", b"v", tags=tags)
@@ -291,7 +291,7 @@ def test_bad_arguments(cache: SharedCache) -> None:
     ):
         with pytest.raises(error):
             cache.set(**{"key": b"k", "value": b"v", **arguments})
-    with pytest.raises(ValueError, match="a lease ends"):
+    with pytest.raises(ValueError, match="lease must be a number"):
         cache.claim(b"k", None)
     with pytest.raises(BufferError):
         cache.set(memoryview(b"abcd")[::2], b"v")
@@ -308,7 +308,7 @@ def test_bad_arguments(cache: SharedCache) -> None:
         cache.set(b"k", b"v", tags=broken())
     with pytest.raises(ZeroDivisionError):
         cache.get_many(1 // 0 for _ in range(2))
-    # A stamp that was made up names no tag slot there is: stored, and not found.
+    # A forged stamp refers to a nonexistent tag slot, so the entry is stored but never found.
     assert cache.set(b"made up", b"v", stamp=cache.stamp() + b"\xff" * 8)
     assert cache.get(b"made up") is None
     assert cache.get(b"k") == b"before"
@@ -331,20 +331,20 @@ def test_bad_arguments(cache: SharedCache) -> None:
         {"capacity": 1000},
     ],
 )
-def test_bad_parameters(arguments: dict[str, int]) -> None:
+def test_out_of_range_size_options_are_rejected(arguments: dict[str, int]) -> None:
     with pytest.raises(ValueError, match=r"must be|out of range"):
         SharedCache(**arguments)
     with pytest.raises(ValueError, match=r"must be|out of range"):
         section_size(**arguments)
 
 
-def test_bad_wait() -> None:
+def test_out_of_range_lock_wait_is_rejected() -> None:
     for wait in (-1, math.nan, 61):
-        with pytest.raises(ValueError, match="wait is"):
+        with pytest.raises(ValueError, match="wait must be"):
             SharedCache(wait=wait)
 
 
-def test_in_a_region() -> None:
+def test_caches_in_same_section_share_entries_and_options() -> None:
     size = section_size(capacity=1 << 20)
     assert 1 << 20 < size < 1.4 * (1 << 20)
     with Region(size + 32768) as region:
@@ -368,7 +368,7 @@ def test_in_a_region() -> None:
         gc.collect()
 
 
-def test_children_share_it(cache: SharedCache) -> None:
+def test_forked_child_shares_cache_with_parent(cache: SharedCache) -> None:
     cache.set(b"parent", b"1")
     pid = os.fork()
     if pid == 0:
@@ -379,8 +379,8 @@ def test_children_share_it(cache: SharedCache) -> None:
     assert cache.stats().hits == 2
 
 
-def test_a_stopped_writer_stops_nobody() -> None:
-    """A child in endless writing is stopped until it is caught with a lock: readers go on, writers are refused in time."""
+def test_stopped_lock_holder_does_not_block_other_processes() -> None:
+    """Send SIGSTOP to a writer while it holds the shard's lock. Reads must continue and writes must time out."""
     cache = SharedCache(capacity=1 << 20, shards=1, wait=0.02)
     cache.set(b"k", b"old")
     pid = os.fork()
@@ -388,7 +388,7 @@ def test_a_stopped_writer_stops_nobody() -> None:
         while True:
             cache.set(b"other", bytes(16_000))
     try:
-        dice = random.Random(1)
+        rng = random.Random(1)
         until = time.monotonic() + 60
         caught = False
         while not caught and time.monotonic() < until:
@@ -398,9 +398,9 @@ def test_a_stopped_writer_stops_nobody() -> None:
             caught = not cache.set(b"k", b"new")
             if not caught:
                 os.kill(pid, signal.SIGCONT)
-                time.sleep(dice.random() / 1000)  # it has to get somewhere, on a machine of one free core too
+                time.sleep(rng.random() / 1000)  # Let the child make progress, even with only one free core.
         assert caught
-        assert cache.get(b"k") is None  # not the old one
+        assert cache.get(b"k") is None  # A failed write invalidates the old value.
         begin = time.monotonic()
         for _ in range(20):
             assert cache.set(b"k", b"new") is False
@@ -421,7 +421,7 @@ def test_a_stopped_writer_stops_nobody() -> None:
     assert cache.stats().repairs == 1
 
 
-def test_threads_share_one_object(cache: SharedCache) -> None:
+def test_concurrent_threads_never_read_torn_values(cache: SharedCache) -> None:
     wrong = []
 
     def work(number: int) -> None:
@@ -441,7 +441,7 @@ def test_threads_share_one_object(cache: SharedCache) -> None:
 
 
 @NOT_SANITIZED
-def test_nothing_leaks() -> None:
+def test_operations_do_not_leak_memory() -> None:
     cache = SharedCache(capacity=1 << 20, shards=2)
 
     def work(times: int) -> None:

@@ -1,4 +1,4 @@
-"""fastcore.sharedcache against a model: a dict when there is room, and "what I stored last or nothing" when there is not."""
+"""Property tests that compare fastcore.sharedcache with a dict-based model."""
 
 import copy
 
@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore.sharedcache import SharedCache
-from tests.support.models.sharedcache import Held, Model
+from tests.support.models.sharedcache import Model, ModelEntry
 
 TAGS = ["red", "green", "blue"]
 keys = st.sampled_from([b"", b"a", b"bb", b"k" * 300, bytes(range(256)) * 3])
@@ -25,7 +25,7 @@ steps = st.one_of(
 
 @settings(max_examples=300)
 @given(st.lists(steps, max_size=40))
-def test_with_room_it_is_the_model(history: list[tuple]) -> None:
+def test_cache_matches_model_without_eviction(history: list[tuple]) -> None:
     cache = SharedCache(capacity=2 << 20, shards=2, item_max=40_000, tag_slots=1 << 16)
     model, now = Model(), 100.0
     stamp, model_stamp = cache.stamp(TAGS), model.stamp(TAGS)
@@ -33,17 +33,17 @@ def test_with_room_it_is_the_model(history: list[tuple]) -> None:
         if kind in ("set", "add", "stream"):
             key, value, ttl, stale, names, old = arguments
             given_tags = {"stamp": stamp} if old else {"tags": names}
-            held = Held(value, now + ttl, now + ttl + stale, {}, flags=len(value), meta=value[:20])
-            told = copy.deepcopy(model_stamp) if old else model.stamp(names)
-            more = {"stale": stale, "flags": len(value), "meta": value[:20], "now": now, **given_tags}
+            entry = ModelEntry(value, now + ttl, now + ttl + stale, {}, flags=len(value), meta=value[:20])
+            expected_stamp = copy.deepcopy(model_stamp) if old else model.stamp(names)
+            options = {"stale": stale, "flags": len(value), "meta": value[:20], "now": now, **given_tags}
             if kind == "stream":
-                writer = cache.writer(key, ttl, size=len(value) // 2, **more)
+                writer = cache.writer(key, ttl, size=len(value) // 2, **options)
                 for at in range(0, len(value), 777):
                     writer.write(value[at : at + 777])
                 done = writer.commit()
             else:
-                done = getattr(cache, kind)(key, value, ttl, **more)
-            assert done == model.set(key, held, told, absent_only=kind == "add", now=now)
+                done = getattr(cache, kind)(key, value, ttl, **options)
+            assert done == model.set(key, entry, expected_stamp, absent_only=kind == "add", now=now)
         elif kind == "touch":
             key, ttl, stale = arguments
             assert cache.touch(key, ttl, stale=stale, now=now) == model.touch(key, now + ttl, now + ttl + stale, now)
@@ -59,9 +59,9 @@ def test_with_room_it_is_the_model(history: list[tuple]) -> None:
             cache.clear()
             model.clear()
         elif kind == "expire":
-            # A clear leaves nothing to count; what writers freed on their way is not counted here either.
+            # The count excludes entries removed by clear() or already freed by writers.
             assert cache.expire(now=now) == model.expire(now)
-            assert len(cache) == len(model.held)
+            assert len(cache) == len(model.entries)
         elif kind == "stamp":
             stamp, model_stamp = cache.stamp(TAGS), model.stamp(TAGS)
         else:
@@ -71,11 +71,11 @@ def test_with_room_it_is_the_model(history: list[tuple]) -> None:
             found, state = cache.find(key, now=now), model.state(key, now)
             assert (found is not None) == (state in ("fresh", "stale"))
             if found is not None:
-                held = model.held[key]
-                assert (found.value, found.meta, found.flags) == (held.value, held.meta, held.flags)
+                entry = model.entries[key]
+                assert (found.value, found.meta, found.flags) == (entry.value, entry.meta, entry.flags)
                 assert found.fresh == (state == "fresh")
-                assert abs(found.ttl - (held.fresh_until - now)) < 1e-6
-                assert abs(found.keep - (held.keep_until - now)) < 1e-6
+                assert abs(found.ttl - (entry.fresh_until - now)) < 1e-6
+                assert abs(found.keep - (entry.keep_until - now)) < 1e-6
     stats = cache.stats()
     assert stats.evictions == 0
     assert stats.pending == 0
@@ -83,7 +83,7 @@ def test_with_room_it_is_the_model(history: list[tuple]) -> None:
 
 @settings(max_examples=100)
 @given(st.lists(st.tuples(st.integers(0, 40), st.integers(0, 7000), st.booleans()), max_size=200))
-def test_without_room_it_forgets_but_never_lies(history: list[tuple[int, int, bool]]) -> None:
+def test_full_cache_returns_latest_value_or_miss(history: list[tuple[int, int, bool]]) -> None:
     cache = SharedCache(capacity=32 << 10, shards=1, item_max=8000)
     last: dict[bytes, bytes] = {}
     for number, size, reading in history:

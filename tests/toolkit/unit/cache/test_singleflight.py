@@ -1,4 +1,4 @@
-"""One computes, the others wait: threads, greenlets of an unpatched process, and both at once."""
+"""Tests for duplicate call suppression with threads, greenlets (without monkey-patching) and both together."""
 
 import os
 import signal
@@ -14,26 +14,26 @@ from gevent.event import Event
 from gevent.pool import Pool
 
 from fastcore.cache import LRUCache, TTLCache
-from fastcore.cache.singleflight import Flights
+from fastcore.cache.singleflight import SingleFlight
 from tests.support.endurance import SOAK_SECONDS
 
 N = 16
-# Frames of ours that a greenlet leaves on its stack have red zones around their variables, and greenlet copies them.
+# AddressSanitizer puts red zones in our stack frames and reports an error when greenlet copies them.
 greenlets = pytest.mark.skipif(
     "ASAN_OPTIONS" in os.environ, reason="greenlets copy stacks, which AddressSanitizer forbids"
 )
 
 
-def waiting(flights, count):
-    """Until so many wait, as seen from outside: all but one of the callers have asked."""
+def wait_for_waiters(flights, count):
+    """Block until `count` callers are waiting for a result."""
     until = time.monotonic() + 10
     while flights.waiting() < count:
         assert time.monotonic() < until
         time.sleep(0.001)
 
 
-class Work:
-    """A function that takes until it is told to end, and counts its calls."""
+class BlockingCall:
+    """A callable that counts its calls and blocks until `go` is set."""
 
     def __init__(self, event=threading.Event, error=None):
         self.calls = 0
@@ -49,8 +49,8 @@ class Work:
         return f"value {self.calls}"
 
 
-def test_alone_it_is_a_call():
-    flights = Flights()
+def test_sequential_calls_each_run_the_function():
+    flights = SingleFlight()
     assert [flights.run("a", lambda n=n: n) for n in range(3)] == [0, 1, 2]
     with pytest.raises(ZeroDivisionError):
         flights.run("a", lambda: 1 / 0)
@@ -59,11 +59,11 @@ def test_alone_it_is_a_call():
         flights.run([], int)
 
 
-def test_threads_share_one_call():
-    flights, work = Flights(), Work()
+def test_concurrent_threads_share_one_call():
+    flights, work = SingleFlight(), BlockingCall()
     with ThreadPoolExecutor(N) as pool:
         results = [pool.submit(flights.run, "a", work) for _ in range(N)]
-        waiting(flights, N - 1)
+        wait_for_waiters(flights, N - 1)
         assert flights.run("b", int) == 0, "another key does not wait"
         work.go.set()
         assert {result.result() for result in results} == {"value 1"}
@@ -71,15 +71,15 @@ def test_threads_share_one_call():
 
 
 @greenlets
-def test_greenlets_share_one_call_and_the_hub_goes_on():
-    flights, work = Flights(), Work(Event)
+def test_greenlets_share_one_call_without_blocking_hub():
+    flights, work = SingleFlight(), BlockingCall(Event)
     greenlets = [gevent.spawn(flights.run, "a", work) for _ in range(N)]
     work.begun.wait(10)
     gevent.sleep(0)
     assert flights.waiting() == N - 1
     ticks = []
     gevent.spawn(lambda: ticks.append(1)).join(timeout=10)
-    assert ticks, "the hub serves others meanwhile"
+    assert ticks, "other greenlets should keep running"
     work.go.set()
     gevent.joinall(greenlets, timeout=10, raise_error=True)
     assert {greenlet.value for greenlet in greenlets} == {"value 1"}
@@ -87,15 +87,15 @@ def test_greenlets_share_one_call_and_the_hub_goes_on():
 
 
 @greenlets
-def test_greenlets_of_a_thread_wait_for_another_thread():
-    flights, work = Flights(), Work()
+def test_greenlets_receive_result_computed_in_another_thread():
+    flights, work = SingleFlight(), BlockingCall()
     with ThreadPoolExecutor(N) as pool:
         first = pool.submit(flights.run, "a", work)
         assert work.begun.wait(10)
         others = [pool.submit(flights.run, "a", work) for _ in range(3)]
         greenlets = [gevent.spawn(flights.run, "a", work) for _ in range(N)]
         gevent.sleep(0)
-        waiting(flights, N + 3)
+        wait_for_waiters(flights, N + 3)
         work.go.set()
         gevent.joinall(greenlets, timeout=10, raise_error=True)
         assert {g.value for g in greenlets} | {first.result()} | {o.result() for o in others} == {"value 1"}
@@ -103,32 +103,32 @@ def test_greenlets_of_a_thread_wait_for_another_thread():
 
 
 @greenlets
-def test_threads_wait_for_a_greenlet():
-    flights, work = Flights(), Work(Event)
+def test_threads_receive_result_computed_in_greenlet():
+    flights, work = SingleFlight(), BlockingCall(Event)
     greenlet = gevent.spawn(flights.run, "a", work)
     work.begun.wait(10)
     with ThreadPoolExecutor(3) as pool:
         others = [pool.submit(flights.run, "a", work) for _ in range(3)]
-        waiting(flights, 3)
+        wait_for_waiters(flights, 3)
         work.go.set()
         assert greenlet.get(timeout=10) == "value 1"
         assert [other.result() for other in others] == ["value 1"] * 3
 
 
-def test_an_exception_is_that_of_all_who_waited():
-    flights, work = Flights(), Work(error=LookupError("mine"))
+def test_exception_propagates_to_all_waiters():
+    flights, work = SingleFlight(), BlockingCall(error=LookupError("mine"))
     with ThreadPoolExecutor(N) as pool:
         results = [pool.submit(flights.run, "a", work) for _ in range(N)]
-        waiting(flights, N - 1)
+        wait_for_waiters(flights, N - 1)
         work.go.set()
         assert {str(result.exception()) for result in results} == {"mine"}
     assert work.calls == 1
-    assert flights.run("a", lambda: "again") == "again", "nothing is kept"
+    assert flights.run("a", lambda: "again") == "again", "the exception should not be cached"
 
 
 @greenlets
-def test_a_killed_greenlet_hands_over():
-    flights, work = Flights(), Work(Event)
+def test_waiter_takes_over_when_computing_greenlet_is_killed():
+    flights, work = SingleFlight(), BlockingCall(Event)
     first = gevent.spawn(flights.run, "a", work)
     work.begun.wait(10)
     others = [gevent.spawn(flights.run, "a", work) for _ in range(3)]
@@ -142,28 +142,27 @@ def test_a_killed_greenlet_hands_over():
 
 
 @greenlets
-def test_a_timeout_of_one_who_waits_is_its_own():
-    flights, work = Flights(), Work(Event)
+def test_waiter_timeout_does_not_affect_computation():
+    flights, work = SingleFlight(), BlockingCall(Event)
     first = gevent.spawn(flights.run, "a", work)
     work.begun.wait(10)
 
-    def hasty():
+    def run_with_timeout():
         with gevent.Timeout(0.01, "too long"):
             return flights.run("a", work)
 
     with pytest.raises(gevent.Timeout, match="too long"):
-        gevent.spawn(hasty).get(timeout=10)
+        gevent.spawn(run_with_timeout).get(timeout=10)
     assert flights.waiting() == 0
     work.go.set()
     assert first.get(timeout=10) == "value 1"
 
 
-def test_the_main_thread_waits_interruptibly():
-    """Ctrl-C reaches a thread that sleeps on the native lock."""
+def test_sigint_interrupts_waiting_main_thread():
     script = """
 import signal, threading
-from fastcore.cache.singleflight import Flights
-flights, begun, go = Flights(), threading.Event(), threading.Event()
+from fastcore.cache.singleflight import SingleFlight
+flights, begun, go = SingleFlight(), threading.Event(), threading.Event()
 thread = threading.Thread(target=flights.run, args=("a", lambda: (begun.set(), go.wait(10))))
 thread.start()
 begun.wait()
@@ -181,13 +180,13 @@ thread.join()
         text=True,
     ) as process:
         assert process.stdout.readline() == "ready\n"
-        time.sleep(0.05)  # so that it sleeps when the signal comes; earlier is right as well
+        time.sleep(0.05)  # Give the child time to block. An earlier signal is also valid.
         process.send_signal(signal.SIGINT)
         assert process.stdout.read() == "interrupted 0\n"
 
 
-def test_waiting_for_oneself_is_an_error():
-    flights = Flights()
+def test_recursive_call_for_same_key_raises():
+    flights = SingleFlight()
     with pytest.raises(RuntimeError, match="waits for itself"):
         flights.run("a", lambda: flights.run("a", int))
     with pytest.raises(RuntimeError, match="waits for itself"):
@@ -202,18 +201,18 @@ def pool():
 
 
 @pytest.mark.parametrize("kind", ["threads", pytest.param("greenlets", marks=greenlets)])
-def test_a_circle_of_two_is_an_error_of_the_one_who_closes_it(kind, pool):
+def test_deadlock_between_two_computations_raises(kind, pool):
     event, spawn = (threading.Event, pool.submit) if kind == "threads" else (Event, gevent.spawn)
-    one, two = Flights(), Flights()
+    one, two = SingleFlight(), SingleFlight()
     first, second = event(), event()
 
-    def outer(mine, other, here, there):
+    def outer(own, other, started, other_started):
         def inner():
-            here.set()
-            assert there.wait(10)
+            started.set()
+            assert other_started.wait(10)
             return other.run("key", int)
 
-        return mine.run("key", inner)
+        return own.run("key", inner)
 
     tasks = [spawn(outer, one, two, first, second), spawn(outer, two, one, second, first)]
     for task in tasks:
@@ -221,8 +220,8 @@ def test_a_circle_of_two_is_an_error_of_the_one_who_closes_it(kind, pool):
             task.result(10) if kind == "threads" else task.get(timeout=10)
 
 
-def test_a_child_process_does_not_wait_for_threads_it_has_not():
-    flights, work = Flights(), Work()
+def test_forked_child_does_not_wait_for_parents_computation():
+    flights, work = SingleFlight(), BlockingCall()
     thread = threading.Thread(target=flights.run, args=("a", work))
     thread.start()
     assert work.begun.wait(10)
@@ -234,7 +233,7 @@ def test_a_child_process_does_not_wait_for_threads_it_has_not():
     thread.join()
 
 
-def test_keys_that_cannot_be_compared_leave_nothing_stuck():
+def test_exception_in_key_eq_does_not_block_later_calls():
     class Key:
         broken = False
 
@@ -246,7 +245,7 @@ def test_keys_that_cannot_be_compared_leave_nothing_stuck():
                 raise LookupError
             return True
 
-    flights = Flights()
+    flights = SingleFlight()
 
     def breaks():
         Key.broken = True
@@ -258,16 +257,16 @@ def test_keys_that_cannot_be_compared_leave_nothing_stuck():
     assert flights.run(Key(), lambda: 5) == 5
 
 
-# -- through the caches
+# get_or_compute
 
-MAKERS = pytest.mark.parametrize(
+both_cache_types = pytest.mark.parametrize(
     "make", [LRUCache, lambda maxsize, *more: TTLCache(maxsize, 1000, time.monotonic, *more)], ids=["lru", "ttl"]
 )
 
 
-@MAKERS
-def test_get_or_compute_by_threads(make):
-    cache, work = make(4), Work()
+@both_cache_types
+def test_get_or_compute_calls_function_once_for_concurrent_threads(make):
+    cache, work = make(4), BlockingCall()
     with ThreadPoolExecutor(N) as pool:
         results = [pool.submit(cache.get_or_compute, "a", work) for _ in range(N)]
         assert work.begun.wait(10)
@@ -278,9 +277,9 @@ def test_get_or_compute_by_threads(make):
 
 
 @greenlets
-@MAKERS
-def test_get_or_compute_by_greenlets(make):
-    cache, work = make(4), Work(Event)
+@both_cache_types
+def test_get_or_compute_calls_function_once_for_concurrent_greenlets(make):
+    cache, work = make(4), BlockingCall(Event)
     pool = Pool(N)
     results = [pool.spawn(cache.get_or_compute, "a", work) for _ in range(N)]
     work.begun.wait(10)
@@ -290,8 +289,8 @@ def test_get_or_compute_by_greenlets(make):
     assert work.calls == 1
 
 
-@MAKERS
-def test_a_computed_value_too_large_is_returned(make):
+@both_cache_types
+def test_oversized_computed_value_is_returned_but_not_cached(make):
     cache = make(3, len)
     assert cache.get_or_compute("a", lambda: "long") == "long"
     assert len(cache) == 0
@@ -299,19 +298,19 @@ def test_a_computed_value_too_large_is_returned(make):
     assert dict(cache) == {"a": "abc"}
 
 
-@MAKERS
-def test_what_raises_is_not_stored(make):
+@both_cache_types
+def test_get_or_compute_does_not_cache_exceptions(make):
     cache = make(3)
     with pytest.raises(ZeroDivisionError):
         cache.get_or_compute("a", lambda: 1 / 0)
     assert "a" not in cache
     assert cache.get_or_compute("a", lambda: None) is None
-    assert cache.get_or_compute("a", lambda: 1) is None, "None is a value"
+    assert cache.get_or_compute("a", lambda: 1) is None, "None should be cached like any other value"
     with pytest.raises(TypeError):
         cache.get_or_compute("b", None)
 
 
-def test_a_computed_item_may_have_its_own_lifetime():
+def test_get_or_compute_applies_per_item_ttl():
     cache = TTLCache(3, 10, lambda: now)
     now = 0
     assert cache.get_or_compute("a", lambda: 1, ttl=2) == 1
@@ -322,22 +321,22 @@ def test_a_computed_item_may_have_its_own_lifetime():
     assert cache.get_or_compute("a", lambda: 4) == 4
 
 
-def test_a_value_that_cannot_be_stored_still_goes_to_all():
+def test_waiters_receive_value_even_if_storing_it_fails():
     def size(value):
         raise LookupError("size")
 
     cache = LRUCache(3, size)
-    work = Work()
+    work = BlockingCall()
     with ThreadPoolExecutor(4) as pool:
         results = [pool.submit(cache.get_or_compute, "a", work) for _ in range(4)]
         assert work.begun.wait(10)
-        time.sleep(0.05)  # let the others come; whoever comes later computes for itself
+        time.sleep(0.05)  # Let the other threads start waiting. A late thread computes the value itself.
         work.go.set()
         errors = [result.exception() for result in results]
     assert sum(isinstance(error, LookupError) for error in errors) == work.calls
 
 
-def test_computing_goes_through_an_overridden_setitem():
+def test_get_or_compute_calls_overridden_setitem():
     class Doubling(LRUCache):
         def __setitem__(self, key, value):
             super().__setitem__(key, 2 * value)
@@ -347,8 +346,8 @@ def test_computing_goes_through_an_overridden_setitem():
     assert cache["a"] == 2
 
 
-def test_threads_hammer_one_cache():
-    """Whatever threads do to one cache at once, it stays whole: keys compare in Python, so any search can be interrupted."""
+def test_cache_stays_consistent_under_concurrent_threads():
+    """The keys are compared in Python, so a thread switch can interrupt any lookup."""
 
     class Key:
         def __init__(self, number):

@@ -1,4 +1,4 @@
-"""fastcore.limiter.concurrency in one process; over killed ones it is tests/toolkit/integration/test_limiter_processes.py's."""
+"""Tests for the concurrency limiters. See test_limiter_processes.py for tests that kill processes."""
 
 import gc
 import math
@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from fastcore.limiter.concurrency import PLACES, AdaptiveLimiter, ConcurrencyLimiter, LimitExceeded
+from fastcore.limiter.concurrency import MAX_PERMITS, AdaptiveLimiter, ConcurrencyLimiter, LimitExceededError
 from fastcore.shm import Region, RegionError
 
 
@@ -15,14 +15,14 @@ def region(request: pytest.FixtureRequest) -> Region | None:
     return Region(1 << 20) if request.param else None
 
 
-def test_as_many_as_the_limit(region: Region | None) -> None:
+def test_acquire_fails_at_limit(region: Region | None) -> None:
     limiter = ConcurrencyLimiter(2, region)
     assert limiter.acquire() and limiter.acquire() and not limiter.acquire()
     assert (limiter.held, limiter.in_use, limiter.limit) == (2, 2, 2)
     limiter.release()
     with limiter as same:
         assert same is limiter and limiter.held == 2
-        with pytest.raises(LimitExceeded, match="2 at once"), limiter:
+        with pytest.raises(LimitExceededError, match="concurrency limit of 2"), limiter:
             pass
         assert limiter.held == 2
     assert repr(limiter) == "<ConcurrencyLimiter 1 of 2>"
@@ -34,7 +34,7 @@ def test_as_many_as_the_limit(region: Region | None) -> None:
     assert limiter.in_use == 0
 
 
-def test_the_limit_changes(region: Region | None) -> None:
+def test_changed_limit_applies_to_later_acquisitions(region: Region | None) -> None:
     limiter = ConcurrencyLimiter(3, region)
     assert all(limiter.acquire() for _ in range(3))
     limiter.limit = 1
@@ -45,14 +45,14 @@ def test_the_limit_changes(region: Region | None) -> None:
     assert limiter.acquire() and not limiter.acquire()
     limiter.limit = 2
     assert limiter.acquire()
-    for bad in (0, -1, PLACES + 1, 2**40):
-        with pytest.raises(ValueError, match="the limit is"):
+    for bad in (0, -1, MAX_PERMITS + 1, 2**40):
+        with pytest.raises(ValueError, match="limit must be between"):
             limiter.limit = bad
     with pytest.raises(TypeError):
         limiter.limit = "2"
 
 
-def test_limiters_of_a_section_share_it() -> None:
+def test_limiters_in_same_section_share_permits() -> None:
     region = Region(1 << 20)
     one, two = (ConcurrencyLimiter(3, region) for _ in range(2))
     assert one.acquire() and two.acquire() and one.acquire() and not two.acquire()
@@ -60,15 +60,15 @@ def test_limiters_of_a_section_share_it() -> None:
     assert ConcurrencyLimiter(1, region, section="other").acquire()
     del one
     gc.collect()
-    assert two.in_use == 1, "what goes away gives back"
+    assert two.in_use == 1, "a collected limiter should release its permits"
     with pytest.raises(RegionError):
-        ConcurrencyLimiter(3, region, places=5)
+        ConcurrencyLimiter(3, region, max_permits=5)
     region.section("junk", len(region.section("concurrency")))[:8] = b"whatever"
-    with pytest.raises(RegionError, match="another layout"):
+    with pytest.raises(RegionError, match="compatible layout"):
         ConcurrencyLimiter(3, region, section="junk")
 
 
-def test_a_child_holds_nothing(region: Region | None) -> None:
+def test_forked_child_does_not_inherit_permits(region: Region | None) -> None:
     limiter = ConcurrencyLimiter(2, region)
     limiter.acquire()
     pid = os.fork()
@@ -88,33 +88,33 @@ def test_a_child_holds_nothing(region: Region | None) -> None:
         ((0,), {}, ValueError),
         ((-1,), {}, ValueError),
         ((2**21,), {}, ValueError),
-        ((5,), {"places": 4}, ValueError),
-        ((5,), {"places": 0}, ValueError),
-        ((5,), {"look_every": -1}, ValueError),
-        ((5,), {"look_every": math.nan}, ValueError),
-        ((5,), {"look_every": "1"}, TypeError),
+        ((5,), {"max_permits": 4}, ValueError),
+        ((5,), {"max_permits": 0}, ValueError),
+        ((5,), {"reclaim_interval": -1}, ValueError),
+        ((5,), {"reclaim_interval": math.nan}, ValueError),
+        ((5,), {"reclaim_interval": "1"}, TypeError),
         (("5",), {}, TypeError),
         ((2.5,), {}, TypeError),
         ((5, "region"), {}, TypeError),
         ((5, None), {"section": None}, TypeError),
     ],
 )
-def test_bad_limits(arguments: tuple, options: dict, error: type[Exception]) -> None:
+def test_concurrency_limiter_rejects_invalid_arguments(arguments: tuple, options: dict, error: type[Exception]) -> None:
     with pytest.raises(error):
         ConcurrencyLimiter(*arguments, **options)
 
 
-def test_no_process_has_number_0() -> None:
-    with pytest.raises(ValueError, match="no process"):
+def test_release_dead_rejects_non_positive_pid() -> None:
+    with pytest.raises(ValueError, match="pid must be positive"):
         ConcurrencyLimiter(1).release_dead(0)
     with pytest.raises(OverflowError):
         ConcurrencyLimiter(1).release_dead(-1)
 
 
-# --- adaptive ---------------------------------------------------------------------------------------------------------
+# AdaptiveLimiter
 
 
-def test_slower_answers_lower_the_limit() -> None:
+def test_higher_latency_lowers_adaptive_limit() -> None:
     limiter = AdaptiveLimiter(window_samples=1)
     now = 100.0
     seen = []
@@ -133,7 +133,7 @@ def test_slower_answers_lower_the_limit() -> None:
     assert repr(limiter) == f"<AdaptiveLimiter 0 of {limiter.limit}>"
 
 
-def test_equal_calls_give_equal_limits() -> None:
+def test_adaptive_limit_is_deterministic() -> None:
     def run() -> list[int]:
         limiter, limits = AdaptiveLimiter(window=0.1, window_samples=2, probe=3.0), []
         for i in range(1000):
@@ -145,15 +145,15 @@ def test_equal_calls_give_equal_limits() -> None:
     assert run() == run() and len(set(run())) > 3
 
 
-def test_on_its_own_clock() -> None:
+def test_adaptive_limiter_works_without_explicit_time() -> None:
     limiter = AdaptiveLimiter(1, minimum=1)
     assert limiter.acquire() and not limiter.acquire()
-    limiter.forget()
+    limiter.cancel()
     assert limiter.acquire()
     limiter.release(0.5)
-    for over in (limiter.forget, lambda: limiter.release(1)):
+    for finish in (limiter.cancel, lambda: limiter.release(1)):
         with pytest.raises(RuntimeError, match="more often"):
-            over()
+            finish()
 
 
 @pytest.mark.parametrize(
@@ -174,12 +174,12 @@ def test_on_its_own_clock() -> None:
         {"probe": math.nan},
     ],
 )
-def test_bad_options(options: dict) -> None:
+def test_adaptive_limiter_rejects_invalid_options(options: dict) -> None:
     with pytest.raises(ValueError):
         AdaptiveLimiter(**options)
 
 
-def test_bad_times_change_nothing() -> None:
+def test_release_with_invalid_time_keeps_request_in_flight() -> None:
     limiter = AdaptiveLimiter()
     limiter.acquire(5)
     for latency, now, error in (

@@ -1,4 +1,4 @@
-"""fastcore.limiter: what the contract over all stores (tests/toolkit/integration/test_limiter_stores.py) leaves out."""
+"""Tests for fastcore.limiter. Behaviour shared with the Redis backend is tested in test_limiter_stores.py."""
 
 import collections.abc
 import contextlib
@@ -11,42 +11,47 @@ import threading
 
 import pytest
 
-from fastcore.limiter import CAPACITY, Answer, Answers, Counts, Gcra, Quota, RateLimiter, RateLimits
+from fastcore.limiter import CAPACITY, Counts, Gcra, Quota, RateLimiter, RateLimitResult, RateLimitResults, RateLimits
 from fastcore.shm import Region, RegionError
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
-# --- answers ----------------------------------------------------------------------------------------------------------
+# Results
 
 
-def test_an_answer_is_like_a_tuple() -> None:
+def test_result_behaves_like_tuple() -> None:
     limiter = RateLimiter(10, 1.0, 3)
-    answer = limiter.hit("k", now=100)
-    allowed, limit, remaining, retry_after, reset_after = answer
-    assert (allowed, limit, remaining, retry_after, reset_after) == (True, 3, 2, 0.0, 0.1) == answer
-    assert answer == limiter.hit("other", now=100) and hash(answer) == hash(tuple(answer))
-    assert answer != limiter.hit("k", now=100) and answer != [True, 3, 2, 0.0, 0.1] and answer != None  # noqa: E711
-    assert len(answer) == 5 and answer[0] is True and answer[-1] == 0.1 and answer[1:3] == (3, 2)
-    assert answer.enforced is True and isinstance(answer.remaining, int) and isinstance(answer.retry_after, float)
-    assert repr(answer) == "Answer(allowed=True, limit=3, remaining=2, retry_after=0.0, reset_after=0.1)"
+    result = limiter.hit("k", now=100)
+    allowed, limit, remaining, retry_after, reset_after = result
+    assert (allowed, limit, remaining, retry_after, reset_after) == (True, 3, 2, 0.0, 0.1) == result
+    assert result == limiter.hit("other", now=100) and hash(result) == hash(tuple(result))
+    assert result != limiter.hit("k", now=100) and result != [True, 3, 2, 0.0, 0.1] and result != None  # noqa: E711
+    assert len(result) == 5 and result[0] is True and result[-1] == 0.1 and result[1:3] == (3, 2)
+    assert result.enforced is True and isinstance(result.remaining, int) and isinstance(result.retry_after, float)
+    assert repr(result) == "RateLimitResult(allowed=True, limit=3, remaining=2, retry_after=0.0, reset_after=0.1)"
     with pytest.raises(IndexError):
-        answer[5]
+        result[5]
     with pytest.raises(AttributeError):
-        answer.limit = 4
-    match answer:
+        result.limit = 4
+    match result:
         case [True, _, left, *_]:
             assert left == 2
         case _:
             pytest.fail("no sequence pattern matches")
 
 
-def test_truth_is_whether_it_was_allowed() -> None:
+def test_result_is_truthy_only_if_allowed() -> None:
     limiter = RateLimiter(1, 60)
     assert limiter.hit("k", now=5)
     assert not limiter.hit("k", now=5)
 
 
-def test_answers_are_made_by_limiters() -> None:
-    for make in (Answer, lambda: Answers([]), lambda: Answers([1]), lambda: Answers(None)):
+def test_results_cannot_be_constructed_copied_or_pickled() -> None:
+    for make in (
+        RateLimitResult,
+        lambda: RateLimitResults([]),
+        lambda: RateLimitResults([1]),
+        lambda: RateLimitResults(None),
+    ):
         with pytest.raises(TypeError):
             make()
     for thing in (RateLimiter(1), RateLimiter(1).hit("k"), RateLimits(RateLimiter(1))):
@@ -56,23 +61,23 @@ def test_answers_are_made_by_limiters() -> None:
             copy.copy(thing)
 
 
-def test_the_worst_answer() -> None:
-    def answers(*found: Answer) -> Answers:
-        return Answers(found)
+def test_worst_returns_most_restrictive_result() -> None:
+    def results(*found: RateLimitResult) -> RateLimitResults:
+        return RateLimitResults(found)
 
     gcra = Gcra(Quota(1, 1.0, 5))
     _, most = gcra.decide(0, 0, 1)
     _, least = gcra.decide(0, 0, 4)
     soon, late, never = (gcra.peek(debt, 0, cost) for debt, cost in ((5 * 10**9, 1), (5 * 10**9, 4), (0, 6)))
-    assert answers(most, least).worst == least == answers(least, most).worst
-    assert answers(most, soon, least).worst == soon and answers(soon, late).worst == late
-    assert answers(never, late).worst == never == answers(late, never, most).worst
-    assert answers(most).allowed and not answers(most, soon)
-    assert list(answers(most, soon)) == [most, soon] and answers(most, soon)[1] == soon
-    assert repr(answers(most)) == f"Answers({most!r},)"
+    assert results(most, least).worst == least == results(least, most).worst
+    assert results(most, soon, least).worst == soon and results(soon, late).worst == late
+    assert results(never, late).worst == never == results(late, never, most).worst
+    assert results(most).allowed and not results(most, soon)
+    assert list(results(most, soon)) == [most, soon] and results(most, soon)[1] == soon
+    assert repr(results(most)) == f"RateLimitResults({most!r},)"
 
 
-# --- quotas -----------------------------------------------------------------------------------------------------------
+# Quotas
 
 
 @pytest.mark.parametrize(
@@ -92,7 +97,7 @@ def test_the_worst_answer() -> None:
         ("3/250ms", Quota(3, 0.25, 3)),
     ],
 )
-def test_parsing(text: str, quota: Quota) -> None:
+def test_valid_quota_strings_parse_and_round_trip(text: str, quota: Quota) -> None:
     assert Quota.parse(text) == quota
     assert Quota.parse(str(quota)) == quota
     assert RateLimiter.parse(text).quota == quota
@@ -101,23 +106,23 @@ def test_parsing(text: str, quota: Quota) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "is no quota"),
-        ("100", "is no quota"),
-        ("/s", "is no quota"),
-        ("100/fortnight", "no unit 'fortnight'"),
-        ("1/month", "no unit 'month'"),
-        ("-1/s", "is no quota"),
-        ("0/s", "rate is above 0"),
-        ("1/0s", "period is above 0"),
-        ("1/s burst 0", "burst is at least 1"),
-        ("1/s burst", "is no quota"),
-        ("1/s; 2/m", "is no quota"),
-        ("1/s burst 1.5", "is no quota"),
+        ("", "invalid quota"),
+        ("100", "invalid quota"),
+        ("/s", "invalid quota"),
+        ("100/fortnight", "unknown unit 'fortnight'"),
+        ("1/month", "unknown unit 'month'"),
+        ("-1/s", "invalid quota"),
+        ("0/s", "rate must be positive"),
+        ("1/0s", "period must be positive"),
+        ("1/s burst 0", "burst must be at least 1"),
+        ("1/s burst", "invalid quota"),
+        ("1/s; 2/m", "invalid quota"),
+        ("1/s burst 1.5", "invalid quota"),
         ("1per s", None),
-        ("\u0661/s", "is no quota"),
+        ("\u0661/s", "invalid quota"),
     ],
 )
-def test_what_is_no_quota(text: str, message: str | None) -> None:
+def test_invalid_quota_strings_are_rejected(text: str, message: str | None) -> None:
     if message is None:
         assert Quota.parse(text)
         return
@@ -125,19 +130,19 @@ def test_what_is_no_quota(text: str, message: str | None) -> None:
         Quota.parse(text)
 
 
-def test_several_quotas() -> None:
+def test_semicolon_separated_quotas_are_parsed() -> None:
     assert Quota.parse_all("10/s; 1000/hour burst 50") == [Quota(10), Quota(1000, 3600, 50)]
     limits = RateLimits.parse("10/s; 1000/hour", region=Region(1 << 23), name="api")
     assert [(limiter.quota.burst, limiter.name) for limiter in limits.limiters] == [(10, "api 0"), (1000, "api 1")]
 
 
-def test_a_quota_is_whole() -> None:
-    assert Quota(100, 60).whole() == (100, 60 * 10**9)
-    assert Quota(0.1).whole() == (1, 10**10)
-    assert Quota(2.5, 0.5).whole() == (5, 10**9)
+def test_quota_converts_to_exact_integer_ratio() -> None:
+    assert Quota(100, 60).as_ratio() == (100, 60 * 10**9)
+    assert Quota(0.1).as_ratio() == (1, 10**10)
+    assert Quota(2.5, 0.5).as_ratio() == (5, 10**9)
     assert Quota(0.1).burst == 1 and Quota(2.5).burst == 3
-    with pytest.raises(ValueError, match="below one in"):
-        Quota(1e-9).whole()
+    with pytest.raises(ValueError, match="rate must be at least 1/"):
+        Quota(1e-9).as_ratio()
     with pytest.raises(AttributeError):
         Quota(1).rate = 2
 
@@ -165,12 +170,12 @@ def test_a_quota_is_whole() -> None:
         ((), TypeError),
     ],
 )
-def test_bad_limiters(arguments: tuple, error: type[Exception]) -> None:
+def test_invalid_rate_period_or_burst_is_rejected(arguments: tuple, error: type[Exception]) -> None:
     with pytest.raises(error):
         RateLimiter(*arguments)
 
 
-def test_bad_options() -> None:
+def test_invalid_keyword_options_are_rejected() -> None:
     for options in ({"capacity": 0}, {"capacity": 2**31}, {"when_full": "maybe"}):
         with pytest.raises(ValueError, match=r"capacity|when_full"):
             RateLimiter(1, **options)
@@ -181,34 +186,34 @@ def test_bad_options() -> None:
             RateLimiter(1, **options)
 
 
-# --- the table --------------------------------------------------------------------------------------------------------
+# Table capacity
 
 
-def test_a_full_table() -> None:
+def test_full_table_applies_when_full_policy_to_new_keys() -> None:
     opened, closed = (RateLimiter(1, 60, 2, capacity=8, when_full=how) for how in ("open", "closed"))
     for limiter in (opened, closed):
         refused = [limiter.hit(key, now=100) for key in range(1000)]
-        unenforced = [answer for answer in refused if not answer.enforced]
+        unenforced = [result for result in refused if not result.enforced]
         assert len(unenforced) == 1000 - 16
         assert limiter.counts(now=100) == Counts(8, 16, 1000 - 16, 0)
-        assert all(answer.allowed == (limiter is opened) for answer in unenforced)
-        assert sum(limiter.hit(key, 2, now=100).enforced for key in range(16)) == 16, "who was there first stays"
-        assert limiter.hit("new", now=161).enforced, "and makes room once nothing is used"
+        assert all(result.allowed == (limiter is opened) for result in unenforced)
+        assert sum(limiter.hit(key, 2, now=100).enforced for key in range(16)) == 16, "existing keys should remain"
+        assert limiter.hit("new", now=161).enforced, "the entry of an idle key should be reused"
         assert limiter.counts(now=161).reclaimed == 1
     assert tuple(unenforced[0]) == (False, 2, 0, 60.000000001, 60.000000001)
 
 
-def test_limits_with_a_full_table() -> None:
+def test_rejection_by_full_table_does_not_charge_other_limits() -> None:
     full = RateLimiter(1, 60, 2, capacity=8, when_full="closed")
     for key in range(100):
         full.hit(key, now=100)
     limits = RateLimits(other := RateLimiter(1, 60, 5), full)
-    answers = limits.hit("new", now=100)
-    assert not answers and not answers[1].enforced and answers.worst == answers[1]
+    results = limits.hit("new", now=100)
+    assert not results and not results[1].enforced and results.worst == results[1]
     assert other.peek("new", now=100).remaining == 5
 
 
-def test_limits_want_limiters_of_their_own() -> None:
+def test_rate_limits_requires_1_to_16_distinct_limiters() -> None:
     region = Region(1 << 23)
     one, same, other = (RateLimiter(1, 60, region=region, name=name) for name in ("a", "a", "b"))
     RateLimits(one, other)
@@ -218,11 +223,11 @@ def test_limits_want_limiters_of_their_own() -> None:
         RateLimits()
     with pytest.raises(ValueError, match="1 to 16"):
         RateLimits(*(RateLimiter(1) for _ in range(17)))
-    with pytest.raises(TypeError, match="is a RateLimiter"):
+    with pytest.raises(TypeError, match="must be a RateLimiter"):
         RateLimits(Quota(1))
 
 
-# --- the region -------------------------------------------------------------------------------------------------------
+# Shared memory
 
 
 def test_processes_share_a_limit() -> None:
@@ -230,13 +235,13 @@ def test_processes_share_a_limit() -> None:
     limiter = RateLimiter(5, 3600, region=region)
     pid = os.fork()
     if pid == 0:
-        mine = RateLimiter(5, 3600, region=region)
-        os._exit(sum(mine.hit("k").allowed for _ in range(3)))
+        child_limiter = RateLimiter(5, 3600, region=region)
+        os._exit(sum(child_limiter.hit("k").allowed for _ in range(3)))
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3
     assert sum(limiter.hit("k").allowed for _ in range(5)) == 2
 
 
-def test_a_name_keeps_its_state_when_its_quota_changes() -> None:
+def test_named_limiter_keeps_state_when_quota_changes() -> None:
     region = Region(1 << 23)
     before = RateLimiter(10, 60, region=region, name="api")
     assert before.hit("k", 10, now=100)
@@ -244,7 +249,7 @@ def test_a_name_keeps_its_state_when_its_quota_changes() -> None:
     assert RateLimiter(20, 60, region=region).hit("k", now=100).remaining == 19
 
 
-def test_sections() -> None:
+def test_state_is_shared_only_within_compatible_section() -> None:
     region = Region(1 << 23)
     limiter = RateLimiter(1, 60, region=region, capacity=100, section="small")
     assert limiter.hit("k", now=5) and not RateLimiter(1, 60, region=region, capacity=100, section="small").test(
@@ -254,7 +259,7 @@ def test_sections() -> None:
     with pytest.raises(RegionError, match="different size"):
         RateLimiter(1, region=region, capacity=1000, section="small")
     region.section("junk", len(region.section("small")))[:8] = b"whatever"
-    with pytest.raises(RegionError, match="another layout or capacity"):
+    with pytest.raises(RegionError, match="compatible layout and capacity"):
         RateLimiter(1, region=region, capacity=100, section="junk")
     with pytest.raises(RegionError, match="not enough free space"):
         RateLimiter(1, region=region, capacity=1 << 20, section="large")
@@ -265,7 +270,7 @@ def test_sections() -> None:
     assert limiter.counts().capacity * 655 + 36 == CAPACITY
 
 
-def test_a_region_in_use_stays() -> None:
+def test_region_cannot_be_closed_while_limiter_uses_it() -> None:
     region = Region(1 << 23)
     limiter = RateLimiter(1, region=region)
     with pytest.raises(BufferError, match="in use"):
@@ -277,13 +282,13 @@ def test_a_region_in_use_stays() -> None:
     region.close()
 
 
-# --- the rest ---------------------------------------------------------------------------------------------------------
+# Other behaviour
 
 
-def test_the_decision_alone() -> None:
+def test_gcra_decides_from_caller_supplied_state() -> None:
     gcra = Gcra(Quota(10, 1.0, 2))
-    tat, answer = gcra.decide(0, 5 * 10**9)
-    assert tat == 5_100_000_000 and answer == (True, 2, 1, 0.0, 0.1)
+    tat, result = gcra.decide(0, 5 * 10**9)
+    assert tat == 5_100_000_000 and result == (True, 2, 1, 0.0, 0.1)
     assert gcra.span_ns == 200_000_000 and gcra.quota == Quota(10, 1.0, 2)
     assert gcra.peek(tat, 5 * 10**9, 2) == (False, 2, 1, 0.1, 0.1)
     assert gcra.by_policy(True) == (True, 2, 2, 0.0, 0.0) and not gcra.by_policy(True).enforced
@@ -303,8 +308,8 @@ def test_the_decision_alone() -> None:
         Gcra("10/s")
 
 
-class Rude(str):
-    """Its methods raise; a key is its text, and none of them is called."""
+class RaisingStr(str):
+    """A str whose overridden methods raise. The limiter must not call them."""
 
     def __hash__(self) -> int:
         raise RuntimeError
@@ -316,7 +321,7 @@ class Rude(str):
         raise RuntimeError
 
 
-class RudeInt(int):
+class RaisingInt(int):
     def __index__(self) -> int:
         raise RuntimeError
 
@@ -324,16 +329,16 @@ class RudeInt(int):
         raise RuntimeError
 
 
-def test_subclasses_are_taken_for_what_they_hold() -> None:
+def test_str_and_int_subclass_keys_equal_their_base_values() -> None:
     limiter = RateLimiter(1, 60, 2)
-    assert limiter.hit("k", now=5) and limiter.hit(Rude("k"), now=5) and not limiter.hit(Rude("k"), now=5)
-    assert limiter.hit(RudeInt(7), RudeInt(2), now=5) and not limiter.hit(7, now=5)
+    assert limiter.hit("k", now=5) and limiter.hit(RaisingStr("k"), now=5) and not limiter.hit(RaisingStr("k"), now=5)
+    assert limiter.hit(RaisingInt(7), RaisingInt(2), now=5) and not limiter.hit(7, now=5)
     with pytest.raises(RuntimeError):
-        limiter.hit("other", now=RudeInt(5))
+        limiter.hit("other", now=RaisingInt(5))
     assert limiter.peek("other", now=5).remaining == 2
 
 
-def test_threads_share_a_limiter() -> None:
+def test_limit_is_exact_across_threads() -> None:
     limiter = RateLimiter(1, 3600, 5000)
     admitted: list[int] = []
     threads = [
@@ -347,16 +352,16 @@ def test_threads_share_a_limiter() -> None:
     assert sum(admitted) == 5000
 
 
-def test_introspection() -> None:
+def test_limiter_exposes_repr_name_and_docstring() -> None:
     limiter = RateLimiter(10, 60, name="api")
     assert repr(limiter) == "<RateLimiter api: 10/60s burst 10>"
     assert limiter.name == "api" and isinstance(limiter.counts(), Counts)
     assert not isinstance(limiter, collections.abc.Sequence)
-    assert "redis-cell" in Answer.__doc__ and "random key" in RateLimiter.__doc__
+    assert "redis-cell" in RateLimitResult.__doc__ and "random key" in RateLimiter.__doc__
 
 
 @NOT_SANITIZED
-def test_nothing_leaks() -> None:
+def test_operations_do_not_leak_memory() -> None:
     limiter, limits = RateLimiter(10, 1.0, capacity=1000), RateLimits.parse("10/s; 20/m")
 
     def use(operations: int) -> None:

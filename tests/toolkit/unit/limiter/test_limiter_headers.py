@@ -1,4 +1,4 @@
-"""RateLimit, RateLimit-Policy and Retry-After, read back by a small parser of RFC 9651 lists."""
+"""Tests for the RateLimit, RateLimit-Policy and Retry-After headers."""
 
 import base64
 import math
@@ -10,8 +10,8 @@ from fastcore.limiter import Gcra, Quota, RateLimiter
 from fastcore.limiter.headers import Policy, headers, ratelimit, ratelimit_policy, retry_after
 
 
-def parsed(field: str) -> list[tuple[str, dict[str, object]]]:
-    """A List of Items that are Strings, their parameters Integers, Strings or Byte Sequences."""
+def parse_list(field: str) -> list[tuple[str, dict[str, object]]]:
+    """Parse an RFC 9651 list of strings with integer, string or byte sequence parameters."""
     items = []
     rest = field
     while rest:
@@ -31,12 +31,12 @@ def parsed(field: str) -> list[tuple[str, dict[str, object]]]:
     return items
 
 
-def test_policies() -> None:
+def test_policy_header_is_valid_structured_field_list() -> None:
     field = ratelimit_policy([Policy("burst", Quota(100, 60)), Policy("daily", Quota(1000, 86400, 1000))])
     assert field == '"burst";q=100;w=60, "daily";q=1000;w=86400'
-    assert parsed(field) == [("burst", {"q": 100, "w": 60}), ("daily", {"q": 1000, "w": 86400})]
+    assert parse_list(field) == [("burst", {"q": 100, "w": 60}), ("daily", {"q": 1000, "w": 86400})]
     field = ratelimit_policy([Policy("peruser", Quota(65535, 10), "content-bytes")], partition_key=b"\xb1\xe2")
-    assert parsed(field) == [("peruser", {"q": 65535, "qu": "content-bytes", "w": 10, "pk": b"\xb1\xe2"})]
+    assert parse_list(field) == [("peruser", {"q": 65535, "qu": "content-bytes", "w": 10, "pk": b"\xb1\xe2"})]
 
 
 @pytest.mark.parametrize(
@@ -48,34 +48,34 @@ def test_policies() -> None:
         (Quota(10**17, 1, 10**17), 999_999_999_999_999, 1),
     ],
 )
-def test_windows_are_whole_seconds(quota: Quota, q: int, w: int) -> None:
-    assert parsed(ratelimit_policy([Policy("p", quota)]))[0][1].items() >= {"q": q, "w": w}.items()
+def test_policy_window_is_rounded_up_to_whole_seconds(quota: Quota, q: int, w: int) -> None:
+    assert parse_list(ratelimit_policy([Policy("p", quota)]))[0][1].items() >= {"q": q, "w": w}.items()
 
 
-def test_a_burst_that_is_not_the_quota_is_told() -> None:
+def test_policy_header_includes_burst_if_it_differs_from_quota() -> None:
     assert ratelimit_policy([Policy("p", Quota(100, 60, 200))]) == '"p";q=100;w=60;fastcore-burst=200'
 
 
-def test_what_a_client_sees() -> None:
+def test_headers_report_remaining_quota_and_wait_time() -> None:
     limiter, policy = RateLimiter(10, 60, 3), Policy("default", Quota(10, 60, 3))
-    answers = [limiter.hit("k", now=100) for _ in range(4)]
-    assert [ratelimit([(policy, answer)]) for answer in answers] == [
+    results = [limiter.hit("k", now=100) for _ in range(4)]
+    assert [ratelimit([(policy, result)]) for result in results] == [
         '"default";r=2;t=6',
         '"default";r=1;t=12',
         '"default";r=0;t=18',
         '"default";r=0;t=6',
     ]
-    assert headers([(policy, answers[0])]) == [
+    assert headers([(policy, results[0])]) == [
         ("RateLimit-Policy", '"default";q=10;w=60;fastcore-burst=3'),
         ("RateLimit", '"default";r=2;t=6'),
     ]
-    assert headers([(policy, answers[-1])], partition_key=b"x")[1:] == [
+    assert headers([(policy, results[-1])], partition_key=b"x")[1:] == [
         ("RateLimit", '"default";r=0;t=6;pk=:eA==:'),
         ("Retry-After", "6"),
     ]
 
 
-def test_retry_after() -> None:
+def test_retry_after_is_longest_wait_or_omitted() -> None:
     gcra = Gcra(Quota(1, 60, 2))
     _, allowed = gcra.decide(0, 0)
     soon, late, never = gcra.peek(60_000_000_001, 0, 1), gcra.peek(120 * 10**9, 0, 2), gcra.peek(0, 0, 3)
@@ -85,9 +85,9 @@ def test_retry_after() -> None:
     assert never.retry_after == math.inf and ratelimit([("p", never)]) == '"p";r=2'
 
 
-def test_names() -> None:
+def test_policy_names_are_escaped_and_must_be_printable_ascii() -> None:
     awkward = 'a "b" \\ c'
-    assert parsed(ratelimit_policy([Policy(awkward, Quota(1))]))[0][0] == awkward
+    assert parse_list(ratelimit_policy([Policy(awkward, Quota(1))]))[0][0] == awkward
     for bad in ("é", "line\nbreak", "\x7f"):
         with pytest.raises(ValueError, match="printable ASCII"):
             Policy(bad, Quota(1))

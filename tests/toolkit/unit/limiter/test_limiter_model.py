@@ -1,4 +1,4 @@
-"""RateLimiter, its table and its arithmetic against exact fractions (tests/support/models/limiter.py)."""
+"""Property tests that compare RateLimiter with the exact arithmetic of tests/support/models/limiter.py."""
 
 import pytest
 from hypothesis import given
@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from fastcore.limiter import Gcra, Quota, RateLimiter, RateLimits
 from fastcore.shm import Region
-from tests.support.models.limiter import NS, Model, over_the_promise
+from tests.support.models.limiter import NS, Model, max_excess
 
 BEGIN = 1000 * NS
 
@@ -14,7 +14,7 @@ quotas = st.tuples(
     st.sampled_from([1, 2, 3, 7, 10, 1000, 999_983, 3_000_000, 7 * 10**9]),
     st.sampled_from([1, 7, 1000, NS // 3, NS, 60 * NS, 86400 * NS]),
     st.sampled_from([1, 2, 3, 5, 100, 10**6]),
-).filter(lambda quota: quota[1] * quota[2] < quota[0] * 2**61)  # a burst of less than 73 years
+).filter(lambda quota: quota[1] * quota[2] < quota[0] * 2**61)  # The burst refills in less than 73 years.
 steps = st.lists(
     st.tuples(
         st.sampled_from(["hit", "hit", "hit", "hit", "peek", "reset"]),
@@ -37,29 +37,29 @@ def quota_of(rate: int, period_ns: int, burst: int) -> Quota:
 
 @pytest.mark.parametrize("shared", [False, True])
 @given(quota=quotas, script=steps)
-def test_every_answer_is_the_models(shared: bool, quota: tuple[int, int, int], script: list) -> None:
+def test_limiter_results_match_model(shared: bool, quota: tuple[int, int, int], script: list) -> None:
     model = Model(*quota)
     exact = quota_of(*quota)
-    # Room for all: a key that is idle makes room for others, which shows when time then runs backwards.
+    # Use a large table. Reusing an idle key's entry would be observable after the clock steps back.
     limiter = RateLimiter(exact.rate, exact.period, exact.burst, Region(1 << 20) if shared else None, capacity=10_000)
     now = BEGIN
-    for what, key, cost, step in script:
+    for operation, key, cost, step in script:
         now = max(0, now + step)
         moment = now / NS
-        if what == "reset":
+        if operation == "reset":
             assert limiter.reset(key, now=moment) == model.reset(key, now)
         else:
-            answer = getattr(limiter, what)(key, cost, now=moment)
+            result = getattr(limiter, operation)(key, cost, now=moment)
             expected = model.hit(key, now, cost, charge=False)
-            assert answer[0] == expected[0] and answer[3] == expected[3]
-            if what == "hit":
+            assert result[0] == expected[0] and result[3] == expected[3]
+            if operation == "hit":
                 expected = model.hit(key, now, cost)
-            assert tuple(answer) == expected
-            assert bool(answer) == expected[0] and answer.enforced
+            assert tuple(result) == expected
+            assert bool(result) == expected[0] and result.enforced
 
 
 @given(quota=quotas, script=steps)
-def test_no_stretch_of_time_admits_more_than_promised(quota: tuple[int, int, int], script: list) -> None:
+def test_no_interval_admits_more_than_burst_plus_rate(quota: tuple[int, int, int], script: list) -> None:
     exact = quota_of(*quota)
     limiter = RateLimiter(exact.rate, exact.period, exact.burst, capacity=100)
     now, log = BEGIN, []
@@ -67,7 +67,7 @@ def test_no_stretch_of_time_admits_more_than_promised(quota: tuple[int, int, int
         now += abs(step)
         if limiter.hit("k", cost, now=now / NS) and cost:
             log.append((now, cost))
-    assert over_the_promise(log, *quota) < 1  # never by one: only the last unit of a burst may be rounded
+    assert max_excess(log, *quota) < 1  # Rounding may add less than one unit.
 
 
 @given(
@@ -78,48 +78,50 @@ def test_no_stretch_of_time_admits_more_than_promised(quota: tuple[int, int, int
     now=st.integers(0, 2**62 - 1),
     cost=st.integers(0, 2**70),
 )
-def test_the_arithmetic_at_its_ends(rate: int, period_ns: int, burst: int, tat: int, now: int, cost: int) -> None:
+def test_gcra_matches_model_for_extreme_values(
+    rate: int, period_ns: int, burst: int, tat: int, now: int, cost: int
+) -> None:
     model = Model(rate, period_ns, burst)
-    quota = _Whole(rate, period_ns, burst)
+    quota = _NanosecondQuota(rate, period_ns, burst)
     if model.span > 2**62:
         with pytest.raises(ValueError, match="146 years"):
             Gcra(quota)
         return
     gcra = Gcra(quota)
     assert gcra.span_ns == model.span
-    model.nothing_used_at["k"] = tat
+    model.tat_by_key["k"] = tat
     assert tuple(gcra.peek(tat, now, cost)) == model.hit("k", now, cost, charge=False)
-    new, answer = gcra.decide(tat, now, cost)
-    assert tuple(answer) == model.hit("k", now, cost)
-    assert new == model.nothing_used_at["k"] < 2**63
+    new, result = gcra.decide(tat, now, cost)
+    assert tuple(result) == model.hit("k", now, cost)
+    assert new == model.tat_by_key["k"] < 2**63
 
 
-class _Whole:
+class _NanosecondQuota:
     """A quota given in whole nanoseconds, which no float could express."""
 
     def __init__(self, rate: int, period_ns: int, burst: int) -> None:
         self.burst = burst
-        self.whole = lambda: (rate, period_ns)
+        self.as_ratio = lambda: (rate, period_ns)
 
     def __str__(self) -> str:
         return "a quota"
 
 
 @given(quotas=st.lists(quotas, min_size=2, max_size=4, unique=True), script=steps)
-def test_several_limits_are_all_or_nothing(quotas: list, script: list) -> None:
+def test_multiple_limits_are_charged_all_or_nothing(quotas: list, script: list) -> None:
     models = [Model(*quota) for quota in quotas]
     limits = RateLimits(*(RateLimiter(q.rate, q.period, q.burst) for q in (quota_of(*quota) for quota in quotas)))
     now = BEGIN
-    for what, key, cost, step in script:
+    for operation, key, cost, step in script:
         now += abs(step)
         before = [model.hit(key, now, cost, charge=False) for model in models]
-        if what == "peek":
-            assert [tuple(answer) for answer in limits.peek(key, cost, now=now / NS)] == before
+        if operation == "peek":
+            assert [tuple(result) for result in limits.peek(key, cost, now=now / NS)] == before
         else:
-            answers = limits.hit(key, cost, now=now / NS)
-            assert bool(answers) == models[0].hit_all(models[1:], key, now, cost)
-            if not answers:
-                assert [tuple(answer) for answer in answers] == before
+            results = limits.hit(key, cost, now=now / NS)
+            assert bool(results) == models[0].hit_all(models[1:], key, now, cost)
+            if not results:
+                assert [tuple(result) for result in results] == before
 
 
 texts = st.text(max_size=8)
@@ -128,7 +130,7 @@ keys = st.one_of(parts, st.lists(parts, min_size=1, max_size=4).map(tuple))
 
 
 @given(st.lists(keys, max_size=30))
-def test_keys_are_told_apart(found: list) -> None:
+def test_distinct_keys_have_independent_limits(found: list) -> None:
     limiter = RateLimiter(1, 3600, capacity=1000)
     seen = set()
     for key in found:

@@ -1,4 +1,4 @@
-"""fastcore.metrics: definitions, values, exposition (prometheus_client's parsers decide), processes killed."""
+"""Tests for fastcore.metrics. The text formats are validated with prometheus_client's parsers."""
 
 import copy
 import mmap
@@ -37,7 +37,7 @@ def wait_for(pid: int) -> None:
     assert os.waitpid(pid, 0)[1] == 0
 
 
-def test_counter_gauge_histogram() -> None:
+def test_counter_gauge_and_histogram_report_recorded_values() -> None:
     metrics = Metrics()
     hits = metrics.counter("hits_total", "Requests.", route="/a", code="2xx")
     assert metrics.slot is None
@@ -100,7 +100,7 @@ def test_counter_gauge_histogram() -> None:
         (lambda m: m.counter("a", b=1), TypeError, "label 'b': the value must be a str, not int"),
         (lambda m: m.counter("a", b="x" * 5000), ValueError, "labels at most 4096"),
         (lambda m: m.counter("a", b="\ud800"), UnicodeEncodeError, "surrogates"),
-        (lambda m: m.counter("taken").inc(-1), ValueError, "only goes up"),
+        (lambda m: m.counter("taken").inc(-1), ValueError, "increment must be non-negative"),
         (lambda m: m.counter("taken").inc(1.5), TypeError, "must be an int, not float"),
         (lambda m: m.gauge("level").set(1.5), TypeError, "must be an int, not float"),
         (lambda m: m.gauge("level").set(1 << 63), OverflowError, "too"),
@@ -117,13 +117,15 @@ def test_counter_gauge_histogram() -> None:
         (lambda m: Metrics(series_max=0), ValueError, "series_max 0"),
         (lambda m: Metrics(slots_max=5000), ValueError, "slots_max 5000"),
         (lambda m: copy.copy(m.counter("taken")), TypeError, "pickle"),
-        (lambda m: Counter(), TypeError, "made by"),
-        (lambda m: HistogramValue(), TypeError, "made by"),
+        (lambda m: Counter(), TypeError, "must be created by"),
+        (lambda m: HistogramValue(), TypeError, "must be created by"),
         (lambda m: m.region.close(), BufferError, "in use"),
         (lambda m: m.__init__(), RuntimeError, "already"),
     ],
 )
-def test_bad_input(call: Callable[[Metrics], object], error: type[Exception], message: str) -> None:
+def test_invalid_input_raises_and_leaves_registry_usable(
+    call: Callable[[Metrics], object], error: type[Exception], message: str
+) -> None:
     metrics = Metrics()
     metrics.counter("taken")
     metrics.histogram("dist_seconds")
@@ -140,7 +142,7 @@ def test_bad_input(call: Callable[[Metrics], object], error: type[Exception], me
     samples(metrics.openmetrics())
 
 
-def test_a_section_of_other_content_is_refused() -> None:
+def test_incompatible_shared_memory_section_is_rejected() -> None:
     with Region(1 << 20) as region:
         region.section("small", 4096, align=4096).release()
         with pytest.raises(ValueError, match=r"section 'small': a metrics limit is out of range, or .* too small"):
@@ -152,7 +154,7 @@ def test_a_section_of_other_content_is_refused() -> None:
             Metrics(region, section="odd", series_max=10, slots_max=2)
 
 
-def test_exposition_is_what_the_parsers_read() -> None:
+def test_text_formats_are_parsed_correctly_by_prometheus_client() -> None:
     metrics = Metrics()
     value = 'quote " backslash \\ newline \n end, comma ä {le="1"} \\n'
     metrics.counter("hits_total", 'A "quoted"\nhelp \\n.', route=value).inc(3)
@@ -198,13 +200,13 @@ def test_exposition_is_what_the_parsers_read() -> None:
         assert metrics.exposition(accept) == (PROMETHEUS, metrics.prometheus())
 
 
-def test_nothing_defined() -> None:
+def test_empty_registry_exports_no_metrics() -> None:
     assert Metrics().openmetrics() == b"# EOF\n"
     assert Metrics().prometheus() == b""
     assert Metrics().collect() == []
 
 
-def test_overflow_loses_nothing() -> None:
+def test_series_beyond_limit_are_counted_in_overflow_series() -> None:
     metrics = Metrics(series_max=10)
     for i in range(30):
         counter = metrics.counter("hits", route=f"/{i}")
@@ -225,7 +227,7 @@ def test_overflow_loses_nothing() -> None:
         metrics.gauge("one_more")
 
 
-def test_children_count_in_rows_of_their_own() -> None:
+def test_forked_child_gets_own_slot_and_adds_to_totals() -> None:
     region = Region()
     metrics = Metrics(region)
     counter, gauge = metrics.counter("hits"), metrics.gauge("busy")
@@ -235,12 +237,12 @@ def test_children_count_in_rows_of_their_own() -> None:
     if pid == 0:
         counter.inc(10)
         gauge.inc()
-        mine = Metrics(region)
-        mine.counter("hits").inc(100)
-        mine.counter("only_here").inc()
-        os._exit(metrics.slot != 1 or mine.slot != 1 or mine.leads())
+        child_metrics = Metrics(region)
+        child_metrics.counter("hits").inc(100)
+        child_metrics.counter("only_here").inc()
+        os._exit(metrics.slot != 1 or child_metrics.slot != 1 or child_metrics.is_leader())
     wait_for(pid)
-    assert metrics.slot == 0 and metrics.leads()
+    assert metrics.slot == 0 and metrics.is_leader()
     assert counter.value == 111
     assert metrics.counter("only_here").value == 1
     assert gauge.value == 2
@@ -248,7 +250,7 @@ def test_children_count_in_rows_of_their_own() -> None:
     assert gauge.value == 1 and counter.value == 111
 
 
-def test_slots_run_out_and_come_back() -> None:
+def test_worker_slots_are_limited_and_reused_after_exit() -> None:
     metrics = Metrics(slots_max=2)
     counter = metrics.counter("hits")
     counter.inc()
@@ -280,26 +282,26 @@ def test_slots_run_out_and_come_back() -> None:
         os.close(fd)
 
 
-def test_leadership_passes_on() -> None:
+def test_next_process_becomes_leader_after_leader_exits() -> None:
     metrics = Metrics()
-    assert not metrics.leads()
+    assert not metrics.is_leader()
     ready, go = os.pipe(), os.pipe()
     pid = os.fork()
     if pid == 0:
         metrics.claim()
-        os.write(ready[1], b"1" if metrics.leads() else b"0")
+        os.write(ready[1], b"1" if metrics.is_leader() else b"0")
         os.read(go[0], 1)
         os._exit(0)
     assert os.read(ready[0], 1) == b"1"
-    assert metrics.claim() == 1 and not metrics.leads()
+    assert metrics.claim() == 1 and not metrics.is_leader()
     os.write(go[1], b"x")
     wait_for(pid)
-    assert metrics.leads()
+    assert metrics.is_leader()
     for fd in ready + go:
         os.close(fd)
 
 
-def test_region_is_carried_on_with_its_totals() -> None:
+def test_totals_survive_reattaching_region() -> None:
     region = Region()
     Metrics(region, series_max=100).counter("hits", route="/").inc(5)
     other = Metrics(Region.attach(os.dup(region.fd)))
@@ -307,8 +309,7 @@ def test_region_is_carried_on_with_its_totals() -> None:
     assert other.counter("hits", route="/").value == 5
 
 
-def test_ten_thousand_routes() -> None:
-    """50,000 series: all are there, none is in another's place."""
+def test_50000_series_are_exported_with_correct_values() -> None:
     metrics = Metrics(series_max=50_000, slots_max=4)
     for i in range(10_000):
         for code in ("2xx", "3xx", "4xx", "5xx"):
@@ -323,17 +324,18 @@ def test_ten_thousand_routes() -> None:
     assert metrics.counter("requests", route="one more", code="2xx").overflowed
 
 
-def test_counting_processes_killed_at_random() -> None:
-    """Four processes count and define series, are killed and replaced for 3 s, 21 times at least, while this one scrapes."""
+def test_counters_lose_no_increments_when_workers_are_killed() -> None:
+    """Scrape while four workers record values and define series. Kill workers for 3 s and at least 21 times."""
     rng = random.Random(11)
     workers_max, names = 4, 200
     metrics = Metrics(series_max=300, slots_max=workers_max + 1)
     metrics.claim()
     hits, busy = metrics.counter("hits"), metrics.gauge("busy")
-    confirmed = memoryview(mmap.mmap(-1, 8 * 4096)).cast("Q")  # one store each, where struct would clear first
+    # Assignment is a single store, whereas struct.pack_into zeroes the bytes first.
+    confirmed = memoryview(mmap.mmap(-1, 8 * 4096)).cast("Q")
 
     def work(generation: int) -> None:
-        mine = random.Random(generation)
+        child_metrics = random.Random(generation)
         busy.set(1)
         count = 0
         while True:
@@ -341,13 +343,13 @@ def test_counting_processes_killed_at_random() -> None:
             count += 1
             confirmed[generation] = count
             if count % 50 == 0:
-                metrics.counter("made", name=str(mine.randrange(names))).inc()
+                metrics.counter("made", name=str(child_metrics.randrange(names))).inc()
 
     workers: list[int] = []
     unreleased: list[int] = []
     deaths, before, until = 0, {}, time.monotonic() + 3
     slowest = 0.0
-    while time.monotonic() < until or deaths <= 20:  # sanitized they come slowly
+    while time.monotonic() < until or deaths <= 20:  # Forking is slow under sanitizers.
         while len(workers) < workers_max:
             pid = os.fork()
             if pid == 0:
@@ -359,7 +361,7 @@ def test_counting_processes_killed_at_random() -> None:
         now = samples(metrics.openmetrics())
         assert all(now[key] >= value for key, value in before.items() if key[0].endswith("_total"))
         before = now
-        victim = workers.pop(0)  # the oldest, so that generation numbers stay distinct
+        victim = workers.pop(0)  # Kill the oldest worker, so that generation numbers stay distinct.
         os.kill(victim, signal.SIGKILL)
         os.waitpid(victim, 0)
         deaths += 1
@@ -378,7 +380,7 @@ def test_counting_processes_killed_at_random() -> None:
     total = sum(confirmed[:generations])
     assert deaths > 20 and total > 10_000
     assert total <= hits.value <= total + generations
-    assert slowest < 1.0, "a survivor waited for the dead"
-    made = next(family for family in metrics.collect() if family.name == "made").samples
-    assert len({sample.labels["name"] for sample in made}) == len(made) == metrics.series_count - 2
+    assert slowest < 1.0, "defining a series blocked on a dead process"
+    series = next(family for family in metrics.collect() if family.name == "made").samples
+    assert len({sample.labels["name"] for sample in series}) == len(series) == metrics.series_count - 2
     assert busy.value == 0

@@ -1,4 +1,4 @@
-"""fastcore.metrics against a model: a dict of numbers, and lists of observed values."""
+"""Property tests that compare fastcore.metrics with a dict-based model."""
 
 from collections import defaultdict
 
@@ -22,7 +22,7 @@ steps = st.tuples(st.sampled_from(sorted(KINDS)), labels, st.integers(0, 1 << 34
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(steps, max_size=40))
-def test_values_and_text_follow_the_model(history: list[tuple[str, dict[str, str], int, bool]]) -> None:
+def test_values_and_exported_text_match_model(history: list[tuple[str, dict[str, str], int, bool]]) -> None:
     metrics = Metrics(series_max=SERIES_MAX, slots_max=2)
     known: list[tuple] = []
     numbers: dict[tuple, int] = defaultdict(int)
@@ -91,12 +91,12 @@ def test_values_and_text_follow_the_model(history: list[tuple[str, dict[str, str
     st.integers(0, 20),
     st.floats(0, 1),
 )
-def test_quantiles_are_never_low_and_little_high(values: list[int], sub: int, min_log2: int, q: float) -> None:
+def test_quantile_is_upper_bound_within_bucket_precision(values: list[int], sub: int, min_log2: int, q: float) -> None:
     layout = Layout(sub, min_log2, 41)
     histogram = Metrics(series_max=1, slots_max=1).histogram("x", unit="", layout=layout)
     for value in values:
         histogram.observe(value)
     rank = max(1, -int(-q * len(values) // 1))
-    truth, told = sorted(values)[rank - 1], histogram.value.quantile(q)
+    exact, estimate = sorted(values)[rank - 1], histogram.value.quantile(q)
     step = 2 ** (max(min_log2, sub) - sub)
-    assert truth <= told <= truth + truth / 2**sub + step
+    assert exact <= estimate <= exact + exact / 2**sub + step

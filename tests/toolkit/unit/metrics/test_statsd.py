@@ -1,4 +1,4 @@
-"""fastcore.metrics.statsd: what is due between two snapshots, and datagrams as a server receives them."""
+"""Tests for the StatsD exporter."""
 
 import os
 import socket
@@ -12,17 +12,17 @@ from fastcore.metrics.statsd import Flusher, Line, lines
 
 @pytest.fixture
 def server() -> Iterator[socket.socket]:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as made:
-        made.bind(("127.0.0.1", 0))
-        made.settimeout(5)
-        yield made
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        sock.bind(("127.0.0.1", 0))
+        sock.settimeout(5)
+        yield sock
 
 
 def flusher(metrics: Metrics, server: socket.socket, **options) -> Flusher:
     return Flusher(metrics, port=server.getsockname()[1], **options)
 
 
-def test_lines_are_the_difference() -> None:
+def test_lines_report_changes_between_snapshots() -> None:
     metrics = Metrics()
     hits = metrics.counter("hits", route="/a b", code="2xx")
     still = metrics.counter("still")
@@ -39,8 +39,8 @@ def test_lines_are_the_difference() -> None:
         wait.observe(milliseconds / 1000)
     size.observe(1000)
     later = metrics.collect()
-    found, left_out = lines(earlier, later, quantiles=(0.5, 0.999))
-    assert left_out == 0
+    found, dropped = lines(earlier, later, quantiles=(0.5, 0.999))
+    assert dropped == 0
     assert found == [
         Line("c", "hits.2xx._a_b", 4),
         Line("g", "depth.none", -2),
@@ -55,21 +55,21 @@ def test_lines_are_the_difference() -> None:
     assert lines([], later)[0][:2] == [Line("c", "hits.2xx._a_b", 7), Line("c", "still", 9)]
 
 
-def test_lines_are_bounded() -> None:
+def test_line_count_and_name_length_are_limited() -> None:
     metrics = Metrics()
     for i in range(20):
         metrics.counter("hits", route="x" * 300, number=str(i)).inc()
-    found, left_out = lines([], metrics.collect(), lines_max=15)
-    assert len(found) == 15 and left_out == 5
+    found, dropped = lines([], metrics.collect(), lines_max=15)
+    assert len(found) == 15 and dropped == 5
     assert all(len(line.name) == 200 for line in found)
 
 
-def test_datagrams(server: socket.socket) -> None:
+def test_flush_batches_lines_within_datagram_size_limit(server: socket.socket) -> None:
     metrics = Metrics()
     counters = [metrics.counter("hits", route=f"route-{i}") for i in range(100)]
     gauge = metrics.gauge("depth")
     sender = flusher(metrics, server, prefix="my.app", datagram_max=500, lines_max=99)
-    assert sender.flush() == 0, "the first one only takes the snapshot to count from"
+    assert sender.flush() == 0, "the first flush should only take a baseline"
     for counter in counters[:98]:
         counter.inc(2)
     gauge.set(-5)
@@ -89,7 +89,7 @@ def test_datagrams(server: socket.socket) -> None:
     sender.close()
 
 
-def test_only_the_leader_sends(server: socket.socket) -> None:
+def test_only_leader_process_sends_metrics(server: socket.socket) -> None:
     metrics = Metrics()
     counter = metrics.counter("hits")
     ready, go = os.pipe(), os.pipe()
@@ -110,7 +110,7 @@ def test_only_the_leader_sends(server: socket.socket) -> None:
     os.write(go[1], b"x")
     assert os.waitpid(pid, 0)[1] == 0
     assert server.recv(65536) == b"fastcore.hits:2|c"
-    assert second.flush() == 0, "leads from now on, and counts from here"
+    assert second.flush() == 0, "a new leader should only take a baseline"
     counter.inc(5)
     assert second.flush() == 1 and server.recv(65536) == b"fastcore.hits:5|c"
     third = os.fork()
@@ -123,17 +123,17 @@ def test_only_the_leader_sends(server: socket.socket) -> None:
         os.read(go[0], 1)
         os._exit(sent != 1 or metrics.slot != 0)
     os.read(ready[0], 1)
-    assert second.flush() == 0, "the newcomer has the lower slot"
+    assert second.flush() == 0, "the new worker has a lower slot and should be the leader"
     assert server.recv(65536) == b"fastcore.hits:7|c"
     os.write(go[1], b"x")
     assert os.waitpid(third, 0)[1] == 0
-    assert second.flush() == 0, "leads again, and does not send what the other has sent"
+    assert second.flush() == 0, "a returning leader should not resend the previous leader's values"
     second.close()
     for fd in ready + go:
         os.close(fd)
 
 
-def test_bad_options(server: socket.socket) -> None:
+def test_invalid_prefix_or_unresolvable_host_raises(server: socket.socket) -> None:
     with pytest.raises(ValueError, match="statsd prefix 'a b'"):
         flusher(Metrics(), server, prefix="a b")
     sender = Flusher(Metrics(), host="name.invalid")

@@ -1,4 +1,4 @@
-"""fastcore.channels in one process and its children: what is promised, and what bad input gets."""
+"""Tests for fastcore.channels in one process and its forked children."""
 
 import os
 import signal
@@ -14,76 +14,80 @@ from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 
 
-def new(**more: Any) -> Channels:
-    return Channels(history=SharedCache(capacity=1 << 20, shards=1), **{"ring": 1 << 16, "channels": 64, **more})
+def make_channels(**options: Any) -> Channels:
+    return Channels(history=SharedCache(capacity=1 << 20, shards=1), **{"ring": 1 << 16, "channels": 64, **options})
 
 
-def test_publications_are_counted_and_kept() -> None:
-    channels = new()
+def test_publish_assigns_offsets_and_keeps_bounded_history() -> None:
+    channels = make_channels()
     assert channels.position("news") == Position(0, 0, 0, 0)
-    assert channels.publish("news", b"nobody hears it") == Position(0, 0, 0, 0)
+    assert channels.publish("news", b"no subscribers") == Position(0, 0, 0, 0)
     first = channels.publish("news", b"one", history=2, ttl=60)
     assert first is not None
     assert first.offset == 1
     assert first.epoch
-    for offset, said in enumerate([b"two", b"three"], 2):
-        assert channels.publish(b"news", said, history=2, ttl=60) == first._replace(offset=offset)
+    for offset, message in enumerate([b"two", b"three"], 2):
+        assert channels.publish(b"news", message, history=2, ttl=60) == first._replace(offset=offset)
     assert channels.position("news").offset == 3
     assert channels.entries("news", first.epoch, 2, 3) == [b"two", b"three"]
     assert channels.entries("news", first.epoch, 1, 3) is None
     assert channels.entries("news", first.epoch, 3, 2) == []
     assert channels.entries("news", first.epoch + 1, 3, 3) is None
-    channels.forget("news")
-    anew = channels.position("news")
-    assert (anew.offset, anew.epoch != first.epoch) == (0, True)
-    channels.forget("of which nobody knows")
+    channels.reset_history("news")
+    after_reset = channels.position("news")
+    assert (after_reset.offset, after_reset.epoch != first.epoch) == (0, True)
+    channels.reset_history("unknown")
 
 
-def test_an_offset_lies_within_its_message() -> None:
-    channels = new()
-    where = channels.publish("a", b'{"pub":{"data":1,"offset":', b"}}", history=9, ttl=9, entry=(7, 1))
-    assert where is not None
-    assert channels.entries("a", where.epoch, 1, 1) == [b'{"data":1,"offset":1}']
+def test_offset_is_inserted_between_message_parts() -> None:
+    channels = make_channels()
+    position = channels.publish("a", b'{"pub":{"data":1,"offset":', b"}}", history=9, ttl=9, entry=(7, 1))
+    assert position is not None
+    assert channels.entries("a", position.epoch, 1, 1) == [b'{"data":1,"offset":1}']
 
 
-def test_history_ends() -> None:
-    channels = new()
-    where = channels.publish("a", b"x", history=9, ttl=0.02)
-    assert where is not None
-    while channels.entries("a", where.epoch, 1, 1) is not None:
+def test_history_expires_but_position_is_kept() -> None:
+    channels = make_channels()
+    position = channels.publish("a", b"x", history=9, ttl=0.02)
+    assert position is not None
+    while channels.entries("a", position.epoch, 1, 1) is not None:
         time.sleep(0.005)
-    assert channels.position("a") == where
+    assert channels.position("a") == position
 
 
-def test_old_versions_are_not_sent() -> None:
-    channels = new()
-    said = [("", 3), ("", 3), ("", 2), ("b", 1), ("b", 2), ("", 4), ("", 0)]
-    sent = [channels.publish("a", b"x", version=version, version_epoch=epoch) for epoch, version in said]
-    assert [where is not None for where in sent] == [True, False, False, True, True, True, True]
+def test_publication_with_outdated_version_is_skipped() -> None:
+    channels = make_channels()
+    publications = [("", 3), ("", 3), ("", 2), ("b", 1), ("b", 2), ("", 4), ("", 0)]
+    sent = [channels.publish("a", b"x", version=version, version_epoch=epoch) for epoch, version in publications]
+    assert [position is not None for position in sent] == [True, False, False, True, True, True, True]
 
 
 @given(
     st.lists(
-        st.tuples(st.sampled_from("abc"), st.sampled_from(["publish", "forget", "move"]), st.binary(max_size=300)),
+        st.tuples(
+            st.sampled_from("abc"),
+            st.sampled_from(["publish", "reset_history", "set_position"]),
+            st.binary(max_size=300),
+        ),
         max_size=60,
     )
 )
-def test_channels_are_lists(steps: list[tuple[str, str, bytes]]) -> None:
-    channels = new()
+def test_channel_history_matches_list_model(steps: list[tuple[str, str, bytes]]) -> None:
+    channels = make_channels()
     model: dict[str, list[bytes | None]] = {name: [] for name in "abc"}
     epochs = dict.fromkeys("abc", 0)
-    for number, (name, what, data) in enumerate(steps, 1):
-        if what == "publish":
-            where = channels.publish(name, data, history=5, ttl=60)
+    for number, (name, operation, data) in enumerate(steps, 1):
+        if operation == "publish":
+            position = channels.publish(name, data, history=5, ttl=60)
             model[name].append(data)
-            assert where is not None
-            assert not epochs[name] or where.epoch == epochs[name]
-        elif what == "forget":
-            channels.forget(name)
+            assert position is not None
+            assert not epochs[name] or position.epoch == epochs[name]
+        elif operation == "reset_history":
+            channels.reset_history(name)
             model[name] = []
             assert not epochs[name] or channels.position(name).epoch != epochs[name]
         else:
-            channels.move(name, len(data), number)
+            channels.set_position(name, len(data), number)
             model[name] = [None] * len(data)
         offset, epochs[name] = channels.position(name)[:2]
         assert offset == len(model[name])
@@ -95,7 +99,7 @@ def test_channels_are_lists(steps: list[tuple[str, str, bytes]]) -> None:
                 assert at <= offset - 5 or at > offset or model[name][at - 1] is None
 
 
-def test_processes_share_them() -> None:
+def test_forked_processes_share_channels() -> None:
     region = Region(section_size(ring=1 << 16, channels=64) + (8 << 20))
     history = SharedCache(region, capacity=1 << 20, section="history")
     channels = Channels(region, ring=1 << 16, channels=64, history=history)
@@ -106,18 +110,18 @@ def test_processes_share_them() -> None:
         os.kill(os.getpid(), signal.SIGKILL)
     while os.waitpid(child, os.WNOHANG) == (0, 0):
         channels.publish("a", b"y", history=100, ttl=60)
-    where = channels.position("a")
-    said = channels.entries("a", where.epoch, max(1, where.offset - 99), where.offset)
-    assert said is not None
-    assert set(said) <= {b"x", b"y"}
-    again = Channels(region, ring=1 << 16, channels=64, history=history)
-    assert again.position("a") == where
+    position = channels.position("a")
+    publications = channels.entries("a", position.epoch, max(1, position.offset - 99), position.offset)
+    assert publications is not None
+    assert set(publications) <= {b"x", b"y"}
+    reopened = Channels(region, ring=1 << 16, channels=64, history=history)
+    assert reopened.position("a") == position
     with pytest.raises(RegionError, match="different size"):
         Channels(region, ring=1 << 17, channels=64)
 
 
-def test_bad_input() -> None:
-    channels = new()
+def test_invalid_arguments_are_rejected() -> None:
+    channels = make_channels()
     assert section_size() > RING + 64 * CHANNELS
     for sizes in ({"ring": 1000}, {"ring": 1 << 15}, {"channels": 100}, {"channels": 32}):
         with pytest.raises(ValueError, match="powers of two"):
@@ -127,29 +131,33 @@ def test_bad_input() -> None:
     with pytest.raises(ValueError, match="too long for the ring"):
         channels.publish("a", bytes(channels.frame_max - 3))
     for entry in ((4, 0), (0, 4), (2, 2), ((1 << 32) - 1, 1)):
-        with pytest.raises(ValueError, match="more than the message has"):
+        with pytest.raises(ValueError, match="more bytes than the message contains"):
             channels.publish("a", b"abc", entry=entry)
     for ttl in (-1, float("nan"), 1e10):
-        with pytest.raises(ValueError, match="ttl is"):
+        with pytest.raises(ValueError, match="ttl must be"):
             channels.publish("a", b"abc", ttl=ttl)
     with pytest.raises(OverflowError):
         channels.publish("a", b"abc", history=-1)
-    for call in (lambda: channels.publish(1, b""), lambda: channels.publish("a", "text"), lambda: new(history=1)):
+    for call in (
+        lambda: channels.publish(1, b""),
+        lambda: channels.publish("a", "text"),
+        lambda: make_channels(history=1),
+    ):
         with pytest.raises(TypeError):
             call()
-    assert (channels.place, channels.followers) == (None, 0)
+    assert (channels.reader_id, channels.reader_count) == (None, 0)
 
 
-def test_a_full_table_says_so() -> None:
+def test_subscribe_raises_when_channel_table_is_full() -> None:
     from fastcore.fanout import Fanout
     from fastcore.reactor import Reactor
 
-    channels = new()
+    channels = make_channels()
     fanout = Fanout(Reactor(), channels)
-    assert (channels.place, channels.followers) == (0, 1)
+    assert (channels.reader_id, channels.reader_count) == (0, 1)
     with pytest.raises(ChannelsError, match="channel table is full"):
         for number in range(65):
             fanout.listen(f"c{number}", print)
     fanout.close()
-    assert (channels.place, channels.followers) == (None, 0)
+    assert (channels.reader_id, channels.reader_count) == (None, 0)
     channels.publish("c", b"", history=1, ttl=1)

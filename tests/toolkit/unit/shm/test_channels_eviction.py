@@ -18,8 +18,8 @@ def publish(channels: Channels, channel: str, count: int, publisher: str, anonym
 
 
 def is_complete(channels: Channels, channel: str) -> bool:
-    where = channels.position(channel)
-    return where.offset > 0 and channels.entries(channel, where.epoch, 1, where.offset) is not None
+    position = channels.position(channel)
+    return position.offset > 0 and channels.entries(channel, position.epoch, 1, position.offset) is not None
 
 
 @pytest.mark.parametrize("anonymous", [False, True])
@@ -47,7 +47,7 @@ def test_expired_publications_are_evicted_before_those_of_the_largest_publisher(
     publish(channels, "large", 500, "")
     for n in range(450):
         channels.publish("short-lived", b"x" * 900, history=1000, ttl=0.001, publisher=f"user-{n}")
-    where = channels.position("short-lived")
-    eventually(lambda: channels.entries("short-lived", where.epoch, 450, 450) is None)
+    position = channels.position("short-lived")
+    eventually(lambda: channels.entries("short-lived", position.epoch, 450, 450) is None)
     publish(channels, "large", 500, "")
     assert is_complete(channels, "large")

@@ -1,4 +1,4 @@
-"""fastcore.shm: sections, descriptors, fork and exec, and processes killed while they make sections."""
+"""Tests for fastcore.shm: sections, descriptors, fork, exec and crash safety."""
 
 import copy
 import os
@@ -17,16 +17,16 @@ from fastcore.shm import DEFAULT_SIZE, Region, RegionError, SectionInfo
 
 @pytest.fixture
 def region() -> Iterator[Region]:
-    with Region(1 << 20) as made:
-        yield made
+    with Region(1 << 20) as region:
+        yield region
 
 
-def in_child(act) -> None:
-    """Runs act in a forked child, which must return without an exception."""
+def in_child(fn) -> None:
+    """Run `fn` in a forked child and assert that it does not raise."""
     pid = os.fork()
     if pid == 0:
         try:
-            act()
+            fn()
         except BaseException as error:
             sys.stderr.write(f"child: {error!r}\n")
             os._exit(1)
@@ -34,7 +34,7 @@ def in_child(act) -> None:
     assert os.waitpid(pid, 0)[1] == 0
 
 
-def test_sections_are_found_again(region: Region) -> None:
+def test_same_section_name_returns_same_memory(region: Region) -> None:
     first = region.section("first", 100)
     assert len(first) == 100 and bytes(first) == bytes(100) and not first.readonly
     first[:5] = b"hello"
@@ -66,14 +66,16 @@ def test_sections_are_found_again(region: Region) -> None:
         (("huge", 1 << 64), ValueError, "out of range"),
     ],
 )
-def test_bad_sections(region: Region, arguments: tuple, error: type[Exception], message: str) -> None:
+def test_invalid_section_name_or_size_is_rejected(
+    region: Region, arguments: tuple, error: type[Exception], message: str
+) -> None:
     region.section("taken", 100).release()
     with pytest.raises(error, match=message):
         region.section(*arguments)
     assert list(region.sections()) == ["taken"]
 
 
-def test_bad_alignment_and_full_directory(region: Region) -> None:
+def test_section_fails_on_invalid_alignment_or_full_directory(region: Region) -> None:
     with pytest.raises(ValueError, match="power of two"):
         region.section("a", 1, align=65)
     with pytest.raises(ValueError, match="out of range"):
@@ -84,7 +86,7 @@ def test_bad_alignment_and_full_directory(region: Region) -> None:
         region.section("a", 1)
 
 
-def test_sizes() -> None:
+def test_region_size_is_validated_and_rounded_up_to_pages() -> None:
     with Region() as region:
         assert region.size == DEFAULT_SIZE
         assert os.fstat(region.fd).st_size == DEFAULT_SIZE
@@ -98,7 +100,7 @@ def test_sizes() -> None:
         Region(1 << 20, fd=0)
 
 
-def test_close_waits_for_its_users() -> None:
+def test_close_raises_while_views_exist() -> None:
     region = Region(1 << 20)
     view = region.section("a", 10)
     part = view[2:4]
@@ -122,26 +124,26 @@ def test_close_waits_for_its_users() -> None:
             use()
 
 
-def test_a_section_outlives_the_name_of_its_region() -> None:
+def test_section_view_keeps_region_alive() -> None:
     view = Region(1 << 20).section("a", 10)
     view[0] = 7
     assert view[0] == 7
 
 
-def test_attach_takes_the_descriptor(region: Region) -> None:
+def test_attach_takes_ownership_of_descriptor(region: Region) -> None:
     view = region.section("a", 10)
     fd = os.dup(region.fd)
     with Region.attach(fd) as other:
-        mine = other.section("a", 10)
-        mine[:2] = b"ok"
+        other_view = other.section("a", 10)
+        other_view[:2] = b"ok"
         assert view[:2] == b"ok" and other.fd == fd
-        mine.release()
+        other_view.release()
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(fd)
     view.release()
 
 
-def test_attach_refuses_what_is_no_region(region: Region) -> None:
+def test_attach_rejects_descriptor_that_is_not_valid_region(region: Region) -> None:
     with tempfile.TemporaryFile() as file:
         for content in (b"", b"x" * 100, b"x" * 100_000):
             file.write(content)
@@ -160,27 +162,27 @@ def test_attach_refuses_what_is_no_region(region: Region) -> None:
         os.close(fd)
 
 
-def test_the_size_is_sealed(region: Region) -> None:
+def test_region_cannot_be_truncated(region: Region) -> None:
     with pytest.raises(PermissionError):
         os.ftruncate(region.fd, 4096)
 
 
-def test_no_copies(region: Region) -> None:
+def test_region_cannot_be_copied(region: Region) -> None:
     with pytest.raises(TypeError):
         copy.copy(region)
 
 
-def test_forked_children_share(region: Region) -> None:
-    def act() -> None:
+def test_parent_sees_section_created_by_forked_child(region: Region) -> None:
+    def fn() -> None:
         with region.section("by-child", 8) as view:
             view[:] = b"from kid"
 
-    in_child(act)
+    in_child(fn)
     with region.section("by-child") as view:
         assert view == b"from kid"
 
 
-def test_through_exec(region: Region) -> None:
+def test_region_survives_exec_only_if_inheritable(region: Region) -> None:
     code = "import sys; from fastcore.shm import Region; Region.attach(int(sys.argv[1])).section('a', 4)[:] = b'exec'"
     command = [sys.executable, "-c", code, str(region.fd)]
     assert not os.get_inheritable(region.fd)
@@ -191,13 +193,12 @@ def test_through_exec(region: Region) -> None:
         assert view == b"exec"
 
 
-def test_makers_killed_at_random() -> None:
-    """Four processes make sections in one region after another and are killed; whatever they leave is whole."""
+def test_region_stays_consistent_when_killed_during_section_creation() -> None:
     rng = random.Random(5)
     regions = [Region(1 << 20) for _ in range(12)]
     for number, region in enumerate(regions):
 
-        def make(region: Region = region, number: int = number) -> None:
+        def create_sections(region: Region = region, number: int = number) -> None:
             order = random.Random(os.getpid() + number).sample(range(64), 64)
             for i in order:
                 with region.section(f"s{i}", 64 + i) as view:
@@ -207,15 +208,15 @@ def test_makers_killed_at_random() -> None:
         for _ in range(4):
             pid = os.fork()
             if pid == 0:
-                make()
+                create_sections()
                 os._exit(0)
             children.append(pid)
-        time.sleep(rng.random() / 500)  # the moment of death is the point: it must not depend on any event
+        time.sleep(rng.random() / 500)  # Kill at a random point, deliberately without synchronization.
         for pid in children:
             os.kill(pid, signal.SIGKILL)
         for pid in children:
             os.waitpid(pid, 0)
-        make()
+        create_sections()
         found = region.sections()
         assert sorted(found) == sorted(f"s{i}" for i in range(64))
         end = 4160

@@ -1,4 +1,4 @@
-"""Published vectors, golden ones (a key must find its node in every version and on every machine), and refusals."""
+"""Tests for fastcore.hashing: published test vectors, golden placements and invalid input."""
 
 import itertools
 import math
@@ -34,7 +34,7 @@ from tests.support.models import hashing as model
 NODES = ["10.0.0.1:6379", "10.0.0.2:6379", "10.0.0.3:6379", "10.0.0.4:6379", "10.0.0.5:6379"]
 WEIGHTED = {"small": 1, "middle": 2, "large": 5}
 KINDS = [Ring, Rendezvous, Maglev, Jump]
-MADE = {
+FACTORIES = {
     "ring": lambda nodes: Ring(nodes),
     "ketama": lambda nodes: Ring(nodes, ketama=True),
     "rendezvous": lambda nodes: Rendezvous(nodes),
@@ -43,25 +43,25 @@ MADE = {
 }
 
 
-# --- hashes and checksums ---------------------------------------------------------------------------------------------
+# Hashes and checksums
 
 
-def test_siphash_is_cpythons_own():
-    """CPython hashes bytes with SipHash-1-3 too, under a zero key when PYTHONHASHSEED=0: an outside witness."""
+def test_siphash_matches_cpython():
+    """With PYTHONHASHSEED=0, CPython hashes bytes with SipHash-1-3 and an all-zero key."""
     texts = [bytes(range(7, 7 + n)) for n in range(1, 40)]
     script = f"import sys; print(sys.hash_info.algorithm, *(hash(t) % 2**64 for t in {texts!r}))"
     done = subprocess.run([sys.executable, "-c", script], env={"PYTHONHASHSEED": "0"}, capture_output=True, check=True)
-    algorithm, *theirs = done.stdout.split()
+    algorithm, *reference = done.stdout.split()
     if algorithm != b"siphash13":
-        pytest.skip("this Python hashes with something else")
-    assert [siphash13(text) for text in texts] == list(map(int, theirs))
+        pytest.skip("this Python does not use SipHash-1-3")
+    assert [siphash13(text) for text in texts] == list(map(int, reference))
 
 
 def test_siphash_depends_on_key_and_length():
     assert siphash13(b"a", b"k" * 16) != siphash13(b"a", b"l" * 16)
     assert len({siphash13(bytes(n)) for n in range(100)}) == 100
     assert siphash13(memoryview(b"xay")[1:2]) == siphash13(bytearray(b"a")) == hash64(b"a") == model.siphash13(b"a")
-    with pytest.raises(ValueError, match="3 bytes, not 16"):
+    with pytest.raises(ValueError, match="must be 16 bytes, not 3"):
         siphash13(b"a", b"key")
     with pytest.raises(TypeError):
         siphash13("a")
@@ -82,13 +82,13 @@ RFC_3720 = {
 
 
 @pytest.mark.parametrize(("data", "value"), RFC_3720.items())
-def test_crc32c_published(data, value):
+def test_crc32c_matches_rfc_3720_vectors(data, value):
     assert crc32c(data) == value
     assert crc32c(data[7:], crc32c(data[:7])) == value
     assert crc32c_unmask(crc32c_mask(value)) == value != crc32c_mask(value)
 
 
-def test_crc32c_of_much_lets_others_run_and_of_any_buffer():
+def test_crc32c_accepts_large_contiguous_buffers():
     big = bytes(range(256)) * 8192
     assert len(big) > 1 << 20
     assert crc32c(big) == crc32c(memoryview(big)) == crc32c(big[1_000_000:], crc32c(bytearray(big[:1_000_000])))
@@ -101,8 +101,8 @@ def test_crc32c_of_much_lets_others_run_and_of_any_buffer():
         crc32c("text")
 
 
-def test_redis_slots():
-    """The check value and the examples of the Redis Cluster specification; slots as CLUSTER KEYSLOT answers."""
+def test_crc16_slot_matches_redis_cluster():
+    """The expected values come from the Redis Cluster specification and from CLUSTER KEYSLOT."""
     assert crc16(b"123456789") == crc16(b"56789", crc16(b"1234")) == 0x31C3
     assert [crc16_slot(key) for key in ("", "foo", "somekey", "foo{hash_tag}")] == [0, 12182, 11058, 2515]
     assert crc16_slot("{user1000}.following") == crc16_slot(b"{user1000}.followers") == crc16_slot("user1000")
@@ -113,7 +113,7 @@ def test_redis_slots():
         crc16_slot(5)
 
 
-def test_jump_published():
+def test_jump_hash_matches_published_vectors():
     cases = [(1, 1, 0), (42, 57, 43), (0xDEAD10CC, 1, 0), (0xDEAD10CC, 666, 361), (256, 1024, 520), (2, 60, 46)]
     assert [jump_hash(key, buckets) for key, buckets, _ in cases] == [bucket for _, _, bucket in cases]
     assert jump_hash(-1, 100) == jump_hash(2**64 - 1, 100)
@@ -124,11 +124,11 @@ def test_jump_published():
         jump_hash("1", 5)
 
 
-# --- placements: what they answer -------------------------------------------------------------------------------------
+# Key placement
 
 
-def test_ketama_published():
-    """libketama's own test: two servers of 600 and 400 MB, their points, and where "test" goes."""
+def test_ketama_matches_libketama_vectors():
+    """This is libketama's own test case, with two servers of 600 and 400 MB."""
     ring = Ring({"127.0.0.1:11211": 600, "127.0.0.1:11212": 400}, ketama=True)
     assert len(ring.ring_points()) == 320
     assert ring.lookup("test") == "127.0.0.1:11211"
@@ -138,14 +138,14 @@ def test_ketama_published():
 @pytest.mark.parametrize("nodes", [dict.fromkeys(NODES, 1), WEIGHTED, {"a": 600, "b": 400}, {"one": 3}])
 def test_ketama_agrees_with_uhashring(nodes):
     uhashring = pytest.importorskip("uhashring")
-    theirs, ours = uhashring.HashRing(nodes=nodes, hash_fn="ketama"), Ring(nodes, ketama=True)
-    assert ours.ring_points() == theirs.get_points()
+    reference, ring = uhashring.HashRing(nodes=nodes, hash_fn="ketama"), Ring(nodes, ketama=True)
+    assert ring.ring_points() == reference.get_points()
     for i in range(2000):
-        assert ours.lookup(f"key:{i}") == theirs.get_node(f"key:{i}")
+        assert ring.lookup(f"key:{i}") == reference.get_node(f"key:{i}")
 
 
 LONG = "a longer key that fills several words of the hash"
-#: key -> the first two nodes by each kind, over NODES. Never to change: data would be looked for where it is not.
+# The indexes in NODES of each key's first two nodes. These must never change, or users' data would be misplaced.
 GOLDEN = {
     "ring": {"": [1, 2], "a": [2, 1], "user:42": [0, 2], "{tag}x": [3, 4], "grün": [1, 0], LONG: [0, 3]},
     "ketama": {"": [0, 4], "a": [2, 0], "user:42": [1, 2], "{tag}x": [4, 0], "grün": [2, 3], LONG: [4, 1]},
@@ -155,28 +155,28 @@ GOLDEN = {
 }
 
 
-@pytest.mark.parametrize("kind", MADE)
-def test_golden(kind):
-    placement = MADE[kind](NODES)
+@pytest.mark.parametrize("kind", FACTORIES)
+def test_key_placement_matches_golden_values(kind):
+    placement = FACTORIES[kind](NODES)
     assert {key: [NODES.index(n) for n in placement.lookup_n(key, 2)] for key in GOLDEN[kind]} == GOLDEN[kind]
 
 
-def test_golden_hashes():
+def test_siphash_matches_golden_values():
     assert siphash13(b"fastcore") == 0x653F1924AF881D8C
     assert siphash13(b"fastcore", bytes(range(16))) == 0x3D22BC76726243D6
 
 
-@pytest.mark.parametrize("kind", MADE)
-def test_order_of_nodes_does_not_matter_but_to_jump(kind):
+@pytest.mark.parametrize("kind", FACTORIES)
+def test_node_order_affects_only_jump_hashing(kind):
     keys = [f"k{i}" for i in range(500)]
-    one, other = MADE[kind](NODES), MADE[kind](NODES[::-1])
+    one, other = FACTORIES[kind](NODES), FACTORIES[kind](NODES[::-1])
     same = [one.lookup_n(key, 3) == other.lookup_n(key, 3) for key in keys]
     assert all(same) == (kind != "jump")
 
 
-@pytest.mark.parametrize("kind", MADE)
-def test_keys_and_names_of_any_bytes(kind):
-    placement = MADE[kind]([b"\xff\x00", "grün", ""])
+@pytest.mark.parametrize("kind", FACTORIES)
+def test_keys_and_node_names_accept_str_and_arbitrary_bytes(kind):
+    placement = FACTORIES[kind]([b"\xff\x00", "grün", ""])
     assert set(placement) == {b"\xff\x00", "grün", ""}
     assert placement.lookup("grün") == placement.lookup("grün".encode()) == placement.lookup(bytearray("grün".encode()))
     assert "grün".encode() in placement
@@ -190,9 +190,9 @@ def test_keys_and_names_of_any_bytes(kind):
     assert placement.lookup_n("", 99) == placement.lookup_n(b"", 3)
 
 
-@pytest.mark.parametrize("kind", MADE)
-def test_nobody_there(kind):
-    placement = MADE[kind]([])
+@pytest.mark.parametrize("kind", FACTORIES)
+def test_lookup_without_nodes_raises(kind):
+    placement = FACTORIES[kind]([])
     with pytest.raises(LookupError, match="no nodes"):
         placement.lookup("a")
     assert placement.lookup_n("a", 3) == []
@@ -207,10 +207,10 @@ def test_nobody_there(kind):
     assert placement.lookup_n("a", 3) == []
 
 
-@pytest.mark.parametrize("kind", MADE)
-def test_many_nodes_in_order(kind):
+@pytest.mark.parametrize("kind", FACTORIES)
+def test_lookup_n_returns_prefix_of_full_preference_order(kind):
     names = [f"n{i}" for i in range(100)]
-    placement = MADE[kind](names)
+    placement = FACTORIES[kind](names)
     found = placement.lookup_n("key", 100)
     assert sorted(found) == sorted(names)
     for n in (1, 15, 16, 17, 99):
@@ -218,9 +218,9 @@ def test_many_nodes_in_order(kind):
     assert found[0] == placement.lookup("key")
 
 
-@pytest.mark.parametrize("kind", MADE)
-def test_changes_of_the_set(kind):
-    placement = MADE[kind](["a", "b"])
+@pytest.mark.parametrize("kind", FACTORIES)
+def test_failed_node_change_leaves_placement_unchanged(kind):
+    placement = FACTORIES[kind](["a", "b"])
     version = placement.version
     placement.add("c")
     assert placement.nodes == {"a": 1, "b": 1, "c": 1}
@@ -249,20 +249,20 @@ def test_changes_of_the_set(kind):
     assert repr(placement) == f"<fastcore.hashing.{type(placement).__name__} of 2 nodes>"
 
 
-def test_limits_are_named():
+def test_out_of_range_arguments_raise_descriptive_errors():
     for match, call in [
-        ("0 points", lambda: Ring(points=0)),
+        (r"points must be between 1 and \d+, not 0", lambda: Ring(points=0)),
         ("the ring would have 163840000 points", lambda: Ring({"a": 1024 * 1000})),
         ("name has 1025 bytes", lambda: Ring(["x" * 1025])),
-        ("weight of b'a' is 1.5; it is a whole", lambda: Ring({"a": 1.5})),
+        ("weight of b'a' is 1.5; it must be an integer", lambda: Ring({"a": 1.5})),
         ("weight of b'a' is 65536", lambda: Maglev({"a": 65536})),
-        ("65536 slots; it is a prime", lambda: Maglev(slots=65536)),
-        ("-3 slots", lambda: Maglev(slots=-3)),
-        ("jump hashing has no weights", lambda: Jump({"a": 2})),
-        ("65535 nodes; there can be 65534", lambda: Rendezvous(map(str, range(65535)))),
+        ("slots must be a prime .* not 65536", lambda: Maglev(slots=65536)),
+        ("slots must be a prime .* not -3", lambda: Maglev(slots=-3)),
+        ("jump hashing does not support weights", lambda: Jump({"a": 2})),
+        ("nodes must be at most 65534, not 65535", lambda: Rendezvous(map(str, range(65535)))),
         ("too large for a float", lambda: Rendezvous({"a": 1e308, "b": 1e308})),
-        ("5 bytes, not 16", lambda: Ring(key=b"short")),
-        ("is there twice", lambda: Rendezvous(["a", "a"])),
+        ("must be 16 bytes, not 5", lambda: Ring(key=b"short")),
+        ("duplicate node", lambda: Rendezvous(["a", "a"])),
     ]:
         with pytest.raises(ValueError, match=match):
             call()
@@ -272,7 +272,7 @@ def test_limits_are_named():
     assert len(Rendezvous(map(str, range(65534)))) == hashing.NODES_MAX
 
 
-def test_jump_lets_go_of_the_last_only():
+def test_jump_can_only_remove_last_node():
     placement = Jump(["a", "b", "c"])
     with pytest.raises(ValueError, match="'a' is not the last node"):
         placement.remove("a")
@@ -280,14 +280,14 @@ def test_jump_lets_go_of_the_last_only():
     assert list(placement) == ["a", "b"]
 
 
-def test_a_key_changes_everything():
+def test_different_hash_key_changes_placement():
     keys = [f"k{i}" for i in range(200)]
     for kind in KINDS:
         one, other = kind(NODES), kind(NODES, key=bytes(range(16)))
         assert [one.lookup(key) for key in keys] != [other.lookup(key) for key in keys]
 
 
-def test_maglev_is_the_balancers_consistent_hash():
+def test_maglev_matches_load_balancer_consistent_hash():
     names = sorted(NODES, key=lambda name: hash64(name.encode()))
     balancer, table = Balancer("consistent_hash", dict.fromkeys(names, 1)), Maglev(NODES)
     for i in range(2000):
@@ -297,7 +297,7 @@ def test_maglev_is_the_balancers_consistent_hash():
         assert names[balancer.pick(key_hash=hash64(b"k%d" % i), available=without)] == second
 
 
-def test_a_callback_that_changes_the_set_is_seen():
+def test_reentrant_node_change_leaves_ring_consistent():
     ring = Ring(["a", "b"])
 
     def keys():
@@ -319,14 +319,14 @@ def test_a_callback_that_changes_the_set_is_seen():
     assert set(ring.distribution(f"k{i}" for i in range(100))) == {"a", "b"}
 
 
-def test_threads_may_ask_while_the_set_changes():
+def test_lookups_are_thread_safe_during_node_changes():
     ring, stop, wrong = Ring(NODES), threading.Event(), []
 
-    def ask():
+    def look_up_repeatedly():
         while not stop.is_set():
             wrong.extend(node for node in ring.lookup_n("key", 2) if node not in NODES)
 
-    threads = [threading.Thread(target=ask) for _ in range(2)]
+    threads = [threading.Thread(target=look_up_repeatedly) for _ in range(2)]
     for thread in threads:
         thread.start()
     for _ in range(200):
@@ -338,12 +338,12 @@ def test_threads_may_ask_while_the_set_changes():
     assert wrong == []
 
 
-# --- how even they are ------------------------------------------------------------------------------------------------
+# Key distribution
 
 
 @pytest.mark.parametrize("kind", ["ring", "ketama", "rendezvous", "maglev"])
-def test_shares_say_what_keys_do(kind):
-    placement = MADE[kind](WEIGHTED)
+def test_reported_shares_match_observed_key_distribution(kind):
+    placement = FACTORIES[kind](WEIGHTED)
     shares, stats = placement.shares(), placement.stats()
     assert sum(shares.values()) == pytest.approx(1)
     counts = placement.distribution(f"key {i}" for i in range(20_000))
@@ -356,21 +356,21 @@ def test_shares_say_what_keys_do(kind):
 
 
 @pytest.mark.parametrize(("kind", "bound"), [(Ring, 0.35), (Rendezvous, 0), (Maglev, 0.01), (Jump, 0)])
-def test_shares_within_what_is_promised(kind, bound):
+def test_node_shares_are_within_documented_bounds(kind, bound):
     stats = kind(f"10.1.0.{i}:80" for i in range(50)).stats()
     assert 1 - bound - 1e-9 <= stats.lowest <= 1 <= stats.highest <= 1 + bound + 1e-9
 
 
-# --- bounded loads ----------------------------------------------------------------------------------------------------
+# Bounded loads
 
 
 @pytest.mark.parametrize("kind", [Ring, Maglev, Rendezvous])
-def test_bounded_load_spills_over_and_comes_home(kind):
+def test_bounded_load_spreads_hot_key_within_load_factor(kind):
     placement = kind(WEIGHTED)
     bounded = BoundedLoad(placement, 1.25)
-    home = placement.lookup("hot")
+    preferred = placement.lookup("hot")
     order = [bounded.acquire("hot") for _ in range(800)]
-    assert order[0] == home
+    assert order[0] == preferred
     for name, weight in WEIGHTED.items():
         assert bounded.load(name) == order.count(name) <= math.ceil(1.25 * 800 * weight / 8)
     assert bounded.total == 800 == sum(bounded.loads().values())
@@ -380,7 +380,7 @@ def test_bounded_load_spills_over_and_comes_home(kind):
     assert bounded.total == 2
 
 
-def test_bounded_load_follows_its_placement():
+def test_bounded_load_tracks_added_and_removed_nodes():
     ring = Ring(["a", "b"])
     bounded = BoundedLoad(ring, factor=1)
     held = [bounded.acquire(f"k{i}") for i in range(10)]
@@ -403,16 +403,16 @@ def test_bounded_load_follows_its_placement():
     assert bounded.capacity("b") == 6
 
 
-def test_bounded_load_refuses():
+def test_bounded_load_rejects_invalid_arguments():
     for factor in (0.99, math.nan, math.inf, -1):
-        with pytest.raises(ValueError, match="factor is"):
+        with pytest.raises(ValueError, match="factor must be"):
             BoundedLoad(Ring(), factor)
-    with pytest.raises(TypeError, match="no second choice"):
+    with pytest.raises(TypeError, match="no fallback node"):
         BoundedLoad(Jump(["a"]))
     with pytest.raises(TypeError):
         BoundedLoad(None)
     bounded = BoundedLoad(Ring(["a"]))
-    with pytest.raises(ValueError, match="'a' holds nothing"):
+    with pytest.raises(ValueError, match="'a' has no load"):
         bounded.release("a")
     with pytest.raises(TypeError):
         bounded.acquire(5)
@@ -424,13 +424,13 @@ def test_bounded_load_refuses():
 
 
 @NOT_SANITIZED
-def test_memory_stays():
+def test_operations_do_not_leak_memory():
     def work():
         for kind in (Ring, Rendezvous, Maglev, Jump):
             placement = kind(NODES, **({"slots": 1021} if kind is Maglev else {}))
             placement.add("x")
             placement.lookup_n("k", 20)
-            with pytest.raises(ValueError, match="there already"):
+            with pytest.raises(ValueError, match="already exists"):
                 placement.add("x")
             placement.remove("x")
         bounded = BoundedLoad(Ring(NODES))

@@ -1,4 +1,4 @@
-"""Against the papers in plain Python (tests/support/models/hashing.py), and the promises themselves over drawn sets of nodes."""
+"""Property tests for fastcore.hashing, using the reference implementations in tests/support/models/hashing.py."""
 
 import math
 
@@ -33,39 +33,39 @@ KINDS = {
 
 
 @given(st.binary(max_size=300), st.binary(min_size=16, max_size=16), st.integers(0, 300))
-def test_bytes(data, key, cut):
+def test_siphash_and_crc32c_match_model(data, key, cut):
     assert siphash13(data, key) == model.siphash13(data, key)
     assert crc32c(data) == model.crc32c(data) == crc32c(data[cut:], crc32c(data[:cut]))
     assert crc32c_unmask(crc32c_mask(crc32c(data))) == crc32c(data)
 
 
 @given(st.text(alphabet="{}ab", max_size=12))
-def test_slots(key):
+def test_crc16_slot_matches_model(key):
     assert crc16_slot(key) == crc16_slot(key.encode()) == model.slot(key.encode())
 
 
 @given(st.integers(0, 2**64 - 1), st.integers(1, 100_000))
-def test_jump(key, buckets):
+def test_jump_hash_matches_model(key, buckets):
     assert jump_hash(key, buckets) == model.jump(key, buckets)
 
 
 @settings(max_examples=150)
 @given(st.sampled_from(sorted(KINDS)), weighted, st.lists(st.binary(max_size=40), min_size=1, max_size=20))
-def test_same_as_the_model(kind, nodes, keys):
+def test_key_placement_matches_model(kind, nodes, keys):
     if kind == "jump":
         nodes = dict.fromkeys(nodes, 1)
-    ours, plain = (make(nodes) for make in KINDS[kind])
+    placement, plain = (make(nodes) for make in KINDS[kind])
     for key in keys:
         expected = plain.nodes_for(key)
-        assert ours.lookup(key) == expected[0]
+        assert placement.lookup(key) == expected[0]
         for n in (1, 2, len(nodes) + 1):
-            assert ours.lookup_n(key, n) == expected[:n]
+            assert placement.lookup_n(key, n) == expected[:n]
 
 
 @settings(max_examples=60)
 @given(st.sampled_from(["ring", "rendezvous", "maglev", "jump"]), weighted, names, st.integers(1, 5))
-def test_a_newcomer_takes_only_its_own(kind, nodes, new, weight):
-    """Ring, rendezvous and jump move nothing between old nodes; Maglev little. Leaving is the same, backwards."""
+def test_adding_node_moves_keys_only_to_new_node(kind, nodes, new, weight):
+    """Maglev may also move a few keys between old nodes. Removing the node restores the original placement."""
     nodes.pop(new, None)
     if not nodes:
         return
@@ -87,14 +87,13 @@ def test_a_newcomer_takes_only_its_own(kind, nodes, new, weight):
 
 @settings(max_examples=60)
 @given(st.sampled_from(["ring", "rendezvous"]), weighted, st.data())
-def test_the_second_takes_over_from_the_first(kind, nodes, data):
-    """So replicas are where readers look once a node is gone."""
+def test_removing_node_preserves_order_of_remaining_replicas(kind, nodes, data):
     placement = KINDS[kind][0](nodes)
-    gone = data.draw(st.sampled_from(sorted(nodes)))
+    removed = data.draw(st.sampled_from(sorted(nodes)))
     orders = {key: placement.lookup_n(key, len(nodes)) for key in KEYS[:200]}
-    placement.remove(gone)
+    placement.remove(removed)
     for key, order in orders.items():
-        assert placement.lookup_n(key, len(nodes)) == [node for node in order if node != gone]
+        assert placement.lookup_n(key, len(nodes)) == [node for node in order if node != removed]
 
 
 @settings(max_examples=60)
@@ -104,11 +103,11 @@ def test_the_second_takes_over_from_the_first(kind, nodes, data):
     st.lists(st.integers(0, 3), min_size=1, max_size=120),
     st.sampled_from([1.0, 1.1, 1.25, 2.0]),
 )
-def test_bounded_load_is_never_exceeded_and_is_the_models(kind, nodes, keys, factor):
+def test_bounded_load_matches_model_and_respects_bound(kind, nodes, keys, factor):
     placement, plain = (make(nodes) for make in KINDS[kind])
     bounded, reference = BoundedLoad(placement, factor), model.Bounded(plain.nodes_for, nodes, factor)
     if len(placement.lookup_n(b"", 99)) < len(nodes):
-        return  # ketama gives nodes of little weight no point at all, and nobody can be sent there
+        return  # Ketama assigns no points to nodes with very low weight, so they are unreachable.
     for count, key in enumerate(keys, 1):
         node = bounded.acquire(KEYS[key])
         assert node == reference.acquire(KEYS[key])
@@ -119,19 +118,19 @@ def test_bounded_load_is_never_exceeded_and_is_the_models(kind, nodes, keys, fac
 
 @settings(max_examples=30)
 @given(weighted, st.lists(st.tuples(st.sampled_from("+-arx"), names, st.integers(0, 3)), max_size=40))
-def test_bounded_load_through_changes(nodes, steps):
+def test_bounded_load_counts_stay_correct_across_node_changes(nodes, steps):
     ring = Ring(nodes, points=20)
     bounded, held = BoundedLoad(ring), {}
-    for what, name, number in steps:
-        if what == "+" and name not in ring:
+    for operation, name, number in steps:
+        if operation == "+" and name not in ring:
             ring.add(name)
-        elif what == "-" and name in ring:
+        elif operation == "-" and name in ring:
             ring.remove(name)
-        elif what == "a" and len(ring) > 0:
+        elif operation == "a" and len(ring) > 0:
             node = bounded.acquire(KEYS[number])
             assert node in ring
             held[node] = held.get(node, 0) + 1
-        elif what == "r" and any(held.values()):
+        elif operation == "r" and any(held.values()):
             node = sorted(node for node, count in held.items() if count)[0]
             bounded.release(node)
             held[node] -= 1

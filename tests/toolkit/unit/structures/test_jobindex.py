@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from fastcore.jobindex import PRIORITY_MAX, RUN_AT_MAX, Depth, Duplicate, Full, Job, JobIndex
+from fastcore.jobindex import PRIORITY_MAX, RUN_AT_MAX, Depth, DuplicateJobError, Job, JobIndex, JobIndexFullError
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 
@@ -18,13 +18,13 @@ def index():
     return JobIndex()
 
 
-# --- jobs by id -----------------------------------------------------------------------------------------------------
+# Access by ID
 
 
 @pytest.mark.parametrize(
     "id", [0, 7, 2**40, 2**64 - 1, "jid", "", "x" * 255, "ünïcödé", b"jid", b"", b"\0\xff", bytes(255)]
 )
-def test_a_job_is_found_by_its_id_as_given(index, id):
+def test_job_id_round_trips_with_its_type(index, id):
     assert id not in index
     assert index.get(id) is None
     index.add(id, "mail", priority=3, run_at=1_764_000_000_123)
@@ -39,7 +39,7 @@ def test_a_job_is_found_by_its_id_as_given(index, id):
     assert len(index) == 0
 
 
-def test_text_and_bytes_and_numbers_are_different_ids(index):
+def test_str_bytes_and_int_ids_are_distinct(index):
     for id in ("1", b"1", 1):
         index.add(id, "q")
     assert len(index) == 3
@@ -47,7 +47,7 @@ def test_text_and_bytes_and_numbers_are_different_ids(index):
     assert ("1" in index, b"1" in index, 1 in index) == (False, True, True)
 
 
-def test_subclasses_of_ids_are_what_they_extend(index):
+def test_subclass_ids_equal_their_base_values(index):
     class Jid(str):
         __slots__ = ()
 
@@ -69,14 +69,14 @@ def test_subclasses_of_ids_are_what_they_extend(index):
     assert type(index.get(1).id) is int
 
 
-def test_an_id_is_there_once(index):
+def test_duplicate_id_is_rejected(index):
     index.add("a", "q", priority=1)
-    with pytest.raises(Duplicate, match="'a'"):
+    with pytest.raises(DuplicateJobError, match="'a'"):
         index.add("a", "other", priority=2)
     assert index.get("a") == ("a", "q", 1, 0)
 
 
-def test_removing(index):
+def test_remove_raises_and_discard_returns_false_for_missing_job(index):
     index.add("a", "q")
     assert index.discard("a") is True
     assert index.discard("a") is False
@@ -86,7 +86,7 @@ def test_removing(index):
 
 
 @pytest.mark.parametrize("id", [None, 1.0, [], (), {}, object(), bytearray(b"a"), memoryview(b"a")])
-def test_ids_of_the_wrong_type(index, id):
+def test_unsupported_id_type_raises_type_error(index, id):
     for call in (
         lambda: index.add(id, "q"),
         lambda: index.remove(id),
@@ -106,7 +106,7 @@ class Unhashable(Exception):
 
 
 @pytest.mark.parametrize("id", [-1, 2**64, "x" * 256, "ü" * 128, bytes(256), "\ud800"])
-def test_ids_out_of_bounds(index, id):
+def test_out_of_range_id_raises_value_error(index, id):
     for call in (lambda: index.add(id, "q"), lambda: index.remove(id), lambda: index.discard(id)):
         with pytest.raises(ValueError):
             call()
@@ -134,7 +134,7 @@ def test_ids_out_of_bounds(index, id):
         ({"queue": None}, TypeError),
     ],
 )
-def test_what_no_job_can_have(index, arguments, error):
+def test_invalid_job_attributes_leave_index_unchanged(index, arguments, error):
     index.add("there", "q")
     with pytest.raises(error):
         index.add("a", **{"queue": "q", **arguments})
@@ -149,7 +149,7 @@ def test_what_no_job_can_have(index, arguments, error):
     index._check()
 
 
-def test_numbers_like_numpys_are_taken(index):
+def test_objects_with_index_method_are_accepted_as_ints(index):
     class Index:
         def __init__(self, value):
             self.value = value
@@ -161,11 +161,11 @@ def test_numbers_like_numpys_are_taken(index):
     assert index.claim("q", Index(9), n=Index(1)) == [("a", "q", 3, 9)]
 
 
-def test_adding_many_is_all_or_nothing(index):
+def test_add_many_is_atomic(index):
     index.add_many((f"j{i}" for i in range(1000)), "q", priority=2, run_at=5)
     assert index.depth("q", 5) == Depth(1000, 0)
     assert ids(index.claim("q", 5, n=3)) == ["j0", "j1", "j2"]
-    for bad, error in (("j5", Duplicate), (None, TypeError), ("new1", Duplicate), (-1, ValueError)):
+    for bad, error in (("j5", DuplicateJobError), (None, TypeError), ("new1", DuplicateJobError), (-1, ValueError)):
         with pytest.raises(error):
             index.add_many(["new1", "new2", bad, "new3"], "q")
         assert len(index) == 997
@@ -181,10 +181,10 @@ def test_adding_many_is_all_or_nothing(index):
     index._check()
 
 
-# --- order ----------------------------------------------------------------------------------------------------------
+# Ordering
 
 
-def test_priority_then_time_then_id(index):
+def test_jobs_are_ordered_by_priority_then_run_at_then_id(index):
     index.add(5, "q", priority=1, run_at=10)
     index.add(3, "q", priority=1, run_at=10)
     index.add("z", "q", priority=1, run_at=10)
@@ -197,7 +197,7 @@ def test_priority_then_time_then_id(index):
     assert ids(index.claim("q", now=10, n=100)) == expected
 
 
-def test_a_delayed_job_blocks_nobody(index):
+def test_delayed_high_priority_job_does_not_block_due_jobs(index):
     index.add("urgent later", "q", priority=255, run_at=1000)
     index.add("now", "q", priority=0, run_at=0)
     assert index.peek("q", now=5).id == "now"
@@ -206,7 +206,7 @@ def test_a_delayed_job_blocks_nobody(index):
     assert ids(index.claim("q", now=1000)) == ["urgent later"]
 
 
-def test_the_next_run_at_is_exact_at_any_distance(index):
+def test_next_run_at_is_exact_for_near_and_far_times(index):
     assert index.next_run_at("q") is None
     far = 1_764_000_000_001
     for distance in (0, 1, 10, 60_000, 10**12):
@@ -218,7 +218,7 @@ def test_the_next_run_at_is_exact_at_any_distance(index):
     assert index.next_run_at("q") is None
 
 
-def test_moving_keeps_the_place_among_equals(index):
+def test_move_preserves_insertion_order_among_equal_jobs(index):
     for id in "abc":
         index.add(id, "q", run_at=5)
     index.move("a", run_at=9)
@@ -238,12 +238,12 @@ def test_moving_keeps_the_place_among_equals(index):
     index._check()
 
 
-# --- who is claimed -------------------------------------------------------------------------------------------------
+# Claiming
 
 
 @pytest.mark.parametrize("every", [1, 2, 5, 16])
 def test_low_priorities_do_not_starve(every):
-    """A job with m older due ones in its queue is claimed within every * (m + 1) claims."""
+    """A job with m older due jobs in its queue is claimed within `every * (m + 1)` claims."""
     index = JobIndex(oldest_every=every)
     for i in range(4):
         index.add(f"low {i}", "q", priority=0, run_at=i)
@@ -258,7 +258,7 @@ def test_low_priorities_do_not_starve(every):
     assert waited == {f"low {i}": every * (i + 1) for i in range(4)}
 
 
-def test_strict_priorities_when_asked_for():
+def test_priority_order_is_strict_when_starvation_protection_is_disabled():
     index = JobIndex(oldest_every=0)
     index.add("low", "q", run_at=0)
     for i in range(200):
@@ -266,18 +266,18 @@ def test_strict_priorities_when_asked_for():
         assert ids(index.claim("q", now=9)) == [i]
 
 
-def test_fair_claims_follow_the_weights(index):
+def test_fair_claims_are_proportional_to_queue_weights(index):
     index.set_weight("b", 3)
     for name in "abc":
         index.add_many([f"{name}{i}" for i in range(100)], name)
     taken = [job.queue for job in index.claim(["a", "b", "c"], now=0, n=50)]
     assert {name: taken.count(name) for name in "abc"} == {"a": 10, "b": 30, "c": 10}
-    for start in range(0, 50, 5):  # in every round, not only on the whole
+    for start in range(0, 50, 5):  # The ratio must hold in every round, not just overall.
         assert taken[start : start + 5].count("b") == 3
     assert (index.weight("a"), index.weight("b"), index.weight("none")) == (1, 3, 1)
 
 
-def test_one_flooding_queue_delays_the_others_by_one_turn(index):
+def test_flooded_queue_does_not_starve_other_queues(index):
     names = [f"tenant {i}" for i in range(100)]
     index.add_many(range(10_000), names[0])
     index.claim(names, now=0, n=5000)
@@ -287,7 +287,7 @@ def test_one_flooding_queue_delays_the_others_by_one_turn(index):
     assert sum(job.queue != names[0] for job in claimed) == 99
 
 
-def test_strict_order_takes_from_the_first_listed(index):
+def test_strict_order_drains_queues_in_listed_order(index):
     for name in ("low", "high"):
         index.add_many([f"{name} {i}" for i in range(3)], name)
     index.add("later", "high", run_at=9)
@@ -295,7 +295,7 @@ def test_strict_order_takes_from_the_first_listed(index):
     assert ids(claimed) == ["high 0", "high 1", "high 2", "low 0", "low 1", "low 2"]
 
 
-def test_queues_may_be_named_in_any_way(index):
+def test_queues_argument_accepts_str_or_any_iterable(index):
     index.add("a", "q")
     for queues in ("q", ["q"], ("q",), {"q"}, {"q": 1}, iter(["q"]), ["other"] * 200 + ["q"] * 200):
         assert index.peek(queues, 0).id == "a"
@@ -324,34 +324,34 @@ def test_queues_may_be_named_in_any_way(index):
         ({"order": 1}, TypeError),
     ],
 )
-def test_claims_of_the_wrong_kind_claim_nothing(index, arguments, error):
+def test_claim_with_invalid_arguments_removes_nothing(index, arguments, error):
     index.add("a", "q")
     with pytest.raises(error):
         index.claim("q", **{"now": 0, **arguments})
     assert len(index) == 1
 
 
-def test_claiming_none(index):
+def test_claiming_zero_jobs_removes_nothing(index):
     index.add("a", "q")
     assert index.claim("q", 0, n=0) == []
     assert index.claim("q", 2**63) == [("a", "q", 0, 0)]
 
 
-def test_a_destructor_that_runs_in_a_claim_finds_everything_in_order():
-    """Making a Job can start the cycle collector, and that any code."""
+def test_finalizer_can_modify_index_during_claim():
+    """Allocating a Job can trigger garbage collection, which runs arbitrary code."""
     index = JobIndex()
     index.add_many(range(1000), "q")
-    meddled = []
+    removed = []
 
-    class Meddles:
+    class MutatingFinalizer:
         def __init__(self):
             self.myself = self
 
         def __del__(self):
-            job = index.get(999 - len(meddled))
+            job = index.get(999 - len(removed))
             if job is not None:
                 index.remove(job.id)
-                meddled.append(job.id)
+                removed.append(job.id)
                 index.add(f"new {job.id}", "other", priority=5)
 
     threshold = gc.get_threshold()
@@ -359,19 +359,19 @@ def test_a_destructor_that_runs_in_a_claim_finds_everything_in_order():
     try:
         claimed = []
         while len(index.page("q", limit=1)[0]):
-            Meddles()
+            MutatingFinalizer()
             claimed += index.claim(["q", "none"], 0, n=20)
     finally:
         gc.set_threshold(*threshold)
     index._check()
-    assert meddled
-    assert sorted([*ids(claimed), *meddled]) == list(range(1000))
+    assert removed
+    assert sorted([*ids(claimed), *removed]) == list(range(1000))
 
 
-# --- queues ---------------------------------------------------------------------------------------------------------
+# Queues
 
 
-def test_depth(index):
+def test_depth_counts_ready_and_delayed_jobs(index):
     assert index.depth("q", 0) == Depth(ready=0, delayed=0)
     for run_at in range(10):
         index.add(run_at, "q", priority=run_at % 3, run_at=run_at)
@@ -381,7 +381,7 @@ def test_depth(index):
     assert index.depth("q", 4) == (3, 5)
 
 
-def test_a_paused_queue_gives_nothing(index):
+def test_paused_queue_yields_no_jobs_until_resumed(index):
     index.pause("q")
     index.add("a", "q")
     index.add("b", "other", run_at=7)
@@ -398,33 +398,33 @@ def test_a_paused_queue_gives_nothing(index):
     assert sorted(index.queues()) == ["other", "q"]
 
 
-def test_pages_survive_what_leaves_and_comes(index):
+def test_page_cursor_survives_additions_and_removals(index):
     for i in range(25):
         index.add(f"j{i:02}", "q", run_at=i)
-    shown, mark = index.page("q", limit=10)
-    assert ids(shown) == [f"j{i:02}" for i in range(10)]
+    jobs, cursor = index.page("q", limit=10)
+    assert ids(jobs) == [f"j{i:02}" for i in range(10)]
     index.claim("q", now=12, n=13)
     index.add("early", "q", run_at=1)
-    shown, mark = index.page("q", after=mark, limit=10)
-    assert ids(shown) == [f"j{i}" for i in range(13, 23)]
-    shown, mark = index.page("q", after=mark)
-    assert (ids(shown), mark) == (["j23", "j24"], None)
+    jobs, cursor = index.page("q", after=cursor, limit=10)
+    assert ids(jobs) == [f"j{i}" for i in range(13, 23)]
+    jobs, cursor = index.page("q", after=cursor)
+    assert (ids(jobs), cursor) == (["j23", "j24"], None)
     assert index.page("none") == ([], None)
     assert index.page("q", limit=0) == ([], None)
 
 
-@pytest.mark.parametrize("mark", [b"", b"x", b"x" * 10, b"x" * 20, b"\xff" * 19])
-def test_marks_that_are_none(index, mark):
+@pytest.mark.parametrize("cursor", [b"", b"x", b"x" * 10, b"x" * 20, b"\xff" * 19])
+def test_invalid_page_cursor_raises_or_returns_empty_page(index, cursor):
     index.add("a", "q")
     try:
-        assert index.page("q", after=mark) == ([], None)
+        assert index.page("q", after=cursor) == ([], None)
     except ValueError as error:
-        assert "mark" in str(error)
+        assert "cursor" in str(error)
     with pytest.raises(TypeError):
         index.page("q", after="text")
 
 
-def test_dropping_a_queue(index):
+def test_drop_removes_queue_with_its_jobs_and_settings(index):
     index.set_weight("q", 9)
     index.pause("q")
     index.add_many(range(10_000), "q")
@@ -442,7 +442,7 @@ def test_dropping_a_queue(index):
     index._check()
 
 
-def test_clearing(index):
+def test_clear_removes_all_jobs_and_frees_memory(index):
     empty = index.nbytes
     index.add_many(range(5000), "q")
     index.drop("q")
@@ -455,21 +455,21 @@ def test_clearing(index):
     assert repr(index) == "<JobIndex: 0 jobs in 1 queues>"
 
 
-# --- bounds ---------------------------------------------------------------------------------------------------------
+# Limits
 
 
-def test_bounds_are_named_when_met():
+def test_full_index_error_names_exceeded_limit():
     index = JobIndex(max_jobs=2, max_queues=2)
     index.add("a", "q")
     index.add("b", "r")
-    with pytest.raises(Full, match="max_jobs"):
+    with pytest.raises(JobIndexFullError, match="max_jobs"):
         index.add("c", "q")
     for call in (lambda: index.add("c", "s"), lambda: index.pause("s"), lambda: index.set_weight("s", 2)):
-        with pytest.raises(Full, match="max_queues"):
+        with pytest.raises(JobIndexFullError, match="max_queues"):
             call()
-    with pytest.raises(Full, match="max_queues"):
+    with pytest.raises(JobIndexFullError, match="max_queues"):
         index.move("a", queue="s")
-    with pytest.raises(Duplicate):
+    with pytest.raises(DuplicateJobError):
         index.add("a", "q")
     assert index.queues() == ["q", "r"]
     index.remove("a")
@@ -478,15 +478,15 @@ def test_bounds_are_named_when_met():
     index.add("c", "s")
 
 
-def test_bytes_are_bounded():
+def test_memory_use_stays_within_max_bytes():
     index = JobIndex(max_bytes=1 << 20)
-    with pytest.raises(Full, match="max_bytes"):
+    with pytest.raises(JobIndexFullError, match="max_bytes"):
         for i in range(100_000):
             index.add(f"{i:024}", f"q{i % 10}", run_at=i)
     assert 6000 < len(index) == i
     assert index.nbytes <= 1 << 20
     assert f"{i:024}" not in index
-    with pytest.raises(Full):
+    with pytest.raises(JobIndexFullError):
         index.add_many([f"{i:030}" for i in range(1000)], "q0")
     assert len(index) == i
     for k in range(0, i, 2):
@@ -509,41 +509,41 @@ def test_bytes_are_bounded():
         ({"oldest_every": None}, TypeError),
     ],
 )
-def test_settings_out_of_bounds(arguments, error):
+def test_invalid_constructor_options_are_rejected(arguments, error):
     with pytest.raises(error):
         JobIndex(**arguments)
 
 
 @pytest.mark.parametrize("weight", [0, -1, 1001])
-def test_weights_out_of_bounds(index, weight):
+def test_out_of_range_queue_weight_is_rejected(index, weight):
     with pytest.raises(ValueError, match="weight"):
         index.set_weight("q", weight)
     assert index.queues() == []
 
 
 @NOT_SANITIZED
-def test_operations_leak_nothing():
-    """Short here; FASTCORE_LEAK_OPERATIONS makes it long."""
+def test_operations_do_not_leak_memory():
+    """Set FASTCORE_LEAK_OPERATIONS for a longer run."""
     rng = random.Random(7)
     index = JobIndex(max_jobs=5000, max_queues=50)
 
     def work(operations):
         for i in range(operations):
-            what = rng.random()
+            roll = rng.random()
             queue = f"q{rng.randrange(60)}"
             id = rng.choice([i, f"job-{i}", b"%d" % i])
             try:
-                if what < 0.5:
+                if roll < 0.5:
                     index.add(id, queue, rng.randrange(4), rng.randrange(10**6))
-                elif what < 0.8:
+                elif roll < 0.8:
                     index.claim([queue, "q1", "q2"], rng.randrange(10**6), n=3)
-                elif what < 0.9:
+                elif roll < 0.9:
                     index.move(index.page(queue, limit=1)[0][0].id, run_at=rng.randrange(10**6))
-                elif what < 0.91:
+                elif roll < 0.91:
                     index.drop(queue)
                 else:
                     index.add(id, queue, priority=999)
-            except (Full, ValueError, IndexError):
+            except (JobIndexFullError, ValueError, IndexError):
                 pass
         index.clear()
 

@@ -1,4 +1,4 @@
-"""fastcore.skiplist: what a mapping promises, kinds of keys, order, bad input, memory; shared lists within one process."""
+"""Single-process tests for SkipList and SharedSkipList."""
 
 import contextlib
 import copy
@@ -13,17 +13,17 @@ from typing import Any
 import pytest
 
 from fastcore.shm import Region
-from fastcore.skiplist import MAX_BYTES, SharedSkipList, SkipList, SkipListFull
+from fastcore.skiplist import MAX_BYTES, SharedSkipList, SkipList, SkipListFullError
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 
 @pytest.fixture
 def region() -> Iterator[Region]:
-    with Region(4 << 20) as made:
-        yield made
+    with Region(4 << 20) as region:
+        yield region
 
 
-def test_a_mutable_mapping_in_order() -> None:
+def test_skiplist_behaves_like_sorted_mutable_mapping() -> None:
     s = SkipList({5: "e", 1: "a"})
     assert isinstance(s, MutableMapping)
     s[3] = "c"
@@ -48,19 +48,19 @@ def test_a_mutable_mapping_in_order() -> None:
         hash(s)
 
 
-def test_what_is_missing() -> None:
+def test_missing_key_or_empty_list_raises_key_error() -> None:
     s: SkipList[int, int] = SkipList()
-    for use in (s.pop_min, s.pop_max, s.popitem, s.peek_min, s.peek_max):
+    for call in (s.pop_min, s.pop_max, s.popitem, s.peek_min, s.peek_max):
         with pytest.raises(KeyError, match="the list is empty"):
-            use()
+            call()
     s[1] = 1
-    for use in (lambda: s[2], lambda: s.pop(2), lambda: s.__delitem__(2)):
+    for call in (lambda: s[2], lambda: s.pop(2), lambda: s.__delitem__(2)):
         with pytest.raises(KeyError, match="2"):
-            use()
+            call()
     assert s.peek_min() == s.peek_max() == (1, 1)
 
 
-def test_neighbours_and_ranks() -> None:
+def test_nearest_key_rank_and_range_queries_follow_key_order() -> None:
     s = SkipList((n, str(n)) for n in range(0, 1000, 10))
     assert s.floor(55) == (50, "50") and s.floor(50) == (50, "50") and s.lower(50) == (40, "40") and s.lower(0) is None
     assert s.ceiling(55) == (60, "60") and s.ceiling(60) == (60, "60") and s.higher(60) == (70, "70")
@@ -93,7 +93,7 @@ KEYS: dict[str, list[Any]] = {
 
 
 @pytest.mark.parametrize("kind", KEYS)
-def test_keys_order_as_python_orders_them(kind: str) -> None:
+def test_key_order_matches_python_comparison(kind: str) -> None:
     keys = KEYS[kind]
     assert all(a < b for a, b in itertools.pairwise(keys))
     for order in (keys, keys[::-1], keys[::2] + keys[1::2]):
@@ -102,7 +102,7 @@ def test_keys_order_as_python_orders_them(kind: str) -> None:
         assert [s.rank(key) for key in keys] == list(range(len(keys)))
 
 
-def test_keys_are_kept_as_given() -> None:
+def test_replacing_value_keeps_original_key_object() -> None:
     first = (1, "x" * 1000)
     s = SkipList([(first, "old")])
     s[1, "x" * 1000] = "new"
@@ -113,30 +113,30 @@ def test_keys_are_kept_as_given() -> None:
 @pytest.mark.parametrize(
     ("first", "bad", "error", "message"),
     [
-        (1, "a", TypeError, "keys are int here, not str"),
-        (1, 1.5, TypeError, "keys are int here, not float"),
-        (1, None, TypeError, "keys are int here, not NoneType"),
+        (1, "a", TypeError, "key must be int, not str"),
+        (1, 1.5, TypeError, "key must be int, not float"),
+        (1, None, TypeError, "key must be int, not NoneType"),
         (1, 2**63, OverflowError, "64 bits"),
         pytest.param(1, -(10**5000), OverflowError, "64 bits", id="too long to print"),
         (1.5, float("nan"), ValueError, "NaN"),
         (1.5, 2**53 + 1, OverflowError, "would be rounded"),
         (1.5, 10**400, OverflowError, "too large"),
-        (1.5, "a", TypeError, "keys are float here"),
-        ("a", b"a", TypeError, "keys are str here, not bytes"),
-        (b"a", "a", TypeError, "keys are bytes here, not str"),
-        (b"a", bytearray(b"a"), TypeError, "keys are bytes here, not bytearray"),
-        (("a", 1), "a", TypeError, "keys are tuples here, not str"),
-        (("a", 1), (1, "a"), TypeError, "keys are str here, not int"),
+        (1.5, "a", TypeError, "key must be float"),
+        ("a", b"a", TypeError, "key must be str, not bytes"),
+        (b"a", "a", TypeError, "key must be bytes, not str"),
+        (b"a", bytearray(b"a"), TypeError, "key must be bytes, not bytearray"),
+        (("a", 1), "a", TypeError, "key must be tuple, not str"),
+        (("a", 1), (1, "a"), TypeError, "key must be str, not int"),
         (("a", 1), ("a", 1, None), TypeError, "not NoneType"),
-        (("a", 1), ("a", 1, (1,)), TypeError, "a tuple in a tuple"),
+        (("a", 1), ("a", 1, (1,)), TypeError, "nested tuples"),
         (("a", 1), ("a", 1, "b", 2**64), OverflowError, "64 bits"),
         (b"a", b"x" * (1 << 20) + b"x", ValueError, "a key of 1048577 bytes"),
     ],
 )
-def test_a_wrong_key_is_refused_everywhere(first: Any, bad: Any, error: type[Exception], message: str) -> None:
+def test_all_methods_reject_invalid_key(first: Any, bad: Any, error: type[Exception], message: str) -> None:
     s = SkipList([(first, 1)])
     kind = s.key
-    uses: list[Callable[[], object]] = [
+    calls: list[Callable[[], object]] = [
         lambda: s.__setitem__(bad, 2),
         lambda: s[bad],
         lambda: bad in s,
@@ -150,15 +150,15 @@ def test_a_wrong_key_is_refused_everywhere(first: Any, bad: Any, error: type[Exc
         lambda: s.update([(bad, 1)]),
     ]
     if bad is not None:
-        uses += [lambda: s.range(bad), lambda: s.irange(hi=bad, reverse=True)]
-    for use in uses:
+        calls += [lambda: s.range(bad), lambda: s.irange(hi=bad, reverse=True)]
+    for call in calls:
         with pytest.raises(error, match=message):
-            use()
+            call()
     assert list(s.items()) == [(first, 1)] and s.key == kind
 
 
 @pytest.mark.parametrize("bad", [None, object(), [1], {1}, 1j, ((1,),), (None,), float("nan"), 2**64])
-def test_a_wrong_first_key_fixes_nothing(bad: Any) -> None:
+def test_invalid_first_key_does_not_set_key_type(bad: Any) -> None:
     s: SkipList[Any, int] = SkipList()
     with pytest.raises((TypeError, ValueError, OverflowError)):
         s[bad] = 1
@@ -171,16 +171,16 @@ def test_a_wrong_first_key_fixes_nothing(bad: Any) -> None:
     assert s.key is int
 
 
-def test_a_given_kind() -> None:
+def test_declared_key_type_is_enforced() -> None:
     s = SkipList({2.5: "x", 1: "y"}, key=float)
     assert s.key is float and list(s) == [1, 2.5]
     s.clear()
-    with pytest.raises(TypeError, match="keys are float here"):
+    with pytest.raises(TypeError, match="key must be float"):
         s["a"] = 1
     t = SkipList(key=(int, str))
     t[1, "a"] = t[1,] = 0
     assert t.key == (int, str) and list(t) == [(1,), (1, "a")] and t.copy().key == (int, str)
-    with pytest.raises(TypeError, match="a key of 3 elements; there can be 2"):
+    with pytest.raises(TypeError, match="at most 2 elements, not 3"):
         t[1, "a", 2] = 0
     assert SkipList(key=tuple).key is tuple
     for bad in (list, "int", 5, (int, list), (int, tuple), complex):
@@ -195,25 +195,25 @@ def test_a_given_kind() -> None:
         SkipList([1])  # type: ignore[list-item]
 
 
-def test_full_changes_nothing() -> None:
+def test_insert_into_full_list_raises_and_preserves_contents() -> None:
     s = SkipList(max_bytes=16 << 10)
-    with pytest.raises(SkipListFull, match="its bound is 16384 bytes"):
+    with pytest.raises(SkipListFullError, match="its limit is 16384 bytes"):
         s.update((n, n) for n in itertools.count())
     full = len(s)
-    assert full > 150 and list(s) == list(range(full)) and isinstance(SkipListFull(), MemoryError)
+    assert full > 150 and list(s) == list(range(full)) and isinstance(SkipListFullError(), MemoryError)
     s[0] = "replaced"
     assert s.pop_min() == (0, "replaced")
-    for _ in range(20):  # room for a key is not always room for the blocks it needs
+    for _ in range(20):  # A new key may also need new blocks, so free more than ten keys' worth of space.
         s.pop_min()
     for n in range(full, full + 10):
         s[n] = n
     assert list(s) == list(range(21, full + 10))
-    with pytest.raises(SkipListFull):
+    with pytest.raises(SkipListFullError):
         s.update((n, n) for n in itertools.count(1000))
     assert s.nbytes <= 16 << 10 and sys.getsizeof(s) >= s.nbytes
 
 
-def test_changes_during_iteration_are_well_defined() -> None:
+def test_iterator_continues_with_next_key_after_modification() -> None:
     s = SkipList((n, n) for n in range(100))
     seen = []
     for key in s:
@@ -225,10 +225,10 @@ def test_changes_during_iteration_are_well_defined() -> None:
             s[key - 1000] = key
     assert seen == list(range(0, 100, 2)) and all(key < 0 for key in s)
     back = SkipList((n, n) for n in range(50))
-    walk = reversed(back)
-    assert [next(walk), next(walk)] == [49, 48]
+    iterator = reversed(back)
+    assert [next(iterator), next(iterator)] == [49, 48]
     back.clear()
-    assert list(walk) == [] and list(walk) == []
+    assert list(iterator) == [] and list(iterator) == []
     back.update((n, n) for n in range(5))
     ranged = back.range(1, 3)
     assert next(ranged) == (1, 1)
@@ -237,60 +237,60 @@ def test_changes_during_iteration_are_well_defined() -> None:
     assert list(ranged) == [(2, "new"), (3, 3)]
 
 
-class Loud:
-    """Does something to the list when it dies."""
+class Finalizer:
+    """Calls a function when it is deallocated."""
 
-    def __init__(self, act: Callable[[], object]) -> None:
-        self.act = act
+    def __init__(self, callback: Callable[[], object]) -> None:
+        self.callback = callback
 
     def __del__(self) -> None:
-        self.act()
+        self.callback()
 
 
-def test_values_that_act_when_they_die() -> None:
+def test_value_finalizer_can_modify_list() -> None:
     s: SkipList[int, Any] = SkipList((n, n) for n in range(30))
     died = []
 
-    def act() -> None:
+    def callback() -> None:
         died.append(len(s))
         s.clear()
 
-    s[5] = Loud(act)
+    s[5] = Finalizer(callback)
     s[5] = 1
     assert died == [30] and len(s) == 0
-    s[1] = Loud(lambda: s.update({2: 2, 3: 3}))
+    s[1] = Finalizer(lambda: s.update({2: 2, 3: 3}))
     del s[1]
     assert list(s) == [2, 3]
-    s[4] = Loud(lambda: s.pop_min())
+    s[4] = Finalizer(lambda: s.pop_min())
     s.pop_max()
     assert list(s) == [3]
-    s[1] = Loud(lambda: s.update({7: 7}))
+    s[1] = Finalizer(lambda: s.update({7: 7}))
     s.clear()
     assert list(s) == [7]
 
 
-def test_cycles_are_collected() -> None:
+def test_reference_cycles_are_collected() -> None:
     s: SkipList[int, Any] = SkipList((n, [n]) for n in range(100))
     s[1000] = s
     s[1001] = iter(s)
     assert gc.is_tracked(s) and any(x is s for x in gc.get_referents(s))
-    gone = weakref.ref(s)
+    ref = weakref.ref(s)
     del s
     gc.collect()
-    assert gone() is None
+    assert ref() is None
     deep: Any = None
     for _ in range(20_000):
         deep = SkipList({1: deep}, max_bytes=8192)
     del deep
 
 
-def test_no_accidental_copies() -> None:
+def test_copy_module_rejects_skiplist() -> None:
     with pytest.raises(TypeError):
         copy.copy(SkipList({1: 2}))
 
 
 @NOT_SANITIZED
-def test_nothing_leaks(region: Region) -> None:
+def test_operations_do_not_leak_memory(region: Region) -> None:
     shared = SharedSkipList(region, "leak", 1 << 20, key=(str, int), writer=True)
 
     def work(operations: int) -> None:
@@ -321,7 +321,7 @@ def test_nothing_leaks(region: Region) -> None:
     shared.close()
 
 
-def test_shared_lists(region: Region) -> None:
+def test_shared_list_reader_sees_writers_changes(region: Region) -> None:
     with (
         SharedSkipList(region, "list", 1 << 20, key=str, writer=True) as w,
         SharedSkipList(region, "list", 1 << 20, key=str) as r,
@@ -364,24 +364,24 @@ def test_shared_lists(region: Region) -> None:
         )
         del w["b"]
         assert list(r) == ["c"]
-        for use in (lambda: w.pop("x"), lambda: w["x"], lambda: w.__delitem__("x")):
+        for call in (lambda: w.pop("x"), lambda: w["x"], lambda: w.__delitem__("x")):
             with pytest.raises(KeyError, match="x"):
-                use()
+                call()
         w.clear()
-        for use in (w.pop_min, w.pop_max, r.peek_min, r.peek_max):
+        for call in (w.pop_min, w.pop_max, r.peek_min, r.peek_max):
             with pytest.raises(KeyError, match="empty"):
-                use()
+                call()
         assert r.key is str
 
 
-def test_shared_bad_input(region: Region) -> None:
-    with pytest.raises(TypeError, match="key= says"):
+def test_shared_list_rejects_invalid_arguments_and_use_after_close(region: Region) -> None:
+    with pytest.raises(TypeError, match="key type must be specified"):
         SharedSkipList(region, "list", 1 << 16, key=None)
     for key in (tuple, (), (int,) * 17, list):
         with pytest.raises(TypeError):
             SharedSkipList(region, "list", 1 << 16, key=key)
     for size in (0, -1, 8191, MAX_BYTES + 1):
-        with pytest.raises(ValueError, match="size is"):
+        with pytest.raises(ValueError, match="size must be"):
             SharedSkipList(region, "list", size, key=int)
     with pytest.raises(ValueError, match="a section name must"):
         SharedSkipList(region, "LIST", 1 << 16, key=int)
@@ -398,13 +398,13 @@ def test_shared_bad_input(region: Region) -> None:
     ):
         with pytest.raises(error):
             w[key] = value
-    with pytest.raises(SkipListFull):
+    with pytest.raises(SkipListFullError):
         w.update((n, b"x" * 100) for n in itertools.count())
     assert w[1] == b"x" * 100 and list(w) == list(range(len(w)))
     w.close()
     w.close()
     assert w.closed and not w.is_writer
-    for use in (
+    for call in (
         lambda: w[1],
         lambda: list(w),
         lambda: len(w),
@@ -413,13 +413,13 @@ def test_shared_bad_input(region: Region) -> None:
         lambda: w.nbytes,
     ):
         with pytest.raises(ValueError, match="closed"):
-            use()
+            call()
 
 
-def test_shared_roles(region: Region) -> None:
+def test_only_write_lock_holder_can_modify_shared_list(region: Region) -> None:
     a = SharedSkipList(region, "list", 1 << 16, key=int)
     b = SharedSkipList(region, "list", 1 << 16, key=int)
-    for use in (
+    for call in (
         lambda: a.__setitem__(1, b""),
         lambda: a.pop(1),
         lambda: a.pop_min(),
@@ -428,7 +428,7 @@ def test_shared_roles(region: Region) -> None:
         a.release_writer,
     ):
         with pytest.raises(RuntimeError, match="not the writer"):
-            use()
+            call()
     assert a.writer_pid is None
     a.become_writer()
     a.become_writer()
@@ -438,11 +438,11 @@ def test_shared_roles(region: Region) -> None:
         with pytest.raises(ValueError, match="timeout"):
             b.become_writer(timeout=timeout)
     a[1] = b"1"
-    walk = iter(b)
+    iterator = iter(b)
     a.release_writer()
     b.become_writer()
     b[2] = b"2"
-    assert list(walk) == [1, 2]
+    assert list(iterator) == [1, 2]
     with pytest.raises(BufferError):
         region.close()
     del b

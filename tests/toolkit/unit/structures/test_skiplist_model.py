@@ -1,4 +1,4 @@
-"""fastcore.skiplist does what a dict with sorted() does, whatever the kind of keys and the order of operations."""
+"""Property tests that compare fastcore.skiplist with a sorted dict, for every key type."""
 
 from itertools import pairwise
 from typing import Any
@@ -34,14 +34,14 @@ KINDS: dict[str, tuple[Any, st.SearchStrategy[Any]]] = {
 BOUNDS = st.tuples(st.booleans(), st.booleans())
 
 
-class Twins(RuleBasedStateMachine):
-    """The list and its model do the same; keys come from a pool, so that they meet again."""
+class SkipListMachine(RuleBasedStateMachine):
+    """Applies the same operations to a SkipList and its model. Keys come from a small pool so that they repeat."""
 
     @initialize(data=st.data(), kind=st.sampled_from(sorted(KINDS)), given_kind=st.booleans())
     def begin(self, data: st.DataObject, kind: str, given_kind: bool) -> None:
         spec, keys = KINDS[kind]
         self.pool = data.draw(st.lists(keys, min_size=1, max_size=60))
-        self.ours: SkipList[Any, Any] = SkipList(key=spec if given_kind else None)
+        self.skiplist: SkipList[Any, Any] = SkipList(key=spec if given_kind else None)
         self.model = SortedModel()
 
     def key(self, data: st.DataObject) -> Any:
@@ -50,71 +50,71 @@ class Twins(RuleBasedStateMachine):
     @rule(data=st.data(), value=st.integers())
     def put(self, data: st.DataObject, value: int) -> None:
         key = self.key(data)
-        self.ours[key] = value
+        self.skiplist[key] = value
         self.model.data[key] = value
 
     @rule(value=st.integers())
     def put_all(self, value: int) -> None:
-        self.ours.update((key, value) for key in self.pool)
+        self.skiplist.update((key, value) for key in self.pool)
         self.model.data.update((key, value) for key in self.pool)
 
     @rule(data=st.data(), value=st.integers())
     def setdefault(self, data: st.DataObject, value: int) -> None:
         key = self.key(data)
-        assert self.ours.setdefault(key, value) == self.model.data.setdefault(key, value)
+        assert self.skiplist.setdefault(key, value) == self.model.data.setdefault(key, value)
 
     @rule(data=st.data())
     def pop(self, data: st.DataObject) -> None:
         key = self.key(data)
-        assert self.ours.pop(key, "none") == self.model.data.pop(key, "none")
+        assert self.skiplist.pop(key, "none") == self.model.data.pop(key, "none")
 
     @precondition(lambda self: self.model.data)
     @rule(last=st.booleans())
     def pop_end(self, last: bool) -> None:
         expected = self.model.items()[-1 if last else 0]
-        assert (self.ours.peek_max() if last else self.ours.peek_min()) == expected
-        assert self.ours.popitem(last) == expected
+        assert (self.skiplist.peek_max() if last else self.skiplist.peek_min()) == expected
+        assert self.skiplist.popitem(last) == expected
         del self.model.data[expected[0]]
 
     @rule(data=st.data())
-    def look(self, data: st.DataObject) -> None:
+    def lookup(self, data: st.DataObject) -> None:
         key = self.key(data)
-        assert (key in self.ours) == (key in self.model.data)
-        assert self.ours.get(key, "none") == self.model.data.get(key, "none")
+        assert (key in self.skiplist) == (key in self.model.data)
+        assert self.skiplist.get(key, "none") == self.model.data.get(key, "none")
         for name in ("floor", "ceiling", "lower", "higher"):
-            assert getattr(self.ours, name)(key) == self.model.near(key, name)
-        assert self.ours.rank(key) == self.ours.bisect_left(key) == self.model.rank(key)
-        assert self.ours.bisect_right(key) == self.model.rank(key) + (key in self.model.data)
+            assert getattr(self.skiplist, name)(key) == self.model.near(key, name)
+        assert self.skiplist.rank(key) == self.skiplist.bisect_left(key) == self.model.rank(key)
+        assert self.skiplist.bisect_right(key) == self.model.rank(key) + (key in self.model.data)
 
     @rule(data=st.data(), inclusive=BOUNDS, reverse=st.booleans())
     def ranges(self, data: st.DataObject, inclusive: tuple[bool, bool], reverse: bool) -> None:
         lo, hi = (data.draw(st.none() | st.sampled_from(self.pool)) for _ in range(2))
         expected = self.model.range(lo, hi, inclusive, reverse)
-        assert list(self.ours.range(lo, hi, inclusive=inclusive, reverse=reverse)) == expected
-        assert list(self.ours.irange(lo, hi, inclusive=inclusive, reverse=reverse)) == [key for key, _ in expected]
+        assert list(self.skiplist.range(lo, hi, inclusive=inclusive, reverse=reverse)) == expected
+        assert list(self.skiplist.irange(lo, hi, inclusive=inclusive, reverse=reverse)) == [key for key, _ in expected]
 
     @rule()
     def clear(self) -> None:
-        self.ours.clear()
+        self.skiplist.clear()
         self.model.data.clear()
 
     @invariant()
-    def alike(self) -> None:
+    def matches_model(self) -> None:
         items = self.model.items()
-        assert len(self.ours) == len(items)
-        assert list(self.ours.items()) == items and list(reversed(self.ours)) == [key for key, _ in items][::-1]
+        assert len(self.skiplist) == len(items)
+        assert list(self.skiplist.items()) == items and list(reversed(self.skiplist)) == [key for key, _ in items][::-1]
         for index in {0, len(items) // 2, len(items) - 1} if items else ():
-            assert self.ours.at(index) == items[index]
+            assert self.skiplist.at(index) == items[index]
 
 
-Twins.TestCase.settings = settings(max_examples=30, stateful_step_count=30, deadline=None)
-TestTwins = Twins.TestCase
+SkipListMachine.TestCase.settings = settings(max_examples=30, stateful_step_count=30, deadline=None)
+TestSkipListMatchesModel = SkipListMachine.TestCase
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
 @settings(max_examples=40, deadline=None)
 @given(data=st.data())
-def test_shared_keys_come_back_in_order(kind: str, data: st.DataObject) -> None:
+def test_shared_list_keys_round_trip_in_sorted_order(kind: str, data: st.DataObject) -> None:
     spec, keys = KINDS[kind]
     pairs = data.draw(st.dictionaries(keys, st.binary(max_size=20), max_size=40))
     with Region(1 << 20) as region, SharedSkipList(region, "list", 1 << 17, key=spec, writer=True) as shared:
@@ -130,15 +130,15 @@ def test_shared_keys_come_back_in_order(kind: str, data: st.DataObject) -> None:
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 300), st.booleans()), max_size=2000))
-def test_like_sortedcontainers(operations: list[tuple[int, bool]]) -> None:
-    ours: SkipList[int, int] = SkipList()
-    theirs = SortedDict()
+def test_skiplist_matches_sortedcontainers(operations: list[tuple[int, bool]]) -> None:
+    skiplist: SkipList[int, int] = SkipList()
+    reference = SortedDict()
     for key, put in operations:
         if put:
-            ours[key] = theirs[key] = key
+            skiplist[key] = reference[key] = key
         else:
-            assert ours.pop(key, None) == theirs.pop(key, None)
-        assert len(ours) == len(theirs)
-    assert list(ours.items()) == list(theirs.items())
-    assert list(ours.irange(50, 200, reverse=True)) == list(theirs.irange(50, 200, reverse=True))
-    assert [ours.rank(key) for key in range(0, 300, 7)] == [theirs.bisect_left(key) for key in range(0, 300, 7)]
+            assert skiplist.pop(key, None) == reference.pop(key, None)
+        assert len(skiplist) == len(reference)
+    assert list(skiplist.items()) == list(reference.items())
+    assert list(skiplist.irange(50, 200, reverse=True)) == list(reference.irange(50, 200, reverse=True))
+    assert [skiplist.rank(key) for key in range(0, 300, 7)] == [reference.bisect_left(key) for key in range(0, 300, 7)]

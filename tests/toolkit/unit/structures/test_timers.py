@@ -6,15 +6,15 @@ import weakref
 
 import pytest
 
-from fastcore.timers import Full, Timer, TimerWheel
+from fastcore.timers import Timer, TimerWheel, TimerWheelFullError
 from tests.support.endurance import LEAK_OPERATIONS, NOT_SANITIZED, resident_bytes
 
 
 class Item:
-    """Something that can be watched dying."""
+    """An object that supports weak references."""
 
 
-def test_items_come_due_in_the_order_of_their_deadlines():
+def test_advance_returns_items_in_deadline_order():
     wheel = TimerWheel(now=100.0)
     wheel.set(101.5, "b")
     wheel.set(100.25, "a")
@@ -29,7 +29,7 @@ def test_items_come_due_in_the_order_of_their_deadlines():
     assert wheel.now == 101.5
 
 
-def test_what_is_due_already_is_returned_at_once():
+def test_past_deadline_is_due_immediately():
     wheel = TimerWheel(now=10)
     wheel.set(10, "now")
     wheel.set(-5, "long ago")
@@ -37,7 +37,7 @@ def test_what_is_due_already_is_returned_at_once():
     assert wheel.advance(10) == ["now", "long ago"]
 
 
-def test_a_limit_leaves_the_rest_due():
+def test_advance_with_limit_leaves_remaining_items_due():
     wheel = TimerWheel()
     for i in range(10):
         wheel.set(1 + i // 3, i)
@@ -50,7 +50,7 @@ def test_a_limit_leaves_the_rest_due():
     assert wheel.advance(4) == [9]
 
 
-def test_a_callback_that_raises_loses_nothing():
+def test_advancing_one_item_at_a_time_loses_none_on_exception():
     wheel = TimerWheel()
     called = []
 
@@ -68,7 +68,7 @@ def test_a_callback_that_raises_loses_nothing():
     assert called == [1, 2]
 
 
-def test_cancel_and_reset():
+def test_timer_can_be_reset_after_cancel_or_expiry():
     wheel = TimerWheel()
     timer = wheel.set(5, "item")
     assert (timer.item, timer.armed, timer.deadline) == ("item", True, 5)
@@ -90,16 +90,16 @@ def test_cancel_and_reset():
     assert repr(wheel) == "<TimerWheel at 10.0: 1 timers>"
 
 
-def test_a_bound():
+def test_exceeding_max_timers_raises():
     wheel = TimerWheel(max_timers=2)
     first = wheel.set(1, "a")
     wheel.set(2, "b")
-    with pytest.raises(Full, match="max_timers"):
+    with pytest.raises(TimerWheelFullError, match="max_timers"):
         wheel.set(3, "c")
-    first.reset(4)  # it has its place
+    first.reset(4)  # An armed timer already counts toward the limit.
     first.cancel()
     other = wheel.set(3, "c")
-    with pytest.raises(Full):
+    with pytest.raises(TimerWheelFullError):
         first.reset(4)
     assert (first.armed, len(wheel)) == (False, 2)
     assert wheel.advance(9) == ["b", "c"]
@@ -107,7 +107,7 @@ def test_a_bound():
     assert wheel.max_timers == 2
 
 
-def test_time_does_not_go_backwards():
+def test_advance_to_earlier_time_does_not_move_wheel_back():
     wheel = TimerWheel(now=50)
     timer = wheel.set(60, "x")
     assert wheel.advance(10) == []
@@ -119,13 +119,13 @@ def test_time_does_not_go_backwards():
 
 @pytest.mark.parametrize("tick", [0.001, 0.01, 0.1, 1 / 3, 1.0, 1e-6, 1e-9])
 @pytest.mark.parametrize("start", [0.0, -17.3, 86_400.123, 1.7e9])
-def test_advancing_to_a_deadline_is_enough(tick, start):
-    """Floats divide with an error: neither the deadline given nor the one reported may fall between two ticks."""
+def test_timer_fires_at_its_deadline_despite_float_rounding(tick, start):
+    """Division errors must not move a requested or reported deadline into the next tick."""
     rng = random.Random(1)
     wheel = TimerWheel(now=start, tick=tick)
     now = start
     for _ in range(500):
-        now += rng.choice([1, 3, 1000, 86_400]) * tick  # sums drift off the ticks by rounding errors
+        now += rng.choice([1, 3, 1000, 86_400]) * tick  # Rounding errors accumulate in this sum.
         wheel.set(round(now / tick) * tick, "whole")
         assert wheel.advance(round(now / tick) * tick) == ["whole"]
         wheel.set(now + rng.random(), "next")
@@ -134,7 +134,7 @@ def test_advancing_to_a_deadline_is_enough(tick, start):
         now = deadline
 
 
-def test_never_early_and_less_than_a_tick_late():
+def test_timer_is_never_early_and_less_than_one_tick_late():
     rng = random.Random(2)
     for tick in (0.25, 3, 0.001):
         wheel = TimerWheel(now=1000, tick=tick)
@@ -151,7 +151,7 @@ def test_never_early_and_less_than_a_tick_late():
             assert all(deadline > now - tick * (1 + 1e-6) for deadline in pending)
 
 
-def test_whole_nanoseconds_are_exact():
+def test_integer_nanosecond_deadlines_are_exact():
     now = 1_764_000_000_123_456_789
     wheel = TimerWheel(now=now, tick=1)
     wheel.set(now + 1, "one")
@@ -163,7 +163,7 @@ def test_whole_nanoseconds_are_exact():
     assert wheel.advance(now + 10**15 + 3) == ["far"]
 
 
-def test_the_farthest_deadlines():
+def test_deadlines_are_accepted_only_within_int64_range():
     wheel = TimerWheel(now=-(2**63) + 1, tick=1)
     wheel.set(2**63 - 2, "last")
     assert wheel.next_deadline() == 2**63 - 2
@@ -175,7 +175,7 @@ def test_the_farthest_deadlines():
 
 
 @pytest.mark.parametrize("when", [math.nan, math.inf, -math.inf, 1e300, 10**400])
-def test_times_that_are_none(when):
+def test_non_finite_or_huge_time_raises_value_error(when):
     wheel = TimerWheel()
     timer = wheel.set(1, "kept")
     for call in (
@@ -190,7 +190,7 @@ def test_times_that_are_none(when):
 
 
 @pytest.mark.parametrize("when", ["1", None, [], object(), 1j])
-def test_times_of_the_wrong_type(when):
+def test_non_numeric_time_raises_type_error(when):
     wheel = TimerWheel()
     timer = wheel.set(1, "kept")
     for call in (lambda: wheel.set(when, 0), lambda: wheel.advance(when), lambda: timer.reset(when)):
@@ -199,7 +199,7 @@ def test_times_of_the_wrong_type(when):
     assert (timer.deadline, len(wheel)) == (1, 1)
 
 
-def test_a_time_whose_conversion_raises():
+def test_exception_in_float_conversion_propagates():
     class Raises:
         def __float__(self):
             raise KeyError("mine")
@@ -211,36 +211,36 @@ def test_a_time_whose_conversion_raises():
     assert len(wheel) == 0
 
 
-def test_a_time_whose_conversion_changes_the_wheel():
+def test_float_conversion_can_modify_wheel():
     wheel = TimerWheel()
     timer = wheel.set(1, "old")
 
-    class Meddles:
+    class MutatesWheel:
         def __float__(self):
             timer.cancel()
             wheel.set(1, "new")
             return 2.0
 
-    timer.reset(Meddles())
-    assert wheel.advance(Meddles()) == ["new", "new"]
+    timer.reset(MutatesWheel())
+    assert wheel.advance(MutatesWheel()) == ["new", "new"]
 
 
 @pytest.mark.parametrize(
     "arguments",
     [{"tick": 0}, {"tick": -1}, {"tick": math.nan}, {"tick": math.inf}, {"max_timers": -1}, {"now": math.nan}],
 )
-def test_settings_out_of_bounds(arguments):
+def test_out_of_range_options_raise_value_error(arguments):
     with pytest.raises(ValueError):
         TimerWheel(**arguments)
 
 
 @pytest.mark.parametrize("arguments", [{"tick": "1"}, {"tick": None}, {"max_timers": 1.5}, {"now": "0"}])
-def test_settings_of_the_wrong_type(arguments):
+def test_options_of_wrong_type_raise_type_error(arguments):
     with pytest.raises(TypeError):
         TimerWheel(**arguments)
 
 
-def test_a_limit_is_a_count():
+def test_advance_rejects_invalid_limit():
     wheel = TimerWheel()
     wheel.set(0, "x")
     with pytest.raises(ValueError, match="limit"):
@@ -250,7 +250,7 @@ def test_a_limit_is_a_count():
     assert len(wheel) == 1
 
 
-def test_timers_are_made_by_wheels():
+def test_timer_cannot_be_constructed_directly():
     with pytest.raises(TypeError, match=r"TimerWheel\.set"):
         Timer()
     stray = Timer.__new__(Timer)
@@ -259,7 +259,7 @@ def test_timers_are_made_by_wheels():
         stray.reset(1)
 
 
-def test_clear_keeps_the_time():
+def test_clear_cancels_timers_and_keeps_current_time():
     wheel = TimerWheel(now=5)
     timers = [wheel.set(5 + 10**i, i) for i in range(8)]
     wheel.clear()
@@ -269,7 +269,7 @@ def test_clear_keeps_the_time():
     assert wheel.advance(6) == [0]
 
 
-def test_waking_up_as_told_finds_every_deadline():
+def test_next_wakeup_reaches_distant_deadline_within_ten_wakeups():
     wheel = TimerWheel(now=0, tick=1)
     wheel.set(987_654_321_987, "far")
     woken = 0
@@ -279,27 +279,27 @@ def test_waking_up_as_told_finds_every_deadline():
     assert wheel.now == 987_654_321_987
 
 
-# --- references ---------------------------------------------------------------------------------------------------
+# Reference counting
 
 
-def test_the_wheel_lets_go_of_what_came_due_or_was_cancelled():
+def test_wheel_releases_fired_and_cancelled_items():
     wheel = TimerWheel()
     item = Item()
-    watch = weakref.ref(item)
+    ref = weakref.ref(item)
     wheel.set(1, item)
     del item
-    assert watch() is not None
-    assert wheel.advance(1) == [watch()]
-    assert watch() is None
+    assert ref() is not None
+    assert wheel.advance(1) == [ref()]
+    assert ref() is None
     timer = wheel.set(2, Item())
-    watch = weakref.ref(timer.item)
+    ref = weakref.ref(timer.item)
     timer.cancel()
-    assert watch() is not None  # the handle can be set again
+    assert ref() is not None  # The handle keeps the item, because it can be reset.
     del timer
-    assert watch() is None
+    assert ref() is None
 
 
-def test_a_wheel_dies_at_once_and_its_handles_live_on():
+def test_timer_handle_is_disarmed_when_wheel_is_freed():
     wheel = TimerWheel()
     timer = wheel.set(1, Item())
     other = weakref.ref(wheel.set(2, Item()).item)
@@ -324,25 +324,25 @@ def test_cycles_through_the_wheel_are_collected(distance):
     owner = Owner()
     wheel = owner.wheel
     assert owner.timer in gc.get_referents(wheel)
-    watch = weakref.ref(owner)
+    ref = weakref.ref(owner)
     del owner
     gc.collect()
-    assert watch() is not None  # the wheel keeps it
+    assert ref() is not None  # The wheel keeps the owner alive.
     del wheel
     gc.collect()
-    assert watch() is None
+    assert ref() is None
 
 
-def test_a_wheel_that_holds_itself():
+def test_self_referencing_wheel_is_collected():
     wheel = TimerWheel()
     wheel.set(1, (wheel, watched := Item()))
-    watch = weakref.ref(watched)
+    ref = weakref.ref(watched)
     del wheel, watched
     gc.collect()
-    assert watch() is None
+    assert ref() is None
 
 
-def test_destructors_may_use_the_wheel():
+def test_item_finalizer_can_modify_wheel_during_clear():
     wheel = TimerWheel()
 
     class Rearms:
@@ -360,10 +360,10 @@ def test_destructors_may_use_the_wheel():
     assert len(wheel) == 0
 
 
-def test_destructors_in_a_dying_wheel():
+def test_finalizer_sees_disarmed_timers_during_wheel_deallocation():
     seen = []
 
-    class Meddles:
+    class MutatesWheel:
         def __del__(self):
             for timer in timers:
                 seen.append((timer.cancel(), timer.armed))
@@ -372,27 +372,27 @@ def test_destructors_in_a_dying_wheel():
 
     wheel = TimerWheel()
     timers = [wheel.set(i, None) for i in range(3)]
-    wheel.set(0, Meddles())
+    wheel.set(0, MutatesWheel())
     timers += [wheel.set(i, None) for i in range(3)]
     del wheel
     assert seen == [(False, False)] * 6
 
 
 @NOT_SANITIZED
-def test_operations_leak_nothing():
-    """Short here; FASTCORE_LEAK_OPERATIONS makes it long."""
+def test_operations_do_not_leak_memory():
+    """Set FASTCORE_LEAK_OPERATIONS for a longer run."""
     rng = random.Random(5)
     wheel = TimerWheel(tick=1, max_timers=2000)
 
     def work(operations):
         timers = []
         for i in range(operations):
-            what = rng.random()
-            if what < 0.5 and len(wheel) < 2000:
+            roll = rng.random()
+            if roll < 0.5 and len(wheel) < 2000:
                 timers.append(wheel.set(wheel.now + rng.randrange(1, 5000), Item()))
-            elif what < 0.7 and timers:
+            elif roll < 0.7 and timers:
                 timers.pop(rng.randrange(len(timers))).cancel()
-            elif what < 0.9 and timers and timers[-1].armed:
+            elif roll < 0.9 and timers and timers[-1].armed:
                 timers[-1].reset(wheel.now + rng.randrange(1, 100_000))
             else:
                 wheel.advance(wheel.now + 20)

@@ -39,7 +39,7 @@ class ListenerTls(TlsWatcher):
             self._seen[name] = value
         self._failing.set(self.failing)
         for file, expiry in self._expiries.items():
-            self._expiry_gauge(file).set(expiry if self._metrics.leads() else 0)
+            self._expiry_gauge(file).set(expiry if self._metrics.is_leader() else 0)
 
     def _expiry_gauge(self, file: str) -> Gauge:
         return self._metrics.gauge(

@@ -319,7 +319,7 @@ class Reloader:
                 watch = watch or DirectoryWatch(file.parent)
                 if watch.read() is None:
                     watch = None
-                if self._metrics.leads():
+                if self._metrics.is_leader():
                     self._check_file(file)
             except OSError as error:  # The error may be transient, such as EMFILE, so retry later.
                 log.error("cannot watch the config file: %s", error)
@@ -370,7 +370,7 @@ class Reloader:
                 log.error("settings: %s; retrying", error)
                 gevent.sleep(RETRY_SECONDS)
                 continue
-            self._number.set(self.number if self._metrics.leads() else 0)
+            self._number.set(self.number if self._metrics.is_leader() else 0)
             with contextlib.suppress(TimeoutError):  # Wake up periodically, because the leader may have changed.
                 wait_read(watch.fileno(), timeout=POLL_SECONDS)
             if watch.read() is None:  # The history directory was deleted, so the gateway is shutting down.

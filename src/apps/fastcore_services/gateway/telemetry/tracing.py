@@ -50,7 +50,7 @@ class Tracer:
         self._greenlet.kill()
         try:
             with contextlib.suppress(TimeoutError), gevent.Timeout(FLUSH_SECONDS, TimeoutError()):
-                if self._process is None and self._metrics.leads():
+                if self._process is None and self._metrics.is_leader():
                     self._start()  # No exporter has run yet, and no other worker would send the queued spans.
                 if self._process is not None and self._process.poll() is None:
                     self._process.stdin.close()
@@ -60,7 +60,7 @@ class Tracer:
 
     def _supervise_exporter(self) -> None:
         while True:
-            if not self._metrics.leads():
+            if not self._metrics.is_leader():
                 gevent.sleep(LEADER_POLL_SECONDS)
             elif failure := self._export_while_leader():
                 log.error("tracing: the exporter ended (%s); another starts in %g s", failure, RESTART_SECONDS)
@@ -71,7 +71,7 @@ class Tracer:
         try:
             self._start()
             while not gevent.wait([self._reader], LEADER_POLL_SECONDS):
-                if not self._metrics.leads():
+                if not self._metrics.is_leader():
                     self._process.stdin.close()
                     self._reader.get()
                     self._process = None

@@ -64,7 +64,7 @@ class GrpcProcess:
 
     def _supervise(self) -> None:
         while True:
-            while not self._metrics.leads():
+            while not self._metrics.is_leader():
                 gevent.sleep(LEADER_POLL_SECONDS)
             try:
                 status = self._run()

@@ -7,7 +7,7 @@ from fastcore.channels import Channels, ChannelsError
 from fastcore.fanout import Client, Fanout
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore.skiplist import SkipListFull
+from fastcore.skiplist import SkipListFullError
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
 from fastcore_services.realtime.engine.base import Cursor, EngineError, OrphanHandler
@@ -116,7 +116,7 @@ class EmbeddedEngine:
         self._channels.publish(CONTROL_CHANNEL, message)
 
     def worker_count(self) -> int:
-        return self._channels.followers
+        return self._channels.reader_count
 
     # --- subscribing ---
 
@@ -165,7 +165,7 @@ class EmbeddedEngine:
         return found
 
     def remove_history(self, channel: str) -> None:
-        self._channels.forget(channel)
+        self._channels.reset_history(channel)
 
     # --- presence ---
 
@@ -177,7 +177,7 @@ class EmbeddedEngine:
             self._presence.add(channel, client, info)
             if is_new:
                 self._counts.add(channel, client, info)
-        except SkipListFull:
+        except SkipListFullError:
             if is_new:
                 self.remove_presence(channel, client)
             raise EngineError("the presence table is full; raise memory.presence") from None

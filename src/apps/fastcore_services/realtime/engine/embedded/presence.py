@@ -47,7 +47,7 @@ class Presence:
         return _entries(self._own_table)
 
     def add(self, channel: str, client: str, info: bytes) -> None:
-        """Add or update a client's presence entry. Raises SkipListFull if the table is full."""
+        """Add or update a client's presence entry. Raises SkipListFullError if the table is full."""
         self._own_table[channel, client] = info
 
     def info(self, channel: str, client: str) -> bytes | None:

@@ -17,7 +17,7 @@ from hashlib import blake2b
 import gevent
 
 from fastcore.shm import Region
-from fastcore.skiplist import SharedSkipList, SkipListFull
+from fastcore.skiplist import SharedSkipList, SkipListFullError
 from fastcore_services.realtime.core.messages import CLIENT_FIELD
 
 SECTION = "presence-counts"
@@ -47,9 +47,9 @@ class PresenceCounts:
         return self._counts(_digest(channel.encode(), CHANNEL_BYTES))
 
     def add(self, channel: str, client: str, info: bytes) -> None:
-        """Count a client, unless it is counted already. `info` is its encoded ClientInfo. Raises SkipListFull."""
+        """Count a client, unless it is counted already. `info` is its encoded ClientInfo. Raises SkipListFullError."""
         if self._table.nbytes > self._size * FILL_MAX or len(self._pending) >= PENDING_MAX:
-            raise SkipListFull
+            raise SkipListFullError
         self._submit(_member(channel, client, info), True)
 
     def remove(self, channel: str, client: str, info: bytes) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import gevent
 import gevent.event
 
-from fastcore.skiplist import SkipListFull
+from fastcore.skiplist import SkipListFullError
 from fastcore_services.common.runtime import background
 from fastcore_services.realtime.engine.base import EngineError, OrphanHandler
 from fastcore_services.realtime.engine.embedded.presence import Presence
@@ -52,7 +52,7 @@ class SharedPresence:
         self._check_running()
         try:
             self._table.add(channel, client, info)
-        except SkipListFull:
+        except SkipListFullError:
             raise EngineError("the presence table is full; raise memory.presence") from None
         command = scripts.ADD_PRESENCE.call(self._keys(channel), TTL_SECONDS * 1000, client, info)
         self._report_orphans((channel, info) for info in self._topics.execute(channel, *command))

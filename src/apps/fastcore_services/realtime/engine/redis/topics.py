@@ -118,7 +118,7 @@ class Topics:
 
     def name(self, channel: str) -> str:
         """Return the channel's name in the ring buffer. It is unique to this worker, since each writes its own copy."""
-        return f"\x00{self._ring.place} {channel}"
+        return f"\x00{self._ring.reader_id} {channel}"
 
     def execute(self, channel: str, *command: object) -> Any:
         """Execute a command on the Redis server that owns `channel`, and return the reply. Raises EngineError."""
@@ -260,7 +260,7 @@ class Topics:
                         self._put(topic, push(topic.channel, "pub", entry), number, epoch)
             topic.offset, topic.epoch = offset, epoch
             try:
-                self._ring.move(topic.name, offset, epoch)  # Reports a gap to subscribers at another position.
+                self._ring.set_position(topic.name, offset, epoch)  # Reports a gap to subscribers at another position.
             except RING_ERRORS as error:
                 self._mark_lost(topic, error)
             else:

@@ -201,7 +201,7 @@ cdef class Intake:
                     added[queue] = added.get(queue, 0) + run
                     run = 0
                 queue = PyUnicode_DecodeUTF8(job.queue.p, <Py_ssize_t>job.queue.n, NULL)
-                number = self.ready.need_queue(queue)
+                number = self.ready.ensure_queue(queue)
                 last = job.queue
             id.p = job.jid.p
             id.n = <uint32_t>job.jid.n
